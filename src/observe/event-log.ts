@@ -10,11 +10,12 @@ const WINDOW_MS = 10_000;
 
 /**
  * A log that remembers its last lines. Of one event about one peer it writes 5 lines in 10 s. The
- * next line says in `times` how many were left out. Debug and audit lines only pass through.
+ * next line says in `times` how many were left out. An error is left out only if it repeats the
+ * one before it exactly. Debug and audit lines only pass through.
  */
 export class EventLog implements Log {
   readonly #ring = new Ring<LoggedEvent>(KEPT_LINES);
-  readonly #windows = new Map<string, { endsMs: number; lines: number }>();
+  readonly #windows = new Map<string, { endsMs: number; lines: number; error: string }>();
   #sequence = 0;
 
   constructor(
@@ -51,7 +52,8 @@ export class EventLog implements Log {
 
   #write(level: 'info' | 'warn' | 'error', fields: LogFields, message: string): void {
     const { event = '', peer = '', trace_id: traceId = '' } = fields;
-    const times = event === '' ? 0 : this.#admit(`${event} ${peer}`);
+    const error = level === 'error' ? [message, ...Object.values(fields)].map(String).join() : '';
+    const times = event === '' ? 0 : this.#admit(`${event} ${peer}`, error);
     if (times === undefined) return;
     this.output[level](times > 0 ? { ...fields, times } : fields, message);
     this.#ring.add({
@@ -65,13 +67,13 @@ export class EventLog implements Log {
   }
 
   /** How many lines were left out before this one; undefined if it is left out itself. */
-  #admit(subject: string): number | undefined {
+  #admit(subject: string, error: string): number | undefined {
     const nowMs = this.clock.monotonicMs();
     const window = this.#windows.get(subject);
-    if (window !== undefined && nowMs < window.endsMs) {
+    if (window?.error === error && nowMs < window.endsMs) {
       return ++window.lines > LINES_PER_WINDOW ? undefined : 0;
     }
-    this.#windows.set(subject, { endsMs: nowMs + WINDOW_MS, lines: 1 });
+    this.#windows.set(subject, { endsMs: nowMs + WINDOW_MS, lines: 1, error });
     return Math.max((window?.lines ?? 0) - LINES_PER_WINDOW, 0);
   }
 }

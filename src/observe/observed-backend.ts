@@ -1,13 +1,6 @@
 import type { Version } from '../core/records/version.js';
 import { methodOf } from '../core/traceparent.js';
-import type {
-  CallKind,
-  CallOptions,
-  NodeAnswer,
-  NodeFailure,
-  NodePage,
-  NodeScan,
-} from '../io/link.js';
+import type { NodeFailure, NodePage, NodeScan } from '../io/link.js';
 import type { KvBackend, KvOperation } from '../wire/server/kv-backend.js';
 import type { HotKeys } from './hot-keys.js';
 import type { EndedRequest, RequestLog } from './request-log.js';
@@ -29,15 +22,14 @@ export class ObservedBackend implements KvBackend {
   ) {}
 
   execute(operation: KvOperation): void {
-    const { watch, requests, hotKeys } = this.records;
-    const beganMs = watch.sharedMs();
-    const span = this.#spanOf(operation.kind, operation.options);
-    const observed = new ObservedOperation(operation, requests, span);
-    operation.passedOnAs = observed;
+    const { requests, hotKeys } = this.records;
+    const timed = requests.timedFromNow();
+    const passed = operation.options.traceparent.length === 0 ? operation : this.#traced(operation);
     hotKeys.count(operation.key);
-    this.backend.execute(observed);
-    // Set only now, so that a request which was refused at once has no duration.
-    observed.beganMs = beganMs;
+    // A request that is refused at once has no duration.
+    passed.meter = requests.untimed;
+    this.backend.execute(passed);
+    passed.meter = timed;
   }
 
   cancel(operation: KvOperation): void {
@@ -53,14 +45,14 @@ export class ObservedBackend implements KvBackend {
     const kind = request.watch ? 'changes' : request.snapshot ? 'backup' : 'scan';
     const waitsOnPurpose = request.watch !== undefined || request.snapshot?.step === 'hold';
     const beganMs = waitsOnPurpose ? undefined : watch.sharedMs();
-    const span = this.#spanOf(kind, request);
+    const span = request.traceparent.length === 0 ? undefined : this.#spanOf(kind, request);
     const passed = span ? { ...request, traceparent: span.asParent() } : request;
     const page = await this.backend.scan(passed, deadlineMs, signal);
     const code = page.kind === 'failure' ? page.code : undefined;
     let bytes = 0;
     if (page.kind === 'page') for (const { record } of page.entries) bytes += record.length;
     span?.end(code);
-    requests.add({ kind, key: request.gte, bytes, options: request, beganMs }, { code });
+    requests.add({ kind, key: request.gte, options: request }, { code, bytes }, beganMs);
     return page;
   }
 
@@ -68,58 +60,32 @@ export class ObservedBackend implements KvBackend {
     return this.backend.stamp();
   }
 
-  #spanOf(kind: string, options: EndedRequest['options']): OpenSpan | undefined {
-    if (options.traceparent.length === 0) return undefined;
+  #spanOf(kind: string, options: EndedRequest['options']): OpenSpan {
     const span = this.records.spans.begin(options.traceparent, methodOf(kind), 'SERVER');
     span.texts['quorate.level'] = options.level;
     return span;
   }
-}
 
-class ObservedOperation implements KvOperation, EndedRequest {
-  readonly options: CallOptions;
-  beganMs: number | undefined;
-  #answeredBytes = 0;
-
-  constructor(
-    private readonly operation: KvOperation,
-    private readonly requests: RequestLog,
-    private readonly span: OpenSpan | undefined,
-  ) {
-    const { options } = operation;
-    this.options = span ? { ...options, traceparent: span.asParent(), receipt: true } : options;
-  }
-
-  get kind(): CallKind {
-    return this.operation.kind;
-  }
-  get key(): Uint8Array {
-    return this.operation.key;
-  }
-  get record(): Uint8Array {
-    return this.operation.record;
-  }
-  get fresh(): boolean {
-    return this.operation.fresh;
-  }
-  get deadlineMs(): number {
-    return this.operation.deadlineMs;
-  }
-  get bytes(): number {
-    return this.record.length + this.#answeredBytes;
-  }
-
-  onAnswer(answer: NodeAnswer): void {
-    this.#answeredBytes = answer.record?.length ?? 0;
-    this.requests.add(this, answer);
-    this.operation.onAnswer(this.span ? this.#endSpan(this.span, answer) : answer);
-  }
-
-  /** Returns the answer without a receipt that only the span has asked for. */
-  #endSpan(span: OpenSpan, answer: NodeAnswer): NodeAnswer {
-    if (answer.receipt) span.numbers['quorate.replicas.needed'] = answer.receipt.needed;
-    span.end(answer.code);
-    const isWanted = this.operation.options.receipt || answer.code !== undefined;
-    return isWanted ? answer : { ...answer, receipt: undefined };
+  /** The span needs a receipt. The client gets that only if it would without a trace. */
+  #traced(operation: KvOperation): KvOperation {
+    const { kind, key, record, options, fresh, deadlineMs } = operation;
+    const span = this.#spanOf(kind, options);
+    const traced: KvOperation = {
+      kind,
+      key,
+      record,
+      fresh,
+      deadlineMs,
+      options: { ...options, traceparent: span.asParent(), receipt: true },
+      onAnswer(answer) {
+        traced.meter?.answered(traced, answer);
+        if (answer.receipt) span.numbers['quorate.replicas.needed'] = answer.receipt.needed;
+        span.end(answer.code);
+        const isWanted = options.receipt || answer.code !== undefined;
+        operation.onAnswer(isWanted ? answer : { ...answer, receipt: undefined });
+      },
+    };
+    operation.passedOnAs = traced;
+    return traced;
   }
 }

@@ -8,6 +8,7 @@ import { Histogram, sum } from './histogram.js';
 import { keptKey } from './hot-keys.js';
 import { Ring, Slowest } from './recent.js';
 import type { Stopwatch } from './stopwatch.js';
+import type { AnswerMeter } from '../wire/server/kv-backend.js';
 
 const SLOWEST_PER_MINUTE = 16;
 const KEPT_FAILURES = 256;
@@ -38,15 +39,16 @@ const SUMMARIES = {
 export interface EndedRequest {
   readonly kind: string;
   readonly key: Uint8Array;
-  readonly bytes: number;
+  readonly record?: Uint8Array;
   readonly options: Pick<CallOptions, 'level' | 'traceparent'>;
-  /** Undefined if its duration means nothing: it was refused at once, or waited on purpose. */
-  readonly beganMs: number | undefined;
 }
 
 interface Result {
   readonly code?: ErrorCode | undefined;
   readonly receipt?: Receipt | undefined;
+  readonly record?: Uint8Array | undefined;
+  /** The size of a page. */
+  readonly bytes?: number;
 }
 
 /** The requests of one operation at one level. */
@@ -58,12 +60,26 @@ interface Series {
   succeeded: number;
 }
 
+/** All requests that arrive together share one, so timing allocates nothing for each. */
+class Arrival implements AnswerMeter {
+  constructor(
+    private readonly requests: RequestLog,
+    readonly atMs?: number,
+  ) {}
+
+  answered(request: EndedRequest, result: Result): void {
+    this.requests.add(request, result, this.atMs);
+  }
+}
+
 /** Counts and times the requests that a node answers, and keeps the slowest and the failed. */
 export class RequestLog {
   readonly slowest = new Slowest<LoggedRequest>(SLOWEST_PER_MINUTE);
   readonly failed = new Ring<LoggedRequest>(KEPT_FAILURES);
   /** The replica that has answered last. A request that succeeds now has waited for that one. */
   lastAnswered = '';
+  readonly untimed: AnswerMeter = new Arrival(this);
+  #latest = new Arrival(this, -1);
   readonly #series: Series[] = [];
   readonly #unlogged = new Map<keyof typeof SUMMARIES, { times: number; worst: LoggedRequest }>();
 
@@ -72,8 +88,14 @@ export class RequestLog {
     private readonly log: Log,
   ) {}
 
-  add(request: EndedRequest, result: Result): void {
-    const { beganMs } = request;
+  timedFromNow(): AnswerMeter {
+    const nowMs = this.watch.sharedMs();
+    if (this.#latest.atMs !== nowMs) this.#latest = new Arrival(this, nowMs);
+    return this.#latest;
+  }
+
+  /** `beganMs` is left out for a request that was refused at once, or waited on purpose. */
+  add(request: EndedRequest, result: Result, beganMs?: number): void {
     const { code } = result;
     const series = this.#seriesOf(request.kind, request.options.level);
     let tookMs = 0;
@@ -133,7 +155,8 @@ export class RequestLog {
     return series;
   }
 
-  #entryOf(request: EndedRequest, { code, receipt }: Result, tookMs: number): LoggedRequest {
+  #entryOf(request: EndedRequest, ended: Result, tookMs: number): LoggedRequest {
+    const { code, receipt, record, bytes } = ended;
     const replicas = receipt?.replicas ?? [];
     const silent = replicas.filter(({ result }) => result === 'pending' || result === 'failed');
     return {
@@ -142,7 +165,7 @@ export class RequestLog {
       operation: request.kind,
       level: request.options.level,
       key: keptKey(request.key),
-      bytes: request.bytes,
+      bytes: bytes ?? (request.record?.length ?? 0) + (record?.length ?? 0),
       code: code ?? 'OK',
       replicas: replicas.map(({ node, result }) => `${node} ${result}`),
       waitedFor: code === undefined ? [this.lastAnswered] : silent.map(({ node }) => node),

@@ -2,7 +2,10 @@
 //
 // Real coordinators get the same puts by turns, with and without an observer. Their replicas answer
 // at once, and the lower quartiles are compared, since a whole cluster is too noisy to show 100 ns.
-// Then three real nodes are put under full load, and `kvctl doctor` should find nothing.
+// Then three real nodes are put under full load, without TLS and with it. `kvctl doctor` should
+// find nothing.
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { metricsText } from '../../cli/serve/metrics.js';
 import { createCoordinator } from '../../src/coordinator/coordinator.js';
@@ -20,9 +23,11 @@ import { systemRandom } from '../../src/io/random.js';
 import { systemTimers } from '../../src/io/timers.js';
 import { ObservedBackend } from '../../src/observe/observed-backend.js';
 import { openLocalReplica } from '../../src/replica/open-replica.js';
-import { ProcessCluster } from '../integration/processes.js';
+import type { KvOperation } from '../../src/wire/server/kv-backend.js';
 import { idleObserver } from '../observe/idle-observer.js';
 import { kvctl, startStage } from '../observe/stage.js';
+import { Processes } from './speed/processes.js';
+import { QuorateCluster } from './speed/quorate.js';
 
 const ROUNDS = Number(process.argv[2] ?? 3_000);
 const PUTS = 500;
@@ -59,8 +64,9 @@ const writes = Array.from({ length: PUTS }, (_, i) => {
 const calls: [ApplyCall, number][] = [];
 const apply: Peer['apply'] = (call, slot) => void calls.push([call, slot]);
 
-function onAnswer({ code, message }: NodeAnswer): void {
-  if (code !== undefined) throw new Error(message);
+function onAnswer(this: KvOperation, answer: NodeAnswer): void {
+  this.meter?.answered(this, answer);
+  if (answer.code !== undefined) throw new Error(answer.message);
 }
 
 /** Returns a function that makes one round of puts. */
@@ -94,6 +100,7 @@ function contender(isObserved: boolean, tracedPuts: number): () => void {
         deadlineMs,
         onAnswer,
         passedOnAs: undefined,
+        meter: undefined,
       } as const;
       backend.execute(operation);
     });
@@ -141,20 +148,27 @@ await replica.close();
   );
 }
 
-await using cluster = await ProcessCluster.start(3);
-await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
-const enough = new AbortController();
-let count = 0;
-const load = Array.from({ length: 512 }, async () => {
-  while (!enough.signal.aborted) await kv.put(`key/${count++}`, 'v'.repeat(100));
-});
-for (let run = 0; run < ROUNDS / 1_000; run++) {
-  const beganMs = performance.now();
-  const { code, stdout } = await kvctl(cluster.endpoints, 'doctor');
-  const tookMs = Math.round(performance.now() - beganMs);
-  console.log(
-    `doctor under load, after ${count} puts: exit ${String(code)} in ${tookMs} ms\n${stdout}`,
-  );
+for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1));
+const processes = new Processes(tmpdir());
+for (const name of ['plain', 'TLS']) {
+  const secure = name === 'TLS';
+  const cluster = await QuorateCluster.start(processes, name, { size: 3, secure });
+  const flags = secure ? ` --identity ${join(processes.folder, name, 'admin.pem')}` : '';
+  const enough = new AbortController();
+  const value = new Uint8Array(100);
+  let count = 0;
+  const load = Array.from({ length: 512 }, async () => {
+    while (!enough.signal.aborted)
+      await cluster.kv.put(`key/${count++}`, value, { timeoutMs: 30_000 });
+  });
+  for (let run = 0; run < 3; run++) {
+    const beganMs = performance.now();
+    const { code, stdout, stderr } = await kvctl(cluster.endpoints, `doctor --quiet${flags}`);
+    const tookMs = Math.round(performance.now() - beganMs);
+    console.log(`doctor, ${name}, after ${count} puts: exit ${String(code)} in ${tookMs} ms`);
+    process.stdout.write(stdout + stderr);
+  }
+  enough.abort();
+  await Promise.all(load);
+  await cluster.stop();
 }
-enough.abort();
-await Promise.all(load);

@@ -81,10 +81,17 @@ test('repeated log lines are limited for each peer, and counted in the next one'
   expect(lines.slice(5)).toMatchObject([{ peer: 'n3' }, { peer: 'n2', times: 3 }]);
 });
 
+test('an error is left out of the log only if it repeats the one before', () => {
+  const { log } = idleObserver({ clock: { wallMs: () => 0, monotonicMs: () => 0 } });
+  for (const cause of 'aaaaaaaabcdefg')
+    log.error({ event: 'disk.failed', err: new Error(cause) }, '');
+  expect(log.list()).toHaveLength(5 + 6);
+});
+
 test('failed requests are logged in one line, with a trace id', () => {
   const { requests, log } = idleObserver();
   const options = { level: 'ALL', traceparent: encodeTraceParent(SPAN) } as const;
-  const request = { kind: 'put', key: Buffer.from('k'), bytes: 0, options, beganMs: undefined };
+  const request = { kind: 'put', key: Buffer.from('k'), options };
   for (let i = 0; i < 3; i++) requests.add(request, { code: 'NO_QUORUM' });
   requests.summarize();
   requests.summarize();

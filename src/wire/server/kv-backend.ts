@@ -1,4 +1,4 @@
-import type { NodeCall, NodeFailure, NodePage, NodeScan } from '../../io/link.js';
+import type { NodeAnswer, NodeCall, NodeFailure, NodePage, NodeScan } from '../../io/link.js';
 import type { Version } from '../../core/records/version.js';
 
 /** One get, put or outcome to coordinate. Its deadline is on the node's monotonic clock. */
@@ -6,6 +6,12 @@ export interface KvOperation extends Omit<NodeCall, 'timeoutMs'> {
   readonly deadlineMs: number;
   /** Set by a backend that passes on another object, so that it can cancel that one. */
   passedOnAs?: KvOperation | undefined;
+  /** Set by a backend that counts answers. `onAnswer` must report to it, which saves a wrapper. */
+  meter?: AnswerMeter | undefined;
+}
+
+export interface AnswerMeter {
+  answered(operation: KvOperation, answer: NodeAnswer): void;
 }
 
 /** The coordinator, as far as the gRPC services use it. */

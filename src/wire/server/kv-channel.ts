@@ -20,7 +20,7 @@ import {
 } from '../messages/codec.js';
 import type { OutgoingAnswer } from '../channel/frame-writer.js';
 import { checkHello } from '../messages/greeting.js';
-import type { KvBackend, KvOperation } from './kv-backend.js';
+import type { AnswerMeter, KvBackend, KvOperation } from './kv-backend.js';
 import type { LinkFaults } from '../links/link-faults.js';
 import { v1 } from '../messages/messages.js';
 import { decodeNodeScan, nodePageBody } from '../messages/range-codec.js';
@@ -159,6 +159,7 @@ class ChannelOperation implements KvOperation, CancellableCall {
   readonly options: CallOptions;
   readonly fresh: boolean;
   passedOnAs: KvOperation | undefined;
+  meter: AnswerMeter | undefined;
   readonly #id: number;
 
   constructor(
@@ -176,6 +177,7 @@ class ChannelOperation implements KvOperation, CancellableCall {
   }
 
   onAnswer(answer: NodeAnswer): void {
+    this.meter?.answered(this, answer);
     if (answer === SUCCEEDED) {
       this.host.succeeded(this.channel, this.#id);
       return;

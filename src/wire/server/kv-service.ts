@@ -323,6 +323,7 @@ class KvService {
         fresh: kind === 'put' && !wasSentBefore,
         deadlineMs,
         onAnswer(given) {
+          operation.meter?.answered(operation, given);
           signal.removeEventListener('abort', onAbort);
           resolve(given);
         },
