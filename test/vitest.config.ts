@@ -29,7 +29,9 @@ export default defineConfig({
           include: ['dist/test/integration/**/*.test.js'],
           sequence: { groupOrder: 2 },
           isolate: true,
-          fileParallelism: false,
+          // These tests often wait, or run one command at a time. More than two clusters at once
+          // would make requests time out on a small machine.
+          maxWorkers: 2,
           testTimeout: 60_000,
           hookTimeout: 60_000,
           server: { deps: { external } },

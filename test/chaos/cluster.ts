@@ -13,8 +13,8 @@ import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { endAll, type Victims } from './faults.js';
 
 const NODES = 3;
-/** Below the ports that systems give to whoever connects: that of a node that is down stays free. */
-const PORTS = { from: 20_000, to: 32_000 };
+/** Below those of other tests and of outgoing connections, so a killed node's port stays free. */
+const PORTS = { from: 12_000, to: 17_000 };
 const RETRY_MS = 250;
 const VERIFY_STALLS_MS = 30_000;
 
@@ -122,7 +122,7 @@ export function isPassing(error: unknown): boolean {
 
 async function freeLayout(): Promise<Layout> {
   // Whoever runs this at the same time begins elsewhere.
-  const first = PORTS.from + (process.pid % 1_000) * 10;
+  const first = PORTS.from + (process.pid % 1_000) * NODES;
   for (let basePort = first; basePort < PORTS.to; basePort += NODES) {
     const layout = { nodeCount: NODES, basePort };
     if ((await findTakenPort(placesOf(layout))) === undefined) return layout;

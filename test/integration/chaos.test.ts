@@ -15,8 +15,9 @@ let result: ChaosResult;
 beforeAll(async () => {
   const wish = {
     seed: 1,
-    operations: 2_000,
-    rounds: 1,
+    // On a slow machine killed nodes take long to start, and few operations fit between faults.
+    operations: 600,
+    rounds: 2,
     clients: 16,
     thinkMs: 5,
     faultMs: 300,

@@ -1,32 +1,25 @@
-import { execFile, spawn } from 'node:child_process';
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { spawn } from 'node:child_process';
+import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:net';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { placesOf, type Layout, type NodePlace } from '../../cluster/layout.js';
-import { findTakenPort } from '../../cluster/node-process.js';
+import { afterAll, describe, expect, test } from 'vitest';
+import { placesOf } from '../../cluster/layout.js';
 import { seeProcess } from '../../cluster/own-process.js';
 import { readState } from '../../cluster/state.js';
-import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
-import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { eventually } from './processes.js';
+import {
+  cleanUp,
+  endpointOf,
+  folder,
+  layout,
+  pids,
+  put,
+  script,
+  statusOf,
+  succeed,
+  withClient,
+} from './cluster-script.js';
 
-// Runs the script as people do: real processes, gRPC and LevelDB, on other ports and in another
-// folder.
-
-let folder = '';
-let layout: Layout = { nodeCount: 3, basePort: 0 };
-
-beforeAll(async () => {
-  folder = mkdtempSync(join(tmpdir(), 'quorate-cluster-'));
-  layout = { nodeCount: 3, basePort: await freePorts(3) };
-});
-
-afterAll(async () => {
-  await script('wipe', '--yes');
-  rmSync(folder, { recursive: true, force: true });
-});
+afterAll(cleanUp);
 
 describe('the cluster script', () => {
   test('up starts three nodes that serve, and prints their addresses', async () => {
@@ -74,94 +67,6 @@ describe('the cluster script', () => {
     await put('n1', 'while-n2-is-dead');
     await succeed('start', 'n2');
     expect(await statusOf('n2')).toMatchObject({ process: 'running', healthy: true });
-  });
-
-  test('pause freezes a node until it is resumed', async () => {
-    await succeed('pause', 'n2');
-    expect(await statusOf('n2')).toMatchObject({ process: 'paused', healthy: false });
-    await put('n1', 'while-n2-is-paused');
-    await succeed('resume', 'n2');
-    await eventually('n2 is healthy', async () => (await statusOf('n2'))['healthy'] === true);
-  });
-
-  test('partition cuts a node off from the majority, and heal joins it again', async () => {
-    await succeed('partition', 'n1');
-    await expect(put('n1', 'alone', 1_000)).rejects.toMatchObject({ name: 'KvError' });
-    await put('n2', 'together');
-    expect(await statusOf('n1')).toMatchObject({ faults: { length: 4 } });
-    await succeed('heal');
-    expect(await statusOf('n1')).toMatchObject({ faults: [] });
-    await untilPut('n1', 'joined');
-  });
-
-  test('in a one-way partition, a node can send but receives nothing', async () => {
-    await succeed('partition', 'n3', '--from', 'n1', '--one-way');
-    const faults = await Promise.all(
-      placesOf(layout).map(({ endpoint }) => withClient(endpoint, (client) => client.getFaults())),
-    );
-    expect(faults).toMatchObject([
-      { dropTo: ['n3'], dropFrom: [] },
-      { dropTo: [], dropFrom: [] },
-      { dropTo: [], dropFrom: ['n1'] },
-    ]);
-    await succeed('heal');
-  });
-
-  test('demo shows a node fall behind and catch up, and restores everything', async () => {
-    const before = pids();
-    const stdout = await succeed('demo');
-    expect(stdout).toMatch(
-      /up to date +300 +300 +150\n +old values +0 +0 +50\n +missing +0 +0 +100/,
-    );
-    expect(stdout).toMatch(/n3 +ONE +first /);
-    expect(stdout).toMatch(/n3 +QUORUM +refused: NO_QUORUM /);
-    const lines = stdout.split('\n');
-    expect(lines.filter((line) => line.length > 80)).toEqual([]);
-    expect(lines.length).toBeLessThan(50);
-    expect(stdout).toMatch(
-      /up to date +300 +300 +300\n[^]*they are equal\.\n[^]*Your nodes keep running/,
-    );
-    expect(pids()).toEqual(before);
-    for (const id of ['n1', 'n2', 'n3']) expect(await statusOf(id)).toMatchObject({ faults: [] });
-    const { endpoint } = placesOf(layout)[0] as NodePlace;
-    const left = await withClient(endpoint, (client) =>
-      client.scan({ prefix: Buffer.from('quorate-demo/') }),
-    );
-    expect(left.entries).toEqual([]);
-  });
-
-  test('a node with a wrong clock is quarantined until its clock is right', async () => {
-    await succeed('skew', 'n2', '-800ms');
-    await eventually(
-      'n2 is quarantined',
-      async () => (await reportOf('n2')).state === 'quarantined',
-    );
-    expect((await script('status')).code).toBe(5);
-    // A slow clock has a negative offset.
-    expect((await reportOf('n2')).offsetMs).toBeLessThan(-500);
-    expect(await succeed('heal')).toContain('The clock of n2 is still -800 ms off');
-    await succeed('skew', 'n2', '0ms');
-    await eventually('n2 serves', async () => (await reportOf('n2')).state === 'serving');
-  });
-
-  test('a delayed node answers late', async () => {
-    await script('delay', 'n3', '150ms');
-    const startedMs = performance.now();
-    await withClient(endpointOf('n3'), (client) => client.get(Buffer.from('greeting')));
-    // Less than the delay, because timers may fire slightly early.
-    expect(performance.now() - startedMs).toBeGreaterThan(140);
-    await succeed('heal');
-  });
-
-  test('a rolling restart replaces every process and loses no data', async () => {
-    const before = pids();
-    await succeed('restart', '--rolling', '--pause', '0');
-    for (const [index, pid] of pids().entries()) expect(pid).not.toBe(before[index]);
-    const entry = await withClient(endpointOf('n3'), (client) =>
-      client.get(Buffer.from('while-n2-is-dead')),
-    );
-    expect(Buffer.from(entry.value).toString()).toBe('value');
-    await succeed('status');
   });
 
   test('logs shows the lines of all nodes, oldest first', async () => {
@@ -240,90 +145,8 @@ describe('the cluster script', () => {
   });
 });
 
-interface Run {
-  readonly code: number | null;
-  readonly stdout: string;
-  readonly stderr: string;
-}
-
-/** Runs the script, and returns its stdout. Throws with all its output unless it exits with 0. */
-async function succeed(...args: readonly string[]): Promise<string> {
-  const { code, stdout, stderr } = await script(...args);
-  if (code !== 0) throw new Error(`${args.join(' ')} ended with ${code}:\n${stderr}${stdout}`);
-  return stdout;
-}
-
-function script(...args: readonly string[]): Promise<Run> {
-  const command = ['dist/cluster/main.js', ...args, '--state-dir', folder];
-  return new Promise((resolve) => {
-    const child = execFile(process.execPath, command, (_, stdout, stderr) => {
-      resolve({ code: child.exitCode, stdout, stderr });
-    });
-  });
-}
-
-async function statusOf(id: string): Promise<Record<string, unknown>> {
-  const { stdout } = await script('status', '-o', 'json');
-  const views = JSON.parse(stdout) as Record<string, unknown>[];
-  return views.find(({ node }) => node === id) ?? {};
-}
-
-function reportOf(id: string): Promise<NodeStatusReport> {
-  return withClient(endpointOf(id), (client) => client.status());
-}
-
-async function put(id: string, key: string, timeoutMs = 5_000): Promise<void> {
-  await withClient(
-    endpointOf(id),
-    (client) => client.put(Buffer.from(key), Buffer.from('value')),
-    timeoutMs,
-  );
-}
-
-/**
- * After a partition, nodes reconnect only after some time. So this repeats a put until it succeeds.
- */
-function untilPut(id: string, key: string): Promise<void> {
-  return eventually(`a write through ${id} succeeds`, () =>
-    put(id, key, 1_000).then(
-      () => true,
-      () => false,
-    ),
-  );
-}
-
-function pids(): (number | undefined)[] {
-  const state = readState(folder);
-  return placesOf(layout).map(({ id }) => state?.nodes[id]?.process?.pid);
-}
-
 /** Zombies count as ended, because in a container there may be no process that removes them. */
 function isAlive(pid: number): boolean {
   const seen = seeProcess(pid);
   return seen !== undefined && seen.condition !== 'zombie';
-}
-
-function endpointOf(id: string): string {
-  return placesOf(layout).find((place) => place.id === id)?.endpoint ?? '';
-}
-
-async function withClient<T>(
-  endpoint: string,
-  use: (client: ReturnType<typeof openUnaryClient>) => Promise<T>,
-  timeoutMs = 5_000,
-): Promise<T> {
-  const client = openUnaryClient(endpoint, { timeoutMs });
-  try {
-    return await use(client);
-  } finally {
-    client.close();
-  }
-}
-
-async function freePorts(count: number): Promise<number> {
-  for (let basePort = 17_101; basePort < 18_000; basePort += count) {
-    const places = placesOf({ nodeCount: count, basePort });
-    if ((await findTakenPort(places)) === undefined) return basePort;
-  }
-  throw new Error('no free ports');
 }

@@ -13,9 +13,12 @@ export const KVCTL = fileURLToPath(new URL('../../cli/kvctl.js', import.meta.url
 const START_WITHIN_MS = 45_000;
 const POLL_MS = 25;
 
-/** Below the ports of outgoing connections, which could take the port of a node that is down. */
-const FIRST_PORT = 20_000;
-const PORTS = 12_000;
+/**
+ * The port of a node that is down must stay free. So these ports are below those of outgoing
+ * connections, and up to four test files that run at once each have a range of their own.
+ */
+const PORTS = 3_000;
+const FIRST_PORT = 20_000 + (Number(process.env['VITEST_POOL_ID'] ?? 0) % 4) * PORTS;
 
 /**
  * Finds free ports on 127.0.0.1. All are kept open until the last one is found, so that they

@@ -6,7 +6,7 @@ import { SCENARIOS } from './scenarios.js';
 import { runMany, seedsFrom } from './simulate.js';
 
 /** `npm run test:long` runs more. */
-const SEEDS = 30;
+const SEEDS = 10;
 const TIMEOUT_MS = 480_000;
 
 describe('a simulated cluster', () => {

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { SUCCEEDED } from '../../src/io/link.js';
-import type { Defect } from './defect.js';
-import { run } from './run.js';
+import type { Defect } from '../sim/defect.js';
+import { run } from '../sim/run.js';
 
 async function problemsOf(seed: number, defect: Defect): Promise<string> {
   const { violations } = await run({

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { connect } from '../../src/index.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { eventually, freePorts, NodeProcess } from './processes.js';
+import { eventually, freePorts, NodeProcess } from '../integration/processes.js';
 
 let folder: string;
 let ports: number[];
