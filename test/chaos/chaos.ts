@@ -17,6 +17,8 @@ export interface ChaosWish {
   /** At least so many, and at least `rounds` faults of every kind. */
   readonly operations: number;
   readonly rounds: number;
+  /** At least so many more operations follow when all faults have ended. Default: 0. */
+  readonly calmOperations?: number;
   readonly clients: number;
   /** The mean pause of a client between two operations. */
   readonly thinkMs: number;
@@ -140,7 +142,9 @@ class Run implements Surroundings {
         this.#clocksRightFromMs,
         this.#elapsedMs() + SKEW_LINGERS_MS,
       );
-      await sleep(CALM_MS);
+      const enough = this.recorder.begun + (this.#wish.calmOperations ?? 0);
+      do await sleep(CALM_MS);
+      while (this.recorder.begun < enough && !this.#signal.aborted);
       calm.abort();
       await Promise.all(loads);
       this.#signal.throwIfAborted();

@@ -18,6 +18,8 @@ beforeAll(async () => {
     // On a slow machine killed nodes take long to start, and few operations fit between faults.
     operations: 600,
     rounds: 2,
+    // The tests of the checker need writes that succeeded and were read.
+    calmOperations: 1_000,
     clients: 16,
     thinkMs: 5,
     faultMs: 300,
@@ -63,6 +65,8 @@ describe('the checker finds one false answer in the same history:', () => {
 
   test('a compare-and-set that took effect reports that it did not', () => {
     const read = new Set(result.history.filter(({ op }) => op === 'get').map(({ value }) => value));
+    // A read that found nothing does not prove that a certain delete took effect.
+    read.delete(undefined);
     const cas = result.history.find(({ swapped, value }) => swapped === true && read.has(value));
     const lie = { ...(cas as HistoryEntry), swapped: false };
     expect(lawsBroken(replaced(cas as HistoryEntry, lie))).toContain('h');
