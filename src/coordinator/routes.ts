@@ -1,7 +1,7 @@
 import { invalidArgument } from '../core/errors.js';
 import { invariant } from '../core/invariant.js';
 import { orderPeers } from '../core/load/peer-order.js';
-import { partitionOf, type Placement } from '../core/cluster/placement.js';
+import { mapShared, partitionOf, type Placement } from '../core/cluster/placement.js';
 import { firstSlots, MAX_SLOTS, NO_SLOTS, slotBit, type Slots } from '../core/quorums/slots.js';
 import type { PeerState } from './peer-state.js';
 
@@ -52,15 +52,18 @@ export interface RouteTable {
 }
 
 export function createRouteTable(placement: Placement, members: readonly PeerState[]): RouteTable {
-  const routes = placement.preference.map((list, partition) => {
+  const replicas = mapShared(placement.preference, (list) => {
     const peers = list.flatMap((member) => members[member] ?? []);
     // If a node were listed twice, its two answers could pass for a majority.
     invariant(
       peers.length === list.length && new Set(peers).size === peers.length,
       'the replicas of a key are not different members of the cluster',
     );
-    return new Route(peers, placement.moved?.[partition] ?? placement.version);
+    return peers;
   });
+  const routes = replicas.map(
+    (peers, partition) => new Route(peers, placement.moved?.[partition] ?? placement.version),
+  );
   return { placement, members, routes };
 }
 

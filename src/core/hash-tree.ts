@@ -147,10 +147,8 @@ export function combineDigests(partitions: PartitionSet, digests: Uint8Array): U
   let from = 0;
   for (let partition = 0; partition < PARTITIONS; partition++) {
     if (!hasPartition(partitions, partition)) continue;
-    numbered[to] = partition;
-    numbered.set(digests.subarray(from, from + TREE_DIGEST_BYTES), to + 1);
-    to += 1 + TREE_DIGEST_BYTES;
-    from += TREE_DIGEST_BYTES;
+    numbered[to++] = partition;
+    for (let i = 0; i < TREE_DIGEST_BYTES; i++) numbered[to++] = digests[from++] as number;
   }
   const combined = new Uint8Array(TREE_DIGEST_BYTES);
   writeHash64(numbered, 0, 0, combined, 0);

@@ -1,5 +1,5 @@
 import { hash32 } from '../../src/core/records/hash.js';
-import { headerOf, versionOf } from '../../src/core/records/record.js';
+import { versionOf } from '../../src/core/records/record.js';
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Welcome } from '../../src/io/link.js';
 import { isReplicaFailure } from '../../src/io/peer.js';
@@ -98,7 +98,7 @@ export function createSimPeer(
   const hear = ({ incarnations, commitCounter }: SenderState): void => {
     if (incarnations !== heard) {
       heard = incarnations;
-      events.onIncarnations(structuredClone(incarnations));
+      events.onIncarnations(copyOf(incarnations));
     }
     events.onCommitCounter(commitCounter);
   };
@@ -192,16 +192,13 @@ export function createSimPeer(
       }),
     ping: (request, deadlineMs) =>
       new Promise<PingAnswer | ReplicaFailure>((resolve) => {
-        ask(
-          { kind: 'peer-ping', request: structuredClone(request) },
-          CALL_BYTES,
-          deadlineMs,
-          (answer) => resolve(answer as PingAnswer | ReplicaFailure),
+        ask({ kind: 'peer-ping', request: copyOf(request) }, CALL_BYTES, deadlineMs, (answer) =>
+          resolve(answer as PingAnswer | ReplicaFailure),
         );
       }),
     ask: <K extends AskKind>(kind: K, request: AskRequest<K>, deadlineMs: number) =>
       new Promise<AskReply<K> | ReplicaFailure>((resolve) => {
-        const message: PeerMessage = { kind: 'ask', ask: kind, request: structuredClone(request) };
+        const message: PeerMessage = { kind: 'ask', ask: kind, request: copyOf(request) };
         ask(message, CALL_BYTES, deadlineMs, (answer) =>
           resolve(answer as AskReply<K> | ReplicaFailure),
         );
@@ -263,7 +260,7 @@ async function answerScan(
   call: IncomingCall,
 ): Promise<void> {
   const page = await replica.scan(request, deadlineMs);
-  call.reply(page.kind === 'page' ? copyOfPage(page) : page, CALL_BYTES);
+  call.reply(copyOf(page), CALL_BYTES);
 }
 
 async function answerPing(
@@ -283,7 +280,7 @@ async function answerAsk(
   call: IncomingCall,
 ): Promise<void> {
   const answer = await replica.ask(kind, request as AskRequest<AskKind>, deadlineMs);
-  call.reply(structuredClone(answer), CALL_BYTES);
+  call.reply(copyOf(answer), CALL_BYTES);
 }
 
 class ArrivedApply implements ApplyCall {
@@ -344,7 +341,7 @@ class ArrivedPrepare implements PrepareCall {
 
   onPrepared(_slot: number, answer: PrepareAnswer): void {
     tell(this.process, 'prepare of', this.key, undefined, answer);
-    const copied = structuredClone(answer);
+    const copied = copyOf(answer);
     this.call.reply(copied, CALL_BYTES);
   }
 }
@@ -370,7 +367,7 @@ class ArrivedRead implements ReadCall {
   onRead(_slot: number, answer: ReadAnswer): void {
     const header = answer.kind === 'found' ? answer.header : undefined;
     tell(this.process, 'read of', this.key, header, answer);
-    this.call.reply(copyOfRead(answer), CALL_BYTES);
+    this.call.reply(copyOf(answer), CALL_BYTES);
   }
 }
 
@@ -378,29 +375,15 @@ function isOlderIncarnation(incarnations: Incarnations, heard: Incarnations | un
   return heard !== undefined && Buffer.compare(incarnations.incarnation, heard.incarnation) < 0;
 }
 
-function copyOfRead(answer: ReadAnswer): ReadAnswer {
-  if (isReplicaFailure(answer)) return answer;
-  const horizon = answer.horizon === undefined ? {} : { horizon: Uint8Array.from(answer.horizon) };
-  if (answer.kind === 'absent') return { kind: 'absent', ...horizon };
-  if (answer.record === undefined) {
-    return { kind: 'found', header: Uint8Array.from(answer.header), ...horizon };
-  }
-  const record = Uint8Array.from(answer.record);
-  return { kind: 'found', header: headerOf(record), record, ...horizon };
-}
-
-function copyOfPage(page: ReplicaPage): ReplicaPage {
-  return {
-    kind: 'page',
-    entries: page.entries.map(({ key, record }) => ({
-      key: Uint8Array.from(key),
-      record: Uint8Array.from(record),
-    })),
-    ...(page.scannedTo === undefined ? {} : { scannedTo: Uint8Array.from(page.scannedTo) }),
-    ...(page.momentMs === undefined ? {} : { momentMs: page.momentMs }),
-    ...(page.digest === undefined ? {} : { digest: Uint8Array.from(page.digest) }),
-    corrupt: page.corrupt.map((key) => Uint8Array.from(key)),
-  };
+/** A deep copy of plain data. It is several times as fast as `structuredClone`. */
+function copyOf<T>(value: T): T {
+  if (typeof value !== 'object' || value === null) return value;
+  if (value instanceof Uint8Array) return new Uint8Array(value) as T;
+  if (Array.isArray(value)) return value.map(copyOf) as T;
+  if (value.constructor !== Object) return structuredClone(value);
+  const copy = { ...value };
+  for (const name in copy) if (typeof copy[name] === 'object') copy[name] = copyOf(copy[name]);
+  return copy;
 }
 
 function failureOf({ code, message, sent }: NoAnswer): ReplicaFailure {

@@ -59,14 +59,33 @@ export function createPlacement(
   const ordered = [...members].sort((a, b) => (a.id < b.id ? -1 : a.id > b.id ? 1 : 0));
   const replicas = Math.min(replicationFactor, ordered.length);
   const name = JSON.stringify([replicas, ordered.map(({ id, seat = id, zone }) => [seat, zone])]);
-  const preference =
-    recent.get(name) ??
-    Array.from({ length: PARTITIONS }, (_, partition) =>
-      preferenceList(ordered, replicas, partition),
-    );
-  if (recent.size >= MAX_RECENT) recent.clear();
+  const preference = recent.get(name) ?? preferenceLists(ordered, replicas);
+  if (recent.size >= MAX_RECENT && !recent.has(name)) recent.clear();
   recent.set(name, preference);
   return { version, members: ordered, replicas, preference };
+}
+
+/** Maps the list of each partition. `convert` is called once for a list that partitions share. */
+export function mapShared<From extends object, To>(
+  lists: readonly From[],
+  convert: (list: From) => To,
+): To[] {
+  const converted = new Map<From, To>();
+  return lists.map((list) => {
+    if (!converted.has(list)) converted.set(list, convert(list));
+    return converted.get(list) as To;
+  });
+}
+
+/** A small cluster has few different lists, so partitions share those that are equal. */
+function preferenceLists(members: readonly Member[], replicas: number): number[][] {
+  const shared = new Map<string, number[]>();
+  return Array.from({ length: PARTITIONS }, (_, partition) => {
+    const list = preferenceList(members, replicas, partition);
+    const name = list.join();
+    if (!shared.has(name)) shared.set(name, list);
+    return shared.get(name) as number[];
+  });
 }
 
 function preferenceList(members: readonly Member[], replicas: number, partition: number): number[] {

@@ -1,6 +1,6 @@
 import { majority } from '../quorums/consistency.js';
 import { addPartition, emptyPartitionSet, type PartitionSet } from './partition-set.js';
-import type { Placement } from './placement.js';
+import { mapShared, type Placement } from './placement.js';
 
 /** The partitions of a node that have the same other replicas. */
 export interface ReplicaGroup {
@@ -16,9 +16,9 @@ export function replicaGroups(placement: Placement, nodeId: string): readonly Re
   const { members, preference } = placement;
   const zone = members.find(({ id }) => id === nodeId)?.zone;
   const groups = new Map<string, ReplicaGroup>();
-  for (const [partition, list] of preference.entries()) {
+  const groupOf = mapShared(preference, (list) => {
     const replicas = list.map((index) => members[index] as (typeof members)[number]);
-    if (!replicas.some(({ id }) => id === nodeId)) continue;
+    if (!replicas.some(({ id }) => id === nodeId)) return undefined;
     const others = replicas.filter(({ id }) => id !== nodeId);
     const ids = others.map(({ id }) => id).sort();
     const name = ids.join(' ');
@@ -28,7 +28,10 @@ export function replicaGroups(placement: Placement, nodeId: string): readonly Re
       group = { partitions: emptyPartitionSet(), others: ids, zoneOthers };
       groups.set(name, group);
     }
-    addPartition(group.partitions, partition);
+    return group;
+  });
+  for (const [partition, group] of groupOf.entries()) {
+    if (group !== undefined) addPartition(group.partitions, partition);
   }
   return [...groups.values()];
 }

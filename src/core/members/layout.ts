@@ -12,8 +12,9 @@ export class Layout {
   readonly voters: readonly string[];
   readonly isChanging: boolean;
   readonly #working: ReadonlySet<string>;
-  readonly #before: readonly Member[][];
-  readonly #next: readonly Member[][];
+  readonly #present: (readonly Member[])[];
+  readonly #before: (readonly Member[])[];
+  readonly #next: (readonly Member[])[];
 
   constructor(readonly list: MemberList) {
     const { members, replication, moved, next, before, lost } = list;
@@ -28,6 +29,7 @@ export class Layout {
     this.voters = ids.filter((id) => !lost.includes(id)).sort();
     this.isChanging = (next ?? before) !== undefined;
     this.#working = new Set(idsOf(this.nodes).filter((id) => !lost.includes(id)));
+    this.#present = replicasBy(list);
     this.#before = before === undefined ? [] : replicasBy(before);
     this.#next = next === undefined ? [] : replicasBy(next);
   }
@@ -42,9 +44,8 @@ export class Layout {
     return this.has(nodeId) && !this.list.absent.includes(nodeId);
   }
 
-  replicasOf(partition: number): Member[] {
-    const { preference, members } = this.placement;
-    return (preference[partition] ?? []).map((at) => members[at] as Member);
+  replicasOf(partition: number): readonly Member[] {
+    return this.#present[partition] ?? [];
   }
 
   /** The replicas before the switch. Empty unless the partition {@link isMoving}. */

@@ -94,11 +94,11 @@ export function endangeredBy(layout: Layout, lost: readonly string[]): number[] 
 export function describeChange(list: MemberList): string {
   const [from, to] = [list.before ?? list, list.next ?? list];
   if (from === to) return '';
-  const held = idsOf(replicasBy(to).flat());
   const parts = to.members.flatMap(({ id, zone }) => {
     const was = from.members.find((member) => member.id === id);
     if (was !== undefined) return was.zone === zone ? [] : `${id} moves to zone ${zone}`;
-    return `${id} joins with ${held.filter((one) => one === id).length} of ${PARTITIONS} partitions`;
+    const held = replicasBy(to).filter((set) => set.some((member) => member.id === id));
+    return `${id} joins with ${held.length} of ${PARTITIONS} partitions`;
   });
   for (const { id } of from.members)
     if (!idsOf(to.members).includes(id)) parts.push(`${id} leaves`);

@@ -1,4 +1,4 @@
-import { createPlacement, PARTITIONS, type Member } from '../cluster/placement.js';
+import { createPlacement, mapShared, PARTITIONS, type Member } from '../cluster/placement.js';
 import { majority } from '../quorums/consistency.js';
 
 /** What decides where keys are placed. */
@@ -44,9 +44,11 @@ export function idsOf(members: readonly Member[]): string[] {
 }
 
 /** The replicas of each partition. */
-export function replicasBy({ members, replication }: Roster): Member[][] {
+export function replicasBy({ members, replication }: Roster): (readonly Member[])[] {
   const placement = createPlacement(members, replication);
-  return placement.preference.map((list) => list.map((at) => placement.members[at] as Member));
+  return mapShared(placement.preference, (list) =>
+    list.map((at) => placement.members[at] as Member),
+  );
 }
 
 /** So many of `count` that every majority has one of them: 2 of 3, 3 of 5. */
@@ -63,7 +65,7 @@ export function stepAfter(list: MemberList): MemberList {
     const hasLost = members.some(({ id }) => lost.includes(id));
     return hasLost ? withoutLost(final) : { ...final, absent: [], lost: [] };
   }
-  const [from, to] = [list, next].map((roster) => replicasBy(roster).map(nameOfSet));
+  const [from, to] = [list, next].map((roster) => mapShared(replicasBy(roster), nameOfSet));
   return {
     ...list,
     ...next,

@@ -2,7 +2,6 @@ import { partitionSetOf } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isEqualized } from '../../core/members/arrivals.js';
 import type { Layout } from '../../core/members/layout.js';
-import { idsOf } from '../../core/members/member-list.js';
 import { isSource } from '../../core/members/places.js';
 import { isAtOrBelow } from '../../core/records/horizon.js';
 import { compareRecords, versionOf } from '../../core/records/record.js';
@@ -25,8 +24,8 @@ const MAX_NOTED = 4_096;
  */
 export class Equalizer {
   #signal: AbortSignal | undefined;
-  /** The sources that have been read, as `partition node`. */
-  readonly #read = new Set<string>();
+  /** The partitions that have been read, by source. */
+  readonly #read = new Map<string, Set<number>>();
 
   constructor(
     private readonly ports: MemberPorts,
@@ -45,8 +44,10 @@ export class Equalizer {
     const unread: string[] = [];
     for (const { id } of layout.nodes) {
       const source = peerOf(id);
+      const read = this.#read.get(id) ?? new Set();
+      this.#read.set(id, read);
       const open = moving.filter(
-        (at) => idsOf(layout.formerOf(at)).includes(id) && !this.#read.has(`${at} ${id}`),
+        (at) => !read.has(at) && layout.formerOf(at).some((former) => former.id === id),
       );
       if (source === undefined || open.length === 0) continue;
       const able = open.filter((at) => isSource(reports.get(id)?.places[at]));
@@ -54,7 +55,7 @@ export class Equalizer {
         able.length === 0
           ? []
           : await untilAborted(this.#pull(layout, source, able, signal), signal);
-      for (const partition of taken) this.#read.add(`${partition} ${id}`);
+      for (const partition of taken) read.add(partition);
       if (taken.length < open.length) unread.push(id);
     }
     const isDone = moving.every((partition) =>
@@ -62,7 +63,7 @@ export class Equalizer {
         layout,
         partition,
         nodeId,
-        hasRead: (id) => this.#read.has(`${partition} ${id}`),
+        hasRead: (id) => this.#read.get(id)?.has(partition) === true,
         placeOf: (id) => reports.get(id)?.places[partition],
       }),
     );

@@ -3,7 +3,7 @@ import type { Layout } from '../../core/members/layout.js';
 import type { ListVotes } from '../../core/members/list-vote.js';
 import { describeChange } from '../../core/members/member-change.js';
 import { idsOf, stepAfter } from '../../core/members/member-list.js';
-import { isUnfilled, type Place } from '../../core/members/places.js';
+import { isUnfilled } from '../../core/members/places.js';
 import type { MemberReport } from '../../io/member-asks.js';
 import { untilAborted, type Part } from '../loop.js';
 import { Signal } from '../signal.js';
@@ -142,16 +142,21 @@ export class Growth implements Part {
   report(): MemberReport {
     const { replica, quarantined, busy, needsSeeds } = this.ports;
     const { list, trees } = replica;
-    const count = (matches: (place: Place) => boolean): number =>
-      list.partitions(matches).reduce((sum, at) => sum + Math.max(trees.counts(at).records, 0), 0);
+    let held = 0;
+    let copied = 0;
+    list.places.forEach((place, partition) => {
+      const records = Math.max(trees.counts(partition).records, 0);
+      if (place === 'held') held += records;
+      else if (place === 'ahead' || isUnfilled(place)) copied += records;
+    });
     return {
       places: replica.connected ? list.places : [],
       obstacle: this.#unfitness() || this.#obstacle,
       isQuarantined: quarantined(),
       isBusy: busy(),
       needsSeeds,
-      held: count((place) => place === 'held'),
-      copied: count((place) => place === 'ahead' || isUnfilled(place)),
+      held,
+      copied,
     };
   }
 

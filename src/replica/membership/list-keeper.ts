@@ -7,12 +7,7 @@ import {
   type ListBallot,
   type ListVotes,
 } from '../../core/members/list-vote.js';
-import {
-  descendsFrom,
-  EVERY_PARTITION,
-  firstList,
-  type MemberList,
-} from '../../core/members/member-list.js';
+import { descendsFrom, firstList, type MemberList } from '../../core/members/member-list.js';
 import { isUnfilled, placesAfter, placesOf, type Place } from '../../core/members/places.js';
 import type { ChangeBuffer } from '../commit/change-buffer.js';
 import type { GroupCommit } from '../commit/group-commit.js';
@@ -106,9 +101,10 @@ export class ListKeeper {
   }
 
   partitions(matches: (place: Place, partition: number) => boolean): number[] {
-    return EVERY_PARTITION.filter((partition) =>
-      matches(this.places[partition] as Place, partition),
-    );
+    const { places } = this.#stored;
+    const found: number[] = [];
+    for (let at = 0; at < places.length; at++) if (matches(places[at] as Place, at)) found.push(at);
+    return found;
   }
 
   /** Goes by a chosen list, if it is later than the own one. Rejects with a KvError. */
