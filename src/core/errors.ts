@@ -33,7 +33,7 @@ export const ERROR_CODES = {
   UNAVAILABLE: {
     retryable: true,
     advice:
-      'The node cannot be reached or is stopping. Check that it runs and that the endpoints name it.',
+      'The node cannot serve this now; the message says why. If it cannot be reached, check that it runs and that the endpoints name it.',
   },
   TIMED_OUT: {
     retryable: true,
