@@ -167,6 +167,16 @@ describe('a member that was declared dead', () => {
     expect(await cluster.held('n3', 'k')).toBe('v');
   });
 
+  test('is named by a later finalize with the reason for its absence', async () => {
+    const cluster = await upgraded('n1', 'n2');
+    await cluster.stop('n3');
+    await finalize(cluster, 'n3');
+    await restart(cluster, 'n1');
+    expect(await finalize(cluster)).toMatch(/without n3 \(not connected\)$/);
+    await restart(cluster, 'n3', EARLIER);
+    expect(await finalize(cluster)).toMatch(/without n3 \(.*; upgrade n3\)$/);
+  });
+
   test('must be a member, must be away, and must leave enough others', async () => {
     const cluster = await upgraded('n1');
     expect(await finalize(cluster, 'n9')).toMatch(/^INVALID_ARGUMENT.*none of the members/);

@@ -36,12 +36,6 @@ const MAX_PAUSE_MS = 1_000;
  */
 const STRANGER_PAUSE_MS = 5_000;
 
-const NOT_INTRODUCED: ReplicaFailure = {
-  kind: 'unreachable',
-  code: 'UNAVAILABLE',
-  message: 'not introduced yet',
-};
-
 /** Requests that are allowed before it is known whether the other node has lost data. */
 const BEFORE_INTRODUCTION: ReadonlySet<AskKind> = new Set([
   'introduce',
@@ -173,21 +167,23 @@ export class IntroducedPeer implements Peer {
 
   apply(call: ApplyCall, slot: number): void {
     if (this.#incarnation !== undefined) this.#peer.apply(call, slot);
-    else this.#ports.timers.turn(() => call.onApplied(slot, NOT_INTRODUCED));
+    else this.#ports.timers.turn(() => call.onApplied(slot, this.#unusable()));
   }
 
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
     if (this.#incarnation !== undefined) this.#peer.read(call, slot, part);
-    else this.#ports.timers.turn(() => call.onRead(slot, NOT_INTRODUCED));
+    else this.#ports.timers.turn(() => call.onRead(slot, this.#unusable()));
   }
 
   prepare(call: PrepareCall, slot: number): void {
     if (this.#incarnation !== undefined) this.#peer.prepare(call, slot);
-    else this.#ports.timers.turn(() => call.onPrepared(slot, NOT_INTRODUCED));
+    else this.#ports.timers.turn(() => call.onPrepared(slot, this.#unusable()));
   }
 
   async scan(request: ReplicaScan, deadlineMs: number): Promise<ReplicaPage | ReplicaFailure> {
-    return this.#incarnation !== undefined ? this.#peer.scan(request, deadlineMs) : NOT_INTRODUCED;
+    return this.#incarnation !== undefined
+      ? this.#peer.scan(request, deadlineMs)
+      : this.#unusable();
   }
 
   ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure> {
@@ -199,7 +195,7 @@ export class IntroducedPeer implements Peer {
     request: AskRequest<K>,
     deadlineMs: number,
   ): Promise<AskReply<K> | ReplicaFailure> {
-    if (this.#incarnation === undefined && !BEFORE_INTRODUCTION.has(kind)) return NOT_INTRODUCED;
+    if (this.#incarnation === undefined && !BEFORE_INTRODUCTION.has(kind)) return this.#unusable();
     return this.#peer.ask(kind, request, deadlineMs);
   }
 
@@ -329,6 +325,12 @@ export class IntroducedPeer implements Peer {
     memory.learn(this.nodeId, incarnation, reply.commitCounter);
     // Another node may have reported a later incarnation meanwhile.
     return this.#isOutlived(incarnation) ? undefined : incarnation;
+  }
+
+  /** The answer to a request that is not sent, because the other is not introduced. */
+  #unusable(): ReplicaFailure {
+    const state = this.#peer.connected ? 'not known to serve yet' : 'not connected';
+    return { kind: 'unreachable', code: 'UNAVAILABLE', message: this.refusal?.message ?? state };
   }
 
   #judge(appearance: Omit<Appearance, 'nodeId'>): Verdict {
