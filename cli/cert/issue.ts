@@ -67,7 +67,8 @@ interface Party {
   readonly key: KeyObject;
 }
 
-async function sign(
+/** Makes a certificate for the key of `subject`. */
+export async function sign(
   subject: Party,
   issuer: Party,
   validity: Validity,
@@ -91,7 +92,7 @@ async function sign(
   return { key: subject.key, certificate: new X509Certificate(certificate.toString('pem')) };
 }
 
-function newKey(): KeyObject {
+export function newKey(): KeyObject {
   return generateKeyPairSync('ec', { namedCurve: ALGORITHM.namedCurve }).privateKey;
 }
 
@@ -101,6 +102,6 @@ function publicKeyOf({ key }: Party): x509.PublicKey {
   );
 }
 
-function subjectOf({ certificate }: Certified): x509.Name {
+export function subjectOf({ certificate }: Certified): x509.Name {
   return new x509.X509Certificate(certificate.toString()).subjectName;
 }

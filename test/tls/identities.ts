@@ -1,10 +1,15 @@
+import { randomUUID } from 'node:crypto';
 import { pemOf } from '../../cli/cert/ca-folder.js';
 import {
   issue,
   issueAuthority,
+  newKey,
+  sign,
+  subjectOf,
   type CertificateRequest,
   type Certified,
 } from '../../cli/cert/issue.js';
+import * as x509 from '@peculiar/x509';
 import type { Validity } from '../../src/wire/tls/certificate.js';
 
 export const DAY_MS = 86_400_000;
@@ -20,10 +25,23 @@ export interface IdentityOptions extends Partial<CertificateRequest> {
 
 /** A CA of the cluster `test`, which also issues what `kvctl cert` would not. */
 export class TestCa {
-  private constructor(readonly own: Certified) {}
+  private constructor(
+    readonly own: Certified,
+    private readonly issuers: readonly TestCa[] = [],
+  ) {}
 
   static async create(): Promise<TestCa> {
     return new TestCa(await issueAuthority('test', days(-100, 1_000)));
+  }
+
+  /** A CA that may have others below it. With `renewed`, it has the key and name of that one. */
+  static async ofCompany(issuer?: TestCa, validity = days(-100, 1_000), renewed?: TestCa) {
+    const partyOf = (ca?: TestCa) => ca && { name: subjectOf(ca.own), key: ca.own.key };
+    const self = partyOf(renewed) ?? { name: new x509.Name(`CN=${randomUUID()}`), key: newKey() };
+    const own = await sign(self, partyOf(issuer) ?? self, validity, [
+      new x509.BasicConstraintsExtension(true, undefined, true),
+    ]);
+    return new TestCa(own, issuer && [issuer, ...issuer.issuers]);
   }
 
   /** The text of an identity file. By default it is valid since yesterday. */
@@ -37,7 +55,7 @@ export class TestCa {
     });
     return pemOf(
       certified,
-      [options.alsoTrusts, this].flatMap((ca) => ca?.own.certificate ?? []),
+      [options.alsoTrusts, this, ...this.issuers].flatMap((ca) => ca?.own.certificate ?? []),
     );
   }
 }

@@ -80,7 +80,10 @@ export function parseIdentity(text: string): Identity {
   if (keys.length > 1) throw new Error('it has more than one private key');
   const holder = holderOf(certificate);
   if (holder === undefined) throw new Error(`its certificate must have ${URI_RULE}`);
-  const authorities = certificates.filter(({ ca }) => ca);
+  // A bundle may still have the earlier certificate of a renewed CA. The one that ends last counts.
+  const authorities = certificates
+    .filter(({ ca }) => ca)
+    .sort((a, b) => validityOf(b).notAfterMs - validityOf(a).notAfterMs);
   const roots = authorities.filter((each) => isSignedBy(each, each));
   const issuers = issuersOf(certificate, authorities, roots);
   const tlsOptions = (): SecureContextOptions => ({
