@@ -1,7 +1,7 @@
 import { spawn, type ChildProcess } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
 import { closeSync, mkdirSync, openSync, renameSync, statSync } from 'node:fs';
-import { createServer } from 'node:net';
+import { connect, createServer } from 'node:net';
 import { fileURLToPath } from 'node:url';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { identityFile, logFile, serveArguments, type Layout, type NodePlace } from './layout.js';
@@ -100,6 +100,17 @@ export async function killProcess(identity: ProcessIdentity): Promise<'killed' |
 export async function findTakenPort(places: readonly NodePlace[]): Promise<NodePlace | undefined> {
   const taken = await Promise.all(places.map(isTaken));
   return places.find((_, index) => taken[index]);
+}
+
+/** Whether a process accepts connections there. */
+export function isListening({ host, port }: Pick<NodePlace, 'host' | 'port'>): Promise<boolean> {
+  return new Promise((resolve) => {
+    const socket = connect(port, host, () => {
+      socket.destroy();
+      resolve(true);
+    });
+    socket.once('error', () => resolve(false));
+  });
 }
 
 function isTaken({ host, port }: NodePlace): Promise<boolean> {

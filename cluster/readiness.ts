@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { logFile, placesOf } from './layout.js';
 import { LogReader } from './log-reader.js';
-import type { StartedNode } from './node-process.js';
+import { isListening, type StartedNode } from './node-process.js';
 import { notServing, unreadyReason, viewNodes, type NodeView } from './node-view.js';
 import { Problem } from './problem.js';
 import { Progress } from './progress.js';
@@ -9,7 +9,7 @@ import type { ClusterState } from './state.js';
 import type { Workplace } from './workplace.js';
 
 const READY_WITHIN_MS = 60_000;
-const LOOK_EVERY_MS = 100;
+const LOOK_EVERY_MS = 200;
 const SHOWN_LOG_LINES = 15;
 
 /**
@@ -29,6 +29,14 @@ export async function waitUntilReady(
         ({ child }) => child.exitCode !== null || child.signalCode !== null,
       );
       if (dead !== undefined) throw diedAtStart(dead, at);
+      // A view costs each node a connection and two calls, which its clients notice. So no node is
+      // asked while one does not even listen.
+      const listening = await Promise.all(started.map(({ place }) => isListening(place)));
+      if (listening.includes(false) && performance.now() <= giveUpAtMs) {
+        progress.show(started.map(({ place }) => `${place.id} starting`).join(' · '));
+        await sleep(LOOK_EVERY_MS);
+        continue;
+      }
       const views = await viewNodes(state, placesOf(state));
       const waiting = views
         .filter((view) => view.process === 'running')
