@@ -11,7 +11,7 @@ import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { eventually, freePorts } from '../integration/processes.js';
 import { answerFactsOf } from './answer-facts.js';
 import { contentsOf, keyOfLine, readOneByOne } from './contents.js';
-import { pathOfReleased, readReleased, RELEASES, ROOT } from './releases.js';
+import { pathOfReleased, readReleased, RECORDINGS, RELEASES, ROOT } from './releases.js';
 import { ReleasedWire } from './wire-form.js';
 
 const IDS = ['n1', 'n2', 'n3'];
@@ -25,7 +25,7 @@ interface ReleasedSdkProgram {
   useReleasedSdk(this: void, endpoints: string): Promise<void>;
 }
 
-describe.each(RELEASES)('the data folders that three nodes of release %s left', (release) => {
+describe.each(RECORDINGS)('the data folders that three nodes of %s left', (release) => {
   const expected = readReleased(release, 'contents.txt').trimEnd().split('\n');
   let folder: string;
   let nodes: RunningNode[];
@@ -107,6 +107,8 @@ describe.each(RELEASES)('the data folders that three nodes of release %s left', 
       undefined,
     ]);
   });
+
+  if (!RELEASES.includes(release)) return;
 
   test("serve that release's SDK program, run with today's SDK", async () => {
     const program = new URL(`${release}/sdk.js`, import.meta.url).href;

@@ -13,7 +13,7 @@ import { ReleasedCluster } from './released-cluster.js';
 const YEARS_MS = 3_650 * 86_400_000;
 /** A horizon stays two minutes behind the clock, and is looked for once a minute. */
 const HORIZONS_WITHIN_MS = 600_000;
-/** The families of entries of a data folder of format 4 (src/replica/store/layout.ts). */
+/** The families of entries of a data folder (src/replica/store/layout.ts). */
 const FAMILIES = { meta: 1, records: 2, promises: 3, hints: 4, segments: 5, fences: 6 };
 
 /**
@@ -34,13 +34,16 @@ export async function recordFolders(checkout: string, target: string): Promise<v
       writeFileSync(join(target, 'contents.txt'), `${contents.join('\n')}\n`);
     }
     await requireAllFamilies(['n1', 'n2', 'n3'].map((id) => join(folder, id)));
-    // LevelDB's own log names the folder that it ran in.
-    const without = ['LOG', 'LOG.old', 'LOCK'].map((file) => `--exclude=${file}`);
-    const archive = join(target, 'folders.tar.gz');
-    execFileSync('tar', ['-C', folder, ...without, '-czf', archive, 'n1', 'n2', 'n3']);
+    archiveFolders(folder, ['n1', 'n2', 'n3'], join(target, 'folders.tar.gz'));
   } finally {
     rmSync(folder, { recursive: true, force: true });
   }
+}
+
+export function archiveFolders(parent: string, ids: readonly string[], archive: string): void {
+  // LevelDB's own log names the folder that it ran in.
+  const without = ['LOG', 'LOG.old', 'LOCK'].map((file) => `--exclude=${file}`);
+  execFileSync('tar', ['-C', parent, ...without, '-czf', archive, ...ids]);
 }
 
 function numbered(prefix: string, count: number): [string, string][] {
@@ -64,7 +67,7 @@ async function fill(sdk: typeof Sdk, cluster: ReleasedCluster): Promise<void> {
 async function liveOn(sdk: typeof Sdk, cluster: ReleasedCluster, folder: string): Promise<void> {
   await eventually(
     'fences move',
-    () => cluster.nodes.some(({ log }) => log.includes('partitions moved')),
+    () => cluster.nodes.some(({ log }) => log.includes('horizon.moved')),
     HORIZONS_WITHIN_MS,
   );
   for (const [id, signal] of [

@@ -26,7 +26,7 @@ export async function tapRelease(checkout: string, sdkProgram: string): Promise<
     await kvctl('bench', '--workload', 'A', '--records', '200', '--operations', '1000');
     await eventually(
       'fences move',
-      () => cluster.nodes.some(({ log }) => log.includes('partitions moved')),
+      () => cluster.nodes.some(({ log }) => log.includes('horizon.moved')),
       HORIZONS_WITHIN_MS,
     );
     console.error(`Fences moved after ${Math.round((performance.now() - from) / 1_000)} s.`);

@@ -1,6 +1,7 @@
-// Usage: node dist/test/released/record.js CHECKOUT
+// Usage: node dist/test/released/record.js CHECKOUT [format-N]
 //
 // Writes down what the users of a release rely on. CHECKOUT is the repository at its commit, with its packages and built.
+// With a second argument it records only data folders, under that name.
 import { copyFileSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
@@ -9,6 +10,7 @@ import { lastingAnswersOf } from './answer-facts.js';
 import { examplesOf, writeExchanges } from './exchanges.js';
 import { recordFolders } from './record-folders.js';
 import { rareExchanges } from './rare-exchanges.js';
+import { recordSecured } from './record-secured.js';
 import { tapRelease } from './record-wire.js';
 import { ReleasedCluster } from './released-cluster.js';
 import { FIXTURES } from './releases.js';
@@ -27,8 +29,15 @@ const checkout = resolve(process.argv[2] ?? '.');
 const { version } = JSON.parse(readFileSync(join(checkout, 'package.json'), 'utf8')) as {
   version: string;
 };
-const folder = join(FIXTURES, version);
+const format = process.argv[3];
+const folder = join(FIXTURES, format ?? version);
 mkdirSync(folder, { recursive: true });
+
+await recordSecured(checkout, folder);
+if (format !== undefined) {
+  await recordFolders(checkout, folder);
+  process.exit();
+}
 
 const proto = join(checkout, 'proto', 'quorate.proto');
 copyFileSync(proto, join(folder, 'quorate.proto'));

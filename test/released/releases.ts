@@ -6,10 +6,13 @@ import { fileURLToPath, pathToFileURL } from 'node:url';
 export const ROOT = fileURLToPath(new URL('../../../', import.meta.url));
 export const FIXTURES = join(ROOT, 'test', 'released');
 
-/** Every release whose users we still have; each has a folder of what it said and wrote. */
-export const RELEASES: readonly string[] = readdirSync(FIXTURES, { withFileTypes: true })
+/** Each has data folders: of a release, or of a format that is not released yet. */
+export const RECORDINGS: readonly string[] = readdirSync(FIXTURES, { withFileTypes: true })
   .filter((entry) => entry.isDirectory())
   .map(({ name }) => name);
+
+/** Every release whose users we still have; each has a folder of what it said and wrote. */
+export const RELEASES = RECORDINGS.filter((name) => !name.startsWith('format-'));
 
 export function pathOfReleased(release: string, file: string): string {
   return join(FIXTURES, release, file);

@@ -1,0 +1,40 @@
+import { execFile } from 'node:child_process';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { eventually, freePorts, NodeProcess } from '../integration/processes.js';
+import { kvctlOf } from './checkout.js';
+import { archiveFolders } from './record-folders.js';
+
+/**
+ * Writes `secured.tar.gz`: the folder of a node with an identity, a role, a revocation and a changed
+ * member list. The node is alone, because it would look for others at their recorded addresses.
+ */
+export async function recordSecured(checkout: string, target: string): Promise<void> {
+  const cwd = mkdtempSync(join(tmpdir(), 'quorate-record-'));
+  const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
+  const flags = ['--identity', join(cwd, 'test/n1.pem'), '--data', join(cwd, 'n1')];
+  const node = new NodeProcess('n1', endpoint, flags, kvctlOf(checkout));
+  const kvctl = (line: string) =>
+    promisify(execFile)(process.execPath, [node.program, ...line.split(' ')], { cwd });
+  try {
+    // OpenSSL goes by the clock of the machine, which is years ahead of the recording.
+    await kvctl(`cert init test --members n1=${endpoint} --valid-for 3650d`);
+    node.launch();
+    await eventually('it is finalized', () => node.log.includes('the cluster is finalized'));
+    for (const line of [
+      'put orders/1 kept',
+      'cluster zone n1 moved',
+      'role set orders --read orders/',
+      'revoke thief',
+    ]) {
+      await kvctl(`${line} --identity test/admin.pem --endpoints ${endpoint}`);
+    }
+    await node.stop();
+    archiveFolders(cwd, ['n1'], join(target, 'secured.tar.gz'));
+  } finally {
+    await node.stop('SIGKILL');
+    rmSync(cwd, { recursive: true, force: true });
+  }
+}
