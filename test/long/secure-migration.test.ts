@@ -1,4 +1,6 @@
+import { execFile } from 'node:child_process';
 import { join } from 'node:path';
+import { promisify } from 'node:util';
 import { expect, test } from 'vitest';
 import { CaFolder } from '../../cli/cert/ca-folder.js';
 import { parseSetting } from '../../cli/serve/config.js';
@@ -23,8 +25,8 @@ test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no
       () => undefined,
     );
 
-  async function restartAll(stage: Stage, load: Load): Promise<void> {
-    for (const node of cluster.nodes) {
+  async function restart(stage: Stage, load: Load, nodes = cluster.nodes): Promise<void> {
+    for (const node of nodes) {
       expect(await node.stop()).toBe(0);
       node.program = stage === 'released' ? kvctlOf(checkout) : KVCTL;
       const secure = `--identity '${join(folder, `${node.id}.pem`)}'`;
@@ -47,13 +49,20 @@ test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no
   }
 
   await using plain = new Load(await released.connect({ endpoints: cluster.endpoints }), 'plain');
-  await restartAll('mixed', plain);
+  await restart('mixed', plain, cluster.nodes.slice(0, 2));
+  for (const line of ['role set orders --read orders/', 'revoke admin']) {
+    const flags = ['--identity', admin, '--endpoints', cluster.endpoints.join(',')];
+    await expect(
+      promisify(execFile)(process.execPath, [KVCTL, ...line.split(' '), ...flags]),
+    ).rejects.toThrow('the release on n3 would ignore roles and revocations');
+  }
+  await restart('mixed', plain, cluster.nodes.slice(2));
   await using trial = new Load(await today.connect({ identity: admin }), 'trial');
   await trial.goesOn();
   await trial[Symbol.asyncDispose]();
-  await restartAll('released', plain);
+  await restart('released', plain);
 
-  await restartAll('mixed', plain);
+  await restart('mixed', plain);
   await using secured = new Load(await today.connect({ identity: admin }), 'secured');
   await plain[Symbol.asyncDispose]();
   for (const node of cluster.nodes) {
@@ -62,7 +71,7 @@ test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no
       async () => (await statusOf(node))?.identity?.plainClients.length === 0,
     );
   }
-  await restartAll('secure', secured);
+  await restart('secure', secured);
 
   expect([plain, trial, secured].flatMap(({ failures }) => failures)).toEqual([]);
   await expect(

@@ -1,9 +1,9 @@
-import { createConnection } from 'node:net';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { sharedBytesCodec } from '../../../cli/bench/bench-run.js';
 import { CaFolder } from '../../../cli/cert/ca-folder.js';
 import { parseSetting } from '../../../cli/serve/config.js';
+import { isListening } from '../../../cluster/node-process.js';
 import { connect, type Kv } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
@@ -52,7 +52,7 @@ export class QuorateCluster {
     await Promise.all(endpoints.map((_, at) => cluster.#ready(at)));
     cluster.#kv = await connect({
       endpoints,
-      identity: cluster.#identityOf('admin'),
+      identity: cluster.identityOf('admin'),
       codec: sharedBytesCodec,
     });
     return cluster;
@@ -82,7 +82,7 @@ export class QuorateCluster {
   }
 
   /** Empty without TLS. */
-  #identityOf(name: string): string {
+  identityOf(name: string): string {
     return this.options.secure === true ? join(this.folder, `${name}.pem`) : '';
   }
 
@@ -98,7 +98,7 @@ export class QuorateCluster {
       node: id,
       cluster: 'speed',
       members: this.#members().join(','),
-      identity: this.#identityOf(id),
+      identity: this.identityOf(id),
       replication: `${Math.min(3, this.options.size)}`,
       data: join(this.folder, id),
       'log-level': 'error',
@@ -116,11 +116,11 @@ export class QuorateCluster {
     // Only then a client: one that has failed to connect once waits a second before it tries again.
     await eventually(
       `n${at + 1} listens`,
-      () => listens(this.endpoints[at] as string),
+      () => isListening({ host: '127.0.0.1', port: Number(this.endpoints[at]?.split(':')[1]) }),
       READY_WITHIN_MS,
     );
     const identity =
-      this.options.secure === true ? new IdentitySource(this.#identityOf('admin')) : undefined;
+      this.options.secure === true ? new IdentitySource(this.identityOf('admin')) : undefined;
     const client = openUnaryClient(this.endpoints[at] as string, { timeoutMs: 1_000, identity });
     const isReady = async () => {
       try {
@@ -140,16 +140,4 @@ export class QuorateCluster {
       client.close();
     }
   }
-}
-
-function listens(endpoint: string): Promise<boolean> {
-  const [host, port] = endpoint.split(':');
-  return new Promise((resolve) => {
-    const socket = createConnection({ host: host as string, port: Number(port) });
-    const settle = (isOpen: boolean) => {
-      socket.destroy();
-      resolve(isOpen);
-    };
-    socket.once('connect', () => settle(true)).once('error', () => settle(false));
-  });
 }
