@@ -42,7 +42,10 @@ export class SimClient extends RecordedClient {
     const endpoints = this.stream.shuffled(shape.members).map((member) => member.address);
     while (this.kv === undefined) {
       try {
-        this.kv = await connectThrough({ endpoints, codec: textCodec }, ports);
+        this.kv = await connectThrough(
+          { endpoints, codec: textCodec, trace: defect?.trace },
+          ports,
+        );
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
         await this.pause(100);

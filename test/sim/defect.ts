@@ -3,6 +3,8 @@ import type { Node } from '../../src/node.js';
 import type { Linker } from '../../src/io/link.js';
 import type { Peer } from '../../src/io/peer.js';
 import type { StoreOpener } from '../../src/io/store.js';
+import type { TraceApi } from '../../src/client/options.js';
+import type { Observer } from '../../src/observe/observer.js';
 import type { SimProcess } from './process.js';
 
 /**
@@ -20,7 +22,10 @@ export interface Defect {
   /** A node that has just been put together: whatever of it can be reached may be changed. */
   node?(node: Node, process: SimProcess): void;
   /** A node's coordinator, as it serves clients. */
-  coordinator?(coordinator: NodeCoordinator): NodeCoordinator;
+  coordinator?(coordinator: NodeCoordinator, process: SimProcess): NodeCoordinator;
   /** The network, as an SDK sees it. */
   linker?(linker: Linker, process: SimProcess): Linker;
+  /** What records the spans of a node, and those of the SDKs. They must change nothing. */
+  observer?(process: SimProcess): Observer;
+  readonly trace?: TraceApi;
 }

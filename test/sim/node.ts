@@ -157,6 +157,7 @@ export class SimNode {
       timers: process.timers,
       random,
       log: logOf(process),
+      ...(defect?.observer && { observer: defect.observer(process) }),
       revocations: this.parts.hasAccess === true ? new Revocations() : undefined,
       opener: defect?.store?.(opener, process) ?? opener,
       peerTo: (member, events) => {
@@ -181,7 +182,7 @@ export class SimNode {
     const own = node.replica.features.knows.includes('add')
       ? node.coordinator
       : wrapCoordinator(node.coordinator, () => ({ options: { add: 0, isInTurn: false } }));
-    const coordinator = defect?.coordinator?.(own) ?? own;
+    const coordinator = defect?.coordinator?.(own, process) ?? own;
     const replica = defect?.replica?.(node.replica, process) ?? node.replica;
     const validator = {
       coordinator,
