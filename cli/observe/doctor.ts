@@ -1,7 +1,9 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
+import { MAX_TIMEOUT_MS } from '../../src/core/limits.js';
 import { reservedKey } from '../../src/core/reserved-keys.js';
+import type { SlowResponse } from '../../src/io/observations.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { EXIT } from '../exit-code.js';
 import { printable } from '../output/byte-text.js';
@@ -9,11 +11,13 @@ import { reportNodes } from '../output/node-reports.js';
 import { jsonText, note, writeData } from '../output/output.js';
 import { settingsOf, type Settings } from '../settings.js';
 import { findingsOf } from './findings.js';
-import { askEach, lookAgain, running, type Look } from './look.js';
+import { running } from './look.js';
 import { verdictOf, type Finding } from './verdict.js';
 
 const BETWEEN_LOOKS_MS = 1_000;
-const ANSWER_WITHIN_MS = 1_500;
+const ANSWER_WITHIN_MS = 3_000;
+/** On a machine that is short of CPU, kvctl starts slowly, and so does its side of a handshake. */
+const START_TIMES = 4;
 
 export interface Diagnosis {
   readonly verdict: string;
@@ -35,7 +39,8 @@ export function doctorCommand(): Command {
       const settings = settingsOf(command);
       const { output, timeoutMs } = settings;
       const isDefault = command.getOptionValueSourceWithGlobals('timeout') === 'default';
-      const statusTimeoutMs = isDefault ? ANSWER_WITHIN_MS : timeoutMs;
+      const patienceMs = Math.min(Math.round(START_TIMES * performance.now()), MAX_TIMEOUT_MS);
+      const statusTimeoutMs = isDefault ? Math.max(ANSWER_WITHIN_MS, patienceMs) : timeoutMs;
       const diagnosis = await diagnose({ ...settings, statusTimeoutMs }, options.probe);
       const { findings, notes } = diagnosis;
       if (findings.length > 0) {
@@ -50,27 +55,31 @@ export function doctorCommand(): Command {
 /** Looks at all members twice, a second apart. Rejects with UNAVAILABLE if no endpoint answers. */
 export async function diagnose(given: Settings, probes = false): Promise<Diagnosis> {
   const settings = { ...given, timeoutMs: given.statusTimeoutMs };
-  const pause = sleep(BETWEEN_LOOKS_MS);
-  const first = await reportNodes(settings).catch((cause: unknown) => {
+  const slow = new Map<string, SlowResponse | KvError>();
+  const probed = new Map<string, KvError | undefined>();
+  const { cluster, nodes } = await reportNodes(settings, async (client, { nodeId, load }) => {
+    const pause = sleep(BETWEEN_LOOKS_MS);
+    if (load) slow.set(nodeId, await client.slow().catch(asResult));
+    if (load && probes) probed.set(nodeId, await probe(client, nodeId).catch(asResult));
+    await pause;
+  }).catch((cause: unknown) => {
     if (!(cause instanceof KvError) || cause.code !== 'TIMED_OUT') throw cause;
     throw new KvError('UNAVAILABLE', cause.message, { cause });
   });
-  const [second, slow, failedProbes] = await Promise.all([
-    pause.then(() => lookAgain(settings, first)),
-    askEach(settings, first, (client) => client.slow()),
-    probes ? probeAll(settings, first) : [],
-  ]);
   const look = {
-    ...second,
-    nodes: second.nodes.map((node) => ({ ...node, slow: slow.answers.get(node.id) })),
+    cluster,
+    nodes: nodes.map((node) => {
+      const answer = slow.get(node.id);
+      return answer instanceof KvError ? node : { ...node, slow: answer };
+    }),
   };
   const notes = running(look)
     .filter(({ report }) => !report.load)
     .map(({ id, report }) => `${id} runs ${report.release}, which cannot tell about its load.`);
-  if ([...slow.failures.values()].some(({ code }) => code === 'FORBIDDEN')) {
+  if ([...slow.values()].some(isForbidden)) {
     notes.push('Hot keys and the addresses of clients are left out: they need the role admin.');
   }
-  const findings = [...findingsOf(look), ...failedProbes].map((each) => ({
+  const findings = [...findingsOf(look), ...failedProbes(probed)].map((each) => ({
     ...each,
     fails: each.fails ?? false,
   }));
@@ -86,11 +95,19 @@ export function diagnosisText({ verdict, findings }: Diagnosis): string {
   return `${[verdict, ...lines].map(printable).join('\n')}\n`;
 }
 
-async function probeAll(settings: Settings, look: Look): Promise<Finding[]> {
-  const nodes = running(look).filter(({ report }) => report.load);
-  const { failures } = await askEach(settings, { ...look, nodes }, probe);
-  return [...failures].map(([node, error]) => {
-    if (error.code === 'FORBIDDEN')
+function asResult(error: unknown): KvError {
+  if (error instanceof KvError) return error;
+  throw error;
+}
+
+function isForbidden(result: unknown): boolean {
+  return result instanceof KvError && result.code === 'FORBIDDEN';
+}
+
+function failedProbes(probed: Map<string, KvError | undefined>): Finding[] {
+  return [...probed].flatMap(([node, error]) => {
+    if (error === undefined) return [];
+    if (isForbidden(error))
       throw new KvError('FORBIDDEN', '--probe needs the right to write all keys');
     const sentence = `A request through ${node} failed: ${error.message}`;
     return { trouble: 'probe-failed', node, fails: true, sentence, advice: error.advice };
@@ -98,7 +115,7 @@ async function probeAll(settings: Settings, look: Look): Promise<Finding[]> {
 }
 
 /** Another probe may replace the key meanwhile, so the read asks for this version or a later one. */
-async function probe(client: UnaryClient, nodeId: string): Promise<void> {
+async function probe(client: UnaryClient, nodeId: string): Promise<undefined> {
   const key = reservedKey(`probe/${nodeId}`);
   const { version } = await client.put(key, Buffer.from('probe'), { ttlMs: 60_000 });
   await client.get(key, version && { minVersion: version });

@@ -1,6 +1,6 @@
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { loadFindings } from './load-findings.js';
-import { busyShare, running, type Look, type Running, type Seen } from './look.js';
+import { busyShare, lagMs, running, type Look, type Running, type Seen } from './look.js';
 import { heardAgoMs, reaches, witnessesOf, type Finding } from './verdict.js';
 
 const CLOCK_OFF_MS = 100;
@@ -44,7 +44,7 @@ function silence({ id, address, reason }: Seen, look: Look): Finding {
     return found(
       'no-connections',
       `${id} takes no new connections, but still works with ${witnesses} (${reason}).`,
-      'If its log says that too many files are open, raise LimitNOFILE. Else check the way to it.',
+      'If its log says that too many files are open, raise LimitNOFILE. Else check its disk, and the way to it.',
     );
   }
   if (reason.includes('connection refused')) {
@@ -125,7 +125,10 @@ function* links(node: Running, look: Look): Iterable<Finding> {
       };
     } else if (!reaches(node, peer.id)) {
       if ([node, peer].every(({ report }) => report.state === 'serving')) yield cut(node, peer);
-    } else if (node.id < peer.id && link.roundTripMs > SLOW_NETWORK_MS) {
+    } else if (
+      node.id < peer.id &&
+      link.roundTripMs > SLOW_NETWORK_MS + lagMs(node) + lagMs(peer)
+    ) {
       if ([node, peer].some((each) => (busyShare(each) ?? 0) > 0.8)) continue;
       yield {
         trouble: 'network-slow',

@@ -2,11 +2,11 @@ import type { LoadStatus } from '../../src/io/observations.js';
 import { meanMs, sum } from '../../src/observe/histogram.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { formatBytes, formatDuration, formatItems } from '../output/durations.js';
-import { lately, running, type Look, type Running } from './look.js';
-import type { Finding } from './verdict.js';
+import { lagMs, lately, running, type Look, type Running } from './look.js';
+import { diskHangs, type Finding } from './verdict.js';
 
 const SLOW_SYNC_MS = 50;
-const HUNG_SYNC_MS = 1_000;
+const LONG_COMMIT_MS = 1_000;
 const BLOCKED_MS = 500;
 /** The first key of an ordinary Zipf distribution stays below this share of all requests. */
 const HOT_SHARE = 0.15;
@@ -41,11 +41,17 @@ function* shedding({ id, report, before, slow }: Running): Iterable<Finding> {
 
 function* delays(node: Running, { disk, loop }: LoadStatus): Iterable<Finding> {
   const { id } = node;
-  const isHung = disk.committingMs > HUNG_SYNC_MS + loop.worstMs;
-  const syncMs = isHung ? disk.committingMs : meanMs(lately(node, (load) => [load.disk.sync]));
-  // A busy node notices late that a sync has ended, which is not the fault of the disk.
-  const lateMs = meanMs(lately(node, (load) => [load.loop.delay]));
-  if (syncMs - 2 * lateMs > SLOW_SYNC_MS) {
+  const isLong = disk.committingMs > LONG_COMMIT_MS + loop.worstMs;
+  const syncMs = isLong ? disk.committingMs : meanMs(lately(node, (load) => [load.disk.sync]));
+  if (diskHangs(node.report)) {
+    yield {
+      trouble: 'disk-hangs',
+      node: id,
+      fails: true,
+      sentence: `The disk of ${id} has not answered for ${formatDuration(syncMs)}. It takes no writes.`,
+      advice: 'Check the volume, and the log of the kernel.',
+    };
+  } else if (syncMs > SLOW_SYNC_MS + lagMs(node)) {
     yield {
       trouble: 'disk-slow',
       node: id,

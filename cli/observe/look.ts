@@ -1,7 +1,7 @@
 import { KvError } from '../../src/core/errors.js';
 import type { Welcome } from '../../src/io/link.js';
 import type { Durations, LoadStatus, SlowResponse } from '../../src/io/observations.js';
-import { growthOf } from '../../src/observe/histogram.js';
+import { growthOf, meanMs } from '../../src/observe/histogram.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { reportNodes, withNode, type NodeReport } from '../output/node-reports.js';
@@ -10,8 +10,6 @@ import type { Settings } from '../settings.js';
 
 /** A member now, and a moment earlier. */
 export interface Seen extends NodeReport {
-  /** Undefined if it did not answer then, or has been restarted since. */
-  readonly before?: NodeStatusReport | undefined;
   readonly slow?: SlowResponse | undefined;
 }
 
@@ -61,6 +59,11 @@ export function lately(
 /** The share of the time in which the event loop worked. */
 export function busyShare(node: Seen): number | undefined {
   return perSecond(node, ({ resources }) => resources.loopBusyMs / 1_000);
+}
+
+/** How much longer things seem to take on a node, because it is busy and notices them late. */
+export function lagMs(node: Seen): number {
+  return 2 * meanMs(lately(node, ({ loop }) => [loop.delay]));
 }
 
 export interface Answers<T> {

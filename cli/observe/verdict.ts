@@ -4,6 +4,8 @@ import { running, type Look, type Running } from './look.js';
 
 /** Members ping each other every second. */
 const HEARD_WITHIN_MS = 1_400;
+/** By then, writes with the default timeout have failed. */
+const HUNG_MS = 5_000;
 
 export interface Finding {
   /** A stable name, for scripts. */
@@ -26,6 +28,11 @@ export function reaches({ report }: Running, peerId: string): boolean {
   return report.peers.some(({ nodeId, state }) => nodeId === peerId && state === 'connected');
 }
 
+/** Such a node says that it serves. A commit that spans a pause of the process does not count. */
+export function diskHangs({ load }: Running['report']): boolean {
+  return load !== undefined && load.disk.committingMs > HUNG_MS + load.loop.worstMs;
+}
+
 /** The members that work with this one right now. */
 export function witnessesOf(look: Look, id: string): string[] {
   return running(look)
@@ -39,7 +46,7 @@ export function verdictOf(look: Look): string {
     look.nodes
       .filter(({ id, report }) =>
         report
-          ? ['serving', 'quarantined'].includes(report.state)
+          ? ['serving', 'quarantined'].includes(report.state) && !diskHangs(report)
           : witnessesOf(look, id).length > 0,
       )
       .map(({ id }) => id),

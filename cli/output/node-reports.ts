@@ -17,11 +17,15 @@ export interface NodeReport {
   /** The address at which it answered, or else its address in the member list. */
   readonly endpoint: string;
   readonly report: NodeStatusReport | undefined;
+  /** An earlier status. Undefined if there is none, or the node has been restarted since. */
+  readonly before?: NodeStatusReport | undefined;
   /** Round trip of the status request. */
   readonly roundTripMs: number | undefined;
   /** Why there is no report. Empty if there is one. */
   readonly reason: string;
 }
+
+type Between = (node: UnaryClient, first: NodeStatusReport) => Promise<unknown>;
 
 /** Runs `use` on the plain gRPC services of one node, and closes the connection. */
 export async function withNode<T>(
@@ -112,13 +116,19 @@ export function describeCluster(settings: Settings): Promise<Welcome> {
 /**
  * The status of every member, in the order of the member list. Members are asked at their addresses
  * and at --endpoints, because their addresses may not be reachable from here.
+ *
+ * With `between`, each report also has the status `before` it ran. A node has one connection for
+ * all that, since handshakes are slow under load, and does not wait for the others.
  */
 export async function reportNodes(
   settings: Settings,
+  between?: Between,
 ): Promise<{ readonly cluster: Welcome; readonly nodes: readonly NodeReport[] }> {
   const cluster = await describeCluster(settings);
   const addresses = new Set([...cluster.members.map((m) => m.address), ...settings.endpoints]);
-  const answers = await Promise.all([...addresses].map((address) => askStatus(address, settings)));
+  const answers = await Promise.all(
+    [...addresses].map((address) => askStatus(address, settings, cluster, between)),
+  );
   const nodes = cluster.members.map(({ id, address, zone }): NodeReport => {
     const found = answers.find(
       ({ report }) => report?.nodeId === id && isOfCluster(report, cluster),
@@ -173,15 +183,22 @@ export async function endpointOf(name: string | undefined, settings: Settings): 
   );
 }
 
-async function askStatus(address: string, { statusTimeoutMs, identity }: Settings) {
+async function askStatus(
+  address: string,
+  { statusTimeoutMs, identity }: Settings,
+  cluster: Welcome,
+  between?: Between,
+) {
   const beganMs = performance.now();
   try {
     return await withNode(address, { timeoutMs: statusTimeoutMs, identity }, async (node) => {
       // The first call includes the time to connect, so only the second one is measured.
-      await node.status();
+      const first = await node.status();
+      if (isOfCluster(first, cluster)) await between?.(node, first);
       const askedMs = performance.now();
       const report = await node.status();
-      return { address, report, roundTripMs: performance.now() - askedMs, reason: '' };
+      const earlier = between && first.writer === report.writer && { before: first };
+      return { address, report, ...earlier, roundTripMs: performance.now() - askedMs, reason: '' };
     });
   } catch (error) {
     if (!(error instanceof KvError)) throw error;

@@ -78,6 +78,14 @@ groups:
         annotations:
           summary: 'One sync of a hundred takes {{ $labels.node }} longer than {{ $value | humanizeDuration }}.'
           run: kvctl doctor
+      - alert: QuorateDiskHangs
+        # A sync that never ends is in no histogram.
+        expr: quorate_commit_waiting > 0 and on (node) rate(quorate_commit_duration_seconds_count{phase="sync"}[2m]) == 0
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'Writes wait for the disk of {{ $labels.node }}, and no sync ends.'
+          run: kvctl doctor
       - alert: QuorateOverloaded
         expr: rate(quorate_shed_total[5m]) > 1 or rate(quorate_event_loop_busy_seconds_total[5m]) > 0.95
         for: 10m
@@ -97,6 +105,7 @@ groups:
         expr: |
           process_open_fds{job="quorate"} / process_max_fds > 0.8
             or quorate_heap_bytes / quorate_heap_limit_bytes > 0.9
+            or quorate_memory_bytes / quorate_memory_limit_bytes > 0.9
         for: 10m
         labels: { severity: ticket }
         annotations:

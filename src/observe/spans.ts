@@ -1,4 +1,4 @@
-import { decodeTraceParent, encodeTraceParent } from '../core/traceparent.js';
+import { decodeTraceParent } from '../core/traceparent.js';
 import type { Span } from '../io/observations.js';
 import type { Random } from '../io/random.js';
 import { Ring } from './recent.js';
@@ -47,7 +47,7 @@ export class Spans {
       beganMs,
       texts,
       numbers,
-      asParent: () => encodeTraceParent({ traceId, spanId }),
+      asParent: () => Buffer.from(`${traceId}${spanId}01`, 'hex'),
       phase: (phase, fromMs, toMs) =>
         this.#add({
           traceId,

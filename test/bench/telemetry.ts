@@ -112,7 +112,8 @@ function contender(isObserved: boolean, tracedPuts: number): () => void {
 async function quartiles(rounds: number, actions: (() => unknown)[]): Promise<number[]> {
   const times = actions.map((): number[] => []);
   for (let round = 0; round < rounds; round++) {
-    for (const [at, action] of actions.entries()) {
+    const turns = [...actions.entries()];
+    for (const [at, action] of round % 2 === 0 ? turns : turns.reverse()) {
       await nextTurn();
       const beganMs = performance.now();
       await action();

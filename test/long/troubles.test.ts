@@ -4,25 +4,55 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, onTestFinished, test } from 'vitest';
 import { diagnose } from '../../cli/observe/doctor.js';
-import { lookAgain } from '../../cli/observe/look.js';
+import { lookAgain, running } from '../../cli/observe/look.js';
 import { readSlow } from '../../cli/observe/slow.js';
 import { reportNodes } from '../../cli/output/node-reports.js';
 import { metricsText } from '../../cli/serve/metrics.js';
 import type { Settings } from '../../cli/settings.js';
 import { connect } from '../../src/index.js';
 import { memoryStoreOpener } from '../../src/io/memory-store.js';
-import { eventually, freePorts, ProcessCluster } from '../integration/processes.js';
+import { IdentitySource } from '../../src/wire/tls/identity-source.js';
+import {
+  eventually,
+  freePorts,
+  KVCTL,
+  NodeProcess,
+  ProcessCluster,
+} from '../integration/processes.js';
 import { DEPLOY, emptyQueries, panelQueries, promtool } from '../observe/promtool.js';
-import { settingsFor, startStage, type Stage } from '../observe/stage.js';
-import { askAs } from '../tls/secure-nodes.js';
+import { kvctl, settingsFor, startStage, type Stage } from '../observe/stage.js';
+import { builtCheckout, kvctlOf } from '../released/checkout.js';
+import { days } from '../tls/identities.js';
+import { askAs, SecureNodes } from '../tls/secure-nodes.js';
 
 /** These also depend on how busy the machine is. */
 const BY_TIMING = ['Slow', 'DiskSlow', 'Overloaded'];
 const KEY = Buffer.from('k');
+const HARDSHIP = new URL('../observe/hardship.js', import.meta.url).href;
+
+const firing = (name: string) => `ALERTS{alertstate="firing",alertname="Quorate${name}"}`;
+
+/** Waits until the alert would fire if the cluster went on as in the last second. */
+async function alertFires(settings: Settings, name: string): Promise<void> {
+  const look = () => reportNodes(settings, () => sleep(1_000));
+  await expect
+    .poll(async () => emptyQueries(await look(), [firing(name)]), { timeout: 40_000 })
+    .toBe('');
+}
+
+/** Whether a probe of the Kubernetes manifest passes on this metrics port. */
+function probe(kind: string, port: number | undefined): Promise<boolean> {
+  const manifest = readFileSync(join(DEPLOY, 'kubernetes.yml'), 'utf8');
+  const path = new RegExp(`${kind}Probe:\\s+httpGet: . path: ([^,]+)`).exec(manifest)?.[1];
+  return fetch(`http://127.0.0.1:${port}${path}`).then(
+    ({ ok }) => ok,
+    () => false,
+  );
+}
 
 /** Waits until one run of doctor names all these troubles, given by name or sentence. */
 async function doctorNames(settings: Settings, ...troubles: string[]): Promise<void> {
-  const found = async () => JSON.stringify((await diagnose(settings)).findings);
+  const found = async () => JSON.stringify(await diagnose(settings));
   const all = new RegExp(troubles.map((trouble) => `(?=.*${trouble})`).join(''));
   await expect.poll(found, { timeout: 40_000 }).toMatch(all);
 }
@@ -77,6 +107,12 @@ test.each<Scene>([
   ],
   ['a full disk', ([, , n3]) => (n3.isFull = true), ['disk of n3 takes no writes'], ['NotServing']],
   [
+    'a disk that hangs',
+    ([, , n3]) => (n3.isHung = true),
+    ['"disk-hangs","node":"n3","fails":true', '2 of 3 replicas'],
+    ['DiskHangs'],
+  ],
+  [
     'slow disks',
     ([, n2, n3]) => (n2.syncMs = n3.syncMs = 300),
     ['A sync takes n3'],
@@ -113,7 +149,7 @@ test.each<Scene>([
   await Promise.allSettled([put(stage)]);
   const allowed = [...alerts, ...BY_TIMING].join('|');
   const queries = [
-    ...alerts.map((name) => `ALERTS{alertstate="firing",alertname="Quorate${name}"}`),
+    ...alerts.map(firing),
     `absent(ALERTS{alertname!~"Quorate(${allowed})"})`,
     ...(found.length === 0 ? panelQueries() : []),
   ];
@@ -145,9 +181,9 @@ test('doctor names a hot key, and a client that overloads a node', async () => {
       Promise.allSettled(Array.from({ length: 1_000 }, () => kv.put('k', 'v', options))),
     );
   }
-  await doctorNames(stage.settings, 'requests are for k', 'has most under way').finally(() =>
-    closing.abort(),
-  );
+  await doctorNames(stage.settings, 'requests are for k', 'has most under way')
+    .then(() => alertFires(stage.settings, 'Overloaded'))
+    .finally(() => closing.abort());
   for (const node of stage.nodes) node.syncMs = 0;
 });
 
@@ -170,18 +206,94 @@ test('doctor names a process that hangs, its pause afterwards, and a lack of fil
   await doctorNames(settings, 'n3 takes no new connections');
 });
 
+test('doctor and an alert report a heap that is nearly full', async () => {
+  await using cluster = await ProcessCluster.start(1);
+  const settings = settingsFor(cluster.endpoints);
+  await cluster.node('n1').stop();
+  const options = `--max-old-space-size=400 --max-semi-space-size=1 --import=${HARDSHIP}`;
+  cluster.node('n1').launch(`NODE_OPTIONS='${options}' exec "$@"`);
+  await cluster.connected();
+  cluster.node('n1').signal('SIGWINCH');
+  await doctorNames(settings, 'memory-low');
+  await alertFires(settings, 'Resources');
+});
+
+test('an hour later, doctor names a stalled upgrade, and replicas that were not repaired', async () => {
+  await using cluster = await ProcessCluster.start(2, [], kvctlOf(builtCheckout('4bc9043')));
+  const settings = settingsFor(cluster.endpoints);
+  cluster.node('n1').program = KVCTL;
+  for (const node of cluster.nodes) {
+    await node.stop();
+    node.launch(`NODE_OPTIONS=--import=${HARDSHIP} exec "$@"`);
+  }
+  await cluster.connected();
+  expect(JSON.stringify(await diagnose(settings))).not.toMatch(/mixed-releases|replicas-differ/);
+  for (const node of cluster.nodes) node.signal('SIGUSR2');
+  await doctorNames(settings, 'mixed-releases', 'n2 runs 0.1.0, which cannot tell');
+  await cluster.node('n2').stop();
+  cluster.node('n1').signal('SIGUSR2');
+  await doctorNames(settings, 'n1 and n2 have not been found equal');
+  await alertFires(settings, 'NotRepaired');
+});
+
+test('alerts report a certificate that ends, and a status in which the disk fills', async () => {
+  await using nodes = await SecureNodes.start(1, { replication: 1 });
+  const identity = new IdentitySource(await nodes.ca.identity('reader', 'cron', days(-90, 2)));
+  const settings = { ...settingsFor(nodes.endpoints), identity };
+  await alertFires(settings, 'CertificateEnds');
+  const look = await reportNodes(settings, () => sleep(1_000));
+  for (const [written, query] of [
+    [0, `absent(${firing('DiskFills')})`],
+    [1e7, firing('DiskFills')],
+  ] as const) {
+    for (const { before, report } of running(look)) {
+      Object.assign(before?.load?.resources ?? {}, { diskFreeBytes: 5e10 + written });
+      Object.assign(report.load?.resources ?? {}, { diskFreeBytes: 5e10, diskSizeBytes: 1e12 });
+    }
+    expect(await emptyQueries(look, [query], /disk_free/)).toBe('');
+  }
+});
+
+test('the probes of Kubernetes follow a node that joins and leaves, and hold on the others', async () => {
+  await using cluster = await ProcessCluster.start(3);
+  const [port, own, ...ports] = await freePorts(5);
+  await Promise.all(cluster.nodes.map((node) => node.stop()));
+  cluster.nodes.forEach((node, at) => node.launch(`exec "$@" --metrics-port ${ports[at]}`));
+  const flags = `--cluster test --node n4 --listen 127.0.0.1:${port} --metrics-port ${own} --seeds ${cluster.endpoints[0]}`;
+  const n4 = new NodeProcess('n4', `127.0.0.1:${port}`, [
+    ...flags.split(' '),
+    '--data',
+    join(cluster.folder, 'n4'),
+  ]);
+  await using _ = { [Symbol.asyncDispose]: async () => void (await n4.stop('SIGKILL')) };
+  n4.launch();
+  for (const at of ports) await eventually('a member is ready', () => probe('readiness', at));
+  await eventually('n4 has started', () => probe('startup', own));
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
+  await kv.putMany(Array.from({ length: 500 }, (__, i) => [`k${i}`, 'v'] as const));
+  const seen = new Set<string>();
+  repeat(async () =>
+    seen.add(
+      (
+        await Promise.all([probe('liveness', own), ...ports.map((at) => probe('readiness', at))])
+      ).join(),
+    ),
+  );
+  const change = async (words: string) =>
+    expect(await kvctl(cluster.endpoints, `cluster ${words}`)).toMatchObject({ code: 0 });
+  expect(await probe('readiness', own)).toBe(false);
+  await change(`add n4=${n4.endpoint}/z4`);
+  await eventually('n4 is ready', () => probe('readiness', own));
+  await change('remove n4');
+  await eventually('n4 is not ready', async () => !(await probe('readiness', own)));
+  expect([...seen]).toEqual(['true,true,true,true']);
+});
+
 test('the probes of Kubernetes hold through a rolling restart and a rebuild', async () => {
-  const manifest = readFileSync(join(DEPLOY, 'kubernetes.yml'), 'utf8');
   await using cluster = await ProcessCluster.start(3);
   const ports = await freePorts(3);
   const launch = (at: number) => cluster.nodes[at]?.launch(`exec "$@" --metrics-port ${ports[at]}`);
-  const passes = (probe: string, at: number): Promise<boolean> => {
-    const path = new RegExp(`${probe}Probe:\\s+httpGet: . path: ([^,]+)`).exec(manifest)?.[1];
-    return fetch(`http://127.0.0.1:${ports[at]}${path}`).then(
-      ({ ok }) => ok,
-      () => false,
-    );
-  };
+  const passes = (kind: string, at: number) => probe(kind, ports[at]);
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
   for (const [at, node] of cluster.nodes.entries()) {
     await node.stop();

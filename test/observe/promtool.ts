@@ -19,17 +19,21 @@ export function promtool(args: string[], input = ''): Promise<string> {
 }
 
 /** Complains of each query that has no result once the cluster has gone on like this for a while. */
-export async function emptyQueries(look: Look, queries: readonly string[]): Promise<string> {
+export async function emptyQueries(
+  look: Look,
+  queries: readonly string[],
+  changing = /_(total|bucket|sum|count)\{/,
+): Promise<string> {
   const input_series = running(look).flatMap(({ report, before = report }) => {
     const earlier = samplesOf(metricsText(before));
     const minutes = Math.max(report.uptimeMs - before.uptimeMs, 1) / 60_000;
     return Array.from(samplesOf(metricsText(report)), ([series, value]) => {
-      const grown = /_(total|bucket|sum|count)\{/.test(series)
-        ? value - (earlier.get(series) ?? 0)
-        : 0;
+      const grown = changing.test(series) ? value - (earlier.get(series) ?? 0) : 0;
+      // The clock of promtool begins at 0.
+      const first = series.includes('_ends_seconds') ? value - report.wallMs / 1_000 : value;
       return {
         series: series.replace('{', '{job="quorate",'),
-        values: `${value.toFixed(4)}+${(grown / minutes).toFixed(4)}x20`,
+        values: `${first.toFixed(4)}${grown < 0 ? '' : '+'}${(grown / minutes).toFixed(4)}x20`,
       };
     });
   });

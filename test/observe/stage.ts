@@ -14,10 +14,11 @@ import { InjectedFaults } from '../../src/wire/links/link-faults.js';
 import type { FaultSettings } from '../../src/wire/messages/reports.js';
 import { eventually, freePorts, KVCTL } from '../integration/processes.js';
 
-/** A node in this process. Its disk is in memory, and can be made slow or full. */
+/** A node in this process. Its disk is in memory, and can be made slow, hung or full. */
 class StageNode {
   syncMs = 0;
   isFull = false;
+  isHung = false;
   disk = memoryStoreOpener();
   running!: RunningNode;
   readonly #faults = new InjectedFaults();
@@ -66,6 +67,7 @@ class StageNode {
     batch.commit = async (options) => {
       if (this.isFull) throw new StoreError('full', 'no space left on device');
       if (this.syncMs > 0) await sleep(this.syncMs);
+      while (this.isHung) await sleep(50);
       await commit(options);
     };
     return batch;
@@ -101,6 +103,7 @@ export async function startStage(options: Partial<NodeOptions> = {}) {
     endpoints,
     settings: settingsFor(endpoints),
     async [Symbol.asyncDispose]() {
+      for (const node of nodes) node.isHung = false;
       await Promise.all(nodes.map(({ running }) => running.stop()));
       rmSync(folder, { recursive: true });
     },
