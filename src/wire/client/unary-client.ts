@@ -1,5 +1,5 @@
 import { Client } from '@grpc/grpc-js';
-import { KvError } from '../../core/errors.js';
+import { KvError, type Outcome } from '../../core/errors.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
 import type { MemberChange } from '../../core/members/member-change.js';
 import { systemClock, type Clock } from '../../io/clock.js';
@@ -13,10 +13,6 @@ import { v1 } from '../messages/messages.js';
 import {
   differenceFromWire,
   localKeyFromWire,
-  peerRepairFromWire,
-  repairProgressFromWire,
-  verifyProgressFromWire,
-  verifySummaryFromWire,
   type DifferenceReport,
   type LocalKeyReport,
   type PeerRepairReport,
@@ -26,8 +22,6 @@ import {
 } from '../messages/repair-reports.js';
 import {
   explainFromWire,
-  faultsFromWire,
-  faultsToWire,
   statusFromWire,
   type ExplainReport,
   type FaultSettings,
@@ -149,8 +143,12 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions): 
   const credentials = new CuttableCredentials(endpoint, identity && { identity });
   const client = new Client(endpoint, credentials, clientOptions(DEFAULT_LIMITS));
   const caller: Caller = { client, credentials, endpoint, timeoutMs, clock, timers };
-  const plain = async <T>(method: RawMethod, request: Encoded, response: Decoder<object>) =>
-    plainMessage(await call(caller, method, request, response)) as T;
+  const plain = async <T>(
+    method: RawMethod,
+    request: Encoded,
+    response: Decoder<object>,
+    outcome?: Outcome,
+  ) => plainMessage(await call(caller, method, request, response, outcome)) as T;
   return {
     endpoint,
     async describe() {
@@ -179,9 +177,9 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions): 
       const request = v1.VerifyRequest.encode({ limit, timeoutMs: Math.ceil(timeoutMs) });
       await eachMessage(caller, CLUSTER_SERVICE.verify, request, v1.VerifyEvent, (event) => {
         const { progress, difference, summary } = event;
-        if (progress) onProgress(verifyProgressFromWire(progress));
+        if (progress) onProgress(plainMessage(progress) as VerifyProgressReport);
         if (difference) onDifference(differenceFromWire(difference));
-        if (summary) found = verifySummaryFromWire(summary);
+        if (summary) found = plainMessage(summary) as VerifySummaryReport;
       });
       if (found !== undefined) return found;
       throw new KvError('INCOMPATIBLE', `${endpoint} ended without a summary`, { node: endpoint });
@@ -189,22 +187,19 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions): 
     async repair({ onProgress, onPeer }) {
       const request = v1.RepairRequest.encode({});
       await eachMessage(caller, CLUSTER_SERVICE.repair, request, v1.RepairEvent, (event) => {
-        if (event.progress) onProgress(repairProgressFromWire(event.progress));
-        if (event.peer) onPeer(peerRepairFromWire(event.peer));
+        if (event.progress) onProgress(plainMessage(event.progress) as RepairProgressReport);
+        if (event.peer) onPeer(plainMessage(event.peer) as PeerRepairReport);
       });
     },
     async finalize(dead) {
-      const request = v1.FinalizeRequest.encode({ dead: [...dead] });
+      const request = v1.FinalizeRequest.encode({ dead });
       const { finalize } = CLUSTER_SERVICE;
       return (await call(caller, finalize, request, v1.FinalizeResponse, 'unknown')).finalized;
     },
     async changeMembers(change, dryRun = false) {
       const fields = { ...change, ...('by' in change && { nodes: [change.by] }), dryRun };
       const request = v1.ChangeMembersRequest.encode(fields as v1.ChangeMembersRequest.$Properties);
-      const { changeMembers } = CLUSTER_SERVICE;
-      return plainMessage(
-        await call(caller, changeMembers, request, v1.ChangeMembersResponse, 'unknown'),
-      ) as ChangeBegun;
+      return plain(CLUSTER_SERVICE.changeMembers, request, v1.ChangeMembersResponse, 'unknown');
     },
     followChange(onProgress, once = false) {
       const request = v1.FollowChangeRequest.encode({ once });
@@ -220,16 +215,9 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions): 
       plain(CLUSTER_SERVICE.trace, v1.TraceRequest.encode({ traceId }), v1.TraceResponse),
     slow: () => plain(CLUSTER_SERVICE.slow, v1.SlowRequest.encode({}), v1.SlowResponse),
     events: () => plain(CLUSTER_SERVICE.events, v1.EventsRequest.encode({}), v1.EventsResponse),
-    async getFaults() {
-      const request = v1.GetFaultsRequest.encode({});
-      return faultsFromWire(await call(caller, ADMIN_SERVICE.getFaults, request, v1.Faults));
-    },
-    async setFaults(faults) {
-      const request = v1.Faults.encode(faultsToWire(faults));
-      return faultsFromWire(
-        await call(caller, ADMIN_SERVICE.setFaults, request, v1.Faults, 'unknown'),
-      );
-    },
+    getFaults: () => plain(ADMIN_SERVICE.getFaults, v1.GetFaultsRequest.encode({}), v1.Faults),
+    setFaults: (faults) =>
+      plain(ADMIN_SERVICE.setFaults, v1.Faults.encode(faults), v1.Faults, 'unknown'),
     async get(key, read = {}) {
       const request = v1.GetRequest.encode({
         key,

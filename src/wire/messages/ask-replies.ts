@@ -36,7 +36,7 @@ import { FIELD_OF_ASK } from './ask-requests.js';
 import { clusterIdentityFromWire } from './codec.js';
 import { hexToWire, v1 } from './messages.js';
 import { decodeBody } from './range-codec.js';
-import { featuresFromWire, featuresToWire } from './feature-fields.js';
+import { featuresFromWire } from './feature-fields.js';
 import { EPOCH_BYTES, MAX_POSITION } from '../../core/watch/resume-token.js';
 import { MEMBER_REPLIES } from './member-messages.js';
 
@@ -75,7 +75,7 @@ const FORMS: { readonly [K in AskKind]: ReplyForm<K> } = {
       state: STATE_TO_WIRE[state],
       ...(listVersion !== undefined && { listVersion }),
       clusterIdentity: hexToWire(clusterIdentity),
-      ...(features && { features: featuresToWire(features) }),
+      ...(features && { features }),
     }),
     fromWire: ({
       self,
@@ -106,12 +106,7 @@ const FORMS: { readonly [K in AskKind]: ReplyForm<K> } = {
     }),
   },
   'promise-horizon': {
-    toWire: ({ promised, sealed, committed, mark }): v1.PromisedFence.$Properties => ({
-      promised,
-      sealed,
-      committed,
-      mark,
-    }),
+    toWire: (reply): v1.PromisedFence.$Properties => reply,
     fromWire: ({ promised, sealed, committed, mark }: v1.PromisedFence) => ({
       kind: 'reply',
       promised: requireSmall(promised, HORIZON_BYTES, 'promised'),
@@ -149,11 +144,7 @@ const FORMS: { readonly [K in AskKind]: ReplyForm<K> } = {
     },
   },
   segments: {
-    toWire: ({ digests, promised, committed }): v1.SegmentsReply.$Properties => ({
-      digests,
-      promised,
-      committed,
-    }),
+    toWire: (reply): v1.SegmentsReply.$Properties => reply,
     fromWire: ({ digests, promised, committed }: v1.SegmentsReply, { groups, wide }) => {
       const count = groups.length === 0 ? GROUPS : groups.length * SEGMENTS_PER_GROUP;
       const bytes = count * digestBytes(wide);
@@ -167,9 +158,9 @@ const FORMS: { readonly [K in AskKind]: ReplyForm<K> } = {
   },
   keys: {
     toWire: ({ keys, headers, corrupt, listed, committed }): v1.KeysReply.$Properties => ({
-      keys: [...keys],
+      keys,
       headers: Buffer.concat(headers),
-      corrupt: [...corrupt],
+      corrupt,
       listed,
       committed,
     }),
@@ -203,10 +194,7 @@ const FORMS: { readonly [K in AskKind]: ReplyForm<K> } = {
     }),
   },
   finalize: {
-    toWire: ({ features, isNew }): v1.FinalizeReply.$Properties => ({
-      features: featuresToWire(features),
-      isNew,
-    }),
+    toWire: (reply): v1.FinalizeReply.$Properties => reply,
     fromWire: ({ features, isNew }: v1.FinalizeReply) => ({
       kind: 'reply',
       features: featuresFromWire(features ?? {}),
@@ -215,7 +203,7 @@ const FORMS: { readonly [K in AskKind]: ReplyForm<K> } = {
   },
   promises: {
     toWire: ({ keys, ballots, more }): v1.PromisesReply.$Properties => ({
-      keys: [...keys],
+      keys,
       ballots: Buffer.concat(ballots),
       more,
     }),

@@ -25,36 +25,14 @@ import {
 import { clusterIdentityFromWire } from './codec.js';
 import { hexToWire, v1 } from './messages.js';
 import { decodeBody } from './range-codec.js';
-import { featuresFromWire, featuresToWire } from './feature-fields.js';
+import { featuresFromWire } from './feature-fields.js';
 import { MEMBER_REQUESTS } from './member-messages.js';
 
 /** The maximum number of keys in one `owe` request. */
 const MAX_HINTED = 16_384;
 
 /** The field names of the oneof in Ask, which are the same in AskReply. */
-export type AskField = keyof Pick<
-  v1.Ask,
-  | 'introduce'
-  | 'recordLife'
-  | 'fences'
-  | 'promiseFence'
-  | 'sealFence'
-  | 'commitFence'
-  | 'releaseFence'
-  | 'digests'
-  | 'segments'
-  | 'keys'
-  | 'owe'
-  | 'probe'
-  | 'members'
-  | 'promises'
-  | 'finalize'
-  | 'hold'
-  | 'letGo'
-  | 'voteIdentity'
-  | 'memberList'
-  | 'listVote'
->;
+type AskField = NonNullable<v1.Ask['ask']>;
 
 export const FIELD_OF_ASK: Readonly<Record<AskKind, AskField>> = {
   introduce: 'introduce',
@@ -109,7 +87,7 @@ const FORMS: { readonly [K in AskKind]: RequestForm<K> } = {
       ...(remembers === undefined ? {} : { remembers: progressToWire(remembers) }),
       clusterIdentity: hexToWire(clusterIdentity),
       start: hexToWire(start),
-      ...(features && { features: featuresToWire(features) }),
+      ...(features && { features }),
     }),
     fromWire: ({ self, remembers, clusterIdentity, start, features }: v1.Introduce, from) => ({
       nodeId: from,
@@ -146,17 +124,7 @@ const FORMS: { readonly [K in AskKind]: RequestForm<K> } = {
   'commit-horizon': { toWire: settlementToWire, fromWire: settlementFromWire },
   'release-horizon': { toWire: settlementToWire, fromWire: settlementFromWire },
   digests: {
-    toWire: ({
-      partitions,
-      combined,
-      takes = false,
-      watched = false,
-    }): v1.DigestsRequest.$Properties => ({
-      partitions,
-      combined,
-      takes,
-      watched,
-    }),
+    toWire: (request): v1.DigestsRequest.$Properties => request,
     fromWire: ({ partitions, combined, takes, watched }: v1.DigestsRequest, from) => ({
       from,
       partitions: requirePartitions(partitions),
@@ -166,11 +134,7 @@ const FORMS: { readonly [K in AskKind]: RequestForm<K> } = {
     }),
   },
   segments: {
-    toWire: ({ partition, groups, wide }): v1.SegmentsRequest.$Properties => ({
-      partition,
-      groups,
-      wide,
-    }),
+    toWire: (request): v1.SegmentsRequest.$Properties => request,
     fromWire: ({ partition, groups, wide }: v1.SegmentsRequest, from) => ({
       from,
       partition: requirePartition(partition),
@@ -179,10 +143,7 @@ const FORMS: { readonly [K in AskKind]: RequestForm<K> } = {
     }),
   },
   keys: {
-    toWire: ({ partition, segments }): v1.KeysRequest.$Properties => ({
-      partition,
-      segments: [...segments],
-    }),
+    toWire: (request): v1.KeysRequest.$Properties => request,
     fromWire: ({ partition, segments }: v1.KeysRequest, from) => ({
       from,
       partition: requirePartition(partition),
@@ -190,7 +151,7 @@ const FORMS: { readonly [K in AskKind]: RequestForm<K> } = {
     }),
   },
   owe: {
-    toWire: ({ target, keys }): v1.OweRequest.$Properties => ({ target, keys: [...keys] }),
+    toWire: (request): v1.OweRequest.$Properties => request,
     fromWire: ({ target, keys }: v1.OweRequest) => ({
       target: requireName(target, 'target'),
       keys: requireKeys(keys),
@@ -223,7 +184,7 @@ const FORMS: { readonly [K in AskKind]: RequestForm<K> } = {
     }),
   },
   finalize: {
-    toWire: featuresToWire,
+    toWire: (request): v1.Features.$Properties => request,
     fromWire(step: v1.Features) {
       const { needs, final } = featuresFromWire(step);
       return { needs, final };

@@ -117,16 +117,7 @@ export function receiptFromWire(receipt: v1.Receipt.$Properties): Receipt {
 }
 
 export function welcomeToWire(welcome: Welcome, release: string): v1.Welcome.$Properties {
-  const { members, clusterIdentity, knows = [], needs = [], ...rest } = welcome;
-  return {
-    ...rest,
-    clusterIdentity: hexToWire(clusterIdentity),
-    members: [...members],
-    ...PROTOCOLS,
-    knows: [...knows],
-    needs: [...needs],
-    release,
-  };
+  return { ...welcome, ...PROTOCOLS, clusterIdentity: hexToWire(welcome.clusterIdentity), release };
 }
 
 export function welcomeFromWire(welcome: v1.Welcome.$Properties): Welcome {

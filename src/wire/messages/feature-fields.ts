@@ -6,11 +6,6 @@ import type { v1 } from './messages.js';
 /** Names are kept in memory and shown in logs, so their number is bounded. */
 const MAX_FEATURES = 256;
 
-export function featuresToWire(features: Partial<Features>): v1.Features.$Properties {
-  const { knows = [], needs = [], final = [] } = features;
-  return { knows: [...knows], needs: [...needs], final: [...final] };
-}
-
 /** Throws INVALID_ARGUMENT with the field that is out of bounds. */
 export function featuresFromWire({ knows, needs, final }: v1.Features.$Properties): Features {
   return {

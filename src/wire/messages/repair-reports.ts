@@ -1,7 +1,7 @@
 import type { Version } from '../../core/records/version.js';
 import { versionFromWire, versionToWire } from './codec.js';
 import type { v1 } from './messages.js';
-import { reportedWord } from './reported-word.js';
+import { plainMessage } from './plain-message.js';
 import { replicaFromWire, replicaToWire, type ExplainedReplica } from './replica-report.js';
 
 /** The hints that a node holds for others. */
@@ -119,68 +119,14 @@ export interface PeerRepairReport {
   readonly durationMs: number;
 }
 
-export function hintsToWire(hints: HintsReport): v1.HintsStatus.$Properties {
-  return { ...hints, owed: hints.owed.map((target) => ({ ...target })) };
-}
-
-export function hintsFromWire(hints: v1.HintsStatus.$Properties | null | undefined): HintsReport {
-  return {
-    owed: (hints?.owed ?? []).map(({ target, keys }) => ({
-      target: target ?? '',
-      keys: keys ?? 0,
-    })),
-    delivered: hints?.delivered ?? 0,
-    dropped: hints?.dropped ?? 0,
-  };
-}
-
-export function repairStatusToWire(status: RepairStatusReport): v1.RepairStatus.$Properties {
-  return { ...status, rounds: status.rounds.map((round) => ({ ...round })) };
-}
-
-export function repairStatusFromWire(
-  status: v1.RepairStatus.$Properties | null | undefined,
-): RepairStatusReport {
-  return {
-    treesReady: status?.treesReady ?? false,
-    partitionsDiffering: status?.partitionsDiffering ?? 0,
-    keys: status?.keys ?? 0,
-    bytes: status?.bytes ?? 0,
-    corruptKeys: status?.corruptKeys ?? 0,
-    rounds: (status?.rounds ?? []).map(roundFromWire),
-  };
-}
-
-function roundFromWire(round: v1.RepairRound.$Properties): RoundReport {
-  return {
-    peer: round.peer ?? '',
-    result: reportedWord(round.result),
-    reason: round.reason ?? '',
-    agoMs: round.agoMs ?? 0,
-    durationMs: round.durationMs ?? 0,
-    keys: round.keys ?? 0,
-    bytes: round.bytes ?? 0,
-  };
-}
-
-export function beliefFromWire(belief: v1.MemberBelief.$Properties): BeliefReport {
-  return {
-    nodeId: belief.nodeId ?? '',
-    address: belief.address ?? '',
-    status: reportedWord(belief.status),
-    generation: belief.generation ?? 0,
-    forMs: belief.forMs ?? 0,
-  };
-}
-
 export function localKeyToWire(local: LocalKeyReport): v1.LocalKey.$Properties {
   const { node, hintsOwed, promised, committed, rounds } = local;
   return {
     node,
-    hintsOwed: [...hintsOwed],
+    hintsOwed,
     ...(promised === undefined ? {} : { promised: versionToWire(promised) }),
     ...(committed === undefined ? {} : { committed: versionToWire(committed) }),
-    rounds: rounds.map((round) => ({ ...round })),
+    rounds,
   };
 }
 
@@ -192,17 +138,7 @@ export function localKeyFromWire(
     hintsOwed: local?.hintsOwed ?? [],
     ...(local?.promised ? { promised: versionFromWire(local.promised, 'local.promised') } : {}),
     ...(local?.committed ? { committed: versionFromWire(local.committed, 'local.committed') } : {}),
-    rounds: (local?.rounds ?? []).map(roundFromWire),
-  };
-}
-
-export function verifyProgressFromWire(
-  progress: v1.VerifyProgress.$Properties,
-): VerifyProgressReport {
-  return {
-    partitions: progress.partitions ?? 0,
-    done: progress.done ?? 0,
-    differing: progress.differing ?? 0,
+    rounds: plainMessage(local?.rounds ?? []) as RoundReport[],
   };
 }
 
@@ -216,49 +152,5 @@ export function differenceFromWire(difference: v1.Difference.$Properties): Diffe
     partition: difference.partition ?? 0,
     key: difference.key ?? new Uint8Array(0),
     replicas: (difference.replicas ?? []).map(replicaFromWire),
-  };
-}
-
-export function verifySummaryToWire(summary: VerifySummaryReport): v1.VerifySummary.$Properties {
-  return { ...summary, uncompared: summary.uncompared.map((node) => ({ ...node })) };
-}
-
-export function verifySummaryFromWire(summary: v1.VerifySummary.$Properties): VerifySummaryReport {
-  return {
-    partitions: summary.partitions ?? 0,
-    compared: summary.compared ?? 0,
-    differingPartitions: summary.differingPartitions ?? 0,
-    differing: summary.differing ?? 0,
-    uncompared: (summary.uncompared ?? []).map(({ node, reason }) => ({
-      node: node ?? '',
-      reason: reason ?? '',
-    })),
-    durationMs: summary.durationMs ?? 0,
-  };
-}
-
-export function repairProgressFromWire(
-  progress: v1.RepairProgress.$Properties,
-): RepairProgressReport {
-  return {
-    peer: progress.peer ?? '',
-    partitions: progress.partitions ?? 0,
-    done: progress.done ?? 0,
-    copied: progress.copied ?? 0,
-    bytes: progress.bytes ?? 0,
-  };
-}
-
-export function peerRepairFromWire(repair: v1.PeerRepair.$Properties): PeerRepairReport {
-  return {
-    peer: repair.peer ?? '',
-    complete: repair.complete ?? false,
-    reason: repair.reason ?? '',
-    partitions: repair.partitions ?? 0,
-    differing: repair.differing ?? 0,
-    pulled: repair.pulled ?? 0,
-    pushed: repair.pushed ?? 0,
-    bytes: repair.bytes ?? 0,
-    durationMs: repair.durationMs ?? 0,
   };
 }

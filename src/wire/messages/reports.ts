@@ -2,22 +2,12 @@ import type { Version } from '../../core/records/version.js';
 import type { SetAsideStore } from '../../io/set-aside.js';
 import { versionFromWire, versionToWire } from './codec.js';
 import type { v1 } from './messages.js';
-import { reportedWord } from './reported-word.js';
-import {
-  beliefFromWire,
-  hintsFromWire,
-  hintsToWire,
-  repairStatusFromWire,
-  repairStatusToWire,
-  type BeliefReport,
-  type HintsReport,
-  type RepairStatusReport,
-} from './repair-reports.js';
+import type { BeliefReport, HintsReport, RepairStatusReport } from './repair-reports.js';
 import { replicaFromWire, replicaToWire, type ExplainedReplica } from './replica-report.js';
-import { featuresFromWire, featuresToWire } from './feature-fields.js';
+import { featuresFromWire } from './feature-fields.js';
 import type { Features } from '../../core/cluster/features.js';
 import type { MemberChangeReport } from '../../io/member-asks.js';
-import { identityFromWire, identityToWire, type IdentityReport } from './identity-report.js';
+import type { IdentityReport } from './identity-report.js';
 import type { LoadStatus } from '../../io/observations.js';
 import { plainMessage } from './plain-message.js';
 
@@ -40,8 +30,7 @@ export interface NodeStatusReport {
   readonly memberChange?: MemberChangeReport;
   /** Absent for a release without watches. */
   readonly watches?: { readonly calls: number; readonly resolvedAgeMs?: number };
-  readonly state:
-    'serving' | 'quarantined' | 'read-only' | 'waiting' | 'refilling' | 'stopping' | 'removed';
+  readonly state: (typeof NODE_STATES)[number];
   /** Why, when it is not simply serving; else empty. */
   readonly reason: string;
   readonly uptimeMs: number;
@@ -149,24 +138,12 @@ export const NO_FAULT_SETTINGS: FaultSettings = {
 };
 
 export function statusToWire(report: NodeStatusReport): v1.NodeStatus.$Properties {
-  return {
-    ...report,
-    hlc: versionToWire(report.hlc),
-    upgrade: report.upgrade
-      ? { ...featuresToWire(report.upgrade), pending: [...report.upgrade.pending] }
-      : null,
-    peers: report.peers.map((peer) => ({ ...peer })),
-    faults: [...report.faults],
-    hints: hintsToWire(report.hints),
-    repair: repairStatusToWire(report.repair),
-    members: report.members.map((member) => ({ ...member })),
-    setAside: report.setAside.map((store) => ({ ...store })),
-    contents: report.contents ?? null,
-    identity: report.identity ? identityToWire(report.identity) : null,
-  };
+  return { ...report, hlc: versionToWire(report.hlc), contents: report.contents ?? null };
 }
 
-export function statusFromWire(status: v1.NodeStatus): NodeStatusReport {
+/** The order of the fields is that of `kvctl node status -o json`. */
+export function statusFromWire(decoded: v1.NodeStatus): NodeStatusReport {
+  const status = plainMessage(decoded) as NodeStatusReport;
   return {
     nodeId: status.nodeId,
     clusterName: status.clusterName,
@@ -174,25 +151,16 @@ export function statusFromWire(status: v1.NodeStatus): NodeStatusReport {
     clusterIdentity: status.clusterIdentity,
     release: status.release,
     ...(status.upgrade && {
-      upgrade: { ...featuresFromWire(status.upgrade), pending: status.upgrade.pending ?? [] },
+      upgrade: { ...featuresFromWire(status.upgrade), pending: status.upgrade.pending },
     }),
-    ...(status.snapshots && { snapshots: { held: status.snapshots.held ?? 0 } }),
-    ...(status.watches && {
-      watches: {
-        calls: status.watches.calls ?? 0,
-        ...(typeof status.watches.resolvedAgeMs === 'number' && {
-          resolvedAgeMs: status.watches.resolvedAgeMs,
-        }),
-      },
-    }),
-    ...(status.memberChange && {
-      memberChange: plainMessage(status.memberChange) as MemberChangeReport,
-    }),
-    state: reportedWord(status.state),
+    ...(status.snapshots && { snapshots: status.snapshots }),
+    ...(status.watches && { watches: status.watches }),
+    ...(status.memberChange && { memberChange: status.memberChange }),
+    state: status.state,
     reason: status.reason,
     uptimeMs: status.uptimeMs,
     wallMs: status.wallMs,
-    hlc: versionFromWire(status.hlc ?? {}, 'hlc'),
+    hlc: versionFromWire(decoded.hlc ?? {}, 'hlc'),
     offsetMs: status.offsetMs,
     driftRefusals: status.driftRefusals,
     commitCounter: status.commitCounter,
@@ -201,15 +169,7 @@ export function statusFromWire(status: v1.NodeStatus): NodeStatusReport {
     digest: status.digest,
     inFlight: status.inFlight,
     memoryBytes: status.memoryBytes,
-    peers: status.peers.map((peer) => ({
-      nodeId: peer.nodeId ?? '',
-      address: peer.address ?? '',
-      state: reportedWord(peer.state),
-      reason: peer.reason ?? '',
-      roundTripMs: peer.roundTripMs ?? 0,
-      offsetMs: peer.offsetMs ?? 0,
-      quarantined: peer.quarantined ?? false,
-    })),
+    peers: status.peers,
     faults: status.faults,
     writes: status.writes,
     reads: status.reads,
@@ -217,37 +177,19 @@ export function statusFromWire(status: v1.NodeStatus): NodeStatusReport {
     shed: status.shed,
     writer: status.writer,
     incarnation: status.incarnation,
-    hints: hintsFromWire(status.hints),
-    repair: repairStatusFromWire(status.repair),
-    members: status.members.map(beliefFromWire),
-    setAside: status.setAside.map((store) => ({
-      folder: store.folder ?? '',
-      atMs: store.atMs ?? 0,
-      reason: store.reason ?? '',
-      bytes: store.bytes ?? 0,
-    })),
-    ...(status.load && { load: plainMessage(status.load) as LoadStatus }),
-    ...(status.access && { access: { version: status.access.version ?? '' } }),
-    ...(status.identity && { identity: identityFromWire(status.identity as v1.IdentityStatus) }),
-    contents: status.contents ? contentsFromWire(status.contents) : undefined,
+    hints: status.hints,
+    repair: status.repair,
+    members: status.members,
+    setAside: status.setAside,
+    ...(status.load && { load: status.load }),
+    ...(status.access && { access: status.access }),
+    ...(status.identity && { identity: status.identity }),
+    contents: status.contents,
   };
-}
-
-function contentsFromWire(contents: v1.StoreContents.$Properties): ContentsReport {
-  const { keys, tombstones, liveBytes, deadBytes } = contents;
-  const counted = { keys: keys ?? 0, tombstones: tombstones ?? 0 };
-  return typeof liveBytes === 'number' && typeof deadBytes === 'number'
-    ? { ...counted, liveBytes, deadBytes }
-    : counted;
 }
 
 export function explainToWire(report: ExplainReport): v1.ExplainResponse.$Properties {
-  return {
-    partition: report.partition,
-    winner: report.winner,
-    why: report.why,
-    replicas: report.replicas.map(replicaToWire),
-  };
+  return { ...report, replicas: report.replicas.map(replicaToWire) };
 }
 
 export function explainFromWire(response: v1.ExplainResponse): ExplainReport {
@@ -259,25 +201,7 @@ export function explainFromWire(response: v1.ExplainResponse): ExplainReport {
   };
 }
 
-export function faultsToWire(faults: FaultSettings): v1.Faults.$Properties {
-  return {
-    dropTo: [...faults.dropTo],
-    dropFrom: [...faults.dropFrom],
-    delayMs: faults.delayMs,
-    skewMs: faults.skewMs,
-  };
-}
-
-export function faultsFromWire(faults: v1.Faults): FaultSettings {
-  return {
-    dropTo: faults.dropTo,
-    dropFrom: faults.dropFrom,
-    delayMs: faults.delayMs,
-    skewMs: faults.skewMs,
-  };
-}
-
-/** Every state of a node, in the order in which they are told. */
+/** Every state of a node, in the order in which metrics list them. */
 export const NODE_STATES = [
   'serving',
   'quarantined',

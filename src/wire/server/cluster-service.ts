@@ -11,17 +11,16 @@ import { welcomeToWire } from '../messages/codec.js';
 import { explain, type Copy } from '../messages/explanation.js';
 import type { InjectedFaults } from '../links/link-faults.js';
 import { v1 } from '../messages/messages.js';
+import { plainMessage } from '../messages/plain-message.js';
 import {
   explainToWire,
-  faultsFromWire,
-  faultsToWire,
   statusToWire,
   type NodeStatusReport,
+  type FaultSettings,
 } from '../messages/reports.js';
 import {
   differenceToWire,
   localKeyToWire,
-  verifySummaryToWire,
   type DifferenceReport,
   type LocalKeyReport,
   type PeerRepairReport,
@@ -133,7 +132,7 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
           onProgress: (progress) => meter.show(progress),
           onDifference: (found) => send({ difference: differenceToWire(found) }),
         });
-        send({ summary: verifySummaryToWire(summary) });
+        send({ summary });
       } finally {
         meter.stop();
       }
@@ -151,7 +150,7 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
         await repairs.repair({
           signal,
           onProgress: (progress) => meter.show(progress),
-          onPeer: (repair) => send({ peer: { ...repair } }),
+          onPeer: (peer) => send({ peer }),
         });
       } finally {
         meter.stop();
@@ -198,18 +197,16 @@ export function createAdminService(options: AdminServiceOptions): UntypedService
     });
   };
   return {
-    getFaults: unaryHandler(ports, v1.GetFaultsRequest, v1.Faults, () =>
-      faultsToWire(faults().settings),
-    ),
+    getFaults: unaryHandler(ports, v1.GetFaultsRequest, v1.Faults, () => faults().settings),
     setFaults: unaryHandler(ports, v1.Faults, v1.Faults, (request) => {
       const injected = faults();
       checkFaults(request, nodeId, options.members());
-      injected.set(faultsFromWire(request));
+      injected.set(plainMessage(request) as FaultSettings);
       options.guard.recordAction(
         'Admin.SetFaults',
         `injected ${JSON.stringify(injected.settings)}`,
       );
-      return faultsToWire(injected.settings);
+      return injected.settings;
     }),
   };
 }

@@ -30,10 +30,7 @@ export function memberCalls(
       ports,
       v1.ChangeMembersRequest,
       v1.ChangeMembersResponse,
-      async (request, { deadlineMs }) => {
-        const begun = await node.begin(changeOf(request), deadlineMs, request.dryRun);
-        return { ...begun, endangered: [...begun.endangered] };
-      },
+      (request, { deadlineMs }) => node.begin(changeOf(request), deadlineMs, request.dryRun),
     ),
     followChange: streamHandler(
       ports,
@@ -41,14 +38,9 @@ export function memberCalls(
       v1.ChangeProgress,
       async ({ once }, { send, signal }) => {
         while (!signal.aborted) {
-          const { members, waits, withoutSeeds, ...rest } = await node.progress();
-          send({
-            ...rest,
-            members: [...members],
-            waits: [...waits],
-            withoutSeeds: [...withoutSeeds],
-          });
-          if (once || rest.step === 'none') return;
+          const progress = await node.progress();
+          send(progress);
+          if (once || progress.step === 'none') return;
           await sleep(timers, PROGRESS_MS);
         }
       },
