@@ -20,17 +20,22 @@ import type { Random } from '../../io/random.js';
 import type { Timers } from '../../io/timers.js';
 import type { ChannelBounds } from '../channel/call-table.js';
 import { ChannelClient } from '../channel/channel-client.js';
+import { rumoursToWire } from '../messages/ask-fields.js';
+import { decodeAskReply } from '../messages/ask-replies.js';
+import { encodeAsk } from '../messages/ask-requests.js';
 import { helloOfNode, type ClusterFacts } from '../messages/greeting.js';
+import { v1 } from '../messages/messages.js';
+import { encodeReplicaScan, decodeReplicaPage } from '../messages/range-codec.js';
 import { NO_FAULTS, type LinkFaults } from './link-faults.js';
 import type { OutgoingCall } from '../channel/outgoing-call.js';
 import {
   OutgoingApply,
-  OutgoingAsk,
-  OutgoingPing,
   OutgoingPrepare,
   OutgoingRead,
-  OutgoingScan,
+  OutgoingQuestion,
+  pongFromWire,
   type AnsweringPeer,
+  type Question,
 } from './replica-calls.js';
 import { PEER_SERVICE } from '../messages/services.js';
 import type { DialOptions } from '../tls/dial.js';
@@ -153,16 +158,23 @@ class ChannelPeer implements PeerLink, AnsweringPeer {
   }
 
   scan(request: ReplicaScan, deadlineMs: number): Promise<ReplicaPage | ReplicaFailure> {
-    return new Promise((resolve) => {
-      this.#send(new OutgoingScan(this, request, deadlineMs, resolve));
+    const { placementVersion, traceparent = null } = request;
+    const body = encodeReplicaScan(request);
+    return this.#request(deadlineMs, {
+      fields: { kind: v1.CallKind.CALL_REPLICA_SCAN, body, placementVersion, traceparent },
+      decode: decodeReplicaPage,
+      unreadable: 'a scan that cannot be read',
     });
   }
 
   async ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure> {
     const { clock } = this.#options;
     const startedMs = clock.monotonicMs();
-    const answer = await new Promise<PingAnswer | ReplicaFailure>((resolve) => {
-      this.#send(new OutgoingPing(this, request, deadlineMs, resolve));
+    const body = v1.Ping.encode({ rumours: rumoursToWire(request.rumours) }).finish();
+    const answer = await this.#request(deadlineMs, {
+      fields: { kind: v1.CallKind.CALL_PING, body },
+      decode: (pong) => pongFromWire(v1.Pong.decode(pong)),
+      unreadable: 'a ping that cannot be read',
     });
     if (answer.kind === 'pong') this.#roundTripMs = clock.monotonicMs() - startedMs;
     return answer;
@@ -173,8 +185,10 @@ class ChannelPeer implements PeerLink, AnsweringPeer {
     request: AskRequest<K>,
     deadlineMs: number,
   ): Promise<AskReply<K> | ReplicaFailure> {
-    return new Promise((resolve) => {
-      this.#send(new OutgoingAsk(this, kind, request, deadlineMs, resolve));
+    return this.#request(deadlineMs, {
+      fields: { kind: v1.CallKind.CALL_ASK, body: encodeAsk(kind, request) },
+      decode: (reply) => decodeAskReply(kind, request, reply),
+      unreadable: `"${kind}" with what cannot be read`,
     });
   }
 
@@ -237,6 +251,12 @@ class ChannelPeer implements PeerLink, AnsweringPeer {
       this.#unheardIncarnations = undefined;
     }
     onCommitCounter?.(commitCounter);
+  }
+
+  #request<T>(deadlineMs: number, question: Question<T>): Promise<T | ReplicaFailure> {
+    return new Promise((resolve) => {
+      this.#send(new OutgoingQuestion(this, question, deadlineMs, resolve));
+    });
   }
 
   #send(call: OutgoingCall): void {

@@ -5,16 +5,12 @@ import type {
   ApplyAnswer,
   ApplyCall,
   PingAnswer,
-  PingRequest,
   PrepareAnswer,
   PrepareCall,
   ReadAnswer,
   ReadCall,
   ReplicaFailure,
-  ReplicaPage,
-  ReplicaScan,
 } from '../../io/peer.js';
-import type { AskKind, AskReply, AskRequest } from '../../io/peer-asks.js';
 import {
   HORIZON_BYTES,
   hexFromWire,
@@ -23,14 +19,10 @@ import {
   requireCount,
   requireSmall,
   rumoursFromWire,
-  rumoursToWire,
   START_BYTES,
 } from '../messages/ask-fields.js';
-import { decodeAskReply } from '../messages/ask-replies.js';
-import { encodeAsk } from '../messages/ask-requests.js';
 import { v1 } from '../messages/messages.js';
 import { OutgoingCall } from '../channel/outgoing-call.js';
-import { decodeReplicaPage, encodeReplicaScan } from '../messages/range-codec.js';
 import { codeFromWire } from '../messages/status.js';
 
 /** The link that carries a call. */
@@ -208,31 +200,33 @@ export class OutgoingPrepare extends ReplicaOutgoing {
   }
 }
 
-export class OutgoingScan extends ReplicaOutgoing {
-  readonly #body: Uint8Array;
+/** A scan, a ping or an ask (io/peer-asks.ts): both the call and its answer have a body. */
+export interface Question<T> {
+  readonly fields: v1.Call.$Properties & { readonly body: Uint8Array };
+  readonly decode: (body: Uint8Array) => T;
+  /** Names the answer in the error if it cannot be decoded. */
+  readonly unreadable: string;
+}
 
+export class OutgoingQuestion<T> extends ReplicaOutgoing {
   constructor(
     peer: AnsweringPeer,
-    readonly request: ReplicaScan,
+    private readonly question: Question<T>,
     deadlineMs: number,
-    readonly resolve: (answer: ReplicaPage | ReplicaFailure) => void,
+    private readonly resolve: (answer: T | ReplicaFailure) => void,
   ) {
-    const body = encodeReplicaScan(request);
-    super(peer, deadlineMs, body.length);
-    this.#body = body;
+    super(peer, deadlineMs, question.fields.body.length);
   }
 
   message(id: number, timeoutMs: number): v1.Call.$Properties {
-    const { placementVersion, traceparent = null } = this.request;
-    const kind = v1.CallKind.CALL_REPLICA_SCAN;
-    return { id, kind, timeoutMs, body: this.#body, placementVersion, traceparent };
+    return { id, timeoutMs, ...this.question.fields };
   }
 
   protected succeeded({ body }: v1.Answer): void {
     try {
-      this.resolve(decodeReplicaPage(body));
+      this.resolve(this.question.decode(body));
     } catch (error) {
-      this.malformed(`a scan that cannot be read (${String(error)})`);
+      this.malformed(`${this.question.unreadable} (${String(error)})`);
     }
   }
 
@@ -241,71 +235,7 @@ export class OutgoingScan extends ReplicaOutgoing {
   }
 }
 
-export class OutgoingPing extends ReplicaOutgoing {
-  readonly #body: Uint8Array;
-
-  constructor(
-    peer: AnsweringPeer,
-    { rumours }: PingRequest,
-    deadlineMs: number,
-    readonly resolve: (answer: PingAnswer | ReplicaFailure) => void,
-  ) {
-    const body = v1.Ping.encode({ rumours: rumoursToWire(rumours) }).finish();
-    super(peer, deadlineMs, body.length);
-    this.#body = body;
-  }
-
-  message(id: number, timeoutMs: number): v1.Call.$Properties {
-    return { id, kind: v1.CallKind.CALL_PING, timeoutMs, body: this.#body };
-  }
-
-  protected succeeded({ body }: v1.Answer): void {
-    try {
-      this.resolve(pongFromWire(v1.Pong.decode(body)));
-    } catch (error) {
-      this.malformed(`a ping that cannot be read (${String(error)})`);
-    }
-  }
-
-  protected settle(failure: ReplicaFailure): void {
-    this.resolve(failure);
-  }
-}
-
-/** All rare requests between nodes (io/peer-asks.ts). */
-export class OutgoingAsk<K extends AskKind> extends ReplicaOutgoing {
-  readonly #body: Uint8Array;
-
-  constructor(
-    peer: AnsweringPeer,
-    readonly kind: K,
-    readonly request: AskRequest<K>,
-    deadlineMs: number,
-    readonly resolve: (reply: AskReply<K> | ReplicaFailure) => void,
-  ) {
-    const body = encodeAsk(kind, request);
-    super(peer, deadlineMs, body.length);
-    this.#body = body;
-  }
-
-  message(id: number, timeoutMs: number): v1.Call.$Properties {
-    return { id, kind: v1.CallKind.CALL_ASK, timeoutMs, body: this.#body };
-  }
-
-  protected succeeded({ body }: v1.Answer): void {
-    try {
-      this.resolve(decodeAskReply(this.kind, this.request, body));
-    } catch (error) {
-      this.malformed(`"${this.kind}" with what cannot be read (${String(error)})`);
-    }
-  }
-
-  protected settle(failure: ReplicaFailure): void {
-    this.resolve(failure);
-  }
-}
-
-function pongFromWire(pong: v1.Pong): PingAnswer {
+export function pongFromWire(pong: v1.Pong): PingAnswer {
   return {
     kind: 'pong',
     nodeId: pong.nodeId,
