@@ -6,7 +6,7 @@ import type { MethodDefinition } from '@grpc/grpc-js';
  */
 export type RawMethod = MethodDefinition<Buffer, Buffer>;
 
-function method(path: string, stream: 'no' | 'answers' | 'both' = 'no'): RawMethod {
+export function method(path: string, stream: 'no' | 'answers' | 'both' = 'no'): RawMethod {
   return {
     path,
     requestStream: stream === 'both',

@@ -1,6 +1,6 @@
 import { Client, credentials, Server, ServerCredentials } from '@grpc/grpc-js';
 import { KvError } from '../../core/errors.js';
-import { asIs } from '../messages/services.js';
+import { asIs, method } from '../messages/services.js';
 
 const PATH = '/quorate.bench.Echo/Echo';
 
@@ -11,17 +11,7 @@ const PATH = '/quorate.bench.Echo/Echo';
 export function startEchoServer(): Promise<{ readonly endpoint: string; close(): void }> {
   const server = new Server();
   server.addService(
-    {
-      echo: {
-        path: PATH,
-        requestStream: false,
-        responseStream: false,
-        requestSerialize: asIs,
-        requestDeserialize: asIs,
-        responseSerialize: asIs,
-        responseDeserialize: asIs,
-      },
-    },
+    { echo: method(PATH) },
     {
       echo(call: { request: Buffer }, answer: (error: null, bytes: Buffer) => void) {
         answer(null, call.request);
