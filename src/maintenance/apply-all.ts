@@ -17,62 +17,29 @@ const NO_BYTES = new Uint8Array(0);
 export async function applyAll(
   replica: Peer,
   entries: ReplicaPage['entries'],
-  shared: SharedCall,
+  { horizon, deadlineMs, placementVersion }: SharedCall,
 ): Promise<ReplicaFailure | undefined> {
   if (entries.length === 0) return undefined;
   return new Promise((resolve) => {
-    const copies = new Copies(shared, entries.length, resolve);
-    for (const { key, record } of entries) replica.apply(new Copy(copies, key, record), 0);
+    let left = entries.length;
+    let failure: ReplicaFailure | undefined;
+    const onApplied = (_slot: number, answer: ApplyAnswer): void => {
+      if (isReplicaFailure(answer)) failure = answer;
+      if (--left === 0) resolve(failure);
+    };
+    for (const { key, record } of entries) {
+      const call: ApplyCall = {
+        key,
+        keyHash: hash32(key),
+        record,
+        source: 'copy',
+        horizon,
+        deadlineMs,
+        placementVersion,
+        traceparent: NO_BYTES,
+        onApplied,
+      };
+      replica.apply(call, 0);
+    }
   });
-}
-
-class Copies {
-  readonly horizon: Uint8Array;
-  readonly deadlineMs: number;
-  readonly placementVersion: number;
-  #left: number;
-  #failure: ReplicaFailure | undefined;
-  readonly #onDone: (failure: ReplicaFailure | undefined) => void;
-
-  constructor(
-    call: SharedCall,
-    count: number,
-    onDone: (failure: ReplicaFailure | undefined) => void,
-  ) {
-    this.horizon = call.horizon;
-    this.deadlineMs = call.deadlineMs;
-    this.placementVersion = call.placementVersion;
-    this.#left = count;
-    this.#onDone = onDone;
-  }
-
-  onApplied(answer: ApplyAnswer): void {
-    if (isReplicaFailure(answer)) this.#failure = answer;
-    this.#left -= 1;
-    if (this.#left === 0) this.#onDone(this.#failure);
-  }
-}
-
-class Copy implements ApplyCall {
-  readonly source = 'copy';
-  readonly traceparent = NO_BYTES;
-  readonly keyHash: number;
-  readonly horizon: Uint8Array;
-  readonly deadlineMs: number;
-  readonly placementVersion: number;
-
-  constructor(
-    private readonly copies: Copies,
-    readonly key: Uint8Array,
-    readonly record: Uint8Array,
-  ) {
-    this.keyHash = hash32(key);
-    this.horizon = copies.horizon;
-    this.deadlineMs = copies.deadlineMs;
-    this.placementVersion = copies.placementVersion;
-  }
-
-  onApplied(_slot: number, answer: ApplyAnswer): void {
-    this.copies.onApplied(answer);
-  }
 }
