@@ -291,22 +291,19 @@ test('rumours about unknown nodes are counted and not passed on', () => {
   });
 });
 
-test('beliefs report their age, their certainty, and when the member was last heard', () => {
+test('beliefs report their age', () => {
   const net = new GossipNet({ nodes: 3 });
   return running(net, async (host) => {
     const of = (id: string) =>
       host('n1')
         .gossip?.beliefs()
         .find(({ nodeId }) => nodeId === id);
-    expect(of('n1')).toMatchObject({ status: 'alive', phi: 0, heardAgoMs: undefined });
-    expect(of('n2')).toMatchObject({ status: 'alive', phi: 0 });
-    expect(of('n2')?.heardAgoMs).toBeLessThan(1_000);
+    expect(of('n1')).toMatchObject({ status: 'alive' });
+    expect(of('n2')).toMatchObject({ status: 'alive' });
     host('n2').pause();
     await net.pass(10);
     expect(of('n2')?.status).toBe('dead');
-    expect(of('n2')?.phi).toBe(99);
     expect(of('n2')?.forMs).toBeLessThan(8_000);
-    expect(of('n2')?.heardAgoMs).toBeGreaterThan(9_000);
   });
 });
 

@@ -5,8 +5,6 @@ const WINDOW = 32;
  * would take longer.
  */
 const LOST_DEVIATIONS = 5.225;
-/** Higher values would say nothing more. */
-const MAX_PHI = 99;
 
 export interface RhythmBounds {
   /** The timeout of a probe before any round trip was measured. */
@@ -24,7 +22,8 @@ export interface RhythmBounds {
  * trips of answered probes how long an answer takes.
  *
  * phi = n means: if the link is as it was, the probability that an answer still arrives is 10^-n.
- * The tail of the normal distribution is approximated by a logistic function, as in Akka.
+ * Only the time at which phi reaches 8 is needed. It follows from Akka's logistic approximation of
+ * the normal distribution.
  */
 export class LinkRhythm {
   readonly #bounds: RhythmBounds;
@@ -49,14 +48,6 @@ export class LinkRhythm {
     for (const ms of this.#roundTripsMs) squares += (ms - meanMs) ** 2;
     this.#meanMs = meanMs;
     this.#deviationMs = Math.max(Math.sqrt(squares / count), this.#bounds.leastDeviationMs);
-  }
-
-  /** How unlikely an answer has become to a probe that was sent `waitedMs` ago, from 0 to 99. */
-  phi(waitedMs: number): number {
-    const y = (waitedMs - this.#meanMs) / this.#deviationMs;
-    const x = y * (1.5976 + 0.070566 * y * y);
-    const phi = x > 30 ? x / Math.LN10 : Math.log10(1 + Math.exp(x));
-    return Math.min(phi, MAX_PHI);
   }
 
   /** How long to wait for an answer before asking other nodes whether they can reach the peer. */

@@ -27,15 +27,6 @@ export type MemberStatus = 'alive' | 'suspect' | 'dead';
 export interface MemberBelief extends Rumour {
   /** How long the node has believed this. */
   readonly forMs: number;
-  /**
-   * How unlikely it is that the present probe will still be answered (core/cluster/failure-detector.ts). 0
-   * when there is no probe under way.
-   */
-  readonly phi: number;
-  /**
-   * How long ago the member last answered this node. Undefined: never, or it is the node itself.
-   */
-  readonly heardAgoMs: number | undefined;
 }
 
 /**

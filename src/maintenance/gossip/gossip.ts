@@ -188,16 +188,10 @@ export class Gossip implements Part {
   /** What this node believes of each member, itself included, sorted by id. */
   beliefs(): readonly MemberBelief[] {
     const nowMs = this.#options.clock.monotonicMs();
-    return this.#members.all.map((rumour) => {
-      const { nodeId } = rumour;
-      const { heardAtMs = -Infinity } = this.#probeOf.get(nodeId) ?? {};
-      return {
-        ...rumour,
-        forMs: nowMs - this.#members.sinceMs(nodeId),
-        phi: this.#probeOf.get(nodeId)?.phi(nowMs) ?? 0,
-        heardAgoMs: heardAtMs === -Infinity ? undefined : nowMs - heardAtMs,
-      };
-    });
+    return this.#members.all.map((rumour) => ({
+      ...rumour,
+      forMs: nowMs - this.#members.sinceMs(rumour.nodeId),
+    }));
   }
 
   /**

@@ -60,8 +60,6 @@ export class Probe {
    */
   #ping: Promise<boolean> | undefined;
   #probing = false;
-  /** Since when it owes an answer; undefined if it owes none. */
-  #waitingSinceMs: number | undefined;
 
   constructor(
     readonly peer: Peer,
@@ -82,21 +80,13 @@ export class Probe {
     return this.#ping !== undefined;
   }
 
-  /** See {@link LinkRhythm.phi}; 0 while the member owes no answer. */
-  phi(nowMs: number): number {
-    return this.#waitingSinceMs === undefined ? 0 : this.#rhythm.phi(nowMs - this.#waitingSinceMs);
-  }
-
   /**
    * Sends a ping, or joins the one in progress. Resolves with whether any answer came. Never
    * rejects.
    */
   ping(deadlineMs: number): Promise<boolean> {
     if (this.#ping !== undefined) return this.#ping;
-    if (!this.peer.connected || this.#ports.waits.stopped) {
-      this.#waitingSinceMs ??= this.#ports.clock.monotonicMs();
-      return UNREACHED;
-    }
+    if (!this.peer.connected || this.#ports.waits.stopped) return UNREACHED;
     const ping = this.#send(deadlineMs).finally(() => {
       this.#ping = undefined;
     });
@@ -107,7 +97,6 @@ export class Probe {
   /** The member has answered a ping or anything else. */
   answered(): void {
     this.heardAtMs = this.#ports.clock.monotonicMs();
-    this.#waitingSinceMs = undefined;
     this.#ports.onAnswered(this);
   }
 
@@ -141,7 +130,6 @@ export class Probe {
     const { nodeId: from, clock, waits, news, take, onPing, onPong } = this.#ports;
     const { nodeId } = this;
     const sentAtMs = clock.monotonicMs();
-    this.#waitingSinceMs ??= sentAtMs;
     const answer = await this.peer.ping({ from, rumours: news(nodeId) }, deadlineMs);
     // A ping that was not sent says nothing. A refusal shows that the member is alive.
     if (waits.stopped || answer.kind === 'unreachable') return false;
