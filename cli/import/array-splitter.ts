@@ -21,7 +21,6 @@ export interface ArrayOptions {
   readonly isDecoded?: boolean;
   /** What may follow the array, compared without white space. Undefined: nothing. */
   readonly tail?: RegExp;
-  readonly maxRecordBytes?: number;
 }
 
 const NEWLINE = 0x0a;
@@ -64,7 +63,7 @@ export class ArraySplitter {
     this.#options = options;
     this.#isBare = options.isBare === true;
     if (this.#isBare) this.#expecting = 'first';
-    this.#record = new BoundedText(options.maxRecordBytes ?? MAX_RECORD_BYTES);
+    this.#record = new BoundedText(MAX_RECORD_BYTES);
   }
 
   /** The text after the array, without white space. */

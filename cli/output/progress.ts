@@ -46,10 +46,6 @@ export class RateMeter {
     this.#items = options.startItems ?? 0;
   }
 
-  get done(): number {
-    return this.#done;
-  }
-
   update(done: number, items: number): void {
     this.#done = done;
     this.#items = items;

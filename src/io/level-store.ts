@@ -21,12 +21,10 @@ import {
 export interface LevelStoreOptions {
   /** How many bytes LevelDB collects in memory before it writes a sorted file. */
   readonly writeBufferBytes?: number;
-  /** The size in bytes of LevelDB's block cache. */
-  readonly cacheBytes?: number;
 }
 
 const DEFAULT_WRITE_BUFFER_BYTES = 16 * 1024 * 1024;
-const DEFAULT_CACHE_BYTES = 8 * 1024 * 1024;
+const BLOCK_CACHE_BYTES = 8 * 1024 * 1024;
 /**
  * The size of a sorted file. LevelDB's default of 2 MiB gives a large store very many files. Each
  * is synced separately, and up to a thousand are open at once. After a hundred reads that searched
@@ -63,7 +61,7 @@ export async function openLevelStore(
     keyEncoding: 'view',
     valueEncoding: 'view',
     writeBufferSize: options.writeBufferBytes ?? DEFAULT_WRITE_BUFFER_BYTES,
-    cacheSize: options.cacheBytes ?? DEFAULT_CACHE_BYTES,
+    cacheSize: BLOCK_CACHE_BYTES,
     maxFileSize: FILE_BYTES,
     createIfMissing: !isLost,
   });

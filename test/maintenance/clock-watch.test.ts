@@ -45,8 +45,7 @@ function createStage(): Stage {
     peers: () => peers.map(({ nodeId }) => nodeId),
     clock: own,
     maxDriftMs: 500,
-    onQuarantine: (quarantined) => changes.push(quarantined),
-    log: silentLog,
+    log: { ...silentLog, warn: () => changes.push(true), info: () => changes.push(false) },
   });
   const round = (): void => {
     watch.judge();

@@ -25,8 +25,6 @@ export interface ClockWatchOptions {
   readonly peers: () => readonly string[];
   readonly clock: Clock;
   readonly maxDriftMs: number;
-  /** The node enters or leaves quarantine. */
-  readonly onQuarantine?: (quarantined: boolean, offsetMs: number) => void;
   readonly log: Log;
 }
 
@@ -136,7 +134,6 @@ export function createClockWatch(options: ClockWatchOptions): ClockWatch {
         'the clock of this node is right again; it accepts writes from clients',
       );
     }
-    options.onQuarantine?.(judgement.quarantined, judgement.offsetMs);
   };
 
   return {

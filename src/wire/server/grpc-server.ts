@@ -65,7 +65,6 @@ export interface GrpcServer {
   readonly port: number;
   /** Calls of channels that are not answered yet. */
   readonly inFlight: number;
-  readonly channels: number;
   /** The channels of SDKs. */
   clients(): { address: string; inFlight: number }[];
   /**
@@ -145,9 +144,6 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
       let calls = 0;
       for (const channel of channels.keys()) calls += channel.inFlight;
       return calls;
-    },
-    get channels() {
-      return channels.size;
     },
     clients: () =>
       [...channels]
