@@ -1,6 +1,6 @@
 import type { Durations, LoadStatus } from '../../src/io/observations.js';
 import { BUCKETS_MS, sum } from '../../src/observe/histogram.js';
-import type { Metric, Sample } from './prometheus-text.js';
+import { metric, type Metric, type Sample } from './prometheus-text.js';
 
 /** The metrics of requests, the disk, the event loop and the process. */
 export function loadMetrics(load: LoadStatus): Metric[] {
@@ -48,11 +48,6 @@ export function loadMetrics(load: LoadStatus): Metric[] {
     metric('process_open_fds', 'Open files and connections.', used.openFiles || []),
     metric('process_max_fds', 'Limit of open files and connections.', used.maxFiles || []),
   ];
-}
-
-function metric(name: string, help: string, value: number | Sample[]): Metric {
-  const type = name.endsWith('_total') ? 'counter' : 'gauge';
-  return { name, help, type, samples: typeof value === 'number' ? [{ value }] : value };
 }
 
 function histogram(name: string, help: string, samples: Sample[]): Metric {

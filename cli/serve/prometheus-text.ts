@@ -16,6 +16,12 @@ export interface Metric {
   readonly samples: readonly Sample[];
 }
 
+/** A counter if the name ends with `_total`, otherwise a gauge. */
+export function metric(name: string, help: string, value: number | Sample[]): Metric {
+  const type = name.endsWith('_total') ? 'counter' : 'gauge';
+  return { name, help, type, samples: typeof value === 'number' ? [{ value }] : value };
+}
+
 /** Formats metrics. Every sample gets the `common` labels. Metrics without samples are left out. */
 export function prometheusText(
   metrics: readonly Metric[],
