@@ -1,7 +1,8 @@
 import { relative, resolve } from 'node:path';
 import { createInterface } from 'node:readline/promises';
-import { Command, InvalidArgumentError, Option } from 'commander';
+import { Command, Option } from 'commander';
 import { writeData } from '../cli/output/output.js';
+import { countArgument } from '../cli/settings.js';
 import { demo } from './demo.js';
 import { parseDelayMs, parseSkewMs } from './faults.js';
 import { growthDemo } from './growth-demo.js';
@@ -67,12 +68,12 @@ function addLifecycle(program: Command): void {
     .option(
       '--nodes <n>',
       `how many nodes, 1 to ${MAX_NODES} (default: 3)`,
-      wholeNumber(1, MAX_NODES),
+      countArgument(1, MAX_NODES),
     )
     .option(
       '--base-port <port>',
       `port of n1; n2 uses the next port, and so on (default: ${DEFAULT_LAYOUT.basePort})`,
-      wholeNumber(1_024, 65_536 - MAX_NODES),
+      countArgument(1_024, 65_536 - MAX_NODES),
     )
     .option('--secure', 'with TLS, and an identity for each node and for you')
     .action(
@@ -101,23 +102,21 @@ function addLifecycle(program: Command): void {
     .option(
       '--pause <seconds>',
       'with --rolling: how long to wait between two nodes',
-      (text) => wholeNumber(0, 3_600)(text.replace(/s$/, '')),
+      (text) => countArgument(0, 3_600)(text.replace(/s$/, '')),
       10,
     )
     .description('stop nodes and start them again')
     .action(async (ids: string[], options: { rolling?: true; pause: number }, self: Command) => {
-      const at = workplaceOf(self);
-      await change(at, () =>
+      await change(self, (at) =>
         options.rolling ? restartRolling(at, ids, options.pause * 1_000) : restart(at, ids),
       );
     });
   program
     .command('add')
-    .argument('[count]', 'how many nodes', wholeNumber(1, MAX_NODES - 1), 1)
+    .argument('[count]', 'how many nodes', countArgument(1, MAX_NODES - 1), 1)
     .description('start more nodes, and make them members')
     .action(async (count: number, _options: unknown, self: Command) => {
-      const at = workplaceOf(self);
-      await change(at, () => addNodes(at, count));
+      await change(self, (at) => addNodes(at, count));
     });
   addForNodes(
     program,
@@ -157,7 +156,7 @@ function addViews(program: Command): void {
     .argument('[nodes...]', 'for example n2 (default: all)')
     .description('show the logs of nodes, merged by time')
     .option('-f, --follow', 'keep printing new lines, until interrupted')
-    .option('-n, --lines <n>', 'how many of the last lines', wholeNumber(0, 1_000_000), 200)
+    .option('-n, --lines <n>', 'how many of the last lines', countArgument(0, 1_000_000), 200)
     .action(async (ids: string[], options: { follow?: true; lines: number }, self: Command) => {
       const follow = options.follow === true;
       await showLogs(workplaceOf(self), ids, { lines: options.lines, follow });
@@ -194,15 +193,13 @@ function addFaults(program: Command): void {
     .option('--one-way', 'the nodes can send to the others, but receive nothing')
     .action(async (ids: string[], options: { from?: string[]; oneWay?: true }, self: Command) => {
       const { from = [], oneWay = false } = options;
-      const at = workplaceOf(self);
-      await change(at, () => partition(at, ids, { from, oneWay }));
+      await change(self, (at) => partition(at, ids, { from, oneWay }));
     });
   program
     .command('heal')
     .description('end all network partitions and delays; clocks stay as they are')
     .action(async (_options: unknown, self: Command) => {
-      const at = workplaceOf(self);
-      await change(at, () => heal(at));
+      await change(self, (at) => heal(at));
     });
   program
     .command('skew')
@@ -212,9 +209,8 @@ function addFaults(program: Command): void {
     // Otherwise commander would take -2s for an option.
     .allowUnknownOption()
     .action(async (id: string, by: string, _options: unknown, self: Command) => {
-      const at = workplaceOf(self);
       const skewMs = parseSkewMs(by);
-      await change(at, () => skew(at, id, skewMs));
+      await change(self, (at) => skew(at, id, skewMs));
     });
   program
     .command('delay')
@@ -222,9 +218,8 @@ function addFaults(program: Command): void {
     .argument('<by>', 'for example 50ms; 0ms ends it')
     .description('delay all messages of a node')
     .action(async (id: string, by: string, _options: unknown, self: Command) => {
-      const at = workplaceOf(self);
       const delayMs = parseDelayMs(by);
-      await change(at, () => delay(at, id, delayMs));
+      await change(self, (at) => delay(at, id, delayMs));
     });
 }
 
@@ -239,8 +234,7 @@ function addForNodes(
     .argument('<nodes...>', 'for example n2')
     .description(description)
     .action(async (ids: string[], _options: unknown, self: Command) => {
-      const at = workplaceOf(self);
-      await change(at, async () => act(at, ids));
+      await change(self, async (at) => act(at, ids));
     });
 }
 
@@ -259,16 +253,17 @@ function workplaceOf(command: Command): Workplace {
 }
 
 /** Runs `work` under the lock of an existing cluster. */
-function change(at: Workplace, work: () => Promise<void>): Promise<void> {
+function change(command: Command, work: (at: Workplace) => Promise<void>): Promise<void> {
+  const at = workplaceOf(command);
   // Checked before locking, which would create files in a folder without a cluster.
   existingState(at);
-  return withStateLock(at.stateFolder, work);
+  return withStateLock(at.stateFolder, () => work(at));
 }
 
 /** Like `change`, but it is no error if there is no cluster. */
 async function changeIfThere(at: Workplace, work: () => Promise<void>): Promise<void> {
   if (readState(at.stateFolder) === undefined) at.say(`There is no cluster in ${at.shownFolder}.`);
-  else await change(at, work);
+  else await withStateLock(at.stateFolder, work);
 }
 
 async function confirmWipe({ shownFolder }: Workplace): Promise<void> {
@@ -305,12 +300,4 @@ function endpointsOf(layout: Layout): string {
   return placesOf(layout)
     .map(({ endpoint }) => endpoint)
     .join(',');
-}
-
-function wholeNumber(min: number, max: number): (text: string) => number {
-  return (text) => {
-    const number = /^\d{1,9}$/.test(text) ? Number(text) : Number.NaN;
-    if (number >= min && number <= max) return number;
-    throw new InvalidArgumentError(`It must be a whole number from ${min} to ${max}.`);
-  };
 }

@@ -214,6 +214,11 @@ export interface ConfigSources {
   readonly isTerminal: boolean;
 }
 
+/** `max-drift-ms` becomes `maxDriftMs`. */
+export function camelCase(setting: string): string {
+  return setting.replaceAll(/-(.)/g, (_, letter: string) => letter.toUpperCase());
+}
+
 /** `max-drift-ms` becomes `QUORATE_MAX_DRIFT_MS`. */
 export function environmentName(setting: string): string {
   return `QUORATE_${setting.toUpperCase().replaceAll('-', '_')}`;

@@ -4,8 +4,9 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { constants, tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { Command, InvalidArgumentError } from 'commander';
+import { Command } from 'commander';
 import { note } from '../output/output.js';
+import { countArgument } from '../settings.js';
 import { loadConfig } from './config.js';
 import { serve } from './serve.js';
 
@@ -21,7 +22,7 @@ export function devCommand(): Command {
     .action(() => runCluster(process.argv.slice(process.argv.indexOf('cluster') + 1)));
   return new Command('dev')
     .description('run one node for development on 127.0.0.1, until Ctrl-C')
-    .option('--port <port>', 'port to listen on', parsePort, DEFAULT_PORT)
+    .option('--port <port>', 'port to listen on', countArgument(1, 65_535), DEFAULT_PORT)
     .option('--data <folder>', 'keep the data there (default: it is deleted at the end)')
     .addHelpText(
       'after',
@@ -60,9 +61,4 @@ async function runCluster(args: readonly string[]): Promise<void> {
   process.on('SIGINT', (signal) => process.stdin.isTTY || child.kill(signal));
   const [code, signal] = (await once(child, 'exit')) as [number | null, NodeJS.Signals];
   process.exitCode = code ?? 128 + constants.signals[signal];
-}
-
-function parsePort(text: string): number {
-  if (/^\d+$/.test(text) && Number(text) >= 1 && Number(text) <= 65_535) return Number(text);
-  throw new InvalidArgumentError('It must be a whole number from 1 to 65535.');
 }

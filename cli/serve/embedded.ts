@@ -7,7 +7,7 @@ import { invalidArgument, KvError } from '../../src/core/errors.js';
 import { silentLog, type Log, type LogFields } from '../../src/io/log.js';
 import { sleep, systemTimers } from '../../src/io/timers.js';
 import { startNode as startConfigured, type RunningNode } from '../../src/start-node.js';
-import { loadConfig, SETTINGS, type NodeConfig } from './config.js';
+import { loadConfig, SETTINGS, camelCase, type NodeConfig } from './config.js';
 import { warnOfFewReplicas } from './few-replicas.js';
 
 /** The settings of `kvctl serve`, with the same bounds and defaults. No environment is read. */
@@ -148,10 +148,6 @@ function configOf(settings: object): NodeConfig {
       .replace(/^--([a-z-]+)/, (_, flag: string) => camelCase(flag));
     throw new KvError(error.code, message, { advice: error.advice });
   }
-}
-
-function camelCase(flag: string): string {
-  return flag.replaceAll(/-./g, (pair) => pair.slice(1).toUpperCase());
 }
 
 /** The node logs in the middle of its work, so an error of the logger must not reach it. */

@@ -3,7 +3,7 @@ import { Command, Option } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import type { Log } from '../../src/io/log.js';
 import type { RunningNode } from '../../src/start-node.js';
-import { environmentName, loadConfig, SETTINGS, type NodeConfig } from './config.js';
+import { environmentName, loadConfig, SETTINGS, camelCase, type NodeConfig } from './config.js';
 import { EXIT } from '../exit-code.js';
 import { CommandFailure } from '../failure.js';
 import { warnOfFewReplicas } from './few-replicas.js';
@@ -154,8 +154,4 @@ function cannotListen(error: unknown): unknown {
   return new CommandFailure(EXIT.error, 'CANNOT_LISTEN', `listen: ${error.message}`, error.advice, {
     cause: error,
   });
-}
-
-function camelCase(name: string): string {
-  return name.replaceAll(/-(.)/g, (_, letter: string) => letter.toUpperCase());
 }
