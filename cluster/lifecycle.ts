@@ -17,7 +17,7 @@ import {
   type StartedNode,
 } from './node-process.js';
 import { notServing, processOf } from './node-view.js';
-import { signalOwn, type ProcessIdentity } from './own-process.js';
+import { signalOwn } from './own-process.js';
 import { Problem } from './problem.js';
 import { waitUntilReady } from './readiness.js';
 import {
@@ -28,7 +28,6 @@ import {
   withRecord,
   writeState,
   type ClusterState,
-  type NodeRecord,
 } from './state.js';
 import { existingState, SCRIPT, type Workplace } from './workplace.js';
 
@@ -68,20 +67,14 @@ export async function start(
 
 /** Ends nodes at once, as a crash does: SIGKILL. */
 export async function kill(at: Workplace, ids: readonly string[]): Promise<void> {
-  await endEach(at, existingState(at), ids, async (identity) => ({
-    how: await killProcess(identity),
-    ended: 'killed',
-  }));
+  await endEach(at, ids, 'killed');
 }
 
 /**
  * Stops nodes, all at the same time. They may finish requests under way (SIGTERM, later SIGKILL).
  */
 export async function down(at: Workplace, ids: readonly string[] = []): Promise<void> {
-  await endEach(at, existingState(at), ids, async (identity) => ({
-    how: await stopProcess(identity),
-    ended: 'stopped',
-  }));
+  await endEach(at, ids, 'stopped');
 }
 
 /** Stops nodes, all at the same time, and starts them again. */
@@ -181,25 +174,19 @@ async function issueIdentities(layout: Layout): Promise<void> {
   await CaFolder.init(layout.identities, CLUSTER_NAME, members, 3_650 * 86_400_000);
 }
 
-interface Ending {
-  readonly how: 'stopped' | 'killed' | 'was gone';
-  readonly ended: NonNullable<NodeRecord['ended']>;
-}
-
 async function endEach(
   at: Workplace,
-  before: ClusterState,
   ids: readonly string[],
-  end: (identity: ProcessIdentity) => Promise<Ending>,
+  ended: 'killed' | 'stopped',
 ): Promise<void> {
-  let state = before;
+  let state = existingState(at);
   const endings = selectPlaces(state, ids).map(async ({ id }) => {
     const { process } = recordOf(state, id);
     if (process === null || !isThere(state, id)) {
       at.say(`${id} is not running.`);
       return;
     }
-    const { how, ended } = await end(process);
+    const how = await (ended === 'killed' ? killProcess(process) : stopProcess(process));
     state = withRecord(state, id, { process: null, ended });
     writeState(at.stateFolder, state);
     const late = how === 'killed' && ended === 'stopped' ? ', because it did not stop in time' : '';
