@@ -1,7 +1,7 @@
-import { access, mkdir, readdir, rm, statfs, writeFile } from 'node:fs/promises';
+import { mkdir, readdir, rm, statfs, writeFile } from 'node:fs/promises';
 import { dirname, join, resolve } from 'node:path';
 import { ClassicLevel } from 'classic-level';
-import { sumOfSizes } from './file-sizes.js';
+import { sumOfSizes, sizeOf } from './file-sizes.js';
 import { LevelCursor, type Database, type Snapshot } from './level-cursor.js';
 import { findCutTable, hasLostCurrent } from './level-damage.js';
 import { storeErrorOf } from './level-error.js';
@@ -103,56 +103,41 @@ async function createOne(folder: string): Promise<void> {
   }
 }
 
-function exists(path: string): Promise<boolean> {
-  return access(path).then(
-    () => true,
-    () => false,
-  );
+/** Runs `work`. Its errors become StoreErrors whose message begins with `what`. */
+async function attempt<T>(what: string, work: () => Promise<T>): Promise<T> {
+  try {
+    return await work();
+  } catch (error) {
+    throw storeErrorOf(error, what);
+  }
 }
 
 /** Opens the store of `folder`, and can open it again after each close. */
 export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}): StoreOpener {
   return {
-    async verify() {
-      try {
-        if (!(await exists(folder))) return 'intact';
+    verify: () =>
+      attempt(`cannot verify the logs in ${folder}`, async () => {
+        if ((await sizeOf(folder)) === undefined) return 'intact';
         if (await isMarkedDamaged(folder)) return 'damaged';
         if ((await inspectLogs(folder)) === 'intact') return 'intact';
         // Opening the store would turn the readable part of the logs into tables, and delete the
         // logs. So note the damage before that.
         await markDamaged(folder);
         return 'damaged';
-      } catch (error) {
-        throw storeErrorOf(error, `cannot verify the logs in ${folder}`);
-      }
-    },
-    async acceptDamage() {
-      try {
-        await unmarkDamaged(folder);
-      } catch (error) {
-        throw storeErrorOf(error, `cannot remove the damage mark from ${folder}`);
-      }
-    },
-    async setAside(reason) {
-      try {
+      }),
+    acceptDamage: () =>
+      attempt(`cannot remove the damage mark from ${folder}`, () => unmarkDamaged(folder)),
+    setAside: (reason) =>
+      attempt(`cannot set aside the damaged store in ${folder}`, async () => {
         const [disk, bytes] = await Promise.all([statfs(folder), levelBytes(folder)]);
         const free = disk.bavail * disk.bsize;
         if (free < bytes) {
           const needed = `a new store beside the damaged one needs ${bytes} bytes`;
           throw new StoreError('full', `${needed}, but only ${free} are free at ${folder}`);
         }
-        return await moveAside(folder, reason);
-      } catch (error) {
-        throw storeErrorOf(error, `cannot set aside the damaged store in ${folder}`);
-      }
-    },
-    async salvage() {
-      try {
-        await ClassicLevel.repair(folder);
-      } catch (error) {
-        throw storeErrorOf(error, `cannot repair ${folder}`);
-      }
-    },
+        return moveAside(folder, reason);
+      }),
+    salvage: () => attempt(`cannot repair ${folder}`, () => ClassicLevel.repair(folder)),
     open: () => openLevelStore(folder, options),
     async hasRoom() {
       try {
@@ -223,30 +208,22 @@ class LevelStore implements Store {
     }
   }
 
-  async sizeBytes(): Promise<number> {
-    try {
-      return await sumOfSizes(this.#folder, () => true);
-    } catch (error) {
-      throw storeErrorOf(error, 'cannot determine the size of the store');
-    }
+  sizeBytes(): Promise<number> {
+    return attempt('cannot determine the size of the store', () =>
+      sumOfSizes(this.#folder, () => true),
+    );
   }
 
-  async compact(from = FIRST_KEY): Promise<Uint8Array | undefined> {
-    try {
+  compact(from = FIRST_KEY): Promise<Uint8Array | undefined> {
+    return attempt('a compaction failed', async () => {
       const next = nextPart(this.#database.getProperty('leveldb.sstables'), from);
       await this.#database.compactRange(from, next ?? LAST_KEY);
       return next;
-    } catch (error) {
-      throw storeErrorOf(error, 'a compaction failed');
-    }
+    });
   }
 
-  async close(): Promise<void> {
-    try {
-      await this.#database.close();
-    } catch (error) {
-      throw storeErrorOf(error, 'cannot close the store');
-    }
+  close(): Promise<void> {
+    return attempt('cannot close the store', () => this.#database.close());
   }
 }
 
