@@ -198,7 +198,7 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions): 
     },
     async changeMembers(change, dryRun = false) {
       const fields = { ...change, ...('by' in change && { nodes: [change.by] }), dryRun };
-      const request = v1.ChangeMembersRequest.encode(fields as v1.ChangeMembersRequest.$Properties);
+      const request = v1.ChangeMembersRequest.encode(fields);
       return plain(CLUSTER_SERVICE.changeMembers, request, v1.ChangeMembersResponse, 'unknown');
     },
     followChange(onProgress, once = false) {
