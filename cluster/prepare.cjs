@@ -203,12 +203,9 @@ function generate(generatedFrom) {
     const options = [...shape, '--force-number', ...without.map((part) => `--no-${part}`)];
     run('protobufjs-cli', 'pbjs', [...options, '-o', code, PROTO]);
     run('protobufjs-cli', 'pbts', ['-o', types, code]);
-    const declared = fs
-      .readFileSync(types, 'utf8')
-      .replace('import Long = require("long");\n', '')
-      // Encoders only read their input, so callers need not copy readonly arrays.
-      .replace(/\?: \(([\w.$]+\[\])\|null\)/g, '?: (readonly $1|null)');
-    fs.writeFileSync(types, declared);
+    const declared = fs.readFileSync(types, 'utf8').replace('import Long = require("long");\n', '');
+    // Encoders only read their input, so callers need not copy readonly arrays.
+    fs.writeFileSync(types, declared.replace(/\?: \(([\w.$]+\[\])\|/g, '?: (readonly $1|'));
     fs.writeFileSync(madeFrom, generatedFrom);
   }
   giveToCompiled(code, types);
