@@ -1,10 +1,8 @@
 import type { Coordinator } from './coordinator/request.js';
 import type { Limits } from './core/limits.js';
-import type { Clock } from './io/clock.js';
 import type { Welcome } from './io/link.js';
-import type { Log } from './io/log.js';
 import type { Peer } from './io/peer.js';
-import type { Timers } from './io/timers.js';
+import type { SystemPorts } from './io/system-ports.js';
 import type { AccessControl, Guard } from './wire/access/guard.js';
 import { GuardedBackend } from './wire/access/guarded-backend.js';
 import type { FrameSender } from './wire/channel/channel-server.js';
@@ -26,7 +24,7 @@ import type { Observer } from './observe/observer.js';
 import { memberCalls, type MemberChanges } from './wire/server/member-calls.js';
 import { observationCalls } from './wire/server/observation-calls.js';
 
-export interface ServerOptions {
+export interface ServerOptions extends Omit<SystemPorts, 'random'> {
   /** `host:port`; port 0 takes a free one. */
   readonly listen: string;
   /** Without it, the node accepts every connection, and none has TLS. */
@@ -54,9 +52,6 @@ export interface ServerOptions {
   /** If given, the Admin service can inject faults. Otherwise it refuses. */
   readonly faults?: InjectedFaults;
   readonly limits: Limits;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 /**

@@ -6,6 +6,7 @@ import type { Version } from '../core/records/version.js';
 import type { Clock } from '../io/clock.js';
 import type { Linker, Welcome } from '../io/link.js';
 import type { Random } from '../io/random.js';
+import type { SystemPorts } from '../io/system-ports.js';
 import type { CancelTimer, Timers } from '../io/timers.js';
 import { ClusterMap } from './routing/cluster-map.js';
 import { WriteBatching } from './routing/write-batching.js';
@@ -21,10 +22,7 @@ import { WatchLinks } from './watch/watch-links.js';
 import type { Tracing } from './requests/tracing.js';
 
 /** The SDK's access to time, randomness and the network. Simulations pass their own. */
-export interface ClientPorts {
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
+export interface ClientPorts extends Omit<SystemPorts, 'log'> {
   readonly linker: Linker;
 }
 

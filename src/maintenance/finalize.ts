@@ -8,11 +8,9 @@ import {
 import type { Placement } from '../core/cluster/placement.js';
 import { invalidArgument, KvError, type KvErrorDetails } from '../core/errors.js';
 import { refusedChange } from '../core/members/member-change.js';
-import type { Clock } from '../io/clock.js';
-import type { Log } from '../io/log.js';
 import { isReplicaFailure, type Peer } from '../io/peer.js';
 import type { AskReply } from '../io/peer-asks.js';
-import type { Timers } from '../io/timers.js';
+import type { SystemPorts } from '../io/system-ports.js';
 import type { LocalReplica } from '../replica/local-replica.js';
 import type { IntroducedPeer } from '../replica/membership/introduced-peer.js';
 import { NOT_FINALIZED } from '../replica/store/folder-format.js';
@@ -33,13 +31,10 @@ const PARTLY_DONE: KvErrorDetails = {
     'Do not go back to the earlier release. Run `kvctl cluster finalize` again when all members serve.',
 };
 
-export interface FinalizerOptions {
+export interface FinalizerOptions extends Omit<SystemPorts, 'random'> {
   readonly replica: LocalReplica;
   readonly others: readonly IntroducedPeer[];
   readonly placement: () => Placement;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 /**

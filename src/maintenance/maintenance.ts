@@ -1,11 +1,8 @@
 import { hasPartition, type PartitionSet } from '../core/cluster/partition-set.js';
 import type { Placement } from '../core/cluster/placement.js';
 import type { Tempo } from '../core/tempo.js';
-import type { Clock } from '../io/clock.js';
-import type { Log } from '../io/log.js';
 import type { Peer } from '../io/peer.js';
-import type { Random } from '../io/random.js';
-import type { Timers } from '../io/timers.js';
+import type { SystemPorts } from '../io/system-ports.js';
 import type { LocalReplica } from '../replica/local-replica.js';
 import { createAntiEntropy, type AntiEntropy } from './anti-entropy/anti-entropy.js';
 import { CatchUp } from './anti-entropy/catch-up.js';
@@ -20,7 +17,7 @@ import { createScrub } from './scrub.js';
 import { createSettleRounds, type SettleRoundsOptions } from './settle-rounds.js';
 import { verify, type VerifyOptions, type VerifyReport } from './anti-entropy/verify.js';
 
-export interface MaintenanceOptions {
+export interface MaintenanceOptions extends SystemPorts {
   readonly replica: LocalReplica;
   /** A new array for each member list. */
   readonly others: () => readonly Peer[];
@@ -39,10 +36,6 @@ export interface MaintenanceOptions {
   /** Whether the node's clock is wrong at present. */
   readonly quarantined: () => boolean;
   readonly tempo: Tempo;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
-  readonly log: Log;
 }
 
 /** All background work that keeps replicas equal and the disk in order. */

@@ -2,13 +2,10 @@ import type { Revocations } from '../core/access/revocations.js';
 import type { Member } from '../core/cluster/placement.js';
 import type { Layout } from '../core/members/layout.js';
 import type { Tempo } from '../core/tempo.js';
-import type { Clock } from '../io/clock.js';
-import type { Log } from '../io/log.js';
 import type { DiskMeter } from '../io/observations.js';
 import type { Peer, PeerEvents } from '../io/peer.js';
-import type { Random } from '../io/random.js';
 import type { StoreOpener } from '../io/store.js';
-import type { Timers } from '../io/timers.js';
+import type { SystemPorts } from '../io/system-ports.js';
 import type { AskSeed } from './gossip/gossip.js';
 
 /** What a node must know of itself and its cluster. */
@@ -40,11 +37,7 @@ export interface NodeIdentity {
 }
 
 /** Everything outside that a node uses. The simulation supplies its own. */
-export interface NodePorts {
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
-  readonly log: Log;
+export interface NodePorts extends SystemPorts {
   readonly opener: StoreOpener;
   /** Times the disk, and traces the coordinator's calls to replicas. */
   readonly observer?: { readonly disk: DiskMeter; called(peer: Peer): Peer };

@@ -1,15 +1,10 @@
 import { PARTITIONS } from '../core/cluster/placement.js';
-import type { Log } from '../io/log.js';
-import type { Random } from '../io/random.js';
-import type { Timers } from '../io/timers.js';
+import type { SystemPorts } from '../io/system-ports.js';
 import type { LocalReplica } from '../replica/local-replica.js';
 import { createLoop, type Part } from './loop.js';
 
-export interface ScrubOptions {
+export interface ScrubOptions extends Omit<SystemPorts, 'clock'> {
   readonly replica: LocalReplica;
-  readonly timers: Timers;
-  readonly random: Random;
-  readonly log: Log;
   /** Time between two partitions. */
   readonly everyMs: number;
 }

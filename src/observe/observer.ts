@@ -1,5 +1,3 @@
-import type { Clock } from '../io/clock.js';
-import type { Log } from '../io/log.js';
 import type {
   LoadStatus,
   LoggedEvent,
@@ -8,8 +6,8 @@ import type {
   Span,
 } from '../io/observations.js';
 import type { Peer } from '../io/peer.js';
-import type { Random } from '../io/random.js';
-import type { CancelTimer, Timers } from '../io/timers.js';
+import type { SystemPorts } from '../io/system-ports.js';
+import type { CancelTimer } from '../io/timers.js';
 import { DiskLog } from './disk-log.js';
 import { EventLog } from './event-log.js';
 import { HotKeys } from './hot-keys.js';
@@ -22,15 +20,11 @@ import { TracedPeer } from './traced-peer.js';
 
 const LISTED_CLIENTS = 5;
 
-export interface ObserverOptions {
+export interface ObserverOptions extends SystemPorts {
   readonly nodeId: string;
   readonly release: string;
   /** Without it, spans are only kept in memory. */
   readonly otlpEndpoint?: string | undefined;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
-  readonly log: Log;
 }
 
 /** What the observer asks of a running node. */

@@ -1,22 +1,15 @@
 import type { Rumour } from '../core/cluster/membership.js';
 import type { MemberList } from '../core/members/member-list.js';
-import type { Clock } from '../io/clock.js';
-import type { Log } from '../io/log.js';
-import type { Random } from '../io/random.js';
 import type { StoreOpener } from '../io/store.js';
-import type { Timers } from '../io/timers.js';
+import type { SystemPorts } from '../io/system-ports.js';
 import type { PingRequest } from '../io/peer.js';
 import type { QueueBounds } from './commit/apply-queue.js';
 import type { FolderIdentity } from './store/data-folder.js';
 import type { DiskMeter } from '../io/observations.js';
 
-export interface LocalReplicaOptions {
+export interface LocalReplicaOptions extends SystemPorts {
   readonly opener: StoreOpener;
   readonly identity: FolderIdentity;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
-  readonly log: Log;
   readonly meter?: DiskMeter | undefined;
   readonly maxDriftMs: number;
   /** Counts while the folder has no member list. Default: this node alone. */

@@ -3,11 +3,9 @@ import {
   incarnationAfter,
   INCARNATION_CHANCE_BYTES,
 } from '../core/cluster/incarnation.js';
-import type { Clock } from '../io/clock.js';
-import type { Log } from '../io/log.js';
 import type { ReplicaFailure } from '../io/peer.js';
 import type { Progress, ReplicaState } from '../io/peer-asks.js';
-import type { Random } from '../io/random.js';
+import type { SystemPorts } from '../io/system-ports.js';
 import { sealServingState, SERVING, type StoredServingState } from './store/data-folder.js';
 import { refused } from './failure.js';
 import type { GroupCommit } from './commit/group-commit.js';
@@ -15,7 +13,7 @@ import { INCARNATION_KEY, PEERS_KEY, seal, SERVING_STATE_KEY } from './store/met
 import { isAhead, type PeerMemory } from './membership/peer-memory.js';
 import { lacksCommit, type Start } from './store/starts.js';
 
-export interface ServingStateOptions {
+export interface ServingStateOptions extends Omit<SystemPorts, 'timers'> {
   readonly nodeId: string;
   readonly stored: StoredServingState;
   readonly incarnation: Uint8Array;
@@ -25,9 +23,6 @@ export interface ServingStateOptions {
   readonly trusted: boolean;
   readonly memory: PeerMemory;
   readonly commit: GroupCommit;
-  readonly clock: Clock;
-  readonly random: Random;
-  readonly log: Log;
 }
 
 /**

@@ -1,10 +1,8 @@
 import { countPartitions, type PartitionSet } from '../../core/cluster/partition-set.js';
 import type { Tempo } from '../../core/tempo.js';
-import type { Clock } from '../../io/clock.js';
-import type { Log } from '../../io/log.js';
 import type { Peer } from '../../io/peer.js';
-import type { Random } from '../../io/random.js';
-import { sleep, type Timers } from '../../io/timers.js';
+import type { SystemPorts } from '../../io/system-ports.js';
+import { sleep } from '../../io/timers.js';
 import type { DialogueEnd } from './dialogue.js';
 import type { ExchangeProgress, ExchangeResult } from './exchange.js';
 import type { ExchangeTurns } from './exchange-turns.js';
@@ -28,17 +26,13 @@ const BUSY_PAUSE_MS = 500;
 /** An interval varies by up to this part, so that nodes do not compare at the same time. */
 const JITTER = 0.1;
 
-export interface AntiEntropyOptions {
+export interface AntiEntropyOptions extends SystemPorts {
   readonly turns: ExchangeTurns;
   /** The other members. It is a new array whenever the member list changes. */
   readonly peers: () => readonly Peer[];
   /** The partitions that both this node and that member have. */
   readonly sharedWith: (nodeId: string) => PartitionSet;
   readonly tempo: Tempo;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
-  readonly log: Log;
   /** Whether this node serves. If not, it neither asks nor answers. */
   readonly serving: () => boolean;
   /** Whether the node has client requests to serve. */

@@ -1,10 +1,8 @@
 import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import type { ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import type { Tempo } from '../../core/tempo.js';
-import type { Clock } from '../../io/clock.js';
-import type { Log } from '../../io/log.js';
 import type { Peer } from '../../io/peer.js';
-import type { Timers } from '../../io/timers.js';
+import type { SystemPorts } from '../../io/system-ports.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import type { Rebuild } from './rebuild.js';
 
@@ -14,7 +12,7 @@ interface BootstrapPeer extends Peer {
   readonly reachable: boolean;
 }
 
-export interface BootstrapOptions {
+export interface BootstrapOptions extends Omit<SystemPorts, 'random'> {
   readonly replica: LocalReplica;
   /** The node's partitions, grouped by the other replicas that they have. */
   readonly groups: () => readonly ReplicaGroup[];
@@ -25,7 +23,4 @@ export interface BootstrapOptions {
   readonly newRebuild: (signal: AbortSignal) => Pick<Rebuild, 'from' | 'finish'>;
   /** Takes the place of a rebuild once members have changed: `Growth.rejoin`. */
   readonly rejoin: (signal: AbortSignal) => Promise<string>;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }

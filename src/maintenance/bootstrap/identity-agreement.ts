@@ -8,12 +8,9 @@ import {
   type IdentityBallot,
 } from '../../core/cluster/identity-votes.js';
 import { witnessesNeeded } from '../../core/cluster/replica-groups.js';
-import type { Clock } from '../../io/clock.js';
-import type { Log } from '../../io/log.js';
 import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/peer.js';
 import type { AskReply } from '../../io/peer-asks.js';
-import type { Random } from '../../io/random.js';
-import type { Timers } from '../../io/timers.js';
+import type { SystemPorts } from '../../io/system-ports.js';
 import { hexOf } from '../../replica/membership/cluster-identity.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import { untilAborted, type Part } from '../loop.js';
@@ -27,14 +24,10 @@ const ASK_TIMEOUT_MS = 2_000;
 const FIRST_PAUSE_MS = 50;
 const LAST_PAUSE_MS = 5_000;
 
-export interface AgreementOptions {
+export interface AgreementOptions extends SystemPorts {
   readonly replica: LocalReplica;
   /** All members but the node itself. */
   readonly others: readonly Peer[];
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
-  readonly log: Log;
 }
 
 type Votes = AskReply<'vote-identity'>;

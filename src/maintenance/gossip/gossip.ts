@@ -6,8 +6,6 @@ import {
   type Rumour,
 } from '../../core/cluster/membership.js';
 import type { Member } from '../../core/cluster/placement.js';
-import type { Clock } from '../../io/clock.js';
-import type { Log } from '../../io/log.js';
 import {
   isReplicaFailure,
   type Peer,
@@ -16,8 +14,8 @@ import {
   type ReplicaFailure,
 } from '../../io/peer.js';
 import type { AskReply } from '../../io/peer-asks.js';
-import type { Random } from '../../io/random.js';
-import type { CancelTimer, Timers } from '../../io/timers.js';
+import type { SystemPorts } from '../../io/system-ports.js';
+import type { CancelTimer } from '../../io/timers.js';
 import type { Part } from '../loop.js';
 import { Probe, sleptSince, type ProbePorts } from './probe.js';
 import { Waits } from '../waits.js';
@@ -36,7 +34,7 @@ const RELAYS = 3;
 /** Rounds that a seed has to accept the connection and answer. */
 const SEED_ROUNDS = 5;
 
-export interface GossipOptions {
+export interface GossipOptions extends SystemPorts {
   readonly nodeId: string;
   /** The agreed member list. This node's own entry says where others reach it. */
   readonly members: readonly Member[];
@@ -44,10 +42,6 @@ export interface GossipOptions {
   readonly peers: readonly Peer[];
   /** Time between two rounds. */
   readonly intervalMs: number;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
-  readonly log: Log;
   /** Called when a round begins. */
   readonly onRound?: () => void;
   /** A peer answered a ping. `sentAtMs` is on the monotonic clock. */

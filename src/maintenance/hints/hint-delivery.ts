@@ -1,10 +1,8 @@
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
 import type { ErrorCode } from '../../core/errors.js';
-import type { Clock } from '../../io/clock.js';
 import type { Peer, ReplicaFailure } from '../../io/peer.js';
-import type { Log } from '../../io/log.js';
-import type { Timers } from '../../io/timers.js';
+import type { SystemPorts } from '../../io/system-ports.js';
 import type { Hints } from '../../replica/hints/hints.js';
 import { keyOfMark, type Mark } from '../../replica/hints/hinted-keys.js';
 import { CopyFlow, type Copy, type CopyEnd, type KeyToCopy } from '../anti-entropy/copy-flow.js';
@@ -40,7 +38,7 @@ export interface HintHolder extends Peer {
   readonly problem: string | undefined;
 }
 
-export interface HintDeliveryOptions {
+export interface HintDeliveryOptions extends Omit<SystemPorts, 'random'> {
   readonly holder: HintHolder;
   /** Returns the peer of a member; undefined for a node that is no member. */
   readonly peerOf: (nodeId: string) => Peer | undefined;
@@ -49,9 +47,6 @@ export interface HintDeliveryOptions {
   readonly shares?: (nodeId: string, partition: number) => boolean;
   /** Whether the node has client requests to serve. */
   readonly busy: () => boolean;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
 }
 
 export interface HintDelivery extends Part {

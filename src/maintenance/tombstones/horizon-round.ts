@@ -10,12 +10,10 @@ import { KvError } from '../../core/errors.js';
 import type { Placement } from '../../core/cluster/placement.js';
 import type { Tempo } from '../../core/tempo.js';
 import { encodeVersion } from '../../core/records/version.js';
-import type { Clock } from '../../io/clock.js';
-import type { Log } from '../../io/log.js';
 import { byList } from '../../io/member-asks.js';
 import { isReplicaFailure, type Peer } from '../../io/peer.js';
-import type { Random } from '../../io/random.js';
-import { sleep, type Timers } from '../../io/timers.js';
+import type { SystemPorts } from '../../io/system-ports.js';
+import { sleep } from '../../io/timers.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import type { ExchangeTurns } from '../anti-entropy/exchange-turns.js';
 import type { ExchangeResult } from '../anti-entropy/exchange.js';
@@ -39,17 +37,13 @@ const PATIENCE_ROUNDS = 10;
 /** The interval varies by this part, so that nodes do not act at the same time. */
 const JITTER = 0.1;
 
-export interface HorizonRoundsOptions {
+export interface HorizonRoundsOptions extends SystemPorts {
   readonly replica: LocalReplica;
   readonly turns: ExchangeTurns;
   /** Returns the peer of a member, or the node's own replica. */
   readonly peerOf: (nodeId: string) => Peer | undefined;
   readonly placement: () => Placement;
   readonly tempo: Tempo;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
-  readonly log: Log;
   /** Whether the node has client requests to serve. */
   readonly busy: () => boolean;
   /** Whether the node's clock is wrong. If so, it must not choose horizons. */

@@ -1,6 +1,5 @@
-import type { Clock } from '../../io/clock.js';
-import type { Log } from '../../io/log.js';
-import { sleep, type Timers } from '../../io/timers.js';
+import type { SystemPorts } from '../../io/system-ports.js';
+import { sleep } from '../../io/timers.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import { createLoop, type Part } from '../loop.js';
 
@@ -17,13 +16,10 @@ const MAX_REST_MS = 10_000;
 /** Space that the log and new tables take, and that compaction can't free. */
 const USUAL_BYTES = 64 * 1024 * 1024;
 
-export interface ReclaimOptions {
+export interface ReclaimOptions extends Omit<SystemPorts, 'random'> {
   readonly replica: Pick<LocalReplica, 'status' | 'compact'> & {
     readonly horizons: Pick<LocalReplica['horizons'], 'dropped'>;
   };
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
   /** Time between two checks. */
   readonly everyMs: number;
 }

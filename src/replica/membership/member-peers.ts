@@ -1,23 +1,18 @@
 import type { Member } from '../../core/cluster/placement.js';
-import type { Clock } from '../../io/clock.js';
-import type { Log } from '../../io/log.js';
 import type { Peer, PeerEvents, ReplicaFailure } from '../../io/peer.js';
 import type { IntroductionReply } from '../../io/peer-asks.js';
-import type { Timers } from '../../io/timers.js';
+import type { SystemPorts } from '../../io/system-ports.js';
 import { refused } from '../failure.js';
 import { Claims } from './claims.js';
 import { IntroducedPeer } from './introduced-peer.js';
 import type { LocalReplica } from '../local-replica.js';
 import { Recognition } from './recognition.js';
 
-export interface MemberPeersOptions {
+export interface MemberPeersOptions extends Omit<SystemPorts, 'random'> {
   /** This node. */
   readonly nodeId: string;
 
   readonly replica: LocalReplica;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly log: Log;
   readonly peerTo: (member: Member, events: PeerEvents, clusterIdentity: () => string) => Peer;
   /** The present address of the member; undefined while none has been heard of. */
   readonly addressOf: (nodeId: string) => string | undefined;

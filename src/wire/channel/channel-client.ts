@@ -1,10 +1,9 @@
 import type { ErrorCode, KvError } from '../../core/errors.js';
 import { FRAME_CUT_BYTES, type Limits } from '../../core/limits.js';
-import type { Clock } from '../../io/clock.js';
 import type { LinkState, Welcome } from '../../io/link.js';
 import type { Incarnations } from '../../io/peer.js';
-import type { Random } from '../../io/random.js';
-import { afterCallback, type CancelTimer, type Timers } from '../../io/timers.js';
+import type { SystemPorts } from '../../io/system-ports.js';
+import { afterCallback, type CancelTimer } from '../../io/timers.js';
 import { incarnationsFromWire } from '../messages/ask-fields.js';
 import { CallTable, DEFAULT_CHANNEL_BOUNDS, type ChannelBounds } from './call-table.js';
 import { ClientStream, type ClientStreamListener } from './client-stream.js';
@@ -34,7 +33,7 @@ const MAX_ANSWERED_CALLS = 65_536;
  */
 const MAX_SETTLED_QUEUED = 1_024;
 
-export interface ChannelClientOptions {
+export interface ChannelClientOptions extends Omit<SystemPorts, 'log'> {
   /** `host:port`. */
   readonly endpoint: string;
   /** The gRPC path of the channel. */
@@ -58,9 +57,6 @@ export interface ChannelClientOptions {
   /** Without it, the connection has no TLS. */
   readonly tls?: DialOptions | undefined;
   readonly bounds?: ChannelBounds;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
 }
 
 /**

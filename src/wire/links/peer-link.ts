@@ -1,6 +1,5 @@
 import { KvError } from '../../core/errors.js';
 import type { Limits } from '../../core/limits.js';
-import type { Clock } from '../../io/clock.js';
 import type { LinkState } from '../../io/link.js';
 import type {
   ApplyCall,
@@ -16,8 +15,7 @@ import type {
   ReplicaScan,
 } from '../../io/peer.js';
 import type { AskKind, AskReply, AskRequest } from '../../io/peer-asks.js';
-import type { Random } from '../../io/random.js';
-import type { Timers } from '../../io/timers.js';
+import type { SystemPorts } from '../../io/system-ports.js';
 import type { ChannelBounds } from '../channel/call-table.js';
 import { ChannelClient } from '../channel/channel-client.js';
 import { rumoursToWire } from '../messages/ask-fields.js';
@@ -40,7 +38,7 @@ import {
 import { PEER_SERVICE } from '../messages/services.js';
 import type { DialOptions } from '../tls/dial.js';
 
-export interface PeerLinkOptions {
+export interface PeerLinkOptions extends Omit<SystemPorts, 'log'> {
   /** The id of the other node in the member list, or {@link ANY_NODE} to accept any node. */
   readonly nodeId: string;
   /** `host:port`. */
@@ -62,9 +60,6 @@ export interface PeerLinkOptions {
   readonly onGreeted?: PeerEvents['onGreeted'];
   readonly onIncarnations?: PeerEvents['onIncarnations'];
   readonly onCommitCounter?: PeerEvents['onCommitCounter'];
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
 }
 
 export interface PeerLinkState {

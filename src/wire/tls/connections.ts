@@ -2,22 +2,18 @@ import type { Caller } from '../../core/access/caller.js';
 import type { Revocations } from '../../core/access/revocations.js';
 import type { AuditLog } from '../../io/audit-log.js';
 import type { Clock } from '../../io/clock.js';
-import type { Log } from '../../io/log.js';
-import type { Random } from '../../io/random.js';
-import type { CancelTimer, Timers } from '../../io/timers.js';
+import type { SystemPorts } from '../../io/system-ports.js';
+import type { CancelTimer } from '../../io/timers.js';
 import { endsSoon, NODE_ROLE, type Holder } from './certificate.js';
 import type { ConnectionLimits } from './connection-limits.js';
 import type { Refusal } from './refusal.js';
 
-export interface SecurityPorts {
+export interface SecurityPorts extends Omit<SystemPorts, 'clock'> {
   readonly limits: ConnectionLimits;
   readonly revocations: Revocations;
   readonly audit: AuditLog;
-  readonly log: Log;
   /** Without injected skew, because OpenSSL judges dates by the clock of the machine. */
   readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
 }
 
 /** An open connection of this node, in either direction. */
