@@ -1,4 +1,5 @@
 import { isUtf8 } from 'node:buffer';
+import { decodeText } from '../../src/client/codec.js';
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Entry } from '../../src/index.js';
 import { bytesToDisplay } from '../output/byte-text.js';
@@ -46,7 +47,7 @@ function entryText({ key, value, version, expiresAtMs }: Entry<Uint8Array>): str
 }
 
 function valueText(entry: Entry<Uint8Array>): string {
-  const text = textOf(entry);
+  const text = decodeText(entry.value);
   if (text === undefined || !parseJson(text).ok) {
     throw unsayable(entry, 'is not JSON', 'Export without --values.');
   }
@@ -70,7 +71,7 @@ function entryTable({ separator }: ExportPlan): ExportWriter {
   let isFirst = true;
   return {
     entry(entry) {
-      const text = textOf(entry);
+      const text = decodeText(entry.value);
       if (text === undefined || !isUtf8(entry.key)) {
         throw unsayable(entry, 'is not text', 'CSV holds only text; use --format jsonl.');
       }
@@ -94,7 +95,7 @@ function recordTable(plan: ExportPlan): ExportWriter {
   let isFirst = true;
   return {
     entry(entry) {
-      const text = textOf(entry);
+      const text = decodeText(entry.value);
       const parsed = text === undefined ? undefined : parseJson(text);
       const record = parsed?.ok === true ? parsed.value : undefined;
       if (typeof record !== 'object' || record === null || Array.isArray(record)) {
@@ -148,10 +149,6 @@ function csvRow(cells: readonly string[], separator: string, quoted = NEEDS_QUOT
 }
 
 const NEEDS_QUOTES = /[",\r\n]/;
-
-function textOf({ value }: Entry<Uint8Array>): string | undefined {
-  return isUtf8(value) ? Buffer.from(value).toString('utf8') : undefined;
-}
 
 function unsayable(entry: Entry<Uint8Array>, problem: string, advice: string): CommandFailure {
   const message = `the value of ${bytesToDisplay(entry.key)} ${problem}`;

@@ -48,8 +48,8 @@ export function readResumePoint(
     if ((error as NodeJS.ErrnoException).code === 'ENOENT') return undefined;
     throw error;
   }
-  const point = parsePoint(text);
-  if (point === undefined) throw refusal(file, 'is damaged, or not a resume file');
+  const { success, output: point } = v.safeParse(v.pipe(v.string(), v.parseJson(), schema), text);
+  if (!success) throw refusal(file, 'is damaged, or not a resume file');
   if (point.input.bytes !== input.bytes || point.input.modifiedMs !== input.modifiedMs) {
     throw refusal(file, `belongs to another file, or ${point.input.path} has changed since`);
   }
@@ -69,15 +69,6 @@ export function writeResumePoint(file: string, point: ResumePoint): void {
 
 export function removeResumePoint(file: string): void {
   rmSync(file, { force: true });
-}
-
-function parsePoint(text: string): ResumePoint | undefined {
-  try {
-    const result = v.safeParse(schema, JSON.parse(text));
-    return result.success ? result.output : undefined;
-  } catch {
-    return undefined;
-  }
 }
 
 function refusal(file: string, problem: string): CommandFailure {

@@ -20,14 +20,9 @@ export class Waits {
     return this.#stopped;
   }
 
-  /** Resolves with `answer`, or with false at `untilMs` or when the node stops. */
-  within(answer: Promise<boolean>, untilMs: number): Promise<boolean> {
-    return this.#wait(untilMs, answer);
-  }
-
   /** Resolves with false at `atMs`, or when the node stops. */
   until(atMs: number): Promise<boolean> {
-    return this.#wait(atMs);
+    return this.within(undefined, atMs);
   }
 
   /** Ends all waits. Later ones end at once. */
@@ -37,10 +32,10 @@ export class Waits {
   }
 
   /**
-   * Does not wait for a promise if there is none. One that never settles would keep all its
-   * waiters in memory.
+   * Resolves with `answer`, or with false at `untilMs` or when the node stops. Pass undefined, not a
+   * promise that never settles: that would keep all its waiters in memory.
    */
-  #wait(untilMs: number, answer?: Promise<boolean>): Promise<boolean> {
+  within(answer: Promise<boolean> | undefined, untilMs: number): Promise<boolean> {
     return new Promise((resolve) => {
       if (this.#stopped) {
         resolve(false);

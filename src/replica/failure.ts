@@ -8,6 +8,10 @@ export function refused(code: ErrorCode, message: string): ReplicaFailure {
   return { kind: 'refused', code, message };
 }
 
+export function outOfBounds(field: string): ReplicaFailure {
+  return refused('INVALID_ARGUMENT', `${field}: out of bounds`);
+}
+
 export const LATE = refused('TIMED_OUT', 'the deadline passed before the replica came to it');
 export const CORRUPT = refused(
   'RECORD_CORRUPT',

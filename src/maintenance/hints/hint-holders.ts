@@ -2,8 +2,9 @@ import { KvError } from '../../core/errors.js';
 import { checkKey, type Limits } from '../../core/limits.js';
 import type { Clock } from '../../io/clock.js';
 import { DONE } from '../../io/peer-asks.js';
-import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/peer.js';
+import { isReplicaFailure, type Peer } from '../../io/peer.js';
 import type { Timers } from '../../io/timers.js';
+import { refused } from '../../replica/failure.js';
 import type { Hints } from '../../replica/hints/hints.js';
 import type { AskHandlers } from '../../replica/membership/ask-handlers.js';
 
@@ -102,10 +103,11 @@ export function answerOwe(
   isTarget: (nodeId: string) => boolean,
 ): AskHandlers['owe'] {
   return async ({ target, keys }) => {
-    if (!isTarget(target)) return refused(`target: ${target} is not another member of the cluster`);
+    if (!isTarget(target))
+      return refused('INVALID_ARGUMENT', `target: ${target} is not another member of the cluster`);
     for (const key of keys) {
       const problem = checkKey(key, limits);
-      if (problem !== undefined) return refused(problem.message);
+      if (problem !== undefined) return refused('INVALID_ARGUMENT', problem.message);
     }
     try {
       await hints.markDurably(target, keys);
@@ -116,8 +118,4 @@ export function answerOwe(
       return { kind, code: error.code, message: error.message };
     }
   };
-}
-
-function refused(message: string): ReplicaFailure {
-  return { kind: 'refused', code: 'INVALID_ARGUMENT', message };
 }

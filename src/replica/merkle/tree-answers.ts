@@ -8,7 +8,7 @@ import type { AskReply, AskRequest, KeysReply } from '../../io/peer-asks.js';
 import type { ReplicaFailure } from '../../io/peer.js';
 import { StoreError, type Store } from '../../io/store.js';
 import type { AnsweringReplica } from '../membership/ask-handlers.js';
-import { describeStoreError, refused } from '../failure.js';
+import { describeStoreError, refused, outOfBounds } from '../failure.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import { segmentOfEntry } from '../store/layout.js';
@@ -215,8 +215,4 @@ export class TreeAnswers {
 
 function isBelow(value: number, bound: number): boolean {
   return Number.isInteger(value) && value >= 0 && value < bound;
-}
-
-function outOfBounds(field: string): ReplicaFailure {
-  return refused('INVALID_ARGUMENT', `${field}: out of bounds`);
 }

@@ -1,4 +1,3 @@
-import { SEGMENTS } from '../../core/hash-tree.js';
 import { hash32 } from '../../core/records/hash.js';
 import type { Store } from '../../io/store.js';
 import { recordKey, segmentEntries, segmentOfEntry, userKeyOfEntry } from './layout.js';
@@ -25,26 +24,13 @@ export async function readSegments(
   from: number,
   until: number,
 ): Promise<readonly Uint8Array[]> {
-  return (await readSome(store, partition, from, until, Infinity)).entries;
+  return (await readPage(store, partition, from, until, Infinity)).entries;
 }
 
 /** Entries of the index in order, of whole segments, up to segment `until` (exclusive). */
 export interface IndexPage {
   readonly entries: readonly Uint8Array[];
   readonly until: number;
-}
-
-/**
- * Reads whole segments, beginning at `from`, until at least `enough` entries are found. Rejects
- * with a StoreError.
- */
-export function readPage(
-  store: Store,
-  partition: number,
-  from: number,
-  enough: number,
-): Promise<IndexPage> {
-  return readSome(store, partition, from, SEGMENTS, enough);
 }
 
 /**
@@ -104,7 +90,11 @@ function* bySegment(
   }
 }
 
-async function readSome(
+/**
+ * Reads whole segments, from `from` up to `until` (exclusive), and stops early once it has `enough`
+ * entries. Rejects with a StoreError.
+ */
+export async function readPage(
   store: Store,
   partition: number,
   from: number,

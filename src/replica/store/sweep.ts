@@ -195,8 +195,8 @@ export class Sweeper {
 
   /** Checks whole segments from `sweep.next` on. */
   async #step(sweep: PartitionSweep, batch: StoreBatch): Promise<() => void> {
-    const { partition } = sweep;
-    const { entries, until } = await readPage(this.#store, partition, sweep.next, STEP_RECORDS);
+    const { partition, next } = sweep;
+    const { entries, until } = await readPage(this.#store, partition, next, SEGMENTS, STEP_RECORDS);
     const onDone: (() => void)[] = [];
     let to = until;
     let bytes = 0;

@@ -28,7 +28,7 @@ import { DONE, type AskReply, type AskRequest, type HorizonRequest } from '../..
 import type { ReplicaFailure } from '../../io/peer.js';
 import type { StoreBatch } from '../../io/store.js';
 import type { AnsweringReplica } from '../membership/ask-handlers.js';
-import { refused } from '../failure.js';
+import { refused, outOfBounds } from '../failure.js';
 import { encodeHorizonEntry, type HorizonTable } from './horizon-table.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { HiddenRecords } from './hidden-records.js';
@@ -288,8 +288,4 @@ function checkRequest({ partition, horizon }: HorizonRequest): ReplicaFailure | 
   return horizon.length === HORIZON_BYTES && compareHorizons(horizon, NO_HORIZON) > 0
     ? undefined
     : outOfBounds('horizon');
-}
-
-function outOfBounds(field: string): ReplicaFailure {
-  return refused('INVALID_ARGUMENT', `${field}: out of bounds`);
 }
