@@ -1,3 +1,4 @@
+import '../wire/client/load-grpc.js';
 import { invalidArgument } from '../core/errors.js';
 import { systemClock } from '../io/clock.js';
 import { systemRandom } from '../io/random.js';

@@ -3,6 +3,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
+import { freePorts } from '../integration/processes.js';
 import { ROOT } from '../released/releases.js';
 
 // The packed package in a project of its own, with the libraries that its adapters are for.
@@ -78,14 +79,34 @@ const { startTestStore } = require('quorate/testing');
 startTestStore().then(async (store) => {
   for (const file of ['./bundled.mjs', './bundled.cjs']) {
     const kv = await (await import(file)).connect(store.endpoints);
-    console.log(await kv.counter('c').add());
+    console.log(await kv.counter('c').add(), 'require' in globalThis);
     await kv.close();
   }
   await store.close();
 });
 `;
 
-const BANNER = `import { createRequire } from 'node:module'; const require = createRequire(import.meta.url);`;
+const NODES = `
+import { spawn } from 'node:child_process';
+import { connect } from 'quorate';
+import { startNode } from 'quorate/node';
+
+const [own, port] = process.argv.slice(2);
+const patient = { timeoutMs: 60_000, connectTimeoutMs: 60_000 };
+const node = await startNode({ node: 'n1', members: 'n1=127.0.0.1:' + own, data: 'data' });
+await node.ready();
+console.log(await (await node.connect(patient)).counter('c').add(1));
+await node.stop();
+
+const dev = spawn('node_modules/.bin/kvctl', ['dev', '--port', port], { stdio: 'ignore' });
+try {
+  const kv = await connect({ ...patient, endpoints: '127.0.0.1:' + port });
+  console.log(await kv.counter('c').add(2));
+  await kv.close();
+} finally {
+  dev.kill();
+}
+`;
 
 const app = mkdtempSync(join(tmpdir(), 'quorate-ecosystem-'));
 
@@ -124,11 +145,16 @@ test('the adapters fit the types of their libraries, and work in them', () => {
   );
 });
 
+test('an embedded node and kvctl dev serve from the installed package', async () => {
+  writeFileSync(join(app, 'nodes.js'), NODES);
+  expect(run(process.execPath, 'nodes.js', ...(await freePorts(2)).map(String))).toBe('1\n2\n');
+});
+
 test('the package can be required, and esbuild bundles the SDK in both formats', () => {
   writeFileSync(join(app, 'sdk.js'), "export { connect } from 'quorate';");
   writeFileSync(join(app, 'main.cjs'), COMMONJS);
   const bundle = ['esbuild', 'sdk.js', '--bundle', '--platform=node'];
   run('npx', ...bundle, '--outfile=bundled.cjs');
-  run('npx', ...bundle, '--outfile=bundled.mjs', '--format=esm', `--banner:js=${BANNER}`);
-  expect(run(process.execPath, 'main.cjs')).toBe('1\n2\n');
+  run('npx', ...bundle, '--outfile=bundled.mjs', '--format=esm');
+  expect(run(process.execPath, 'main.cjs')).toBe('1 false\n2 false\n');
 });
