@@ -2,18 +2,18 @@
 import { runBundle } from './run-bundle.js';
 
 /**
- * Commands that serve, work for long or issue certificates. They run from the modules: with the
- * libraries that are installed now, with file names in stack traces, and with V8 tuned for steady
- * load. Every command works that way, so it does no harm if one of these words is only a key.
+ * Commands that serve, work for long or issue certificates. They run with the libraries that are
+ * installed now, and with V8 tuned for steady load. Every command works that way, so it does no
+ * harm if one of these words is only a key.
  */
-const UNBUNDLED = new Set(['serve', 'dev', 'cert', 'bench', 'echo-server', 'import', 'export']);
+const LONG = new Set(['serve', 'dev', 'cert', 'bench', 'echo-server', 'import', 'export']);
 
 // Either way runs the command and ends the process. We get an error only if it cannot be loaded.
 try {
-  if (process.argv.some((word) => UNBUNDLED.has(word))) {
+  if (process.argv.some((word) => LONG.has(word))) {
     // This comes first, because loading the other modules causes the first garbage collection.
     (await import('./compiled-code.js')).keepCompiledCode();
-    await import('./command-line.js');
+    await import(new URL('../bundle/long/command-line.js', import.meta.url).href);
   } else {
     runBundle(new URL('../bundle/kvctl.js', import.meta.url));
   }

@@ -1,38 +1,40 @@
-// The last step of the build: joins kvctl and its libraries into the one file that
-// cli/run-bundle.ts runs.
+// The last step of the build. Loading hundreds of modules would be most of a start of kvctl, so it
+// is joined twice: with its libraries into the one file that cli/run-bundle.ts runs, and without
+// them for long commands. In both, a `//#region` comment names the module that a line comes from.
 
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { dirname, join, relative } from 'node:path';
+import { dirname, isAbsolute, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { build, type Plugin } from 'rolldown';
 
 const DIST = fileURLToPath(new URL('..', import.meta.url));
 const FOLDER = join(DIST, 'bundle');
+const LONG = join(FOLDER, 'long');
+const input = join(DIST, 'cli', 'command-line.js');
 
 /**
- * What only the commands need that cli/kvctl.ts runs from the modules. Name only what is loaded
+ * What only the long commands of cli/kvctl.ts need. Name only what is loaded
  * late: a static import of something left out would run at every start.
  */
 const LEFT_OUT = [/\/(start-node|node-log|ca-folder)\.js$/, '@grpc/proto-loader'];
 
 /** Lets each module find its files as if it still stood in its own folder. */
-const ownUrls: Plugin = {
-  name: 'own-urls',
-  transform: {
-    filter: { code: 'import.meta.url' },
-    handler: (code, id) =>
-      code.replaceAll(
-        'import.meta.url',
-        `new URL(${JSON.stringify(relative(FOLDER, id))}, bundleUrl).href`,
-      ),
-  },
-};
+function ownUrls(folder: string, base: string): Plugin {
+  const urlOf = (id: string) => `new URL(${JSON.stringify(relative(folder, id))}, ${base}).href`;
+  return {
+    name: 'own-urls',
+    transform: {
+      filter: { code: 'import.meta.url' },
+      handler: (code, id) => code.replaceAll('import.meta.url', urlOf(id)),
+    },
+  };
+}
 
 const { output } = await build({
-  input: join(DIST, 'cli', 'command-line.js'),
+  input,
   platform: 'node',
   external: LEFT_OUT,
-  plugins: [ownUrls],
+  plugins: [ownUrls(FOLDER, 'bundleUrl')],
   write: false,
   output: {
     format: 'cjs',
@@ -45,6 +47,14 @@ const { output } = await build({
 const [{ code, moduleIds }] = output;
 rmSync(FOLDER, { recursive: true, force: true });
 mkdirSync(FOLDER);
+await build({
+  input,
+  platform: 'node',
+  external: (id) => !id.startsWith('.') && !isAbsolute(id),
+  plugins: [ownUrls(LONG, 'import.meta.url')],
+  checks: { ineffectiveDynamicImport: false },
+  output: { dir: LONG, chunkFileNames: '[name].js', comments: false },
+});
 writeFileSync(join(FOLDER, 'LICENSES'), licencesOf(moduleIds));
 writeFileSync(join(FOLDER, 'kvctl.js'), `(function (require, bundleUrl) {${asAscii(code)}\n})`);
 

@@ -23,14 +23,20 @@ await using store = await startTestStore();
 await store.kv.put('k', 'v');
 const bare: number[] = [];
 const get: number[] = [];
+const request: number[] = [];
+/** The least that any gRPC client on Node.js must do. */
+const REQUEST = `require('http2').connect('http://${store.endpoints}').request()
+  .on('response', () => process.stdout.write('v', () => process.exit()))`;
 while (get.length < RUNS) {
   bare.push(await cpuMsOf('-e', '0'));
+  request.push(await cpuMsOf('-e', REQUEST));
   get.push(await cpuMsOf(KVCTL, 'get', 'k', '--endpoints', store.endpoints));
 }
 const ratio = (median(get) / median(bare)).toFixed(1);
 console.log(
   `CPU of kvctl get: ${median(get)} ms, ${ratio} times the ${median(bare)} ms of node -e 0`,
 );
+console.log(`CPU of one bare HTTP/2 request: ${median(request)} ms`);
 
 /** Node.js reads NODE_EXTRA_CA_CERTS at its start. If that is set, both take longer. */
 async function cpuMsOf(...args: string[]): Promise<number> {

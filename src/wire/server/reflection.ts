@@ -1,7 +1,8 @@
+import { createRequire } from 'node:module';
 import { fileURLToPath } from 'node:url';
 import type { handleBidiStreamingCall, MethodDefinition, Server } from '@grpc/grpc-js';
-import { loadSync } from '@grpc/proto-loader';
-import { ReflectionService } from '@grpc/reflection';
+import type * as Loader from '@grpc/proto-loader';
+import type * as Reflection from '@grpc/reflection';
 
 /**
  * The services that reflection describes: ours, and the health check. The paths are relative to the
@@ -19,7 +20,7 @@ const methods = new Map<string, Method>();
 
 /**
  * Adds reflection, for tools such as grpcurl. Reading the proto files would be most of the work of
- * a node's start, and few nodes are ever asked. So the library is set up at the first call.
+ * a node's start, and few nodes are ever asked. So the library is loaded at the first call.
  */
 export function addReflection(server: Pick<Server, 'addService'>): void {
   for (const version of ['v1', 'v1alpha']) {
@@ -40,6 +41,9 @@ export function addReflection(server: Pick<Server, 'addService'>): void {
 
 function methodAt(path: string): Method {
   if (methods.size === 0) {
+    const require = createRequire(import.meta.url);
+    const { loadSync } = require('@grpc/proto-loader') as typeof Loader;
+    const { ReflectionService } = require('@grpc/reflection') as typeof Reflection;
     new ReflectionService(loadSync(PROTO_FILES)).addToServer({
       addService(service, handlers) {
         for (const [name, method] of Object.entries(service)) {
