@@ -1,3 +1,4 @@
+// oxlint-disable-next-line import/no-unassigned-import -- loading it is the purpose
 import '../wire/client/load-grpc.js';
 import { invalidArgument } from '../core/errors.js';
 import { systemClock } from '../io/clock.js';
