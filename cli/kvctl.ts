@@ -13,7 +13,8 @@ try {
   if (process.argv.some((word) => LONG.has(word))) {
     // This comes first, because loading the other modules causes the first garbage collection.
     (await import('./compiled-code.js')).keepCompiledCode();
-    await import(new URL('../bundle/long/command-line.js', import.meta.url).href);
+    // @ts-expect-error The build makes this file after it has compiled.
+    await import('../bundle/long/command-line.js');
   } else {
     runBundle(new URL('../bundle/kvctl.js', import.meta.url));
   }

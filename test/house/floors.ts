@@ -48,6 +48,7 @@ const FLOORS: readonly (readonly [prefix: string, floor: Floor])[] = [
   ['src/testing/', { floors: ['src/'], packages: NO_GRPC }],
   // The rest at the top of src composes: it binds a node to the wire, the disk and the real clock.
   ['src/*', { floors: ['src/'], packages: NO_GRPC }],
+  ['cli/kvctl.ts', { floors: ['cli/', 'bundle/'], packages: NO_GRPC }],
   ['cli/', { floors: ['src/', 'cli/'], packages: NO_GRPC }],
   ['cluster/', { floors: ['src/', 'cli/', 'cluster/'], packages: NO_GRPC }],
 ];
