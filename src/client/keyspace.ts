@@ -125,7 +125,7 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
     const result = new PromisedResult<Written>();
     try {
       const plan = this.#plan(this.#profile.write, options);
-      const bytes = this.#storedKey(key);
+      const bytes = this.storedKey(key);
       this.#session.start(new Write(this.#session, bytes, this.#encode(value), plan, result, 0));
     } catch (error) {
       result.failed(0, error as KvError);
@@ -138,7 +138,7 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
     try {
       const plan = this.#plan(this.#profile.write, options);
       checkNoLifetime(plan);
-      const bytes = this.#storedKey(key);
+      const bytes = this.storedKey(key);
       this.#session.start(new Write(this.#session, bytes, undefined, plan, result, 0));
     } catch (error) {
       result.failed(0, error as KvError);
@@ -149,7 +149,7 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
   async getMany(keys: Iterable<Key>, options?: ReadOptions): Promise<(V | undefined)[]> {
     const plan = this.#plan(this.#profile.read, options);
     const prepared = Array.from(iterable('keys', keys), (key, index) =>
-      named(`keys[${index}]`, () => this.#storedKey(key)),
+      named(`keys[${index}]`, () => this.storedKey(key)),
     );
     const itemPlan: Plan = { ...plan, signal: undefined };
     const start: ItemStarter<V | undefined> = (index, outlet) =>
@@ -175,7 +175,7 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
         if (!Array.isArray(entry))
           throw invalidArgument('entry', 'must be a pair of key and value');
         const [key, value] = entry as readonly [Key, V];
-        return { key: this.#storedKey(key), value: this.#encodeCopy(value) };
+        return { key: this.storedKey(key), value: this.#encodeCopy(value) };
       }),
     );
     const itemPlan: Plan = { ...plan, signal: undefined };
@@ -198,7 +198,7 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
     const write: Plan = { ...writing, signal: undefined };
     const list = Array.from(iterable('operations', operations));
     list.forEach((operation, index) => checkObject(`operations[${index}]`, operation));
-    const keyOf = (key: Key) => this.#storedKey(key);
+    const keyOf = (key: Key) => this.storedKey(key);
     const encode = (value: V) => this.#encodeCopy(value);
     const prepared = list.map((operation, index) =>
       prepareItem(operation, `operations[${index}]`, { read, write }, keyOf, encode),
@@ -250,7 +250,7 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
         throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
       }
       if (next === undefined) checkNoLifetime(plan);
-      const bytes = this.#storedKey(key);
+      const bytes = this.storedKey(key);
       const value = next === undefined ? undefined : this.#encode(next);
       this.#session.start(
         new CompareAndSet(this.#session, bytes, value, plan, this.#entries, result),
@@ -267,7 +267,7 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
     options: AtomicOptions = {},
   ): Promise<Updated<V>> {
     const { timeoutMs } = this.#plan(this.#linear, options);
-    const stored = this.#storedKey(key);
+    const stored = this.storedKey(key);
     const own = stored.subarray(this.#prefix.length);
     const turnKey = Buffer.from(stored).toString('latin1');
     const parts = this.#partsWith(this.#codec);
@@ -310,7 +310,7 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
   }
 
   counter(key: Key): Counter {
-    const stored = this.#storedKey(key);
+    const stored = this.storedKey(key);
     const own = stored.subarray(this.#prefix.length);
     const planOf = (options: AtomicOptions) => this.#plan(this.#linear, options);
     return counterOf(this.withCodec(counterCodec), this.#session, own, stored, planOf);
@@ -336,7 +336,7 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
   }
 
   preferenceOf(key: Key): readonly string[] {
-    return this.#session.map.preferenceOf(hash32(this.#storedKey(key)));
+    return this.#session.map.preferenceOf(hash32(this.storedKey(key)));
   }
 
   close(): Promise<void> {
@@ -355,7 +355,7 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
     const result = new PromisedResult<R | undefined>();
     try {
       const plan = this.#plan(this.#profile.read, options);
-      this.#session.start(new Get(this.#session, this.#storedKey(key), plan, reader, result, 0));
+      this.#session.start(new Get(this.#session, this.storedKey(key), plan, reader, result, 0));
     } catch (error) {
       result.failed(0, error as KvError);
     }
@@ -380,7 +380,7 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
     return plan;
   }
 
-  #storedKey(key: Key): Uint8Array {
+  storedKey(key: Key): Uint8Array {
     return storedKey(this.#prefix, key, this.#session.limits);
   }
 

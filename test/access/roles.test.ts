@@ -17,6 +17,8 @@ import { askAs, SecureNodes } from '../tls/secure-nodes.js';
 import { text, until } from '../wire/fake-node.js';
 import { endOf, GET, greet, HELLO, openRaw, send } from '../wire/raw-client.js';
 import { accessBytes, codeOf, collect, setAccess } from './set-access.js';
+import { sessionOf } from '../../src/client/connect-through.js';
+import { QueuePlace } from '../../src/client/locks/lease-queue.js';
 
 const ROLES = {
   orders: { read: ['config/', 'election/seen'], write: ['orders/', 'lock/own', 'election/own'] },
@@ -199,6 +201,16 @@ test('a lock and an election need the right to their own key', async () => {
   expect(await collect(kv.election('seen').observe(), 1)).toEqual([undefined]);
   expect(await codeOf(kv.election('seen').campaign('me'))).toBe('FORBIDDEN');
   expect(await codeOf(kv.lock('other'))).toBe('FORBIDDEN');
+});
+
+test('a place in the queue of a lock needs the right to write it', async () => {
+  await using kv = await sdkAs('orders');
+  const turnAt = (key: string) =>
+    new QueuePlace(sessionOf(kv), text(key)).turn(30_000, new AbortController().signal);
+  await expect
+    .poll(() => turnAt('lock/own/free'), { timeout: 30_000 })
+    .toMatchObject({ isPassed: false });
+  expect(await turnAt('election/seen')).toBe('no queue');
 });
 
 test('each item of a batch is judged by itself, and a refused one is not stored', async () => {

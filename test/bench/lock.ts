@@ -18,7 +18,7 @@ const { values: options } = parseArgs({
   },
 });
 const WARM_UP_MS = 4_000;
-const HANDOVERS = 50;
+const HANDOVERS = 30;
 
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1));
 const cluster = await QuorateCluster.start(new Processes(tmpdir()), 'nodes', { size: 3 });
@@ -36,6 +36,7 @@ process.stdout.write(
   )}\n`,
 );
 process.stdout.write(`alone: ${await compete([cluster.kv], durationMs)}\n`);
+process.stdout.write(`QUORUM puts, one after the other: ${await lonePuts()} a second\n`);
 process.stdout.write(`from released to taken: ${await handOver(rivals[0] as Kv<string>)}\n`);
 await Promise.all(rivals.map((kv) => kv.close()));
 await cluster.stop();
@@ -62,6 +63,15 @@ async function compete(kvs: readonly Pick<Kv<unknown>, 'lock'>[], forMs: number)
     `${rate.toFixed(0)} a second; turns of a rival: fewest ${percentile(turns, 0)}, ` +
     `median ${percentile(turns, 0.5)}; waits: ${percentiles(waits.flat())}`
   );
+}
+
+/** A turn needs two writes, one after the other. So half of this is the most that it could be. */
+async function lonePuts(): Promise<number> {
+  let count = 0;
+  for (const untilMs = performance.now() + 1_000; performance.now() < untilMs; count++) {
+    await cluster.kv.put('lone', Buffer.from('v'));
+  }
+  return count;
 }
 
 async function handOver(other: Kv<string>): Promise<string> {

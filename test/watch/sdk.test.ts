@@ -5,7 +5,6 @@ import { outcomeUnderTime } from '../client/outcome-under-time.js';
 import type { SimNode } from '../sim/node.js';
 import { connectTo } from './sim-watcher.js';
 import { onStage } from './stage.js';
-import { percentile } from '../bench/percentiles.js';
 
 /** Follows a watch in the background. */
 class Seen<V> {
@@ -245,54 +244,6 @@ describe('a cached range', () => {
 });
 
 describe('locks and elections on nodes with watches', () => {
-  test('a released lock is taken within 20 ms, and is not polled meanwhile', () =>
-    onStage(3, {}, async (stage) => {
-      const [a, b] = [await stage.connect(), await stage.connect()];
-      const reads = (): number[] =>
-        stage.world.nodes.map(({ node }) => node?.coordinator.counters.reads ?? 0);
-      for (const holdMs of [30, 300, 12_000]) {
-        const held = await a.lock(`jobs ${holdMs}`);
-        expect(await b.tryLock(held.name)).toBeUndefined();
-        const before = reads();
-        const waiting = b.lock(held.name);
-        await stage.sleep(holdMs);
-        expect(reads()).toEqual(before);
-        await held.release();
-        const { wallMs } = stage;
-        await waiting;
-        expect(stage.wallMs - wallMs).toBeLessThan(20);
-      }
-    }));
-
-  test('of four rivals for a lock, none starves, and none follows every change', () =>
-    onStage(3, {}, async (stage) => {
-      let pages = 0;
-      const rivals = await Promise.all(
-        ['a', 'b', 'c', 'd'].map((name) =>
-          connectTo(stage.world, name, (link, ...call) => {
-            pages++;
-            return link.scan(...call);
-          }),
-        ),
-      );
-      const untilMs = stage.wallMs + 4_000;
-      const turns = await Promise.all(
-        rivals.map(async (kv) => {
-          let count = 0;
-          for (; stage.wallMs < untilMs; count++) {
-            const lock = await kv.lock('jobs');
-            await stage.sleep(20);
-            await lock.release();
-          }
-          return count;
-        }),
-      );
-
-      expect(pages).toBeLessThan(turns.reduce((sum, count) => sum + count));
-      expect(percentile(turns, 0.5)).toBeGreaterThan(4);
-      expect(percentile(turns, 0) * 10).toBeGreaterThanOrEqual(percentile(turns, 0.5));
-    }));
-
   test('the lock of a dead holder is taken when its time is over', () =>
     onStage(3, {}, async (stage) => {
       const kv = await stage.connect();

@@ -1,11 +1,11 @@
 import { KvError } from '../../core/errors.js';
 import { encodeText } from '../codec.js';
-import type { Lease } from './lease.js';
+import { Term } from './held-lease.js';
 import { tokenOf, type LeaseKv } from './lease-record.js';
 import { LOOK_MS } from './lease-turns.js';
 import { LeaseWatch } from './lease-watch.js';
-import type { Election, Leader, Leadership, LockOptions } from '../linearizable.js';
-import { disposed, termsOf } from './lock.js';
+import type { Election, Leader, LockOptions } from '../linearizable.js';
+import { termsOf } from './lock.js';
 import { checkObject, checkSignal } from '../requests/request-options.js';
 import type { Session } from '../session.js';
 import { FirstOf } from '../requests/signals.js';
@@ -55,7 +55,7 @@ async function* leaders(
         yield leader;
       }
       if (leader === 'unknown') await session.pause(session.spread(LOOK_MS), signal);
-      else await watch.changed(Infinity, signal, true);
+      else await watch.changed(signal);
     }
   } finally {
     watch.close();
@@ -74,36 +74,5 @@ async function look(
   } catch (error) {
     if (error instanceof KvError && (error.retryable || signal.aborted)) return 'unknown';
     throw error;
-  }
-}
-
-class Term implements Leadership {
-  readonly #lease: Lease;
-
-  constructor(
-    readonly value: string,
-    lease: Lease,
-  ) {
-    this.#lease = lease;
-  }
-
-  get token(): string {
-    return this.#lease.token;
-  }
-
-  get signal(): AbortSignal {
-    return this.#lease.signal;
-  }
-
-  get held(): boolean {
-    return this.#lease.held;
-  }
-
-  resign(): Promise<boolean> {
-    return this.#lease.release();
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await disposed(this.#lease);
   }
 }

@@ -8,7 +8,7 @@ import { compareVersions, type Version } from '../../core/records/version.js';
 const SILENT_MS = 5_000;
 
 /**
- * Tells of changes of a lease. They only say when to look: a compare-and-set decides who gets it.
+ * Tells observers of changes of a lease. They only say when to look: a read decides who holds it.
  * So if the watch fails, as on nodes of earlier releases, callers just poll.
  */
 export class LeaseFeed {

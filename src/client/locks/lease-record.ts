@@ -7,8 +7,8 @@ import type { Entry, Key, ReadOptions } from '../options.js';
 /** The value stored under the key of a lock or an election. */
 export interface LeaseRecord {
   /**
-   * A random id of each attempt to take the lock. Must stay the first field: nodes recognise locks
-   * by it (core/paxos/lock-value.ts).
+   * A random id of each attempt to take the lock. Must stay the first field, and `ttlMs` the
+   * second: nodes recognise locks by them (core/paxos/lock-value.ts).
    */
   readonly holder: string;
   /** If the record has not changed for this long, others may take it over. */
@@ -21,6 +21,12 @@ export interface LeaseRecord {
   /** How the holder describes itself to others. */
   readonly value?: string;
 }
+
+/**
+ * Left in place of a tombstone while others wait. Newcomers then join the queue, and the key keeps
+ * its ballot lease, which saves a prepare. To SDKs of all releases it is a lease that is over.
+ */
+export const PASSED_ON: LeaseRecord = { holder: '', ttlMs: 0 };
 
 export const leaseCodec: Codec<LeaseRecord> = {
   name: 'lease',
@@ -45,6 +51,7 @@ export interface LockAgeOption {
 
 /** The methods of a Kv that locks and elections use. */
 export interface LeaseKv extends Pick<Kv<LeaseRecord>, 'cas' | 'outcome' | 'watch'> {
+  storedKey(key: Key): Uint8Array;
   getEntry(key: Key, options: ReadOptions & LockAgeOption): Promise<Entry<LeaseRecord> | undefined>;
 }
 

@@ -32,9 +32,9 @@ export class LeaseWatch {
     this.#key = key;
   }
 
-  /** Who was last seen to hold the lease. Each taking has a name of its own. */
-  get holder(): string | undefined {
-    return this.#holder;
+  /** When the lease that was last seen is over, unless it is renewed. Infinity if none was held. */
+  get overAtMs(): number {
+    return this.#holder === undefined ? Infinity : this.#overAtMs;
   }
 
   /** Reads the record; undefined if the lease is free. */
@@ -61,27 +61,21 @@ export class LeaseWatch {
     return this.#holder === undefined;
   }
 
-  /**
-   * Waits until the lease may be free or over, or with `holders` until it has another holder. Ends
-   * after `mostMs` at the latest. Returns true if the lease was seen free.
-   */
-  async changed(mostMs: number, signal: AbortSignal, holders = false): Promise<boolean> {
+  /** Waits until the lease may be free or over, or may have another holder. */
+  async changed(signal: AbortSignal): Promise<void> {
     const session = this.#session;
     const feed = (this.#feed ??= new LeaseFeed(this.#kv, session, this.#key));
-    const startMs = session.nowMs();
-    const pollAtMs = startMs + session.spread(LOOK_MS);
+    const pollAtMs = session.nowMs() + session.spread(LOOK_MS);
     const holder = this.#holder;
     while (!signal.aborted) {
-      const overAtMs = this.#holder === undefined ? Infinity : this.#overAtMs;
-      const untilMs = Math.min(startMs + mostMs, overAtMs, Math.max(pollAtMs, feed.liveUntilMs));
+      const untilMs = Math.min(this.overAtMs, Math.max(pollAtMs, feed.liveUntilMs));
       const waitMs = Math.ceil(untilMs - session.nowMs());
       if (waitMs <= 0) break;
       const state = await feed.next(this.#version, waitMs, signal);
-      if (state === 'free') return true;
+      if (state === 'free') break;
       if (state === undefined) continue;
-      if (this.isOver(state) || (holders && this.#holder !== holder)) break;
+      if (this.isOver(state) || this.#holder !== holder) break;
     }
-    return false;
   }
 
   close(): void {

@@ -2,7 +2,7 @@ import { KvError, type KvErrorDetails } from '../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { formatVersion, type Version } from '../../core/records/version.js';
 import type { Entry } from '../options.js';
-import type { LeaseKv, LeaseRecord } from './lease-record.js';
+import { PASSED_ON, type LeaseKv, type LeaseRecord } from './lease-record.js';
 import type { Session } from '../session.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { Taking } from './lease-turns.js';
@@ -30,6 +30,8 @@ export interface LeaseTerms {
 const RENEW_SHARE = 1 / 3;
 export const HOLD_SHARE = 0.9;
 const RETRY_MS = 100;
+/** Those that waited behind this holder are taken to be there still for so long. */
+const STILL_WAITING_MS = 1_000;
 
 /**
  * A lease that is held. It is renewed until it is released or lost. Closing the connection releases
@@ -166,11 +168,14 @@ export class Lease {
     this.#leave();
     // A renewal in flight would change the version that the removal expects.
     await this.#renewing;
+    const { turn, sentAtMs } = this.#taking;
+    const isWanted =
+      turn?.othersWait === true && this.#session.nowMs() - sentAtMs < STILL_WAITING_MS;
     let mayBeRemoved = false;
     for (;;) {
       const options = { expect: { version: this.#version } };
       const result = await this.#kv
-        .cas(this.#terms.key, options, undefined)
+        .cas(this.#terms.key, options, isWanted ? PASSED_ON : undefined)
         .catch((error: unknown) => {
           if (isForgotten(error) && this.#leftMs() > 0) return undefined;
           throw error;

@@ -1,6 +1,7 @@
 import { invalidArgument } from '../../core/errors.js';
 import { encodeText } from '../codec.js';
-import type { Lease, LeaseTerms } from './lease.js';
+import { HeldLock } from './held-lease.js';
+import type { LeaseTerms } from './lease.js';
 import type { LeaseKv } from './lease-record.js';
 import type { Lock, LockOptions } from '../linearizable.js';
 import { checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
@@ -69,40 +70,4 @@ function checkTtl(ttlMs: number | undefined): number {
   return ttlMs === undefined
     ? DEFAULT_TTL_MS
     : checkInteger('ttlMs', ttlMs, MIN_TTL_MS, MAX_LEASE_MS);
-}
-
-class HeldLock implements Lock {
-  readonly #lease: Lease;
-
-  constructor(
-    readonly name: string,
-    lease: Lease,
-  ) {
-    this.#lease = lease;
-  }
-
-  get token(): string {
-    return this.#lease.token;
-  }
-
-  get signal(): AbortSignal {
-    return this.#lease.signal;
-  }
-
-  get held(): boolean {
-    return this.#lease.held;
-  }
-
-  release(): Promise<boolean> {
-    return this.#lease.release();
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await disposed(this.#lease);
-  }
-}
-
-/** Releases the lease and ignores failures: the lease then ends when its time has passed. */
-export async function disposed(lease: Lease): Promise<void> {
-  await lease.release().catch(() => undefined);
 }

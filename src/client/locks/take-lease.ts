@@ -1,8 +1,10 @@
 import { KvError } from '../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../core/limits.js';
+import type { Turn } from '../../core/watch/lock-ticket.js';
 import type { Entry } from '../options.js';
 import { HOLD_SHARE, isForgotten, Lease, type LeaseTerms } from './lease.js';
-import type { LeaseKv, LeaseRecord } from './lease-record.js';
+import { QueuePlace } from './lease-queue.js';
+import { PASSED_ON, type LeaseKv, type LeaseRecord } from './lease-record.js';
 import { LOOK_MS } from './lease-turns.js';
 import { LeaseWatch } from './lease-watch.js';
 import type { Expect } from '../linearizable.js';
@@ -18,13 +20,8 @@ const FRESH_SHARE = 0.5;
 const MIN_TAKE_MS = 500;
 /** The same for a look at a lease that others hold. */
 const MIN_LOOK_MS = 50;
-/**
- * All that watch hear of a release at once, and all but one lose. If the lease changes hands
- * quickly, their pages and attempts would slow down its holders. So a waiter that has lost a race
- * pauses instead, longer each time. It watches again when it finds the same holder twice.
- */
-const AFTER_LOSS = { baseMs: 10, maxMs: LOOK_MS };
-const MOST_LOSSES = 6;
+/** The replica with the queue may have missed a release. So a waiter looks itself this often. */
+const TRUST_QUEUE_MS = 10_000;
 
 /** The wait is over, and the cluster has said that others hold the lease. */
 export class HeldByOthers extends KvError {}
@@ -46,7 +43,6 @@ export function takeLease(kv: LeaseKv, session: Session, terms: LeaseTerms): Pro
       if (leaving.signal.aborted) throw cancelled(terms);
       throw error;
     } finally {
-      attempt.end();
       leaving.release();
     }
   });
@@ -64,7 +60,8 @@ class Attempt {
   /** The last request that may have taken the lease without this attempt using it. */
   #open: string | undefined;
   /** Undefined until it has to wait. */
-  #losses: number | undefined;
+  #place: QueuePlace | undefined;
+  #turn: Turn | undefined;
 
   constructor(kv: LeaseKv, session: Session, terms: LeaseTerms, leaving: AbortSignal) {
     const { key, ttlMs, value } = terms;
@@ -83,12 +80,12 @@ class Attempt {
 
   async wait(): Promise<Lease> {
     const { key, turnMs } = this.#terms;
-    const lossesBefore = this.#session.leaseTurns.lossesOf(key, this.#startMs);
-    await this.#pause(this.#session.leaseTurns.takePauseMs(key, turnMs, this.#startMs));
+    const { leaseTurns } = this.#session;
+    await this.#pause(leaseTurns.takePauseMs(key, turnMs, this.#startMs));
     // The lease is probably free at first, so try to take it. Later a read is cheaper than a
     // compare-and-set, which the key remembers even if it loses.
     let expect: Expect<LeaseRecord> | undefined = 'absent';
-    let lastHolder: string | undefined;
+    if (leaseTurns.mustQueue(key, this.#session.nowMs())) expect = (await this.#queue(0)) ?? expect;
     for (;;) {
       let failure: KvError | undefined;
       try {
@@ -102,24 +99,25 @@ class Attempt {
       }
       expect = undefined;
       if (this.#leftMs <= 0) throw this.#waitedInVain(failure);
-      if (failure !== undefined) {
-        await this.#pause(this.#session.spread(LOOK_MS));
-        continue;
-      }
-      const { holder } = this.#watch;
-      const hasLost = lastHolder === undefined ? lossesBefore > 0 : holder !== lastHolder;
-      lastHolder = holder;
-      this.#losses ??= lossesBefore;
-      if (hasLost) {
-        await this.#pause(this.#session.backoffMs(this.#losses, AFTER_LOSS));
-        this.#losses = Math.min(this.#losses + 1, MOST_LOSSES);
-      }
-      if (hasLost || (await this.#watch.changed(this.#leftMs, this.#leaving))) expect = 'absent';
+      const pollMs = this.#session.spread(LOOK_MS);
+      if (failure === undefined) expect = await this.#queue(pollMs);
+      else await this.#pause(pollMs);
     }
   }
 
-  end(): void {
-    this.#watch.close();
+  /**
+   * Waits for a turn, and returns what the key probably holds then. Undefined if it is time to look
+   * without a turn; that is after `pollMs` if there is no queue.
+   */
+  async #queue(pollMs: number): Promise<Expect<LeaseRecord> | undefined> {
+    this.#place ??= new QueuePlace(this.#session, this.#kv.storedKey(this.#terms.key));
+    const overInMs = this.#watch.overAtMs - this.#session.nowMs();
+    const mostMs = Math.min(this.#leftMs, overInMs, TRUST_QUEUE_MS);
+    const turn = await this.#place.turn(mostMs, this.#leaving);
+    await this.#pause(turn === 'no queue' ? Math.min(pollMs, Math.ceil(overInMs)) : 0);
+    this.#turn = turn === 'no queue' ? undefined : turn;
+    if (this.#turn === undefined) return undefined;
+    return this.#turn.isPassed ? { value: PASSED_ON } : 'absent';
   }
 
   /**
@@ -151,7 +149,7 @@ class Attempt {
         expect = this.#toTake(result.found);
       } else if (this.#session.nowMs() - sentAtMs < ttlMs * FRESH_SHARE) {
         const { version } = result;
-        const taking = { sentAtMs, losses: this.#losses };
+        const taking = { sentAtMs, turn: this.#turn };
         return new Lease(this.#kv, this.#session, this.#terms, this.#record, version, taking);
       } else {
         // The answer came so late that little of the lease's time is left. Take it again.
@@ -166,6 +164,9 @@ class Attempt {
   /** What the compare-and-set must expect to take the lease; undefined if others hold it. */
   #toTake(found: Entry<LeaseRecord> | undefined): Expect<LeaseRecord> | undefined {
     if (found === undefined) return 'absent';
+    // It is the turn of another. Whoever has no time to wait for the queue takes it all the same.
+    const canQueue = this.#place === undefined && this.#leftMs > MIN_LOOK_MS;
+    if (canQueue && found.value.holder === PASSED_ON.holder) return undefined;
     // An earlier request took the lease although it seemed to fail. Take it again, so that the
     // start of its time is known.
     return this.#isOwn(found) || this.#watch.isOver(found) ? { version: found.version } : undefined;

@@ -20,8 +20,8 @@ import type { NodeState } from '../routing/node-state.js';
 import type { Session } from '../session.js';
 
 /** A node answers after this time even if nothing has changed. So one that hangs is soon noticed. */
-const WAIT_MS = 1_000;
-const HUNG_MS = 2_250;
+export const WAIT_MS = 1_000;
+export const HUNG_MS = 2_250;
 /** When one node could begin anew, others get this long to come back and continue instead. */
 const PATIENCE_MS = 5_000;
 const PAGE_SIZE = 1_000;

@@ -4,14 +4,16 @@ import {
   overlap,
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
-import { PARTITIONS } from '../../core/cluster/placement.js';
+import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { replicaGroups, type ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import { sharedPartitions } from '../../core/cluster/shared-partitions.js';
 import { KvError } from '../../core/errors.js';
 import { majority } from '../../core/quorums/consistency.js';
+import { hash32 } from '../../core/records/hash.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { headOf } from '../../core/records/record.js';
 import type { Epoch } from '../../core/watch/epoch.js';
+import { encodeTurn, isTicket } from '../../core/watch/lock-ticket.js';
 import { nameOfKey } from '../../core/watch/range-table.js';
 import {
   encodeResumeToken,
@@ -28,6 +30,7 @@ import { ScanPlans } from '../scan-plan.js';
 import { changedKeys, type ChangedKeys, type Watched } from './changed-keys.js';
 import { cursorOf } from './changes-request.js';
 import { KeyReads, SharedReads, type ReadKey } from './key-reads.js';
+import { LockQueues } from './lock-queues.js';
 import { WaitingCalls, type Woken } from './waiting-calls.js';
 
 const MAX_CALLS = 10_000;
@@ -50,7 +53,7 @@ export interface FeederOptions {
 }
 
 export interface WatchesStatus {
-  /** Calls of watches that wait or are being answered. */
+  /** Calls of watches and of waiters for locks that are not answered yet. */
   readonly calls: number;
   /** How old the resolved timestamp is. Absent if nobody watches, or there is none yet. */
   readonly resolvedAgeMs?: number;
@@ -78,6 +81,7 @@ interface Call extends Watched {
 /** Answers pages of watches. It keeps nothing between two calls: all state is in the token. */
 export class Feeder {
   private readonly reads: KeyReads;
+  readonly #locks: LockQueues | undefined;
   #known: Layout | undefined;
   #waiting: WaitingCalls | undefined;
   #calls = 0;
@@ -92,6 +96,7 @@ export class Feeder {
     this.reads = new KeyReads(context.nodeId, context.clock, readKey);
     const { changes } = options;
     if (changes === undefined) return;
+    this.#locks = new LockQueues(context, changes);
     changes.onChange = () => {
       if (this.#waiting?.epoch === changes.epoch) return this.#waiting?.changed();
       this.#waiting?.failAll(this.#forgotten());
@@ -113,6 +118,7 @@ export class Feeder {
           `${this.context.nodeId} has ${MAX_CALLS} watches, the limit`,
         );
       }
+      if (isTicket(request.token)) return await this.#turn(request, watch, signal);
       return await this.#page(request, watch, deadlineMs, signal);
     } catch (error) {
       return failureOf(error);
@@ -134,6 +140,17 @@ export class Feeder {
   stop(): void {
     this.#stopped = new KvError('UNAVAILABLE', `${this.context.nodeId} is stopping`);
     this.#waiting?.failAll(this.#stopped);
+    this.#locks?.failAll(this.#stopped);
+  }
+
+  /** Waits in the queue of the lock whose key is `gte`. That needs no change buffer. */
+  async #turn({ gte, token }: NodeScan, watch: NodeWatch, signal?: AbortSignal): Promise<NodePage> {
+    const partition = partitionOf(hash32(gte));
+    if (this.#locks === undefined || this.options.changes?.serves(partition) !== true)
+      throw new KvError('UNAVAILABLE', `${this.context.nodeId} does not serve this lock`);
+    this.#checkHealth(this.#layout.groups.filter((one) => hasPartition(one.partitions, partition)));
+    const turn = await this.#locks.wait(gte, token, Math.min(watch.waitMs, CHECK_MS), signal);
+    return { kind: 'page', entries: [], token: encodeTurn(turn) };
   }
 
   async #page(

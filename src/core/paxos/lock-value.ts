@@ -10,3 +10,12 @@ export function isLockValue(value: Uint8Array): boolean {
     compareBytesAt(value, 0, BEGINNING, 0, BEGINNING.length) === 0
   );
 }
+
+const TTL = /^\{"holder":"\w*","ttlMs":(\d{1,9})/;
+const TTL_WITHIN_BYTES = 64;
+
+/** The time to live of a lock as the SDK writes it, in ms. 0 for anything else. */
+export function ttlOfLock(value: Uint8Array | undefined): number {
+  if (value === undefined) return 0;
+  return Number(TTL.exec(Buffer.from(value.subarray(0, TTL_WITHIN_BYTES)).toString())?.[1] ?? 0);
+}

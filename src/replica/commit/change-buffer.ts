@@ -34,6 +34,8 @@ export class ChangeBuffer {
   onChange: () => void = () => {};
   /** Called when a watcher comes to a node that had none. */
   onWatched: () => void = () => {};
+  /** Gets what each group commit has stored, with or without an epoch. It must keep none of it. */
+  onStored: ((winners: readonly HeldKey[]) => void) | undefined;
   #epoch: Epoch | undefined;
   #keptUntilMs = 0;
   #watchedUntilMs = -Infinity;
@@ -80,6 +82,7 @@ export class ChangeBuffer {
    * while no read finds them yet.
    */
   wrote(winners: readonly HeldKey[]): void {
+    this.onStored?.(winners);
     const epoch = this.#epoch;
     if (epoch === undefined || winners.length === 0) return;
     for (const { key, keyHash, stored, winner } of winners) {

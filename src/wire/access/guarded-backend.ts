@@ -14,6 +14,7 @@ import { toKvError } from '../messages/status.js';
 import type { KvBackend, KvOperation } from '../server/kv-backend.js';
 import { checkAccessChange } from './access-change.js';
 import type { Guard } from './guard.js';
+import { isTicket } from '../../core/watch/lock-ticket.js';
 
 /**
  * The coordinator as one caller may use it. The service Kv and its channel have no other way to the
@@ -47,7 +48,11 @@ export class GuardedBackend implements KvBackend {
     signal?: AbortSignal,
   ): Promise<NodePage | NodeFailure> {
     const { guard } = this;
-    const refusal = guard.checkRange('scan', request.gte, request.lt) ?? guard.checkRate();
+    const refusal =
+      guard.checkRange('scan', request.gte, request.lt) ??
+      // A place in the queue of a lock holds up others, so the right to read is not enough.
+      (isTicket(request.token) ? guard.checkKey('scan', request.gte, 'write') : undefined) ??
+      guard.checkRate();
     if (refusal !== undefined) return failureOf(refusal);
     const page = await this.backend.scan(request, deadlineMs, signal);
     // The page of a watch may have waited for a long time, and the rules may have changed.

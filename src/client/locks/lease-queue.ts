@@ -1,0 +1,70 @@
+import { hash32 } from '../../core/records/hash.js';
+import { keyAfter } from '../../core/scans/key-range.js';
+import { decodeTurn, encodeTicket, type Turn } from '../../core/watch/lock-ticket.js';
+import type { NodeScan } from '../../io/link.js';
+import type { NodeState } from '../routing/node-state.js';
+import type { Session } from '../session.js';
+import { HUNG_MS, WAIT_MS } from '../watch/next-page.js';
+
+const NO_BYTES = new Uint8Array(0);
+
+/** One place in the queue that a node keeps for a lease (coordinator/watch/lock-queues.ts). */
+export class QueuePlace {
+  /** The same in all calls, so the place outlasts a lost race and the death of the node. */
+  readonly #ticket: Uint8Array;
+  readonly #failed = new Set<NodeState>();
+
+  constructor(
+    private readonly session: Session,
+    private readonly storedKey: Uint8Array,
+  ) {
+    this.#ticket = encodeTicket(session.stamp());
+  }
+
+  /** Waits for a turn; undefined after `mostMs`. Nodes of earlier releases have no queue. */
+  async turn(mostMs: number, signal: AbortSignal): Promise<Turn | 'no queue' | undefined> {
+    const { session } = this;
+    const untilMs = session.nowMs() + mostMs;
+    for (let leftMs = mostMs; leftMs > 0 && !signal.aborted; leftMs = untilMs - session.nowMs()) {
+      const node = this.#node();
+      if (node === undefined) {
+        this.#failed.clear();
+        return 'no queue';
+      }
+      const timeoutMs = Math.min(Math.ceil(leftMs), HUNG_MS);
+      const answer = await session.watchLinks.to(node).scan(this.#request(timeoutMs), signal);
+      if (answer.kind === 'page') {
+        const turn = decodeTurn(answer.token);
+        if (turn !== undefined) return turn;
+      } else if (answer.code === 'TIMED_OUT' && timeoutMs < HUNG_MS) break;
+      else this.#failed.add(node);
+    }
+    return undefined;
+  }
+
+  /** The first healthy replica, so that all waiters meet in one queue. */
+  #node(): NodeState | undefined {
+    const { map } = this.session;
+    for (const id of map.preferenceOf(hash32(this.storedKey))) {
+      const node = map.nodes.find(({ name, open }) => open && name === id);
+      if (node !== undefined && !node.silent && !this.#failed.has(node)) return node;
+    }
+    return undefined;
+  }
+
+  #request(timeoutMs: number): NodeScan {
+    return {
+      gte: this.storedKey,
+      lt: keyAfter(this.storedKey),
+      token: this.#ticket,
+      watch: { fromNow: false, waitMs: Math.min(timeoutMs, WAIT_MS), partitions: NO_BYTES },
+      timeoutMs,
+      level: 'QUORUM',
+      keysOnly: true,
+      limit: 1,
+      reverse: false,
+      zone: '',
+      traceparent: NO_BYTES,
+    };
+  }
+}
