@@ -3,7 +3,7 @@ import type { ListBallot, ListVotes } from '../core/members/list-vote.js';
 import type { MemberList } from '../core/members/member-list.js';
 import type { Place } from '../core/members/places.js';
 
-/** Every message about the list says by which one its sender goes. */
+/** Every message about the member list names the version that its sender uses. */
 export interface ListNews {
   readonly clusterIdentity: string;
   readonly version: number;
@@ -43,7 +43,7 @@ export interface MemberAsks {
   };
 }
 
-/** Makes a request about partitions name the list that it goes by. The first list is not named. */
+/** Adds the version of the member list to a request about partitions. Version 1 is left out. */
 export function byList<T extends object>(placementVersion: number, request: T): T {
   return placementVersion === 1 ? request : { ...request, placementVersion };
 }
@@ -90,7 +90,7 @@ export interface ChangeBegun {
   readonly listVersion: number;
   /** For people. Empty if there is nothing to do. */
   readonly change: string;
-  /** Only a node was declared dead, for another change. Ask again when that one is over. */
+  /** The request only declared a node dead in another change. Repeat it when that one is over. */
   readonly again: boolean;
   /** For a rescue: the partitions that may have lost acknowledged writes. */
   readonly endangered: readonly number[];

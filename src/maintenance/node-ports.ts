@@ -44,14 +44,13 @@ export interface NodePorts extends SystemPorts {
   /** Given to a node with an identity. It follows the access record, and keeps these up to date. */
   readonly revocations?: Revocations | undefined;
   /**
-   * Opens the way to another member. It connects by itself, again and again, and the caller closes
-   * it. Each time it first says to which cluster this node belongs, if that is known. The first event
-   * comes after this has returned.
+   * Opens a connection to another member, which reconnects until it is closed. Each greeting names
+   * the cluster of this node, if that is known. The first event comes after this has returned.
    */
   readonly peerTo: (member: Member, events: PeerEvents, clusterIdentity: () => string) => Peer;
-  /** Closes a way of `peerTo`. Returns why it was not connected, if that is known. */
+  /** Closes a connection of `peerTo`. Returns why it was not connected, if that is known. */
   readonly release?: (peer: Peer) => string | undefined;
-  /** The node goes by another member list from now on. */
+  /** Called when the node has switched to another member list. */
   readonly onList?: (layout: Layout) => void;
   /** The member has a new address, which its peer must use from now on. */
   readonly onMoved?: (nodeId: string, address: string) => void;

@@ -75,8 +75,7 @@ function shortened(message: string): string {
 }
 
 /**
- * A node that does not answer is given half of what time remains, though not less than this, while
- * others are there.
+ * If other nodes can be asked, an attempt gets half of the remaining time, but at least this long.
  */
 const MIN_SHARE_MS = 200;
 

@@ -16,8 +16,8 @@ import type { ChangeBuffer } from '../../replica/commit/change-buffer.js';
  */
 const ROUND_MS = 30_000;
 /**
- * When two nodes were busy or start together, each waits for a random part of the interval between
- * these two.
+ * Two nodes that were busy or start together would collide again. So each waits for a random
+ * fraction of the interval, from SOONEST to SOON.
  */
 const SOONEST = 0.05;
 const SOON = 0.3;
@@ -39,7 +39,7 @@ export interface AntiEntropyOptions extends SystemPorts {
   readonly busy: () => boolean;
   /** Whether hints are being delivered to that member. Comparing waits until they have arrived. */
   readonly isCatchingUp: (nodeId: string) => boolean;
-  /** While somebody watches, it is told of each comparison that left no difference. */
+  /** While there are watches, this buffer records each comparison that left no difference. */
   readonly changes?: ChangeBuffer;
 }
 

@@ -39,7 +39,7 @@ export interface ComparisonOptions {
    * no second check.
    */
   readonly settleMs: number;
-  /** Asks the peer where its change buffer stands at the start, and is told if it answers. */
+  /** Called with the position of the peer's change buffer at the start, if the peer reports one. */
   readonly onPosition?: ((theirs: BufferPosition) => void) | undefined;
   /** Told how many partitions differ, before any of them is followed up. */
   readonly onPartitions: (count: number) => void;

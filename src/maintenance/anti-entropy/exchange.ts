@@ -55,7 +55,7 @@ export interface ExchangeOptions {
    */
   readonly busy?: () => boolean;
   readonly signal?: AbortSignal;
-  /** Asks the peer where its change buffer stands at the start, and is told if it answers. */
+  /** Called with the position of the peer's change buffer at the start, if the peer reports one. */
   readonly onPosition?: ((theirs: BufferPosition) => void) | undefined;
   /** Called for each key that differs, before it is copied. */
   readonly onDifference?: (partition: number, difference: KeyDifference) => void;

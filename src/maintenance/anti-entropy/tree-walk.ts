@@ -28,7 +28,7 @@ export async function differingPartitions(
   onPosition?: (theirs: BufferPosition) => void,
 ): Promise<DifferingPartitions | undefined> {
   const { from, takes } = dialogue;
-  // An all-zero digest equals none, so the replica returns all its digests.
+  // An all-zero digest never matches, so the replica returns all its digests.
   const own = await dialogue.askSelf('digests', { from, partitions, combined: NO_DIGEST, takes });
   if (own === undefined || !isUsable(dialogue, dialogue.self.nodeId, own)) return undefined;
   const combined = combineDigests(partitions, own.digests);

@@ -81,8 +81,8 @@ export class HeaderCache {
   }
 
   /**
-   * As {@link set}, and keeps the whole record while there is room. A key that comes only this
-   * way is replaced before keys that were used lately, unless it is asked for.
+   * As {@link set}, and keeps the whole record while there is room. A new key counts as unused
+   * until it is read again, so it is evicted first.
    */
   setRecord(key: Uint8Array, keyHash: number, record: Uint8Array): void {
     if (key.length <= MAX_KEY_BYTES) this.#put(key, keyHash, record, this.#ring.add(record), false);

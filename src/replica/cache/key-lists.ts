@@ -91,8 +91,8 @@ export class KeyList {
 }
 
 /**
- * The keys of ranges that are read repeatedly. If there is no more room, the lists go that were
- * not used lately.
+ * The keys of ranges that are read repeatedly. If there is no more room, the least recently used
+ * lists are dropped.
  */
 export class KeyLists {
   readonly #newKeys: NewKeys;

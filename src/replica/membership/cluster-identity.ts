@@ -13,7 +13,7 @@ import { refused } from '../failure.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { CLUSTER_KEY, seal } from '../store/meta.js';
 
-/** More than a folder has within the days of an upgrade. */
+/** Bounds the stored incarnations. A folder gets fewer than this while an upgrade lasts. */
 const MOST_INCARNATIONS = 32;
 const MAY_HAVE_VOTED = refused(
   'UNAVAILABLE',
@@ -31,8 +31,7 @@ export interface StoredIdentity {
    */
   readonly votesOf: string;
   /**
-   * False while it is not known whether the node is new, too, or has voted before from another
-   * folder.
+   * False if the node may have cast other votes from a folder that it has lost.
    */
   readonly votesAreAll: boolean;
   /**

@@ -32,7 +32,7 @@ interface Keeping {
 }
 
 /**
- * The member list of this node, its vote on the next one, and what it is for each partition.
+ * The member list of this node, its vote on the next one, and its role in each partition.
  *
  * They change between two group commits, and only once they are on disk. So when a node says that
  * it has a list, it has stored the last write by the one before.

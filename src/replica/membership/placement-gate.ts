@@ -18,7 +18,7 @@ const LATER = refused('PLACEMENT_CHANGED', 'the replica has not recorded that me
 const NOT_HELD = refused('PLACEMENT_CHANGED', 'the replica does not hold the partition at present');
 const MOVING = refused('PLACEMENT_CHANGED', 'tombstones are kept until the member change is over');
 
-/** `fill`: the node itself fills the partition, whatever it is for it. */
+/** `fill`: the node copies records to itself. That is allowed before it holds the partition. */
 export type Use = 'read' | 'write' | 'horizon' | 'fill';
 
 const USE_OF_ASK: Partial<Record<AskKind, Use>> = {

@@ -15,8 +15,8 @@ export interface Start {
 const LEAP = 2 ** 24;
 const LEAP_BYTES = 3;
 /**
- * The most starts that are remembered. A node that has not been met for longer cannot prove a
- * loss by the earlier ones.
+ * The most starts that are remembered. A peer that was away for more starts than this cannot
+ * reveal commits that were lost before them.
  */
 const MOST_STARTS = 64;
 
