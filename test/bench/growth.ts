@@ -1,73 +1,123 @@
-import { placesOf } from '../../cluster/layout.js';
 import { randomBytes } from 'node:crypto';
+import { writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { withNode } from '../../cli/output/node-reports.js';
 import { withScratchCluster } from '../../cluster/growth-demo.js';
+import { placesOf } from '../../cluster/layout.js';
+import { down, start } from '../../cluster/lifecycle.js';
 import { changeClientOf, startSpares } from '../../cluster/members.js';
-import { existingState } from '../../cluster/workplace.js';
+import { recordOf } from '../../cluster/state.js';
+import { existingState, type Workplace } from '../../cluster/workplace.js';
 import type { Member } from '../../src/core/cluster/placement.js';
-import { connect } from '../../src/index.js';
+import { HEADER_BYTES } from '../../src/core/records/record.js';
+import { connect, type Kv } from '../../src/index.js';
+import { measureTraffic } from '../growth/traffic.js';
+import { bytesSentAmong } from './repair/kernel-counts.js';
 
 // What clients notice while a cluster of real processes grows, and how fast records are copied.
-const { values } = parseArgs({ options: { megabytes: { type: 'string', default: '50' } } });
+// With `--traffic 100`: what so many simulated nodes send.
+const { values } = parseArgs({ options: { megabytes: { type: 'string', default: '50' }, traffic: { type: 'string' } } });
 const RECORDS = Number(values.megabytes) * 1_000;
 const CLIENTS = 16;
+const CALM_MS = 4_000;
+const keyOf = (index: number): string => `key/${String(index).padStart(8, '0')}`;
 const newValue = (): string => randomBytes(750).toString('base64');
+const RECORD_BYTES = keyOf(0).length + HEADER_BYTES + newValue().length;
 
-await withScratchCluster(1, async (at) => {
-  const kv = await connect({
-    endpoints: placesOf(existingState(at)).map(({ endpoint }) => endpoint),
-  });
+/** The requests that began in one phase. */
+interface Phase {
+  readonly name: string;
+  readonly beganMs: number;
+  readonly waits: Record<'QUORUM' | 'ALL', number[]>;
+  errors: number;
+}
+
+await (values.traffic === undefined ? withScratchCluster(1, grow) : measureTraffic(Number(values.traffic)));
+
+async function grow(at: Workplace): Promise<void> {
+  const kv = await connect({ endpoints: placesOf(existingState(at)).map(({ endpoint }) => endpoint) });
   for (let from = 0; from < RECORDS; from += 500)
-    await Promise.all(Array.from({ length: 500 }, (_, i) => kv.put(`key/${from + i}`, newValue())));
-  const [n2, n3, n4, n5] = (await startSpares(at, 4)) as [Member, Member, Member, Member];
+    await Promise.all(Array.from({ length: 500 }, (_, i) => kv.put(keyOf(from + i), newValue())));
   const client = changeClientOf(at);
-  await client.carryOut({ kind: 'replication', replication: 3, absent: [] });
-
-  const measure = async (name: string, work: () => Promise<unknown>): Promise<void> => {
-    const waits = { QUORUM: [] as number[], ALL: [] as number[] };
-    const done = new AbortController();
-    const beganMs = performance.now();
-    let errors = 0;
-    const load = Array.from({ length: CLIENTS }, async (_, index) => {
-      const consistency = index === 0 ? 'ALL' : 'QUORUM';
-      while (!done.signal.aborted) {
-        const key = `key/${Math.floor(Math.random() * RECORDS)}`;
-        const askedMs = performance.now();
-        await (
-          Math.random() < 0.1
-            ? kv.put(key, newValue(), { consistency })
-            : kv.get(key, { consistency })
-        ).catch(() => errors++);
-        waits[consistency].push(performance.now() - askedMs);
-      }
+  const add = (name: string, nodes: Member[]) =>
+    underLoad(kv, async (enter) => {
+      await sleep(CALM_MS);
+      enter(`${name}, before`);
+      await sleep(CALM_MS);
+      await client.carryOut({ kind: 'add', nodes, absent: [] }, {
+        onProgress: ({ step }) => enter(`${name}, ${step === 'copying' ? 'copying ahead' : 'switched'}`),
+      });
     });
-    await work().finally(() => done.abort());
-    await Promise.all(load);
-    const seconds = (performance.now() - beganMs) / 1_000;
-    console.log(
-      `${name}: ${seconds.toFixed(1)} s, ${Math.round(waits.QUORUM.length / seconds)} requests/s, p99 ${quantile(waits.QUORUM, 0.99)} ms, ` +
-        `longest ${quantile(waits.QUORUM, 1)} ms, at ALL ${quantile(waits.ALL, 1)} ms, ${errors} errors`,
-    );
-  };
-
-  await measure('1 node to 3', () => client.carryOut({ kind: 'add', nodes: [n2, n3], absent: [] }));
-  await measure('3 nodes, no change', () => sleep(5_000));
-  await measure('3 nodes to 4', () => client.carryOut({ kind: 'add', nodes: [n4], absent: [] }));
+  const first = await startSpares(at, 2);
+  await client.carryOut({ kind: 'replication', replication: 3, absent: [] });
+  await add('1 node to 3', first);
+  await add('3 nodes to 4', await startSpares(at, 1));
+  await underLoad(kv, async (enter) => {
+    enter('a restart');
+    await down(at, ['n2']);
+    await start(at, ['n2']);
+  });
   await kv.close();
-  const beganMs = performance.now();
-  await client.carryOut({ kind: 'replace', id: n4.id, by: n5, absent: [] });
-  const ms = performance.now() - beganMs;
-  const { contents } = await withNode(
-    n5.address,
-    { timeoutMs: 10_000, identity: undefined },
-    (node) => node.status(),
-  );
+  await addToIdle(at);
+}
+
+/** What comes before the first `enter` only warms the nodes up. */
+async function underLoad(kv: Kv<string>, work: (enter: (name: string) => void) => Promise<void>): Promise<void> {
+  const phases: Phase[] = [];
+  const done = new AbortController();
+  const load = Array.from({ length: CLIENTS }, async (_, index) => {
+    const consistency = index === 0 ? 'ALL' : 'QUORUM';
+    while (!done.signal.aborted) {
+      const phase = phases.at(-1);
+      const key = keyOf(Math.floor(Math.random() * RECORDS));
+      const askedMs = performance.now();
+      const request = Math.random() < 0.1 ? kv.put(key, newValue(), { consistency }) : kv.get(key, { consistency });
+      await request.catch(() => phase && phase.errors++);
+      phase?.waits[consistency].push(performance.now() - askedMs);
+    }
+  });
+  await work((name) => {
+    if (name === phases.at(-1)?.name) return;
+    phases.push({ name, beganMs: performance.now(), waits: { QUORUM: [], ALL: [] }, errors: 0 });
+  }).finally(() => done.abort());
+  await Promise.all(load);
+  for (const [at, { name, beganMs, waits, errors }] of phases.entries()) {
+    const seconds = ((phases[at + 1]?.beganMs ?? performance.now()) - beganMs) / 1_000;
+    console.log(
+      `${name}: ${seconds.toFixed(1)} s, ${Math.round(waits.QUORUM.length / seconds)} requests/s, ` +
+        `p99 ${quantile(waits.QUORUM, 0.99)} ms, longest ${quantile(waits.QUORUM, 1)} ms, ` +
+        `at ALL ${quantile(waits.ALL, 1)} ms, ${errors} errors`,
+    );
+  }
+}
+
+async function addToIdle(at: Workplace): Promise<void> {
+  const [node] = (await startSpares(at, 1)) as [Member];
+  const state = existingState(at);
+  const pids = placesOf(state).flatMap(({ id }) => recordOf(state, id).process?.pid ?? []);
+  const sent = async (): Promise<number> =>
+    [...((await bytesSentAmong(pids))?.values() ?? [])].reduce((sum, bytes) => sum + bytes, 0);
+  const before = await sent();
+  const ms = await timed(() => changeClientOf(at).carryOut({ kind: 'add', nodes: [node], absent: [] }));
+  const copied = (await sent()) - before;
+  const { contents } = await withNode(node.address, { timeoutMs: 10_000, identity: undefined }, (client) => client.status());
+  const gained = (contents?.keys ?? 0) * RECORD_BYTES;
+  const sample = randomBytes(64e6);
+  const diskMs = await timed(() => writeFile(join(at.stateFolder, 'sample'), sample, { flush: true }));
   console.log(
-    `idle, one node replaced: ${contents?.keys} records of 1 kB, ${((contents?.keys ?? 0) / ms).toFixed(1)} MB/s`,
+    `4 nodes to 5, idle: ${(gained / 1e6).toFixed(1)} MB at ${(gained / ms / 1e3).toFixed(1)} MB/s; ` +
+      `the disk writes ${Math.round(sample.length / diskMs / 1e3)} MB/s`,
   );
-});
+  console.log(`bytes sent for each byte gained: ${copied > 0 ? (copied / gained).toFixed(3) : 'needs ss'}`);
+}
+
+async function timed(work: () => Promise<unknown>): Promise<number> {
+  const beganMs = performance.now();
+  await work();
+  return performance.now() - beganMs;
+}
 
 function quantile(waits: readonly number[], share: number): string {
   return (waits.toSorted((a, b) => a - b)[Math.ceil(waits.length * share) - 1] ?? 0).toFixed(1);

@@ -21,6 +21,7 @@ export const PARTITION = partitionOf(hash32(KEY));
 export interface Setting {
   readonly zones?: readonly string[];
   readonly replication?: number;
+  readonly spares?: number;
   readonly antiEntropyMs?: number;
 }
 export type Patch = (node: Node) => void;
@@ -37,7 +38,7 @@ export function onChangeStage(
   const shape = {
     ...drawn,
     members: drawn.members.map((member, at) => ({ ...member, zone: zones[at] ?? '' })),
-    spares: 2,
+    spares: setting.spares ?? 2,
     replication,
     tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0 },
     disk: { syncMs: 1, readMs: 0.05, walkMs: 0.2, openMs: 20 },

@@ -4,6 +4,7 @@ import { idsOf } from '../../src/core/members/member-list.js';
 import { whyNotAtomic } from './atomic-register.js';
 import { adding, onChangeStage, removing, replacing } from './change-stage.js';
 import { RULES } from './rules.js';
+import { explains } from './outages.js';
 
 test.each(RULES)('$says', async (rule) => {
   await expect(onChangeStage(rule, rule.scene)).resolves.toBeUndefined();
@@ -101,6 +102,46 @@ test('partitions that lack their data are filled even if the first list is still
     await stage.until(() => stage.serves('n1'));
     expect(stage.has('n1')).toBe(true);
   }));
+
+test('scans pass over joining replicas that are not filled yet', () =>
+  onChangeStage({ zones: ['a', 'a', 'a', 'a'] }, async (stage) => {
+    const kv = await stage.connect();
+    await kv.put('key', 'value');
+    await stage.switchTo(removing('n4'), 'n4');
+    const keys = [];
+    for await (const { keyText } of kv.scan()) keys.push(keyText);
+    expect(keys).toEqual(['key']);
+  }));
+
+test('a command about a node that is leaving does not pass for the change under way', () =>
+  onChangeStage({}, async (stage) => {
+    stage.machine('n3').crash(true);
+    await stage.begin(removing('n3'));
+    const zone = { kind: 'zone', id: 'n3', zone: 'a', absent: [] } as const;
+    for (const change of [replacing('n3', 'n4'), zone])
+      await expect(stage.begin(change)).rejects.toThrow('another change is under way');
+  }));
+
+test('a change without enough voters has no effect, and names those that are missing', () =>
+  onChangeStage({}, async (stage) => {
+    for (const id of ['n2', 'n3']) stage.machine(id).crash(false);
+    await expect(stage.begin(removing('n3', 'n3'))).rejects.toMatchObject({
+      outcome: 'none',
+      message: 'the change needs the votes of 2 members; no answer from n2, n3',
+    });
+    await expect(stage.begin({ kind: 'rescue', lost: ['n3'], absent: [] })).rejects.toThrow('no answer from n2');
+  }));
+
+test('an outage explains a failure only if the level needed the node all the time', () => {
+  const before = ['a', 'b', 'c'].map((id) => ({ id, zone: id, address: '' }));
+  const request = { level: 'ALL', zone: 'a', beganMs: 0, endedMs: 5_000, before, after: before } as const;
+  const outage = { node: 'b', beganMs: 0, endedMs: 6_000 };
+  expect(explains(outage, request)).toBe(true);
+  for (const other of [{ node: 'd' }, { beganMs: 2_000 }, { endedMs: 3_000 }])
+    expect(explains({ ...outage, ...other }, request)).toBe(false);
+  for (const level of ['QUORUM', 'LOCAL_ONE'] as const)
+    expect(explains(outage, { ...request, level })).toBe(false);
+});
 
 test('the second checker refuses a stale read, and reads that go back and forth', () => {
   const [a, b] = [

@@ -8,29 +8,39 @@ import { findTakenPort } from '../../cluster/node-process.js';
 import { changeClientOf, startSpares } from '../../cluster/members.js';
 import { withClient } from '../../cluster/node-view.js';
 import { existingState, type Workplace } from '../../cluster/workplace.js';
-import type { Member } from '../../src/core/cluster/placement.js';
+import { partitionOf, type Member } from '../../src/core/cluster/placement.js';
+import { hash32 } from '../../src/core/records/hash.js';
 import type { MemberChange } from '../../src/core/members/member-change.js';
-import { idsOf } from '../../src/core/members/member-list.js';
+import { idsOf, replicasBy } from '../../src/core/members/member-list.js';
 import { CONSISTENCY_LEVELS, type Consistency } from '../../src/core/quorums/consistency.js';
-import { connect, type Kv } from '../../src/index.js';
+import { connect, KvError, type Kv } from '../../src/index.js';
 import { problemIn } from '../../src/maintenance/members/member-ports.js';
 import { NO_FAULT_SETTINGS } from '../../src/wire/messages/reports.js';
 import { createStream } from '../sim/seed.js';
 import { whyNotAtomic, type RegisterCall } from './atomic-register.js';
+import { explains, type MissedRequest, type Outage } from './outages.js';
 
 // Changes the members of a cluster of real processes again and again, under load and faults.
 const { values } = parseArgs({
-  options: { changes: { type: 'string', default: '100' }, seed: { type: 'string', default: '1' } },
+  options: { changes: { type: 'string', default: '100' }, seed: { type: 'string', default: '1' }, 'pause-ms': { type: 'string', default: '50' } },
 });
+const ZONE = 'z1';
+const KEYS = 23;
+const FAULTS = ['paused', 'cut off', 'killed', 'cut off', 'paused'] as const;
 const stream = createStream(Number(values.seed), 'changes');
 const problems: string[] = [];
 const calls: RegisterCall[] = [];
 const slowest = new Map<string, number>();
+const missed: (Omit<MissedRequest, 'before' | 'after'> & { key: string; text: string })[] = [];
+const outages: (Outage & Record<'before' | 'after', readonly Member[]>)[] = [];
+/** What each key must hold. A key whose last write has failed is left out. */
+const written = new Map<string, string>();
+let changes = 0;
 let requests = 0;
 
 await withScratchCluster(3, async (at, interrupted) => {
   const places = placesOf(existingState(at));
-  const kv = await connect({ endpoints: places.map(({ endpoint }) => endpoint), zone: 'z1' });
+  const kv = await connect({ endpoints: places.map(({ endpoint }) => endpoint), zone: ZONE });
   let members: readonly Member[] = places.map(({ id, endpoint, zone }) => ({
     id,
     address: endpoint,
@@ -41,21 +51,14 @@ await withScratchCluster(3, async (at, interrupted) => {
   await useRegister(kv, true);
   const load = [
     ...CONSISTENCY_LEVELS.map((level) => repeat(level, done.signal, () => writeAndRead(kv, level))),
+    repeat('scan', done.signal, () => scanRegister(kv)),
     ...[0.5, 0.5, 0].map((writes) =>
       repeat('register', done.signal, () => useRegister(kv, Math.random() < writes)),
     ),
   ];
   try {
-    for (let count = 1; count <= Number(values.changes) && !interrupted.aborted; count++) {
-      const change = draw(members, machines);
-      const client = changeClientOf(at);
-      const begun = await client.begin(change);
-      const [fault, end] = await Promise.all([
-        disturb(at, stream.pick(members).id, count),
-        client.untilOver(begun.listVersion),
-      ]);
-      ({ members } = end);
-      console.error(`${count}: ${begun.change}; ${fault}`);
+while (changes < Number(values.changes) && !interrupted.aborted) {
+      members = await changeBesideFault(at, members, draw(members, machines));
     }
   } finally {
     done.abort();
@@ -63,10 +66,16 @@ await withScratchCluster(3, async (at, interrupted) => {
     await kv.close();
   }
 });
+const unexplained = missed.filter((request) => {
+  const partition = partitionOf(hash32(Buffer.from(request.key)));
+  const of = (members: readonly Member[]) => replicasBy({ members, replication: 3 })[partition] ?? [];
+  return !outages.some((outage) => explains(outage, { ...request, before: of(outage.before), after: of(outage.after) }));
+});
+problems.push(...unexplained.map(({ text }) => text));
 const verdict = whyNotAtomic(calls);
-console.log(
-  `${values.changes} changes, ${requests} requests, ${problems.length} failed or stale; ${calls.length} calls on one key: ${verdict ?? 'linearizable'}`,
-);
+console.log(`${changes} changes, ${requests} requests, ${problems.length} failed or stale`);
+console.log(`${missed.length - unexplained.length} more failed because their level needed a node that was down`);
+console.log(`${calls.length} calls on one key: ${verdict ?? 'linearizable'}`);
 console.log(
   `slowest in ms: ${[...slowest].map(([name, ms]) => `${name} ${Math.round(ms)}`).join(', ')}`,
 );
@@ -76,7 +85,7 @@ process.exitCode = problems.length > 0 || verdict !== undefined ? 1 : 0;
 /** There are three zones at most, and z1 is never empty. So every level can be asked for. */
 function draw(members: readonly Member[], machines: readonly Member[]): MemberChange {
   const [by] = stream.shuffled(machines.filter(({ id }) => !idsOf(members).includes(id)));
-  const { id, zone } = stream.pick(members.filter((member) => member.zone !== 'z1'));
+  const { id, zone } = stream.pick(members.filter((member) => member.zone !== ZONE));
   if (stream.chance(0.1))
     return { kind: 'zone', id, zone: zone === 'z2' ? 'z3' : 'z2', absent: [] };
   if (by === undefined || (members.length > 3 && stream.chance(0.4)))
@@ -86,36 +95,70 @@ function draw(members: readonly Member[], machines: readonly Member[]): MemberCh
     : { kind: 'replace', id: stream.pick(members).id, by, absent: [] };
 }
 
+/** Half of the faults come right after the switch. Returns the new members. */
+async function changeBesideFault(at: Workplace, before: readonly Member[], change: MemberChange): Promise<readonly Member[]> {
+  const client = changeClientOf(at);
+  const joining = 'nodes' in change ? change.nodes : 'by' in change ? [change.by] : [];
+  const { id: node } = stream.pick([...before, ...joining]);
+  const fault = FAULTS[changes % FAULTS.length] as (typeof FAULTS)[number];
+  const isLate = stream.chance(0.5);
+  const begun = await client.begin(change);
+  let disturbed: Promise<Outage> | undefined;
+  let when = '';
+  const { members: after } = await client.untilOver(begun.listVersion, {
+    onProgress({ step, listVersion }) {
+      if (disturbed !== undefined || listVersion < begun.listVersion + Number(isLate)) return;
+      when = step === 'none' ? 'over' : step;
+      disturbed = disturb(at, node, fault);
+      // It is awaited below. Until then a rejection must not end the process.
+      disturbed.catch(() => {});
+    },
+  });
+  const outage = (await disturbed) as Outage;
+  if (fault === 'killed') outages.push({ ...outage, before, after });
+  const ms = Math.round(outage.endedMs - outage.beganMs);
+  console.error(`${++changes}: ${begun.change}; ${node} ${fault} for ${ms} ms when ${when}`);
+  return after;
+}
+
 /** Faults are short, because a request at ALL must outlast them. */
-async function disturb(at: Workplace, id: string, count: number): Promise<string> {
-  const [place] = selectPlaces(existingState(at), [id]) as [NodePlace];
-  await sleep(stream.below(200));
-  if (count % 6 === 2) {
-    await kill(at, [id]);
+async function disturb(at: Workplace, node: string, fault: (typeof FAULTS)[number]): Promise<Outage> {
+  const [place] = selectPlaces(existingState(at), [node]) as [NodePlace];
+  const beganMs = performance.now();
+  if (fault === 'killed') {
+    await kill(at, [node]);
     // The last threads of a killed process may still hold its port.
     while (await findTakenPort([place])) await sleep(20);
-    await start(at, [id], { wait: false });
-    while (!(await withClient(place, (node) => node.describe()).catch(() => false)))
-      await sleep(100);
-    return `${id} killed`;
+    await start(at, [node], { wait: false });
+    return { node, beganMs, endedMs: await lastSeenDown(place) };
   }
-  if (count % 6 === 4) {
-    pause(at, [id]);
+  if (fault === 'paused') {
+    pause(at, [node]);
     await sleep(400);
-    resume(at, [id]);
-    return `${id} paused`;
+    resume(at, [node]);
+  } else {
+    await withNode(place.endpoint, { timeoutMs: 10_000, identity: undefined }, async (client) => {
+      const cut = async () => {
+        const others = idsOf((await client.describe()).members).filter((id) => id !== node);
+        await client.setFaults({ ...NO_FAULT_SETTINGS, dropTo: others, dropFrom: others });
+      };
+      // If the switch comes between the two calls, the member that has left cannot be named.
+      await cut().catch(cut);
+      await sleep(400);
+      await client.setFaults(NO_FAULT_SETTINGS);
+    });
   }
-  if (count % 6 !== 0) return 'no fault';
-  return withNode(place.endpoint, { timeoutMs: 10_000, identity: undefined }, async (node) => {
-    const others = idsOf((await node.describe()).members).filter((other) => other !== id);
-    // A member that has left since cannot be named.
-    const cut = await node
-      .setFaults({ ...NO_FAULT_SETTINGS, dropTo: others, dropFrom: others })
-      .catch(problemIn);
-    await sleep(400);
-    await node.setFaults(NO_FAULT_SETTINGS);
-    return typeof cut === 'string' ? 'no fault' : `${id} cut off`;
-  });
+  return { node, beganMs, endedMs: performance.now() };
+}
+
+/** Waits until a node that was started answers, and has met the others. */
+async function lastSeenDown(place: NodePlace): Promise<number> {
+  for (let downMs = performance.now(); ; await sleep(100)) {
+    const askedMs = performance.now();
+    const report = await withClient(place, (client) => client.status()).catch(problemIn);
+    if (typeof report !== 'string' && !report.reason.includes('just started')) return downMs;
+    downMs = askedMs;
+  }
 }
 
 async function repeat(name: string, signal: AbortSignal, work: () => Promise<void>): Promise<void> {
@@ -123,17 +166,41 @@ async function repeat(name: string, signal: AbortSignal, work: () => Promise<voi
     const beganMs = performance.now();
     await work().catch((error: unknown) => problems.push(`${name}: ${String(error)}`));
     slowest.set(name, Math.max(slowest.get(name) ?? 0, performance.now() - beganMs));
-    await sleep(50);
+    await sleep(Number(values['pause-ms']));
   }
 }
 
-async function writeAndRead(kv: Kv<string>, consistency: Consistency): Promise<void> {
-  const value = String((requests += 2));
-  const key = `${consistency}/${requests % 7}`;
-  await kv.put(key, value, { consistency });
-  const found = await kv.get(key, { consistency });
-  if (found !== value && /QUORUM|ALL|LINEAR/.test(consistency))
-    throw new Error(`read ${found} after ${value}`);
+/** Also reads a key that was written some changes ago. */
+async function writeAndRead(kv: Kv<string>, level: Consistency): Promise<void> {
+  const drawKey = (): string => `${level}/${Math.floor(Math.random() * KEYS)}`;
+  const request = async (key: string, send: () => Promise<void>): Promise<void> => {
+    const beganMs = performance.now();
+    requests++;
+    await send().catch((error: unknown) => {
+      if (!(error instanceof KvError) || !error.retryable) throw error;
+      const text = `${level} in change ${changes + 1}: ${error.message}`;
+      missed.push({ level, zone: ZONE, key, beganMs, endedMs: performance.now(), text });
+    });
+  };
+  const changed = drawKey();
+  await request(changed, async () => {
+    const value = String(requests);
+    written.delete(changed);
+    await kv.put(changed, value, { consistency: level });
+    if (/THREE|QUORUM|ALL|LINEAR/.test(level)) written.set(changed, value);
+  });
+  for (const key of [changed, drawKey()]) {
+    await request(key, async () => {
+      const found = await kv.get(key, { consistency: level });
+      if (found !== (written.get(key) ?? found)) throw new Error(`read ${found} after ${written.get(key)}`);
+    });
+  }
+}
+
+async function scanRegister(kv: Kv<string>): Promise<void> {
+  requests++;
+  for await (const { keyText } of kv.scan({ prefix: 'register' })) if (keyText === 'register') return;
+  throw new Error('the key is missing');
 }
 
 async function useRegister(kv: Kv<string>, isWrite: boolean): Promise<void> {

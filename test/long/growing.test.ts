@@ -1,0 +1,83 @@
+import { execFile } from 'node:child_process';
+import { rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { pathToFileURL } from 'node:url';
+import { expect, onTestFinished, test } from 'vitest';
+import type * as sdk from '../../src/index.js';
+import { eventually, freePorts, KVCTL, NodeProcess, ProcessCluster } from '../integration/processes.js';
+import { builtCheckout, kvctlOf } from '../released/checkout.js';
+
+const RELEASE = '4bc9043';
+
+/** The exit code, and all that kvctl printed. */
+function kvctl({ endpoint }: NodeProcess, line: string): Promise<string> {
+  return new Promise((resolve) => {
+    execFile(process.execPath, [KVCTL, ...line.split(' '), '--endpoints', endpoint], (error, out, notes) => resolve(`${error?.code ?? 0}: ${notes}${out}`));
+  });
+}
+
+async function startNew(id: string, { folder, endpoints }: ProcessCluster): Promise<NodeProcess> {
+  const endpoint = `127.0.0.1:${(await freePorts(1)).join()}`;
+  const own = ['--node', id, '--listen', endpoint, '--data', join(folder, id)];
+  const node = new NodeProcess(id, endpoint, [...own, '--seeds', endpoints.join()]);
+  onTestFinished(async () => void (await node.stop('SIGKILL')));
+  node.launch();
+  await eventually(`${id} has met a member`, () => node.log.includes('peer.connected'));
+  return node;
+}
+
+function untilSaid(node: NodeProcess, line: string, text: string): Promise<void> {
+  return eventually(`${line}: ${text}`, async () => (await kvctl(node, line)).includes(text));
+}
+
+test('a cluster of release 0.1.0 moves to a new node, and a client of that release follows', async () => {
+  const earlier = builtCheckout(RELEASE);
+  await using cluster = await ProcessCluster.start(2, [], kvctlOf(earlier));
+  const [n1, n2] = [cluster.node('n1'), cluster.node('n2')];
+  const { connect } = (await import(pathToFileURL(join(earlier, 'dist/src/index.js')).href)) as typeof sdk;
+  const kv = await connect({ endpoints: cluster.endpoints });
+  onTestFinished(() => kv.close());
+  for (const node of [n1, n2]) {
+    await kv.put('key', 'value');
+    expect(await kvctl(n1, 'cluster remove n2')).toContain(`Upgrade ${node.id} first`);
+    await node.stop();
+    node.program = KVCTL;
+    node.launch();
+    await cluster.connected();
+  }
+  expect(await kvctl(n1, 'cluster remove n2')).toContain('kvctl cluster finalize');
+  await untilSaid(n1, 'cluster finalize', 'is final');
+  await startNew('n3', cluster);
+  expect(await kvctl(n1, 'cluster remove n2')).toMatch(/^0: /);
+  expect(await kvctl(n1, 'cluster replace n1 --with n3')).toContain('Members: n3;');
+  expect(await kv.get('key')).toBe('value');
+});
+
+test('an operator aborts a change, replaces a dead node, and rescues the last one', async () => {
+  await using cluster = await ProcessCluster.start(3);
+  const [n1, n2, n3] = [cluster.node('n1'), cluster.node('n2'), cluster.node('n3')];
+  const n4 = await startNew('n4', cluster);
+  await kvctl(n1, 'put key value --consistency ALL');
+  await untilSaid(n1, 'cluster abort', 'There is nothing to change');
+
+  await n2.stop('SIGKILL');
+  const waiting = kvctl(n1, 'cluster replace n2 --with n4');
+  await untilSaid(n1, 'cluster changes', '--absent n2');
+  expect(await kvctl(n1, 'cluster zone n1 b')).toMatch(/^4: .*another change is under way/);
+  expect(await kvctl(n1, 'doctor')).toContain('Members are changing: n4 joins');
+  expect(await kvctl(n1, `backup ${join(cluster.folder, 'backup')}`)).toMatch(/^0: /);
+  expect(await kvctl(n1, 'cluster abort')).toContain('given up. Members: n1, n2, n3;');
+  expect(await waiting).toMatch(/^4: .*the change was aborted/s);
+  expect(await kvctl(n1, 'cluster replace n2 --with n4 --dead')).toContain('Members: n1, n3, n4;');
+
+  await n3.stop('SIGKILL');
+  rmSync(join(cluster.folder, 'n3'), { recursive: true });
+  n3.launch();
+  await untilSaid(n1, 'get key --consistency ALL', '0: value');
+
+  for (const node of [n1, n4]) await node.stop('SIGKILL');
+  expect(await kvctl(n3, 'cluster remove n1 --dead')).toMatch(/^5: .*no answer from n1, n4/);
+  expect(await kvctl(n3, 'cluster rescue --lost n1,n4')).toMatch(/^2: .*all partitions/s);
+  expect(await kvctl(n3, 'cluster rescue --lost n1,n4 --yes')).toContain('Members: n3;');
+  expect(await kvctl(n3, 'get key')).toBe('0: value');
+});
