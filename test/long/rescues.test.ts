@@ -15,7 +15,6 @@ test.each(SEEDS)('nodes that are lost during a change can be given up: seed %i',
   return onChangeStage({ zones }, async (stage) => {
     const kv = await stage.connect();
     for (const key of KEYS) await kv.put(key, key, { consistency: 'ALL' });
-    const first = stage.world.members.layout;
     await stage.begin(stream.pick([adding(spare, 'a'), removing('n2'), replacing('n2', spare)]));
     if (stream.chance(0.6)) await stage.until(() => stage.list.version > 2);
     await stage.sleep(stream.below(40));
@@ -24,6 +23,7 @@ test.each(SEEDS)('nodes that are lost during a change can be given up: seed %i',
     for (const id of dead) stage.machine(id).crash(true);
     await stage.sleep(4_000);
 
+    const { layout } = stage.world.members;
     // The operator does what the refusals advise.
     const { list } = stage.node('n1').replica;
     const lost = (): string[] => dead.filter((id) => list.layout.has(id));
@@ -44,8 +44,9 @@ test.each(SEEDS)('nodes that are lost during a change can be given up: seed %i',
     const missing: string[] = [];
     for (const key of KEYS) {
       const partition = partitionOf(hash32(Buffer.from(key)));
+      const holders = layout.isMoving(partition) ? layout.formerOf(partition) : layout.replicasOf(partition);
       const isGone = mayBeGone.includes(partition) &&
-        first.replicasOf(partition).every(({ id }) => dead.includes(id));
+        holders.every(({ id }) => dead.includes(id));
       if ((await kv.get(key)) !== key && !isGone) missing.push(key);
       await kv.put(key, 'after', { consistency: 'ALL' });
     }
