@@ -38,7 +38,9 @@ export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
   const isNamed = saved === undefined && idsOf(members).includes(node);
   if (isNamed && existsSync(join(data, 'CURRENT'))) return flags;
   // The members in an identity file may be those of any time, so they are asked as seeds.
-  const listed = identity === undefined && isNamed ? [] : members.filter(({ id }) => id !== node);
+  // So are those of a node that shares no keys, because it would serve without hearing anybody.
+  const meetsOthers = identity === undefined && isNamed && flags.replication > 1;
+  const listed = meetsOthers ? [] : members.filter(({ id }) => id !== node);
   const seeds = [...new Set([...(flags.seeds ?? []), ...listed.map(({ address }) => address)])];
   // A node that is alone in its list has nobody else to tell it that it has lost its data.
   const mayHaveGrown =
@@ -116,7 +118,8 @@ async function describe(seed: string, { identity }: Flags): Promise<Welcome | st
   try {
     return await client.describe();
   } catch (error) {
-    return `${seed}: ${problemIn(error)}`;
+    const problem = problemIn(error);
+    return problem.includes(seed) ? problem : `${seed}: ${problem}`;
   } finally {
     client.close();
   }

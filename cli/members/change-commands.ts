@@ -16,6 +16,7 @@ import { ChangeClient, type ChangeWatcher } from './follow-change.js';
 
 /** Most waits are over within this time, and not worth a line. */
 const QUIET_MS = 2_000;
+const NOTHING = 'There is nothing to change.';
 
 interface Flags {
   readonly absent: string[];
@@ -107,10 +108,13 @@ async function run(command: Command, change: MemberChange): Promise<void> {
       if (!dryRun) throw usageError('nothing was changed', 'To go on, add --yes.');
       return;
     }
+    const { listVersion, step } = await client.progress(true);
     const end = await client.carryOut(change, view).finally(() => view.stop());
-    await print(settings, end, [
-      `The change is ${change.kind === 'abort' ? 'given up' : 'over'}. ${membersLine(end)}`,
-    ]);
+    const isSame = step === 'none' && end.listVersion === listVersion;
+    const result = isSame
+      ? NOTHING
+      : `The change is ${change.kind === 'abort' ? 'given up' : 'over'}.`;
+    await print(settings, end, [`${result} ${membersLine(end)}`]);
     for (const line of adviceAfter(change, end, settings)) note(line);
   } catch (error) {
     if (!(error instanceof KvError) || error.code !== 'REFUSED') throw error;
@@ -169,7 +173,7 @@ async function show(settings: Settings): Promise<void> {
 }
 
 function linesOf({ change, endangered }: ChangeBegun): string[] {
-  if (endangered.length === 0) return [change || 'There is nothing to change.'];
+  if (endangered.length === 0) return [change || NOTHING];
   const which =
     endangered.length === PARTITIONS ? 'all partitions' : `partitions ${endangered.join(', ')}`;
   return [
@@ -201,7 +205,9 @@ function* adviceAfter(
         ? [change.id]
         : [];
   for (const id of gone) {
-    yield `${id} can be stopped, and its data folder deleted.`;
+    yield change.kind === 'rescue'
+      ? `Never start ${id} again with its data folder.`
+      : `${id} is no longer needed, and neither is its data folder.`;
     if (identity !== undefined) yield `Its certificate is still valid. Run: kvctl revoke ${id}`;
   }
 }

@@ -100,9 +100,14 @@ export class ChangeClient {
         return await withNode(endpoint, reach, use);
       } catch (error) {
         if (!(error instanceof KvError) || !error.retryable) throw error;
-        if (failure?.outcome !== 'unknown') failure = error;
+        if (failure === undefined || weightOf(error) > weightOf(failure)) failure = error;
       }
     }
     throw failure as KvError;
   }
+}
+
+/** That a change may have begun matters most, and that some node is down least. */
+function weightOf({ outcome, code }: KvError): number {
+  return outcome === 'unknown' ? 2 : Number(code === 'NO_QUORUM');
 }

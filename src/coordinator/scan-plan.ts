@@ -65,6 +65,17 @@ export class ScanPlans {
     );
   }
 
+  /** A replica refuses a whole scan for one partition that it is still filling. So others go first. */
+  #filledOf(replicas: number[], partition: number, needed: number): number[] {
+    const { placement, members } = this.table;
+    if (placement.isSwitching !== true) return replicas;
+    const filled = replicas.filter((member) => {
+      const { nodeId, local } = members[member] as PeerState;
+      return (local && this.watched !== undefined) || !placement.isJoining?.(partition, nodeId);
+    });
+    return filled.length >= needed ? filled : replicas;
+  }
+
   #make(
     level: Consistency,
     zone: string,
@@ -93,7 +104,13 @@ export class ScanPlans {
       }
       needed.push(this.watched === undefined || hasPartition(this.watched, partition) ? asked : 0);
       candidates.push(counted);
-      reachable.push(counted.filter((member) => usable[member]));
+      reachable.push(
+        this.#filledOf(
+          counted.filter((member) => usable[member]),
+          partition,
+          asked,
+        ),
+      );
     }
     const self = members.findIndex((peer) => peer.local);
     if (this.watched !== undefined && usable[self] !== true) {

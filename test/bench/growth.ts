@@ -18,7 +18,9 @@ import { bytesSentAmong } from './repair/kernel-counts.js';
 
 // What clients notice while a cluster of real processes grows, and how fast records are copied.
 // With `--traffic 100`: what so many simulated nodes send.
-const { values } = parseArgs({ options: { megabytes: { type: 'string', default: '50' }, traffic: { type: 'string' } } });
+const { values } = parseArgs({
+  options: { megabytes: { type: 'string', default: '50' }, traffic: { type: 'string' } },
+});
 const RECORDS = Number(values.megabytes) * 1_000;
 const CLIENTS = 16;
 const CALM_MS = 4_000;
@@ -34,10 +36,14 @@ interface Phase {
   errors: number;
 }
 
-await (values.traffic === undefined ? withScratchCluster(1, grow) : measureTraffic(Number(values.traffic)));
+await (values.traffic === undefined
+  ? withScratchCluster(1, grow)
+  : measureTraffic(Number(values.traffic)));
 
 async function grow(at: Workplace): Promise<void> {
-  const kv = await connect({ endpoints: placesOf(existingState(at)).map(({ endpoint }) => endpoint) });
+  const kv = await connect({
+    endpoints: placesOf(existingState(at)).map(({ endpoint }) => endpoint),
+  });
   for (let from = 0; from < RECORDS; from += 500)
     await Promise.all(Array.from({ length: 500 }, (_, i) => kv.put(keyOf(from + i), newValue())));
   const client = changeClientOf(at);
@@ -46,9 +52,13 @@ async function grow(at: Workplace): Promise<void> {
       await sleep(CALM_MS);
       enter(`${name}, before`);
       await sleep(CALM_MS);
-      await client.carryOut({ kind: 'add', nodes, absent: [] }, {
-        onProgress: ({ step }) => enter(`${name}, ${step === 'copying' ? 'copying ahead' : 'switched'}`),
-      });
+      await client.carryOut(
+        { kind: 'add', nodes, absent: [] },
+        {
+          onProgress: ({ step }) =>
+            enter(`${name}, ${step === 'copying' ? 'copying ahead' : 'switched'}`),
+        },
+      );
     });
   const first = await startSpares(at, 2);
   await client.carryOut({ kind: 'replication', replication: 3, absent: [] });
@@ -64,7 +74,10 @@ async function grow(at: Workplace): Promise<void> {
 }
 
 /** What comes before the first `enter` only warms the nodes up. */
-async function underLoad(kv: Kv<string>, work: (enter: (name: string) => void) => Promise<void>): Promise<void> {
+async function underLoad(
+  kv: Kv<string>,
+  work: (enter: (name: string) => void) => Promise<void>,
+): Promise<void> {
   const phases: Phase[] = [];
   const done = new AbortController();
   const load = Array.from({ length: CLIENTS }, async (_, index) => {
@@ -73,7 +86,10 @@ async function underLoad(kv: Kv<string>, work: (enter: (name: string) => void) =
       const phase = phases.at(-1);
       const key = keyOf(Math.floor(Math.random() * RECORDS));
       const askedMs = performance.now();
-      const request = Math.random() < 0.1 ? kv.put(key, newValue(), { consistency }) : kv.get(key, { consistency });
+      const request =
+        Math.random() < 0.1
+          ? kv.put(key, newValue(), { consistency })
+          : kv.get(key, { consistency });
       await request.catch(() => phase && phase.errors++);
       phase?.waits[consistency].push(performance.now() - askedMs);
     }
@@ -100,17 +116,27 @@ async function addToIdle(at: Workplace): Promise<void> {
   const sent = async (): Promise<number> =>
     [...((await bytesSentAmong(pids))?.values() ?? [])].reduce((sum, bytes) => sum + bytes, 0);
   const before = await sent();
-  const ms = await timed(() => changeClientOf(at).carryOut({ kind: 'add', nodes: [node], absent: [] }));
+  const ms = await timed(() =>
+    changeClientOf(at).carryOut({ kind: 'add', nodes: [node], absent: [] }),
+  );
   const copied = (await sent()) - before;
-  const { contents } = await withNode(node.address, { timeoutMs: 10_000, identity: undefined }, (client) => client.status());
+  const { contents } = await withNode(
+    node.address,
+    { timeoutMs: 10_000, identity: undefined },
+    (client) => client.status(),
+  );
   const gained = (contents?.keys ?? 0) * RECORD_BYTES;
   const sample = randomBytes(64e6);
-  const diskMs = await timed(() => writeFile(join(at.stateFolder, 'sample'), sample, { flush: true }));
+  const diskMs = await timed(() =>
+    writeFile(join(at.stateFolder, 'sample'), sample, { flush: true }),
+  );
   console.log(
     `4 nodes to 5, idle: ${(gained / 1e6).toFixed(1)} MB at ${(gained / ms / 1e3).toFixed(1)} MB/s; ` +
       `the disk writes ${Math.round(sample.length / diskMs / 1e3)} MB/s`,
   );
-  console.log(`bytes sent for each byte gained: ${copied > 0 ? (copied / gained).toFixed(3) : 'needs ss'}`);
+  console.log(
+    `bytes sent for each byte gained: ${copied > 0 ? (copied / gained).toFixed(3) : 'needs ss'}`,
+  );
 }
 
 async function timed(work: () => Promise<unknown>): Promise<number> {

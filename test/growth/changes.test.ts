@@ -129,12 +129,21 @@ test('a change without enough voters has no effect, and names those that are mis
       outcome: 'none',
       message: 'the change needs the votes of 2 members; no answer from n2, n3',
     });
-    await expect(stage.begin({ kind: 'rescue', lost: ['n3'], absent: [] })).rejects.toThrow('no answer from n2');
+    await expect(stage.begin({ kind: 'rescue', lost: ['n3'], absent: [] })).rejects.toThrow(
+      'no answer from n2',
+    );
   }));
 
 test('an outage explains a failure only if the level needed the node all the time', () => {
   const before = ['a', 'b', 'c'].map((id) => ({ id, zone: id, address: '' }));
-  const request = { level: 'ALL', zone: 'a', beganMs: 0, endedMs: 5_000, before, after: before } as const;
+  const request = {
+    level: 'ALL',
+    zone: 'a',
+    beganMs: 0,
+    endedMs: 5_000,
+    before,
+    after: before,
+  } as const;
   const outage = { node: 'b', beganMs: 0, endedMs: 6_000 };
   expect(explains(outage, request)).toBe(true);
   for (const other of [{ node: 'd' }, { beganMs: 2_000 }, { endedMs: 3_000 }])

@@ -22,7 +22,11 @@ import { explains, type MissedRequest, type Outage } from './outages.js';
 
 // Changes the members of a cluster of real processes again and again, under load and faults.
 const { values } = parseArgs({
-  options: { changes: { type: 'string', default: '100' }, seed: { type: 'string', default: '1' }, 'pause-ms': { type: 'string', default: '50' } },
+  options: {
+    changes: { type: 'string', default: '100' },
+    seed: { type: 'string', default: '1' },
+    'pause-ms': { type: 'string', default: '50' },
+  },
 });
 const ZONE = 'z1';
 const KEYS = 23;
@@ -57,7 +61,7 @@ await withScratchCluster(3, async (at, interrupted) => {
     ),
   ];
   try {
-while (changes < Number(values.changes) && !interrupted.aborted) {
+    while (changes < Number(values.changes) && !interrupted.aborted) {
       members = await changeBesideFault(at, members, draw(members, machines));
     }
   } finally {
@@ -68,13 +72,18 @@ while (changes < Number(values.changes) && !interrupted.aborted) {
 });
 const unexplained = missed.filter((request) => {
   const partition = partitionOf(hash32(Buffer.from(request.key)));
-  const of = (members: readonly Member[]) => replicasBy({ members, replication: 3 })[partition] ?? [];
-  return !outages.some((outage) => explains(outage, { ...request, before: of(outage.before), after: of(outage.after) }));
+  const of = (members: readonly Member[]) =>
+    replicasBy({ members, replication: 3 })[partition] ?? [];
+  return !outages.some((outage) =>
+    explains(outage, { ...request, before: of(outage.before), after: of(outage.after) }),
+  );
 });
 problems.push(...unexplained.map(({ text }) => text));
 const verdict = whyNotAtomic(calls);
 console.log(`${changes} changes, ${requests} requests, ${problems.length} failed or stale`);
-console.log(`${missed.length - unexplained.length} more failed because their level needed a node that was down`);
+console.log(
+  `${missed.length - unexplained.length} more failed because their level needed a node that was down`,
+);
 console.log(`${calls.length} calls on one key: ${verdict ?? 'linearizable'}`);
 console.log(
   `slowest in ms: ${[...slowest].map(([name, ms]) => `${name} ${Math.round(ms)}`).join(', ')}`,
@@ -96,7 +105,11 @@ function draw(members: readonly Member[], machines: readonly Member[]): MemberCh
 }
 
 /** Half of the faults come right after the switch. Returns the new members. */
-async function changeBesideFault(at: Workplace, before: readonly Member[], change: MemberChange): Promise<readonly Member[]> {
+async function changeBesideFault(
+  at: Workplace,
+  before: readonly Member[],
+  change: MemberChange,
+): Promise<readonly Member[]> {
   const client = changeClientOf(at);
   const joining = 'nodes' in change ? change.nodes : 'by' in change ? [change.by] : [];
   const { id: node } = stream.pick([...before, ...joining]);
@@ -122,7 +135,11 @@ async function changeBesideFault(at: Workplace, before: readonly Member[], chang
 }
 
 /** Faults are short, because a request at ALL must outlast them. */
-async function disturb(at: Workplace, node: string, fault: (typeof FAULTS)[number]): Promise<Outage> {
+async function disturb(
+  at: Workplace,
+  node: string,
+  fault: (typeof FAULTS)[number],
+): Promise<Outage> {
   const [place] = selectPlaces(existingState(at), [node]) as [NodePlace];
   const beganMs = performance.now();
   if (fault === 'killed') {
@@ -192,14 +209,16 @@ async function writeAndRead(kv: Kv<string>, level: Consistency): Promise<void> {
   for (const key of [changed, drawKey()]) {
     await request(key, async () => {
       const found = await kv.get(key, { consistency: level });
-      if (found !== (written.get(key) ?? found)) throw new Error(`read ${found} after ${written.get(key)}`);
+      if (found !== (written.get(key) ?? found))
+        throw new Error(`read ${found} after ${written.get(key)}`);
     });
   }
 }
 
 async function scanRegister(kv: Kv<string>): Promise<void> {
   requests++;
-  for await (const { keyText } of kv.scan({ prefix: 'register' })) if (keyText === 'register') return;
+  for await (const { keyText } of kv.scan({ prefix: 'register' }))
+    if (keyText === 'register') return;
   throw new Error('the key is missing');
 }
 

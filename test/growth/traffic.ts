@@ -17,10 +17,14 @@ export function measureTraffic(nodes: number): Promise<void> {
     const idle = async (name: string): Promise<void> => {
       await stage.sleep(SECONDS * 1_000);
       const each = (await messagesOf(() => stage.sleep(SECONDS * 1_000))) / SECONDS;
-      console.log(`${nodes} simulated nodes, ${name}: ${each.toFixed(1)} messages a node and second`);
+      console.log(
+        `${nodes} simulated nodes, ${name}: ${each.toFixed(1)} messages a node and second`,
+      );
     };
     await idle('never changed');
-    const moved = await messagesOf(() => stage.change({ kind: 'zone', id: 'n2', zone: 'z0', absent: [] }));
+    const moved = await messagesOf(() =>
+      stage.change({ kind: 'zone', id: 'n2', zone: 'z0', absent: [] }),
+    );
     console.log(`one change: ${Math.round(moved)} messages a node`);
     await idle('after the change');
   });

@@ -4,7 +4,13 @@ import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { expect, onTestFinished, test } from 'vitest';
 import type * as sdk from '../../src/index.js';
-import { eventually, freePorts, KVCTL, NodeProcess, ProcessCluster } from '../integration/processes.js';
+import {
+  eventually,
+  freePorts,
+  KVCTL,
+  NodeProcess,
+  ProcessCluster,
+} from '../integration/processes.js';
 import { builtCheckout, kvctlOf } from '../released/checkout.js';
 
 const RELEASE = '4bc9043';
@@ -12,7 +18,11 @@ const RELEASE = '4bc9043';
 /** The exit code, and all that kvctl printed. */
 function kvctl({ endpoint }: NodeProcess, line: string): Promise<string> {
   return new Promise((resolve) => {
-    execFile(process.execPath, [KVCTL, ...line.split(' '), '--endpoints', endpoint], (error, out, notes) => resolve(`${error?.code ?? 0}: ${notes}${out}`));
+    execFile(
+      process.execPath,
+      [KVCTL, ...line.split(' '), '--endpoints', endpoint],
+      (error, out, notes) => resolve(`${error?.code ?? 0}: ${notes}${out}`),
+    );
   });
 }
 
@@ -34,7 +44,9 @@ test('a cluster of release 0.1.0 moves to a new node, and a client of that relea
   const earlier = builtCheckout(RELEASE);
   await using cluster = await ProcessCluster.start(2, [], kvctlOf(earlier));
   const [n1, n2] = [cluster.node('n1'), cluster.node('n2')];
-  const { connect } = (await import(pathToFileURL(join(earlier, 'dist/src/index.js')).href)) as typeof sdk;
+  const { connect } = (await import(
+    pathToFileURL(join(earlier, 'dist/src/index.js')).href
+  )) as typeof sdk;
   const kv = await connect({ endpoints: cluster.endpoints });
   onTestFinished(() => kv.close());
   for (const node of [n1, n2]) {
@@ -80,4 +92,17 @@ test('an operator aborts a change, replaces a dead node, and rescues the last on
   expect(await kvctl(n3, 'cluster rescue --lost n1,n4')).toMatch(/^2: .*all partitions/s);
   expect(await kvctl(n3, 'cluster rescue --lost n1,n4 --yes')).toContain('Members: n3;');
   expect(await kvctl(n3, 'get key')).toBe('0: value');
+});
+
+test('an emptied first member that shared no keys asks the others for the member list', async () => {
+  await using cluster = await ProcessCluster.start(2, ['--replication', '1']);
+  const n1 = cluster.node('n1');
+  await kvctl(n1, 'put key value');
+  await untilSaid(n1, 'cluster replication 2', 'The change is over');
+  await n1.stop('SIGKILL');
+  rmSync(join(cluster.folder, 'n1'), { recursive: true });
+  n1.log = '';
+  n1.launch();
+  await untilSaid(n1, 'get key --consistency ALL', '0: value');
+  expect(/member list 4|the replica serves/.exec(n1.log)?.[0]).toBe('member list 4');
 });

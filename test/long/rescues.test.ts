@@ -44,9 +44,10 @@ test.each(SEEDS)('nodes that are lost during a change can be given up: seed %i',
     const missing: string[] = [];
     for (const key of KEYS) {
       const partition = partitionOf(hash32(Buffer.from(key)));
-      const holders = layout.isMoving(partition) ? layout.formerOf(partition) : layout.replicasOf(partition);
-      const isGone = mayBeGone.includes(partition) &&
-        holders.every(({ id }) => dead.includes(id));
+      const holders = layout.isMoving(partition)
+        ? layout.formerOf(partition)
+        : layout.replicasOf(partition);
+      const isGone = mayBeGone.includes(partition) && holders.every(({ id }) => dead.includes(id));
       if ((await kv.get(key)) !== key && !isGone) missing.push(key);
       await kv.put(key, 'after', { consistency: 'ALL' });
     }

@@ -24,6 +24,8 @@ export interface Placement {
   readonly moved?: readonly number[];
   /** Whether replicas are still taking over the records of others. Default: false. */
   readonly isSwitching?: boolean;
+  /** Whether a replica has gained the partition at this switch, and may not be filled yet. */
+  readonly isJoining?: (partition: number, nodeId: string) => boolean;
   /** Ordered by id. */
   readonly members: readonly Member[];
   /** The replication factor, or the number of members if that is lower. */

@@ -1,6 +1,6 @@
 import { createPlacement, type Member, type Placement } from '../cluster/placement.js';
 import { isLocal, type Consistency } from '../quorums/consistency.js';
-import { idsOf, replicasBy, type MemberList } from './member-list.js';
+import { formerBy, idsOf, replicasBy, type MemberList } from './member-list.js';
 
 /** What follows from one member list. */
 export class Layout {
@@ -22,15 +22,23 @@ export class Layout {
       ...createPlacement(members, replication, Math.max(...moved)),
       moved,
       isSwitching: before !== undefined,
+      isJoining: (partition, nodeId) =>
+        this.isMoving(partition) && !idsOf(this.formerOf(partition)).includes(nodeId),
     };
     const ids = idsOf(members);
-    const others = (next ?? before)?.members.filter(({ id }) => !ids.includes(id)) ?? [];
-    this.nodes = [...members, ...others];
+    const nodes = [...members];
+    for (const node of [
+      (next ?? before)?.members ?? [],
+      ...Object.values(before?.standIns ?? {}),
+    ].flat()) {
+      if (nodes.every(({ id }) => id !== node.id)) nodes.push(node);
+    }
+    this.nodes = nodes;
     this.voters = ids.filter((id) => !lost.includes(id)).sort();
     this.isChanging = (next ?? before) !== undefined;
     this.#working = new Set(idsOf(this.nodes).filter((id) => !lost.includes(id)));
     this.#present = replicasBy(list);
-    this.#before = before === undefined ? [] : replicasBy(before);
+    this.#before = formerBy(list);
     this.#next = next === undefined ? [] : replicasBy(next);
   }
 

@@ -32,6 +32,10 @@ const RESCUE_STEP = 1_000;
 export function leadsTo(list: MemberList, change: MemberChange): boolean {
   if (change.kind === 'abort') return (list.next ?? list.before) === undefined;
   const goal = list.next ?? list;
+  if (change.kind === 'replace' || change.kind === 'zone') {
+    const { id } = change.kind === 'replace' ? change.by : change;
+    if (!idsOf(goal.members).includes(id)) return false;
+  }
   const wanted = rosterAfter(goal, change, list.version);
   return (
     nameOfSet(wanted.members) === nameOfSet(goal.members) && wanted.replication === goal.replication
@@ -143,11 +147,13 @@ function rosterAfter(
 }
 
 function checkRoster({ members }: Roster): void {
-  if (members.length > 0 && members.length <= MAX_MEMBERS) return;
-  throw invalidArgument(
-    'members',
-    `${members.length} would be left, it must be 1 to ${MAX_MEMBERS}`,
-  );
+  if (members.length === 0)
+    throw refusedChange(
+      'the last member cannot be removed',
+      'Replace it, or add another node first.',
+    );
+  if (members.length > MAX_MEMBERS)
+    throw invalidArgument('members', `${members.length}, the limit is ${MAX_MEMBERS}`);
 }
 
 /** If a set shrank by two, a majority of those that stay could lack an acknowledged write. */
@@ -172,13 +178,11 @@ function checkedAbsence(list: MemberList): MemberList {
   if (next === undefined || list.lost.length > 0) return list;
   const isPossible =
     replicasBy(list).every((set) => countWithout(set, absent) >= blockingCount(set.length)) &&
-    [next.members, ...replicasBy(next)].every(
-      (set) => countWithout(set, absent) >= majority(set.length),
-    );
+    hasMajorities(next, absent);
   if (isPossible) return list;
   throw refusedChange(
     `too few replicas are left without ${absent.join(', ')}`,
-    'Start more members. If they are gone for ever, see `kvctl cluster rescue --help`.',
+    'Start them, or abort the change if one is under way. If they are gone for ever, see `kvctl cluster rescue --help`.',
   );
 }
 
@@ -186,20 +190,33 @@ function rescued(layout: Layout, named: readonly string[], id: string): MemberLi
   const { list } = layout;
   if (!named.some((one) => layout.has(one))) return undefined;
   const lost = [...new Set([...list.lost, ...named])];
-  if (countWithout(list.members, lost) === 0) throw invalidArgument('lost', 'names all members');
-  const isNeeded = [list.members, ...replicasBy(list)].some(
-    (set) => countWithout(set, lost) < majority(set.length),
+  if (countWithout(list.members, lost) === 0) {
+    throw refusedChange(
+      'no member would be left',
+      'Start one under its old name, with an empty folder and --seeds.',
+    );
+  }
+  // It is needed whenever `remove --dead` would be refused, now or for the change under way.
+  const removals = lost.map((one) => rosterAfter(list, { kind: 'remove', id: one, absent: [] }, 0));
+  const isNeeded = [list, list.next ?? list, ...removals].some(
+    (roster) => !hasMajorities(roster, lost),
   );
   if (!isNeeded && endangeredBy(layout, lost).length === 0) {
     throw refusedChange(
       'no rescue is needed: enough members are left',
-      'Use `kvctl cluster remove --dead`.',
+      `Use \`kvctl cluster remove ${named[0]} --dead${named.length > 1 ? ` --absent ${named.slice(1).join()}` : ''}\`.`,
     );
   }
   const rescues = [...list.rescues, { id, lost }];
   const marked = { ...list, version: list.version + RESCUE_STEP, lost, rescues };
   // A change that has been switched must end first. Its final list then plans the removal.
   return list.before === undefined ? withoutLost(marked) : marked;
+}
+
+function hasMajorities(roster: Roster, without: readonly string[]): boolean {
+  return [roster.members, ...replicasBy(roster)].every(
+    (set) => countWithout(set, without) >= majority(set.length),
+  );
 }
 
 function countWithout(members: readonly Member[], ids: readonly string[]): number {

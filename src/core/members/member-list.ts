@@ -25,7 +25,13 @@ export interface MemberList extends Roster {
   /** All rescues so far. Two lists with different rescues have no common future. */
   readonly rescues: readonly { readonly id: string; readonly lost: readonly string[] }[];
   readonly next?: Roster | undefined;
-  readonly before?: (Roster & { readonly moved: readonly number[] }) | undefined;
+  readonly before?: Before | undefined;
+}
+
+interface Before extends Roster {
+  readonly moved: readonly number[];
+  /** By partition: nodes that stand in for its former replicas, because all of those are lost. */
+  readonly standIns?: Readonly<Record<number, readonly Member[]>>;
 }
 
 /** The feature that must be final before the first change. */
@@ -51,6 +57,11 @@ export function replicasBy({ members, replication }: Roster): (readonly Member[]
   );
 }
 
+/** The replicas of each partition before the switch. Empty unless the list is a switched one. */
+export function formerBy({ before }: MemberList): (readonly Member[])[] {
+  return before ? replicasBy(before).map((replicas, at) => before.standIns?.[at] ?? replicas) : [];
+}
+
 /** So many of `count` that every majority has one of them: 2 of 3, 3 of 5. */
 export function blockingCount(count: number): number {
   return count - majority(count) + 1;
@@ -63,7 +74,12 @@ export function stepAfter(list: MemberList): MemberList {
   if (next === undefined) {
     const final = { ...list, version, before: undefined };
     const hasLost = members.some(({ id }) => lost.includes(id));
-    return hasLost ? withoutLost(final) : { ...final, absent: [], lost: [] };
+    if (!hasLost) return { ...final, absent: [], lost: [] };
+    const standIns = standInsAfter(list);
+    if (Object.keys(standIns).length === 0) return withoutLost(final);
+    // By a list without `before`, they would delete the last copies. So the next switch follows at once.
+    const switched = stepAfter(withoutLost(list));
+    return { ...switched, before: { members, replication, moved, standIns } };
   }
   const [from, to] = [list, next].map((roster) => mapShared(replicasBy(roster), nameOfSet));
   return {
@@ -74,6 +90,19 @@ export function stepAfter(list: MemberList): MemberList {
     next: undefined,
     before: { members, replication, moved },
   };
+}
+
+/** The former replicas that are left of partitions whose new replicas are all lost. */
+function standInsAfter(list: MemberList): Record<number, Member[]> {
+  const { lost, absent } = list;
+  const former = formerBy(list);
+  const standIns: Record<number, Member[]> = {};
+  for (const [partition, replicas] of replicasBy(list).entries()) {
+    if (replicas.some(({ id }) => !lost.includes(id))) continue;
+    const left = former[partition]?.filter(({ id }) => !lost.includes(id) && !absent.includes(id));
+    if (left?.length) standIns[partition] = left;
+  }
+  return standIns;
 }
 
 /** Plans to remove the members that a rescue has given up. */

@@ -38,7 +38,8 @@ export function placesAfter(
       if (place === 'left' && !isMoving) return 'none';
       return place === 'arriving' && !isMoving ? 'lacking' : place;
     }
-    const hasHeld = place === 'held' && since === to.list.before?.moved[partition];
+    const standsIn = place === 'left' && isAmong(to.formerOf(partition));
+    const hasHeld = (place === 'held' || standsIn) && since === to.list.before?.moved[partition];
     if (!isAmong(to.replicasOf(partition))) return hasHeld ? 'left' : 'none';
     if (hasHeld) return 'held';
     return isMoving && !isAmong(to.formerOf(partition)) ? 'arriving' : 'lacking';

@@ -6,6 +6,10 @@ import { majority } from '../../core/quorums/consistency.js';
 import type { ChangeProgress } from '../../io/member-asks.js';
 import type { Reports } from './list-exchange.js';
 
+const SILENT = 'it does not answer';
+const NEEDED =
+  'too few replicas are left without it. Start it, or see `kvctl cluster rescue --help`';
+
 /** The nodes for which the next list must wait. */
 export function waitsOf(layout: Layout, reports: Reports): ChangeProgress['waits'] {
   if (!layout.isChanging) return [];
@@ -27,8 +31,8 @@ export function waitsOf(layout: Layout, reports: Reports): ChangeProgress['waits
     .filter((id) => !isReady(id))
     .map((node) => ({
       node,
-      reason: reports.get(node)?.obstacle ?? 'it does not answer',
-      silent: !reports.has(node),
+      reason: reports.get(node)?.obstacle ?? (layout.awaits(node) ? SILENT : NEEDED),
+      silent: !reports.has(node) && layout.awaits(node),
     }));
 }
 

@@ -16,6 +16,7 @@ import {
   type Roster,
 } from '../../core/members/member-list.js';
 import { isUnfilled } from '../../core/members/places.js';
+import { majority } from '../../core/quorums/consistency.js';
 import type { ChangeBegun, ChangeProgress, MemberChangeReport } from '../../io/member-asks.js';
 import { isReplicaFailure } from '../../io/peer.js';
 import { sleep } from '../../io/timers.js';
@@ -37,19 +38,15 @@ export class ChangeRequests {
    * itself. `dryRun` only checks it. Rejects with a KvError.
    */
   async begin(asked: MemberChange, deadlineMs: number, dryRun = false): Promise<ChangeBegun> {
-    const { ports, exchange, ballots } = this.growth;
+    const { ports, ballots } = this.growth;
     const { replica, clock, timers, random } = ports;
-    if (replica.features.own.final.includes(MEMBER_LIST)) {
-      const { layout } = replica.list;
-      await exchange.survey(
-        layout,
-        idsOf(layout.nodes).filter((id) => !asked.absent.includes(id)),
-      );
-    }
+    const silent = await this.#silentNodes(asked);
     this.#check(asked);
+    if (asked.kind === 'rescue') checkVoters(replica.list.layout, asked, silent);
     const chance = hexOf(random.bytes(8));
     // A change that is not allowed is refused before any new node is contacted.
-    listFor(replica.list.layout, asked, chance);
+    if (listFor(replica.list.layout, asked, chance) !== undefined)
+      checkVoters(replica.list.layout, asked, silent);
     const change = await this.#withNewNodes(asked);
     const endangered =
       change.kind === 'rescue' ? endangeredBy(replica.list.layout, change.lost) : [];
@@ -89,6 +86,19 @@ export class ChangeRequests {
       obstacle: layout.isChanging || !isWhole ? this.growth.report().obstacle : '',
       needsSeeds: needsSeeds && version > 1 && members.length > 1,
     };
+  }
+
+  /** Asking them also brings the newest list. Those declared dead are not waited for. */
+  async #silentNodes({ absent }: MemberChange): Promise<string[]> {
+    const { replica, peerOf } = this.growth.ports;
+    if (!replica.features.own.final.includes(MEMBER_LIST)) return [];
+    const { layout } = replica.list;
+    const ids = idsOf(layout.nodes);
+    const reports = await this.growth.exchange.survey(
+      layout,
+      ids.filter((id) => !absent.includes(id)),
+    );
+    return ids.filter((id) => !reports.has(id) && !(absent.includes(id) && peerOf(id)?.reachable));
   }
 
   #check(change: MemberChange): void {
@@ -170,6 +180,21 @@ export class ChangeRequests {
       next: list.next && { ...list.next, members: current(list.next) },
     };
   }
+}
+
+/** A ballot that cannot win would end only at the deadline, and with an unknown outcome. */
+function checkVoters(layout: Layout, change: MemberChange, silent: readonly string[]): void {
+  const isRescue = change.kind === 'rescue';
+  const voters = layout.voters.filter((id) => !isRescue || !change.lost.includes(id));
+  const needed = isRescue ? voters.length : majority(voters.length);
+  const missing = voters.filter((id) => silent.includes(id));
+  if (voters.length - missing.length >= needed) return;
+  const remedy = isRescue ? 'add them to --lost' : 'see `kvctl cluster rescue --help`';
+  throw new KvError(
+    'NO_QUORUM',
+    `the change needs the votes of ${needed} members; no answer from ${missing.join(', ')}`,
+    { advice: `Start them. If they are gone for ever, ${remedy}.` },
+  );
 }
 
 function noVote({ voters }: Layout): KvError {

@@ -2,6 +2,7 @@ import { partitionSetOf } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isEqualized } from '../../core/members/arrivals.js';
 import type { Layout } from '../../core/members/layout.js';
+import { idsOf } from '../../core/members/member-list.js';
 import { isSource } from '../../core/members/places.js';
 import { isAtOrBelow } from '../../core/records/horizon.js';
 import { compareRecords, versionOf } from '../../core/records/record.js';
@@ -40,9 +41,10 @@ export class Equalizer {
     this.#signal = signal;
     const moving = replica.list.partitions((place, at) => place === 'held' && layout.isMoving(at));
     if (moving.length === 0) return '';
-    const reports = await untilAborted(this.lists.survey(layout), signal);
+    const sources = [...new Set(idsOf(moving.flatMap((at) => layout.formerOf(at))))].sort();
+    const reports = await untilAborted(this.lists.survey(layout, sources), signal);
     const unread: string[] = [];
-    for (const { id } of layout.nodes) {
+    for (const id of sources) {
       const source = peerOf(id);
       const read = this.#read.get(id) ?? new Set();
       this.#read.set(id, read);

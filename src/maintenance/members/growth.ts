@@ -78,9 +78,13 @@ export class Growth implements Part {
       return;
     }
     this.#layout = layout;
-    const { version, members } = layout.list;
+    const { version, members, next, before } = layout.list;
+    const step = next ? ' (planned)' : before ? ' (switched)' : '';
     const news = this.whyNoMember() || describeChange(layout.list) || idsOf(members).join(', ');
-    log.info({ event: 'members.changed', listVersion: version }, `member list ${version}: ${news}`);
+    log.info(
+      { event: 'members.changed', listVersion: version },
+      `member list ${version}${step}: ${news}`,
+    );
     this.restart();
     void this.exchange.survey(layout);
   }

@@ -28,7 +28,9 @@ const list = v.optional(
     lost: ids,
     rescues: v.array(v.object({ id: text, lost: ids })),
     next: v.optional(v.object(roster)),
-    before: v.optional(v.object({ ...roster, moved })),
+    before: v.optional(
+      v.object({ ...roster, moved, standIns: v.optional(v.record(text, roster.members)) }),
+    ),
   }),
 );
 const news = { clusterIdentity: text, version: count, list };
