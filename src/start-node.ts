@@ -156,6 +156,8 @@ export async function startNode(
     return link;
   };
   const seeding = new AbortController();
+  let isMember = false;
+  let onLeft: (() => void) | undefined;
   const node = await createNode(
     { ...options, ...origin, ...selfIn(options) },
     {
@@ -174,6 +176,9 @@ export async function startNode(
         return reason;
       },
       onList({ list }) {
+        const wasMember = isMember;
+        isMember = list.members.some(({ id }) => id === options.node);
+        if (wasMember && !isMember) onLeft?.();
         if (options.replaced || (list.version <= 1 && origin.clusterId === undefined)) return;
         rememberOrigin(
           options.data,
@@ -253,6 +258,8 @@ export async function startNode(
     await node.stop(0);
     throw error;
   }
+  // SDKs of release 0.1.0 read the member list only when they connect.
+  onLeft = () => server.drainClients();
   observer.start({ clients: () => server.clients(), comparisons: () => dueRounds(node, clock) });
   const stopWarning = warnOfExposure(options, identityReport(), log);
   const stopSecurity = security?.watch();

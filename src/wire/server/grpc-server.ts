@@ -67,6 +67,8 @@ export interface GrpcServer {
   readonly inFlight: number;
   /** The channels of SDKs. */
   clients(): { address: string; inFlight: number }[];
+  /** Ends the channels of SDKs, once their calls are answered. They may connect again. */
+  drainClients(): void;
   /**
    * Sets the answer of the standard health check, and notifies its watchers. All services start as
    * not serving.
@@ -149,6 +151,9 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
       [...channels]
         .filter(([{ peerNodeId }]) => peerNodeId === '')
         .map(([{ inFlight }, address]) => ({ address, inFlight })),
+    drainClients() {
+      for (const channel of channels.keys()) if (channel.peerNodeId === '') channel.drain();
+    },
     setServing,
     async close(graceMs) {
       for (const service of HEALTH_SERVICES) setServing(service, false);
