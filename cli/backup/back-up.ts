@@ -11,8 +11,9 @@ import {
   unlessDamaged,
   type Origin,
 } from './chain.js';
-import { fileNameOf, type Header } from './file-format.js';
-import type { Folder } from './folder.js';
+import { ABANDONED, fileNameOf, isDamage, type Header } from './file-format.js';
+import type { Append, Folder } from './folder.js';
+import { markedLatest, markLatest } from './gaps.js';
 import { headerOf, writeSnapshot, type Counts, type Writing } from './write-snapshot.js';
 
 /** Snapshots that one backup may lose. A rolling restart costs one for every second node. */
@@ -27,25 +28,64 @@ export interface BackupJob extends Pick<Writing, 'origin' | 'onKeys' | 'pieceCha
   readonly note: (line: string) => void;
 }
 
+export type Source = Omit<BackupJob, 'folder' | 'fullEvery'>;
+
 export interface Saved extends Counts {
   readonly name: string;
   readonly header: Header;
 }
 
-/** Adds one file to the folder. If the snapshot is lost, it resumes with another one. */
+/** Adds one file to the folder. A damaged chain must not stop backups, so a new one begins. */
 export async function backUp(job: BackupJob): Promise<Saved> {
+  await checkOrigin(job.folder, job.origin);
+  try {
+    return await addFile(job);
+  } catch (error) {
+    if (!isDamage(error)) throw error;
+    job.note(`warning: ${error.message}; making a full backup`);
+    return addFile({ ...job, fullEvery: 1 });
+  }
+}
+
+/** What was sent cannot be taken back. So after a lost snapshot it is declared void. */
+export function backUpToPipe(source: Source, append: Append): Promise<Counts> {
+  let hasSent = false;
+  return withSnapshots(source, async (snapshot) => {
+    if (hasSent) await append(Buffer.from(ABANDONED));
+    hasSent = false;
+    return writeSnapshot({ ...source, snapshot, chain: [] }, (piece) => {
+      hasSent = true;
+      return append(piece);
+    });
+  });
+}
+
+async function addFile(job: BackupJob): Promise<Saved> {
   const { folder, origin, fullEvery } = job;
-  await checkOrigin(folder, origin);
   const newest = (await backupNames(folder)).at(-1);
+  const marked = (await markedLatest(folder)) ?? '';
+  const previous = marked > (newest ?? '') ? marked : newest;
+  if (previous !== newest) job.note(`warning: the last backup, ${marked}, is missing`);
   const before = newest === undefined || fullEvery === 1 ? [] : await openChain(folder, newest);
   const chain = before.length < fullEvery ? before : [];
-  for (let lost = 0; ;) {
+  return withSnapshots(job, async (snapshot) => {
+    if (newest !== undefined && !sortsAfter(newest, snapshot.momentMs)) return undefined;
     const part = await keepBestPart(folder, origin);
+    if (part !== undefined) job.note(`resuming from ${part.name}`);
+    return save(folder, { ...job, snapshot, chain, part, previous });
+  });
+}
+
+/** Holds one snapshot after another, as long as `use` loses it or returns nothing. */
+async function withSnapshots<T>(
+  job: Source,
+  use: (snapshot: Snapshot) => Promise<T | undefined>,
+): Promise<T> {
+  for (let lost = 0; ;) {
     const snapshot = await job.hold();
     try {
-      if (newest !== undefined && !sortsAfter(newest, snapshot.momentMs)) continue;
-      if (part !== undefined) job.note(`resuming from ${part.name}`);
-      return await save(folder, { ...job, snapshot, chain, part });
+      const result = await use(snapshot);
+      if (result !== undefined) return result;
     } catch (error) {
       if (!(error instanceof KvError && error.code === 'STALE') || ++lost > MAX_LOST) throw error;
       job.note(`${error.message}; going on with a new snapshot`);
@@ -73,6 +113,7 @@ async function save(folder: Folder, writing: Writing): Promise<Saved> {
   const counts = await folder.write(part, (append) => writeSnapshot(writing, append));
   await (await BackupFile.open(part, () => folder.read(part))).verify();
   await folder.rename(part, name);
+  await markLatest(folder, name);
   if (writing.part !== undefined) await folder.remove(writing.part.name);
   return { name, header, ...counts };
 }

@@ -16,12 +16,11 @@ import {
   outputOf,
   settingsOf,
 } from '../settings.js';
-import { backUp, type BackupJob, type Saved } from './back-up.js';
+import { backUp, backUpToPipe, type Saved, type Source } from './back-up.js';
 import { removeOldChains } from './chain.js';
 import { diskFolder } from './folder.js';
 import { checkLatest, printResult } from './inspect.js';
 import { giveUpOption, withLongRun, type LongRun } from './long-run.js';
-import { writeSnapshot } from './write-snapshot.js';
 
 interface BackupOptions {
   readonly prefix?: string;
@@ -33,8 +32,6 @@ interface BackupOptions {
   readonly giveUp: number;
   readonly checkLatest?: number;
 }
-
-type Source = Omit<BackupJob, 'folder' | 'fullEvery'>;
 
 /** All files of a chain are read at once, so their number must be bounded. */
 const DEFAULT_FULL_EVERY = 30;
@@ -57,7 +54,7 @@ export function backupCommand(): Command {
     )
     .option(
       '--keep <count>',
-      'keep so many full backups with their increments, remove older ones',
+      'keep so many intact full backups with their increments, remove older ones',
       countArgument(1, 100_000),
     )
     .option('--fast', 'work all the time, instead of half of it')
@@ -104,7 +101,8 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
     } finally {
       progress.stop();
     }
-    const removed = options.keep === undefined ? [] : await removeOldChains(folder, options.keep);
+    const removed =
+      options.keep === undefined ? [] : await removeOldChains(folder, options.keep, note);
     for (const name of removed) note(`removed ${name}`);
     return printSaved(outputOf(command), path, saved, removed);
   });
@@ -148,20 +146,14 @@ function sourceOf(
   };
 }
 
-/** What was sent cannot be taken back, so a lost snapshot ends the backup without its last line. */
 async function toPipe(source: Source): Promise<void> {
   // For other commands a closed pipe is a success.
   process.stdout.prependListener('error', ({ message }: Error) => {
     note(`error: the backup is not complete: ${message}`);
     process.exit(EXIT.error);
   });
-  const snapshot = await source.hold();
-  try {
-    const { keys } = await writeSnapshot({ ...source, snapshot, chain: [] }, writeData);
-    source.note(`${formatItems(keys, 'key')} in ${formatDuration(performance.now())}`);
-  } finally {
-    await snapshot.letGo();
-  }
+  const { keys } = await backUpToPipe(source, writeData);
+  source.note(`${formatItems(keys, 'key')} in ${formatDuration(performance.now())}`);
 }
 
 async function printSaved(

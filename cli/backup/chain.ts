@@ -1,6 +1,6 @@
 import { CommandFailure } from '../failure.js';
 import { BackupFile } from './backup-file.js';
-import { damaged, fileNameOf, StateHash, type Header, type Line } from './file-format.js';
+import { damaged, fileNameOf, isDamage, StateHash, type Header, type Line } from './file-format.js';
 import type { Folder } from './folder.js';
 import { overlay, type Sorted } from './key-merge.js';
 
@@ -105,10 +105,39 @@ function describe({ cluster, identity, prefix }: Origin): string {
   return `${keys} of cluster ${cluster} (${identity.slice(0, 8)})`;
 }
 
-/** Removes all but the last `keep` chains, newest file first: a crash leaves shorter chains. */
-export async function removeOldChains(folder: Folder, keep: number): Promise<string[]> {
+/** The first file of the oldest chain to keep. Empty if there is no older one to remove. */
+async function firstToKeep(
+  folder: Folder,
+  keep: number,
+  note?: (line: string) => void,
+): Promise<string> {
   const names = await backupNames(folder);
-  const first = names.filter((name) => name.includes('-full.')).at(-keep) ?? '';
+  const starts = names.flatMap((name, at) => (at > 0 && name.includes('-full.') ? at : []));
+  for (let left = keep; starts.length >= left;) {
+    const own = names.splice(starts.pop() as number);
+    try {
+      const lines = readChain(await openChain(folder, own.at(-1) as string));
+      while ((await lines.next()).done !== true);
+      if (--left === 0) return own[0] as string;
+    } catch (error) {
+      if (!isDamage(error)) throw error;
+      note?.(`warning: ${error.message}; its chain does not count for --keep`);
+    }
+  }
+  return '';
+}
+
+/**
+ * Removes what is older than the last `keep` intact chains, newest file first: a crash leaves
+ * shorter chains.
+ */
+export async function removeOldChains(
+  folder: Folder,
+  keep: number,
+  note?: (line: string) => void,
+): Promise<string[]> {
+  const first = await firstToKeep(folder, keep, note);
+  const names = await backupNames(folder);
   const needed = new Set<string | undefined>();
   const removed: string[] = [];
   for (const name of names.reverse()) {

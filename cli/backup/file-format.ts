@@ -5,6 +5,9 @@ import { keyOf, type Keyed } from './key-merge.js';
 
 export const FORMAT = 1;
 
+/** In a pipe: all before this line is void, and the backup begins again. */
+export const ABANDONED = '{"abandoned":true}\n';
+
 /** The first line of a file. README.md describes the fields. */
 export interface Header {
   readonly backup: number;
@@ -14,6 +17,7 @@ export interface Header {
   readonly prefix: BytesJson;
   readonly at: string;
   readonly after?: string;
+  readonly previous?: string;
 }
 
 /** The last line of a file. */
@@ -49,8 +53,12 @@ export function damaged(file: string, problem: string): CommandFailure {
     1,
     'BACKUP_DAMAGED',
     `${file} ${problem}`,
-    'Fetch a good copy, restore an earlier snapshot with --at, or begin anew: kvctl backup --full',
+    'Fetch a good copy, restore an earlier snapshot with --at, or make a new backup.',
   );
+}
+
+export function isDamage(error: unknown): error is CommandFailure {
+  return error instanceof CommandFailure && error.code === 'BACKUP_DAMAGED';
 }
 
 /** Counts and hashes the keys of a snapshot with their versions. */

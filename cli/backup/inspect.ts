@@ -15,6 +15,7 @@ import {
   type Chain,
 } from './chain.js';
 import type { Folder } from './folder.js';
+import { checkNoneLostAfter } from './gaps.js';
 
 export async function printResult(format: OutputFormat, text: string, view: object): Promise<void> {
   await writeData(format === 'json' || format === 'jsonl' ? jsonText(format, view) : `${text}\n`);
@@ -27,6 +28,7 @@ export async function chainAt(folder: Folder, atMs = Infinity): Promise<Chain> {
     const { momentMs, header } = await openFile(folder, name);
     if (momentMs > atMs) continue;
     await checkOrigin(folder, header);
+    await checkNoneLostAfter(folder, name, atMs);
     return openChain(folder, name);
   }
   const until = atMs === Infinity ? '' : ` up to ${isoTime(atMs)}`;
@@ -129,4 +131,6 @@ export async function printList(format: OutputFormat, folder: Folder): Promise<v
     (row) => row,
   );
   if (failure !== undefined) throw failure;
+  const newest = names.at(-1);
+  if (newest !== undefined) await checkNoneLostAfter(folder, newest, Infinity);
 }

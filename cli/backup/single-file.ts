@@ -2,14 +2,19 @@ import { randomUUID } from 'node:crypto';
 import { open, rm, type FileHandle } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { TextDecoder } from 'node:util';
 import { usageError } from '../failure.js';
 import { openInput } from '../input.js';
 import { PRIVATE } from '../output/output-file.js';
 import { BackupFile } from './backup-file.js';
+import { ABANDONED } from './file-format.js';
 import { unzipped } from './folder.js';
 
 const CHUNK_BYTES = 64 * 1024;
 const GZIP_START = 0x1f;
+/** By the first byte of the byte order mark. */
+const ENCODINGS: Partial<Record<number, string>> = { 0xff: 'utf-16le', 0xfe: 'utf-16be' };
+const NEW_START = Buffer.from(`\n${ABANDONED}`);
 
 /** Runs `use` with the full backup in a file or a pipe, compressed or not. */
 export async function withSingleFile(
@@ -21,15 +26,54 @@ export async function withSingleFile(
   const handle = await (isFile ? open(path) : spool(path));
   try {
     const { buffer } = await handle.read(Buffer.alloc(1), 0, 1, 0);
-    const file = await BackupFile.open(name, () =>
-      buffer[0] === GZIP_START ? unzipped(name, chunksOf(handle)) : chunksOf(handle),
-    );
+    const text = () =>
+      asWritten(buffer[0] === GZIP_START ? unzipped(name, chunksOf(handle)) : chunksOf(handle));
+    const start = await abandonedBytes(text());
+    const file = await BackupFile.open(name, () => after(start, text()));
     if (file.header.kind !== 'full') {
       throw usageError(`${name} is an increment`, `Name its folder, with --at ${file.header.at}`);
     }
     await use(file);
   } finally {
     await handle.close();
+  }
+}
+
+/** Undoes what Windows shells and terminals do to text. The checksums prove the result right. */
+async function* asWritten(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Buffer> {
+  let decoder: TextDecoder | undefined;
+  let last = '\n';
+  for await (const chunk of chunks) {
+    decoder ??= new TextDecoder(ENCODINGS[chunk[0] as number]);
+    // JSON escapes line breaks, so none of these is part of a key or value.
+    const text = (last + decoder.decode(chunk, { stream: true })).replaceAll(
+      /[\r\n]{2,}|\r/g,
+      '\n',
+    );
+    last = text.endsWith('\n') ? '\n' : ' ';
+    yield Buffer.from(text.slice(1));
+  }
+  if (last !== '\n') yield Buffer.from('\n');
+}
+
+/** How many bytes at the start were abandoned. */
+async function abandonedBytes(chunks: AsyncIterable<Buffer>): Promise<number> {
+  let [read, abandoned] = [0, 0];
+  let window = Buffer.alloc(0);
+  for await (const chunk of chunks) {
+    read += chunk.length;
+    window = Buffer.concat([window.subarray(-NEW_START.length), chunk]);
+    const at = window.lastIndexOf(NEW_START);
+    if (at !== -1) abandoned = read - window.length + at + NEW_START.length;
+  }
+  return abandoned;
+}
+
+async function* after(bytes: number, chunks: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
+  let left = bytes;
+  for await (const chunk of chunks) {
+    if (left < chunk.length) yield chunk.subarray(left);
+    left = Math.max(left - chunk.length, 0);
   }
 }
 

@@ -17,6 +17,8 @@ export interface Writing {
   readonly snapshot: Snapshot;
   /** What the file builds on. Empty for a full backup. */
   readonly chain: Chain;
+  /** The name of the last backup that was made in the folder. */
+  readonly previous?: string | undefined;
   /** What an interrupted backup has written. Its values need not be fetched again. */
   readonly part?: BackupFile | undefined;
   readonly pieceCharacters?: number;
@@ -33,7 +35,7 @@ export interface Counts {
 /** A key in the chain and the part (left), and in the snapshot (right), perhaps without its value. */
 type Compared = Pair<Pair<Line, Line>, Line>;
 
-export function headerOf({ origin, snapshot, chain }: Writing): Header {
+export function headerOf({ origin, snapshot, chain, previous }: Writing): Header {
   const after = chain.at(-1)?.name;
   const kind = after === undefined ? 'full' : 'changes';
   return {
@@ -42,6 +44,7 @@ export function headerOf({ origin, snapshot, chain }: Writing): Header {
     ...origin,
     at: isoTime(snapshot.momentMs),
     ...(after !== undefined && { after }),
+    ...(previous !== undefined && previous !== after && { previous }),
   };
 }
 

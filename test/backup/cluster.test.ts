@@ -164,7 +164,10 @@ test('after a restart of all nodes a backup resumes, and all of it is of the new
       },
     });
     expect(backups.fetched).toBeLessThan(85);
-    expect(await backups.folder.names()).toEqual([expect.stringMatching(/-full\.jsonl\.gz$/)]);
+    expect(await backups.folder.names()).toEqual([
+      expect.stringMatching(/-full\.jsonl\.gz$/),
+      expect.stringMatching(/^latest-/),
+    ]);
     expect(await restoreInto(kv, backups.chain)).toMatchObject({ unchanged: 69, written: 0 });
     backups.fetched = 0;
     await kv.put('k150', 'new');

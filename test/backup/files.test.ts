@@ -127,7 +127,7 @@ test('a resumed backup is right wherever its part is cut or changed', async () =
     const folder = new MemoryFolder();
     folder.files.set(`${name}.1.part`, bytes);
     expect(await stateOf(await folderOf([state], { folder }))).toEqual(state);
-    expect(folder.files.size).toBe(1);
+    expect(folder.files.size).toBe(2);
   }
 });
 
@@ -146,12 +146,45 @@ test('a file that is missing, swapped, of another chain or of a later format is 
   await folder.remove(second);
   await expect(stateOf(folder)).rejects.toThrow(`${second} is missing`);
   expect(await stateOf(folder, START_MS)).toEqual({ a: '1' });
-  const later = { folder, fromMs: START_MS + 9_000 };
-  await expect(folderOf([{}], later)).rejects.toThrow(`${second} is missing`);
-  expect(await stateOf(await folderOf([{ c: '1' }], { ...later, fullEvery: 1 }))).toEqual({
-    c: '1',
-  });
 });
+
+test.each(['missing', 'cut'])(
+  'a chain with a %s file is not built on, and does not count for --keep',
+  async (how) => {
+    const folder = await folderOf(
+      '23456789'.split('').map((a) => ({ a })),
+      { fullEvery: 3 },
+    );
+    const names = await backupNames(folder);
+    const name = names[6] as string;
+    if (how === 'cut') folder.files.set(name, folder.get(name).subarray(0, -9));
+    else await folder.remove(name);
+    await folderOf([{ c: '1' }], { folder, fromMs: START_MS + 9_000 });
+    expect(await stateOf(folder)).toEqual({ c: '1' });
+    const notes: string[] = [];
+    await removeOldChains(folder, 2, (line) => notes.push(line));
+    expect(notes).toEqual([expect.stringContaining(name)]);
+    expect(await stateOf(folder, START_MS + 5_000)).toEqual({ a: '7' });
+  },
+);
+
+test.each([1, 2, 3, 4])(
+  'no older snapshot silently stands in for the missing file %i',
+  async (at) => {
+    const folder = await folderOf(
+      '01234'.split('').map((a) => ({ a })),
+      { fullEvery: 3 },
+    );
+    const name = (await backupNames(folder))[at] as string;
+    const atMs = START_MS + at * 1_000;
+    await folder.remove(name);
+    await expect(stateOf(folder, atMs)).rejects.toThrow(`${name} is missing`);
+    await folderOf([{ a: 'new' }], { folder, fromMs: START_MS + 9_000 });
+    await expect(stateOf(folder, atMs)).rejects.toThrow(`${name} is missing`);
+    expect(await stateOf(folder, atMs - 1_000)).toEqual({ a: `${at - 1}` });
+    expect(await stateOf(folder)).toEqual({ a: 'new' });
+  },
+);
 
 test('a folder takes no backup of another cluster, and none from before its newest', async () => {
   const folder = await folderOf([{ a: '1' }]);
@@ -177,7 +210,7 @@ test('removing old chains leaves whole chains at every step, and other files alo
   expect(await removeOldChains(folder, 4)).toEqual([]);
   await removeOldChains(folder, 2);
   expect(lengths).toEqual(['2,3,1', '1,3,1', '3,1']);
-  expect(folder.files.size).toBe(5);
+  expect(folder.files.size).toBe(6);
 });
 
 test('--at needs a real day and a zone, and takes the time in the name of a file', () => {

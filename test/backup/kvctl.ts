@@ -10,6 +10,7 @@ export function startKvctl(args: readonly string[], script = 'exec "$@"') {
   child.stderr.setEncoding('utf8').on('data', (text: string) => void (said.err += text));
   return {
     child,
+    said,
     ended: once(child, 'close').then(([code]) => ({ code: code as number | null, ...said })),
   };
 }

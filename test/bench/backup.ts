@@ -11,12 +11,12 @@ import { QuorateCluster } from './speed/quorate.js';
 
 // Backups and restores of three nodes with values of 256 bytes. Memory is measured on Linux.
 //
-// Usage: node dist/test/bench/backup.js [--keys 1000000] [--parts increments,puts,restore]
+// Usage: node dist/test/bench/backup.js [--keys 1000000] [--parts changed,idle,puts,restore]
 
 const { values: options } = parseArgs({
   options: {
     keys: { type: 'string', default: '1000000' },
-    parts: { type: 'string', default: 'increments,puts,restore' },
+    parts: { type: 'string', default: 'changed,idle,puts,restore' },
   },
 });
 const KEYS = Number(options.keys);
@@ -28,12 +28,13 @@ const processes = new Processes(tmpdir());
 const folder = join(processes.folder, 'backups');
 let cluster = await QuorateCluster.start(processes, 'source', { size: 3 });
 const greatestRate = await putEvery(1);
+process.stdout.write(`${KEYS} keys loaded, ${Math.round(greatestRate)} puts/s\n`);
 await measure('full', 'backup');
-if (options.parts.includes('increments')) {
-  await measure('nothing changed', 'backup');
+if (options.parts.includes('changed')) {
   await putEvery(100);
   await measure('1 % changed', 'backup');
 }
+if (options.parts.includes('idle')) await measure('nothing changed', 'backup');
 if (options.parts.includes('puts')) {
   await putDuring('without a backup', sleep(5_000));
   await putDuring('during the backup', measure('full, under load', 'backup', '--full'));

@@ -1,4 +1,5 @@
 import { randomBytes } from 'node:crypto';
+import { once } from 'node:events';
 import { mkdirSync, readdirSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
@@ -51,9 +52,26 @@ test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and ki
   cluster.node('n2').launch();
   expect(await resultOf(last)).toMatchObject({ keys: KEYS });
   expect((await last.ended).err).toMatch(/with a new snapshot.*resuming from/s);
-  expect(readdirSync(folder)).toHaveLength(1);
+  expect(readdirSync(folder)).toHaveLength(2);
   expect(await resultOf(startKvctl(['restore', ...to(cluster.endpoints)]))).toMatchObject({
     unchanged: KEYS,
+  });
+
+  // The pipe is full after the first pieces, so the backup is under way when n2 is killed.
+  const piped = startKvctl(['backup', '-', '--endpoints', cluster.endpoints.join()]);
+  await once(piped.child.stdout, 'data');
+  piped.child.stdout.pause();
+  await cluster.node('n2').stop('SIGKILL');
+  cluster.node('n2').launch();
+  await eventually('progress is shown', () => /backed up [\d,]+ keys/.test(piped.said.err));
+  piped.child.stdout.resume();
+  const { out } = await piped.ended;
+  expect(out).toContain('{"abandoned":true}');
+  const check = startKvctl(['restore', '-', '--endpoints', cluster.endpoints.join(), '-o', 'json']);
+  check.child.stdin.end(out);
+  expect(await resultOf(check)).toMatchObject({ unchanged: KEYS });
+  expect(await resultOf(startKvctl([...backup, '--full', '--keep', '1']))).toMatchObject({
+    removed: [expect.stringMatching(/-full/)],
   });
 
   await using other = await ProcessCluster.start(1);

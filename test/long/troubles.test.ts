@@ -257,6 +257,11 @@ test('alerts report a certificate that ends, and a status in which the disk fill
 test('the probes of Kubernetes follow a node that joins and leaves, and hold on the others', async () => {
   await using cluster = await ProcessCluster.start(3);
   const [port, own, ...ports] = await freePorts(5);
+  await eventually('the new cluster is final', async () =>
+    running(await reportNodes(settingsFor(cluster.endpoints))).every(({ report }) =>
+      report.upgrade?.final.includes('member-list'),
+    ),
+  );
   await Promise.all(cluster.nodes.map((node) => node.stop()));
   cluster.nodes.forEach((node, at) => node.launch(`exec "$@" --metrics-port ${ports[at]}`));
   const flags = `--cluster test --node n4 --listen 127.0.0.1:${port} --metrics-port ${own} --seeds ${cluster.endpoints[0]}`;
@@ -279,8 +284,10 @@ test('the probes of Kubernetes follow a node that joins and leaves, and hold on 
       ).join(),
     ),
   );
-  const change = async (words: string) =>
-    expect(await kvctl(cluster.endpoints, `cluster ${words}`)).toMatchObject({ code: 0 });
+  const change = async (words: string) => {
+    const { code, stderr } = await kvctl(cluster.endpoints, `--timeout 30s cluster ${words}`);
+    expect(`${String(code)} ${stderr}`).toMatch(/^0 /);
+  };
   expect(await probe('readiness', own)).toBe(false);
   await change(`add n4=${n4.endpoint}/z4`);
   await eventually('n4 is ready', () => probe('readiness', own));
