@@ -12,15 +12,17 @@ import { QuorateCluster } from './speed/quorate.js';
 // Backups and restores of three nodes with values of 256 bytes. Memory is measured on Linux.
 //
 // Usage: node dist/test/bench/backup.js [--keys 1000000] [--parts changed,idle,puts,restore]
+//   [--writers 256]
 
 const { values: options } = parseArgs({
   options: {
     keys: { type: 'string', default: '1000000' },
+    writers: { type: 'string', default: '256' },
     parts: { type: 'string', default: 'changed,idle,puts,restore' },
   },
 });
 const KEYS = Number(options.keys);
-const WRITERS = 256;
+const WRITERS = Number(options.writers);
 const TEXT = Buffer.from(randomBytes(1 << 20).toString('hex'));
 
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1));
