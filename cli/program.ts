@@ -23,6 +23,8 @@ import { nodeCommand } from './commands/node.js';
 import { outcomeCommand } from './commands/outcome.js';
 import { putCommand } from './commands/put.js';
 import { repairCommand } from './commands/repair.js';
+import { sagaCommand } from './commands/saga.js';
+import { transactCommand } from './commands/transact.js';
 import { scanCommand } from './commands/scan.js';
 import { verifyCommand } from './commands/verify.js';
 import { versionCommand } from './commands/version.js';
@@ -70,8 +72,15 @@ Examples:
     program.addCommand(command);
   }
   program.commandsGroup('Coordination (LINEARIZABLE):');
-  for (const command of [casCommand(), lockCommand(), electCommand(), outcomeCommand()]) {
-    program.addCommand(command);
+  for (const command of [
+    casCommand,
+    transactCommand,
+    sagaCommand,
+    lockCommand,
+    electCommand,
+    outcomeCommand,
+  ]) {
+    program.addCommand(command());
   }
   program.commandsGroup('Bulk data and measuring:');
   for (const command of [
@@ -116,6 +125,7 @@ const NOT_FOR_KEYS: Readonly<Record<string, readonly string[]>> = {
   lock: TO_NODES,
   elect: TO_NODES,
   outcome: TO_NODES,
+  transact: TO_NODES,
   cluster: TO_NODES,
   node: TO_NODES,
   clock: TO_NODES,

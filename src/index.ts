@@ -63,3 +63,5 @@ export type * from './client/patterns/patterns.js';
 export type * from './client/patterns/queue-types.js';
 export type * from './client/patterns/stream-types.js';
 export type * from './client/patterns/merging-types.js';
+export type * from './client/transactions/transaction-types.js';
+export * from './client/sagas/saga-types.js';

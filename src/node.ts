@@ -138,6 +138,8 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
       else hintHolders.owe(holder, id, key);
     },
     incarnations: replica.memory,
+    mayTransact: () => replica.features.own.final.includes('transactions'),
+    horizonOf: (partition) => replica.horizons.of(partition).committed,
     clock,
     timers,
     random,
@@ -156,6 +158,7 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
     timers,
   });
   const { counters } = coordinator;
+  replica.snapshots.decisionOf = (intent) => coordinator.transactions.decisionOf(intent);
 
   // Who is there, whether this node may serve, and to which cluster it belongs.
   const { onMoved, askSeed } = ports;

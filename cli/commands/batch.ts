@@ -1,6 +1,6 @@
 import { Command, Option } from 'commander';
 import type { Kv } from '../../src/index.js';
-import { parseOperation, problemLine, resultLine } from '../import/batch-line.js';
+import { isArrayOfObjects, parseOperation, problemLine, resultLine } from '../import/batch-line.js';
 import { withKv } from '../connection.js';
 import { EXIT } from '../exit-code.js';
 import { readJson } from '../import/import-source.js';
@@ -52,11 +52,6 @@ Example:
       note(`${failed} of ${lines} operations failed${doubt}`);
       process.exitCode = EXIT.error;
     });
-}
-
-/** Any other array is an invalid line, which does not stop the lines after it. */
-function isArrayOfObjects(start: Uint8Array): boolean {
-  return /^\s*\[\s*(?:\{|\]?\s*$)/.test(Buffer.from(start).toString());
 }
 
 interface BatchOptions {

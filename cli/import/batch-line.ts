@@ -68,3 +68,8 @@ export function problemLine(lineNumber: number, problem: string): string {
 function line(view: unknown): string {
   return `${JSON.stringify(view)}\n`;
 }
+
+/** Any other array is an invalid line, which does not stop the lines after it. */
+export function isArrayOfObjects(start: Uint8Array): boolean {
+  return /^\s*\[\s*(?:\{|\]?\s*$)/.test(Buffer.from(start).toString());
+}

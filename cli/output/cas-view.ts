@@ -1,5 +1,5 @@
 import { formatVersion, parseVersion } from '../../src/core/records/version.js';
-import type { CasResult, Expect } from '../../src/index.js';
+import type { CasResult, Entry, Expect } from '../../src/index.js';
 import { bytesToDisplay, bytesToJson, type BytesJson } from './byte-text.js';
 import { entryView, type EntryView } from './entry-view.js';
 import { EXIT } from '../exit-code.js';
@@ -34,9 +34,13 @@ export async function printCas(
     return;
   }
   if (isJson) await writeData(jsonText(format, casView(key, result)));
-  const { found } = result;
+  throw lostTo(key, result.found);
+}
+
+/** The key does not hold what was expected. */
+export function lostTo(key: Uint8Array, found: Entry<Uint8Array> | undefined): CommandFailure {
   const name = bytesToDisplay(key);
-  throw new CommandFailure(
+  return new CommandFailure(
     EXIT.conflict,
     'LOST',
     found === undefined
@@ -83,8 +87,8 @@ export function expectOf(flags: ExpectFlags): Expect<Uint8Array> | undefined {
 }
 
 /** Refuses any other --consistency, because a compare-and-set always runs at LINEARIZABLE. */
-export function requireLinearizable({ consistency }: Settings): void {
+export function requireLinearizable({ consistency }: Settings, what = 'a compare-and-set'): void {
   if (consistency !== undefined && consistency !== 'LINEARIZABLE') {
-    throw usageError(`--consistency ${consistency}: a compare-and-set is always LINEARIZABLE`);
+    throw usageError(`--consistency ${consistency}: ${what} is always LINEARIZABLE`);
   }
 }

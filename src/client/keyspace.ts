@@ -1,8 +1,6 @@
 import { invalidArgument, KvError } from '../core/errors.js';
 import { hash32 } from '../core/records/hash.js';
 import { checkValue } from '../core/limits.js';
-import { parseRequestId } from '../core/paxos/request-id.js';
-import { encodeVersion } from '../core/records/version.js';
 import { updateAtomically } from './atomic/atomic.js';
 import { notSent } from './requests/attempts.js';
 import { runBatch, type ItemStarter } from './bulk/batch.js';
@@ -61,19 +59,17 @@ import {
 } from './requests/requests.js';
 import { rangeOf } from './bulk/scan-range.js';
 import { scanRecords, type ScannedRecord } from './bulk/scan.js';
-import { PatternMethods } from './patterns/pattern-methods.js';
+import { TransactionMethods } from './transactions/transaction-methods.js';
 import type { Session } from './session.js';
 import { cachedOf } from './watch/cached.js';
 import type { Cached, CachedOptions, Change, WatchOptions } from './watch/change.js';
 import { Watch } from './watch/watch.js';
 
-const NO_BYTES = new Uint8Array(0);
-
 /**
  * The Kv of the public interface: the keys under one prefix, with one codec and one set of
  * defaults. Several of them share a session.
  */
-export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
+export class Keyspace<V> extends TransactionMethods<V> implements Kv<V> {
   readonly #session: Session;
   readonly #prefix: Uint8Array;
   readonly #codec: Codec<V>;
@@ -261,7 +257,7 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
     return result.promise;
   }
 
-  async atomic(
+  protected async atomicOne(
     key: Key,
     update: (current: V | undefined) => V | undefined,
     options: AtomicOptions = {},
@@ -282,14 +278,8 @@ export class Keyspace<V> extends PatternMethods<V> implements Kv<V> {
   ): Promise<RequestOutcome> {
     const result = new PromisedResult<RequestOutcome>();
     try {
-      const request = typeof requestId === 'string' ? parseRequestId(requestId) : undefined;
-      if (request === undefined) {
-        throw invalidArgument('requestId', 'must be the requestId of a LINEARIZABLE write');
-      }
-      const { key, version } = request;
-      const plan = { ...this.#plan(this.#linear, options), minVersion: encodeVersion(version) };
-      const bytes = storedKey(NO_BYTES, key, this.#session.limits);
-      this.#session.start(new OutcomeQuestion(this.#session, bytes, plan, result));
+      const plan = this.#plan(this.#linear, options);
+      this.#session.start(new OutcomeQuestion(this.#session, requestId, plan, result));
     } catch (error) {
       result.failed(0, error as KvError);
     }

@@ -27,6 +27,12 @@ import type {
 } from './linearizable.js';
 import type { Patterns } from './patterns/patterns.js';
 import type { Cached, CachedOptions, Change, WatchOptions } from './watch/change.js';
+import type { Saga, SagaOptions, SagaStep } from './sagas/saga-types.js';
+import type {
+  Transaction,
+  TransactionOptions,
+  UpdatedTogether,
+} from './transactions/transaction-types.js';
 
 /**
  * A replicated key-value store.
@@ -67,6 +73,21 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * If the key holds something else, the call resolves with `swapped: false` and what it found.
    */
   cas(key: Key, options: CasOptions<V>, next: V | undefined): Promise<CasResult<V>>;
+  /** Begins to collect checks and changes of several keys, which take effect whole or not at all. */
+  transaction(): Transaction<V>;
+  /** What up to 32 keys held at one moment during the call; undefined where one was absent. */
+  snapshot(keys: readonly Key[], options?: TransactionOptions): Promise<(Entry<V> | undefined)[]>;
+  /** Defines the saga `name`, whose runs are stored under `saga/NAME/`. Their inputs are JSON. */
+  saga<I>(name: string, steps: readonly SagaStep<I, V>[], options?: SagaOptions): Saga<I>;
+  /**
+   * As `atomic` of one key, for up to 32 keys in one transaction. `update` gets their values of one
+   * moment, and returns a value for each. Keys whose bytes stay the same are only checked.
+   */
+  atomic(
+    keys: readonly Key[],
+    update: (current: (V | undefined)[]) => readonly (V | undefined)[],
+    options?: AtomicOptions,
+  ): Promise<UpdatedTogether<V>>;
   /**
    * Replaces the value by what `update` returns for it. Reads the value, calls `update`, and writes
    * the result with a compare-and-set. If another client changed the key meanwhile, it starts
@@ -85,8 +106,8 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
     options?: AtomicOptions,
   ): Promise<Updated<V>>;
   /**
-   * Finds out whether a LINEARIZABLE write took effect. `requestId` comes from the write's result
-   * or its error. A Kv of any namespace may ask.
+   * Finds out whether a LINEARIZABLE write or a transaction took effect. `requestId` comes from its
+   * result or its error. A Kv of any namespace may ask.
    *
    * If the write has not taken effect by now, it never will: asking rules that out. A key remembers
    * its last 127 LINEARIZABLE requests for about a minute. It forgets them when a write at another
@@ -189,6 +210,11 @@ type Settled<T> = T extends PromiseLike<unknown> ? never : T;
 export interface JsonKv extends Kv<unknown> {
   put<T>(key: Key, value: T & Settled<T>, options?: PutOptions): Promise<Written>;
   cas<T>(key: Key, options: CasOptions<unknown>, next: T & Settled<T>): Promise<CasResult<unknown>>;
+  atomic(
+    keys: readonly Key[],
+    update: (current: unknown[]) => readonly unknown[],
+    options?: AtomicOptions,
+  ): Promise<UpdatedTogether<unknown>>;
   atomic<T>(
     key: Key,
     update: (current: unknown) => T & Settled<T>,

@@ -1,7 +1,7 @@
 import { isLocal } from '../core/quorums/consistency.js';
 import type { ErrorCode, KvError, Outcome } from '../core/errors.js';
 import type { Receipt, ReplicaOutcome } from '../core/quorums/receipt.js';
-import { versionOf } from '../core/records/record.js';
+import { hasIntent, versionOf } from '../core/records/record.js';
 import { countSlots, hasSlot, type Slots } from '../core/quorums/slots.js';
 import { formatVersion, readVersion } from '../core/records/version.js';
 import type { CallOptions, NodeAnswer } from '../io/link.js';
@@ -11,9 +11,17 @@ import {
   type ReadAnswer,
   type ReplicaFailure,
 } from '../io/peer.js';
+import type { Context } from './context.js';
+import type { Operation } from './request.js';
 
 /** What the coordinator knows of one replica: its answer, or why there is none. */
 export type SlotAnswer = ApplyAnswer | ReadAnswer | 'pending' | 'not-asked';
+
+/** Gives an answer that may have a record. If that has an intent, a read may have to go on. */
+export function answerWith(context: Context, operation: Operation, answer: NodeAnswer): void {
+  if (answer.record === undefined || !hasIntent(answer.record)) operation.onAnswer(answer);
+  else context.intents.answerRead(operation, answer);
+}
 
 /** The answer to a read whose `minVersion` no replica has. `newest` is the newest record found. */
 export function staleAnswer(

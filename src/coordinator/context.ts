@@ -7,6 +7,9 @@ import type { Level } from './validation.js';
 import type { InFlight } from './in-flight.js';
 import type { Operation } from './request.js';
 import type { Route } from './routes.js';
+import type { Decision } from '../core/transactions/decision.js';
+import type { Intent } from '../core/transactions/intent.js';
+import type { NodeAnswer } from '../io/link.js';
 
 /**
  * Which replicas have lost data while this node was running.
@@ -33,7 +36,34 @@ export interface Context {
   readonly counters: Counters;
   readonly observe: (version: Version) => void;
   readonly keepHint: (nodeId: string, key: Uint8Array, holder: string) => void;
+  /** Returns a stamp above all that the node's clock has issued or seen. Rejects with a KvError. */
+  readonly stamp: () => Promise<Version>;
   readonly rounds: Rounds;
+  readonly intents: Intents;
+}
+
+/** What the parts of one request share. */
+export interface Scope {
+  readonly deadlineMs: number;
+  readonly traceparent: Uint8Array;
+}
+
+/** A request that cannot go on because of an intent. */
+export interface Waiter {
+  /** When it first met one, on the monotonic clock. */
+  readonly sinceMs: number;
+  /** Set if it is a transaction itself. */
+  readonly own?: Pick<Intent, 'sinceMs' | 'decisionKey'> | undefined;
+  /** How long a slow round trip to a majority takes at present. */
+  readonly roundTripMs?: number;
+}
+
+/** What requests do when they meet the intent of a transaction. */
+export interface Intents {
+  /** Takes over a read whose answer has a record with an intent. */
+  answerRead(operation: Operation, answer: NodeAnswer): void;
+  /** Waits for the decision, and aborts the transaction if none comes. Rejects with a KvError. */
+  waitFor(intent: Intent, waiter: Waiter, scope: Scope): Promise<Decision>;
 }
 
 /**

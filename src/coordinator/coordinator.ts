@@ -1,21 +1,17 @@
 import { KvError } from '../core/errors.js';
 import { hash32 } from '../core/records/hash.js';
 import { HedgeBudget } from '../core/load/hedge-budget.js';
-import { checkKey, type Limits } from '../core/limits.js';
+import { checkKey } from '../core/limits.js';
 import type { MemberStatus } from '../core/cluster/membership.js';
-import type { Member, Placement } from '../core/cluster/placement.js';
+import type { Member } from '../core/cluster/placement.js';
 import { readVersion, type Version } from '../core/records/version.js';
-import type { Clock } from '../io/clock.js';
-import type { Random } from '../io/random.js';
 import { PLAIN, type CallOptions, type NodeAnswer, type NodeScan } from '../io/link.js';
-import { silentLog, type Log } from '../io/log.js';
-import type { Peer } from '../io/peer.js';
-import type { Timers } from '../io/timers.js';
+import { silentLog } from '../io/log.js';
 import { refusal } from './answers.js';
 import type { Context, Counters, Incarnations, Rounds } from './context.js';
 import { checkGet, checkOutcome, checkPut, checkScan, checkStamp, levelOn } from './validation.js';
 import { Explanation } from './explain.js';
-import { DEFAULT_IN_FLIGHT, InFlight, type InFlightBounds } from './in-flight.js';
+import { DEFAULT_IN_FLIGHT, InFlight } from './in-flight.js';
 import type { Coordinator, CoordinatorCounters, Operation } from './request.js';
 import { LinearRounds } from './linear-rounds.js';
 import { PeerState, type PeerStateEvents } from './peer-state.js';
@@ -24,47 +20,16 @@ import { createRouteTable, routeOf, type RouteTable } from './routes.js';
 import { failureOf, ScanOperation } from './scan-operation.js';
 import { ScanPlans } from './scan-plan.js';
 import { WriteOperation } from './write-operation.js';
-import { Feeder, type FeederOptions } from './watch/feeder.js';
+import { Feeder } from './watch/feeder.js';
 import { SnapshotCalls } from './snapshots/snapshot-calls.js';
-
-export interface CoordinatorOptions extends Pick<FeederOptions, 'changes'> {
-  readonly nodeId: string;
-  /** Scan tokens are valid only in this cluster. */
-  readonly clusterId: string;
-  /** The placement in force. It is a new object whenever the member list changes. */
-  readonly placement: () => Placement;
-  /** Returns the peer of a member, or the node's own replica. Called anew for each placement. */
-  readonly peerOf: (nodeId: string) => Peer;
-  readonly clock: Clock;
-  readonly timers: Timers;
-  readonly random: Random;
-  readonly limits: Limits;
-  readonly maxDriftMs: number;
-  /** Returns a stamp above all that the node's clock has issued or seen. */
-  readonly stamp: () => Promise<Version>;
-  /**
-   * Moves the node's clock up to a version that is being answered, so that later stamps are above
-   * it.
-   */
-  readonly observe: (version: Version) => void;
-  /** Whether the node's clock is so wrong that the node may not coordinate writes. */
-  readonly quarantined: () => boolean;
-  /**
-   * The replica `nodeId` missed a write that `holder` has on disk. So `holder` should keep a hint,
-   * and deliver the write later. It is this node if possible.
-   */
-  readonly keepHint?: (nodeId: string, key: Uint8Array, holder: string) => void;
-  /** A node that was suspected or believed dead has answered a request. */
-  readonly onAlive?: (nodeId: string) => void;
-  /** Default: no replica ever loses data. */
-  readonly incarnations?: Incarnations;
-  readonly inFlight?: InFlightBounds;
-  readonly log?: Log;
-}
+import type { CoordinatorOptions } from './coordinator-options.js';
+import { KeyCalls } from './transactions/key-calls.js';
+import { pageForClients, Transactions } from './transactions/transactions.js';
 
 /** The coordinator as `node.ts` sees it. */
 export interface NodeCoordinator extends Coordinator {
   readonly feeder: Feeder;
+  readonly transactions: Transactions;
   /**
    * Reports a ping: its round trip, or undefined if no answer came. Feeds circuit breaker and
    * latency.
@@ -77,7 +42,7 @@ export interface NodeCoordinator extends Coordinator {
   believed(nodeId: string, status: MemberStatus): void;
   /**
    * Runs a round that changes nothing. Afterwards the replicas of the key are equal, and no
-   * promise is left that no record has followed.
+   * promise is left that no record has followed. A transaction on the key is brought to its end.
    *
    * `above` (16 bytes) is what this node's own replica has promised. The ballot must exceed it:
    * otherwise a majority of the others could complete the round, and the promise would remain
@@ -96,8 +61,7 @@ export interface NodeCoordinator extends Coordinator {
 }
 
 const NO_BYTES = new Uint8Array(0);
-const LINEARIZABLE = { level: 'LINEARIZABLE', zone: '', traceparent: NO_BYTES } as const;
-const QUORUM = { ...LINEARIZABLE, level: 'QUORUM' } as const;
+const QUORUM = { level: 'QUORUM', zone: '', traceparent: NO_BYTES } as const;
 const ONE_INCARNATION: Incarnations = { version: 0, changedAt: () => 0 };
 
 /**
@@ -132,6 +96,10 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
     counters,
     observe: options.observe,
     keepHint: options.keepHint ?? (() => {}),
+    stamp: () => stamp(),
+    get intents(): Transactions {
+      return transactions;
+    },
     get rounds(): Rounds {
       return rounds;
     },
@@ -143,7 +111,7 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
     // too high.
     options.quarantined() ? Promise.reject(quarantine()) : options.stamp();
   const { timers, random } = options;
-  const rounds = new LinearRounds({ context, timers, random, stamp });
+  const rounds = new LinearRounds({ context, timers, random });
   const peers = new Map<string, PeerState>();
   let table: RouteTable | undefined;
   let plans: ScanPlans | undefined;
@@ -240,6 +208,8 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
         return put(operation, nowMs);
       case 'outcome':
         return outcome(operation);
+      case 'commit':
+        return options.quarantined() ? quarantine() : transactions.begin(operation);
     }
   };
 
@@ -277,11 +247,17 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
     });
 
   const snapshots = new SnapshotCalls(options.clusterId, context, routes);
+  const transactions: Transactions = new Transactions(
+    options,
+    context,
+    new KeyCalls(context, rounds, routes),
+  );
   const feeder = new Feeder(options, context, routes, readAgain);
 
   return {
     counters,
     feeder,
+    transactions,
 
     execute(operation) {
       const nowMs = clock.monotonicMs();
@@ -298,8 +274,10 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
       const nowMs = clock.monotonicMs();
       const refused = refusalOf(0, deadlineMs, nowMs) ?? checkScan(request, limits);
       if (refused !== undefined) return Promise.resolve(failureOf(refused));
-      if (request.snapshot) return snapshots.answer(request, request.snapshot, deadlineMs);
-      if (request.watch) return feeder.page(request, request.watch, deadlineMs, signal);
+      if (request.snapshot)
+        return snapshots.answer(request, request.snapshot, deadlineMs).then(pageForClients);
+      if (request.watch)
+        return feeder.page(request, request.watch, deadlineMs, signal).then(pageForClients);
       const current = routes();
       plans ??= new ScanPlans(current);
       const scan = new ScanOperation(
@@ -313,11 +291,12 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
       );
       counters.scans++;
       scan.start();
-      if (signal === undefined) return scan.answer;
+      const page = scan.answer.then(pageForClients);
+      if (signal === undefined) return page;
       const onAbort = (): void => scan.cancel();
       if (signal.aborted) onAbort();
       signal.addEventListener('abort', onAbort, { once: true });
-      return scan.answer.finally(() => signal.removeEventListener('abort', onAbort));
+      return page.finally(() => signal.removeEventListener('abort', onAbort));
     },
 
     async explain(key, deadlineMs) {
@@ -363,16 +342,10 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
       if (state !== undefined && !state.local) state.believed = status;
     },
 
-    settle: (key, above, deadlineMs) =>
-      new Promise((resolve) => {
-        const operation = readOf(key, NO_BYTES, LINEARIZABLE, deadlineMs, resolve);
-        const keyHash = hash32(key);
-        const route = routeOf(routes(), keyHash);
-        const level = levelOn(route, operation.options.level, operation.options.zone);
-        if (isStopping || options.quarantined() || level instanceof KvError)
-          resolve(refusal(quarantine()));
-        else rounds.read(operation, keyHash, route, level, above);
-      }),
+    settle: async (key, above, deadlineMs) =>
+      isStopping
+        ? refusal(quarantine())
+        : transactions.settle(key, readVersion(above, 0), { deadlineMs, traceparent: NO_BYTES }),
 
     readOwn: (key, deadlineMs) => readAgain(QUORUM, deadlineMs, key, hash32(key), NO_BYTES),
 

@@ -1,6 +1,12 @@
 import { ANSWERED } from '../core/paxos/dedup-table.js';
 import type { Change, LinearResult } from '../core/paxos/linear-decision.js';
-import { headerOf, isTombstone, VERSION_AT } from '../core/records/record.js';
+import {
+  hasIntent,
+  headerOf,
+  isPlainRecord,
+  isTombstone,
+  VERSION_AT,
+} from '../core/records/record.js';
 import {
   compareBytesAt,
   compareVersions,
@@ -9,7 +15,7 @@ import {
   writeVersion,
   type Version,
 } from '../core/records/version.js';
-import { SUCCEEDED, type NodeAnswer } from '../io/link.js';
+import { SUCCEEDED, type CallOptions, type NodeAnswer } from '../io/link.js';
 import { failure } from './answers.js';
 
 export const FORGOTTEN = 'it came too late: no record is left of whether it was applied before';
@@ -55,6 +61,17 @@ function shadowOf(record: Uint8Array, changed: Version): Uint8Array {
   const header = Uint8Array.from(headerOf(record));
   writeVersion(changed, header, VERSION_AT);
   return header;
+}
+
+/** Whether a read may not answer this record without a round, although enough replicas have it. */
+export function needsRound(record: Uint8Array, isExpired: boolean, options: CallOptions): boolean {
+  // A plain write that covers an intent may never take effect.
+  if (hasIntent(record) && isPlainRecord(record)) return true;
+  // Clocks differ, so a round must decide that a record has expired. The age of a lock needs a
+  // round too: replicas tell it when they store the record.
+  return (
+    options.level === 'LINEARIZABLE' && (isExpired || (options.lockAge && !isTombstone(record)))
+  );
 }
 
 /** Whether the record is below `minVersion`, if one was asked for. */

@@ -1,38 +1,35 @@
 import { backoffMs, type Backoff } from '../core/load/backoff.js';
 import { KvError, type ErrorCode, type Outcome } from '../core/errors.js';
-import { nextVersion, reachMs } from '../core/clocks/hlc.js';
+import { reachMs } from '../core/clocks/hlc.js';
 import { compareHorizons, horizonVersion } from '../core/records/horizon.js';
-import {
-  decide,
-  type Change,
-  type LinearRequest,
-  type LinearResult,
-  type Prepared,
-  type Proposal,
+import type {
+  LinearRequest,
+  LinearResult,
+  Prepared,
+  Proposal,
 } from '../core/paxos/linear-decision.js';
 import type { Receipt } from '../core/quorums/receipt.js';
 import { versionOf } from '../core/records/record.js';
-import { WriteTally } from '../core/quorums/write-tally.js';
 import {
   compareVersions,
   encodeVersion,
   higherVersion,
-  readU32,
   readVersion,
   type Version,
 } from '../core/records/version.js';
 import type { NodeAnswer } from '../io/link.js';
 import type { CancelTimer } from '../io/timers.js';
-import { describeMiss, failure, missCode, replicaOutcome, staleAnswer } from './answers.js';
-import type { Level } from './validation.js';
+import { answerWith, describeMiss, failure, missCode, staleAnswer } from './answers.js';
 import { savesPrepare } from './chosen-records.js';
 import { UnderWay } from './in-flight.js';
 import type { TurnTaker } from './ballot-turns.js';
 import { answerOfChosen, FORGOTTEN, isOlder } from './linear-answers.js';
-import type { Operation } from './request.js';
 import { Round, type RoundEvents } from './round.js';
 import type { RoundPorts } from './round-ports.js';
-import type { Route } from './routes.js';
+import { majority } from '../core/quorums/consistency.js';
+import { fateOf, withCoveredIntent, type Fates, type Intent } from '../core/transactions/intent.js';
+import { decideWithIntents } from '../core/transactions/proposals.js';
+import { ballotFrom, receiptOf, verdictOn, type LinearTerms } from './linear-terms.js';
 
 /** Pause before the next ballot of a preempted request: about the time of a round, then longer. */
 const BACKOFF: Backoff = { baseMs: 4, maxMs: 250 };
@@ -41,23 +38,6 @@ const MIN_HEDGE_MS = 15;
 
 /** Maximum number of requests that one ballot decides: half of what a key remembers. */
 const MAX_TOGETHER = 64;
-
-/** No replica has refused a ballot yet. */
-export const NOT_PREEMPTED: Uint8Array = new Uint8Array(0);
-
-export interface LinearTerms {
-  readonly operation: Operation;
-  readonly keyHash: number;
-  readonly route: Route;
-  /** What must store the record besides a majority, for a plain request that needs a round. */
-  readonly level: Level;
-  readonly id: Version;
-  readonly change: Change;
-  /** Whether an earlier attempt at the request may have taken effect. */
-  readonly outcome: Outcome;
-  /** Replicas refuse ballots at or below this version: 16 bytes, or {@link NOT_PREEMPTED}. */
-  readonly above: Uint8Array;
-}
 
 /**
  * Carries out one request with CASPaxos rounds, as many as it takes. Each round waits for its turn
@@ -89,6 +69,8 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
   #above: Version;
   /** The highest version for which a replica refused a ballot; empty if none has. */
   #preemptedBy: Uint8Array;
+  #fates: Fates | undefined;
+  #blockedMs: number | undefined;
   #retries = 0;
   #cancelPause: CancelTimer = () => {};
   #preparedMs = 0;
@@ -110,6 +92,7 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
     this.#outcome = terms.outcome;
     this.#above = higherVersion(id, horizonVersion(terms.above));
     this.#preemptedBy = terms.above;
+    this.#fates = terms.fates;
   }
 
   start(): void {
@@ -119,7 +102,7 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
 
   onTurn(): void {
     this.#hasTurn = true;
-    this.ports.stamp().then(
+    this.ports.context.stamp().then(
       (stamp) => this.#begin(stamp),
       (error: unknown) => this.#failWith(error),
     );
@@ -134,7 +117,8 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
     const { context, promising } = this.ports;
     promising.observe(context.clock.monotonicMs() - this.#preparedMs);
     this.#hedgeAtMs = Infinity;
-    this.#propose(readVersion(ballot, 0), prepared.record, horizonVersion(prepared.horizon));
+    const record = withCoveredIntent(this.#request.key, prepared.record, prepared.records);
+    this.#propose(readVersion(ballot, 0), record, horizonVersion(prepared.horizon));
   }
 
   onChosen(): void {
@@ -145,7 +129,9 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
     const round = this.#round as Round;
     if (!this.#isLevelMet(round)) return;
     const { context, chosen } = this.ports;
-    chosen.keep(this.turnKey, round.record, context.incarnations.version, round.placementVersion);
+    if (this.terms.step?.kind !== 'decide') {
+      chosen.keep(this.turnKey, round.record, context.incarnations.version, round.placementVersion);
+    }
     context.observe(versionOf(round.record));
     for (const other of this.#others) {
       if (other.isUnderWay && other.#round === round) other.#answerFrom(round);
@@ -180,10 +166,7 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
       return;
     }
     this.#round = undefined;
-    const version = readVersion(by, 0);
-    this.ports.context.observe(version);
-    this.#above = higherVersion(this.#above, version);
-    if (compareHorizons(by, this.#preemptedBy) > 0) this.#preemptedBy = encodeVersion(version);
+    this.#goAbove(readVersion(by, 0));
     const pauseMs = backoffMs(BACKOFF, this.#retries, this.ports.random.fraction());
     this.#retries += 1;
     this.#cancelPause = this.ports.timers.after(pauseMs, () => {
@@ -219,20 +202,24 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
   #begin(stamp: Version): void {
     if (!this.isUnderWay) return;
     this.#noteOutcome();
-    const ballot = this.#ballotFrom(stamp);
-    const { context, chosen } = this.ports;
+    const { context, chosen, random } = this.ports;
+    const first = this.#retries === 0 ? this.terms.firstBallot : undefined;
+    const ballot = first ?? ballotFrom(stamp, this.#above, context, random);
     const { keyHash } = this;
     const { operation, route } = this.terms;
     const { key, deadlineMs } = operation;
     const { traceparent } = operation.options;
     const call = { key, keyHash, above: this.#preemptedBy, deadlineMs, traceparent };
-    const needed = this.ports.majorityOf(route);
+    const needed = majority(route.peers.length);
     const last = chosen.take(this.turnKey);
     const round = new Round(context, this, route, call, last?.record, ballot, needed);
     this.#round = round;
     context.counters.rounds++;
-    if (last !== undefined && savesPrepare(last, ballot, context.incarnations.version, route)) {
-      this.#propose(ballot, last.record, horizonVersion(round.prepared.horizon));
+    if (first || (last && savesPrepare(last, ballot, context.incarnations.version, route))) {
+      this.#propose(ballot, last?.record, horizonVersion(round.prepared.horizon));
+      // If an intent was in the way, nothing was sent, and its transaction can still use the lease.
+      if (last && !this.#hasTurn)
+        chosen.keep(this.turnKey, last.record, last.incarnationsVersion, last.placementVersion);
       return;
     }
     this.#preparedMs = context.clock.monotonicMs();
@@ -241,20 +228,30 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
   }
 
   /**
-   * Chooses a ballot above everything that the key has promised or holds.
-   *
-   * Usually that is the node's own stamp. It can't be used if a wrong clock has left a higher
-   * version on the key, or if this node's clock went back, so that its stamps are too far ahead
-   * for others. The ballot is then one above the highest known version. It gets a random writer
-   * id: the node's own stamps will reach this time later, and must not repeat the ballot.
+   * Waits for the transaction whose intent is in the way. Meanwhile others get their turn: that
+   * transaction may need a round of this key on this node.
    */
-  #ballotFrom(stamp: Version): Version {
-    const { clock, maxDriftMs } = this.ports.context;
-    const nowMs = clock.wallMs();
-    const isNear = stamp.wallMs <= reachMs(nowMs, maxDriftMs);
-    if (isNear && compareVersions(stamp, this.#above) > 0) return stamp;
-    const writer = this.ports.random.bytes(8);
-    return nextVersion(this.#above, nowMs, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
+  async #waitFor(intent: Intent): Promise<void> {
+    const { context, turns, promising } = this.ports;
+    const { step } = this.terms;
+    const scope = this.#round as Round;
+    this.#round = undefined;
+    this.#hasTurn = false;
+    turns.release(this);
+    this.#blockedMs ??= context.clock.monotonicMs();
+    const own = step?.kind === 'place' ? step.intent : undefined;
+    const waiter = { sinceMs: this.#blockedMs, own, roundTripMs: promising.p99Ms };
+    const fate = fateOf(intent.attempt, await context.intents.waitFor(intent, waiter, scope));
+    this.#fates = new Map(this.#fates).set(intent.attempt, fate);
+    if (fate !== undefined) this.#goAbove(fate);
+    if (this.isUnderWay) turns.take(this);
+  }
+
+  #goAbove(version: Version): void {
+    this.ports.context.observe(version);
+    this.#above = higherVersion(this.#above, version);
+    const bytes = encodeVersion(version);
+    if (compareHorizons(bytes, this.#preemptedBy) > 0) this.#preemptedBy = bytes;
   }
 
   /**
@@ -301,14 +298,19 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
   }
 
   /**
-   * Undefined if the request was answered as too late, or if it would change the key and may not.
+   * Undefined if the request was answered as too late, meets an intent, or may not make its change.
    */
   #decide(round: Round, prepared: Prepared, mayChange: boolean): Proposal | undefined {
     // The request may have been part of another round before.
     this.#noteOutcome();
     const isFresh =
       this.terms.operation.fresh && (this.#result === undefined || this.#wasBelow !== undefined);
-    const decision = decide({ ...this.#request, isFresh, wasBelow: this.#wasBelow }, prepared);
+    const request = { ...this.#request, isFresh, wasBelow: this.#wasBelow };
+    const decision = decideWithIntents(request, prepared, this.terms.step, this.#fates);
+    if (decision.kind === 'blocked') {
+      if (this.#hasTurn) this.#waitFor(decision.intent).catch((error) => this.#failWith(error));
+      return undefined;
+    }
     if (decision.kind === 'forgotten') {
       const version = encodeVersion(decision.floor);
       this.#end({ ...failure('REFUSED', this.#outcome, FORGOTTEN), version });
@@ -323,7 +325,8 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
 
   /** Whether the request can share a round with others: it needs no more than a majority. */
   get #isShared(): boolean {
-    return this.terms.operation.options.level === 'LINEARIZABLE';
+    const { operation, step } = this.terms;
+    return operation.options.level === 'LINEARIZABLE' && step === undefined;
   }
 
   /**
@@ -333,22 +336,12 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
    */
   #isLevelMet(round: Round): boolean {
     if (this.terms.operation.options.level === 'LINEARIZABLE') return true;
-    const { needed, counted } = this.terms.level;
-    const tally = new WriteTally(needed, counted);
-    for (const [slot, answer] of round.answers.entries()) {
-      if (answer === 'pending') tally.sent(slot);
-      else if (
-        typeof answer === 'object' &&
-        (answer.kind === 'applied' || answer.kind === 'kept')
-      ) {
-        tally.took(slot);
-      }
-    }
-    if (tally.verdict === 'missed') {
+    const verdict = verdictOn(this.terms.level, round);
+    if (verdict === 'missed') {
       round.leave();
       this.onShort(round.accepted.preemptedBy);
     }
-    return tally.verdict === 'met';
+    return verdict === 'met';
   }
 
   #noteOutcome(): void {
@@ -372,24 +365,12 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
     this.#cancelPause();
     if (this.#hasTurn) this.#round?.leave();
     this.ports.context.inFlight.remove(this);
-    this.terms.operation.onAnswer(answer);
+    answerWith(this.ports.context, this.terms.operation, answer);
     this.ports.turns.release(this);
   }
 
   #receipt(): Receipt {
-    const round = this.#round;
-    const { peers } = this.terms.route;
-    const result = this.#result;
-    const isShadowed = this.terms.change.kind === 'plain' && result?.code !== 1;
-    return {
-      coordinator: this.ports.context.nodeId,
-      needed: this.ports.majorityOf(this.terms.route),
-      answered: round === undefined ? 0 : round.accepted.answered || round.prepared.answered,
-      replicas: peers.map(({ nodeId }, slot) =>
-        replicaOutcome(nodeId, round?.answers[slot] ?? 'not-asked', false, round?.record),
-      ),
-      ...(isShadowed && result?.version !== undefined ? { shadowedBy: result.version } : {}),
-    };
+    return receiptOf(this.ports.context.nodeId, this.terms, this.#round, this.#result);
   }
 
   #miss(): string {

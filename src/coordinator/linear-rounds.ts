@@ -1,4 +1,3 @@
-import { majority } from '../core/quorums/consistency.js';
 import type { Outcome } from '../core/errors.js';
 import { decodeExpectation } from '../core/paxos/expectation.js';
 import type { Change, NextValue } from '../core/paxos/linear-decision.js';
@@ -9,7 +8,8 @@ import { ChosenRecords } from './chosen-records.js';
 import type { Rounds } from './context.js';
 import type { Level } from './validation.js';
 import { KeyTurns } from './ballot-turns.js';
-import { LinearOperation, NOT_PREEMPTED, type LinearTerms } from './linear-operation.js';
+import { LinearOperation } from './linear-operation.js';
+import { NOT_PREEMPTED, type LinearTerms } from './linear-terms.js';
 import type { Operation } from './request.js';
 import type { RoundPorts } from './round-ports.js';
 import type { Route } from './routes.js';
@@ -18,26 +18,18 @@ import type { Route } from './routes.js';
 export class LinearRounds implements Rounds {
   readonly #ports: RoundPorts<LinearOperation>;
 
-  constructor(ports: Pick<RoundPorts<LinearOperation>, 'context' | 'timers' | 'random' | 'stamp'>) {
+  constructor(ports: Pick<RoundPorts<LinearOperation>, 'context' | 'timers' | 'random'>) {
     this.#ports = {
       ...ports,
       turns: new KeyTurns(),
       chosen: new ChosenRecords(),
       promising: new LatencyEstimate(),
-      majorityOf: (route) => majority(route.peers.length),
     };
   }
 
-  /** `above`: a replica refuses ballots at or below this version. */
-  read(
-    operation: Operation,
-    keyHash: number,
-    route: Route,
-    level: Level,
-    above = NOT_PREEMPTED,
-  ): void {
+  read(operation: Operation, keyHash: number, route: Route, level: Level): void {
     const read = { kind: 'read' } as const;
-    this.#run(operation, keyHash, route, level, ZERO_VERSION, read, 'none', above);
+    this.#run(operation, keyHash, route, level, ZERO_VERSION, read);
   }
 
   write(
@@ -73,7 +65,10 @@ export class LinearRounds implements Rounds {
     outcome: Outcome = 'none',
     above = NOT_PREEMPTED,
   ): void {
-    const terms: LinearTerms = { operation, keyHash, route, level, id, change, outcome, above };
+    this.start({ operation, keyHash, route, level, id, change, outcome, above });
+  }
+
+  start(terms: LinearTerms): void {
     new LinearOperation(this.#ports, terms).start();
   }
 }

@@ -2,10 +2,11 @@ import type { ErrorCode } from '../core/errors.js';
 import { expiredAnswer, isExpired } from '../core/records/expiry.js';
 import { ReadTally, type ReadStep } from '../core/quorums/read-tally.js';
 import type { Receipt } from '../core/quorums/receipt.js';
-import { countsAs, isIntact, isTombstone, versionOf } from '../core/records/record.js';
+import { countsAs, isIntact, versionOf } from '../core/records/record.js';
 import { hasSlot, slotBit, type Slots } from '../core/quorums/slots.js';
 import type { ApplyAnswer, ApplyCall, ReadAnswer, ReadCall } from '../io/peer.js';
 import {
+  answerWith,
   CORRUPT,
   describeMiss,
   EARLIER_INCARNATION,
@@ -20,6 +21,7 @@ import type { Level } from './validation.js';
 import { UnderWay } from './in-flight.js';
 import type { Operation } from './request.js';
 import type { Route } from './routes.js';
+import { needsRound } from './linear-answers.js';
 
 /** No read is hedged sooner than this, however fast its replicas usually are. */
 const MIN_HEDGE_MS = 5;
@@ -336,9 +338,7 @@ export class ReadOperation extends UnderWay implements ReadCall, ApplyCall {
     }
     let { record } = this.#tally;
     const isPast = record !== undefined && isExpired(record, this.context.clock.wallMs());
-    // Clocks differ, so a round must decide that a record has expired. The age of a lock needs a
-    // round too: replicas tell it when they store the record.
-    if (this.operation.options.level === 'LINEARIZABLE' && (isPast || this.#asksAgeOf(record))) {
+    if (record !== undefined && needsRound(record, isPast, this.operation.options)) {
       this.#continueAsRound();
       return;
     }
@@ -347,7 +347,7 @@ export class ReadOperation extends UnderWay implements ReadCall, ApplyCall {
       this.context.observe(versionOf(record));
       if (isPast) record = expiredAnswer(this.key, record);
     }
-    this.operation.onAnswer({
+    answerWith(this.context, this.operation, {
       code: undefined,
       outcome: 'none',
       message: '',
@@ -355,10 +355,6 @@ export class ReadOperation extends UnderWay implements ReadCall, ApplyCall {
       shadow: undefined,
       receipt: this.operation.options.receipt ? this.#receipt() : undefined,
     });
-  }
-
-  #asksAgeOf(record: Uint8Array | undefined): boolean {
-    return this.operation.options.lockAge && record !== undefined && !isTombstone(record);
   }
 
   #missed(): void {

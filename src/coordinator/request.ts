@@ -10,7 +10,7 @@ import type {
 import type { ReadAnswer } from '../io/peer.js';
 
 /**
- * One get, put or outcome question that this node coordinates. The caller passes its own object,
+ * One request that this node coordinates. The caller passes its own object,
  * so a request needs no closures.
  */
 export interface Operation {
@@ -23,6 +23,8 @@ export interface Operation {
   readonly deadlineMs: number;
   /** For a put: no earlier attempt has taken effect or still can. */
   readonly fresh: boolean;
+  /** For the node's own reads: the record is answered as it is, even with an intent. */
+  readonly keepsIntent?: boolean;
   onAnswer(answer: NodeAnswer): void;
 }
 

@@ -10,7 +10,7 @@ import {
   MAX_SCAN_LIMIT,
   type Limits,
 } from '../core/limits.js';
-import { decodeRecord, isIntact, isPlainRecord } from '../core/records/record.js';
+import { decodeRecord, hasIntent, isIntact, isPlainRecord } from '../core/records/record.js';
 import { countSlots, type Slots } from '../core/quorums/slots.js';
 import { VERSION_BYTES, type Version } from '../core/records/version.js';
 import type { NodeScan } from '../io/link.js';
@@ -65,7 +65,7 @@ export function checkPut(operation: Operation, keyHash: number, limits: Limits):
   const { record } = operation;
   const fields = decodeRecord(record);
   if (fields === undefined) return invalidArgument('record', 'is not a record');
-  if (!isPlainRecord(record)) {
+  if (!isPlainRecord(record) || hasIntent(record)) {
     return invalidArgument('record', 'carries what only a LINEARIZABLE round may add');
   }
   const tooLarge = checkValue(fields.value.length, limits);

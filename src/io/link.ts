@@ -62,6 +62,7 @@ export const KNOWS: readonly string[] = [
   'watch',
   'finalize',
   'member-list',
+  'transactions',
 ];
 
 /**
@@ -93,8 +94,9 @@ export interface Welcome {
 
 /**
  * A delete is a put of a tombstone. An outcome asks what became of an earlier put at LINEARIZABLE.
+ * The record of a commit is a transaction. A commit without a record asks what became of one.
  */
-export type CallKind = 'get' | 'put' | 'outcome';
+export type CallKind = 'get' | 'put' | 'outcome' | 'commit';
 
 /**
  * The options of a request, besides its key and record. The same object is passed on to the

@@ -25,6 +25,7 @@ import type { Timers } from '../io/timers.js';
 import type { CorruptKey } from '../replica/store/corrupt-keys.js';
 import type { LocalReplica } from '../replica/local-replica.js';
 import { createLoop, untilAborted, type Part } from './loop.js';
+import { withCoveredIntent } from '../core/transactions/intent.js';
 
 const READ_TIMEOUT_MS = 2_000;
 /** Further keys wait for the next round. */
@@ -190,7 +191,8 @@ async function repairOne(
     ? ids.size > 0 && (await options.mayRepair?.(layout, partition, ids))
     : group && rebuilds(group, ids);
   if (isEnough !== true || replica.list.layout !== layout) return false;
-  const record = choose(heard.map(({ answer }) => answer));
+  const held = heard.map(({ answer }) => (answer.kind === 'found' ? answer.record : undefined));
+  const record = withCoveredIntent(key, choose(heard.map(({ answer }) => answer)), held);
   if (others.length === 1) return replica.sweeper.mend(key, keyHash, record);
   // No round ends a promise of a replica that has left. Those that read it take the promise over.
   const own = places[partition] === 'left' ? undefined : replica.promises.of(key, keyHash);

@@ -11,6 +11,8 @@ import { createLoop, untilAborted, type Part } from './loop.js';
 const EVERY_MS = 1_000;
 /** Maximum number of rounds in one check. They run at the same time. */
 const MOST_AT_ONCE = 64;
+/** The same for open records. A coordinator that dies under load leaves hundreds. */
+const MOST_OPEN = 512;
 const TIMEOUT_MS = 2_000;
 
 export interface SettleRoundsOptions {
@@ -28,6 +30,8 @@ export interface SettleRoundsOptions {
  * away. Such a round leaves a promise behind. The promise keeps copies of older records out, so
  * replicas would stay different; and it costs memory. Each replica looks for its own promises, at
  * random moments, so that replicas seldom settle the same key at once.
+ *
+ * The same rounds end transactions that were given up, by their intents and decisions.
  */
 export function createSettleRounds(options: SettleRoundsOptions): Part {
   const { replica, settle, clock, timers, random, log } = options;
@@ -37,9 +41,10 @@ export function createSettleRounds(options: SettleRoundsOptions): Part {
     async work(signal) {
       if (!replica.connected) return;
       const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
-      const keys = replica.promises
-        .unsettled(MOST_AT_ONCE)
-        .filter(({ key }) => replica.list.serves(partitionOf(hash32(key))));
+      const keys = [
+        ...replica.promises.unsettled(MOST_AT_ONCE),
+        ...replica.open.older(EVERY_MS, MOST_OPEN),
+      ].filter(({ key }) => replica.list.serves(partitionOf(hash32(key))));
       const rounds = keys.map(({ key, above }) => settle(key, above, deadlineMs));
       await untilAborted(Promise.all(rounds), signal);
     },

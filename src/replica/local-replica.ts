@@ -49,6 +49,7 @@ import { ListKeeper } from './membership/list-keeper.js';
 import { PlacementGate } from './membership/placement-gate.js';
 import { ReplicaCalls } from './replica-calls.js';
 import { Snapshots } from './snapshots/snapshots.js';
+import type { OpenRecords } from './paxos/open-records.js';
 
 /**
  * The node's own replica: the records in its data folder, and the clock that stamps writes.
@@ -122,6 +123,7 @@ export class LocalReplica implements Peer {
 
     this.changes = new ChangeBuffer(options, {
       serves: (partition) => this.list.serves(partition),
+      horizonOf: (partition) => table.of(partition).committed,
       isSound: () => this.connected && this.problem === undefined,
       settled: () => this.#commit.alone(async () => undefined),
     });
@@ -200,7 +202,7 @@ export class LocalReplica implements Peer {
     this.whileRebuilding = new ReplicaCalls(calls, true);
     this.introductions.answerOn(this);
     this.clusterIdentity.answerOn(this);
-    this.promiseAnswers = new PromiseAnswers(this, this.#commit, folder.store);
+    this.promiseAnswers = new PromiseAnswers(this, this.#commit, folder.store, this.open);
     this.compared.answerOn(this);
     this.horizons = new Horizons({
       ...options,
@@ -228,6 +230,11 @@ export class LocalReplica implements Peer {
   /** The hash trees: what is on disk, in digests. */
   get trees(): Trees {
     return this.#known.trees;
+  }
+
+  /** Intents and decisions that their transactions have yet to replace. */
+  get open(): OpenRecords {
+    return this.#known.open;
   }
 
   get incarnation(): Uint8Array {
@@ -352,6 +359,8 @@ export class LocalReplica implements Peer {
     ]);
     try {
       await closeDataFolder(this.#folder, intact, (batch) => {
+        // Without saved trees the next start reads all records, and so finds the open ones again.
+        if (this.open.size > 0) this.trees.clear();
         saveTrees(batch, this.trees, this.#commit.commitCounter);
         batch.put(PEERS_KEY, seal(PEERS_KEY, this.memory.encode()));
       });

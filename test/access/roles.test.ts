@@ -79,6 +79,7 @@ describe('each method of the proto', () => {
     'Kv/Hold': from('reader'),
     'Kv/Put': from('writer'),
     'Kv/Delete': from('writer'),
+    'Kv/Commit': from('writer'),
     'Kv/Outcome': from('writer'),
     // What these two carry is judged item by item, as the tests below show.
     'Kv/Batch': CALLERS,
@@ -110,6 +111,8 @@ describe('each method of the proto', () => {
         // So many callers would exceed the limit of snapshots, so they only let go of one.
         if (name === 'Kv/Hold') call.write({ momentMs: 1, letGo: true });
         else if (name === 'Cluster/ChangeMembers') call.write({ kind: 'abort' });
+        else if (name === 'Kv/Commit')
+          call.write({ items: [{ key: text(`stock/${role}`), delete: true }] });
         else if (!requestStream)
           call.write({ key: text('stock/7'), requestId, traceId: 'a'.repeat(32) });
         call.end();
@@ -141,6 +144,22 @@ describe('each method of the proto', () => {
     );
     expect(others.map(({ id }) => kinds[id - 1]?.[0])).toEqual(['CALL_PING']);
   });
+});
+
+test('a transaction needs the right to write what it changes, and to read what it checks', async () => {
+  await using kv = await sdkAs('orders');
+  const begin = () => kv.transaction().check('config/tx', 'absent').put('orders/tx', '1');
+  for (const transaction of [begin().delete('config/tx'), begin().check('stock/tx', 'absent')]) {
+    await expect(transaction.commit()).rejects.toMatchObject({
+      code: 'FORBIDDEN',
+      outcome: 'none',
+    });
+  }
+  expect(await kv.get('orders/tx')).toBeUndefined();
+  const { requestId } = await begin().commit();
+  expect(await kv.outcome(requestId)).toMatchObject({ result: 'applied' });
+  await using reader = await sdkAs('reader');
+  await expect(reader.outcome(requestId)).rejects.toMatchObject({ code: 'FORBIDDEN' });
 });
 
 test('a node cannot greet under another name than that of its certificate', async () => {

@@ -11,6 +11,7 @@ import { evidenceOf } from './evidence.js';
 import { FAULT_NAMES, FAULTS, type Fault, type FaultName } from './faults.js';
 import { act, pickKey, type KeyKind, type KeyPlan } from './workload.js';
 import { ChaosWatcher } from './watcher.js';
+import { Bank } from './bank.js';
 
 export interface ChaosWish {
   readonly seed: number;
@@ -124,12 +125,17 @@ class Run implements Surroundings {
       const name = `c${i + 1}`;
       return new ChaosClient(this, name, createStream(seed, name));
     });
+    let bank: Bank | undefined;
     try {
       await Promise.all(clients.map((client) => client.connect(this.#cluster.endpoints)));
-      // An upgrade begins on a release without watches.
-      if (this.#wish.play === undefined) await this.#startWatchers();
+      // An upgrade begins on a release without watches and transactions.
+      if (this.#wish.play === undefined) {
+        await this.#startWatchers();
+        bank = await Bank.open(this.#cluster.endpoints, (text) => this.problem(text));
+      }
       const calm = new AbortController();
       const loads = clients.map((client) => this.#load(client, calm.signal));
+      if (bank) loads.push(bank.run(seed, () => !calm.signal.aborted && !this.#signal.aborted));
       const { play } = this.#wish;
       if (play === undefined) await this.#bringFaults();
       else
@@ -149,12 +155,14 @@ class Run implements Surroundings {
       await Promise.all(loads);
       this.#signal.throwIfAborted();
       await this.#readAll(clients);
+      await bank?.judge(this.#tell);
       await this.#note(this.#cluster.untilEqual(RECOVER_WITHIN_MS));
       await Promise.all(this.#watchers.map((watcher) => watcher.finish(RECOVER_WITHIN_MS))).catch(
         (error: unknown) => this.problem(String(error)),
       );
       this.#watch();
     } finally {
+      await bank?.close();
       await Promise.all([...clients, ...this.#watchers].map((client) => client.close()));
     }
     return this.#judged();

@@ -12,6 +12,7 @@ import { optionsOf, RecordedClient, tokenOf, type Ask } from './recorded-client.
 import type { Draft, Ended } from './recorder.js';
 import type { Stream } from './seed.js';
 import type { World } from './world.js';
+import { transfer, TRANSFER_KEYS } from '../transactions/transfers.js';
 
 /** One process that uses the SDK, or the unary service, and writes down what it did and saw. */
 export class SimClient extends RecordedClient {
@@ -223,6 +224,24 @@ export class SimClient extends RecordedClient {
       .catch(() => undefined);
     if (outcome === undefined || outcome.result === 'forgotten') return { kind: 'unknown' };
     return { kind: outcome.result === 'applied' ? 'counted' : 'never' };
+  }
+
+  transfer(withPlain: boolean): Promise<void> {
+    const timeoutMs = this.stream.pick([20, 100, 400, 1_000, 3_000, 3_000]);
+    return transfer(
+      this.#world.transactions,
+      this.connected().with({ timeoutMs }),
+      this.stream,
+      withPlain,
+    );
+  }
+
+  /** Whether a transaction over all keys of the transfers commits. */
+  async transferAll(): Promise<boolean> {
+    const { transactions } = this.#world;
+    const checks = await transactions.snapshot(this.connected(), TRANSFER_KEYS);
+    if (checks !== undefined) await transactions.commit(this.connected(), checks, TRANSFER_KEYS);
+    return transactions.steps.at(-1)?.version !== undefined;
   }
 
   /** Another process takes its place. */

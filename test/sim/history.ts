@@ -88,7 +88,7 @@ export function observationsOf(history: History, keys: readonly string[]): Obser
 
 /** Whether only LINEARIZABLE workloads use the key. */
 export function isRoundKey(key: string): boolean {
-  return key.startsWith('lin/') || key.startsWith('mix/') || key.endsWith('quorate/access');
+  return key.startsWith('lin/') || key.startsWith('mix/') || key.includes('quorate/');
 }
 
 /** Whether the operation is about such keys. */

@@ -195,6 +195,7 @@ export function serveNodeCall(
   switch (message.kind) {
     case 'get':
     case 'put':
+    case 'commit':
     case 'outcome': {
       const operation = new ArrivedOperation(message, deadlineMs, call, process);
       call.onCancel = () => validator.coordinator.cancel(operation);

@@ -19,12 +19,13 @@ import { isOfRounds, isRoundKey, type History } from './history.js';
 import { createStream } from './seed.js';
 import { drawShape, type Shape, type ShapeWish } from './shape.js';
 import { Trace } from './trace.js';
-import { COMMON_WORKLOADS, type WorkloadName } from './workload.js';
+import { COMMON_WORKLOADS, ORDINARY_WORKLOADS, type WorkloadName } from './workload.js';
 import { World } from './world.js';
 import { mixReleases, operateUpgrade } from './upgrades.js';
 import { checkWatch } from './check/watches.js';
 import { SimWatcher } from '../watch/sim-watcher.js';
 import { SimBackups } from '../backup/sim-backups.js';
+import { untilSettled } from '../transactions/transfers.js';
 
 export interface RunWish extends ShapeWish {
   readonly faults?: readonly FaultName[];
@@ -72,11 +73,14 @@ export async function run(wish: RunWish): Promise<RunResult> {
   // Defects name a seed that shows them, in a run without an admin.
   const shape = { ...drawShape(wish), ...(wish.defect && { hasAccess: false }), ...wish.shape };
   const trace = new Trace(wish.traceLines ?? 0);
-  const names = wish.workloads ?? COMMON_WORKLOADS;
+  const names = wish.workloads ?? (wish.defect ? COMMON_WORKLOADS : ORDINARY_WORKLOADS);
   const world = new World(shape, trace, names, wish.defect);
   // A run with a defect or chosen workloads aims at something else.
   const isOrdinary = wish.defect === undefined && wish.workloads === undefined;
-  const backups = isOrdinary && wish.seed % 4 === 2 ? new SimBackups(world) : undefined;
+  const backups =
+    (isOrdinary || names.includes('transfers')) && wish.seed % 4 === 2
+      ? new SimBackups(world)
+      : undefined;
   const watchers = (isOrdinary ? ['w1', 'w2'] : []).map((name) => new SimWatcher(world, name));
   const faults: Record<string, number> = {};
   const onStray = (error: unknown) => world.problem(`nobody caught: ${describe(error)}`);
@@ -96,6 +100,8 @@ export async function run(wish: RunWish): Promise<RunResult> {
   const evidence = world.evidence();
   const succeeded = history.filter(({ status }) => status === 'ok');
   const underFaults = succeeded.filter(({ callMs }) => callMs < world.healedMs);
+  const { steps } = world.transactions;
+  const transacted = steps.filter(({ status }) => status === 'ok').length;
   trace.mixMs(world.kernel.nowMs);
   trace.mix(world.kernel.fired);
   return {
@@ -107,15 +113,16 @@ export async function run(wish: RunWish): Promise<RunResult> {
       ...world.access.violations,
       ...judge(history, evidence, wish.countAs),
       ...((await backups?.judge(history, evidence)) ?? []),
+      ...world.transactions.judge(world.clocksSane ? backups?.taken : []),
       ...watchers.flatMap((watcher) => checkWatch(watcher, history, evidence)),
     ],
-    isVoid: underFaults.length < MIN_SUCCEEDED,
+    isVoid: underFaults.length + transacted < MIN_SUCCEEDED,
     history,
     virtualMs: world.kernel.nowMs,
     events: world.kernel.fired,
     messages: world.network.counts.delivered,
-    operations: history.length,
-    succeeded: succeeded.length,
+    operations: history.length + steps.length,
+    succeeded: succeeded.length + transacted,
     faults,
     traceHash: trace.hash(),
     trace: trace.lines(),
@@ -226,6 +233,7 @@ async function bringFaults(
  */
 async function converge(world: World, watchers: readonly SimWatcher[]): Promise<void> {
   const { shape } = world;
+  await untilSettled(world);
   await untilEqual(world);
   if (shape.hasAccess) await world.access.untilReached();
   await world.askScrubs();
@@ -245,6 +253,17 @@ async function converge(world: World, watchers: readonly SimWatcher[]): Promise<
     await reader.putLinear(key, false, { level: 'LINEARIZABLE', ...patience });
     if (key.startsWith('mix/')) await reader.put(key, { level: 'QUORUM', ...patience });
     await reader.getValue(key, { level: 'LINEARIZABLE' });
+  }
+  if (world.transactions.steps.length > 0) {
+    const isPossible =
+      !world.isAbstaining() &&
+      world.members.nodes.every(({ node }) =>
+        node?.replica.features.own.final.includes('transactions'),
+      );
+    if (!(await reader.transferAll()) && isPossible)
+      world.problem(
+        `no transaction commits after the healing: ${world.transactions.steps.at(-1)?.error}`,
+      );
   }
   // A horizon may just be reaching one node after the other: what is judged is a moment at which it has reached all.
   await untilEqual(world);

@@ -251,11 +251,26 @@ export const WORKLOADS = {
     const ask: Ask = { level: 'QUORUM', signal: abort.signal };
     return stream.chance(0.6) ? client.put(key, ask) : client.get(key, ask);
   }),
+
+  /** Transactions, snapshots and LINEARIZABLE requests, on keys that others leave alone. */
+  transfers: forever((client) => client.transfer(false)),
+
+  /** The same, with plain writes between. */
+  'mixed-transfers': forever((client) => client.transfer(true)),
 } as const satisfies Record<string, Workload>;
 
 export type WorkloadName = keyof typeof WORKLOADS;
 
 /** What a seed draws from: another one would change the runs of all seeds. */
 export const COMMON_WORKLOADS = (Object.keys(WORKLOADS) as WorkloadName[]).filter(
-  (name) => name !== 'locks' && name !== 'counters',
+  (name) => name !== 'locks' && name !== 'counters' && !name.endsWith('transfers'),
 );
+
+/** What a run without a defect draws from. Two of ten clients make transactions. */
+export const ORDINARY_WORKLOADS: readonly WorkloadName[] = [
+  ...COMMON_WORKLOADS,
+  'transfers',
+  'transfers',
+  'mixed-transfers',
+  'mixed-transfers',
+];

@@ -50,6 +50,8 @@ import { textOf, type SortedEntries } from './sorted-entries.js';
 import { Strangers } from './strangers.js';
 import type { Trace } from './trace.js';
 import { WORKLOADS, type WorkloadName } from './workload.js';
+import { RecordedTransactions } from '../transactions/recorded-transactions.js';
+import { TRANSFER_KEYS } from '../transactions/transfers.js';
 
 /** How often a backup of every disk is made, for the fault that puts an old one back. */
 const BACKUP_MS = 5_000;
@@ -76,6 +78,7 @@ export class World {
   /** Whatever went wrong that no law speaks of. */
   readonly problems: string[] = [];
   readonly access = new AccessLaw(this);
+  readonly transactions = new RecordedTransactions();
   readonly locks = new LockWatch((text) => this.problem(text));
   readonly counters = new CounterWatch(
     () => this.kernel.nowMs,
@@ -351,7 +354,8 @@ export class World {
     // A record of which there is no other copy stays as it is.
     const damaged = [...this.damagedKeys()].filter((key) => this.replicasOf(key).length > 1);
     if (damaged.length > 0) return `damaged: ${damaged.join(' ')}`;
-    const [unequal] = checkEqual(this.evidence());
+    const keys = [...this.shape.keys, ...TRANSFER_KEYS];
+    const [unequal] = checkEqual({ ...this.evidence(), keys });
     if (unequal !== undefined) return `${unequal.key}: ${unequal.problem}`;
     for (const { id, disk } of this.members.nodes) {
       const [hint] = disk.entries(ALL_HINTS);

@@ -29,7 +29,7 @@ const MIN_ATTEMPT_MS = 5;
 const MIN_RESYNC_MS = 20;
 
 /**
- * One get, put or outcome request, until its promise settles. It is also the call object of its
+ * One get, put, commit or outcome request, until its promise settles. It is also the call object of its
  * first attempt, so a request that succeeds at once costs one object.
  *
  * A write has one attempt in flight at a time. An attempt that exceeds its share of the time is
@@ -91,7 +91,8 @@ export abstract class Operation implements Retried, Queued {
 
   /** Identifies a LINEARIZABLE write for `outcome`. */
   get requestId(): string {
-    return formatRequestId({ key: this.key, version: this.version });
+    const { key, version, kind } = this;
+    return formatRequestId({ key, version, isCommit: kind === 'commit' });
   }
 
   /**
@@ -317,7 +318,7 @@ export abstract class Operation implements Retried, Queued {
    * version: with two versions it could apply twice.
    */
   get fresh(): boolean {
-    return this.kind === 'put' && outcomeOf(this.#attempts, this.#ownStamp) === 'none';
+    return this.record.length > 0 && outcomeOf(this.#attempts, this.#ownStamp) === 'none';
   }
 
   #stampAnew(): void {

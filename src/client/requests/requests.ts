@@ -1,5 +1,5 @@
 import { sumIn, withoutSum } from '../../core/paxos/addition.js';
-import { KvError } from '../../core/errors.js';
+import { invalidArgument, KvError } from '../../core/errors.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
 import { hash32 } from '../../core/records/hash.js';
 import { checkExpiry, expiryAfter } from '../../core/records/expiry.js';
@@ -12,13 +12,20 @@ import {
   type RecordFields,
 } from '../../core/records/record.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
-import { readVersion, ZERO_VERSION, type Version } from '../../core/records/version.js';
+import {
+  encodeVersion,
+  readVersion,
+  ZERO_VERSION,
+  type Version,
+} from '../../core/records/version.js';
 import type { NodeAnswer } from '../../io/link.js';
 import type { Entry, Written } from '../options.js';
 import type { CasResult, RequestOutcome } from '../linearizable.js';
 import { Operation } from './operation.js';
 import type { Plan } from './request-options.js';
 import type { Session } from '../session.js';
+import { parseRequestId } from '../../core/paxos/request-id.js';
+import { storedKey } from '../keys.js';
 
 /**
  * Receives the result of an operation. `index` is its place in a batch, and 0 for a single request.
@@ -300,11 +307,18 @@ export class Add extends StampedWrite<number | undefined> {
 export class OutcomeQuestion extends Operation {
   readonly #outlet: Outlet<RequestOutcome>;
 
-  /** `plan.minVersion` is the version part of the request id. */
-  constructor(session: Session, key: Uint8Array, plan: Plan, outlet: Outlet<RequestOutcome>) {
-    super(session, 'outcome', key, hash32(key), plan);
+  /** Throws INVALID_ARGUMENT if `requestId` is none. */
+  constructor(session: Session, requestId: string, plan: Plan, outlet: Outlet<RequestOutcome>) {
+    const request = typeof requestId === 'string' ? parseRequestId(requestId) : undefined;
+    if (request === undefined) {
+      throw invalidArgument('requestId', 'must be the requestId of a LINEARIZABLE write');
+    }
+    const { version, isCommit = false } = request;
+    const key = storedKey(NO_VALUE, request.key, session.limits);
+    const asked = { ...plan, minVersion: encodeVersion(version) };
+    super(session, isCommit ? 'commit' : 'outcome', key, hash32(key), asked);
     this.#outlet = outlet;
-    this.version = readVersion(plan.minVersion, 0);
+    this.version = version;
   }
 
   protected override succeed({ result, version }: NodeAnswer): void {

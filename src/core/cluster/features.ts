@@ -6,7 +6,7 @@ import type { Placement } from './placement.js';
  * uses them until the upgrade is finalized. `finalize` is folder format 5 itself: a release that
  * knows it refuses folders and clusters that need more than it knows.
  */
-const FORMAT_FEATURES: ReadonlySet<string> = new Set(['finalize', 'member-list']);
+const FORMAT_FEATURES: ReadonlySet<string> = new Set(['finalize', 'member-list', 'transactions']);
 
 /** How far finalizing has come on one node. Both lists only grow. */
 export interface Finalized {

@@ -127,7 +127,11 @@ export interface LinearResult {
  * the result answered. A record that repeats the old value keeps `changed`, the version that users
  * see.
  */
-export function decide(request: LinearRequest, prepared: Prepared): Decision {
+export function decide(
+  request: LinearRequest,
+  prepared: Prepared,
+  held = prepared.record && decodeRecord(prepared.record),
+): Decision {
   const { key, id, change, isInTurn = false } = request;
   const { ballot, nowMs } = prepared;
   // If the ballot were below the id, the record with the answer could look older than a retry of
@@ -136,7 +140,6 @@ export function decide(request: LinearRequest, prepared: Prepared): Decision {
     compareVersions(ballot, id) > 0,
     'the ballot of a round must be above the id of its request',
   );
-  const held = prepared.record === undefined ? undefined : decodeRecord(prepared.record);
   const floor = held?.version ?? prepared.horizon;
   const present = presentOf(held, nowMs);
   const changed = changedOf(held) ?? prepared.horizon;
@@ -169,7 +172,7 @@ export function decide(request: LinearRequest, prepared: Prepared): Decision {
   /** Proposes the present value again. Only the deduplication table changes. */
   const proposeSame = (dedupTable: Uint8Array, result: LinearResult): Decision =>
     propose(present ?? ABSENT, changed, dedupTable, result);
-  const carried = held?.dedupTable ?? dedupTableOfPlain(held?.version, floor);
+  const carried = dedupTableOf(held, prepared.horizon);
   const maxDriftMs = prepared.reachMs - nowMs;
   const oldestMs = nowMs + 2 * maxDriftMs - MAX_RETRY_AGE_MS;
   const floorAhead = floorAheadOf(carried, nowMs, maxDriftMs);
@@ -285,13 +288,15 @@ function isAt(version: Version, other: Version | undefined): boolean {
 }
 
 /**
- * The deduplication table with which a round starts when it finds a plain write or nothing. The
+ * The deduplication table with which a round starts. If it finds a plain write or nothing, the
  * floor is the version of what it finds. The plain write is listed too: it may have a round of its
  * own under way, which must not apply it again after later changes.
  */
-function dedupTableOfPlain(id: Version | undefined, floor: Version): Uint8Array {
+export function dedupTableOf(held: RecordFields | undefined, horizon: Version): Uint8Array {
+  if (held?.dedupTable !== undefined) return held.dedupTable;
+  const id = held?.version;
   return encodeDedupTable(
-    floor,
+    id ?? horizon,
     id === undefined ? [] : [{ id, result: ANSWERED.applied, version: id }],
   );
 }
@@ -306,7 +311,7 @@ function isSameCoordinator(held: RecordFields | undefined, ballot: Version): boo
 }
 
 /** The present value. An expired record is a tombstone. */
-function presentOf(held: RecordFields | undefined, nowMs: number): RecordFields | undefined {
+export function presentOf(held: RecordFields | undefined, nowMs: number): RecordFields | undefined {
   if (held === undefined || held.tombstone) return undefined;
   return held.expiresAtMs !== undefined && held.expiresAtMs <= nowMs ? undefined : held;
 }
@@ -315,7 +320,7 @@ function changedOf(held: RecordFields | undefined): Version | undefined {
   return held?.changed ?? held?.version;
 }
 
-function meets(
+export function meets(
   present: RecordFields | undefined,
   changed: Version | undefined,
   expect: Expectation,

@@ -4,6 +4,8 @@ import { formatVersion, parseVersion, type Version } from '../records/version.js
 export interface RequestId {
   readonly key: Uint8Array;
   readonly version: Version;
+  /** It is a transaction, and this is its first key. The text of its id begins with `tx-`. */
+  readonly isCommit?: boolean;
 }
 
 /**
@@ -18,9 +20,9 @@ const OTHER = /[^A-Za-z0-9._~:/-]/gs;
  * The id as people see, copy and type it: `01a204b392e8-0000-0424f10091728777@user/42`. It has the
  * stamp and the whole key, with other bytes escaped as `%20`. A shell takes it as one word.
  */
-export function formatRequestId({ key, version }: RequestId): string {
+export function formatRequestId({ key, version, isCommit = false }: RequestId): string {
   const text = Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
-  return `${formatVersion(version)}@${PLAIN.test(text) ? text : text.replaceAll(OTHER, escaped)}`;
+  return `${isCommit ? 'tx-' : ''}${formatVersion(version)}@${PLAIN.test(text) ? text : text.replaceAll(OTHER, escaped)}`;
 }
 
 function escaped(character: string): string {
@@ -29,11 +31,15 @@ function escaped(character: string): string {
 
 /** The inverse of {@link formatRequestId}. Returns undefined if the text is not a request id. */
 export function parseRequestId(text: string): RequestId | undefined {
-  const match = /^([^@]+)@((?:[A-Za-z0-9._~:/-]|%[0-9A-Fa-f]{2})+)$/.exec(text);
+  const match = /^(?:tx-)?([^@]+)@((?:[A-Za-z0-9._~:/-]|%[0-9A-Fa-f]{2})+)$/.exec(text);
   const version = parseVersion(match?.[1] ?? '');
   if (match === null || version === undefined) return undefined;
   const bytes = (match[2] as string).replaceAll(/%([0-9A-Fa-f]{2})/g, (_, hex: string) =>
     String.fromCharCode(Number.parseInt(hex, 16)),
   );
-  return { key: Buffer.from(bytes, 'latin1'), version };
+  return {
+    key: Buffer.from(bytes, 'latin1'),
+    version,
+    ...(text.startsWith('tx-') && { isCommit: true }),
+  };
 }

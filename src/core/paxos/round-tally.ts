@@ -109,6 +109,11 @@ export class PrepareTally {
     return newest;
   }
 
+  /** All records that were reported, by slot. */
+  get records(): readonly (Uint8Array | undefined)[] {
+    return this.#records;
+  }
+
   #eachPromised(visit: (slot: number) => void): void {
     for (let slot = 0; slot < this.#records.length; slot++) {
       if ((this.#promised & slotBit(slot)) !== 0) visit(slot);

@@ -1,4 +1,4 @@
-import { expiryOf, isHead, isTombstone, VERSION_AT } from './record.js';
+import { expiryOf, hasIntent, isHead, isTombstone, VERSION_AT } from './record.js';
 import {
   compareBytesAt,
   readVersion,
@@ -77,10 +77,10 @@ export function isAtOrBelow(header: Uint8Array, horizon: Uint8Array): boolean {
 /**
  * Whether a committed horizon hides this record. It hides tombstones at or below it, and records
  * there that expired before it. `head` is the record or its head. A header does not say when the
- * record expires, so its record counts as not expired.
+ * record expires, so its record counts as not expired. A record with an intent is never hidden.
  */
 export function isHidden(head: Uint8Array, horizon: Uint8Array): boolean {
-  if (!isAtOrBelow(head, horizon)) return false;
+  if (!isAtOrBelow(head, horizon) || hasIntent(head)) return false;
   if (isTombstone(head)) return true;
   const expiresAtMs = isHead(head) ? expiryOf(head) : undefined;
   return expiresAtMs !== undefined && expiresAtMs <= readWallMs(horizon, 0);

@@ -3,6 +3,7 @@ import { mayBeDedupTable } from '../paxos/dedup-table.js';
 import {
   compareBytesAt,
   readU16,
+  readU32,
   readVersion,
   readWallMs,
   VERSION_BYTES,
@@ -19,11 +20,12 @@ import {
  * ```
  * offset  bytes
  *  0       8     digest: xxHash64 of everything after it, seeded with hash32 of the key
- *  8       1     flags: tombstone, expiry, changed, deduplication table, leased
+ *  8       1     flags: tombstone, expiry, changed, deduplication table, leased, intent
  *  9      16     version
  * 25       6     expiry in wall ms, only if flagged
  *         16     changed: version of the last real change, only if flagged
  *          2+n   length and bytes of the deduplication table, only if flagged
+ *          4+n   length and bytes of the intent, only if flagged
  *                value: all that follows
  * ```
  *
@@ -58,6 +60,8 @@ export interface RecordFields {
    * core/paxos/ballot-lease.ts. Absent: false.
    */
   readonly leased?: boolean;
+  /** What a transaction wants to do with the key, as in core/transactions/intent.ts. */
+  readonly intent?: Uint8Array | undefined;
   /** Empty for a tombstone. */
   readonly value: Uint8Array;
 }
@@ -73,7 +77,8 @@ const EXPIRY = 2;
 const CHANGED = 4;
 const DEDUP_TABLE = 8;
 const LEASED = 16;
-const KNOWN_FLAGS = TOMBSTONE | EXPIRY | CHANGED | DEDUP_TABLE | LEASED;
+const INTENT = 32;
+const KNOWN_FLAGS = TOMBSTONE | EXPIRY | CHANGED | DEDUP_TABLE | LEASED | INTENT;
 const EXPIRY_BYTES = 6;
 const NO_VALUE = new Uint8Array(0);
 
@@ -82,13 +87,14 @@ const NO_VALUE = new Uint8Array(0);
  * that the expiry fits 48 bits.
  */
 export function encodeRecord(key: Uint8Array, fields: RecordFields): Uint8Array {
-  const { dedupTable } = fields;
+  const { dedupTable, intent } = fields;
   const value = fields.tombstone ? NO_VALUE : fields.value;
   const size =
     HEADER_BYTES +
     (fields.expiresAtMs === undefined ? 0 : EXPIRY_BYTES) +
     (fields.changed === undefined ? 0 : VERSION_BYTES) +
     (dedupTable === undefined ? 0 : 2 + dedupTable.length) +
+    (intent === undefined ? 0 : 4 + intent.length) +
     value.length;
   const bytes = Buffer.allocUnsafe(size);
   let flags = (fields.tombstone ? TOMBSTONE : 0) | (fields.leased === true ? LEASED : 0);
@@ -110,6 +116,12 @@ export function encodeRecord(key: Uint8Array, fields: RecordFields): Uint8Array 
     writeU16(bytes, at, dedupTable.length);
     bytes.set(dedupTable, at + 2);
     at += 2 + dedupTable.length;
+  }
+  if (intent !== undefined) {
+    flags |= INTENT;
+    writeU32(bytes, at, intent.length);
+    bytes.set(intent, at + 4);
+    at += 4 + intent.length;
   }
   bytes.set(value, at);
   bytes[FLAGS_AT] = flags;
@@ -154,6 +166,13 @@ export function decodeRecord(bytes: Uint8Array): RecordFields | undefined {
     if (!mayBeDedupTable(dedupTable)) return undefined;
     at += dedupTableBytes;
   }
+  let intent: Uint8Array | undefined;
+  if ((flags & INTENT) !== 0) {
+    const end = at + 4 + readU32(bytes, at);
+    if (bytes.length < end) return undefined;
+    intent = bytes.subarray(at + 4, end);
+    at = end;
+  }
   const tombstone = (flags & TOMBSTONE) !== 0;
   if (tombstone && at !== bytes.length) return undefined;
   return {
@@ -163,6 +182,7 @@ export function decodeRecord(bytes: Uint8Array): RecordFields | undefined {
     changed,
     dedupTable,
     leased: (flags & LEASED) !== 0,
+    intent,
     value: at === bytes.length ? NO_VALUE : bytes.subarray(at),
   };
 }
@@ -209,10 +229,19 @@ export function changedOf(head: Uint8Array): Version {
 
 /**
  * Whether this is a plain write, as a client may send it, without fields that only LINEARIZABLE
- * rounds add.
+ * rounds add. It may still cover an intent (core/transactions/intent.ts).
  */
 export function isPlainRecord(header: Uint8Array): boolean {
   return ((header[FLAGS_AT] as number) & (CHANGED | DEDUP_TABLE | LEASED)) === 0;
+}
+
+export function hasIntent(header: Uint8Array): boolean {
+  return ((header[FLAGS_AT] as number) & INTENT) !== 0;
+}
+
+/** Whether this is a tombstone that a horizon may drop. One with an intent must stay. */
+export function isBareTombstone(header: Uint8Array): boolean {
+  return ((header[FLAGS_AT] as number) & (TOMBSTONE | INTENT)) === TOMBSTONE;
 }
 
 export function isLeased(header: Uint8Array): boolean {
@@ -276,11 +305,14 @@ function changedAt(header: Uint8Array): number {
  * cloned. Then a tombstone wins, and after that the greater digest. The rule is commutative,
  * associative and idempotent. So replicas that have received the same records hold the same one,
  * in whatever order they arrived.
+ *
+ * A plain write with the intent that it covers wins over the same write without it.
  */
 export function compareRecords(a: Uint8Array, b: Uint8Array): number {
   return (
     compareBytesAt(a, VERSION_AT, b, VERSION_AT, VERSION_BYTES) ||
     ((a[FLAGS_AT] as number) & TOMBSTONE) - ((b[FLAGS_AT] as number) & TOMBSTONE) ||
+    ((a[FLAGS_AT] as number) & INTENT) - ((b[FLAGS_AT] as number) & INTENT) ||
     compareBytesAt(a, 0, b, 0, DIGEST_BYTES)
   );
 }
@@ -293,5 +325,8 @@ export function compareRecords(a: Uint8Array, b: Uint8Array): number {
  * another replica.
  */
 export function countsAs(held: Uint8Array, record: Uint8Array): boolean {
-  return compareRecords(held, record) === 0 || (isPlainRecord(held) && isPlainRecord(record));
+  return (
+    compareRecords(held, record) === 0 ||
+    (isPlainRecord(held) && !hasIntent(held) && isPlainRecord(record))
+  );
 }

@@ -1,7 +1,7 @@
 import { isAtOrBelow, NO_HORIZON } from '../../core/records/horizon.js';
 import { hash32 } from '../../core/records/hash.js';
 import { partitionOf, type Placement } from '../../core/cluster/placement.js';
-import { compareRecords, isTombstone } from '../../core/records/record.js';
+import { compareRecords, isBareTombstone } from '../../core/records/record.js';
 import type { Clock } from '../../io/clock.js';
 import type { Peer, ReadAnswer, ReadCall } from '../../io/peer.js';
 
@@ -92,6 +92,6 @@ export function differ({ copies }: KeyCopies): boolean {
     if (answer.kind === 'found') return compareRecords(answer.header, newest as Uint8Array) !== 0;
     if (answer.kind !== 'absent') return answer.code === 'RECORD_CORRUPT';
     if (newest === undefined) return false;
-    return !(isTombstone(newest) && isAtOrBelow(newest, answer.horizon ?? NO_HORIZON));
+    return !(isBareTombstone(newest) && isAtOrBelow(newest, answer.horizon ?? NO_HORIZON));
   });
 }

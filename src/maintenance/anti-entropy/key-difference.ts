@@ -1,6 +1,6 @@
 import { compareHorizons, isAtOrBelow } from '../../core/records/horizon.js';
 import { hash32 } from '../../core/records/hash.js';
-import { compareRecords, isTombstone } from '../../core/records/record.js';
+import { compareRecords, isBareTombstone } from '../../core/records/record.js';
 
 /** The keys of some segments on one replica, with the headers of their records. */
 export interface ListedKeys {
@@ -52,7 +52,7 @@ export function keyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDifferen
   ): void => {
     const [holds, lacks] = winner === 'own' ? [own, theirs] : [theirs, own];
     const belowHorizon = isAtOrBelow(header, lacks.committed);
-    if (belowHorizon && losing === undefined && isTombstone(header)) return;
+    if (belowHorizon && losing === undefined && isBareTombstone(header)) return;
     const keptOut = belowHorizon && compareHorizons(holds.committed, lacks.committed) < 0;
     differences.push({ key, keyHash: hash32(key), winner, header, losing, keptOut });
   };

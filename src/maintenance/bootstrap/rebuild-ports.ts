@@ -4,6 +4,7 @@ import type { Clock } from '../../io/clock.js';
 import type { Peer } from '../../io/peer.js';
 import type { Timers } from '../../io/timers.js';
 import type { Pace } from '../pace.js';
+import type { OpenRecords } from '../../replica/paxos/open-records.js';
 
 /** The tombstone GC horizons of this replica (replica/tombstones/horizons.ts). */
 interface RebuiltHorizons {
@@ -13,6 +14,7 @@ interface RebuiltHorizons {
 
 /** The promises of this replica (replica/paxos/promise-answers.ts). */
 interface RebuiltPromises {
+  readonly open: OpenRecords;
   setAside(partitions?: PartitionSet): void;
   adopt(
     promises: readonly { readonly key: Uint8Array; readonly ballot: Uint8Array }[],

@@ -19,7 +19,7 @@ import {
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
-import { encodeRecord, versionOf } from '../../core/records/record.js';
+import { encodeRecord, hasIntent, versionOf } from '../../core/records/record.js';
 import { byList } from '../../io/member-asks.js';
 import {
   isReplicaFailure,
@@ -35,6 +35,7 @@ import { exchange, type PartitionDifference } from '../anti-entropy/exchange.js'
 import { HeldAlone } from './held-alone.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
 import type { RebuildPorts } from './rebuild-ports.js';
+import { CoveredIntents } from './covered-intents.js';
 
 /**
  * Large enough that the overhead of a page is small, and small enough that the source can serve
@@ -86,10 +87,12 @@ export class Rebuild {
   /** How many sources have been copied completely, by partition. */
   readonly #sources = new Uint8Array(PARTITIONS);
   readonly #alone = new HeldAlone();
+  readonly #covered: CoveredIntents;
 
   constructor(ports: RebuildPorts, signal: AbortSignal) {
     this.#ports = ports;
     this.#signal = signal;
+    this.#covered = new CoveredIntents(ports);
     this.#begun = ports.part?.begun;
     ports.horizons.setAside(ports.part?.partitions);
     ports.promises.setAside(ports.part?.partitions);
@@ -121,6 +124,7 @@ export class Rebuild {
     // these horizons.
     const unheard = await this.#hearHorizons(source, partitions);
     if (unheard !== undefined) return `${source.nodeId}: ${unheard.message}`;
+    this.#covered.copied(source, partitions);
     for (const partition of partitionsIn(partitions)) {
       this.#sources[partition] = (this.#sources[partition] ?? 0) + 1;
     }
@@ -149,9 +153,10 @@ export class Rebuild {
       key,
       record: encodeRecord(key, { version: versionOf(header), tombstone: true, value: NO_BYTES }),
     }));
-    const failure = await this.#applyAll(tombstones);
-    if (failure !== undefined) return failure.message;
     try {
+      const covered = await this.#covered.records(partitions);
+      const failure = await this.#applyAll([...tombstones, ...covered]);
+      if (failure !== undefined) return failure.message;
       await Promise.all(
         heard.map(({ partition, horizons }) => this.#ports.horizons.adopt(partition, horizons)),
       );
@@ -280,6 +285,7 @@ export class Rebuild {
    */
   #note(source: Peer, partition: number, differing: KeyDifference): void {
     const { key, winner, header, losing } = differing;
+    if (losing !== undefined && hasIntent(losing)) this.#covered.note(key);
     if (losing === undefined) {
       if (winner === 'own') this.#alone.add(source.nodeId, partition, key, header);
     } else if (leaseRefuses(losing, header)) {

@@ -1,11 +1,12 @@
 import { partitionOf } from '../../core/cluster/placement.js';
-import { changedOf, isHead, isPlainRecord } from '../../core/records/record.js';
+import { changedOf, isHead, isPlainRecord, isTombstone } from '../../core/records/record.js';
 import { compareVersions } from '../../core/records/version.js';
 import { Epoch } from '../../core/watch/epoch.js';
 import { EPOCH_BYTES, type BufferPosition } from '../../core/watch/resume-token.js';
 import type { Clock } from '../../io/clock.js';
 import type { Random } from '../../io/random.js';
 import type { HeldKey } from './held-key.js';
+import { horizonVersion } from '../../core/records/horizon.js';
 
 /** The buffer is filled for so long after it was last needed, so that a watcher can come back. */
 const KEEP_MS = 3_600_000;
@@ -22,6 +23,8 @@ interface Disk {
   /** Whether the replica serves, and knows what is on its disk. */
   isSound(): boolean;
   serves(partition: number): boolean;
+  /** The tombstone GC horizon that it has committed. */
+  horizonOf(partition: number): Uint8Array;
   /** Resolves when the batch that is being written has been reported. Rejects if the disk fails. */
   settled(): Promise<void>;
 }
@@ -88,10 +91,23 @@ export class ChangeBuffer {
     for (const { key, keyHash, stored, winner } of winners) {
       // Copying ahead would push out the entries that watchers need.
       if (!this.serves(partitionOf(keyHash))) continue;
+      if (this.#staysAbsent(keyHash, winner as Uint8Array, stored)) continue;
       if (!repeats(winner as Uint8Array, stored)) epoch.add(key, keyHash, winner);
     }
     if (this.options.clock.monotonicMs() > this.#keptUntilMs) this.end();
     else this.onChange();
+  }
+
+  /** Whether a round has stored a tombstone for a key that nobody has deleted, as for an intent. */
+  #staysAbsent(keyHash: number, record: Uint8Array, before: Uint8Array | undefined): boolean {
+    if (isPlainRecord(record) || !isTombstone(record) || !isTombstone(before ?? record))
+      return false;
+    return (
+      compareVersions(
+        changedOf(record),
+        horizonVersion(this.disk.horizonOf(partitionOf(keyHash))),
+      ) <= 0
+    );
   }
 
   /** A damaged record has been replaced, perhaps by a newer one that this disk never had. */

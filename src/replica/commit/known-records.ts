@@ -13,6 +13,7 @@ import { StoredKeys } from '../store/stored-keys.js';
 import type { Trees } from '../merkle/trees.js';
 import type { ChangeBuffer } from './change-buffer.js';
 import type { Snapshots } from '../snapshots/snapshots.js';
+import { OpenRecords } from '../paxos/open-records.js';
 
 const CACHED_HEADERS = 65_536;
 const CACHED_RECORD_BYTES = 8 * 1024 * 1024;
@@ -38,6 +39,7 @@ export class KnownRecords {
   readonly corrupt: CorruptKeys;
   readonly newKeys = new NewKeys();
   readonly lockAges: LockAges;
+  readonly open: OpenRecords;
   readonly #headers = new HeaderCache(CACHED_HEADERS, CACHED_RECORD_BYTES);
   readonly #changes = new ChangeTimes();
   readonly #storedKeys: StoredKeys;
@@ -58,7 +60,8 @@ export class KnownRecords {
     this.trees = trees;
     this.corrupt = corrupt;
     this.lockAges = new LockAges(clock);
-    this.#storedKeys = new StoredKeys(store, log, trees, (key, keyHash) =>
+    this.open = new OpenRecords(clock);
+    this.#storedKeys = new StoredKeys(store, log, trees, this.open, (key, keyHash) =>
       this.foundCorrupt(key, keyHash),
     );
   }
@@ -192,6 +195,7 @@ export class KnownRecords {
     for (const held of winners) {
       const winner = held.winner as Uint8Array;
       this.trees.replace(held.keyHash, held.stored, winner);
+      this.open.stored(held.key, winner);
       held.lockAgeMs = this.lockAges.stored(held.key, winner);
     }
     this.changeBuffer?.wrote(winners);
@@ -214,6 +218,7 @@ export class KnownRecords {
   removed(key: Uint8Array, keyHash: number, header: Uint8Array): void {
     this.#forget(key, keyHash);
     this.trees.replace(keyHash, header, undefined);
+    this.open.stored(key, undefined);
   }
 
   /**
@@ -236,6 +241,7 @@ export class KnownRecords {
     this.#forget(key, keyHash);
     this.lockAges.forget();
     this.corrupt.delete(key);
+    this.open.stored(key, record);
   }
 
   /** Forgets everything, because the disk may have changed. */

@@ -13,6 +13,7 @@ import { recordKey } from '../store/layout.js';
 import { lookUp } from '../store/lookup.js';
 import type { Promises } from './promises.js';
 import { isAtOrAbove, type StoredPromise } from './stored-promises.js';
+import type { OpenRecords } from './open-records.js';
 
 const MOST_AT_ONCE = 2_048;
 const MOST_BYTES = 192 * 1024;
@@ -32,6 +33,7 @@ export class PromiseAnswers {
     replica: AnsweringReplica & { readonly promises: Promises },
     commit: GroupCommit,
     store: Store,
+    readonly open: OpenRecords,
   ) {
     this.#promises = replica.promises;
     this.#commit = commit;

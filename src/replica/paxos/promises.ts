@@ -16,7 +16,7 @@ import {
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { isLeased, VERSION_AT } from '../../core/records/record.js';
+import { hasIntent, isLeased, isPlainRecord, VERSION_AT } from '../../core/records/record.js';
 import { compareBytesAt, readWallMs, VERSION_BYTES } from '../../core/records/version.js';
 import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/peer.js';
 import type { StoreBatch } from '../../io/store.js';
@@ -171,7 +171,14 @@ export class Promises {
         return preempted(ballot);
       }
     }
-    if (holds === undefined || !leaseRefuses(holds, call.record)) return undefined;
+    if (holds === undefined) return undefined;
+    // The write would change what a transaction has checked. It comes back as a round, which waits.
+    if (hasIntent(holds) && isPlainRecord(call.record)) {
+      return preempted(
+        Uint8Array.from(call.record.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES)),
+      );
+    }
+    if (!leaseRefuses(holds, call.record)) return undefined;
     const above = lastOfLease(holds);
     if (call.source === 'copy' && this.#keptOut.size < MAX_KEPT_OUT) {
       const key = Uint8Array.from(call.key);

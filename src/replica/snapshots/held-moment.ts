@@ -1,14 +1,17 @@
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
 import { KeyRecord } from '../../core/records/key-record.js';
-import { compareRecords, isIntact } from '../../core/records/record.js';
-import { compareKeys } from '../../core/scans/key-range.js';
+import { compareRecords, encodeRecord, hasIntent, isIntact } from '../../core/records/record.js';
+import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import { isAfter } from '../../core/scans/moment.js';
 import type { ApplyCall, ReplicaPage, ReplicaScan } from '../../io/peer.js';
 import type { StoreCursor, StoreView } from '../../io/store.js';
 import { PageFiller } from '../reads/page-filler.js';
-import { userKeyOf } from '../store/layout.js';
+import { recordRange, userKeyOf } from '../store/layout.js';
 import { HorizonTable } from '../tombstones/horizon-table.js';
+import { intentIn, resolved, type Intent } from '../../core/transactions/intent.js';
+import { higherVersion, type Version } from '../../core/records/version.js';
+import { nextVersion } from '../../core/clocks/hlc.js';
 
 const MAX_LATE_BYTES = 64 * 1024 * 1024;
 /** What a late record takes in memory besides its bytes. */
@@ -23,7 +26,10 @@ export class HeldMoment {
   #view: StoreView | undefined;
   readonly #arriving = new Map<string, KeyRecord>();
   #lateBytes = 0;
-  /** In the order of keys. Undefined until the snapshot is closed. */
+  /** Records with intents that may take effect up to the moment. */
+  readonly #intents: KeyRecord[] = [];
+  #isClosed = false;
+  /** In the order of keys. Undefined until the snapshot can be read. */
   #late: readonly KeyRecord[] | undefined;
 
   constructor(
@@ -34,6 +40,10 @@ export class HeldMoment {
   ) {}
 
   get isClosed(): boolean {
+    return this.#isClosed;
+  }
+
+  get isReadable(): boolean {
     return this.#late !== undefined;
   }
 
@@ -49,19 +59,64 @@ export class HeldMoment {
     }
     for (const { key, keyHash, record } of calls) {
       if (isAfter(record, momentMs) || this.served[partitionOf(keyHash)] !== true) continue;
-      const name = Buffer.from(key).toString('latin1');
-      const before = this.#arriving.get(name);
-      if (before !== undefined && compareRecords(record, before.record) <= 0) continue;
-      this.#lateBytes += 2 * key.length + record.length + LATE_OVERHEAD_BYTES;
-      if (this.#lateBytes > MAX_LATE_BYTES) throw new Error('too many records came late');
-      // Copies, because views would keep whole messages in memory.
-      this.#arriving.set(name, new KeyRecord(new Uint8Array(key), new Uint8Array(record)));
+      if (hasIntent(record)) this.#noteIntent(key, record);
+      this.#keep(key, record);
     }
+  }
+
+  #noteIntent(key: Uint8Array, record: Uint8Array): void {
+    if ((intentIn(record)?.placedAt.wallMs ?? Infinity) > this.momentMs) return;
+    this.#intents.push(this.#copy(key, record));
+  }
+
+  #keep(key: Uint8Array, record: Uint8Array): void {
+    const name = Buffer.from(key).toString('latin1');
+    const before = this.#arriving.get(name);
+    if (before !== undefined && compareRecords(record, before.record) <= 0) return;
+    this.#arriving.set(name, this.#copy(key, record));
+  }
+
+  #copy(key: Uint8Array, record: Uint8Array): KeyRecord {
+    this.#lateBytes += 2 * key.length + record.length + LATE_OVERHEAD_BYTES;
+    if (this.#lateBytes > MAX_LATE_BYTES) throw new Error('too many records came late');
+    // Copies, because views would keep whole messages in memory.
+    return new KeyRecord(new Uint8Array(key), new Uint8Array(record));
   }
 
   /** Takes no more late records. No batch may be under way. */
   close(): void {
     this.#view ??= this.takeView();
+    this.#isClosed = true;
+  }
+
+  /**
+   * Makes the closed snapshot readable. A transaction up to the moment may not have reached all its
+   * keys yet, so its intents become their values here. `inView` are the keys with intents in the view.
+   */
+  async complete(
+    inView: readonly Uint8Array[],
+    fateOf: (intent: Intent) => Promise<Version | undefined>,
+  ): Promise<void> {
+    for (const key of inView) {
+      const cursor = (this.#view as StoreView).cursor(recordRange(key, keyAfter(key)));
+      try {
+        const [entry] = await cursor.next(1);
+        const isServed = this.served[partitionOf(hash32(key))] === true;
+        if (entry && isServed && isIntact(hash32(key), entry[1])) this.#noteIntent(key, entry[1]);
+      } finally {
+        await cursor.close();
+      }
+    }
+    const resolving = this.#intents.splice(0).map(async ({ key, record }) => {
+      const fate = await fateOf(intentIn(record) as Intent);
+      if (fate === undefined || fate.wallMs > this.momentMs) return;
+      const fields = resolved(record, fate);
+      if (fields.changed !== fate) return;
+      // It must win over the intent, which a read may have carried to a ballot above `fate`.
+      const version = higherVersion(fate, nextVersion(fields.version, 0, { hi: 0, lo: 0 }));
+      this.#keep(key, encodeRecord(key, { ...fields, version }));
+    });
+    await Promise.all(resolving);
     this.#late = [...this.#arriving.values()].sort((a, b) => compareKeys(a.key, b.key));
     this.#arriving.clear();
   }

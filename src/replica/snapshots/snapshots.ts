@@ -12,6 +12,10 @@ import { describeStoreError, refused } from '../failure.js';
 import type { AskHandlers } from '../membership/ask-handlers.js';
 import type { CorruptKeys } from '../store/corrupt-keys.js';
 import { HeldMoment } from './held-moment.js';
+import type { Version } from '../../core/records/version.js';
+import type { Decision } from '../../core/transactions/decision.js';
+import { fateOf, type Intent } from '../../core/transactions/intent.js';
+import type { OpenRecords } from '../paxos/open-records.js';
 
 /** Each snapshot keeps overwritten records on disk, and late ones in memory. */
 const MAX_SNAPSHOTS = 4;
@@ -39,12 +43,16 @@ export interface SnapshotPorts {
 
 interface Replica {
   readonly hlc: HybridClock;
+  readonly open: OpenRecords;
+  readonly trees: { readonly ready: boolean };
   readonly incarnation: Uint8Array;
   answer<K extends AskKind>(kind: K, handler: AskHandlers[K]): void;
 }
 
 interface Held {
   readonly moment: HeldMoment;
+  /** The keys that have intents in its view. */
+  readonly intents: readonly Uint8Array[];
   readonly placementVersion: number;
   readonly incarnation: Uint8Array;
   /** Its reason says why the snapshot was let go. */
@@ -54,6 +62,9 @@ interface Held {
 
 /** The snapshots that a replica holds: when each begins, closes and ends. */
 export class Snapshots {
+  /** Waits for the decision of a transaction. The node sets this, since it takes a coordinator. */
+  decisionOf: (intent: Intent) => Promise<Decision> = () =>
+    Promise.reject(new Error('it has an intent'));
   readonly #held = new Map<number, Held>();
 
   constructor(
@@ -122,7 +133,7 @@ export class Snapshots {
   /** Resolves when the snapshot is closed. */
   async #hold(momentMs: number): Promise<Done | ReplicaFailure> {
     const { clock, timers, maxDriftMs, quarantined } = this.options;
-    const { moment, ended } = this.#begin(momentMs);
+    const { moment, intents, ended } = this.#begin(momentMs);
     const closeAtMs = momentMs + momentMarginMs(maxDriftMs);
     try {
       // Both the timer and the wall clock must agree, so that a jump cannot close it early.
@@ -137,23 +148,38 @@ export class Snapshots {
         ended.signal.throwIfAborted();
         moment.close();
       });
+      await moment.complete(intents, (intent) => this.#fateOf(intent, momentMs));
+      ended.signal.throwIfAborted();
       return quarantined() ? this.#letGo(momentMs, 'its clock is wrong') : DONE;
     } catch (error) {
       return this.#letGo(momentMs, describeStoreError(ended.signal.reason ?? error));
     }
   }
 
+  async #fateOf(intent: Intent, momentMs: number): Promise<Version | undefined> {
+    const decision = await this.decisionOf(intent);
+    // If it was forgotten before the moment, a majority has its values in the snapshot.
+    if (decision.kind === 'forgotten' && decision.horizon.wallMs > momentMs) {
+      throw new Error('the decision of a transaction is no longer known');
+    }
+    return fateOf(intent.attempt, decision);
+  }
+
   #begin(momentMs: number): Held {
     const { store, corrupt, serves } = this.ports;
     const { repaired } = corrupt;
     const served = Array.from({ length: PARTITIONS }, (_, partition) => serves(partition));
+    const intents: Uint8Array[] = [];
     const moment = new HeldMoment(momentMs, served, () => {
       // A repair passes no group commit, and may have stored a record from after the moment.
       if (corrupt.repaired !== repaired) throw new Error('a damaged record was replaced');
+      if (!this.replica.trees.ready) throw new Error('it has not read its records since its start');
+      for (const { key } of this.replica.open.intents) intents.push(key);
       return store.view();
     });
     const held = {
       moment,
+      intents,
       placementVersion: this.ports.placementVersion(),
       incarnation: this.replica.incarnation,
       ended: new AbortController(),
@@ -166,7 +192,7 @@ export class Snapshots {
   /** The closed snapshot, if it still counts towards a majority. */
   #use(momentMs: number): HeldMoment | undefined {
     const held = this.#held.get(momentMs);
-    if (!held?.moment.isClosed || held.incarnation !== this.replica.incarnation) return undefined;
+    if (!held?.moment.isReadable || held.incarnation !== this.replica.incarnation) return undefined;
     if (held.placementVersion !== this.ports.placementVersion()) return undefined;
     this.#keep(held);
     return held.moment;

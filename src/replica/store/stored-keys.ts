@@ -5,6 +5,7 @@ import type { Store, StoreCursor, StoreEntry } from '../../io/store.js';
 import { KeyFilter } from '../cache/key-filter.js';
 import { ALL_RECORDS, userKeyOf } from './layout.js';
 import type { Trees } from '../merkle/trees.js';
+import type { OpenRecords } from '../paxos/open-records.js';
 
 /** Keys hashed in one turn of the event loop: about a millisecond. */
 const KEYS_PER_TURN = 1_000;
@@ -31,6 +32,7 @@ export class StoredKeys {
     store: Store,
     log: Log,
     trees: Trees,
+    private readonly open: OpenRecords,
     onCorrupt: (key: Uint8Array, keyHash: number) => void,
   ) {
     this.#store = store;
@@ -126,7 +128,9 @@ export class StoredKeys {
 
   /** Damaged records are not added. */
   #addToTrees([storeKey, record]: StoreEntry, keyHash: number): void {
-    if (isIntact(keyHash, record)) this.#trees.replace(keyHash, undefined, record);
-    else this.#onCorrupt(userKeyOf(storeKey), keyHash);
+    if (isIntact(keyHash, record)) {
+      this.#trees.replace(keyHash, undefined, record);
+      this.open.found(userKeyOf(storeKey), record);
+    } else this.#onCorrupt(userKeyOf(storeKey), keyHash);
   }
 }

@@ -15,6 +15,7 @@ import type { KvBackend, KvOperation } from '../server/kv-backend.js';
 import { checkAccessChange } from './access-change.js';
 import type { Guard } from './guard.js';
 import { isTicket } from '../../core/watch/lock-ticket.js';
+import { decodeTransaction } from '../../core/transactions/transaction.js';
 
 /**
  * The coordinator as one caller may use it. The service Kv and its channel have no other way to the
@@ -32,7 +33,9 @@ export class GuardedBackend implements KvBackend {
     const { kind, key } = operation;
     // Asking for an outcome is a write: it keeps the request from taking effect later.
     const refusal =
-      guard.checkKey(kind, key, kind === 'get' ? 'read' : 'write') ?? guard.checkRate();
+      (kind === 'commit'
+        ? this.#checkCommit(operation)
+        : guard.checkKey(kind, key, kind === 'get' ? 'read' : 'write')) ?? guard.checkRate();
     if (refusal !== undefined) operation.onAnswer(answerOf(refusal));
     else if (kind === 'put' && isReserved(key) && !isProbe(key)) this.#changeAccess(operation);
     else this.backend.execute(operation);
@@ -62,6 +65,15 @@ export class GuardedBackend implements KvBackend {
 
   stamp(): Promise<Version> {
     return this.backend.stamp();
+  }
+
+  /** One missing right refuses the whole transaction. */
+  #checkCommit({ key: first, record }: KvOperation): KvError | undefined {
+    const parts = decodeTransaction(first, record)?.parts ?? [{ key: first, write: {} }];
+    let refusal: KvError | undefined;
+    for (const { key, write } of parts)
+      refusal ??= this.guard.checkKey('commit', key, write ? 'write' : 'read');
+    return refusal;
   }
 
   /** The change goes on if its caller cancels it, so that the audit log learns how it ended. */

@@ -27,6 +27,7 @@ export const KV_RIGHTS: Rights<typeof KV_SERVICE> = {
   delete: 'keys',
   batch: 'keys',
   outcome: 'keys',
+  commit: 'keys',
   scan: 'keys',
   changes: 'keys',
   hold: 'keys',

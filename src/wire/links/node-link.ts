@@ -195,6 +195,7 @@ const KIND_ON_WIRE: Readonly<Record<CallKind, v1.CallKind>> = {
   get: v1.CallKind.CALL_GET,
   put: v1.CallKind.CALL_PUT,
   outcome: v1.CallKind.CALL_OUTCOME,
+  commit: v1.CallKind.CALL_COMMIT,
 };
 
 function nodeAnswerOf(answer: v1.Answer): NodeAnswer {

@@ -77,6 +77,8 @@ export function requestIdOf(
   { key, kind, options, record }: Pick<KvOperation, 'key' | 'kind' | 'options' | 'record'>,
   outcome: Outcome,
 ): Pick<KvErrorDetails, 'requestId'> {
-  if (outcome === 'none' || kind !== 'put' || options.level !== 'LINEARIZABLE') return {};
-  return { requestId: formatRequestId({ key, version: versionOf(record ?? EMPTY_BYTES) }) };
+  if (outcome === 'none' || record.length === 0 || options.level !== 'LINEARIZABLE') return {};
+  return {
+    requestId: formatRequestId({ key, version: versionOf(record), isCommit: kind === 'commit' }),
+  };
 }

@@ -29,6 +29,7 @@ export const KV_SERVICE = {
   delete: method('/quorate.v1.Kv/Delete'),
   batch: method('/quorate.v1.Kv/Batch'),
   outcome: method('/quorate.v1.Kv/Outcome'),
+  commit: method('/quorate.v1.Kv/Commit'),
   scan: method('/quorate.v1.Kv/Scan'),
   hold: method('/quorate.v1.Kv/Hold'),
   changes: method('/quorate.v1.Kv/Changes'),

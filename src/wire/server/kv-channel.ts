@@ -58,6 +58,7 @@ class KvChannelHost implements ChannelHost {
       case v1.CallKind.CALL_GET:
       case v1.CallKind.CALL_PUT:
       case v1.CallKind.CALL_OUTCOME:
+      case v1.CallKind.CALL_COMMIT:
         return this.#startOperation(call, channel);
       case v1.CallKind.CALL_SCAN:
       case v1.CallKind.CALL_CHANGES:
@@ -204,7 +205,8 @@ class ChannelOperation implements KvOperation, CancellableCall {
 
 function kindOf(kind: v1.CallKind): CallKind {
   if (kind === v1.CallKind.CALL_GET) return 'get';
-  return kind === v1.CallKind.CALL_PUT ? 'put' : 'outcome';
+  if (kind === v1.CallKind.CALL_PUT) return 'put';
+  return kind === v1.CallKind.CALL_COMMIT ? 'commit' : 'outcome';
 }
 
 /** The answer to a kind of call that this release does not know or this channel does not take. */

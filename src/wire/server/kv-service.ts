@@ -28,6 +28,7 @@ import { EMPTY_BYTES, v1 } from '../messages/messages.js';
 import { toKvError } from '../messages/status.js';
 import { unaryHandler, type UnaryContext } from './unary-handler.js';
 import { answerChanges, answerHold, answerScan } from './range-calls.js';
+import { answerCommit } from './commit-call.js';
 
 const MAX_BATCH_ITEMS = 10_000;
 /** Operations of one batch in flight at a time. */
@@ -66,6 +67,9 @@ export function createKvService(options: KvServiceOptions): UntypedServiceImplem
     outcome: unaryHandler(ports, OutcomeRequest, OutcomeResponse, (request, at) =>
       service.outcome(request, at),
     ),
+    commit: unaryHandler(ports, v1.CommitRequest, v1.CommitResponse, (request, at) =>
+      service.commit(request, at),
+    ),
     scan: unaryHandler(ports, ScanRequest, ScanResponse, (request, at) =>
       service.page((backend) => answerScan(backend, request, at)),
     ),
@@ -98,7 +102,7 @@ interface Written {
 }
 
 interface Target extends Pick<KvOperation, 'kind' | 'key'> {
-  /** Only for a put. */
+  /** Only for a put or commit. */
   readonly record?: Uint8Array;
   /** The options that the request sets. The others are as in {@link PLAIN}. */
   readonly options: Pick<CallOptions, 'level'> & Partial<CallOptions>;
@@ -149,13 +153,21 @@ class KvService {
     return this.#write({ ...writeFields(request), value: undefined, ttlMs: 0 }, context);
   }
 
+  commit(request: v1.CommitRequest, context: UnaryContext): Promise<v1.CommitResponse.$Properties> {
+    const options = { level: 'LINEARIZABLE' } as const;
+    const wasSentBefore = Boolean(request.requestId);
+    return answerCommit(request, this.#options, (key, record) =>
+      this.#execute({ kind: 'commit', key, record, options, wasSentBefore }, context),
+    );
+  }
+
   async outcome(
     request: v1.OutcomeRequest,
     context: UnaryContext,
   ): Promise<v1.OutcomeResponse.$Properties> {
     const id = versionFromWire(request.requestId ?? {}, 'request_id');
     const target: Target = {
-      kind: 'outcome',
+      kind: request.ofCommit ? 'commit' : 'outcome',
       key: this.#checkedKey(request.key),
       options: { level: 'LINEARIZABLE', minVersion: encodeVersion(id) },
     };
@@ -320,7 +332,7 @@ class KvService {
         key,
         record,
         options,
-        fresh: kind === 'put' && !wasSentBefore,
+        fresh: record.length > 0 && !wasSentBefore,
         deadlineMs,
         onAnswer(given) {
           operation.meter?.answered(operation, given);

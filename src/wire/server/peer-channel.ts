@@ -151,6 +151,7 @@ class PeerChannelHost implements ChannelHost {
       case v1.CallKind.CALL_CHANGES:
       case v1.CallKind.CALL_HOLD:
       case v1.CallKind.CALL_OUTCOME:
+      case v1.CallKind.CALL_COMMIT:
       default:
         this.reply(channel, unknownKind(call));
     }

@@ -40,6 +40,7 @@ const kvService = definitions['etcdserverpb.KV'] as ServiceDefinition;
 const maintenance = definitions['etcdserverpb.Maintenance'] as ServiceDefinition;
 const RANGE = kvService['Range'] as MethodDefinition<RangeRequest, RangeResponse>;
 const PUT = kvService['Put'] as MethodDefinition<object, object>;
+const TXN = kvService['Txn'] as MethodDefinition<object, object>;
 const WATCH = (definitions['etcdserverpb.Watch'] as ServiceDefinition)['Watch'] as MethodDefinition<
   object,
   object
@@ -126,6 +127,13 @@ export class EtcdCluster {
         yield* kvs ?? [];
       },
     };
+  }
+
+  /** One transaction, through the leader. */
+  putAll(keys: readonly Uint8Array[], value: Uint8Array): Promise<object> {
+    return call(this.#leader, TXN, {
+      success: keys.map((key) => ({ request_put: { key, value } })),
+    });
   }
 
   /** Watches a key on the leader, until the nodes stop. Resolves when the watch has begun. */

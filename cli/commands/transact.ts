@@ -1,0 +1,143 @@
+import { Command } from 'commander';
+import { KvError } from '../../src/core/errors.js';
+import { formatVersion, parseVersion } from '../../src/core/records/version.js';
+import { MAX_TRANSACTION_KEYS } from '../../src/core/transactions/transaction.js';
+import type { CommitResult, Transaction } from '../../src/index.js';
+import { withKv } from '../connection.js';
+import { usageError } from '../failure.js';
+import { isArrayOfObjects, parseOperation } from '../import/batch-line.js';
+import { readJson } from '../import/import-source.js';
+import type { InputRecord } from '../import/record-assembler.js';
+import { openText } from '../import/text-encoding.js';
+import { openInput } from '../input.js';
+import { bytesToJson, jsonToBytes } from '../output/byte-text.js';
+import { lostTo, requireLinearizable } from '../output/cas-view.js';
+import { entryView } from '../output/entry-view.js';
+import { jsonText, printFields, writeData, type OutputFormat } from '../output/output.js';
+import { encodingOption, settingsOf } from '../settings.js';
+
+/** A check and a change for each key. */
+const MAX_LINES = 2 * MAX_TRANSACTION_KEYS;
+
+export function transactCommand(): Command {
+  return new Command('transact')
+    .description('check and change several keys in one step, one JSON object per line')
+    .argument('[file]', 'file of checks and changes (default, and -: standard input)')
+    .addOption(encodingOption())
+    .addHelpText(
+      'after',
+      `
+All lines together are one transaction, of up to ${MAX_TRANSACTION_KEYS} keys. Each line is one of
+  {"op":"check","key":"a","value":"5"}  or with "version":"...", or with "absent":true
+  {"op":"put","key":"a","value":"4"}    with "ttl":"30s" the value expires after that time
+  {"op":"del","key":"a"}
+Write bytes that are not text as {"base64":"..."}. A JSON array of such objects works too, and
+is safer in a pipe: lines that end early are still a transaction, but half an array is refused.
+
+Checks are about the values before the transaction. If one fails, nothing is written, and the exit
+code is 4.
+
+Example:
+  printf '%s\\n' '{"op":"check","key":"order/1","absent":true}' \\
+    '{"op":"put","key":"order/1","value":"placed"}' '{"op":"del","key":"cart/9"}' | kvctl transact`,
+    )
+    .action(
+      async (file: string | undefined, { encoding }: { encoding?: string }, command: Command) => {
+        const settings = settingsOf(command);
+        requireLinearizable(settings, 'a transaction');
+        const text = await openText(
+          openInput(file, 'name a file, or pipe the transaction in').chunks,
+          encoding,
+        );
+        const lines: InputRecord[] = [];
+        for await (const records of readJson(text, isArrayOfObjects(text.start))) {
+          for (const record of records) {
+            if ('problem' in record) throw refusal(record, record.problem);
+            if (lines.push(record) > MAX_LINES)
+              throw refusal(record, `the limit is ${MAX_LINES} operations`);
+          }
+        }
+        if (lines.length === 0) throw usageError('the input has no operation; nothing was written');
+        const result = await withKv(settings, (kv) => {
+          const transaction = kv.transaction();
+          for (const record of lines) addLine(transaction, record);
+          return transaction.commit();
+        });
+        await printCommit(settings.output ?? 'table', result);
+      },
+    );
+}
+
+function addLine(transaction: Transaction<Uint8Array>, record: InputRecord): void {
+  const json = Object('value' in record && record.value) as Record<string, unknown>;
+  try {
+    const problem = (json['op'] === 'check' ? addCheck : addChange)(transaction, json);
+    if (problem !== undefined) throw refusal(record, problem);
+  } catch (error) {
+    throw error instanceof KvError ? refusal(record, error.message) : error;
+  }
+}
+
+/** Returns what is wrong with the line. */
+function addChange(
+  transaction: Transaction<Uint8Array>,
+  json: Record<string, unknown>,
+): string | undefined {
+  if (!['put', 'del', 'delete'].includes(json['op'] as string))
+    return 'op: must be "check", "put" or "del"';
+  const operation = parseOperation(json);
+  if ('problem' in operation) return operation.problem;
+  if (operation.type === 'put')
+    transaction.put(operation.key, operation.value, { ttlMs: operation.ttlMs });
+  else transaction.delete(operation.key);
+  return undefined;
+}
+
+/** Returns what is wrong with the line. */
+function addCheck(
+  transaction: Transaction<Uint8Array>,
+  json: Record<string, unknown>,
+): string | undefined {
+  const { op: _, key, ...rest } = json;
+  const bytes = jsonToBytes(key);
+  if (bytes === undefined) return 'key: must be text or {"base64": ...}';
+  const value = jsonToBytes(rest['value']);
+  const expected =
+    rest['absent'] === true ? 'absent' : value ? { value } : parseVersion(String(rest['version']));
+  if (expected === undefined || Object.keys(rest).length > 1) {
+    return 'a check takes exactly one of "value" (text), "version" (from kvctl get --with-version) and "absent":true';
+  }
+  transaction.check(bytes, expected);
+  return undefined;
+}
+
+function refusal({ line }: InputRecord, problem: string): Error {
+  return usageError(`line ${line}: ${problem}; nothing was written`);
+}
+
+async function printCommit(format: OutputFormat, result: CommitResult<Uint8Array>): Promise<void> {
+  const { committed, requestId } = result;
+  if (result.committed) {
+    const version = formatVersion(result.version);
+    return printFields(
+      format,
+      [
+        ['version', version],
+        ['request', requestId],
+      ],
+      { committed, version, requestId },
+    );
+  }
+  const { key, found } = result;
+  if (format === 'json' || format === 'jsonl') {
+    await writeData(
+      jsonText(format, {
+        committed,
+        key: bytesToJson(key),
+        requestId,
+        found: found && entryView(found),
+      }),
+    );
+  }
+  throw lostTo(key, found);
+}

@@ -1,0 +1,65 @@
+import type { Key } from '../options.js';
+import type { Lifetime } from '../transactions/transaction-types.js';
+
+/** A step throws this to give up at once. The steps before it are then undone. */
+export class SagaAbort extends Error {
+  override readonly name = 'SagaAbort';
+}
+
+/** The changes of one step, to up to 30 keys. They take effect exactly once, after it has returned. */
+export interface SagaChanges<V> {
+  put(key: Key, value: V, options?: Lifetime): void;
+  delete(key: Key): void;
+  /** As `kv.atomic`: `update` may run many times. If it throws, the step has failed. */
+  update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void;
+}
+
+export interface SagaContext<I, V> {
+  readonly input: I;
+  /** `saga/run/step`: the same in all attempts of a step and of its `undo`, in any process. */
+  readonly id: string;
+  readonly tx: SagaChanges<V>;
+  /** What the steps that are done have returned, by their names. */
+  readonly results: Readonly<Record<string, unknown>>;
+  /** Fires when this process no longer works on the run. */
+  readonly signal: AbortSignal;
+}
+
+export interface SagaStep<I, V> {
+  readonly name: string;
+  /** Runs at least once. What it returns is stored as JSON. */
+  run(context: SagaContext<I, V>): unknown;
+  /** Runs if a later step has failed for good, and again until it succeeds. */
+  undo?(context: SagaContext<I, V>): unknown;
+}
+
+export interface SagaOptions {
+  /** How often a step that throws is tried again. Default: 5. */
+  readonly retries?: number | undefined;
+  /** After how much silence of its process a run is taken over. Default: 10,000. */
+  readonly leaseMs?: number | undefined;
+  /** How long a run is remembered after its end. Default: 7 days. */
+  readonly keepMs?: number | undefined;
+  /** Told of each failure after which the saga goes on. */
+  readonly onError?: ((error: unknown) => void) | undefined;
+}
+
+export type SagaResult =
+  | { readonly state: 'done'; readonly results: Readonly<Record<string, unknown>> }
+  /** `step` has failed for good, with this message. All steps before it are undone. */
+  | { readonly state: 'undone'; readonly step: string; readonly error: string };
+
+/** Steps that are all done or all undone in the end. Others see the states in between. */
+export interface Saga<I> {
+  /**
+   * Resolves when the run `id` has ended. If it exists already, this joins it and ignores `input`.
+   * After a rejection the run may still be open: call this again, or leave it to `resume`.
+   */
+  run(
+    id: string,
+    input: I,
+    options?: { readonly signal?: AbortSignal | undefined },
+  ): Promise<SagaResult>;
+  /** Takes over runs whose process has died, until it is stopped or the connection is closed. */
+  resume(): { stop(): Promise<void> } & AsyncDisposable;
+}

@@ -1,0 +1,159 @@
+import { invalidArgument, KvError } from '../../core/errors.js';
+import { MAX_TTL_MS } from '../../core/limits.js';
+import { encodeText } from '../codec.js';
+import { json } from '../json.js';
+import type { Kv } from '../kv.js';
+import { partlyDone } from '../patterns/ground.js';
+import { checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
+import { abortWith, releaseFrom } from '../requests/signals.js';
+import type { Transactor } from '../transactions/transactor.js';
+import { endOf, type Hold, type RunLog } from './run-log.js';
+import { mayPass, Run, type Definition } from './run.js';
+import type { Saga, SagaOptions, SagaResult, SagaStep } from './saga-types.js';
+
+const DAY_MS = 86_400_000;
+/** So many runs are taken over at a time. Others wait for their end, or for another process. */
+const MAX_RESUMED = 1_024;
+const GOES_ON = 'The run may still be open. Call run again with its id, or leave it to resume().';
+
+/** A saga (Garcia-Molina and Salem 1987) whose log is in the store. `plain` has the keys of `kv`. */
+export function sagaOn<I, V>(
+  kv: Transactor<V>,
+  plain: Kv<V>,
+  name: string,
+  steps: readonly SagaStep<I, V>[],
+  options: SagaOptions,
+): Saga<I> {
+  checkObject('options', options);
+  const { retries = 5, leaseMs = 10_000, keepMs = 7 * DAY_MS, onError } = options;
+  const own = plain.namespace(`saga/${checkName('name', name)}/`).with({ consistency: 'QUORUM' });
+  const saga: Definition<I, V> = {
+    name,
+    steps: checkSteps(steps),
+    retries: checkInteger('retries', retries, 0, 1_000_000),
+    leaseMs: checkInteger('leaseMs', leaseMs, 100, DAY_MS),
+    keepMs: checkInteger('keepMs', keepMs, 60_000, MAX_TTL_MS),
+    // A logger that fails must not end a run.
+    report: (thrown) =>
+      void Promise.resolve()
+        .then(() => onError?.(thrown))
+        .catch(() => {}),
+    kv,
+    logs: own.namespace('run/').withCodec(json<RunLog>()),
+    holds: own.namespace('open/').withCodec(json<Hold>()),
+    session: kv.parts.session,
+  };
+  const { leaving } = saga.session;
+  return {
+    async run(id, input, { signal } = {}) {
+      if (encodeText('id', id).length === 0) throw invalidArgument('id', 'must not be empty');
+      const signals = signal === undefined ? [leaving] : [leaving, checkSignal(signal)];
+      return untilAny(signals, (any) => runToEnd(saga, id, input, any));
+    },
+    resume() {
+      const stopping = new AbortController();
+      const ended = untilAny([leaving, stopping.signal], (any) => resumeAll(saga, any));
+      const stop = (): Promise<void> => {
+        stopping.abort();
+        return ended;
+      };
+      return { stop, [Symbol.asyncDispose]: stop };
+    },
+  };
+}
+
+async function runToEnd<I, V>(
+  saga: Definition<I, V>,
+  id: string,
+  input: I,
+  signal: AbortSignal,
+): Promise<SagaResult> {
+  const { session } = saga;
+  const run = new Run(saga, id);
+  await run.begin(input, signal).catch((error: unknown) => {
+    throw error instanceof KvError && error.outcome === 'unknown'
+      ? partlyDone(error, GOES_ON)
+      : error;
+  });
+  for (let looks = 0; !signal.aborted; looks++) {
+    try {
+      const log = await run.advance(signal);
+      if (log === undefined)
+        throw invalidArgument('id', `the log of the run ${id} has been deleted`);
+      if (log.isOver) return endOf(log);
+    } catch (error) {
+      if (!mayPass(error)) throw partlyDone(error, GOES_ON);
+      saga.report(error);
+    }
+    await session.pause(session.backoffMs(looks), signal);
+  }
+  throw partlyDone(
+    new KvError('CANCELLED', `This process has stopped working on the run ${id}.`),
+    GOES_ON,
+  );
+}
+
+async function resumeAll<I, V>(saga: Definition<I, V>, signal: AbortSignal): Promise<void> {
+  const { session, holds, leaseMs } = saga;
+  const report = (error: unknown): void => (signal.aborted ? undefined : saga.report(error));
+  const working = new Map<string, Promise<unknown>>();
+  const look = async (): Promise<void> => {
+    const { identity } = session.view();
+    for await (const { keyText: id, value, version } of holds.scan({ signal })) {
+      // This only saves asking the replicas about holds that were renewed a moment ago.
+      const isFresh = Math.abs(session.wallMs() - version.wallMs) < value.ttlMs / 2;
+      if (isFresh || value.cluster !== identity || working.has(id)) continue;
+      if (working.size === MAX_RESUMED) return;
+      working.set(
+        id,
+        new Run(saga, id)
+          .advance(signal)
+          .catch(report)
+          .finally(() => working.delete(id)),
+      );
+    }
+  };
+  while (!signal.aborted) {
+    await look().catch(report);
+    await session.pause(session.spread(leaseMs / 2), signal);
+  }
+  await Promise.all(working.values());
+}
+
+/** Runs `work` with a signal that fires with any of these. `AbortSignal.any` leaks in Node.js 20. */
+async function untilAny<T>(
+  signals: readonly AbortSignal[],
+  work: (any: AbortSignal) => Promise<T>,
+): Promise<T> {
+  const any = new AbortController();
+  for (const signal of signals) {
+    if (signal.aborted) any.abort(signal.reason);
+    else abortWith(signal, any);
+  }
+  try {
+    return await work(any.signal);
+  } finally {
+    for (const signal of signals) releaseFrom(signal, any);
+  }
+}
+
+function checkName(field: string, name: string): string {
+  if (encodeText(field, name).length > 0 && !name.includes('/')) return name;
+  throw invalidArgument(field, 'must not be empty or contain "/"');
+}
+
+function checkSteps<I, V>(steps: readonly SagaStep<I, V>[]): SagaStep<I, V>[] {
+  const all = Array.isArray(steps) ? [...(steps as SagaStep<I, V>[])] : [];
+  if (all.length === 0) throw invalidArgument('steps', 'must be an array of at least one step');
+  for (const [at, step] of all.entries()) {
+    const field = `steps[${at}]`;
+    checkObject(field, step);
+    checkName(`${field}.name`, step.name);
+    if (all.findIndex(({ name }) => name === step.name) < at)
+      throw invalidArgument(`${field}.name`, 'is the name of an earlier step');
+    if (typeof step.run !== 'function' || !['function', 'undefined'].includes(typeof step.undo)) {
+      throw invalidArgument(field, 'run and undo must be functions');
+    }
+  }
+  return all;
+}

@@ -1,0 +1,128 @@
+import { KvError } from '../../core/errors.js';
+import type { Backoff } from '../../core/load/backoff.js';
+import { ANSWERED } from '../../core/paxos/dedup-table.js';
+import { hash32 } from '../../core/records/hash.js';
+import { decodeRecord, type RecordFields } from '../../core/records/record.js';
+import { readVersion, type Version } from '../../core/records/version.js';
+import {
+  checkParts,
+  decodeFound,
+  encodeTransaction,
+  type Part,
+  type Transaction,
+} from '../../core/transactions/transaction.js';
+import type { NodeAnswer } from '../../io/link.js';
+import { Operation } from '../requests/operation.js';
+import type { Plan } from '../requests/request-options.js';
+import { PromisedResult } from '../requests/requests.js';
+import type { Session } from '../session.js';
+
+const PAUSE: Backoff = { baseMs: 8, maxMs: 250 };
+
+/** One call of the user, which may take many requests. They share its deadline and its age. */
+export class Effort {
+  readonly sinceMs: number;
+  readonly #deadlineMs: number;
+  #conflicts = 0;
+
+  constructor(
+    readonly session: Session,
+    readonly plan: Plan,
+  ) {
+    this.sinceMs = Math.floor(session.wallMs());
+    this.#deadlineMs = session.nowMs() + plan.timeoutMs;
+  }
+
+  get leftMs(): number {
+    return this.#deadlineMs - this.session.nowMs();
+  }
+
+  /** The plan of the next request. Throws if there may be none. */
+  next(): Plan {
+    const { leftMs, plan } = this;
+    this.session.checkOpen(true);
+    if (plan.signal?.aborted === true) {
+      throw new KvError('CANCELLED', 'The caller cancelled the operation.', {
+        cause: plan.signal.reason,
+      });
+    }
+    if (leftMs > 0) return { ...plan, timeoutMs: Math.max(leftMs, 1) };
+    throw new KvError(
+      'TIMED_OUT',
+      `other requests kept using its keys for ${plan.timeoutMs} ms; nothing was written`,
+    );
+  }
+
+  /** Pauses after a conflict, so that the rivals do not meet again. */
+  giveWay(): Promise<void> {
+    const { session, plan, leftMs } = this;
+    return session.pause(
+      Math.min(session.backoffMs(this.#conflicts++, PAUSE), leftMs),
+      plan.signal,
+    );
+  }
+}
+
+interface Committed {
+  /** Undefined if a check has failed. */
+  readonly version: Version | undefined;
+  readonly requestId: string;
+  /** By part: what has failed its check, or what was read. Reads are not answered to a retry. */
+  readonly found: readonly (RecordFields | undefined)[];
+}
+
+/** Commits. If a rival aborts the transaction, it begins anew, with another id and the same age. */
+export async function commitParts(effort: Effort, parts: readonly Part[]): Promise<Committed> {
+  const { session, sinceMs } = effort;
+  const bad = checkParts(parts, sinceMs, session.limits);
+  if (bad !== undefined) throw bad;
+  // Asking for the outcome takes the right to write the first key, so a written one goes first.
+  const sent = parts.toSorted((a, b) => Number(!a.write) - Number(!b.write));
+  for (;;) {
+    const commit = new Commit(session, { sinceMs, parts: sent }, effort.next());
+    session.start(commit);
+    const answer = await commit.result.promise;
+    if (answer.result !== ANSWERED.never) {
+      const version = answer.version && readVersion(answer.version, 0);
+      const records = decodeFound(answer.record).map((record) => record && decodeRecord(record));
+      for (const seen of [version, ...records.map((fields) => fields?.version)])
+        if (seen) session.observe(seen);
+      return {
+        version,
+        requestId: commit.requestId,
+        found: parts.map((part) => records[sent.indexOf(part)]),
+      };
+    }
+    await effort.giveWay();
+  }
+}
+
+/** A transaction under one id. It is retried as a write is. */
+class Commit extends Operation {
+  readonly result = new PromisedResult<NodeAnswer>();
+
+  constructor(session: Session, transaction: Transaction, plan: Plan) {
+    const { key } = transaction.parts[0] as Part;
+    const id = session.stamp();
+    super(session, 'commit', key, hash32(key), plan);
+    this.version = id;
+    this.record = encodeTransaction(id, transaction);
+  }
+
+  protected override succeed(answer: NodeAnswer): void {
+    this.result.done(0, answer);
+  }
+
+  protected override fail(error: KvError): void {
+    const isTooOld = error.outcome === 'none' && error.message.startsWith('kind: ');
+    this.result.failed(0, isTooOld ? tooOld(error) : error);
+  }
+}
+
+function tooOld(cause: KvError): KvError {
+  const advice = 'Upgrade all nodes, then run kvctl cluster finalize.';
+  return new KvError('NOT_SUPPORTED', `${cause.node} runs a release without transactions`, {
+    advice,
+    cause,
+  });
+}

@@ -1,0 +1,113 @@
+import { invalidArgument } from '../../core/errors.js';
+import type { RecordFields } from '../../core/records/record.js';
+import { checkKeyCount, type Write } from '../../core/transactions/transaction.js';
+import { isThenable, typeOf } from '../codec.js';
+import { ownKey, storedKey } from '../keys.js';
+import type { AtomicOptions } from '../linearizable.js';
+import type { Entry, Key } from '../options.js';
+import type { KeyspaceParts } from '../patterns/session-kv.js';
+import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
+import { named } from '../requests/items.js';
+import { checkFlag, checkObject, planRequest } from '../requests/request-options.js';
+import { Effort } from './commit.js';
+import { changeTogether, nameOf, readTogether } from './together.js';
+import type { Lifetime, TransactionOptions, UpdatedTogether } from './transaction-types.js';
+
+/** Transactions on the keys and values of one Kv. */
+export class Transactor<V> {
+  constructor(readonly parts: KeyspaceParts<V>) {}
+
+  /** Runs `work` as one call, which may finish while the connection closes. */
+  async call<T>(options: TransactionOptions, work: (effort: Effort) => Promise<T>): Promise<T> {
+    const { session, profile } = this.parts;
+    checkObject('options', options);
+    const { timeoutMs, signal } = options;
+    const plan = planRequest(profile.write, { consistency: 'LINEARIZABLE', timeoutMs, signal });
+    session.checkOpen();
+    return session.window.during(() => work(new Effort(session, plan)));
+  }
+
+  async snapshot(
+    keys: readonly Key[],
+    options: TransactionOptions,
+  ): Promise<(Entry<V> | undefined)[]> {
+    const stored = this.#storedKeys(keys);
+    const held = await this.call(options, (effort) => readTogether(effort, stored));
+    return stored.map((key, at) => this.entryOf(key, held[at]));
+  }
+
+  async atomic(
+    keys: readonly Key[],
+    update: (current: (V | undefined)[]) => readonly (V | undefined)[],
+    options: AtomicOptions,
+  ): Promise<UpdatedTogether<V>> {
+    const stored = this.#storedKeys(keys);
+    if (typeof update !== 'function')
+      throw invalidArgument('update', `must be a function, got ${typeOf(update)}`);
+    checkObject('options', options);
+    const { ttlMs, keepTtl = false } = options;
+    checkFlag('keepTtl', keepTtl);
+    let values: (V | undefined)[] = [];
+    const version = await this.call(options, (effort) =>
+      changeTogether(effort, stored, (held) => {
+        values = checkedValues(update(held.map((fields) => this.valueIn(fields))), stored.length);
+        return held.map((fields, at) => {
+          const expiresAtMs = keepTtl ? fields?.expiresAtMs : undefined;
+          const value = values[at];
+          if (value === undefined) return fields && {};
+          const write = this.writeOf(
+            value,
+            expiresAtMs === undefined ? { ttlMs } : { expiresAtMs },
+          );
+          // By bytes, because `update` may have changed the object that it was given.
+          const isSame = fields && Buffer.compare(write.value, fields.value) === 0;
+          return isSame === true && write.ttlMs === undefined ? undefined : write;
+        });
+      }),
+    );
+    return { values, version, changed: version !== undefined };
+  }
+
+  storedKey(key: Key): Uint8Array {
+    return storedKey(this.parts.prefix, key, this.parts.session.limits);
+  }
+
+  /** A copy: the caller may change its bytes before they are sent. */
+  writeOf(value: V, lifetime: Lifetime = {}): Write & { readonly value: Uint8Array } {
+    const { codec, profile } = this.parts;
+    const { ttlMs, expiresAtMs } = planRequest(
+      { ...profile.write, level: 'LINEARIZABLE' },
+      lifetime,
+    );
+    return { value: new Uint8Array(encodeValue(codec, value)), ttlMs, expiresAtMs };
+  }
+
+  /** Of a copy: a codec may hand out the bytes themselves, and the caller may change them. */
+  valueIn(held: Write | undefined): V | undefined {
+    return held?.value && decodeValue(this.parts.codec, Buffer.from(held.value));
+  }
+
+  entryOf(key: Uint8Array, fields: RecordFields | undefined): Entry<V> | undefined {
+    return fields && entryOf(ownKey(this.parts.prefix, key), this.valueIn(fields) as V, fields);
+  }
+
+  #storedKeys(keys: readonly Key[]): Uint8Array[] {
+    if (!Array.isArray(keys))
+      throw invalidArgument('keys', `must be an array, got ${typeOf(keys)}`);
+    const bad = checkKeyCount(keys.length);
+    if (bad !== undefined) throw bad;
+    const stored = Array.from(keys, (key: Key, at) =>
+      named(`keys[${at}]`, () => this.storedKey(key)),
+    );
+    if (new Set(stored.map(nameOf)).size === stored.length) return stored;
+    throw invalidArgument('keys', 'must all be different');
+  }
+}
+
+/** A value that was left out by mistake would delete its key. */
+function checkedValues<V>(values: readonly V[], count: number): V[] {
+  if (isThenable(values))
+    throw invalidArgument('update', 'must return the values themselves, not a promise of them');
+  if (Array.isArray(values) && values.length === count) return [...(values as V[])];
+  throw invalidArgument('update', `must return an array of ${count} values, one for each key`);
+}

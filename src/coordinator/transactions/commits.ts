@@ -1,0 +1,231 @@
+import { reachMs } from '../../core/clocks/hlc.js';
+import { KvError } from '../../core/errors.js';
+import { decodeExpectation } from '../../core/paxos/expectation.js';
+import { partitionOf } from '../../core/cluster/placement.js';
+import { hash32 } from '../../core/records/hash.js';
+import { horizonVersion, NO_HORIZON } from '../../core/records/horizon.js';
+import { hasIntent, versionOf } from '../../core/records/record.js';
+import {
+  encodeVersion,
+  higherVersion,
+  ZERO_VERSION,
+  type Version,
+} from '../../core/records/version.js';
+import {
+  ABORTED,
+  decisionKey,
+  idIn,
+  resultOf,
+  type Decision,
+} from '../../core/transactions/decision.js';
+import { attemptOf, fateOf, withoutIntent, type Intent } from '../../core/transactions/intent.js';
+import {
+  encodeFound,
+  MAX_TRANSACTION_BYTES,
+  type Found,
+  type Part,
+  type Transaction,
+} from '../../core/transactions/transaction.js';
+import { SUCCEEDED, type NodeAnswer } from '../../io/link.js';
+import type { CoordinatorOptions } from '../coordinator-options.js';
+import type { Context, Scope } from '../context.js';
+import { FORGOTTEN } from '../linear-answers.js';
+import { versionAbove } from '../linear-terms.js';
+import type { Decisions } from './decisions.js';
+import type { KeyCalls } from './key-calls.js';
+import { asKvError, type StepwiseRequest } from './stepwise-request.js';
+
+/** For work that goes on after the answer. If it fails, the replicas settle what is left. */
+const TIDY_MS = 2_000;
+/** Values that a transaction has read are answered only if they fit a frame. */
+const MAX_READ_BYTES = 3 * MAX_TRANSACTION_BYTES;
+const NO_TRACE = new Uint8Array(0);
+
+interface CommitPorts extends Pick<CoordinatorOptions, 'random' | 'horizonOf'> {
+  readonly context: Context;
+  readonly calls: KeyCalls;
+  readonly decisions: Decisions;
+}
+
+/** One coordinator's attempt at a transaction. */
+interface Attempt extends Omit<Intent, 'placedAt' | 'write'> {
+  readonly parts: readonly Part[];
+  readonly request: StepwiseRequest;
+  readonly earlierHorizon: Version | undefined;
+}
+
+/** The four steps of a commit: intents, decision, new values, and the end of the decision. */
+export class Commits {
+  /** How the attempts that this node has coordinated were decided. */
+  readonly counts = { committed: 0, lost: 0, aborted: 0 };
+
+  constructor(private readonly ports: CommitPorts) {}
+
+  async commit(request: StepwiseRequest, { parts, sinceMs }: Transaction): Promise<NodeAnswer> {
+    const { context, random, horizonOf } = this.ports;
+    const { clock, maxDriftMs } = context;
+    const { key, record, fresh } = request.operation;
+    const writer = random.bytes(8);
+    const horizon = horizonVersion(horizonOf?.(partitionOf(hash32(key))) ?? NO_HORIZON);
+    const isAhead =
+      horizon.wallMs > Math.max(reachMs(clock.wallMs(), maxDriftMs), versionOf(record).wallMs);
+    const attempt: Attempt = {
+      decisionKey: decisionKey(key, versionOf(record)),
+      attempt: Buffer.from(writer).toString('hex'),
+      sinceMs,
+      parts,
+      request,
+      earlierHorizon: fresh && isAhead ? horizon : undefined,
+    };
+    const offsetMs = clock.wallMs() - clock.monotonicMs();
+    const placed = await Promise.all(
+      parts.map((part) => this.place(attempt, part).catch(asKvError)),
+    );
+    const nowMs = clock.wallMs();
+    // No replica checks the version for drift, so it must not come from a clock that has jumped.
+    const hasJumped = nowMs - clock.monotonicMs() > offsetMs + maxDriftMs;
+    if (!placed.every(isPlaced) || !request.isUnderWay || hasJumped)
+      return this.#abort(attempt, placed);
+    const highest = placed.map(versionOf).reduce(higherVersion);
+    return this.#commitAt(versionAbove(highest, nowMs, writer), attempt, placed);
+  }
+
+  /** Resolves with the chosen record of the key. It has no intent if the check has failed. */
+  async place(
+    { request, decisionKey: key, attempt, sinceMs }: Attempt,
+    part: Part,
+  ): Promise<Uint8Array> {
+    const intent = { decisionKey: key, attempt, sinceMs, write: part.write };
+    const step = { kind: 'place', intent, expect: decodeExpectation(part.expect) } as const;
+    // A preempted ballot may have left the intent on some replicas. The next one begins anew.
+    const fates = new Map([[attempt, undefined]]);
+    return (await this.ports.calls.round(
+      part.key,
+      { step, fates, above: idIn(key) },
+      request,
+    )) as Uint8Array;
+  }
+
+  /** Aborts the transaction if it is undecided, and answers what became of it. */
+  async outcome(key: Uint8Array, scope: Scope, above?: Version): Promise<NodeAnswer> {
+    return this.finish(
+      key,
+      await this.ports.decisions.decide(key, { wish: ABORTED, above }, scope),
+      scope,
+    );
+  }
+
+  /** Answers a chosen decision. Plain reads ask for none, so all keys first get their values. */
+  async finish(key: Uint8Array, decision: Decision, scope: Scope): Promise<NodeAnswer> {
+    const result = resultOf(decision);
+    if (result === 0) throw new KvError('REFUSED', FORGOTTEN);
+    if (decision.kind !== 'applied') return { ...SUCCEEDED, result };
+    const { keys, version } = decision;
+    await this.resolve(keys, attemptOf(version), version, scope);
+    if (keys.length > 0) void this.delete(key, version).catch(asKvError);
+    return { ...SUCCEEDED, result, version: encodeVersion(version) };
+  }
+
+  /** Resolves when a majority of each key has a record without the intent of this attempt. */
+  async resolve(
+    keys: readonly Uint8Array[],
+    attempt: string,
+    fate: Version | undefined,
+    scope: Scope,
+  ): Promise<void> {
+    const terms = {
+      step: { kind: 'resolve' },
+      fates: new Map([[attempt, fate]]),
+      above: fate ?? ZERO_VERSION,
+    } as const;
+    await Promise.all(keys.map((key) => this.ports.calls.round(key, terms, scope)));
+  }
+
+  /** Needs no prepare: the tombstone repeats a decision that is chosen, as any round would. */
+  async delete(key: Uint8Array, version: Version): Promise<void> {
+    const { context, decisions, random } = this.ports;
+    const stamp = await context.stamp();
+    const firstBallot = versionAbove(version, stamp.wallMs, random.bytes(8));
+    const wish = { kind: 'applied', version, keys: [] } as const;
+    await decisions.decide(key, { wish, firstBallot }, this.#afterwards());
+  }
+
+  async #commitAt(
+    version: Version,
+    attempt: Attempt,
+    placed: readonly Uint8Array[],
+  ): Promise<NodeAnswer> {
+    const { request, parts, decisionKey: key, earlierHorizon } = attempt;
+    const wish = { kind: 'applied', version, keys: parts.map((part) => part.key) } as const;
+    // The id is the lowest ballot that decides, so there is nothing that a prepare could find. Only
+    // one attempt uses it: no later one is fresh, once the outcome is unknown.
+    const firstBallot = request.operation.fresh ? idIn(key) : undefined;
+    request.outcome = 'unknown';
+    const decision = await this.ports.decisions.decide(
+      key,
+      { wish, firstBallot, earlierHorizon },
+      request,
+    );
+    if (fateOf(attempt.attempt, decision) === undefined) {
+      this.counts.aborted++;
+      this.#withdraw(attempt, parts);
+      return this.finish(key, decision.kind === 'aborted' ? ABORTED : decision, request);
+    }
+    this.counts.committed++;
+    const read = parts.map(({ key: own, expect, write }, at) =>
+      write || expect.length > 0 ? undefined : withoutIntent(own, placed[at] as Uint8Array),
+    );
+    return withFound(await this.finish(key, decision, request), attempt, read);
+  }
+
+  /** Only the decision can tell the outcome, because another attempt may have committed. */
+  async #abort(attempt: Attempt, placed: readonly (Uint8Array | KvError)[]): Promise<NodeAnswer> {
+    const { request, parts, decisionKey: key, earlierHorizon } = attempt;
+    const lost = placed.map((one) => (one instanceof KvError || hasIntent(one) ? undefined : one));
+    const firstLost = lost.find((record) => record !== undefined);
+    this.counts[firstLost ? 'lost' : 'aborted']++;
+    this.#withdraw(
+      attempt,
+      parts.filter((_, at) => lost[at] === undefined),
+    );
+    const wish = { kind: 'aborted', isLost: firstLost !== undefined } as const;
+    const decision = await this.ports.decisions.decide(
+      key,
+      { wish, earlierHorizon },
+      this.#afterwards(),
+    );
+    if (decision.kind !== 'aborted') return this.finish(key, decision, request);
+    const error = placed.find((one) => one instanceof KvError);
+    if (error !== undefined && !wish.isLost) throw error;
+    const found = lost.map((record) => (record === firstLost ? record : undefined));
+    return withFound(await this.finish(key, wish, request), attempt, found);
+  }
+
+  /** Removes the intents of an attempt that will never commit. */
+  #withdraw({ attempt }: Attempt, parts: readonly Part[]): void {
+    void this.resolve(
+      parts.map(({ key }) => key),
+      attempt,
+      undefined,
+      this.#afterwards(),
+    ).catch(asKvError);
+  }
+
+  #afterwards(): Scope {
+    return { deadlineMs: this.ports.context.clock.monotonicMs() + TIDY_MS, traceparent: NO_TRACE };
+  }
+}
+
+function isPlaced(chosen: Uint8Array | KvError): chosen is Uint8Array {
+  return !(chosen instanceof KvError) && hasIntent(chosen);
+}
+
+function withFound(
+  answer: NodeAnswer,
+  { request, decisionKey: key }: Attempt,
+  found: Found,
+): NodeAnswer {
+  const bytes = found.reduce((sum, record) => sum + (record?.length ?? 0), 0);
+  if (bytes === 0 || bytes > MAX_READ_BYTES) return answer;
+  return { ...answer, record: encodeFound(request.operation.key, idIn(key), found) };
+}

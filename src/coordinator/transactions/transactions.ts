@@ -1,0 +1,165 @@
+import { invalidArgument, KvError } from '../../core/errors.js';
+import { DEFAULT_TIMEOUT_MS } from '../../core/limits.js';
+import { horizonVersion } from '../../core/records/horizon.js';
+import { changedOf, hasIntent, versionOf } from '../../core/records/record.js';
+import { compareVersions, readVersion, type Version } from '../../core/records/version.js';
+import { decisionKey, isDecisionKey, type Decision } from '../../core/transactions/decision.js';
+import { fateOf, intentIn, withoutIntent, type Intent } from '../../core/transactions/intent.js';
+import { checkParts, decodeTransaction } from '../../core/transactions/transaction.js';
+import {
+  PLAIN,
+  SUCCEEDED,
+  type NodeAnswer,
+  type NodeFailure,
+  type NodePage,
+} from '../../io/link.js';
+import { refusal } from '../answers.js';
+import type { Context, Intents, Scope, Waiter } from '../context.js';
+import type { Operation } from '../request.js';
+import { checkOutcome, checkStamp } from '../validation.js';
+import { Commits } from './commits.js';
+import { Decisions } from './decisions.js';
+import type { KeyCalls } from './key-calls.js';
+import { asKvError, StepwiseRequest } from './stepwise-request.js';
+import type { CoordinatorOptions } from '../coordinator-options.js';
+
+/** How long a write waits for transactions, before it aborts those in its way. */
+const PATIENCE_MS = 200;
+/** A transaction waits for an older one at least as long as this many slow round trips take. */
+const PATIENCE_TRIPS = 4;
+
+/** The transactions of one coordinator, and what its other requests do when they meet one. */
+export class Transactions implements Intents {
+  readonly decisions: Decisions;
+  readonly commits: Commits;
+
+  constructor(
+    private readonly options: CoordinatorOptions,
+    private readonly context: Context,
+    readonly calls: KeyCalls,
+  ) {
+    this.decisions = new Decisions(context, calls);
+    this.commits = new Commits({ ...options, context, calls, decisions: this.decisions });
+  }
+
+  /** Starts a commit, or a question for the outcome of one. Returns why it is refused. */
+  begin(operation: Operation): KvError | undefined {
+    const { limits, mayTransact } = this.options;
+    const { clock, maxDriftMs, counters } = this.context;
+    const { key, record, options } = operation;
+    if (mayTransact?.() !== true) {
+      return new KvError(
+        'NOT_SUPPORTED',
+        'transactions are not finalized: upgrade all nodes, then run kvctl cluster finalize',
+      );
+    }
+    if (record.length === 0) {
+      const bad = checkOutcome(operation, limits);
+      if (bad !== undefined) return bad;
+      const id = readVersion(options.minVersion, 0);
+      // An id may be of any age. One from the future would leave a ballot there.
+      const drift = checkStamp(id, Math.min(id.wallMs, clock.wallMs()), maxDriftMs);
+      return (
+        drift ??
+        this.#run(operation, (request) => this.commits.outcome(decisionKey(key, id), request))
+      );
+    }
+    const transaction = decodeTransaction(key, record);
+    if (transaction === undefined) return invalidArgument('record', 'is not a transaction');
+    const id = versionOf(record);
+    const bad =
+      checkParts(transaction.parts, id.wallMs, limits) ??
+      checkStamp(id, clock.wallMs(), maxDriftMs);
+    if (bad !== undefined) return bad;
+    counters.writes++;
+    return this.#run(operation, (request) => this.commits.commit(request, transaction));
+  }
+
+  answerRead(operation: Operation, answer: NodeAnswer): void {
+    const { key, options, keepsIntent = false } = operation;
+    const record = answer.record as Uint8Array;
+    const intent = intentIn(record) as Intent;
+    const mustBeNewest =
+      options.level === 'LINEARIZABLE' ||
+      compareVersions(changedOf(record), horizonVersion(options.minVersion)) < 0;
+    if (keepsIntent) operation.onAnswer(answer);
+    else if (!mustBeNewest || intent.write === undefined)
+      operation.onAnswer(forClients(key, answer));
+    else
+      this.#run(operation, async (request) =>
+        forClients(key, await this.readPast(intent, request)),
+      );
+  }
+
+  /**
+   * Continues a LINEARIZABLE read that has found an intent. It neither waits nor aborts.
+   *
+   * A decision that is not there may have been deleted, so the key is read again. If the intent is
+   * still there, the transaction had not committed at the look, and the old value was right then.
+   * Any other record was chosen during this read, so its value was right at that moment.
+   */
+  async readPast(
+    { decisionKey: decidedAt, attempt }: Intent,
+    request: StepwiseRequest,
+  ): Promise<NodeAnswer> {
+    const { key, options } = request.operation;
+    const decision = await this.decisions.look(decidedAt, request);
+    const fate = decision && fateOf(attempt, decision);
+    if (fate !== undefined) await this.commits.resolve([key], attempt, fate, request);
+    return this.calls.read(key, request, options);
+  }
+
+  /**
+   * Two transactions may each hold a key that the other wants. So the older one does not wait, and
+   * aborts the other at once (wound-wait, Rosenkrantz et al. 1978).
+   */
+  waitFor(intent: Intent, waiter: Waiter, scope: Scope): Promise<Decision> {
+    const { own, sinceMs, roundTripMs = 0 } = waiter;
+    let untilMs = sinceMs + PATIENCE_MS;
+    if (own !== undefined) {
+      const order =
+        own.sinceMs - intent.sinceMs || Buffer.compare(own.decisionKey, intent.decisionKey);
+      const patienceMs = order <= 0 ? 0 : Math.max(PATIENCE_MS, PATIENCE_TRIPS * roundTripMs);
+      untilMs = this.context.clock.monotonicMs() + patienceMs;
+    }
+    return this.decisions.waitFor(intent.decisionKey, untilMs, scope);
+  }
+
+  /** For a snapshot. Its intents are so old by now that replicas would settle them anyway. */
+  decisionOf(intent: Intent): Promise<Decision> {
+    const sinceMs = this.context.clock.monotonicMs();
+    return this.waitFor(
+      intent,
+      { sinceMs },
+      { deadlineMs: sinceMs + DEFAULT_TIMEOUT_MS, traceparent: PLAIN.traceparent },
+    );
+  }
+
+  /** Ends whatever was left unfinished on a key, with a ballot above `above`. Never rejects. */
+  async settle(key: Uint8Array, above: Version, scope: Scope): Promise<NodeAnswer> {
+    try {
+      if (isDecisionKey(key)) await this.commits.outcome(key, scope, above);
+      else await this.calls.round(key, { step: { kind: 'settle' }, above }, scope);
+      return SUCCEEDED;
+    } catch (error) {
+      return refusal(asKvError(error));
+    }
+  }
+
+  #run(operation: Operation, work: (request: StepwiseRequest) => Promise<NodeAnswer>): undefined {
+    void new StepwiseRequest(this.context.inFlight, operation).run(work);
+  }
+}
+
+function forClients(key: Uint8Array, answer: NodeAnswer): NodeAnswer {
+  return { ...answer, record: answer.record && withoutIntent(key, answer.record) };
+}
+
+/** No client gets an intent: its value may never take effect, and earlier SDKs cannot decode it. */
+export function pageForClients(page: NodePage | NodeFailure): NodePage | NodeFailure {
+  if (page.kind !== 'page' || !page.entries.some(({ record }) => hasIntent(record))) return page;
+  return {
+    ...page,
+    entries: page.entries.map(({ key, record }) => ({ key, record: withoutIntent(key, record) })),
+  };
+}

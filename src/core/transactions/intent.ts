@@ -1,0 +1,130 @@
+import { invariant } from '../invariant.js';
+import {
+  changedOf,
+  decodeRecord,
+  encodeRecord,
+  hasIntent,
+  isPlainRecord,
+  type RecordFields,
+} from '../records/record.js';
+import {
+  compareVersions,
+  encodeVersion,
+  readVersion,
+  readWallMs,
+  type Version,
+} from '../records/version.js';
+import { encodeTime, joinList, splitList } from './byte-lists.js';
+import { idIn, type Decision } from './decision.js';
+import { decodeWrite, encodeWrite, type Write } from './transaction.js';
+
+/** What a transaction wants to do with a key. It lies in the record, beside the present value. */
+export interface Intent {
+  readonly decisionKey: Uint8Array;
+  /** The attempt of a coordinator that has placed it: a random writer id, in hexadecimal. */
+  readonly attempt: string;
+  /** The ballot that has placed it. */
+  readonly placedAt: Version;
+  /** As in the transaction. */
+  readonly sinceMs: number;
+  /** Undefined if the key is only checked or read. */
+  readonly write: Write | undefined;
+}
+
+/** Attempts that have ended: the version of each, or undefined if its intents are to be dropped. */
+export type Fates = ReadonlyMap<string, Version | undefined>;
+
+const NO_BYTES = new Uint8Array(0);
+
+/** The writer id in the version of a transaction names the attempt that has committed it. */
+export function attemptOf(version: Version): string {
+  return Buffer.from(encodeVersion(version)).toString('hex', 8);
+}
+
+/** The version at which the intents of this attempt take effect; undefined if they do not. */
+export function fateOf(attempt: string, decision: Decision): Version | undefined {
+  return decision.kind === 'applied' && attemptOf(decision.version) === attempt
+    ? decision.version
+    : undefined;
+}
+
+export function encodeIntent({
+  decisionKey,
+  attempt,
+  placedAt,
+  sinceMs,
+  write,
+}: Intent): Uint8Array {
+  const writer = Buffer.from(attempt, 'hex');
+  return joinList([
+    decisionKey,
+    writer,
+    encodeVersion(placedAt),
+    encodeTime(sinceMs),
+    encodeWrite(write),
+  ]);
+}
+
+/** The intent of a whole, undamaged record, if it has one. */
+export function intentIn(record: Uint8Array | undefined): Intent | undefined {
+  if (record === undefined || !hasIntent(record)) return undefined;
+  const [decisionKey, writer, placedAt, since, write] = splitList(
+    decodeRecord(record)?.intent ?? NO_BYTES,
+    5,
+  );
+  invariant(write !== undefined, 'the intent of a record cannot be decoded');
+  return {
+    decisionKey: decisionKey as Uint8Array,
+    attempt: Buffer.from(writer as Uint8Array).toString('hex'),
+    placedAt: readVersion(placedAt as Uint8Array, 0),
+    sinceMs: readWallMs(since as Uint8Array, 0),
+    write: decodeWrite(write),
+  };
+}
+
+/** The record as clients get it. A head stays as it is: it ends before the intent. */
+export function withoutIntent(key: Uint8Array, record: Uint8Array): Uint8Array {
+  const fields = hasIntent(record) ? decodeRecord(record) : undefined;
+  return fields === undefined ? record : encodeRecord(key, { ...fields, intent: undefined });
+}
+
+/** The fields of the record once its intent has taken effect at `fate`, or has been dropped. */
+export function resolved(record: Uint8Array, fate: Version | undefined): RecordFields {
+  const fields = { ...(decodeRecord(record) as RecordFields), intent: undefined };
+  const { write, decisionKey } = intentIn(record) as Intent;
+  // A plain write that covers the intent may be newer than the transaction.
+  if (!fate || !write || compareVersions(fate, changedOf(record)) < 0) return fields;
+  const { value, ttlMs, expiresAtMs } = write;
+  return {
+    ...fields,
+    changed: fate,
+    tombstone: value === undefined,
+    value: value ?? NO_BYTES,
+    expiresAtMs: ttlMs === undefined ? expiresAtMs : idIn(decisionKey).wallMs + ttlMs,
+  };
+}
+
+/**
+ * Returns `newest`, the newest of the records that replicas hold of a key, without losing an intent.
+ *
+ * A plain write may have reached a replica that missed the intent. It *covers* the intent: it is
+ * newer, but only the decision can tell which of them counts. So the result is the plain write with
+ * the last intent attached. Whoever placed that one had resolved all earlier ones.
+ */
+export function withCoveredIntent(
+  key: Uint8Array,
+  newest: Uint8Array | undefined,
+  records: readonly (Uint8Array | undefined)[],
+): Uint8Array | undefined {
+  if (newest === undefined || !isPlainRecord(newest)) return newest;
+  let last: Intent | undefined;
+  for (const record of records) {
+    const intent = intentIn(record);
+    if (intent && (!last || compareVersions(intent.placedAt, last.placedAt) > 0)) last = intent;
+  }
+  if (last === undefined) return newest;
+  return encodeRecord(key, {
+    ...(decodeRecord(newest) as RecordFields),
+    intent: encodeIntent(last),
+  });
+}

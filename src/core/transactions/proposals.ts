@@ -1,0 +1,114 @@
+import { floorAheadOf, remember } from '../paxos/answered-requests.js';
+import { ANSWERED } from '../paxos/dedup-table.js';
+import {
+  decide,
+  dedupTableOf,
+  meets,
+  presentOf,
+  type Decision,
+  type Expectation,
+  type LinearRequest,
+  type Prepared,
+  type Proposal,
+} from '../paxos/linear-decision.js';
+import { isExpired } from '../records/expiry.js';
+import { decodeRecord, encodeRecord, isPlainRecord, type RecordFields } from '../records/record.js';
+import { compareVersions, type Version } from '../records/version.js';
+import { idIn, proposeDecision, type Decide } from './decision.js';
+import { encodeIntent, intentIn, resolved, type Fates, type Intent } from './intent.js';
+
+/** What a round does for a transaction. Its request is a read, answered with the chosen record. */
+export type Step =
+  /** Adds the intent, if the key holds what is expected. */
+  | {
+      readonly kind: 'place';
+      readonly intent: Omit<Intent, 'placedAt'>;
+      readonly expect: Expectation | undefined;
+    }
+  /** Resolves an intent whose fate is known, and leaves any other. */
+  | { readonly kind: 'resolve' }
+  /** Resolves any intent, even if it must abort a transaction for that. */
+  | { readonly kind: 'settle' }
+  | Decide;
+
+/** The round can propose nothing until it knows the fate of this intent. */
+export interface Blocked {
+  readonly kind: 'blocked';
+  readonly intent: Intent;
+}
+
+const NO_BYTES = new Uint8Array(0);
+
+/**
+ * {@link decide} for keys that transactions may use. A round that finds an intent either knows its
+ * fate, or changes nothing and carries it along. So what a transaction has checked stays true until
+ * its decision is chosen.
+ */
+export function decideWithIntents(
+  request: LinearRequest,
+  prepared: Prepared,
+  step: Step | undefined,
+  fates: Fates | undefined,
+): Decision | Blocked {
+  const { key, change } = request;
+  const { record, ballot, nowMs } = prepared;
+  if (step?.kind === 'decide') return proposalOf(proposeDecision(key, step, prepared), ballot);
+  const intent = intentIn(record);
+  if (intent === undefined && step?.kind !== 'place') return decide(request, prepared);
+
+  let held = record && decodeRecord(record);
+  if (record !== undefined && intent !== undefined) {
+    const fate = fates?.get(intent.attempt);
+    // Whatever builds on a transaction must get a higher version.
+    const isKnown = fate ? compareVersions(ballot, fate) > 0 : fates?.has(intent.attempt) === true;
+    const onlyReads = step ? step.kind === 'resolve' : change.kind === 'read';
+    if (isKnown) held = withAnswer(resolved(record, fate), intent, fate, prepared);
+    // Choosing a plain write or an expiry would change what the transaction has checked.
+    else if (!onlyReads || isPlainRecord(record) || isExpired(record, nowMs))
+      return { kind: 'blocked', intent };
+  }
+  if (change.kind !== 'read') return decide(request, prepared, held);
+
+  const present = presentOf(held, nowMs);
+  const changed = held?.changed ?? held?.version ?? prepared.horizon;
+  const isPlaced = step?.kind === 'place' && (!step.expect || meets(present, changed, step.expect));
+  const proposed = encodeRecord(key, {
+    version: ballot,
+    changed,
+    tombstone: present === undefined,
+    expiresAtMs: present?.expiresAtMs,
+    value: present?.value ?? NO_BYTES,
+    dedupTable: dedupTableOf(held, prepared.horizon),
+    intent: isPlaced ? encodeIntent({ ...step.intent, placedAt: ballot }) : held?.intent,
+    // So the round that resolves it needs no prepare. No horizon drops a record with an intent.
+    leased: isPlaced && ballot.wallMs <= nowMs,
+  });
+  return proposalOf(proposed, changed);
+}
+
+/**
+ * After wrong clocks, versions cannot tell a late plain write that a transaction has replaced it.
+ * It looks into the deduplication table then, so only then is the transaction listed there.
+ */
+function withAnswer(
+  held: RecordFields,
+  { decisionKey }: Intent,
+  fate: Version | undefined,
+  { horizon, nowMs, reachMs }: Prepared,
+): RecordFields {
+  if (fate === undefined || held.changed !== fate) return held;
+  const table = dedupTableOf(held, horizon);
+  if (fate.wallMs <= reachMs && !floorAheadOf(table, nowMs, reachMs - nowMs)) return held;
+  const answered = { id: idIn(decisionKey), result: ANSWERED.applied, version: fate };
+  return { ...held, dedupTable: remember(table, horizon, answered, nowMs, reachMs - nowMs) };
+}
+
+function proposalOf(record: Uint8Array, version: Version): Proposal {
+  return {
+    kind: 'propose',
+    record,
+    result: { code: 0, version },
+    isChange: false,
+    floorAhead: undefined,
+  };
+}

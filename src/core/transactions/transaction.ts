@@ -1,0 +1,133 @@
+import { invalidArgument, type KvError } from '../errors.js';
+import { checkKey, checkValue, MAX_TTL_MS, type Limits } from '../limits.js';
+import { decodeExpectation } from '../paxos/expectation.js';
+import type { NextValue } from '../paxos/linear-decision.js';
+import { hash32 } from '../records/hash.js';
+import { decodeRecord, encodeRecord, isIntact } from '../records/record.js';
+import { readWallMs, type Version } from '../records/version.js';
+import { isReserved } from '../reserved-keys.js';
+import { encodeTime, joinList, splitList, TIME_BYTES } from './byte-lists.js';
+
+export const MAX_TRANSACTION_KEYS = 32;
+/** For all new values together, and again for all expected ones. So a commit fits a frame. */
+export const MAX_TRANSACTION_BYTES = 1_048_576;
+
+/** A put or delete. `ttlMs` counts from the id of the transaction. */
+export interface Write extends NextValue {
+  readonly ttlMs?: number | undefined;
+}
+
+/** What a transaction does with one key. With neither `expect` nor `write`, it reads the key. */
+export interface Part {
+  readonly key: Uint8Array;
+  /** As in core/paxos/expectation.ts. Empty: the key is not checked. */
+  readonly expect: Uint8Array;
+  readonly write: Write | undefined;
+}
+
+export interface Transaction {
+  /** When its client first tried it, under any id. Of two rivals, the older one wins. */
+  readonly sinceMs: number;
+  readonly parts: readonly Part[];
+}
+
+const NO_BYTES = new Uint8Array(0);
+const [DELETE, PUT, PUT_FOR, PUT_UNTIL] = [0, 1, 2, 3];
+
+/** One byte for the kind, six for the time, and the value. No write has no bytes. */
+export function encodeWrite(write: Write | undefined): Uint8Array {
+  if (write === undefined) return NO_BYTES;
+  const { value, ttlMs, expiresAtMs } = write;
+  const put = ttlMs !== undefined ? PUT_FOR : expiresAtMs !== undefined ? PUT_UNTIL : PUT;
+  const kind = Uint8Array.of(value === undefined ? DELETE : put);
+  return Buffer.concat([kind, encodeTime(ttlMs ?? expiresAtMs ?? 0), value ?? NO_BYTES]);
+}
+
+/** Undefined if the bytes are no write. */
+export function decodeWrite(bytes: Uint8Array): Write | undefined {
+  if (bytes.length <= TIME_BYTES) return undefined;
+  const [kind, ms, value] = [bytes[0], readWallMs(bytes, 1), bytes.subarray(1 + TIME_BYTES)];
+  if (kind === PUT_FOR) return { value, ttlMs: ms };
+  if (kind === PUT_UNTIL) return { value, expiresAtMs: ms };
+  if (kind === PUT) return { value };
+  return kind === DELETE ? {} : undefined;
+}
+
+/**
+ * A transaction travels as a record of its first key, whose version is its id. The value is a list:
+ * `sinceMs`, and then key, expectation and write of each part.
+ */
+export function encodeTransaction(id: Version, { sinceMs, parts }: Transaction): Uint8Array {
+  const items = parts.flatMap(({ key, expect, write }) => [key, expect, encodeWrite(write)]);
+  const value = joinList([encodeTime(sinceMs), ...items]);
+  return encodeRecord(parts[0]?.key ?? NO_BYTES, { version: id, tombstone: false, value });
+}
+
+/** Undefined unless the record is an undamaged transaction with this first key. */
+export function decodeTransaction(first: Uint8Array, record: Uint8Array): Transaction | undefined {
+  const value = isIntact(hash32(first), record) ? decodeRecord(record)?.value : undefined;
+  const [since, ...items] = splitList(value ?? NO_BYTES, 1 + 3 * MAX_TRANSACTION_KEYS);
+  if (since?.length !== TIME_BYTES || Buffer.compare(first, items[0] ?? NO_BYTES) !== 0)
+    return undefined;
+  const parts: Part[] = [];
+  while (items.length > 0) {
+    const [key, expect, written] = items.splice(0, 3);
+    if (key === undefined || expect === undefined || written === undefined) return undefined;
+    const write = decodeWrite(written);
+    if (written.length > 0 && write === undefined) return undefined;
+    if (expect.length > 0 && decodeExpectation(expect) === undefined) return undefined;
+    parts.push({ key, expect, write });
+  }
+  return { sinceMs: readWallMs(since, 0), parts };
+}
+
+/** Returns undefined if a transaction or snapshot may have so many keys. */
+export function checkKeyCount(count: number): KvError | undefined {
+  if (count >= 1 && count <= MAX_TRANSACTION_KEYS) return undefined;
+  return invalidArgument('keys', `${count} keys in one step, must be 1 to ${MAX_TRANSACTION_KEYS}`);
+}
+
+/** What is wrong with a transaction that is stamped at `wallMs`; undefined if nothing. */
+export function checkParts(
+  parts: readonly Part[],
+  wallMs: number,
+  limits: Limits,
+): KvError | undefined {
+  const badCount = checkKeyCount(parts.length);
+  if (badCount !== undefined) return badCount;
+  let [written, expected] = [0, 0];
+  for (const [at, { key, expect, write }] of parts.entries()) {
+    const { value = NO_BYTES, ttlMs = 1, expiresAtMs = 0 } = write ?? {};
+    const bad = checkKey(key, limits) ?? checkValue(value.length, limits);
+    if (bad !== undefined) return bad;
+    if (isReserved(key)) return invalidArgument('key', 'belongs to the store itself');
+    if (parts.findIndex((other) => Buffer.compare(other.key, key) === 0) < at) {
+      return invalidArgument(
+        'keys',
+        `key ${at + 1} of the transaction is the same as an earlier one`,
+      );
+    }
+    if (ttlMs < 1 || Math.max(ttlMs, expiresAtMs - wallMs) > MAX_TTL_MS) {
+      return invalidArgument('ttlMs', `must be from 1 to ${MAX_TTL_MS}`);
+    }
+    written += value.length;
+    expected += Math.max(expect.length - 1, 0);
+  }
+  const bytes = Math.max(written, expected);
+  if (bytes <= MAX_TRANSACTION_BYTES) return undefined;
+  return invalidArgument('values', `${bytes} bytes in all, the limit is ${MAX_TRANSACTION_BYTES}`);
+}
+
+/** For each part: the record that failed its check, or that it has read. Otherwise undefined. */
+export type Found = readonly (Uint8Array | undefined)[];
+
+/** What a transaction has found is answered as one record of its first key. */
+export function encodeFound(first: Uint8Array, id: Version, found: Found): Uint8Array {
+  const value = joinList(found.map((record) => record ?? NO_BYTES));
+  return encodeRecord(first, { version: id, tombstone: false, value });
+}
+
+export function decodeFound(answered: Uint8Array = NO_BYTES): Found {
+  const records = splitList(decodeRecord(answered)?.value ?? NO_BYTES, MAX_TRANSACTION_KEYS);
+  return records.map((record) => (record.length === 0 ? undefined : record));
+}

@@ -1,0 +1,88 @@
+import {
+  hasPartition,
+  partitionSetOf,
+  type PartitionSet,
+} from '../../core/cluster/partition-set.js';
+import { partitionOf } from '../../core/cluster/placement.js';
+import { hash32 } from '../../core/records/hash.js';
+import { KeyRecord } from '../../core/records/key-record.js';
+import { compareRecords, isIntact, isPlainRecord } from '../../core/records/record.js';
+import { keyAfter } from '../../core/scans/key-range.js';
+import { withCoveredIntent } from '../../core/transactions/intent.js';
+import { KvError } from '../../core/errors.js';
+import { isReplicaFailure, type Peer } from '../../io/peer.js';
+import type { RebuildPorts } from './rebuild-ports.js';
+
+const TIMEOUT_MS = 10_000;
+
+/**
+ * A rebuild keeps the newest record of each key. If that is a plain write, it may cover an intent
+ * that another source has, and that this replica had accepted too. A majority could then miss the
+ * intent of a committed transaction. So the replica keeps both, in one record, for a round to settle.
+ */
+export class CoveredIntents {
+  readonly #keys = new Map<string, Uint8Array>();
+  readonly #sources: { readonly source: Peer; readonly partitions: PartitionSet }[] = [];
+
+  constructor(private readonly ports: RebuildPorts) {}
+
+  /** A source has had an intent on this key. */
+  note(key: Uint8Array): void {
+    this.#keys.set(Buffer.from(key).toString('latin1'), Uint8Array.from(key));
+  }
+
+  /** The source has been copied. The next one may cover the intents that it has brought. */
+  copied(source: Peer, partitions: PartitionSet): void {
+    this.#sources.push({ source, partitions });
+    for (const { key } of this.ports.promises.open.intents) this.note(key);
+  }
+
+  /** The records to store after the last source. Rejects with a KvError. */
+  async records(wanted: PartitionSet): Promise<KeyRecord[]> {
+    const records = await Promise.all(
+      [...this.#keys.values()].map((key) => this.#join(key, wanted)),
+    );
+    return records.filter((record) => record !== undefined);
+  }
+
+  async #join(key: Uint8Array, wanted: PartitionSet): Promise<KeyRecord | undefined> {
+    const partition = partitionOf(hash32(key));
+    const own = hasPartition(wanted, partition)
+      ? await this.#read(this.ports.self, key)
+      : undefined;
+    if (own === undefined || !isPlainRecord(own)) return undefined;
+    const sources = this.#sources.filter(({ partitions }) => hasPartition(partitions, partition));
+    const held = [
+      own,
+      ...(await Promise.all(sources.map(({ source }) => this.#read(source, key)))),
+    ];
+    const newest = held
+      .filter((record) => record !== undefined)
+      .sort(compareRecords)
+      .at(-1);
+    const joined = withCoveredIntent(key, newest, held) as Uint8Array;
+    if (compareRecords(joined, own) >= 0) return new KeyRecord(key, joined);
+    throw new KvError('UNAVAILABLE', 'other replicas must first settle a transaction');
+  }
+
+  /** By a scan, because a replica answers no read of a record that is in doubt. */
+  async #read(peer: Peer, key: Uint8Array): Promise<Uint8Array | undefined> {
+    const { clock, placementVersion } = this.ports;
+    const partitions = partitionSetOf([partitionOf(hash32(key))]);
+    const range = { gte: key, lt: keyAfter(key), reverse: false, limit: 1, maxBytes: 1 };
+    const page = await peer.scan(
+      {
+        ...range,
+        partitions,
+        whole: partitions,
+        asDigest: false,
+        placementVersion: placementVersion(),
+      },
+      clock.monotonicMs() + TIMEOUT_MS,
+    );
+    if (isReplicaFailure(page)) throw new KvError(page.code, `${peer.nodeId}: ${page.message}`);
+    const record = page.entries[0]?.record;
+    if (page.corrupt.length === 0 && (!record || isIntact(hash32(key), record))) return record;
+    throw new KvError('RECORD_CORRUPT', `${peer.nodeId} has a record that cannot be read`);
+  }
+}

@@ -1,0 +1,63 @@
+import { hasIntent, isPlainRecord, isTombstone, VERSION_AT } from '../../core/records/record.js';
+import { VERSION_BYTES } from '../../core/records/version.js';
+import { isDecisionKey } from '../../core/transactions/decision.js';
+import type { Clock } from '../../io/clock.js';
+import type { UnsettledKey } from './promises.js';
+
+export interface OpenRecord extends UnsettledKey {
+  /** Since when the key has had open records, on the monotonic clock. */
+  readonly sinceMs: number;
+}
+
+/**
+ * The keys with *open* records, which a transaction has yet to replace: intents, and decisions that
+ * are not deleted. If its coordinator dies, nobody else may ever come by to do that.
+ *
+ * The list is not stored. The walk that rebuilds the hash trees at a start finds the records again,
+ * so it is complete whenever the trees are ready. It may name a key too many until its next round.
+ */
+export class OpenRecords {
+  readonly #open = new Map<string, OpenRecord>();
+
+  constructor(private readonly clock: Clock) {}
+
+  get size(): number {
+    return this.#open.size;
+  }
+
+  get intents(): OpenRecord[] {
+    return [...this.#open.values()].filter(({ key }) => !isDecisionKey(key));
+  }
+
+  /** This record is on disk, or has been a moment ago. Returns whether it is open. */
+  found(key: Uint8Array, record: Uint8Array): boolean {
+    if (!hasIntent(record) && (isPlainRecord(record) || isTombstone(record) || !isDecisionKey(key)))
+      return false;
+    const name = nameOf(key);
+    const above = Uint8Array.from(record.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES));
+    const sinceMs = this.#open.get(name)?.sinceMs ?? this.clock.monotonicMs();
+    this.#open.set(name, { key: Uint8Array.from(key), above, sinceMs });
+    return true;
+  }
+
+  /** The key has this record on disk now, or none. */
+  stored(key: Uint8Array, record: Uint8Array | undefined): void {
+    if (record !== undefined && this.found(key, record)) return;
+    if (this.#open.size > 0) this.#open.delete(nameOf(key));
+  }
+
+  /** Keys that have been open for `ageMs`. They move to the end, so that none keeps others out. */
+  older(ageMs: number, most: number): OpenRecord[] {
+    const untilMs = this.clock.monotonicMs() - ageMs;
+    const old = [...this.#open].filter(([, { sinceMs }]) => sinceMs <= untilMs).slice(0, most);
+    for (const [name, open] of old) {
+      this.#open.delete(name);
+      this.#open.set(name, open);
+    }
+    return old.map(([, open]) => open);
+  }
+}
+
+function nameOf(key: Uint8Array): string {
+  return Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
+}

@@ -1,0 +1,65 @@
+import { invalidArgument, KvError } from '../../core/errors.js';
+import { ANSWERED } from '../../core/paxos/dedup-table.js';
+import { readVersion, type Version } from '../../core/records/version.js';
+import {
+  checkParts,
+  decodeFound,
+  encodeTransaction,
+  type Part,
+} from '../../core/transactions/transaction.js';
+import type { NodeAnswer } from '../../io/link.js';
+import { versionFromWire, versionToWire } from '../messages/codec.js';
+import { entryToWire } from '../messages/entry-codec.js';
+import { expectationFromWire } from '../messages/linear-replies.js';
+import { EMPTY_BYTES, type v1 } from '../messages/messages.js';
+import type { Limits } from '../../core/limits.js';
+import { sleep, type Timers } from '../../io/timers.js';
+import type { KvBackend } from './kv-backend.js';
+
+/** Lets the rival finish that has aborted a transaction. */
+const PAUSE_MS = 5;
+
+/** Kv.Commit. `execute` makes one attempt, and rejects once the deadline has passed. */
+export async function answerCommit(
+  { items, requestId }: v1.CommitRequest,
+  { backend, limits, timers }: { backend: KvBackend; limits: Limits; timers: Timers },
+  execute: (first: Uint8Array, record: Uint8Array) => Promise<NodeAnswer>,
+): Promise<v1.CommitResponse.$Properties> {
+  const parts = items.map(partFromWire);
+  let id = requestId ? versionFromWire(requestId, 'request_id') : await backend.stamp();
+  const sinceMs = id.wallMs;
+  const bad = checkParts(parts, sinceMs, limits);
+  if (bad !== undefined) throw bad;
+  for (;;) {
+    const answer = await execute((parts[0] as Part).key, encodeTransaction(id, { sinceMs, parts }));
+    if (requestId || answer.result !== ANSWERED.never) return commitToReply(id, parts, answer);
+    await sleep(timers, PAUSE_MS);
+    id = await backend.stamp();
+  }
+}
+
+/** Throws INVALID_ARGUMENT. */
+function partFromWire(item: v1.CommitItem.$Properties): Part {
+  const { key, put, ttlMs, expect } = item;
+  if (ttlMs && !put) throw invalidArgument('ttl_ms', 'is only for puts');
+  const write = put ? { value: put, ttlMs: ttlMs || undefined } : item.delete ? {} : undefined;
+  if (!write && !expect) throw invalidArgument('items', 'each needs expect, put or delete');
+  return { key: key ?? EMPTY_BYTES, expect: expectationFromWire(expect), write };
+}
+
+function commitToReply(
+  id: Version,
+  parts: readonly Part[],
+  answer: NodeAnswer,
+): v1.CommitResponse.$Properties {
+  const requestId = versionToWire(id);
+  if (answer.result === ANSWERED.never) {
+    const advice = 'Send it again with another request_id, or with none.';
+    throw new KvError('REFUSED', 'the transaction was aborted, and never takes effect', { advice });
+  }
+  if (answer.version)
+    return { requestId, committed: true, version: versionToWire(readVersion(answer.version, 0)) };
+  const found = decodeFound(answer.record);
+  const at = found.findIndex((record) => record !== undefined);
+  return { requestId, key: (parts[at] as Part).key, found: entryToWire(found[at]) };
+}

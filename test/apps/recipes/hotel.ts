@@ -1,0 +1,40 @@
+import { json, SagaAbort, type Kv } from 'quorate';
+
+/** Another company's service. It does what it is asked once for each id. */
+export interface Partner {
+  book(id: string, guest: string): Promise<void>;
+  cancel(id: string): Promise<void>;
+}
+
+export function hotel(kv: Kv<string>, bank: Partner, airline: Partner) {
+  return kv.withCodec(json<number>()).saga<{ guest: string; nights: string[] }>('trip', [
+    {
+      name: 'room',
+      run({ input, tx }) {
+        for (const night of input.nights) {
+          tx.update(`free/${night}`, (free = 0) => {
+            if (free === 0) throw new SagaAbort(`no room is free on ${night}`);
+            return free - 1;
+          });
+        }
+      },
+      undo({ input, tx }) {
+        for (const night of input.nights) tx.update(`free/${night}`, (free = 0) => free + 1);
+      },
+    },
+    {
+      name: 'pay',
+      run: ({ id, input }) => bank.book(id, input.guest),
+      undo: ({ id }) => bank.cancel(id),
+    },
+    {
+      name: 'flight',
+      run: ({ id, input }) => airline.book(id, input.guest),
+      undo: ({ id }) => airline.cancel(id),
+    },
+    {
+      name: 'confirm',
+      run: ({ input, tx }) => tx.update(`trips/${input.guest}`, (trips = 0) => trips + 1),
+    },
+  ]);
+}
