@@ -113,6 +113,24 @@ test('scans pass over joining replicas that are not filled yet', () =>
     expect(keys).toEqual(['key']);
   }));
 
+test.each([
+  ['one call of which is lost', (call: number) => (call === 0 ? 60_000 : 0), 3_000],
+  ['that is slow', () => 1_500, 30_000],
+])('a joining replica is filled in time from a source %s', (_, delayMsOf, withinMs) =>
+  onChangeStage({ zones: ['a'] }, async (stage) => {
+    const { replica } = stage.node('n1');
+    const ask = replica.ask.bind(replica);
+    let calls = 0;
+    replica.ask = async (kind, ...rest) => {
+      if (kind === 'promises' && stage.list.before) await stage.sleep(delayMsOf(calls++));
+      return ask(kind, ...rest);
+    };
+    await stage.begin(adding('n2'));
+    expect(await stage.over()).toBeLessThan(withinMs);
+    expect(calls).toBe(2);
+  }),
+);
+
 test('a command about a node that is leaving does not pass for the change under way', () =>
   onChangeStage({}, async (stage) => {
     stage.machine('n3').crash(true);

@@ -60,6 +60,8 @@ await withScratchCluster(3, async (at, interrupted) => {
       repeat('register', done.signal, () => useRegister(kv, Math.random() < writes)),
     ),
   ];
+  // Requests that fail because the cluster is being deleted say nothing.
+  interrupted.addEventListener('abort', () => done.abort());
   try {
     while (changes < Number(values.changes) && !interrupted.aborted) {
       members = await changeBesideFault(at, members, draw(members, machines));
@@ -69,7 +71,7 @@ await withScratchCluster(3, async (at, interrupted) => {
     await Promise.all(load);
     await kv.close();
   }
-});
+}).catch((error: unknown) => problems.push(`the run ended early: ${String(error)}`));
 const unexplained = missed.filter((request) => {
   const partition = partitionOf(hash32(Buffer.from(request.key)));
   const of = (members: readonly Member[]) =>

@@ -10,16 +10,21 @@ import { untilAborted } from '../loop.js';
 import { Pace } from '../pace.js';
 import type { ListExchange } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
+import { Patience } from './patience.js';
 
 /** While either side serves requests, copying ahead rests so many times as long as it works. */
 const REST_SHARE = 6;
 
 /** Brings partitions to this node, and deletes those that it has given up. */
 export class Arrival {
+  readonly #patience: Patience;
+
   constructor(
     private readonly ports: MemberPorts,
     private readonly exchange: ListExchange,
-  ) {}
+  ) {
+    this.#patience = new Patience(ports.clock);
+  }
 
   /** Whether enough sources of a partition have been read. */
   isFilled(reading: Reading): boolean {
@@ -64,7 +69,8 @@ export class Arrival {
         (partition) => has(id, partition) && !done.includes(partition),
       );
       if (source === undefined || wanted.length === 0) continue;
-      const failure = await untilAborted(rebuild.from(source, partitionSetOf(wanted)), signal);
+      const from = isLacking ? source : this.#patience.with(source, layout.list.version);
+      const failure = await untilAborted(rebuild.from(from, partitionSetOf(wanted)), signal);
       if (failure === undefined) read.push(id);
       else problem = failure;
     }

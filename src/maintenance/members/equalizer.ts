@@ -13,6 +13,7 @@ import type { KeyDifference } from '../anti-entropy/key-difference.js';
 import { untilAborted } from '../loop.js';
 import type { ListExchange } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
+import { Patience } from './patience.js';
 
 const COMPARE_MS = 10 * 60_000;
 const KEY_MS = 2_000;
@@ -27,11 +28,14 @@ export class Equalizer {
   #signal: AbortSignal | undefined;
   /** The partitions that have been read, by source. */
   readonly #read = new Map<string, Set<number>>();
+  readonly #patience: Patience;
 
   constructor(
     private readonly ports: MemberPorts,
     private readonly lists: ListExchange,
-  ) {}
+  ) {
+    this.#patience = new Patience(ports.clock);
+  }
 
   /** Continues where the last call with this signal ended. Returns what is in the way. */
   async run(layout: Layout, signal: AbortSignal): Promise<string> {
@@ -82,7 +86,8 @@ export class Equalizer {
     const { replica: self, clock, timers } = this.ports;
     const noted: KeyDifference[] = [];
     const ports = { self, clock, timers, placementVersion: () => layout.placement.version };
-    const result = await exchange(ports, source, partitionSetOf(partitions), {
+    const from = this.#patience.with(source, layout.list.version);
+    const result = await exchange(ports, from, partitionSetOf(partitions), {
       deadlineMs: clock.monotonicMs() + COMPARE_MS,
       copies: 'pull',
       settleMs: 0,
