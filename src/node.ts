@@ -54,7 +54,7 @@ export interface Node {
   welcome(): Welcome;
   /**
    * Answers what is under way, for up to `graceMs`, and closes the data folder. Whoever opened the
-   * ways to the peers closes them.
+   * connections to the peers closes them.
    */
   stop(graceMs: number): Promise<void>;
 }
@@ -69,6 +69,7 @@ export interface Node {
  */
 export async function createNode(identity: NodeIdentity, ports: NodePorts): Promise<Node> {
   const { clock, timers, random, log } = ports;
+  const system = { clock, timers, random, log };
   const { node: nodeId, cluster: clusterName, members, replication, maxDriftMs } = identity;
   const { tempo = DEFAULT_TEMPO, seeds = [], trustFolder = false, knows = KNOWS } = identity;
   const clusterId = identity.clusterId ?? clusterIdOf(clusterName, members, replication);
@@ -84,10 +85,7 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
     opener: ports.opener,
     meter: ports.observer?.disk,
     identity: { clusterId, clusterName, nodeId },
-    clock,
-    timers,
-    random,
-    log,
+    ...system,
     maxDriftMs,
     firstList: firstList(identity, identity.clusterId === undefined ? 1 : 0),
     quarantined,
@@ -102,13 +100,11 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
   const { revocations } = ports;
   const access = revocations && (await openAccessWatch(replica, revocations, ports, readOwn));
 
-  // The ways to the others.
+  // Connections to the other members.
   const ways: MemberWays = new MemberWays(identity, ports, (...nodes) => newGossip(...nodes), {
     nodeId,
     replica,
-    clock,
-    timers,
-    log,
+    ...system,
     peerTo: ports.peerTo,
 
     // It is pinged at once. So a node that starts with a wrong clock learns it before it stamps a
@@ -169,10 +165,7 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
       members: nodes,
       peers,
       intervalMs: tempo.gossipMs,
-      clock,
-      timers,
-      random,
-      log,
+      ...system,
       onRound: () => watch.judge(),
       onPong(id, pong, sentAtMs) {
         watch.heard(id, pong, sentAtMs);
@@ -200,17 +193,12 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
       const own = { self, horizons, sweeper, promises };
       return new Rebuild({ ...own, clock, timers, placementVersion }, signal);
     },
-    clock,
-    timers,
-    log,
+    ...system,
   });
   const agreement = new IdentityAgreement({
     replica,
     others: ways.others,
-    clock,
-    timers,
-    random,
-    log,
+    ...system,
   });
   const finalizer = new Finalizer({
     replica,
@@ -218,9 +206,7 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
       return ways.others;
     },
     placement,
-    clock,
-    timers,
-    log,
+    ...system,
   });
 
   // What goes on in the background.
@@ -238,10 +224,7 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
     settle: (key, above, deadlineMs) => coordinator.settle(key, above, deadlineMs),
     quarantined,
     tempo,
-    clock,
-    timers,
-    random,
-    log,
+    ...system,
   });
 
   const growth: Growth = new Growth({
@@ -253,17 +236,14 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
     quarantined,
     busy: maintenance.busy,
     needsSeeds: identity.needsSeeds ?? false,
-    clock,
-    timers,
-    random,
-    log,
+    ...system,
   });
   replica.list.onChange = () => {
     if (ways.follow()) bootstrap.changed();
     growth.changed();
   };
 
-  // What others ask of this node, and are told of it.
+  // Answers to other nodes, and announcements when the state of this node changes.
   const isOther = (id: string): boolean => introduced.has(id);
   replica.answer('owe', answerOwe(replica.hints, limits, isOther));
   replica.answer('members', async () => ({ kind: 'reply', members: ways.gossip.rumours }));
