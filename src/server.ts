@@ -13,10 +13,10 @@ import {
   type NodeRepairs,
 } from './wire/server/cluster-service.js';
 import { startGrpcServer, type GrpcServer, type Services } from './wire/server/grpc-server.js';
-import { createKvChannelHost } from './wire/server/kv-channel.js';
+import { KvChannelHost } from './wire/server/kv-channel.js';
 import { createKvService } from './wire/server/kv-service.js';
 import { NO_FAULTS, type InjectedFaults } from './wire/links/link-faults.js';
-import { createPeerChannelHost } from './wire/server/peer-channel.js';
+import { PeerChannelHost } from './wire/server/peer-channel.js';
 import type { NodeStatusReport } from './wire/messages/reports.js';
 import type { NodeSecurity } from './wire/tls/node-security.js';
 import { ObservedBackend } from './observe/observed-backend.js';
@@ -69,7 +69,7 @@ export async function startServer(options: ServerOptions): Promise<GrpcServer> {
     const backend = observer === undefined ? guarded : new ObservedBackend(guarded, observer);
     return {
       kv: createKvService({ nodeId, backend, limits, faults, clock, timers }),
-      kvChannel: createKvChannelHost({
+      kvChannel: new KvChannelHost({
         backend,
         welcome,
         release,
@@ -77,7 +77,7 @@ export async function startServer(options: ServerOptions): Promise<GrpcServer> {
         clock,
         timers,
       }),
-      peerChannel: createPeerChannelHost({
+      peerChannel: new PeerChannelHost({
         guard,
         replica: observer?.served(replica) ?? replica,
         sender: replica,

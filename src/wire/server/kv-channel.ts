@@ -37,11 +37,7 @@ export interface KvChannelOptions {
 }
 
 /** Serves the SDK's channels. Every call becomes an operation of the coordinator. */
-export function createKvChannelHost(options: KvChannelOptions): ChannelHost {
-  return new KvChannelHost(options);
-}
-
-class KvChannelHost implements ChannelHost {
+export class KvChannelHost implements ChannelHost {
   readonly nodeId: string;
 
   constructor(readonly options: KvChannelOptions) {

@@ -70,11 +70,7 @@ export interface PeerChannelOptions {
 }
 
 /** Serves the calls of other nodes to this node's replica. */
-export function createPeerChannelHost(options: PeerChannelOptions): ChannelHost {
-  return new PeerChannelHost(options);
-}
-
-class PeerChannelHost implements ChannelHost {
+export class PeerChannelHost implements ChannelHost {
   readonly nodeId: string;
   readonly sender: FrameSender;
   readonly #replica: Peer;
