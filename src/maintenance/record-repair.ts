@@ -236,7 +236,15 @@ async function hear(
   const promised = await promiseOf(peer, key, keyHash, deadlineMs, placement().version);
   if (promised === 'failed') return undefined;
   const answer = await new Promise<ReadAnswer>((resolve) => {
-    peer.read(new RepairRead(key, keyHash, deadlineMs, placement().version, resolve), 0, 'record');
+    const call: ReadCall = {
+      key,
+      keyHash,
+      deadlineMs,
+      placementVersion: placement().version,
+      traceparent: new Uint8Array(0),
+      onRead: (_slot, read) => resolve(read),
+    };
+    peer.read(call, 0, 'record');
   });
   return isWhole(answer, keyHash) ? { nodeId: peer.nodeId, answer, promised } : undefined;
 }
@@ -299,24 +307,4 @@ export function choose(answers: readonly ReadAnswer[]): Uint8Array | undefined {
     if (!isGone && (newest === undefined || compareRecords(record, newest) > 0)) newest = record;
   }
   return newest;
-}
-
-class RepairRead implements ReadCall {
-  readonly traceparent = new Uint8Array(0);
-
-  readonly #resolve: (answer: ReadAnswer) => void;
-
-  constructor(
-    readonly key: Uint8Array,
-    readonly keyHash: number,
-    readonly deadlineMs: number,
-    readonly placementVersion: number,
-    resolve: (answer: ReadAnswer) => void,
-  ) {
-    this.#resolve = resolve;
-  }
-
-  onRead(_slot: number, answer: ReadAnswer): void {
-    this.#resolve(answer);
-  }
 }
