@@ -31,6 +31,7 @@ interface Events {
   requests: 'slow' | 'failed' | 'shed';
   spans: 'dropped' | 'exported';
   task: 'failed';
+  snapshot: 'not-released';
   trees: 'differ';
 }
 

@@ -92,6 +92,7 @@ async function measure(what: string, ...command: string[]): Promise<void> {
     'json',
   ]);
   let [ownMb, moreMb, heldMs] = [0, 0, 0];
+  run.child.stderr.pipe(process.stderr);
   run.child.stderr.once('data', () => (heldMs = Math.round(performance.now() - beganMs)));
   while (run.child.exitCode === null && run.child.signalCode === null) {
     const now = await Promise.all(cluster.pids.map(megabytesOf));

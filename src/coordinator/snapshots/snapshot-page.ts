@@ -23,7 +23,7 @@ import type { ScanPlans } from '../scan-plan.js';
 const PAGE_BYTES = 1024 * 1024;
 const TOO_OLD = refused('STALE', 'runs a release without snapshots');
 /** No repair reaches a snapshot. A later snapshot has the repaired record. */
-const DAMAGED = refused('STALE', 'has a damaged record in the snapshot');
+const DAMAGED = refused('STALE', 'has a damaged record in the snapshot, or has missed a change');
 
 export interface PageCall {
   readonly clusterId: string;

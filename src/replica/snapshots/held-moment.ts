@@ -12,6 +12,7 @@ import { HorizonTable } from '../tombstones/horizon-table.js';
 import { intentIn, resolved, type Intent } from '../../core/transactions/intent.js';
 import { higherVersion, type Version } from '../../core/records/version.js';
 import { nextVersion } from '../../core/clocks/hlc.js';
+import { KnownChanges } from './known-changes.js';
 
 const MAX_LATE_BYTES = 64 * 1024 * 1024;
 /** What a late record takes in memory besides its bytes. */
@@ -25,6 +26,7 @@ const NO_HORIZONS = new HorizonTable();
 export class HeldMoment {
   #view: StoreView | undefined;
   readonly #arriving = new Map<string, KeyRecord>();
+  readonly #known = new KnownChanges();
   #lateBytes = 0;
   /** Records with intents that may take effect up to the moment. */
   readonly #intents: KeyRecord[] = [];
@@ -58,7 +60,11 @@ export class HeldMoment {
       this.#view = this.takeView();
     }
     for (const { key, keyHash, record } of calls) {
-      if (isAfter(record, momentMs) || this.served[partitionOf(keyHash)] !== true) continue;
+      if (this.served[partitionOf(keyHash)] !== true) continue;
+      if (isAfter(record, momentMs)) {
+        this.#known.note(key, record, momentMs);
+        continue;
+      }
       if (hasIntent(record)) this.#noteIntent(key, record);
       this.#keep(key, record);
     }
@@ -130,7 +136,8 @@ export class HeldMoment {
     const late = all.slice(from, Math.min(to, from + page.looksLeft + 1));
     const cursor = (this.#view as StoreView).cursor(page.rest);
     try {
-      return (await fill(page, cursor, late)) ? page.end() : page.stop();
+      const filled = (await fill(page, cursor, late)) ? page.end() : page.stop();
+      return this.#known.checked(filled, request);
     } finally {
       await cursor.close();
     }

@@ -211,7 +211,10 @@ export class Snapshots {
     held?.cancelExpiry?.();
     held?.ended.abort(reason);
     held?.moment.release().catch((err: unknown) => {
-      this.options.log.warn({ err }, 'a snapshot could not be released');
+      this.options.log.warn(
+        { event: 'snapshot.not-released', err },
+        'a snapshot could not be released',
+      );
     });
     return refused('STALE', `has given up the snapshot: ${reason}`);
   }

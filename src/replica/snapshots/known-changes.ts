@@ -1,0 +1,62 @@
+import { withoutSum } from '../../core/paxos/addition.js';
+import { ANSWERED, IN_TURN, TableReader } from '../../core/paxos/dedup-table.js';
+import { changedOf, decodeRecord, isPlainRecord } from '../../core/records/record.js';
+import { compareVersions, ZERO_VERSION, type Version } from '../../core/records/version.js';
+import { isReserved } from '../../core/reserved-keys.js';
+import { hasPartition } from '../../core/cluster/partition-set.js';
+import { partitionOf } from '../../core/cluster/placement.js';
+import { hash32 } from '../../core/records/hash.js';
+import type { ReplicaPage, ReplicaScan } from '../../io/peer.js';
+
+const MAX_BYTES = 32 * 1024 * 1024;
+const OVERHEAD_BYTES = 200;
+
+const nameOf = (key: Uint8Array): string => Buffer.from(key).toString('latin1');
+
+/**
+ * A LINEARIZABLE write that only a minority has accepted can be completed by the next change of its
+ * key, and is then acknowledged. If that change is after the moment, a majority may lack the write.
+ * But they find it in the deduplication table of the later record, and so know to abstain.
+ */
+export class KnownChanges {
+  /** For each key, its last change up to the moment that a later record has named. */
+  readonly #versions = new Map<string, Version>();
+  #bytes = 0;
+
+  /** Takes a record from after the moment. Throws if there is no room. */
+  note(key: Uint8Array, record: Uint8Array, momentMs: number): void {
+    if (isPlainRecord(record) || isReserved(key)) return;
+    const table = decodeRecord(record)?.dedupTable;
+    if (table === undefined) return;
+    const name = nameOf(key);
+    for (const request = new TableReader(table); request.next();) {
+      const code = request.result & ~IN_TURN;
+      if (code !== ANSWERED.applied && code !== ANSWERED.added) continue;
+      const version = code === ANSWERED.added ? withoutSum(request.version) : request.version;
+      const known = this.#versions.get(name);
+      if (version.wallMs > momentMs || compareVersions(version, known ?? ZERO_VERSION) <= 0)
+        continue;
+      if (known === undefined) this.#bytes += key.length + OVERHEAD_BYTES;
+      this.#versions.set(name, { ...version });
+    }
+    if (this.#bytes > MAX_BYTES) throw new Error('too many keys changed just after the moment');
+  }
+
+  /** The page, abstaining on the keys of which it lacks a known change. */
+  checked(page: ReplicaPage, { gte, lt, partitions }: ReplicaScan): ReplicaPage {
+    if (this.#versions.size === 0) return page;
+    const from = nameOf(gte);
+    const to = page.scannedTo === undefined ? nameOf(lt) : `${nameOf(page.scannedTo)}\0`;
+    const corrupt = [...page.corrupt];
+    let records: Map<string, Uint8Array> | undefined;
+    for (const [name, version] of this.#versions) {
+      if (name < from || (to !== '' && name >= to)) continue;
+      records ??= new Map(page.entries.map(({ key, record }) => [nameOf(key), record]));
+      const found = records.get(name);
+      if (found !== undefined && compareVersions(changedOf(found), version) >= 0) continue;
+      const key = Buffer.from(name, 'latin1');
+      if (hasPartition(partitions, partitionOf(hash32(key)))) corrupt.push(key);
+    }
+    return { ...page, corrupt };
+  }
+}
