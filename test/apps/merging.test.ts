@@ -2,7 +2,7 @@ import fc from 'fast-check';
 import { expect, test, vi } from 'vitest';
 import { Keyspace } from '../../src/client/keyspace.js';
 import { KvError } from '../../src/index.js';
-import { sharedStore, upTo } from './shared-store.js';
+import { HOUR_MS, sharedStore, upTo } from './shared-store.js';
 
 const at = sharedStore();
 
@@ -48,6 +48,41 @@ test.each([true, false])(
     expect(await counter.get()).toBe(111);
   },
 );
+
+test.each(['no', 'cas', 'delete'] as const)(
+  'reads join the keys of past writers, and count each once if %s call fails',
+  async (failing) => {
+    const kv = at.kv.namespace(`${failing}/`);
+    const counter = kv.mergingCounter('c');
+    await counter.add(1_000);
+    await kv.putMany(upTo(20).map((i) => [`counter/c/#${i}`, '1']));
+    expect([await counter.get(), await kv.count('')]).toEqual([1_020, 21]);
+    await at.store.advance(2 * HOUR_MS);
+    if (failing !== 'no') {
+      await using other = await at.connect();
+      const spy = vi.spyOn(Keyspace.prototype, failing);
+      spy.mockRejectedValue(new KvError('TIMED_OUT', 'No answer came.'));
+      const sum = await other.namespace(`${failing}/`).mergingCounter('c').get();
+      spy.mockRestore();
+      expect([sum, await kv.count('')]).toEqual([1_020, failing === 'cas' ? 21 : 22]);
+    }
+    expect(await Promise.all(upTo(3).map(() => counter.get()))).toEqual([1_020, 1_020, 1_020]);
+    await counter.add(100);
+    expect([await counter.get(), await kv.count('')]).toEqual([1_120, 2]);
+  },
+);
+
+test('a read of a counter that a join overtakes misses nothing', async () => {
+  const counter = at.kv.mergingCounter('overtaken');
+  await at.kv.putMany(upTo(20).map((i) => [`counter/overtaken/#${i}`, '1']));
+  await at.store.advance(2 * HOUR_MS);
+  const read = vi.spyOn(Keyspace.prototype, 'getEntry').mockImplementationOnce(async () => {
+    read.mockRestore();
+    await counter.get();
+    return undefined;
+  });
+  expect([await counter.get(), await at.kv.count('counter/overtaken/')]).toEqual([20, 1]);
+});
 
 test('without faults a merging map is a Map, whatever its fields contain', async () => {
   const field = fc.constantFrom('', 'a', 'a/', 'a"/', 'ä', '__proto__');

@@ -1,9 +1,10 @@
-import { invalidArgument, KvError } from '../../core/errors.js';
+import { KvError } from '../../core/errors.js';
 import { compareVersions, ZERO_VERSION, type Version } from '../../core/records/version.js';
 import { counterCodec } from '../atomic/counter.js';
 import type { Kv } from '../kv.js';
 import { checkInteger } from '../requests/request-options.js';
 import type { Session } from '../session.js';
+import { ABANDONED_AFTER_MS, exact, readCounter } from './counter-total.js';
 import { partlyDone, type Ground } from './ground.js';
 import type { MergingCounter } from './merging-types.js';
 
@@ -22,11 +23,7 @@ export function mergingCounterOn(ground: Ground): MergingCounter {
       checkInteger('delta', delta, Number.MIN_SAFE_INTEGER, Number.MAX_SAFE_INTEGER);
       await shareOf(ground, kv).add(delta);
     },
-    async get() {
-      let sum = 0;
-      for await (const { value } of kv.scan()) sum = exact(sum + value);
-      return sum;
-    },
+    get: () => readCounter(ground),
   };
 }
 
@@ -71,11 +68,15 @@ class Share {
     const delta = this.#waiting;
     this.#waiting = 0;
     this.#next = undefined;
-    while (!(await this.#replace(exact(this.#sum + delta)))) {
-      this.#key = this.#session.randomId();
-      this.#sum = 0;
-      this.#highest = ZERO_VERSION;
-    }
+    const idleMs = this.#session.wallMs() - this.#highest.wallMs;
+    if (idleMs > ABANDONED_AFTER_MS) this.#beginAnew();
+    while (!(await this.#replace(exact(this.#sum + delta)))) this.#beginAnew();
+  }
+
+  #beginAnew(): void {
+    this.#key = this.#session.randomId();
+    this.#sum = 0;
+    this.#highest = ZERO_VERSION;
   }
 
   /** False if the clock was set back, so that the earlier sum stays and a new key is needed. */
@@ -96,9 +97,4 @@ class Share {
     this.#highest = version;
     return true;
   }
-}
-
-function exact(sum: number): number {
-  if (Number.isSafeInteger(sum)) return sum;
-  throw invalidArgument('sum', 'is beyond the whole numbers that JavaScript represents exactly');
 }
