@@ -22,7 +22,7 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
   const write = (keyText: string, value?: Stored): void => {
     if (value === undefined) held.delete(keyText);
     else held.set(keyText, { keyText, value, version: ++serial });
-    const change = { type: value ? 'put' : 'delete', keyText, ...held.get(keyText) };
+    const change = { token: '', type: value ? 'put' : 'delete', keyText, ...held.get(keyText) };
     time.timers.after(2 * TRIP_MS, () => void changes.emit('change', change));
   };
   const jobs = {
@@ -70,14 +70,30 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
   return { time, pause, held, counts, add, keys };
 }
 
-test('8 rivals lose fewer than 120 claims in 1,000 jobs', async () => {
-  const { time, held, counts, add, keys } = stage();
-  add(1_000);
+test.each([
+  [1, 120],
+  [16, 800],
+])(
+  '8 rivals with %i jobs at a time lose fewer than %i claims in 1,000 jobs',
+  async (concurrency, most) => {
+    const { time, held, counts, add, keys } = stage();
+    add(1_000);
+    await time.advance(100);
+    for (let i = 0; i < 8; i++) startWorker(keys, () => {}, { concurrency });
+    await time.advance(6_000);
+    expect(held.size).toBe(0);
+    expect(counts.lost).toBeLessThan(most);
+  },
+);
+
+test('a worker that hangs does not hold up its share of the jobs', async () => {
+  const { time, pause, held, add, keys } = stage();
+  startWorker(keys, () => pause(60_000), {});
+  startWorker(keys, () => {}, {});
   await time.advance(100);
-  for (let i = 0; i < 8; i++) startWorker(keys, () => {}, {});
-  await time.advance(6_000);
-  expect(held.size).toBe(0);
-  expect(counts.lost).toBeLessThan(120);
+  add(40);
+  await time.advance(700);
+  expect(held.size).toBe(1);
 });
 
 test('a worker does not claim jobs that a rival has done during its scan', async () => {

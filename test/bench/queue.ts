@@ -23,7 +23,7 @@ interface Contender {
 }
 
 const WORKERS = 8;
-const LONE_JOBS = 50;
+const LONE_JOBS = 30;
 const MAIL = { to: 'ada@example.org', text: 'x'.repeat(200) };
 
 const { values } = parseArgs({
@@ -40,7 +40,8 @@ await quorate();
 if (values.bullmq !== undefined) await bullmq(values.bullmq);
 
 async function measure(name: string, queue: Contender): Promise<void> {
-  for (const concurrency of [1, 16]) {
+  // The first round is not reported: code that is not compiled yet costs several times as much.
+  for (const [round, concurrency] of [16, 1, 16].entries()) {
     const addMs = await timed(() => Promise.all(Array.from({ length: jobs }, () => queue.add())));
     let left = 0;
     let finish: () => void;
@@ -57,12 +58,13 @@ async function measure(name: string, queue: Contender): Promise<void> {
     );
     const workMs = await working;
     const waits: number[] = [];
-    while (waits.length < LONE_JOBS) {
+    while (waits.length < (round === 0 ? 0 : LONE_JOBS)) {
       await sleep(50);
       const [waitMs] = await Promise.all([timed(() => started(1)), queue.add()]);
       waits.push(waitMs);
     }
     await Promise.all(stops.map((stop) => stop()));
+    if (round === 0) continue;
     const median = waits.toSorted((a, b) => a - b)[LONE_JOBS / 2] as number;
     const rates = [addMs, workMs].map((ms) => Math.round((jobs / ms) * 1_000)).join(' | ');
     console.log(`| ${name} | ${concurrency} | ${rates} | ${median.toFixed(1)} ms |`);

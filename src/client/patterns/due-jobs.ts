@@ -1,9 +1,20 @@
 import { KvError } from '../../core/errors.js';
 import { sortable } from './ground.js';
 import type { FoundJob, QueueKeys } from './job.js';
+import { hashOfJob, type Rivals } from './rivals.js';
 
 /** How many jobs a worker keeps in view, and how many keys it scans at a time. */
-const MAX_JOBS = 256;
+const MAX_JOBS = 768;
+const PAGE_JOBS = 256;
+/** A job that is meant for another worker is left to it until it has been due for so long. */
+const PATIENCE_MS = 50;
+/** With so many jobs in view, news can wait. Pages then are fewer, and tell of each job once. */
+const BACKLOG_JOBS = 64;
+const BACKLOG_PAUSE_MS = 100;
+/** After a lost claim the view is known to be behind. News wait again after so many wins. */
+const CALM_WINS = 8;
+/** Nodes without watches may have been upgraded after this time. */
+const WATCH_AGAIN_MS = 60_000;
 /** The least time between two scans from the start of the queue. They look as far ahead. */
 export const SWEEP_MS = 1_000;
 /** A scan from the start passes over the tombstones of finished jobs. It gets a tenth of the time. */
@@ -18,7 +29,8 @@ const MAX_SWEEP_MS = 10_000;
  */
 export class DueJobs<T> {
   readonly #keys: QueueKeys<T>;
-  readonly #found = new Map<string, FoundJob<T>>();
+  readonly #found = new Map<string, FoundJob<T> & { readonly hash: number }>();
+  readonly #rivals: Rivals;
   /** From this key on there may be jobs for which there was no room. */
   #moreFrom: string | undefined;
   /** Jobs of which the watch has told during this scan. The scan may show an older state. */
@@ -28,7 +40,8 @@ export class DueJobs<T> {
   /** Among how many of the oldest jobs the next one is drawn. */
   #spread = 1;
 
-  constructor(keys: QueueKeys<T>) {
+  constructor(keys: QueueKeys<T>, rivals: Rivals) {
+    this.#rivals = rivals;
     this.#keys = keys;
   }
 
@@ -42,29 +55,47 @@ export class DueJobs<T> {
       this.#sweptAtMs = this.#nowMs();
       const everyMs = (session.nowMs() - beganMs) / SWEEP_SHARE;
       this.#sweepEveryMs = Math.min(Math.max(SWEEP_MS, everyMs), MAX_SWEEP_MS);
-    } else if (this.#moreFrom !== undefined && this.#found.size < MAX_JOBS / 2) {
-      await this.#scan(this.#moreFrom, signal);
     }
-    return this.#take();
+    this.#rivals.forgetIdle();
+    const own = this.#take(Infinity);
+    if (typeof own !== 'number') return own;
+    if (this.#moreFrom === undefined || this.#found.size > MAX_JOBS - PAGE_JOBS)
+      return this.#take(PATIENCE_MS);
+    await this.#scan(this.#moreFrom, signal);
+    const more = this.#take(Infinity);
+    return typeof more === 'number' ? 0 : more;
   }
 
   /** Workers that all try the oldest job would mostly lose. So one loss spreads them out. */
   claimed(hasWon: boolean): void {
-    this.#spread = hasWon ? Math.max(this.#spread - 1, 1) : MAX_JOBS;
+    this.#spread = hasWon ? Math.max(this.#spread - 1, 1) : PAGE_JOBS;
   }
 
-  /** Follows the changes of the queue until `signal` fires. */
+  /** Follows the changes of the queue until `signal` fires, or it is time to try again. */
   async follow(signal: AbortSignal, onChange: () => void): Promise<void> {
+    const { session } = this.#keys;
+    let token = '';
     try {
       for await (const change of this.#keys.jobs.watch({ from: 'now', signal })) {
         if (change.type !== 'put' && change.type !== 'delete') continue;
         this.#overtaken?.add(change.keyText);
+        if (change.type === 'put' && change.value.claim !== undefined)
+          this.#rivals.saw(change.value.claim);
         if (change.type === 'delete') this.#found.delete(change.keyText);
         else if (this.#note(change)) onChange();
+        // Only the last change of a page has a new token.
+        if (
+          change.token !== token &&
+          this.#found.size > BACKLOG_JOBS &&
+          this.#spread < PAGE_JOBS - CALM_WINS
+        )
+          await session.pause(BACKLOG_PAUSE_MS, signal);
+        ({ token } = change);
       }
     } catch (error) {
       // With nodes that cannot be watched, the scans do all the work.
       if (!(error instanceof KvError && error.code === 'NOT_SUPPORTED')) throw error;
+      await session.pause(WATCH_AGAIN_MS, signal);
     }
   }
 
@@ -72,10 +103,13 @@ export class DueJobs<T> {
     this.#moreFrom = undefined;
     const lt = sortable(this.#nowMs() + SWEEP_MS);
     this.#overtaken = new Set();
+    let count = 0;
     try {
-      for await (const job of this.#keys.jobs.scan({ gte, lt, pageSize: MAX_JOBS, signal })) {
-        if (!this.#overtaken.has(job.keyText)) this.#note(job);
-        if (this.#isBeyond(job)) return;
+      for await (const job of this.#keys.jobs.scan({ gte, lt, pageSize: PAGE_JOBS + 1, signal })) {
+        const { keyText, value, version } = job;
+        if (count === PAGE_JOBS && !this.#isBeyond(keyText)) this.#moreFrom = keyText;
+        if (!this.#overtaken.has(keyText) && this.#note({ keyText, value, version })) count++;
+        if (this.#isBeyond(keyText)) return;
       }
     } finally {
       this.#overtaken = undefined;
@@ -83,24 +117,26 @@ export class DueJobs<T> {
   }
 
   /** Whether the job is in view now. */
-  #note(job: FoundJob<T>): boolean {
-    this.#found.delete(job.keyText);
-    if (job.value.dueAtMs > this.#nowMs() + SWEEP_MS || this.#isBeyond(job)) return false;
-    if (this.#found.size < MAX_JOBS) this.#found.set(job.keyText, job);
-    else this.#moreFrom = job.keyText;
-    return !this.#isBeyond(job);
+  #note({ keyText, value, version }: FoundJob<T>): boolean {
+    this.#found.delete(keyText);
+    if (value.dueAtMs > this.#nowMs() + SWEEP_MS || this.#isBeyond(keyText)) return false;
+    if (this.#found.size >= MAX_JOBS) this.#moreFrom = keyText;
+    else this.#found.set(keyText, { keyText, value, version, hash: hashOfJob(keyText) });
+    return !this.#isBeyond(keyText);
   }
 
-  #isBeyond({ keyText }: FoundJob<T>): boolean {
+  #isBeyond(keyText: string): boolean {
     return this.#moreFrom !== undefined && keyText >= this.#moreFrom;
   }
 
-  #take(): FoundJob<T> | number {
+  /** Jobs of others count when they have been due for `patienceMs`. */
+  #take(patienceMs: number): FoundJob<T> | number {
     const nowMs = this.#nowMs();
     const due: FoundJob<T>[] = [];
     let waitMs = SWEEP_MS;
     for (const job of this.#found.values()) {
-      if (job.value.dueAtMs > nowMs) waitMs = Math.min(waitMs, job.value.dueAtMs - nowMs);
+      const inMs = job.value.dueAtMs - nowMs + (this.#rivals.isOwn(job.hash) ? 0 : patienceMs);
+      if (inMs > 0) waitMs = Math.min(waitMs, inMs);
       else if (due.push(job) >= this.#spread) break;
     }
     const job = due[this.#keys.session.anyHash() % due.length];

@@ -11,7 +11,7 @@ export interface JobRecord<T> {
   readonly dueAtMs: number;
   /** How often it was claimed. */
   readonly attempts: number;
-  /** A random id of the attempt that holds the lease. */
+  /** Names the attempt that holds the lease, and its worker (rivals.ts). */
   readonly claim?: string;
 }
 
@@ -52,11 +52,12 @@ export class Attempt<T> {
   readonly #claim: string;
   readonly #lost = new AbortController();
   #claimedAtMs = 0;
+  #wasRenewed = false;
 
-  constructor(work: Work<T>, found: FoundJob<T>) {
+  constructor(work: Work<T>, found: FoundJob<T>, claim: string) {
     this.#work = work;
     this.#found = found;
-    this.#claim = work.session.randomId();
+    this.#claim = claim;
   }
 
   /** False if another worker was faster. */
@@ -66,18 +67,27 @@ export class Attempt<T> {
     this.#claimedAtMs = session.nowMs();
     const attempts = value.attempts + (value.attempts > retries ? 0 : 1);
     const next = { data: value.data, attempts, claim: this.#claim, dueAtMs: this.#in(leaseMs) };
-    return (await jobs.cas(keyText, { expect: { version } }, next)).swapped;
+    try {
+      return (await jobs.cas(keyText, { expect: { version } }, next)).swapped;
+    } catch (error) {
+      // The plain delete of a finished job makes its key refuse claims that were sent before.
+      if (error instanceof KvError && error.code === 'REFUSED') return false;
+      throw error;
+    }
   }
 
   /** Rejects if the result cannot be stored. The job then comes back when its lease ends. */
-  async run(): Promise<void> {
+  async run(onHandled: () => void): Promise<void> {
     const { jobs, retries, backoffMs } = this.#work;
     const before = this.#found.value.attempts;
     if (before > retries) return this.#bury('The worker died or lost its connection.');
     const error = await this.#handle();
+    onHandled();
     if (error === undefined) {
-      // The job is done, whoever holds it by now.
-      await jobs.delete(this.#found.keyText, { consistency: 'LINEARIZABLE' });
+      // The job is done, whoever holds it by now. A plain delete is cheaper, but could lose to a
+      // renewal that is under way.
+      const consistency = this.#wasRenewed ? 'LINEARIZABLE' : 'QUORUM';
+      await jobs.delete(this.#found.keyText, { consistency });
     } else if (before === retries) {
       await this.#bury(error);
     } else {
@@ -140,6 +150,7 @@ export class Attempt<T> {
   }
 
   #renew(): Promise<JobRecord<T> | undefined> {
+    this.#wasRenewed = true;
     return this.#change((held) => ({ ...held, dueAtMs: this.#in(this.#work.leaseMs) }));
   }
 

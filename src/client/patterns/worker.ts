@@ -4,6 +4,7 @@ import { abortWith, releaseFrom } from '../requests/signals.js';
 import { DueJobs, SWEEP_MS } from './due-jobs.js';
 import { Attempt, MAX_BACKOFF_MS, type FoundJob, type QueueKeys, type Work } from './job.js';
 import type { Job, JobHandler, QueueWorker, WorkOptions } from './queue-types.js';
+import { Rivals } from './rivals.js';
 
 /** The wall clock may be set, so a worker looks at it this often. That sends nothing. */
 const LOOK_MS = 100;
@@ -44,13 +45,17 @@ class Worker<T> implements QueueWorker {
   readonly #due: DueJobs<T>;
   readonly #stopping = new AbortController();
   readonly #running = new Set<Promise<void>>();
+  /** The attempts that count against `concurrency`: those whose handlers have not ended. */
+  readonly #handling = new Set<Attempt<T>>();
+  readonly #rivals: Rivals;
   readonly #loops: Promise<unknown>;
   #wake: (() => void) | undefined;
   #hasNews = false;
 
   constructor(concurrency: number, work: Work<T>) {
     this.#work = work;
-    this.#due = new DueJobs(work);
+    this.#rivals = new Rivals(work.session);
+    this.#due = new DueJobs(work, this.#rivals);
     const { signal } = this.#stopping;
     abortWith(work.session.leaving, this.#stopping);
     signal.addEventListener('abort', () => this.#ring());
@@ -74,7 +79,9 @@ class Worker<T> implements QueueWorker {
   async #takeJobs(concurrency: number, signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
       this.#hasNews = false;
-      const next = this.#running.size < concurrency ? await this.#due.next(signal) : LOOK_MS;
+      // The next job is claimed while the result of the last one is stored.
+      const hasRoom = this.#handling.size < concurrency && this.#running.size < 2 * concurrency;
+      const next = hasRoom ? await this.#due.next(signal) : LOOK_MS;
       if (typeof next === 'number') {
         await this.#rest(Math.min(next, LOOK_MS));
       } else if (!signal.aborted) {
@@ -88,22 +95,27 @@ class Worker<T> implements QueueWorker {
   }
 
   async #attempt(found: FoundJob<T>): Promise<void> {
+    const attempt = new Attempt(this.#work, found, this.#rivals.newClaim());
+    const makeRoom = (): void => {
+      if (this.#handling.delete(attempt)) this.#ring();
+    };
+    this.#handling.add(attempt);
     try {
-      const attempt = new Attempt(this.#work, found);
       const hasWon = await attempt.claim();
       this.#due.claimed(hasWon);
-      if (hasWon) await attempt.run();
+      if (hasWon) await attempt.run(makeRoom);
     } catch (error) {
       await this.#failed(error);
     }
+    makeRoom();
   }
 
-  /** Runs `loop` again after each failure, until the worker stops. */
+  /** Runs `loop` again and again, with a pause after each failure, until the worker stops. */
   async #persist(loop: () => Promise<void>): Promise<void> {
     const { signal } = this.#stopping;
     while (!signal.aborted) {
       try {
-        return await loop();
+        await loop();
       } catch (error) {
         if (!signal.aborted) await this.#failed(error);
       }
