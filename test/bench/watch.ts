@@ -5,7 +5,7 @@ import { parseArgs } from 'node:util';
 import { connect, type Change, type WatchOptions } from '../../src/index.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { eventually } from '../integration/processes.js';
-import { percentiles } from './percentiles.js';
+import { percentile, percentiles } from './percentiles.js';
 import { EtcdCluster, etcdVersion } from './speed/etcd.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
@@ -13,9 +13,16 @@ import { QuorateCluster } from './speed/quorate.js';
 // What watches cost and how soon they deliver, on three nodes. Needs Linux. With `etcd` on the
 // PATH, its latency is measured by turns.
 //
-// Usage: npm run bench:watch -- [--only crowd,latency,load,failover] [--seconds 5]
+// Usage: npm run bench:watch -- [--only idle,crowd,hot,latency,load,failover] [--seconds 5]
 
-const MEASURES = { crowd, latency, load, failover };
+const MEASURES = {
+  idle,
+  crowd: () => crowd('new keys'),
+  hot: () => crowd('one key'),
+  latency,
+  load,
+  failover,
+};
 const { values: options } = parseArgs({
   options: {
     only: { type: 'string', default: Object.keys(MEASURES).join() },
@@ -88,15 +95,32 @@ async function latency(): Promise<void> {
 }
 
 /** Puts of new keys, 256 at once. Resolves with their number. */
-async function putMany(forMs: number): Promise<number> {
+async function putMany(forMs: number, { kv } = cluster): Promise<number> {
   const untilMs = performance.now() + forMs;
   const prefix = `load/${Math.round(untilMs)}/`;
   let count = 0;
   const write = async (): Promise<void> => {
-    while (performance.now() < untilMs) await cluster.kv.put(`${prefix}${count++}`, VALUE);
+    while (performance.now() < untilMs) await kv.put(`${prefix}${count++}`, VALUE);
   };
   await Promise.all(Array.from({ length: 256 }, write));
   return count;
+}
+
+/**
+ * While nobody watches, a group commit only tests two fields. This measures the worse case: change
+ * buffers are filled for a watcher that has left. The other cluster has never had one.
+ */
+async function idle(): Promise<void> {
+  const other = await QuorateCluster.start(processes, 'never', { size: 3 });
+  const end = await follow({ key: 'idle' }, () => {});
+  await putMany(2_000, other);
+  end();
+  const ratios: number[] = [];
+  while (ratios.length < 7)
+    ratios.push((await putMany(durationMs / 2)) / (await putMany(durationMs / 2, other)));
+  const [least, median, most] = [0, 0.5, 1].map((share) => percentile(ratios, share).toFixed(2));
+  say(`put-256 after a watcher has left: ${median} of never watched (rounds: ${least} to ${most})`);
+  await other.stop();
 }
 
 async function load(): Promise<void> {
@@ -129,19 +153,25 @@ function usage(): { readonly cpuMs: number; readonly megabytes: number }[] {
   });
 }
 
-async function crowd(): Promise<void> {
+/** A watcher has a write when it has got that, or a later one of the same key. */
+async function crowd(to: 'new keys' | 'one key'): Promise<void> {
   const before = usage();
   const sentMs: number[] = [];
   /** For each write: until the last watcher had it. */
   const tookMs: number[] = [];
   let deliveries = 0;
-  const onChange = (change: Change<string | undefined>): void => {
-    if (change.type !== 'put') return;
-    deliveries++;
-    tookMs[Number(change.value)] = performance.now() - (sentMs[Number(change.value)] as number);
-  };
+  const listener =
+    (next = 0) =>
+    (change: Change<string | undefined>): void => {
+      if (change.type !== 'put') return;
+      const last = Number(change.value);
+      const nowMs = performance.now();
+      for (let i = to === 'one key' ? next : last; i <= last; i++, deliveries++)
+        tookMs[i] = nowMs - (sentMs[i] as number);
+      next = last + 1;
+    };
   const ends = await Promise.all(
-    Array.from({ length: 1_000 }, () => follow({ prefix: 'crowd/' }, onChange)),
+    Array.from({ length: 1_000 }, () => follow({ prefix: 'crowd/' }, listener())),
   );
   const cpuMs = (): number => usage().reduce((sum, node) => sum + node.cpuMs, 0);
   const [startMs, startCpuMs] = [performance.now(), cpuMs()];
@@ -150,7 +180,11 @@ async function crowd(): Promise<void> {
     const earlyMs = startMs + 10 * i - performance.now();
     if (earlyMs > 0) await sleep(earlyMs);
     sentMs.push(performance.now());
-    puts.push(cluster.kv.put(`crowd/${i}`, Buffer.from(`${i}`), { timeoutMs: 60_000 }));
+    puts.push(
+      cluster.kv.put(`crowd/${to === 'one key' ? 0 : i}`, Buffer.from(`${i}`), {
+        timeoutMs: 60_000,
+      }),
+    );
   }
   await Promise.all(puts);
   const cores = (cpuMs() - startCpuMs) / (performance.now() - startMs);
@@ -159,7 +193,7 @@ async function crowd(): Promise<void> {
   );
   await eventually('all have all', () => deliveries >= ends.length * puts.length);
   say(
-    `1,000 watchers, 100 changes a second: all have it after ${percentiles(tookMs)}; nodes use ${cores.toFixed(2)} cores, and ${more.join(', ')} MB more`,
+    `1,000 watchers, 100 changes a second to ${to}: all have it after ${percentiles(tookMs)}; nodes use ${cores.toFixed(2)} cores, and ${more.join(', ')} MB more`,
   );
   for (const end of ends) end();
 }

@@ -115,6 +115,23 @@ describe('a watch', () => {
       }),
   );
 
+  test('gets only what it asked for, although others are woken by the same change', () =>
+    onStage(1, {}, async (stage) => {
+      const kv = await stage.connect();
+      const all = [{}, {}, { keysOnly: true }, { lt: 'k1' }].map(
+        (options) => new Seen(kv.watch({ ...options, from: 'now' })),
+      );
+      await stage.sleep(100);
+      await kv.putMany(many('v', 2));
+      await stage.sleep(100);
+      expect(all.map(({ lines }) => lines.sort().join())).toEqual([
+        'k0=v,k1=v',
+        'k0=v,k1=v',
+        'k0=undefined,k1=undefined',
+        'k0=v',
+      ]);
+    }));
+
   test('needs no reset when one node after the other restarts', () =>
     onStage(3, {}, async (stage) => {
       const kv = await stage.connect();

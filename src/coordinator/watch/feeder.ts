@@ -10,8 +10,6 @@ import { sharedPartitions } from '../../core/cluster/shared-partitions.js';
 import { KvError } from '../../core/errors.js';
 import { majority } from '../../core/quorums/consistency.js';
 import { hash32 } from '../../core/records/hash.js';
-import { KeyRecord } from '../../core/records/key-record.js';
-import { headOf } from '../../core/records/record.js';
 import type { Epoch } from '../../core/watch/epoch.js';
 import { encodeTurn, isTicket } from '../../core/watch/lock-ticket.js';
 import { nameOfKey } from '../../core/watch/range-table.js';
@@ -27,22 +25,16 @@ import type { Context } from '../context.js';
 import type { RouteTable } from '../routes.js';
 import { failureOf, ScanOperation } from '../scan-operation.js';
 import { ScanPlans } from '../scan-plan.js';
-import { changedKeys, type ChangedKeys, type Watched } from './changed-keys.js';
+import { changedKeys } from './changed-keys.js';
 import { cursorOf } from './changes-request.js';
-import { KeyReads, SharedReads, type ReadKey } from './key-reads.js';
+import { KeyReads, type ReadKey } from './key-reads.js';
 import { LockQueues } from './lock-queues.js';
+import { PAGE_MS, PageReads, type Call } from './page-reads.js';
 import { WaitingCalls, type Woken } from './waiting-calls.js';
 
 const MAX_CALLS = 10_000;
-/** Twice a page of a scan, so that changes have room behind one. A larger record is sent alone. */
-const PAGE_BYTES = 2 * 1024 * 1024;
-/** Keys that a page reads at once: before it knows how large their records are, and at most. */
-const FIRST_READS = 32;
-const MOST_READS = 512;
 /** A feeder that is cut off sees no changes. So a waiting call looks for a majority this often. */
 const CHECK_MS = 1_000;
-/** A call stops waiting so long before its deadline, to have time for its page. */
-const PAGE_MS = 1_000;
 const NO_BYTES = new Uint8Array(0);
 
 export interface FeederOptions {
@@ -67,21 +59,11 @@ interface Layout {
   readonly hashes: ReadonlyMap<string, number>;
 }
 
-/** One call, and the page that is being made for it. */
-interface Call extends Watched {
-  readonly request: NodeScan;
-  readonly deadlineMs: number;
-  readonly signal: AbortSignal | undefined;
-  /** The replica groups of its partitions. */
-  readonly groups: readonly ReplicaGroup[];
-  readonly epoch: Epoch;
-  readonly entries: KeyRecord[];
-}
-
 /** Answers pages of watches. It keeps nothing between two calls: all state is in the token. */
 export class Feeder {
   private readonly reads: KeyReads;
   readonly #locks: LockQueues | undefined;
+  readonly #pages: PageReads;
   #known: Layout | undefined;
   #waiting: WaitingCalls | undefined;
   #calls = 0;
@@ -94,6 +76,7 @@ export class Feeder {
     private readonly readKey: ReadKey,
   ) {
     this.reads = new KeyReads(context.nodeId, context.clock, readKey);
+    this.#pages = new PageReads(this.reads, context.clock);
     const { changes } = options;
     if (changes === undefined) return;
     this.#locks = new LockQueues(context, changes);
@@ -166,7 +149,7 @@ export class Feeder {
     const isAsAtFirst = table.placement.version === 1 && overlap(listed, listed);
     const cursor = cursorOf(scope, request, watch, isAsAtFirst ? listed : allPartitions());
     const call = this.#admit(request, cursor, deadlineMs, signal);
-    const { epoch, partitions, entries } = call;
+    const { epoch, partitions } = call;
 
     const isFirst = cursor.positions.size === 0;
     const own = isFirst
@@ -191,8 +174,7 @@ export class Feeder {
     this.#checkPosition(epoch, from);
     const head = epoch.position;
     const headAtMs = clock.monotonicMs();
-    const changed = changedKeys(epoch, from, call, request.limit);
-    const reached = await this.#read(call, changed, woken?.shared ?? new SharedReads());
+    const { entries, reached } = await this.#pages.fill(call, from, woken?.shared);
     if (epoch !== this.options.changes?.epoch) throw this.#forgotten();
 
     if (table !== this.#layout.table)
@@ -306,41 +288,6 @@ export class Feeder {
       from = changedKeys(epoch, woken.from, call, 0).end;
       if (from < epoch.position) return woken;
     }
-  }
-
-  /**
-   * Adds the newest records of the keys, and returns the position that the page has reached. It
-   * ends before a key that does not fit or can't be read, so that none is skipped.
-   */
-  async #read(call: Call, { keys, end }: ChangedKeys, shared: SharedReads): Promise<number> {
-    const { request, entries } = call;
-    let bytes = entries.reduce((sum, { key, record }) => sum + key.length + record.length, 0);
-    let largest = 0;
-    let answers: (KeyRecord | KvError)[] = [];
-    let start = 0;
-    for (const [i, { first }] of keys.entries()) {
-      if (i === start + answers.length) {
-        const isLate = this.context.clock.monotonicMs() > call.deadlineMs - PAGE_MS;
-        if (i > 0 && (isLate || call.signal?.aborted === true)) return first;
-        const count = i === 0 ? FIRST_READS : Math.min(Math.ceil(PAGE_BYTES / largest), MOST_READS);
-        start = i;
-        answers = await Promise.all(
-          keys.slice(i, i + count).map((key) => this.reads.newest(request, key, shared)),
-        );
-      }
-      const answer = answers[i - start] as KeyRecord | KvError;
-      if (answer instanceof KvError) {
-        if (entries.length === 0) throw answer;
-        return first;
-      }
-      const entry = request.keysOnly ? new KeyRecord(answer.key, headOf(answer.record)) : answer;
-      largest = Math.max(largest, answer.record.length);
-      // A head keeps its whole record in memory, so it counts as that.
-      bytes += answer.key.length + answer.record.length;
-      if (bytes > PAGE_BYTES && entries.length > 0) return first;
-      entries.push(entry);
-    }
-    return end;
   }
 
   /** From where each replica can continue. What the last token said of one stays true. */

@@ -30,7 +30,15 @@ export type ReadKey = (
 export class SharedReads {
   /** By the position of the key's entry; negative for reads at ONE. */
   readonly answers = new Map<number, Promise<KeyRecord | KvError>>();
+  /** By all that decides what a page holds. */
+  readonly pages = new Map<string, Promise<FilledPage>>();
   bytes = 0;
+}
+
+export interface FilledPage {
+  readonly entries: readonly KeyRecord[];
+  /** The position of a watch that has these. */
+  readonly reached: number;
 }
 
 /** Reads changed keys for pages. */

@@ -1,0 +1,86 @@
+import type { ReplicaGroup } from '../../core/cluster/replica-groups.js';
+import { KvError } from '../../core/errors.js';
+import { KeyRecord } from '../../core/records/key-record.js';
+import { headOf } from '../../core/records/record.js';
+import type { Epoch } from '../../core/watch/epoch.js';
+import type { Clock } from '../../io/clock.js';
+import type { NodeScan } from '../../io/link.js';
+import { changedKeys, type ChangedKeys, type Watched } from './changed-keys.js';
+import { SharedReads, type FilledPage, type KeyReads } from './key-reads.js';
+
+/** Twice a page of a scan, so that changes have room behind one. A larger record is sent alone. */
+const PAGE_BYTES = 2 * 1024 * 1024;
+/** Keys that a page reads at once: before it knows how large their records are, and at most. */
+const FIRST_READS = 32;
+const MOST_READS = 512;
+/** A call stops waiting so long before its deadline, to have time for its page. */
+export const PAGE_MS = 1_000;
+
+/** One call, and the page that is being made for it. */
+export interface Call extends Watched {
+  readonly request: NodeScan;
+  readonly deadlineMs: number;
+  readonly signal: AbortSignal | undefined;
+  /** The replica groups of its partitions. */
+  readonly groups: readonly ReplicaGroup[];
+  readonly epoch: Epoch;
+  readonly entries: KeyRecord[];
+}
+
+/** Fills pages with the records of changed keys. */
+export class PageReads {
+  constructor(
+    private readonly reads: KeyReads,
+    private readonly clock: Clock,
+  ) {}
+
+  /** Calls that were woken together and ask the same get one page. They have no entries of a scan. */
+  fill(call: Call, from: number, shared = new SharedReads()): Promise<FilledPage> {
+    const { epoch, entries, gte, lt } = call;
+    const { level, keysOnly, limit } = call.request;
+    const partitions = Buffer.from(call.partitions).toString('latin1');
+    const name = `${from} ${level} ${keysOnly} ${limit} ${gte.length} ${partitions}${gte}${lt}`;
+    let page = shared.pages.get(name);
+    if (page === undefined) {
+      const reading = this.#read(call, changedKeys(epoch, from, call, limit), shared);
+      page = reading.then((reached) => ({ entries, reached }));
+      shared.pages.set(name, page);
+    }
+    return page;
+  }
+
+  /**
+   * Adds the newest records of the keys, and returns the position that the page has reached. It
+   * ends before a key that does not fit or can't be read, so that none is skipped.
+   */
+  async #read(call: Call, { keys, end }: ChangedKeys, shared: SharedReads): Promise<number> {
+    const { request, entries } = call;
+    let bytes = entries.reduce((sum, { key, record }) => sum + key.length + record.length, 0);
+    let largest = 0;
+    let answers: (KeyRecord | KvError)[] = [];
+    let start = 0;
+    for (const [i, { first }] of keys.entries()) {
+      if (i === start + answers.length) {
+        const isLate = this.clock.monotonicMs() > call.deadlineMs - PAGE_MS;
+        if (i > 0 && (isLate || call.signal?.aborted === true)) return first;
+        const count = i === 0 ? FIRST_READS : Math.min(Math.ceil(PAGE_BYTES / largest), MOST_READS);
+        start = i;
+        answers = await Promise.all(
+          keys.slice(i, i + count).map((key) => this.reads.newest(request, key, shared)),
+        );
+      }
+      const answer = answers[i - start] as KeyRecord | KvError;
+      if (answer instanceof KvError) {
+        if (entries.length === 0) throw answer;
+        return first;
+      }
+      const entry = request.keysOnly ? new KeyRecord(answer.key, headOf(answer.record)) : answer;
+      largest = Math.max(largest, answer.record.length);
+      // A head keeps its whole record in memory, so it counts as that.
+      bytes += answer.key.length + answer.record.length;
+      if (bytes > PAGE_BYTES && entries.length > 0) return first;
+      entries.push(entry);
+    }
+    return end;
+  }
+}
