@@ -173,10 +173,9 @@ async function disturb(
 /** Waits until a node that was started answers, and has met the others. */
 async function lastSeenDown(place: NodePlace): Promise<number> {
   for (let downMs = performance.now(); ; await sleep(100)) {
-    const askedMs = performance.now();
     const report = await withClient(place, (client) => client.status()).catch(problemIn);
     if (typeof report !== 'string' && !report.reason.includes('just started')) return downMs;
-    downMs = askedMs;
+    downMs = performance.now();
   }
 }
 
