@@ -4,7 +4,7 @@
 // A client that was connected before reads meanwhile. Exits with 1 if anybody is not served.
 
 import { tmpdir } from 'node:os';
-import { setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 import { Latencies } from '../../cli/bench/latencies.js';
 import { connectThrough } from '../../src/client/connect-through.js';
 import { systemClock } from '../../src/io/clock.js';
@@ -19,6 +19,7 @@ import { QuorateCluster } from './speed/quorate.js';
 const GIVE_UP_MS = 60_000;
 const READ_EVERY_MS = 100;
 const TELL_MS = 2_000;
+const BEGUN_PER_TURN = 5;
 
 const count = Number(process.argv[2] ?? 1_000);
 for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => process.exit(130));
@@ -38,11 +39,7 @@ let connected = 0;
 setInterval(() => console.error(`${elapsed()}: ${connected} connected`), TELL_MS);
 
 const reads = new Latencies();
-const crowd = Array.from({ length: count }, async () => {
-  await connectThrough({ endpoints: node.endpoints, connectTimeoutMs: GIVE_UP_MS }, ports);
-  connected++;
-});
-await Promise.race([Promise.all(crowd), keepReading(), processes.broken]);
+await Promise.race([connectAll(), keepReading(), processes.broken]);
 
 const [nodeAfter = 0, ownAfter = 0] = await cpuSeconds();
 const { count: readCount, p50Ms } = reads.summary();
@@ -52,6 +49,21 @@ console.log(
 );
 console.log(`${readCount} reads meanwhile, p50 ${p50Ms.toFixed(1)} ms`);
 process.exit();
+
+/**
+ * Begins them as fast as this one thread can. In a single turn that would take it longer than a node
+ * waits for a handshake, and the SDKs would miss their deadlines through no fault of the node.
+ */
+async function connectAll(): Promise<void> {
+  const options = { endpoints: node.endpoints, connectTimeoutMs: GIVE_UP_MS };
+  const crowd: Promise<unknown>[] = [];
+  while (crowd.length < count) {
+    crowd.push(connectThrough(options, ports).then(() => connected++));
+    if (crowd.length % BEGUN_PER_TURN === 0) await nextTurn();
+  }
+  console.log(`all had begun after ${elapsed()}`);
+  await Promise.all(crowd);
+}
 
 async function keepReading(): Promise<never> {
   for (;;) {

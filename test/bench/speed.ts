@@ -29,6 +29,7 @@ interface Flags {
   readonly rows?: string;
   readonly rounds?: string;
   readonly seconds?: string;
+  readonly warmUp?: string;
   readonly records?: string;
   readonly keys?: string;
   readonly quick: boolean;
@@ -45,6 +46,7 @@ const options = new Command('npm run bench --')
   .option('--rows <names>', 'only these, with commas between them (default: all)')
   .option('--rounds <n>', 'how often each row is measured (default: 5)')
   .option('--seconds <n>', 'how long each time (default: 3)')
+  .option('--warm-up <seconds>', 'before each row; a slow machine needs more (default: 2)')
   .option('--records <n>', 'keys that are there before (default: 10000)')
   .option('--keys <n>', 'of the row restart (default: 1000000)')
   .option('--quick', 'every row once, briefly: whether it works, not how fast it is', false)
@@ -73,7 +75,7 @@ const records = number(options.records, 2_000, 10_000);
 const keys = number(options.keys, 20_000, 1_000_000);
 const growthMs = number(options.growthMinutes, 2, 30) * 60_000;
 const cities = quick ? 5_000 : undefined;
-const pace = { rounds, sliceMs, warmUpMs: quick ? 300 : 2_000 };
+const pace = { rounds, sliceMs, warmUpMs: number(options.warmUp, 0.3, 2) * 1_000 };
 
 const allNames = options.secure
   ? SECURE_ROWS.map(({ name }) => name)

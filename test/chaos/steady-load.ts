@@ -6,6 +6,7 @@ const KEYS = 20_000;
 const VALUE_BYTES = 100;
 const TICK_MS = 2;
 const ADD_EVERY_MS = 100;
+const SHOWN_FAILURES = 5;
 const COUNTER = 'steady/count';
 
 /**
@@ -21,6 +22,9 @@ export class SteadyLoad {
   /** By key: the highest acknowledged value. The values of a key grow. */
   readonly #acknowledged = new Map<string, number>();
   #added = 0;
+  /** An addition that failed may have taken effect. It is the last one. */
+  #unsure = 0;
+  #failures = 0;
 
   constructor(connections: readonly Kv<string>[], problem: (text: string) => void) {
     this.#connections = connections;
@@ -43,7 +47,8 @@ export class SteadyLoad {
       inFlight.add(operation);
     }
     await Promise.all([...inFlight, adding]);
-    for (const kv of this.#connections) await this.#noting(this.#checkAll(kv));
+    if (this.#failures > 0) this.#problem(`failed requests: ${this.#failures}`);
+    for (const kv of this.#connections) await this.#checkAll(kv);
   }
 
   async #operate(number: number): Promise<void> {
@@ -65,7 +70,9 @@ export class SteadyLoad {
   async #add(signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
       const kv = this.#connections[this.#added % this.#connections.length] as Kv<string>;
+      this.#unsure = 1;
       await kv.counter(COUNTER).add(1);
+      this.#unsure = 0;
       this.#added++;
       await sleep(ADD_EVERY_MS);
     }
@@ -76,7 +83,7 @@ export class SteadyLoad {
     const values = await kv.getMany(written.map(([key]) => key));
     for (const [at, [key, number]] of written.entries()) this.#check(key, number, values[at]);
     const sum = await kv.counter(COUNTER).get();
-    if (sum !== this.#added) this.#problem(`${this.#added} additions gave the sum ${sum}`);
+    if (sum !== this.#added && sum !== this.#added + this.#unsure) this.#problem(`${this.#added} additions gave the sum ${sum}`);
   }
 
   #check(key: string, acknowledged: number, value = '-1'): void {
@@ -84,6 +91,7 @@ export class SteadyLoad {
   }
 
   #noting(work: Promise<void>): Promise<void> {
-    return work.catch((error: unknown) => this.#problem(`a request failed: ${String(error)}`));
+    return work.catch((error: unknown) => {
+if (this.#failures++ < SHOWN_FAILURES) this.#problem(`a request failed: ${String(error)}`);});
   }
 }

@@ -2,6 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { Revocations } from '../../src/core/access/revocations.js';
 import { AuditLog } from '../../src/io/audit-log.js';
 import { silentLog } from '../../src/io/log.js';
+import { reconnectDelayMs } from '../../src/wire/channel/reconnect.js';
 import { CONNECTION_LIMITS as limits } from '../../src/wire/tls/connection-limits.js';
 import { Connections } from '../../src/wire/tls/connections.js';
 import { Strangers } from '../../src/wire/tls/strangers.js';
@@ -139,3 +140,34 @@ describe('strangers', () => {
     expect(begun).toHaveLength(250);
   });
 });
+
+test.each([1, 1_000])(
+  '1,000 clients that come in one instant from %i addresses are all let in within 20 s',
+  async (addresses) => {
+    const handshakeMs = 50;
+    const time = createVirtualTime();
+    const random = seededRandom(addresses);
+    const strangers = new Strangers(limits, time.timers, () => false);
+    let connected = 0;
+    const attempt = (address: string, failures: number): void => {
+      let cancelHandshake: (() => void) | undefined;
+      const close = (): void => {
+        cancelHandshake?.();
+        const wasTold = cancelHandshake === undefined;
+        const delayMs = reconnectDelayMs(failures + 1, wasTold, random.fraction());
+        time.timers.after(delayMs, () => attempt(address, failures + 1));
+      };
+      const stranger = { address, close };
+      strangers.add(stranger);
+      strangers.queue(stranger, () => {
+        cancelHandshake = time.timers.after(handshakeMs, () => {
+          strangers.remove(stranger);
+          connected++;
+        });
+      });
+    };
+    for (let at = 0; at < 1_000; at++) attempt(`${at % addresses}`, 0);
+    await time.advance(20_000);
+    expect(connected).toBe(1_000);
+  },
+);
