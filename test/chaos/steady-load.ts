@@ -83,7 +83,8 @@ export class SteadyLoad {
     const values = await kv.getMany(written.map(([key]) => key));
     for (const [at, [key, number]] of written.entries()) this.#check(key, number, values[at]);
     const sum = await kv.counter(COUNTER).get();
-    if (sum !== this.#added && sum !== this.#added + this.#unsure) this.#problem(`${this.#added} additions gave the sum ${sum}`);
+    if (sum !== this.#added && sum !== this.#added + this.#unsure)
+      this.#problem(`${this.#added} additions gave the sum ${sum}`);
   }
 
   #check(key: string, acknowledged: number, value = '-1'): void {
@@ -92,6 +93,7 @@ export class SteadyLoad {
 
   #noting(work: Promise<void>): Promise<void> {
     return work.catch((error: unknown) => {
-if (this.#failures++ < SHOWN_FAILURES) this.#problem(`a request failed: ${String(error)}`);});
+      if (this.#failures++ < SHOWN_FAILURES) this.#problem(`a request failed: ${String(error)}`);
+    });
   }
 }
