@@ -1,6 +1,7 @@
 import { describe, expect, test, vi } from 'vitest';
 import { connectThrough } from '../../src/client/connect-through.js';
 import { SagaAbort, type Kv, type SagaContext, type SagaStep } from '../../src/index.js';
+import { ClusterIdentity } from '../../src/replica/membership/cluster-identity.js';
 import { hotel, type Partner } from '../apps/recipes/hotel.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
 import { createSimLinker } from '../sim/link-port.js';
@@ -175,6 +176,23 @@ describe('a saga', () => {
       expect(onError).toHaveBeenCalledWith(expect.objectContaining({ outcome: 'unknown' }));
       expect(await kv.get('count')).toBe('++');
     }),
+  );
+
+  test.each(['starter', 'resumer'])(
+    'is resumed although its %s connected before the cluster had an identity',
+    (who) =>
+      scene(async (kv, stage) => {
+        const unknown = vi.spyOn(ClusterIdentity.prototype, 'known', 'get').mockReturnValue('');
+        const early = await mortal(stage, who === 'starter' ? 1 : Infinity);
+        unknown.mockRestore();
+        expect(early.kv.cluster().identity).toBe('');
+        const dying = who === 'starter' ? early : await mortal(stage, 1);
+        void dying.kv.saga('s', [COUNT], { leaseMs: 200 }).run('1', 0);
+        await stage.until(() => !dying.process.alive);
+        (who === 'starter' ? kv : early.kv).saga('s', [COUNT], { leaseMs: 200 }).resume();
+        await stage.sleep(2_000);
+        expect(await kv.get('count')).toBe('+');
+      })(),
   );
 
   test(

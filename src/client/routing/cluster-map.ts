@@ -193,6 +193,11 @@ export class ClusterMap {
       this.#looks = 0;
       return;
     }
+    this.greetAgain(nowMs);
+  }
+
+  /** Reads a new greeting of a connected node, with the member list and the identity. */
+  greetAgain(nowMs: number): void {
     const open = this.#nodes.filter((node) => node.open);
     const asked = open[this.#looks % open.length];
     if (asked === undefined) return;

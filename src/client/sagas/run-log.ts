@@ -22,7 +22,7 @@ export interface RunLog {
 export interface Hold {
   readonly holder: string;
   readonly ttlMs: number;
-  /** The identity of the cluster. A restored copy of the data must not repeat the steps. */
+  /** The identity of the cluster; empty if unknown. A restored copy must not repeat the steps. */
   readonly cluster: string;
 }
 

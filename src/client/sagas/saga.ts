@@ -6,6 +6,7 @@ import type { Kv } from '../kv.js';
 import { partlyDone } from '../patterns/ground.js';
 import { checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
+import type { Session } from '../session.js';
 import type { Transactor } from '../transactions/transactor.js';
 import { endOf, type Hold, type RunLog } from './run-log.js';
 import { mayPass, Run, type Definition } from './run.js';
@@ -14,6 +15,7 @@ import type { Saga, SagaOptions, SagaResult, SagaStep } from './saga-types.js';
 const DAY_MS = 86_400_000;
 /** So many runs are taken over at a time. Others wait for their end, or for another process. */
 const MAX_RESUMED = 1_024;
+const IDENTITY_PAUSES_MS = [20, 100, 500];
 const GOES_ON = 'The run may still be open. Call run again with its id, or leave it to resume().';
 
 /** A saga (Garcia-Molina and Salem 1987) whose log is in the store. `plain` has the keys of `kv`. */
@@ -69,6 +71,7 @@ async function runToEnd<I, V>(
   signal: AbortSignal,
 ): Promise<SagaResult> {
   const { session } = saga;
+  await learnIdentity(session, signal);
   const run = new Run(saga, id);
   await run.begin(input, signal).catch((error: unknown) => {
     throw error instanceof KvError && error.outcome === 'unknown'
@@ -98,11 +101,13 @@ async function resumeAll<I, V>(saga: Definition<I, V>, signal: AbortSignal): Pro
   const report = (error: unknown): void => (signal.aborted ? undefined : saga.report(error));
   const working = new Map<string, Promise<unknown>>();
   const look = async (): Promise<void> => {
+    await learnIdentity(session, signal);
     const { identity } = session.view();
     for await (const { keyText: id, value, version } of holds.scan({ signal })) {
       // This only saves asking the replicas about holds that were renewed a moment ago.
       const isFresh = Math.abs(session.wallMs() - version.wallMs) < value.ttlMs / 2;
-      if (isFresh || value.cluster !== identity || working.has(id)) continue;
+      const isRestored = value.cluster !== '' && value.cluster !== identity;
+      if (isFresh || isRestored || working.has(id)) continue;
       if (working.size === MAX_RESUMED) return;
       working.set(
         id,
@@ -118,6 +123,15 @@ async function resumeAll<I, V>(saga: Definition<I, V>, signal: AbortSignal): Pro
     await session.pause(session.spread(leaseMs / 2), signal);
   }
   await Promise.all(working.values());
+}
+
+/** A connection that is older than the identity of its cluster was not told it, and has to ask. */
+async function learnIdentity(session: Session, signal: AbortSignal): Promise<void> {
+  for (const pauseMs of IDENTITY_PAUSES_MS) {
+    if (session.view().identity !== '' || signal.aborted) return;
+    session.map.greetAgain(session.nowMs());
+    await session.pause(pauseMs, signal);
+  }
 }
 
 /** Runs `work` with a signal that fires with any of these. `AbortSignal.any` leaks in Node.js 20. */
