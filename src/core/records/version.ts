@@ -36,6 +36,14 @@ export function higherVersion(a: Version, b: Version): Version {
   return compareVersions(a, b) >= 0 ? a : b;
 }
 
+/** The lowest version above this one. A record with it wins over no version that came later. */
+export function successorOf(version: Version): Version {
+  const bytes = encodeVersion(version);
+  const at = bytes.findLastIndex((byte) => byte < 0xff);
+  bytes[at] = (bytes[at] as number) + 1;
+  return readVersion(bytes.fill(0, at + 1), 0);
+}
+
 /** Writes 16 bytes, big-endian, so that the bytes sort as the versions do. */
 export function writeVersion(version: Version, out: Uint8Array, at: number): void {
   const wallHi = Math.floor(version.wallMs / 0x1_0000_0000);

@@ -20,6 +20,7 @@ import {
 } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { encodeRecord, hasIntent, versionOf } from '../../core/records/record.js';
+import { successorOf } from '../../core/records/version.js';
 import { byList } from '../../io/member-asks.js';
 import {
   isReplicaFailure,
@@ -148,11 +149,11 @@ export class Rebuild {
       this.#alone.below(partition, horizons.committed, this.#sources[partition] ?? 0),
     );
     // Each gets a tombstone of the same version, which wins. The horizon then removes it from
-    // disk.
-    const tombstones = gone.map(({ key, header }) => ({
-      key,
-      record: encodeRecord(key, { version: versionOf(header), tombstone: true, value: NO_BYTES }),
-    }));
+    // disk. An intent on an absent key would win that tie, so intents need the next version.
+    const tombstones = gone.map(({ key, header }) => {
+      const version = hasIntent(header) ? successorOf(versionOf(header)) : versionOf(header);
+      return { key, record: encodeRecord(key, { version, tombstone: true, value: NO_BYTES }) };
+    });
     try {
       const covered = await this.#covered.records(partitions);
       const failure = await this.#applyAll([...tombstones, ...covered]);

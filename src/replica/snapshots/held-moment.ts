@@ -10,8 +10,7 @@ import { PageFiller } from '../reads/page-filler.js';
 import { recordRange, userKeyOf } from '../store/layout.js';
 import { HorizonTable } from '../tombstones/horizon-table.js';
 import { intentIn, resolved, type Intent } from '../../core/transactions/intent.js';
-import { higherVersion, type Version } from '../../core/records/version.js';
-import { nextVersion } from '../../core/clocks/hlc.js';
+import { higherVersion, successorOf, type Version } from '../../core/records/version.js';
 import { KnownChanges } from './known-changes.js';
 
 const MAX_LATE_BYTES = 64 * 1024 * 1024;
@@ -119,7 +118,7 @@ export class HeldMoment {
       const fields = resolved(record, fate);
       if (fields.changed !== fate) return;
       // It must win over the intent, which a read may have carried to a ballot above `fate`.
-      const version = higherVersion(fate, nextVersion(fields.version, 0, { hi: 0, lo: 0 }));
+      const version = higherVersion(fate, successorOf(fields.version));
       this.#keep(key, encodeRecord(key, { ...fields, version }));
     });
     await Promise.all(resolving);
