@@ -80,6 +80,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     writer: node.replica.writer,
     incarnation: Buffer.from(node.replica.incarnation).toString('hex'),
     snapshots: { held: node.replica.snapshots.count },
+    transactions: node.coordinator.transactions.status(node.replica.open.intents),
     watches: node.coordinator.feeder.status(),
     hints: hintsReport(node),
     repair: repairStatus(node, clock),

@@ -7,6 +7,8 @@ import { diskHangs, type Finding } from './verdict.js';
 
 const SLOW_SYNC_MS = 50;
 const LONG_COMMIT_MS = 1_000;
+/** Replicas settle an intent within seconds, unless they cannot reach its decision. */
+const OLD_INTENT_MS = 10_000;
 const BLOCKED_MS = 500;
 /** The first key of an ordinary Zipf distribution stays below this share of all requests. */
 const HOT_SHARE = 0.15;
@@ -18,6 +20,7 @@ export function* loadFindings(look: Look): Iterable<Finding> {
   for (const node of running(look)) {
     const { load } = node.report;
     yield* shedding(node);
+    yield* oldIntents(node);
     if (load === undefined) continue;
     yield* delays(node, load);
     yield* shortages(node, load);
@@ -36,6 +39,19 @@ function* shedding({ id, report, before, slow }: Running): Iterable<Finding> {
     fails: true,
     sentence: `${id} has just refused ${formatItems(shed, 'request')}.${who}`,
     advice: 'Lower the concurrency of the clients.',
+  };
+}
+
+function* oldIntents({ id, report: { transactions } }: Running): Iterable<Finding> {
+  if (transactions === undefined || transactions.oldestIntentMs <= OLD_INTENT_MS) return;
+  const { intents, oldestIntentMs, obstacle } = transactions;
+  const why = obstacle === '' ? '' : ` A decision cannot be reached: ${obstacle}.`;
+  yield {
+    trouble: 'transaction-stuck',
+    node: id,
+    fails: true,
+    sentence: `On ${id}, transactions have held ${formatItems(intents, 'key')} for up to ${formatDuration(oldestIntentMs)}.${why}`,
+    advice: 'Bring the missing nodes back. Until then, these keys take no writes.',
   };
 }
 

@@ -119,6 +119,19 @@ function statusMetrics(report: NodeStatusReport): Metric[] {
       memberChange?.partitionsArriving ?? 0,
     ),
     metric('snapshots_held', 'Snapshots that are held for backups.', report.snapshots?.held ?? 0),
+    metric(
+      'transactions_total',
+      'Attempts at transactions that this node has coordinated.',
+      (['committed', 'lost', 'aborted'] as const).map((result) => ({
+        labels: { result },
+        value: report.transactions?.[result] ?? 0,
+      })),
+    ),
+    metric(
+      'intents',
+      'Keys on which a transaction is under way.',
+      report.transactions?.intents ?? 0,
+    ),
     metric('store_bytes', 'Size of the store on disk.', report.storeBytes),
     metric(
       'live_bytes',

@@ -32,6 +32,7 @@ const PATIENCE_TRIPS = 4;
 export class Transactions implements Intents {
   readonly decisions: Decisions;
   readonly commits: Commits;
+  #obstacle = '';
 
   constructor(
     private readonly options: CoordinatorOptions,
@@ -103,7 +104,7 @@ export class Transactions implements Intents {
     request: StepwiseRequest,
   ): Promise<NodeAnswer> {
     const { key, options } = request.operation;
-    const decision = await this.decisions.look(decidedAt, request);
+    const decision = await this.decisions.look(decidedAt, request).catch(this.#unreached);
     const fate = decision && fateOf(attempt, decision);
     if (fate !== undefined) await this.commits.resolve([key], attempt, fate, request);
     return this.calls.read(key, request, options);
@@ -122,7 +123,22 @@ export class Transactions implements Intents {
       const patienceMs = order <= 0 ? 0 : Math.max(PATIENCE_MS, PATIENCE_TRIPS * roundTripMs);
       untilMs = this.context.clock.monotonicMs() + patienceMs;
     }
-    return this.decisions.waitFor(intent.decisionKey, untilMs, scope);
+    return this.decisions.waitFor(intent.decisionKey, untilMs, scope).catch(this.#unreached);
+  }
+
+  /** `intents` are those on the disk of this node. */
+  status(intents: readonly { readonly sinceMs: number }[]) {
+    const nowMs = this.context.clock.monotonicMs();
+    const oldestIntentMs = intents.reduce(
+      (most, { sinceMs }) => Math.max(most, Math.round(nowMs - sinceMs)),
+      0,
+    );
+    return {
+      ...this.commits.counts,
+      intents: intents.length,
+      oldestIntentMs,
+      obstacle: intents.length > 0 ? this.#obstacle : '',
+    };
   }
 
   /** For a snapshot. Its intents are so old by now that replicas would settle them anyway. */
@@ -145,6 +161,13 @@ export class Transactions implements Intents {
       return refusal(asKvError(error));
     }
   }
+
+  /** The replicas that have failed may be others than those of the key that was asked for. */
+  readonly #unreached = (error: unknown): never => {
+    const { code, message } = asKvError(error);
+    this.#obstacle = message;
+    throw new KvError(code, `the key waits for the decision of a transaction: ${message}`);
+  };
 
   #run(operation: Operation, work: (request: StepwiseRequest) => Promise<NodeAnswer>): undefined {
     void new StepwiseRequest(this.context.inFlight, operation).run(work);

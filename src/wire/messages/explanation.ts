@@ -7,11 +7,13 @@ import {
   isTombstone,
   versionOf,
 } from '../../core/records/record.js';
-import { compareVersions } from '../../core/records/version.js';
+import { compareVersions, formatVersion } from '../../core/records/version.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import type { ReadAnswer } from '../../io/peer.js';
 import type { ExplainedReplica } from './replica-report.js';
 import type { ExplainReport } from './reports.js';
+import { decisionIn, idIn } from '../../core/transactions/decision.js';
+import { fateOf, intentIn } from '../../core/transactions/intent.js';
 
 /** One replica's copy of a key. */
 export interface Copy {
@@ -49,6 +51,30 @@ export function explain(keyHash: number, copies: readonly Copy[], nowMs: number)
       nowMs,
     ),
   };
+}
+
+/** Sentences about the transaction that has an intent on one of the copies; empty if none has. */
+export async function explainIntent(
+  copies: readonly Copy[],
+  copiesOf: (key: Uint8Array) => Promise<readonly Copy[]>,
+  nowMs: number,
+): Promise<string> {
+  const intent = copies.map((copy) => intentIn(recordOf(copy))).find(Boolean);
+  if (intent === undefined) return '';
+  const { decisionKey, attempt, placedAt } = intent;
+  const views = (await copiesOf(decisionKey)).map((copy) => {
+    const { node, answer } = copy;
+    if (answer.kind !== 'found' && answer.kind !== 'absent') return `${node} ${answer.kind}`;
+    const decision = decisionIn(decisionKey, recordOf(copy));
+    if (decision === undefined) return `${node} not decided`;
+    return `${node} ${fateOf(attempt, decision) ? 'applied' : 'not to be applied'}`;
+  });
+  const ageMs = Math.max(Math.round(nowMs - placedAt.wallMs), 0);
+  return ` The key has an intent of the transaction ${formatVersion(idIn(decisionKey))}, ${ageMs} ms old. Its decision: ${views.join(', ')}.`;
+}
+
+function recordOf({ answer }: Copy): Uint8Array | undefined {
+  return answer.kind === 'found' ? answer.record : undefined;
 }
 
 /** `fences` are the horizons committed by the replicas that hold no record. */

@@ -24,6 +24,12 @@ export interface NodeStatusReport {
   readonly release: string;
   /** Absent for nodes of release 0.1.0. `pending`: what waits for `kvctl cluster finalize`. */
   readonly upgrade?: Features & { readonly pending: readonly string[] };
+  /** Absent for a release without transactions. The proto says what the fields mean. */
+  readonly transactions?: Readonly<
+    Record<'committed' | 'lost' | 'aborted' | 'intents' | 'oldestIntentMs', number> & {
+      obstacle: string;
+    }
+  >;
   /** Absent for a release without backups. */
   readonly snapshots?: { readonly held: number };
   /** Absent for a release whose members cannot change. */
@@ -154,6 +160,7 @@ export function statusFromWire(decoded: v1.NodeStatus): NodeStatusReport {
       upgrade: { ...featuresFromWire(status.upgrade), pending: status.upgrade.pending },
     }),
     ...(status.snapshots && { snapshots: status.snapshots }),
+    ...(status.transactions && { transactions: status.transactions }),
     ...(status.watches && { watches: status.watches }),
     ...(status.memberChange && { memberChange: status.memberChange }),
     state: status.state,

@@ -8,7 +8,7 @@ import type { Welcome } from '../../io/link.js';
 import type { Timers } from '../../io/timers.js';
 import type { Guard } from '../access/guard.js';
 import { welcomeToWire } from '../messages/codec.js';
-import { explain, type Copy } from '../messages/explanation.js';
+import { explain, explainIntent, type Copy } from '../messages/explanation.js';
 import type { InjectedFaults } from '../links/link-faults.js';
 import { v1 } from '../messages/messages.js';
 import { plainMessage } from '../messages/plain-message.js';
@@ -104,9 +104,14 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
           checkKey(key, limits) ?? guard.checkKey('explain', key, 'read') ?? guard.checkRate();
         if (problem !== undefined) throw problem;
         if (local) return { local: localKeyToWire(repairs.local(key)) };
-        return explainToWire(
-          explain(hash32(key), await copies(key, at.deadlineMs), clock.wallMs()),
-        );
+        const held = await copies(key, at.deadlineMs);
+        const report = explain(hash32(key), held, clock.wallMs());
+        const more = await explainIntent(
+          held,
+          (other) => copies(other, at.deadlineMs),
+          clock.wallMs(),
+        ).catch(() => ' The key has an intent of a transaction.');
+        return explainToWire({ ...report, why: report.why + more });
       },
     ),
     finalize: unaryHandler(
