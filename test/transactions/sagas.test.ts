@@ -109,6 +109,18 @@ describe('a hotel booking whose process is killed before or after any of its com
 
 describe('a saga', () => {
   test(
+    'goes on if its hold is deleted by hand, under an id that has its namespace',
+    scene(async (all) => {
+      const kv = all.namespace('tenant/');
+      const ids: string[] = [];
+      const run = async ({ id }: { id: string }) =>
+        ids.push(id) === 1 && kv.delete('saga/s/open/1');
+      expect(await kv.saga('s', [{ name: 'a', run }]).run('1', 0)).toMatchObject({ state: 'done' });
+      expect(ids).toEqual(['tenant/s/1/a', 'tenant/s/1/a']);
+    }),
+  );
+
+  test(
     'that is run twice under one id does its steps once, however long they take',
     scene(async (kv, stage) => {
       const run = vi.fn(() => stage.sleep(3_000).then(() => 7));

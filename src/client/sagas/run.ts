@@ -87,8 +87,21 @@ export class Run<I, V> {
     const { holds } = this.saga;
     const found = await holds.getEntry(this.id, WITH_AGE);
     if (found?.value.holder === this.#hold.holder) return true;
-    if (found === undefined || lockAgeOf(found) < found.value.ttlMs) return false;
+    if (found === undefined) return this.#takeUnheld();
+    if (lockAgeOf(found) < found.value.ttlMs) return false;
     return (await holds.cas(this.id, { expect: { version: found.version } }, this.#hold)).swapped;
+  }
+
+  /** A run without a hold has ended, unless somebody has deleted the hold by hand. */
+  async #takeUnheld(): Promise<boolean> {
+    const writesOn = ([log, hold]: Held) =>
+      !hold && logIn(log?.value)?.isOver === false
+        ? [undefined, { value: toBytes(this.#hold) }]
+        : [];
+    return (
+      (await this.saga.kv.call({}, (effort) => changeTogether(effort, this.#keys, writesOn))) !==
+      undefined
+    );
   }
 
   async #renew(holding: AbortController): Promise<void> {
@@ -112,7 +125,7 @@ export class Run<I, V> {
     if (name === undefined) return this.#commit(log, {}, holding);
     const tx = new StepChanges(kv);
     const { signal } = holding;
-    const id = `${this.saga.name}/${this.id}/${name}`;
+    const id = `${Buffer.from(kv.parts.prefix).toString()}${this.saga.name}/${this.id}/${name}`;
     const context = {
       ...structuredClone({ input: log.input as I, results: resultsOf(log) }),
       id,

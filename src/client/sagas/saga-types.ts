@@ -16,7 +16,7 @@ export interface SagaChanges<V> {
 
 export interface SagaContext<I, V> {
   readonly input: I;
-  /** `saga/run/step`: the same in all attempts of a step and of its `undo`, in any process. */
+  /** The namespace and `SAGA/RUN/STEP`: the same in all attempts of a step and of its `undo`. */
   readonly id: string;
   readonly tx: SagaChanges<V>;
   /** What the steps that are done have returned, by their names. */
