@@ -134,7 +134,7 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
       else hintHolders.owe(holder, id, key);
     },
     incarnations: replica.memory,
-    mayTransact: () => replica.features.own.final.includes('transactions'),
+    features: replica.features,
     horizonOf: (partition) => replica.horizons.of(partition).committed,
     clock,
     timers,

@@ -179,6 +179,7 @@ function linesOf({ change, endangered }: ChangeBegun): string[] {
   return [
     change,
     `Too few replicas are left of ${which}. There, what only the lost nodes had acknowledged is gone.`,
+    'A transaction may then be left with only some of its changes.',
   ];
 }
 

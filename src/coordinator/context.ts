@@ -48,6 +48,9 @@ export interface Scope {
   readonly traceparent: Uint8Array;
 }
 
+/** How long a write waits for transactions, before it aborts those in its way. */
+export const PATIENCE_MS = 200;
+
 /** A request that cannot go on because of an intent. */
 export interface Waiter {
   /** When it first met one, on the monotonic clock. */

@@ -9,6 +9,7 @@ import type { Timers } from '../io/timers.js';
 import type { Incarnations } from './context.js';
 import type { InFlightBounds } from './in-flight.js';
 import type { FeederOptions } from './watch/feeder.js';
+import type { NodeFeatures } from '../replica/membership/node-features.js';
 
 export interface CoordinatorOptions extends Pick<FeederOptions, 'changes'> {
   readonly nodeId: string;
@@ -41,8 +42,8 @@ export interface CoordinatorOptions extends Pick<FeederOptions, 'changes'> {
   readonly onAlive?: (nodeId: string) => void;
   /** Default: no replica ever loses data. */
   readonly incarnations?: Incarnations;
-  /** Whether transactions are finalized. An earlier release would write over an intent. */
-  readonly mayTransact?: () => boolean;
+  /** What is finalized. Until transactions are, an earlier release could write over an intent. */
+  readonly features?: Pick<NodeFeatures, 'own' | 'isNew'>;
   /** The tombstone GC horizon that this node has committed for a partition. Default: none. */
   readonly horizonOf?: (partition: number) => Uint8Array;
   readonly inFlight?: InFlightBounds;

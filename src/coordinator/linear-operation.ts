@@ -1,4 +1,4 @@
-import { backoffMs, type Backoff } from '../core/load/backoff.js';
+import { backoffMs } from '../core/load/backoff.js';
 import { KvError, type ErrorCode, type Outcome } from '../core/errors.js';
 import { reachMs } from '../core/clocks/hlc.js';
 import { compareHorizons, horizonVersion } from '../core/records/horizon.js';
@@ -29,10 +29,9 @@ import type { RoundPorts } from './round-ports.js';
 import { majority } from '../core/quorums/consistency.js';
 import { fateOf, withCoveredIntent, type Fates, type Intent } from '../core/transactions/intent.js';
 import { decideWithIntents } from '../core/transactions/proposals.js';
-import { ballotFrom, receiptOf, verdictOn, type LinearTerms } from './linear-terms.js';
+import { backoffOf, ballotFrom, receiptOf, verdictOn, type LinearTerms } from './linear-terms.js';
+import { PATIENCE_MS } from './context.js';
 
-/** Pause before the next ballot of a preempted request: about the time of a round, then longer. */
-const BACKOFF: Backoff = { baseMs: 4, maxMs: 250 };
 /** Ask one more replica if no majority has promised after this time and the usual p99. */
 const MIN_HEDGE_MS = 15;
 
@@ -167,7 +166,8 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
     }
     this.#round = undefined;
     this.#goAbove(readVersion(by, 0));
-    const pauseMs = backoffMs(BACKOFF, this.#retries, this.ports.random.fraction());
+    const backoff = backoffOf(this.#fates !== undefined, this.ports.promising.p99Ms);
+    const pauseMs = backoffMs(backoff, this.#retries, this.ports.random.fraction());
     this.#retries += 1;
     this.#cancelPause = this.ports.timers.after(pauseMs, () => {
       if (this.isUnderWay) this.onTurn();
@@ -218,7 +218,7 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
     if (first || (last && savesPrepare(last, ballot, context.incarnations.version, route))) {
       this.#propose(ballot, last?.record, horizonVersion(round.prepared.horizon));
       // If an intent was in the way, nothing was sent, and its transaction can still use the lease.
-      if (last && !this.#hasTurn)
+      if (last && this.#round !== round)
         chosen.keep(this.turnKey, last.record, last.incarnationsVersion, last.placementVersion);
       return;
     }
@@ -236,15 +236,18 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
     const { step } = this.terms;
     const scope = this.#round as Round;
     this.#round = undefined;
-    this.#hasTurn = false;
-    turns.release(this);
     this.#blockedMs ??= context.clock.monotonicMs();
     const own = step?.kind === 'place' ? step.intent : undefined;
+    // Behind others it would meet the next intent, and so on. So a write yields only for a while.
+    this.#hasTurn = !own && context.clock.monotonicMs() >= this.#blockedMs + PATIENCE_MS;
+    if (!this.#hasTurn) turns.release(this);
     const waiter = { sinceMs: this.#blockedMs, own, roundTripMs: promising.p99Ms };
     const fate = fateOf(intent.attempt, await context.intents.waitFor(intent, waiter, scope));
     this.#fates = new Map(this.#fates).set(intent.attempt, fate);
     if (fate !== undefined) this.#goAbove(fate);
-    if (this.isUnderWay) turns.take(this);
+    if (!this.isUnderWay) return;
+    if (this.#hasTurn) this.onTurn();
+    else turns.take(this);
   }
 
   #goAbove(version: Version): void {

@@ -14,6 +14,7 @@ import type { Operation } from './request.js';
 import type { Round } from './round.js';
 import type { Route } from './routes.js';
 import type { Level } from './validation.js';
+import type { Backoff } from '../core/load/backoff.js';
 
 /** No replica has refused a ballot yet. */
 export const NOT_PREEMPTED: Uint8Array = new Uint8Array(0);
@@ -56,6 +57,18 @@ export function ballotFrom(
   const isNear = stamp.wallMs <= reachMs(nowMs, maxDriftMs);
   if (isNear && compareVersions(stamp, above) > 0) return stamp;
   return versionAbove(above, nowMs, random.bytes(8));
+}
+
+/**
+ * The pause before the next ballot of a preempted request: about the time of a round, then longer.
+ * Among transactions it stays within a few round trips. They come from all nodes, and a request that
+ * pauses ever longer would lose to each one that has just begun.
+ */
+export function backoffOf(isAmongTransactions: boolean, slowTripMs: number): Backoff {
+  return {
+    baseMs: 4,
+    maxMs: isAmongTransactions ? Math.min(Math.max(4 * slowTripMs, 8), 250) : 250,
+  };
 }
 
 export function versionAbove(above: Version, nowMs: number, writer: Uint8Array): Version {

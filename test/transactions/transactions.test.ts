@@ -31,6 +31,19 @@ async function abandoned(kv: Kv<string>, gate: Gate): Promise<KvError> {
 }
 
 describe('a transaction', () => {
+  test(
+    'waits for a new cluster to finalize',
+    scene(async (kv, stage) => {
+      const { features } = stage.node('n1').replica;
+      const own = { ...features.own, final: [] as string[] };
+      Object.defineProperty(features, 'own', { value: own });
+      const committing = kv.transaction().put('a', '1').commit();
+      await stage.sleep(100);
+      own.final.push('transactions');
+      expect(await committing).toMatchObject({ committed: true });
+    }, 1),
+  );
+
   test.each([1, 3, 5])('changes all its keys under one version, on %i nodes', (nodes) =>
     scene(async (kv, stage) => {
       await kv.putMany([
@@ -119,6 +132,7 @@ describe('a transaction', () => {
     'is refused until the upgrade is finalized',
     scene(async (kv, stage) => {
       const { features } = stage.node('n1').replica;
+      Object.defineProperty(features, 'isNew', { value: false });
       Object.defineProperty(features, 'own', { value: { ...features.own, final: [] } });
       await expect(kv.transaction().put('a', '1').commit()).rejects.toMatchObject({
         code: 'NOT_SUPPORTED',
@@ -284,5 +298,25 @@ test(
       else start();
     });
     expect(await kv.snapshot(['none', 'hot'])).toMatchObject([undefined, { value: '5' }]);
+  }),
+);
+
+test(
+  'a put gets through while one transaction after another takes its key',
+  scene(async (kv, stage) => {
+    const busy = new AbortController();
+    const loops = Array.from({ length: 8 }, async (_, i) => {
+      while (!busy.signal.aborted) await kv.transaction().put(`k${i}`, '').put('hot', '').commit();
+    });
+    const tookMs: number[] = [];
+    for (let i = 0; i < 10; i++) {
+      await stage.sleep(20);
+      const beganMs = stage.wallMs;
+      await kv.put('hot', 'put', { consistency: i % 2 === 0 ? 'QUORUM' : 'LINEARIZABLE' });
+      tookMs.push(stage.wallMs - beganMs);
+    }
+    busy.abort();
+    await Promise.all(loops);
+    expect(tookMs.filter((ms) => ms > 1_000)).toEqual([]);
   }),
 );

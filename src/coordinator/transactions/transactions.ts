@@ -14,7 +14,7 @@ import {
   type NodePage,
 } from '../../io/link.js';
 import { refusal } from '../answers.js';
-import type { Context, Intents, Scope, Waiter } from '../context.js';
+import { PATIENCE_MS, type Context, type Intents, type Scope, type Waiter } from '../context.js';
 import type { Operation } from '../request.js';
 import { checkOutcome, checkStamp } from '../validation.js';
 import { Commits } from './commits.js';
@@ -23,8 +23,6 @@ import type { KeyCalls } from './key-calls.js';
 import { asKvError, StepwiseRequest } from './stepwise-request.js';
 import type { CoordinatorOptions } from '../coordinator-options.js';
 
-/** How long a write waits for transactions, before it aborts those in its way. */
-const PATIENCE_MS = 200;
 /** A transaction waits for an older one at least as long as this many slow round trips take. */
 const PATIENCE_TRIPS = 4;
 
@@ -45,13 +43,14 @@ export class Transactions implements Intents {
 
   /** Starts a commit, or a question for the outcome of one. Returns why it is refused. */
   begin(operation: Operation): KvError | undefined {
-    const { limits, mayTransact } = this.options;
+    const { limits, features } = this.options;
     const { clock, maxDriftMs, counters } = this.context;
     const { key, record, options } = operation;
-    if (mayTransact?.() !== true) {
+    if (features?.own.final.includes('transactions') !== true) {
+      // A new cluster finalizes by itself once all members have met, so the client should try again.
       return new KvError(
-        'NOT_SUPPORTED',
-        'transactions are not finalized: upgrade all nodes, then run kvctl cluster finalize',
+        features?.isNew === true ? 'UNAVAILABLE' : 'NOT_SUPPORTED',
+        'transactions are not finalized: start all nodes with this release, then run kvctl cluster finalize',
       );
     }
     if (record.length === 0) {
