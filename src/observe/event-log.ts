@@ -6,16 +6,27 @@ import { Ring } from './recent.js';
 const KEPT_LINES = 1_000;
 const KEPT_CHARACTERS = 500;
 const LINES_PER_WINDOW = 5;
+const ERRORS_PER_WINDOW = 50;
 const WINDOW_MS = 10_000;
+
+/** The recent lines of one event about one peer. */
+interface Window {
+  endsMs: number;
+  written: number;
+  leftOut: number;
+  /** The text of the last line if that was an error, and how often it came in a row. */
+  error: string;
+  repeats: number;
+}
 
 /**
  * A log that remembers its last lines. Of one event about one peer it writes 5 lines in 10 s. The
- * next line says in `times` how many were left out. An error is left out only if it repeats the
- * one before it exactly. Debug and audit lines only pass through.
+ * next line says in `times` how many were left out. Of errors that differ from the one before
+ * it writes up to 50. Debug and audit lines only pass through.
  */
 export class EventLog implements Log {
   readonly #ring = new Ring<LoggedEvent>(KEPT_LINES);
-  readonly #windows = new Map<string, { endsMs: number; lines: number; error: string }>();
+  readonly #windows = new Map<string, Window>();
   #sequence = 0;
 
   constructor(
@@ -69,11 +80,20 @@ export class EventLog implements Log {
   /** How many lines were left out before this one; undefined if it is left out itself. */
   #admit(subject: string, error: string): number | undefined {
     const nowMs = this.clock.monotonicMs();
-    const window = this.#windows.get(subject);
-    if (window?.error === error && nowMs < window.endsMs) {
-      return ++window.lines > LINES_PER_WINDOW ? undefined : 0;
+    let window = this.#windows.get(subject);
+    const leftOut = window?.leftOut ?? 0;
+    if (window === undefined || nowMs >= window.endsMs) {
+      window = { endsMs: nowMs + WINDOW_MS, written: 0, leftOut, error, repeats: 0 };
+      this.#windows.set(subject, window);
     }
-    this.#windows.set(subject, { endsMs: nowMs + WINDOW_MS, lines: 1, error });
-    return Math.max((window?.lines ?? 0) - LINES_PER_WINDOW, 0);
+    window.repeats = window.error === error ? window.repeats + 1 : 1;
+    window.error = error;
+    if (window.repeats > LINES_PER_WINDOW || window.written === ERRORS_PER_WINDOW) {
+      window.leftOut++;
+      return undefined;
+    }
+    window.written++;
+    window.leftOut = 0;
+    return leftOut;
   }
 }

@@ -81,11 +81,18 @@ test('repeated log lines are limited for each peer, and counted in the next one'
   expect(lines.slice(5)).toMatchObject([{ peer: 'n3' }, { peer: 'n2', times: 3 }]);
 });
 
-test('an error is left out of the log only if it repeats the one before', () => {
+test('a new error is not hidden by repeats of the one before', () => {
   const { log } = idleObserver({ clock: { wallMs: () => 0, monotonicMs: () => 0 } });
   for (const cause of 'aaaaaaaabcdefg')
     log.error({ event: 'disk.failed', err: new Error(cause) }, '');
   expect(log.list()).toHaveLength(5 + 6);
+});
+
+test('errors that all differ cannot flood the log', () => {
+  let nowMs = 0;
+  const { log } = idleObserver({ clock: { wallMs: () => 0, monotonicMs: () => nowMs } });
+  for (; nowMs < 20_000; nowMs += 100) log.error({ event: 'request.defect' }, `at ${nowMs}`);
+  expect(log.list()).toHaveLength(2 * 50);
 });
 
 test('failed requests are logged in one line, with a trace id', () => {
