@@ -4,7 +4,9 @@ import { partitionOf } from '../../src/core/cluster/placement.js';
 import { LEASE_MS } from '../../src/core/paxos/ballot-lease.js';
 import { encodeVersion } from '../../src/core/records/version.js';
 import { isReplicaFailure, type Peer } from '../../src/io/peer.js';
+import { sleep } from '../../src/io/timers.js';
 import { Rebuild } from '../../src/maintenance/bootstrap/rebuild.js';
+import { Pace } from '../../src/maintenance/pace.js';
 import { segmentEntryKey } from '../../src/replica/store/layout.js';
 import { createFaultyDisk } from '../replica/faulty-disk.js';
 import { memoryStoreOpener } from '../../src/io/memory-store.js';
@@ -29,12 +31,13 @@ const KEY = 'k';
 const PARTITION = partitionOf(hash32(bytes(KEY)));
 
 /** A rebuild of the first replica. */
-function rebuildOf(three: ThreeReplicas): Rebuild {
+function rebuildOf(three: ThreeReplicas, pace?: Pace): Rebuild {
   const self = three.of(0);
   const { horizons, sweeper, promiseAnswers: promises } = self;
   const { clock, timers } = three.time;
   const ports = { self, horizons, promises, sweeper, clock, timers, placementVersion: () => 1 };
-  return new Rebuild(ports, new AbortController().signal);
+  const part = { partitions: ALL_PARTITIONS, begun: ALL_PARTITIONS, pace };
+  return new Rebuild(pace ? { ...ports, part } : ports, new AbortController().signal);
 }
 
 /** The first replica has lost its data, and is rebuilt from these. */
@@ -55,6 +58,25 @@ const ballotAt = (atMs: number): Uint8Array =>
   encodeVersion({ wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 0, writerLo: 1 });
 
 describe('a rebuild', () => {
+  test('that resumes by comparing rests while requests are served', async () => {
+    const tookMs: number[] = [];
+    for (const isBusy of [false, true]) {
+      const three = await ThreeReplicas.open();
+      await three.hold(1, [put(KEY, 0)]);
+      const { clock, timers } = three.time;
+      const far = three.far(1);
+      const slow = wrapPeer(far, {
+        ask: (...call) => sleep(timers, 20).then(() => far.ask(...call)),
+      });
+      const beganMs = clock.monotonicMs();
+      const resumed = rebuildOf(three, new Pace(clock, timers, () => isBusy, 6));
+      expect(await three.finish(resumed.from(slow, ALL_PARTITIONS))).toBeUndefined();
+      tookMs.push(clock.monotonicMs() - beganMs);
+    }
+    const [idleMs = 0, busyMs] = tookMs;
+    expect(busyMs).toBeGreaterThan(2 * idleMs);
+  });
+
   test('adopts the horizon of its source, in case the source drops a tombstone in the meantime', async () => {
     const three = await ThreeReplicas.open();
     await three.hold(1, [{ ...put(KEY, 500), tombstone: true }]);

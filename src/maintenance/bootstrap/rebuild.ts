@@ -242,6 +242,7 @@ export class Rebuild {
         settleMs: 0,
         // Half a digest may be equal by chance, and nothing may be missed here.
         exact: true,
+        busy: () => this.#ports.part?.pace?.busy === true,
         onDifference: (partition, differing) => this.#note(source, partition, differing),
         signal: this.#signal,
       });

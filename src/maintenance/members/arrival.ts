@@ -86,8 +86,11 @@ export class Arrival {
   /**
    * Copies the partitions that the planned list gives this node, each from one replica. Nothing
    * relies on these copies: they only shorten {@link fill}. Returns what is in the way.
+   *
+   * The first pass has the bulk, and rests for requests, also when it resumes. Later passes must
+   * catch up with the writes, so they do not rest.
    */
-  async copyAhead(layout: Layout, signal: AbortSignal): Promise<string> {
+  async copyAhead(layout: Layout, signal: AbortSignal, isFirstPass: boolean): Promise<string> {
     const { replica, peerOf, clock, timers, busy } = this.ports;
     const { list, nodeId } = replica;
     const fresh = list.partitions(
@@ -108,12 +111,10 @@ export class Arrival {
       bySource.set(source, [...(bySource.get(source) ?? []), partition]);
     }
     for (const [id, partitions] of bySource) {
-      const pace = new Pace(
-        clock,
-        timers,
-        () => busy() || reports.get(id)?.isBusy === true,
-        REST_SHARE,
-      );
+      const isBusy = (): boolean => busy() || reports.get(id)?.isBusy === true;
+      // For an empty partition the source reads all its records, in any pass.
+      const rests = isFirstPass || partitions.some((at) => replica.trees.counts(at).records === 0);
+      const pace = rests ? new Pace(clock, timers, isBusy, REST_SHARE) : undefined;
       const rebuild = this.#rebuild(layout, partitions, true, signal, pace);
       const problem = await untilAborted(
         rebuild.from(peerOf(id) as Peer, partitionSetOf(partitions)),

@@ -224,7 +224,7 @@ export class Growth implements Part {
     await this.arrival.purge(signal);
     if (!replica.trees.ready) return WORKING;
     const beganMs = clock.monotonicMs();
-    const obstacle = await this.arrival.copyAhead(layout, signal);
+    const obstacle = await this.arrival.copyAhead(layout, signal, this.#lastPassMs === Infinity);
     if (obstacle !== '') return obstacle;
     const passMs = clock.monotonicMs() - beganMs;
     // Under heavy writes or over a long distance, passes never get short.
