@@ -122,12 +122,12 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
       if (isOpen)
         log.warn(
           { event: 'peer.tripped', peer: peerId },
-          'peer keeps failing: no calls are sent to it until it answers again',
+          `${peerId} keeps failing: no calls are sent to it until it answers again`,
         );
       else
         log.info(
           { event: 'peer.recovered', peer: peerId },
-          'peer answers again: calls are sent to it as before',
+          `${peerId} answers again: calls are sent to it as before`,
         );
     },
     onAlive: options.onAlive ?? (() => {}),
