@@ -109,6 +109,18 @@ describe('a hotel booking whose process is killed before or after any of its com
 
 describe('a saga', () => {
   test(
+    'counts a step as done whose result is not JSON',
+    scene(async (kv) => {
+      const response = { request: {} };
+      response.request = { response };
+      const [run, onError] = [vi.fn(() => response), vi.fn()];
+      const end = await kv.saga('s', [{ name: 'pay', run }], { onError }).run('1', 0);
+      expect([end, run.mock.calls.length]).toEqual([{ state: 'done', results: {} }, 1]);
+      expect(String(onError.mock.calls[0])).toContain('the result of step "pay" is left out');
+    }),
+  );
+
+  test(
     'goes on if its hold is deleted by hand, under an id that has its namespace',
     scene(async (all) => {
       const kv = all.namespace('tenant/');

@@ -1,6 +1,8 @@
 import { KvError } from '../../core/errors.js';
+import { jsonCodec } from '../codec.js';
 import type { Kv } from '../kv.js';
 import { lockAgeOf } from '../locks/lease-record.js';
+import { encodeValue } from '../requests/entry.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { Session } from '../session.js';
 import { changeTogether, type Held } from '../transactions/together.js';
@@ -138,7 +140,7 @@ export class Run<I, V> {
       const result: unknown = await (failed ? step.undo?.(context) : step.run(context));
       return await this.#commit(
         log,
-        { done: failed ? done.slice(0, -1) : [...done, { name, result }] },
+        { done: failed ? done.slice(0, -1) : [...done, this.#doneWith(name, result)] },
         holding,
         tx,
       );
@@ -155,6 +157,19 @@ export class Run<I, V> {
         givesUp ? { failed: { step: name, error } } : { failures: log.failures + 1, error },
         holding,
       );
+    }
+  }
+
+  /** The step has had its effect. If its result made it fail, it would never be undone. */
+  #doneWith(name: string, result: unknown): RunLog['done'][number] {
+    try {
+      encodeValue(jsonCodec, { result });
+      return { name, result };
+    } catch (cause) {
+      this.saga.report(
+        new Error(`the result of step "${name}" is left out: it is not JSON`, { cause }),
+      );
+      return { name };
     }
   }
 
