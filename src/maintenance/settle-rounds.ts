@@ -14,6 +14,11 @@ const MOST_AT_ONCE = 64;
 /** The same for open records. A coordinator that dies under load leaves hundreds. */
 const MOST_OPEN = 512;
 const TIMEOUT_MS = 2_000;
+/**
+ * A commit over large values is slow though it is alive, and settling would move the values once
+ * more. So for each MiB of open records all waits are longer by this time, up to the bound.
+ */
+const [MS_PER_MIB, MOST_EXTRA_MS] = [500, 16_000];
 
 export interface SettleRoundsOptions {
   readonly replica: LocalReplica;
@@ -35,15 +40,19 @@ export interface SettleRoundsOptions {
  */
 export function createSettleRounds(options: SettleRoundsOptions): Part {
   const { replica, settle, clock, timers, random, log } = options;
+  let lastMs = -Infinity;
   return createLoop({
     name: 'the settling of abandoned rounds',
     everyMs: () => EVERY_MS * (0.75 + random.fraction() / 2),
     async work(signal) {
       if (!replica.connected) return;
-      const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
+      const extraMs = Math.min((MS_PER_MIB * replica.open.bytes) / 2 ** 20, MOST_EXTRA_MS);
+      if (clock.monotonicMs() < lastMs + extraMs) return;
+      lastMs = clock.monotonicMs();
+      const deadlineMs = lastMs + TIMEOUT_MS + extraMs;
       const keys = [
         ...replica.promises.unsettled(MOST_AT_ONCE),
-        ...replica.open.older(EVERY_MS, MOST_OPEN),
+        ...replica.open.older(EVERY_MS + extraMs, MOST_OPEN),
       ].filter(({ key }) => replica.list.serves(partitionOf(hash32(key))));
       const rounds = keys.map(({ key, above }) => settle(key, above, deadlineMs));
       await untilAborted(Promise.all(rounds), signal);

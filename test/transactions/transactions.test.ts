@@ -9,6 +9,7 @@ import { contentsOf } from '../backup/quiet-cluster.js';
 import { onStage, type Stage } from '../watch/stage.js';
 import { around, beforeDecision, halfApplied, withoutSettling, type Gate } from './interference.js';
 import { openRecordsOf } from './transfers.js';
+import { Commits } from '../../src/coordinator/transactions/commits.js';
 
 function scene(
   play: (kv: Kv<string>, stage: Stage) => Promise<void>,
@@ -31,6 +32,21 @@ async function abandoned(kv: Kv<string>, gate: Gate): Promise<KvError> {
 }
 
 describe('a transaction', () => {
+  test(
+    'over large values is not aborted for being slow',
+    scene(async (kv, stage) => {
+      const keys = ['a', 'b', 'c', 'd', 'e', 'f'];
+      await kv.putMany(keys.map((key) => [key, 'x'.repeat(2 ** 20)]));
+      around(
+        Commits,
+        'place',
+        async (place, given) => (await Promise.all([place(...given), stage.sleep(3_000)]))[0],
+      );
+      const transaction = keys.reduce((all, key) => all.delete(key), kv.transaction());
+      expect(await transaction.commit()).toMatchObject({ committed: true });
+    }, 1),
+  );
+
   test(
     'waits for a new cluster to finalize',
     scene(async (kv, stage) => {

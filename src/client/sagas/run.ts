@@ -14,6 +14,8 @@ import { StepChanges } from './step-changes.js';
 /** The pause after a failure doubles from the first to the second. */
 const [FIRST_PAUSE_MS, LONGEST_PAUSE_MS] = [200, 60_000];
 const MAX_ERROR_CHARACTERS = 1_000;
+/** The log has the results of all steps, and must fit one value. */
+const MAX_RESULT_BYTES = 32_768;
 const WITH_AGE = { consistency: 'LINEARIZABLE', lockAge: true } as const;
 
 /** A saga as one process has defined it. */
@@ -163,11 +165,14 @@ export class Run<I, V> {
   /** The step has had its effect. If its result made it fail, it would never be undone. */
   #doneWith(name: string, result: unknown): RunLog['done'][number] {
     try {
-      encodeValue(jsonCodec, { result });
-      return { name, result };
+      const { length } = encodeValue(jsonCodec, { result });
+      if (length <= MAX_RESULT_BYTES) return { name, result };
+      throw new RangeError(`${length} bytes`);
     } catch (cause) {
       this.saga.report(
-        new Error(`the result of step "${name}" is left out: it is not JSON`, { cause }),
+        new Error(`the result of step "${name}" is left out: it is not JSON of up to 32 KiB`, {
+          cause,
+        }),
       );
       return { name };
     }

@@ -114,15 +114,23 @@ class Commit extends Operation {
   }
 
   protected override fail(error: KvError): void {
-    const isTooOld = error.outcome === 'none' && error.message.startsWith('kind: ');
+    const isTooOld =
+      error.outcome === 'none' &&
+      (error.code === 'NOT_SUPPORTED' || error.message.startsWith('kind: '));
     this.result.failed(0, isTooOld ? tooOld(error) : error);
   }
 }
 
 function tooOld(cause: KvError): KvError {
   const advice = 'Upgrade all nodes, then run kvctl cluster finalize.';
-  return new KvError('NOT_SUPPORTED', `${cause.node} runs a release without transactions`, {
-    advice,
-    cause,
-  });
+  return new KvError(
+    'NOT_SUPPORTED',
+    cause.message.startsWith('kind: ')
+      ? `${cause.node} runs a release without transactions`
+      : cause.message,
+    {
+      advice,
+      cause,
+    },
+  );
 }

@@ -4,7 +4,7 @@ import { formatVersion, parseVersion, type Version } from '../records/version.js
 export interface RequestId {
   readonly key: Uint8Array;
   readonly version: Version;
-  /** It is a transaction, and this is its first key. The text of its id begins with `tx-`. */
+  /** It is a transaction, and this is its first key. Its text has `-tx` after the version. */
   readonly isCommit?: boolean;
 }
 
@@ -22,7 +22,7 @@ const OTHER = /[^A-Za-z0-9._~:/-]/gs;
  */
 export function formatRequestId({ key, version, isCommit = false }: RequestId): string {
   const text = Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
-  return `${isCommit ? 'tx-' : ''}${formatVersion(version)}@${PLAIN.test(text) ? text : text.replaceAll(OTHER, escaped)}`;
+  return `${formatVersion(version)}${isCommit ? '-tx' : ''}@${PLAIN.test(text) ? text : text.replaceAll(OTHER, escaped)}`;
 }
 
 function escaped(character: string): string {
@@ -31,7 +31,7 @@ function escaped(character: string): string {
 
 /** The inverse of {@link formatRequestId}. Returns undefined if the text is not a request id. */
 export function parseRequestId(text: string): RequestId | undefined {
-  const match = /^(?:tx-)?([^@]+)@((?:[A-Za-z0-9._~:/-]|%[0-9A-Fa-f]{2})+)$/.exec(text);
+  const match = /^([^@]+?)(?:-tx)?@((?:[A-Za-z0-9._~:/-]|%[0-9A-Fa-f]{2})+)$/.exec(text);
   const version = parseVersion(match?.[1] ?? '');
   if (match === null || version === undefined) return undefined;
   const bytes = (match[2] as string).replaceAll(/%([0-9A-Fa-f]{2})/g, (_, hex: string) =>
@@ -40,6 +40,6 @@ export function parseRequestId(text: string): RequestId | undefined {
   return {
     key: Buffer.from(bytes, 'latin1'),
     version,
-    ...(text.startsWith('tx-') && { isCommit: true }),
+    ...(text.includes('-tx@') && { isCommit: true }),
   };
 }

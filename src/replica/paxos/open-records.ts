@@ -7,6 +7,7 @@ import type { UnsettledKey } from './promises.js';
 export interface OpenRecord extends UnsettledKey {
   /** Since when the key has had open records, on the monotonic clock. */
   readonly sinceMs: number;
+  readonly bytes: number;
 }
 
 /**
@@ -25,6 +26,10 @@ export class OpenRecords {
     return this.#open.size;
   }
 
+  get bytes(): number {
+    return [...this.#open.values()].reduce((sum, { bytes }) => sum + bytes, 0);
+  }
+
   get intents(): OpenRecord[] {
     return [...this.#open.values()].filter(({ key }) => !isDecisionKey(key));
   }
@@ -36,7 +41,7 @@ export class OpenRecords {
     const name = nameOf(key);
     const above = Uint8Array.from(record.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES));
     const sinceMs = this.#open.get(name)?.sinceMs ?? this.clock.monotonicMs();
-    this.#open.set(name, { key: Uint8Array.from(key), above, sinceMs });
+    this.#open.set(name, { key: Uint8Array.from(key), above, sinceMs, bytes: record.length });
     return true;
   }
 
