@@ -6,6 +6,7 @@ import { DONE, type IntroductionReply } from '../src/io/peer-asks.js';
 import { createNode } from '../src/node.js';
 import { seededRandom } from './seeded-random.js';
 import { createVirtualTime } from './virtual-time.js';
+import { onStage } from './watch/stage.js';
 
 const introduced: IntroductionReply = {
   kind: 'reply',
@@ -114,3 +115,16 @@ test('a node stops without waiting for others that do not answer', async () => {
   await stopped;
   expect(time.waiting).toBe(0);
 });
+
+test('a member that has missed one announcement is not reported as apart for ever', () =>
+  onStage(2, {}, async (stage) => {
+    const { replica } = stage.node('n2');
+    const ask = replica.ask.bind(replica);
+    replica.ask = async () => ({ kind: 'failed', code: 'TIMED_OUT', message: 'no answer' });
+    stage.node('n1').replica.clusterIdentity.onKnown();
+    await stage.sleep(100);
+    replica.ask = ask;
+    await stage.sleep(5_000);
+    expect(stage.node('n1').coordinator.reaches('n2')).toBe(true);
+    expect(stage.node('n1').refusalBy('n2')).toBeUndefined();
+  }));

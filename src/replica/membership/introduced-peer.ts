@@ -359,6 +359,8 @@ export class IntroducedPeer implements Peer {
 
   /** Notes why the two cannot work together. If that lasts, no more requests are sent. */
   refuse(failure: ReplicaFailure): undefined {
+    // After a lost announcement the two still work together, and nothing would clear the note.
+    if (this.#incarnation !== undefined && !needsOperator(failure)) return undefined;
     const isNews = this.#refusal?.message !== failure.message;
     this.#refusal = failure;
     if (!needsOperator(failure)) return undefined;
