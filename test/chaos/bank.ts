@@ -2,6 +2,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { connect, json, KvError, type Kv } from '../../src/index.js';
 import { createStream, type Stream } from '../sim/seed.js';
 
+export const BANK_PREFIX = 'lin/bank/';
 const ACCOUNTS = ['0', '1', '2', '3', '4', '5'];
 const TELLERS = ['ada', 'bob'];
 
@@ -17,9 +18,8 @@ export class Bank {
   ) {}
 
   static async open(endpoints: readonly string[], problem: (text: string) => void): Promise<Bank> {
-    // The prefix puts the accounts among the keys that rounds write.
     return new Bank(
-      (await connect({ endpoints, codec: json<number>() })).namespace('lin/bank/'),
+      (await connect({ endpoints, codec: json<number>() })).namespace(BANK_PREFIX),
       problem,
     );
   }

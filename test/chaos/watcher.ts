@@ -4,6 +4,7 @@ import { checkWatch, eventOf, type WatchEvent, type WatchLog } from '../sim/chec
 import { tokenOf } from '../sim/recorded-client.js';
 import type { Evidence, Violation } from '../sim/check/evidence.js';
 import type { History } from '../sim/history.js';
+import { BANK_PREFIX } from './bank.js';
 
 const ABOVE_ALL = '~';
 
@@ -62,7 +63,10 @@ export class ChaosWatcher implements WatchLog {
         tombstone: true,
         value: undefined,
       }));
-    return checkWatch(this, history, { stored: [...stored, ...deletes], dropped });
+    // The history has no transfers, so it cannot tell which values they have written.
+    return checkWatch(this, history, { stored: [...stored, ...deletes], dropped }).filter(
+      ({ law, key }) => !(law.startsWith('(u)') && key.startsWith(BANK_PREFIX)),
+    );
   }
 
   async close(): Promise<void> {
