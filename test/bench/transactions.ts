@@ -1,4 +1,5 @@
 import { tmpdir } from 'node:os';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { percentiles } from './percentiles.js';
 import { EtcdCluster, etcdVersion } from './speed/etcd.js';
@@ -47,7 +48,8 @@ for (const inFlight of [256, 1]) {
   }
 }
 await etcd?.stop();
-await behindDeadCoordinator();
+// Not each kill leaves a transaction undecided.
+for (let i = 0; i < 6; i++) await behindDeadCoordinator();
 await cluster.stop();
 
 function say(line: string): void {
@@ -87,18 +89,18 @@ async function behindDeadCoordinator(): Promise<void> {
     .filter((key) => kv.preferenceOf(key)[0] === 'n1')
     .slice(0, 16);
   const dying = new AbortController();
-  let commits = 0;
-  let back: Promise<unknown> | undefined;
   const work = async (key: string): Promise<void> => {
     for (;;) {
       await kv.transaction().put(key, VALUE).commit({ signal: dying.signal });
-      if (++commits !== 500) continue;
-      process.kill(cluster.pids[0] as number, 'SIGSTOP');
-      back = cluster.restart(0, 'SIGKILL');
-      dying.abort();
+      await sleep(Math.random() * 5);
     }
   };
-  await Promise.allSettled(keys.map(work));
+  const working = Promise.allSettled(keys.map(work));
+  await sleep(2_000);
+  process.kill(cluster.pids[0] as number, 'SIGSTOP');
+  const back = cluster.restart(0, 'SIGKILL');
+  dying.abort();
+  await working;
   const startMs = performance.now();
   await Promise.all(keys.map((key) => kv.put(key, VALUE)));
   say(
