@@ -27,6 +27,8 @@ export interface HorizonSight {
 /** Looks at all disks whenever a horizon is committed somewhere for the first time. */
 export class HorizonWatch {
   readonly behind: { readonly key: string; readonly problem: string }[] = [];
+  /** Every horizon that was committed anywhere, as text. */
+  readonly committed = new Set<string>();
   readonly #sight: HorizonSight;
   /** By partition. */
   readonly #highest = new Map<number, Uint8Array>();
@@ -46,6 +48,7 @@ export class HorizonWatch {
     if (storeKey[0] !== ALL_HORIZONS.gte[0] || value === undefined) return;
     const partition = storeKey.at(-1) as number;
     const { committed } = readHorizons(value, SEAL_BYTES);
+    if (committed.length > 0) this.committed.add(formatVersion(readVersion(committed, 0)));
     const highest = this.#highest.get(partition) ?? new Uint8Array(0);
     if (compareHorizons(committed, highest) <= 0) return;
     this.#highest.set(partition, committed);
@@ -77,7 +80,7 @@ export class HorizonWatch {
     if (other === undefined) return;
     this.behind.push({
       key,
-      problem: `${node} committed the fence ${formatVersion(readVersion(horizon, 0))} while ${alive.node} has ${says(alive.record)} and ${other.node} has ${says(other.record)}`,
+      problem: `${node} committed the horizon ${formatVersion(readVersion(horizon, 0))} while ${alive.node} has ${says(alive.record)} and ${other.node} has ${says(other.record)}`,
     });
   }
 }

@@ -116,6 +116,13 @@ describe('the laws', () => {
     expect(lawsBroken([{ ...putA, status: 'unknown' }], evidence(undefined, []))).toBe('');
   });
 
+  test('a round may store that a key is absent, but not in the place of a value', () => {
+    const absence = { ...stored('3', undefined), ballot: '4', isAbsence: true };
+    const read = entry('get', 5, 6, { version: '3' });
+    expect(lawsBroken([read], evidence(absence, [absence]))).toBe('');
+    expect(lawsBroken([putA, read], evidence(absence, [A, absence]))).toBe('ab');
+  });
+
   test('(a) a write counts as acknowledged only with enough copies on disk at that moment', () => {
     expect(lawsBroken([{ ...putA, holders: 1 }], evidence(A, [A]))).toBe('a');
     expect(lawsBroken([{ ...putA, holders: 1, level: 'ONE' }], evidence(A, [A]))).toBe('');

@@ -1,5 +1,6 @@
 import type { Consistency } from '../../src/core/quorums/consistency.js';
 import { operateMembers } from '../growth/member-changes.js';
+import { withoutAbsences } from './check/absences.js';
 import { checkAcknowledged } from './check/acknowledged.js';
 import { checkChanges } from './check/changes.js';
 import { checkEqual } from './check/equal.js';
@@ -140,13 +141,16 @@ export function judge(
   countAs?: (level: Consistency) => Consistency,
 ): Violation[] {
   const all = history;
-  history = all.filter((entry) => !isOfRounds(entry));
-  evidence = { ...evidence, stored: evidence.stored.filter(({ key }) => !isRoundKey(key)) };
+  const unequal = checkEqual(evidence);
+  [history, evidence] = withoutAbsences(
+    all.filter((entry) => !isOfRounds(entry)),
+    { ...evidence, stored: evidence.stored.filter(({ key }) => !isRoundKey(key)) },
+  );
   return [
     ...checkAcknowledged(history, evidence),
     ...checkFreshness(history, evidence, countAs),
     ...checkGenuine(history, evidence),
-    ...checkEqual(evidence),
+    ...unequal,
     ...checkVersions(history, evidence),
     ...checkRetries(history, evidence),
     ...checkOutcomes(history, evidence),

@@ -504,7 +504,12 @@ export class World {
     if (trace.textual) trace.say(nowMs, node, `disk has ${record.key} ${record.version}`);
     const name = `${record.key}@${record.version}@${record.digest}`;
     if (this.#stored.has(name)) return;
-    this.#stored.set(name, record);
+    const { ballot, tombstone, version } = record;
+    const isAbsence =
+      ballot !== undefined &&
+      tombstone &&
+      (wallMsOf(version) === 0 || this.#horizons.committed.has(version));
+    this.#stored.set(name, { ...record, isAbsence });
     const stamp = stampIn(value);
     if (stamp !== undefined) this.#stampsOf.set(`${record.key}@${record.version}`, stamp);
   }

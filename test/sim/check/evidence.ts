@@ -62,6 +62,8 @@ export interface StoredRecord {
   readonly ballot?: string;
   readonly digest: string;
   readonly tombstone: boolean;
+  /** A round has found no record, and has stored that under the version of a horizon. */
+  readonly isAbsence?: boolean;
   /** Absent for a tombstone. */
   readonly value: string | undefined;
   /** Wall ms; absent: it does not expire. */
