@@ -122,7 +122,7 @@ describe('a node with a damaged data folder', () => {
 });
 
 test.each([
-  [64, 'does not start, and names the limit'],
+  [32, 'does not start, and names the limit'],
   [128, 'says in its log when there are no more'],
 ])('a node with %i file handles %s', async (limit, what) => {
   await prepare(join(folder, 'n1'));
