@@ -1,12 +1,6 @@
 import { ANSWERED } from '../core/paxos/dedup-table.js';
 import type { Change, LinearResult } from '../core/paxos/linear-decision.js';
-import {
-  hasIntent,
-  headerOf,
-  isPlainRecord,
-  isTombstone,
-  VERSION_AT,
-} from '../core/records/record.js';
+import { headerOf, isTombstone, VERSION_AT } from '../core/records/record.js';
 import {
   compareBytesAt,
   compareVersions,
@@ -17,6 +11,7 @@ import {
 } from '../core/records/version.js';
 import { SUCCEEDED, type CallOptions, type NodeAnswer } from '../io/link.js';
 import { failure } from './answers.js';
+import { coversIntent } from '../core/transactions/intent.js';
 
 export const FORGOTTEN = 'it came too late: no record is left of whether it was applied before';
 
@@ -65,8 +60,7 @@ function shadowOf(record: Uint8Array, changed: Version): Uint8Array {
 
 /** Whether a read may not answer this record without a round, although enough replicas have it. */
 export function needsRound(record: Uint8Array, isExpired: boolean, options: CallOptions): boolean {
-  // A plain write that covers an intent may never take effect.
-  if (hasIntent(record) && isPlainRecord(record)) return true;
+  if (coversIntent(record)) return true;
   // Clocks differ, so a round must decide that a record has expired. The age of a lock needs a
   // round too: replicas tell it when they store the record.
   return (

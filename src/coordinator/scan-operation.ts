@@ -23,6 +23,7 @@ import {
   type MergePage,
 } from '../core/scans/scan-merge.js';
 import { decodeScanToken, encodeScanToken, type TokenScope } from '../core/scans/scan-token.js';
+import { coversIntent } from '../core/transactions/intent.js';
 import type { NodeAnswer, NodeFailure, NodePage, NodeScan } from '../io/link.js';
 import { isReplicaFailure, type ReplicaFailure, type ReplicaPage } from '../io/peer.js';
 import { nextTurn } from '../io/timers.js';
@@ -175,7 +176,8 @@ export class ScanOperation extends UnderWay {
       }
       if (failures.length === 0) {
         const [own, ...others] = answered as [MergePage & ReplicaPage];
-        if (byDigest && cover.isMirrored && areDigestsOf(own, others)) return own;
+        const isConfirmed = byDigest && cover.isMirrored && areDigestsOf(own, others);
+        if (isConfirmed && !own.entries.some(({ record }) => coversIntent(record))) return own;
         if (!byDigest || answered.every(({ digest }) => digest === undefined)) {
           return mergePages(answered, cover.assigned, reverse, !keysOnly);
         }
@@ -318,7 +320,7 @@ export class ScanOperation extends UnderWay {
   }
 
   #isSettled({ agreed, whole, newest }: MergedKey, nowMs: number): boolean {
-    if (!agreed || newest === undefined) return false;
+    if (!agreed || newest === undefined || coversIntent(newest)) return false;
     return whole || this.request.keysOnly || isDead(newest, nowMs);
   }
 

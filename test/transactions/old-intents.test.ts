@@ -3,14 +3,16 @@ import { Commits } from '../../src/coordinator/transactions/commits.js';
 import { allPartitions } from '../../src/core/cluster/partition-set.js';
 import { PARTITIONS } from '../../src/core/cluster/placement.js';
 import { hash32 } from '../../src/core/records/hash.js';
-import { encodeRecord } from '../../src/core/records/record.js';
-import { ZERO_VERSION, type Version } from '../../src/core/records/version.js';
+import { encodeRecord, versionOf } from '../../src/core/records/record.js';
+import { successorOf, ZERO_VERSION, type Version } from '../../src/core/records/version.js';
 import { decisionKey } from '../../src/core/transactions/decision.js';
-import { attemptOf, encodeIntent } from '../../src/core/transactions/intent.js';
+import { attemptOf, encodeIntent, withCoveredIntent } from '../../src/core/transactions/intent.js';
 import type { ApplyCall } from '../../src/io/peer.js';
 import type { StoreView } from '../../src/io/store.js';
 import { HeldMoment } from '../../src/replica/snapshots/held-moment.js';
 import { recordKey } from '../../src/replica/store/layout.js';
+import { contentsOf } from '../backup/quiet-cluster.js';
+import { textOf } from '../sim/sorted-entries.js';
 import { NO_BYTES, onStage } from '../watch/stage.js';
 import { around, beforeDecision, refusals, withoutSettling } from './interference.js';
 
@@ -42,6 +44,35 @@ test('an intent in a restored folder does not bring back a key that was deleted 
     await stage.until(() => n3.node?.replica.connected === true);
     refusing.all.add('n1 a');
     expect(await kv.get('a', { consistency: 'LINEARIZABLE' })).toBeUndefined();
+  }));
+
+test('a scan does not show a plain write that covers the intent of a committed transaction', () =>
+  onStage(1, {}, async (stage) => {
+    const [kv, n1] = [await stage.connect(), stage.machine('n1')];
+    const gate = beforeDecision();
+    withoutSettling();
+    around(Commits, 'finish', () => new Promise(() => {}));
+    around(
+      Commits,
+      'place',
+      async (place, given) => (await Promise.all([place(...given), stage.sleep(10)]))[0],
+    );
+    const committing = kv.transaction().put('a', 'new').commit({ timeoutMs: 100 });
+    await stage.until(() => gate.isReached);
+    gate.open();
+    await expect(committing).rejects.toMatchObject({ outcome: 'unknown' });
+
+    // What a rebuild stores if one source has the intent, and another a plain write.
+    const placed = n1.disk.holds(recordKey(KEY)) as Uint8Array;
+    const version = successorOf(versionOf(placed));
+    const plain = encodeRecord(KEY, { version, tombstone: false, value: Buffer.from('never') });
+    n1.crash(false);
+    const folder = n1.disk.backup();
+    folder.set(textOf(recordKey(KEY)), withCoveredIntent(KEY, plain, [placed]) as Uint8Array);
+    n1.disk.restore(folder);
+    n1.start();
+    await stage.until(() => n1.node?.replica.connected === true);
+    expect(await contentsOf(kv)).toEqual({ a: 'new' });
   }));
 
 test('an intent in a snapshot does not hide a write whose ballot is higher only by its writer', async () => {

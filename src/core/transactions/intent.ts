@@ -104,6 +104,11 @@ export function resolved(record: Uint8Array, fate: Version | undefined): RecordF
   };
 }
 
+/** Whether this is a plain write that covers an intent. It may never take effect. */
+export function coversIntent(header: Uint8Array): boolean {
+  return hasIntent(header) && isPlainRecord(header);
+}
+
 /**
  * Returns `newest`, the newest of the records that replicas hold of a key, without losing an intent.
  *
