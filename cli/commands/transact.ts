@@ -6,6 +6,7 @@ import type { CommitResult, Transaction } from '../../src/index.js';
 import { withKv } from '../connection.js';
 import { usageError } from '../failure.js';
 import { isArrayOfObjects, parseOperation } from '../import/batch-line.js';
+import { BrokenInput } from '../import/broken-input.js';
 import { readJson } from '../import/import-source.js';
 import type { InputRecord } from '../import/record-assembler.js';
 import { openText } from '../import/text-encoding.js';
@@ -45,19 +46,14 @@ Example:
       async (file: string | undefined, { encoding }: { encoding?: string }, command: Command) => {
         const settings = settingsOf(command);
         requireLinearizable(settings, 'a transaction');
-        const text = await openText(
-          openInput(file, 'name a file, or pipe the transaction in').chunks,
-          encoding,
-        );
-        const lines: InputRecord[] = [];
-        for await (const records of readJson(text, isArrayOfObjects(text.start))) {
-          for (const record of records) {
-            if ('problem' in record) throw refusal(record, record.problem);
-            if (lines.push(record) > MAX_LINES)
-              throw refusal(record, `the limit is ${MAX_LINES} operations`);
-          }
-        }
-        if (lines.length === 0) throw usageError('the input has no operation; nothing was written');
+        const lines = await readLines(file, encoding).catch((error: unknown) => {
+          throw error instanceof BrokenInput
+            ? new BrokenInput(
+                `${error.message}; nothing was written`,
+                'See --help for the form of the input, and for --encoding.',
+              )
+            : error;
+        });
         const result = await withKv(settings, (kv) => {
           const transaction = kv.transaction();
           for (const record of lines) addLine(transaction, record);
@@ -66,6 +62,23 @@ Example:
         await printCommit(settings.output ?? 'table', result);
       },
     );
+}
+
+async function readLines(file?: string, encoding?: string): Promise<InputRecord[]> {
+  const text = await openText(
+    openInput(file, 'name a file, or pipe the transaction in').chunks,
+    encoding,
+  );
+  const lines: InputRecord[] = [];
+  for await (const records of readJson(text, isArrayOfObjects(text.start))) {
+    for (const record of records) {
+      if ('problem' in record) throw refusal(record, record.problem);
+      if (lines.push(record) > MAX_LINES)
+        throw refusal(record, `the limit is ${MAX_LINES} operations`);
+    }
+  }
+  if (lines.length === 0) throw usageError('the input has no operation; nothing was written');
+  return lines;
 }
 
 function addLine(transaction: Transaction<Uint8Array>, record: InputRecord): void {

@@ -48,6 +48,22 @@ describe('a transaction', () => {
   );
 
   test(
+    'that fails names the timeout of the whole call, and advises no lower consistency',
+    scene(async (kv, stage) => {
+      beforeDecision();
+      await expect(kv.atomic(['a', 'b'], () => ['1', '2'], { timeoutMs: 100 })).rejects.toThrow(
+        'within 100 ms',
+      );
+      for (const id of ['n2', 'n3']) stage.machine(id).crash(false);
+      await stage.sleep(1_000);
+      await expect(kv.transaction().put('c', '').commit()).rejects.toMatchObject({
+        code: 'NO_QUORUM',
+        advice: expect.stringContaining('needs a majority') as string,
+      });
+    }),
+  );
+
+  test(
     'waits for a new cluster to finalize',
     scene(async (kv, stage) => {
       const { features } = stage.node('n1').replica;

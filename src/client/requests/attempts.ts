@@ -2,6 +2,7 @@ import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
 import type { NodeAnswer } from '../../io/link.js';
 import type { NodeState } from '../routing/node-state.js';
+import type { Consistency } from '../../core/quorums/consistency.js';
 
 /** An attempt that failed or was given up. One that was given up may still be answered. */
 export interface PastAttempt {
@@ -104,6 +105,14 @@ export function failureMessage(
   return attempts.length === 1
     ? lastMessage
     : `${lastMessage} (${count}: ${describeAttempts(attempts, lastMessage)})`;
+}
+
+/** The usual advice is a lower consistency, which a transaction or compare-and-set cannot have. */
+export function adviceOn(code: ErrorCode, level: Consistency): { readonly advice?: string } {
+  if (code !== 'NO_QUORUM' || level !== 'LINEARIZABLE') return {};
+  return {
+    advice: 'This request needs a majority of the replicas. See `kvctl cluster status`, and retry.',
+  };
 }
 
 /** For messages: `1 attempt`, `3 attempts`. */

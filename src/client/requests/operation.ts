@@ -6,6 +6,7 @@ import { readVersion, ZERO_VERSION, type Version } from '../../core/records/vers
 import type { CallKind, CallOptions, NodeAnswer, NodeCall } from '../../io/link.js';
 import {
   CORRUPT,
+  adviceOn,
   failureMessage,
   FAILURES_OF_THE_NODE,
   outcomeOf,
@@ -79,7 +80,7 @@ export abstract class Operation implements Retried, Queued {
     this.keyHash = keyHash;
     this.options = plan;
     this.timeoutMs = plan.timeoutMs;
-    this.#limitMs = plan.timeoutMs;
+    this.#limitMs = plan.wholeTimeoutMs ?? plan.timeoutMs;
     this.#deadlineMs = session.nowMs() + plan.timeoutMs;
     this.#ownStamp = plan.version !== undefined;
     this.#ttlMs = plan.ttlMs;
@@ -354,6 +355,7 @@ export abstract class Operation implements Retried, Queued {
     this.fail(
       new KvError(this.#lastCode, message, {
         ...this.#fate(attempts),
+        ...adviceOn(this.#lastCode, this.options.level),
         ...(attempts.length === 0 ? {} : { node: (attempts.at(-1) as PastAttempt).node.name }),
         ...(this.#lastReceipt === undefined ? {} : { receipt: this.#lastReceipt }),
       }),

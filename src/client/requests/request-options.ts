@@ -22,6 +22,8 @@ import type { LockAgeOption } from '../locks/lease-record.js';
 /** The options of one request, checked and with all defaults filled in. */
 export interface Plan extends CallOptions {
   readonly timeoutMs: number;
+  /** For messages: the timeout of the user's call, if this request is only a part of it. */
+  readonly wholeTimeoutMs?: number;
   readonly signal: AbortSignal | undefined;
   /** The version that the caller gave, to send a write again. */
   readonly version: Version | undefined;

@@ -46,7 +46,8 @@ export class Effort {
         cause: plan.signal.reason,
       });
     }
-    if (leftMs > 0) return { ...plan, timeoutMs: Math.max(leftMs, 1) };
+    if (leftMs > 0)
+      return { ...plan, timeoutMs: Math.max(leftMs, 1), wholeTimeoutMs: plan.timeoutMs };
     throw new KvError(
       'TIMED_OUT',
       `other requests kept using its keys for ${plan.timeoutMs} ms; nothing was written`,
