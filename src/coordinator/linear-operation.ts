@@ -87,7 +87,8 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
     this.bytes = operation.key.length + operation.record.length;
     const { key, options } = operation;
     const mayBeFound = terms.outcome === 'unknown';
-    this.#request = { key, id, change, isInTurn: options.isInTurn, mayBeFound };
+    const { isInTurn } = options;
+    this.#request = { key, id, change, isInTurn, mayBeFound, isFresh: false, wasBelow: undefined };
     this.#outcome = terms.outcome;
     this.#above = higherVersion(id, horizonVersion(terms.above));
     this.#preemptedBy = terms.above;

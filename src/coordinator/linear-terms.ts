@@ -34,7 +34,7 @@ export interface LinearTerms {
   readonly above: Uint8Array;
   /** Set if the request is a step of a transaction. */
   readonly step?: Step;
-  readonly fates?: Fates;
+  readonly fates?: Fates | undefined;
   /** The first round has this ballot and skips its prepare. The caller knows why that is safe. */
   readonly firstBallot?: Version | undefined;
 }

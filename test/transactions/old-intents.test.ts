@@ -77,13 +77,15 @@ test('a scan does not show a plain write that covers the intent of a committed t
 
 test('an intent in a snapshot does not hide a write whose ballot is higher only by its writer', async () => {
   const fate = at(20);
-  const intent = encodeIntent({
-    decisionKey: decisionKey(KEY, at(5)),
-    attempt: attemptOf(fate),
-    placedAt: at(10),
-    sinceMs: 5,
-    write: { value: Buffer.from('transaction') },
-  });
+  const intent = encodeIntent(
+    {
+      decisionKey: decisionKey(KEY, at(5)),
+      attempt: attemptOf(fate),
+      sinceMs: 5,
+      write: { value: Buffer.from('transaction') },
+    },
+    at(10),
+  );
   // A read and a write of two coordinators have both gone just above the lease of the intent.
   const records = [
     { version: at(128, 100), changed: at(1), value: Buffer.from('old'), intent },

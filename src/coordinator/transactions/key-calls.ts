@@ -12,7 +12,7 @@ import type { Operation } from '../request.js';
 import { routeOf, type RouteTable } from '../routes.js';
 
 const NO_BYTES = new Uint8Array(0);
-const READ = { id: ZERO_VERSION, change: { kind: 'read' }, outcome: 'none' } as const;
+const READ = { kind: 'read' } as const;
 
 export interface StepTerms extends Pick<LinearTerms, 'fates' | 'firstBallot'> {
   readonly step: Step;
@@ -51,7 +51,20 @@ export class KeyCalls {
     // The stamps of this node then serve as ballots, which a ballot lease requires.
     this.context.observe(terms.above);
     const { record } = await this.#call(key, scope, undefined, (target) => {
-      this.rounds.start({ ...target, ...READ, ...terms, above: encodeVersion(terms.above) });
+      // Field by field: V8 joins objects slowly, and a commit has two rounds for each key.
+      this.rounds.start({
+        operation: target.operation,
+        keyHash: target.keyHash,
+        route: target.route,
+        level: target.level,
+        id: ZERO_VERSION,
+        change: READ,
+        outcome: 'none',
+        above: encodeVersion(terms.above),
+        step: terms.step,
+        fates: terms.fates,
+        firstBallot: terms.firstBallot,
+      });
     });
     return record;
   }

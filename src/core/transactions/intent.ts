@@ -48,13 +48,10 @@ export function fateOf(attempt: string, decision: Decision): Version | undefined
     : undefined;
 }
 
-export function encodeIntent({
-  decisionKey,
-  attempt,
-  placedAt,
-  sinceMs,
-  write,
-}: Intent): Uint8Array {
+export function encodeIntent(
+  { decisionKey, attempt, sinceMs, write }: Omit<Intent, 'placedAt'>,
+  placedAt: Version,
+): Uint8Array {
   const writer = Buffer.from(attempt, 'hex');
   return joinList([
     decisionKey,
@@ -130,6 +127,6 @@ export function withCoveredIntent(
   if (last === undefined) return newest;
   return encodeRecord(key, {
     ...(decodeRecord(newest) as RecordFields),
-    intent: encodeIntent(last),
+    intent: encodeIntent(last, last.placedAt),
   });
 }

@@ -79,7 +79,7 @@ export function decideWithIntents(
     expiresAtMs: present?.expiresAtMs,
     value: present?.value ?? NO_BYTES,
     dedupTable: dedupTableOf(held, prepared.horizon),
-    intent: isPlaced ? encodeIntent({ ...step.intent, placedAt: ballot }) : held?.intent,
+    intent: isPlaced ? encodeIntent(step.intent, ballot) : held?.intent,
     // So the round that resolves it needs no prepare. No horizon drops a record with an intent.
     leased: isPlaced && ballot.wallMs <= nowMs,
   });
