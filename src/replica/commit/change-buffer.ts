@@ -98,16 +98,17 @@ export class ChangeBuffer {
     else this.onChange();
   }
 
-  /** Whether a round has stored a tombstone for a key that nobody has deleted, as for an intent. */
+  /**
+   * Whether a round has stored a tombstone for a key that nobody has deleted, as for an intent. Its
+   * version is then that of absence. Any other below the horizon may be a delete that this replica
+   * has missed, of a value that a watcher got from another one.
+   */
   #staysAbsent(keyHash: number, record: Uint8Array, before: Uint8Array | undefined): boolean {
     if (isPlainRecord(record) || !isTombstone(record) || !isTombstone(before ?? record))
       return false;
-    return (
-      compareVersions(
-        changedOf(record),
-        horizonVersion(this.disk.horizonOf(partitionOf(keyHash))),
-      ) <= 0
-    );
+    const changed = changedOf(record);
+    const horizon = horizonVersion(this.disk.horizonOf(partitionOf(keyHash)));
+    return changed.wallMs === 0 || compareVersions(changed, horizon) === 0;
   }
 
   /** A damaged record has been replaced, perhaps by a newer one that this disk never had. */

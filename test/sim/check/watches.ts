@@ -1,5 +1,5 @@
 import type { Change } from '../../../src/client/watch/change.js';
-import { formatVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
+import { formatVersion, parseVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import type { FoundEntry, History, HistoryEntry } from '../history.js';
 import { tokenOf } from '../recorded-client.js';
 import type { Evidence, Violation } from './evidence.js';
@@ -110,6 +110,10 @@ class Facts {
   readonly #versions = new Map<string | undefined, string[]>();
   /** For keys whose records are known: the newest version that is a delete or expires. */
   readonly #gone = new Map<string, string>();
+  /** As `key@version`: tombstones that say no more than that a round found no record. */
+  readonly #absences = new Set<string>();
+  /** By `key@version`: when the value expires. */
+  readonly #expiries = new Map<string, number>();
   readonly #dropped: Evidence['dropped'];
 
   constructor(
@@ -129,7 +133,9 @@ class Facts {
     for (const entry of history) {
       if (entry.op !== 'get' && entry.value !== undefined) this.#writes.set(entry.value, entry);
     }
-    for (const { key, value, version, tombstone, expiresAtMs } of stored) {
+    for (const { key, value, version, tombstone, expiresAtMs, isAbsence } of stored) {
+      if (isAbsence === true) this.#absences.add(`${key}@${version}`);
+      if (expiresAtMs !== undefined) this.#expiries.set(`${key}@${version}`, expiresAtMs);
       if (value !== undefined)
         this.#versions.set(value, [...(this.#versions.get(value) ?? []), version].sort());
       const gone = this.#gone.get(key) ?? '';
@@ -146,6 +152,8 @@ class Facts {
     if (needed === formatVersion(ZERO_VERSION)) return true;
     // A scan leaves out what is deleted or has expired.
     if (has === undefined) return (this.#gone.get(entry.key) ?? needed) >= needed;
+    // That version is a tombstone GC horizon, not a write. It shows only that the key was gone.
+    if (this.#absences.has(`${entry.key}@${needed}`) && this.#isGoneAt(has, needed)) return true;
     if (has.type === 'delete')
       return has.version >= needed || (this.#dropped.get(entry.key) ?? '') >= needed;
     // The history has no versions of LINEARIZABLE writes, but their order is that of real time.
@@ -164,5 +172,10 @@ class Facts {
     if (!this.#keys.has(key)) return this.#versions.get(value)?.includes(version) === true;
     const write = this.#writes.get(value);
     return write?.key === key && write.status !== 'fail' && write.swapped !== false;
+  }
+
+  #isGoneAt({ type, key, version }: KeyEvent, horizon: string): boolean {
+    const expiresAtMs = this.#expiries.get(`${key}@${version}`) ?? Infinity;
+    return type === 'delete' || expiresAtMs <= (parseVersion(horizon)?.wallMs ?? 0);
   }
 }
