@@ -1,0 +1,42 @@
+import { expect, test } from 'vitest';
+import { decisionIn, decisionKey, type Decision } from '../../src/core/transactions/decision.js';
+import { fateOf, intentIn, resolved, type Intent } from '../../src/core/transactions/intent.js';
+
+// A node may be stopped for an upgrade in the middle of a commit. These are the bytes of folder
+// format 5 for that moment. They must never be changed.
+const WITH_INTENT = hex(
+  '560f5dcfea39f62c240000000000140000000000010000000200000000000500000000000100000002000000',
+  '6000000024ff71756f726174652f74782f00000000000a00000000000100000002550d745600000090000000',
+  '0800000001000000020000001000000000001400000000000100000002000000060000000000090000000a02',
+  '0000000003e86e65776f6c64',
+);
+const DECISION = hex(
+  '80b3a4a9715393140800000000000a0000000000010000000200210000000000010000000000010000000201',
+  '011200000128000000000001000000020000000161',
+);
+
+function hex(...lines: string[]): Buffer {
+  return Buffer.from(lines.join(''), 'hex');
+}
+
+const at = (wallMs: number) => ({ wallMs, logical: 0, writerHi: 1, writerLo: 2 });
+
+test('a transaction that was left open in format 5 is found by its id, and can be finished', () => {
+  const intent = intentIn(WITH_INTENT) as Intent;
+  expect(intent).toMatchObject({
+    placedAt: at(20),
+    sinceMs: 9,
+    decisionKey: Buffer.from(decisionKey(Buffer.from('a'), at(10))),
+  });
+  const decision = decisionIn(intent.decisionKey, DECISION) as Decision;
+  expect(decision).toEqual({ kind: 'applied', version: at(30), keys: [Buffer.from('a')] });
+  expect(resolved(WITH_INTENT, fateOf(intent.attempt, decision))).toMatchObject({
+    value: Buffer.from('new'),
+    changed: at(30),
+    expiresAtMs: 1_010,
+  });
+  expect(resolved(WITH_INTENT, undefined)).toMatchObject({
+    value: Buffer.from('old'),
+    changed: at(5),
+  });
+});
