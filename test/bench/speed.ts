@@ -2,14 +2,16 @@ import { writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { Command } from 'commander';
 import type { BenchStore } from '../../cli/bench/bench-run.js';
+import { builtCheckout } from '../released/checkout.js';
 import { EtcdCluster, etcdVersion } from './speed/etcd.js';
 import { GROWTH_AXES, measureGrowth, type GrowthPoint } from './speed/growth.js';
 import { Limit } from './speed/limit.js';
 import { machineOf } from './speed/machine.js';
+import type { SystemName } from './speed/measured.js';
 import { OWN_CLUSTER_ROWS } from './speed/own-cluster-rows.js';
 import { Processes } from './speed/processes.js';
 import { profileBoth } from './speed/profiles.js';
-import { QuorateCluster } from './speed/quorate.js';
+import { QuorateCluster, type QuorateOptions } from './speed/quorate.js';
 import {
   limitSystem,
   measureRows,
@@ -17,7 +19,7 @@ import {
   type RowResult,
   type System,
 } from './speed/rounds.js';
-import { ROWS, SECURE_ROWS, type Row, type Task } from './speed/rows.js';
+import { BESIDE_ROWS, ROWS, SECURE_ROWS, type Row, type Task } from './speed/rows.js';
 import { growthText, machineText, rowsText, verdictsText } from './speed/tables.js';
 import { benchRun, loadScanned, sliceBySlice, VALUE_BYTES } from './speed/work.js';
 
@@ -34,6 +36,7 @@ interface Flags {
   readonly keys?: string;
   readonly quick: boolean;
   readonly secure: boolean;
+  readonly beside?: string;
   readonly growth?: string | true;
   readonly growthMinutes?: string;
   readonly profile?: string;
@@ -55,6 +58,7 @@ const options = new Command('npm run bench --')
     'what TLS costs: a cluster with it beside one without, in place of etcd',
     false,
   )
+  .option('--beside <commit>', 'what a change costs: that commit in place of etcd')
   .option('--growth [axes]', `how cost grows with ${GROWTH_AXES.join(', ')} (default: all)`)
   .option('--growth-minutes <n>', 'at most so long (default: 30)')
   .option('--profile <folder>', 'write CPU profiles of a client and a node')
@@ -120,9 +124,11 @@ function refuseUnknown(what: string, given: readonly string[], known: readonly s
 }
 
 async function measure(): Promise<void> {
-  if (options.secure) {
-    results.push(...(await measureSecure(SECURE_ROWS.filter(({ name }) => names.includes(name)))));
-    return;
+  if (options.secure)
+    return measureVariants(SECURE_ROWS, ['quorate', { secure: true }], ['plain', {}]);
+  if (options.beside !== undefined) {
+    const checkout = builtCheckout(options.beside);
+    return measureVariants(BESIDE_ROWS, ['quorate', {}], ['before', { checkout }]);
   }
   const compared = ROWS.filter(({ name }) => names.includes(name));
   if (compared.length > 0) results.push(...(await measureCompared(compared, etcd !== undefined)));
@@ -177,19 +183,21 @@ async function measureCompared(rows: readonly Row[], hasEtcd: boolean): Promise<
   return measured;
 }
 
-async function measureSecure(rows: readonly Row[]): Promise<RowResult[]> {
+/** Clusters of Quorate against each other. */
+async function measureVariants(
+  all: readonly Row[],
+  ...variants: [SystemName, Partial<QuorateOptions>][]
+): Promise<void> {
+  const rows = all.filter(({ name }) => names.includes(name));
   const systems: System[] = [];
-  for (const [name, secure] of [
-    ['quorate', true],
-    ['plain', false],
-  ] as const) {
-    tell(`starting three nodes ${secure ? 'with' : 'without'} TLS`);
-    const { kv, pids } = await QuorateCluster.start(processes, name, { size: 3, secure });
+  for (const [name, variant] of variants) {
+    tell(`starting three nodes for ${name}`);
+    const { kv, pids } = await QuorateCluster.start(processes, name, { size: 3, ...variant });
     await load(name, kv, rows);
     const one = kv.with({ consistency: 'ONE' });
     systems.push(storeSystem(name, pids, (task) => (isAtOne(task) ? one : kv), records, undefined));
   }
-  return measureRows(rows, systems, pace, () => processes.pids, tell);
+  results.push(...(await measureRows(rows, systems, pace, () => processes.pids, tell)));
 }
 
 async function startEtcd(rows: readonly Row[]) {

@@ -1,7 +1,7 @@
 import type { LatencySummary } from '../../../cli/bench/latencies.js';
 import { anonBytesOf, busySeconds, cpuSecondsOf } from '../repair/kernel-counts.js';
 
-export type SystemName = 'quorate' | 'etcd' | 'limit' | 'plain';
+export type SystemName = 'quorate' | 'etcd' | 'limit' | 'plain' | 'before';
 
 /** What a client saw of one slice of a row. */
 export interface Seen {

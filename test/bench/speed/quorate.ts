@@ -8,6 +8,7 @@ import { connect, type Kv } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { eventually, freePorts } from '../../integration/processes.js';
+import { kvctlOf } from '../../released/checkout.js';
 import type { Launched, Processes } from './processes.js';
 
 export const KVCTL = fileURLToPath(new URL('../../../cli/kvctl.js', import.meta.url));
@@ -16,6 +17,8 @@ const READY_WITHIN_MS = 120_000;
 
 export interface QuorateOptions {
   readonly size: number;
+  /** A built checkout, whose nodes and SDK are used in place of this build's. */
+  readonly checkout?: string;
   /** Whether nodes and client have identities. */
   readonly secure?: boolean;
   /** Where a node writes its profiles; it takes one while it is told to (profiles.ts). Absent: it takes none. */
@@ -50,7 +53,13 @@ export class QuorateCluster {
       );
     for (let at = 0; at < options.size; at++) cluster.#launch(at);
     await Promise.all(endpoints.map((_, at) => cluster.#ready(at)));
-    cluster.#kv = await connect({
+    const sdk =
+      options.checkout === undefined
+        ? { connect }
+        : ((await import(join(options.checkout, 'dist/src/index.js'))) as {
+            connect: typeof connect;
+          });
+    cluster.#kv = await sdk.connect({
       endpoints,
       identity: cluster.identityOf('admin'),
       codec: sharedBytesCodec,
@@ -92,19 +101,20 @@ export class QuorateCluster {
 
   #launch(at: number): void {
     const id = `n${at + 1}`;
-    const { profileFolder } = this.options;
+    const { profileFolder, checkout, secure } = this.options;
     const isProfiled = at === 0 && profileFolder !== undefined;
     const settings = {
       node: id,
       cluster: 'speed',
       members: this.#members().join(','),
-      identity: this.identityOf(id),
+      ...(secure === true && { identity: this.identityOf(id) }),
       replication: `${Math.min(3, this.options.size)}`,
       data: join(this.folder, id),
       'log-level': 'error',
     };
     const flags = Object.entries(settings).flatMap(([flag, value]) => [`--${flag}`, value]);
-    const args = [...(isProfiled ? ['--import', PROFILER] : []), KVCTL, 'serve', ...flags];
+    const kvctl = checkout === undefined ? KVCTL : kvctlOf(checkout);
+    const args = [...(isProfiled ? ['--import', PROFILER] : []), kvctl, 'serve', ...flags];
     this.#nodes[at] = this.processes.launch(id, process.execPath, args, {
       stdio: ['ignore', 'ignore', 'pipe'],
       env: isProfiled ? { ...process.env, QUORATE_PROFILE_FOLDER: profileFolder } : process.env,

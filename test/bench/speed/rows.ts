@@ -102,3 +102,9 @@ export const SECURE_ROWS: readonly Row[] = ROWS.flatMap((row) => {
   const target = TARGETS_WITH_TLS[row.name];
   return target === undefined ? [] : { ...row, about: `${row.about}, TLS`, targets: [target] };
 });
+
+/** For --beside: this build against an earlier commit. */
+export const BESIDE_ROWS: readonly Row[] = ROWS.map((row) => ({
+  ...row,
+  targets: [faster(0.99, 'before')],
+}));
