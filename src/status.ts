@@ -1,4 +1,5 @@
 import { ACCESS_KEY } from './core/access/access-record.js';
+import { hexOf } from './core/bytes.js';
 import { partitionOf } from './core/cluster/placement.js';
 import { hash32 } from './core/records/hash.js';
 import type { Clock } from './io/clock.js';
@@ -68,7 +69,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     commitCounter: replica.commitCounter,
     storeBytes: replica.storeBytes ?? 0,
     storeReads: replica.storeReads,
-    digest: Buffer.from(replica.digest).toString('hex'),
+    digest: hexOf(replica.digest),
     inFlight: counters.inFlight,
     memoryBytes: await anonymousMemoryBytes(),
     peers: links.map((link) => peerReport(link, node)),
@@ -78,7 +79,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     repairs: counters.repairs,
     shed: counters.shed,
     writer: node.replica.writer,
-    incarnation: Buffer.from(node.replica.incarnation).toString('hex'),
+    incarnation: hexOf(node.replica.incarnation),
     snapshots: { held: node.replica.snapshots.count },
     transactions: node.coordinator.transactions.status(node.replica.open.intents),
     watches: node.coordinator.feeder.status(),

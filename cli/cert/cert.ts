@@ -24,6 +24,10 @@ interface IssueOptions {
   readonly validFor?: number;
 }
 
+type InitOptions = Partial<IssueOptions> & { members: string };
+type AddOptions = IssueOptions & { role: string; address?: string };
+type RenewOptions = IssueOptions & { all?: true; newCa?: true };
+
 export function certCommand(): Command {
   return new Command('cert')
     .description('make, renew and check identity files')
@@ -44,20 +48,13 @@ function initCommand(): Command {
     .requiredOption('--members <list>', 'all nodes: ID=HOST:PORT/ZONE,... (/ZONE is optional)')
     .option('--in <folder>', 'the folder to make (default: the name of the cluster)')
     .addOption(validForOption('398d'))
-    .action(
-      async (
-        name: string,
-        options: Partial<IssueOptions> & { members: string },
-        command: Command,
-      ) => {
-        const cluster = parseSetting('cluster', name, 'cluster');
-        const members = parseSetting('members', options.members, '--members');
-        const issued = await (
-          await loadCaFolder()
-        ).init(options.in ?? cluster, cluster, members, options.validFor);
-        await printIssued(outputOf(command), issued);
-      },
-    );
+    .action(async (name: string, options: InitOptions, command: Command) => {
+      const cluster = parseSetting('cluster', name, 'cluster');
+      const members = parseSetting('members', options.members, '--members');
+      const CaFolder = await loadCaFolder();
+      const issued = await CaFolder.init(options.in ?? cluster, cluster, members, options.validFor);
+      await printIssued(outputOf(command), issued);
+    });
 }
 
 function addCommand(): Command {
@@ -68,25 +65,19 @@ function addCommand(): Command {
     .addOption(folderOption())
     .option('--address <address>', 'for a new node: HOST:PORT/ZONE (/ZONE is optional)')
     .addOption(validForOption('398d'))
-    .action(
-      async (
-        given: string,
-        options: IssueOptions & { role: string; address?: string },
-        command: Command,
-      ) => {
-        // Names and roles follow the rule for node ids.
-        const name = parseSetting('node', given, 'name');
-        const role = parseSetting('node', options.role, '--role');
-        const [member] =
-          options.address === undefined
-            ? []
-            : parseSetting('members', [`${name}=${options.address}`], '--address');
-        const folder = (await loadCaFolder()).open(options.in);
-        await printIssued(outputOf(command), [
-          await folder.add(name, role, options.validFor, member),
-        ]);
-      },
-    );
+    .action(async (given: string, options: AddOptions, command: Command) => {
+      // Names and roles follow the rule for node ids.
+      const name = parseSetting('node', given, 'name');
+      const role = parseSetting('node', options.role, '--role');
+      const [member] =
+        options.address === undefined
+          ? []
+          : parseSetting('members', [`${name}=${options.address}`], '--address');
+      const folder = (await loadCaFolder()).open(options.in);
+      await printIssued(outputOf(command), [
+        await folder.add(name, role, options.validFor, member),
+      ]);
+    });
 }
 
 function renewCommand(): Command {
@@ -97,33 +88,25 @@ function renewCommand(): Command {
     .option('--all', 'all identities in the folder')
     .option('--new-ca', 'replace the CA: run this three times, and copy all files after each run')
     .addOption(validForOption('as long as before'))
-    .action(
-      async (
-        names: string[],
-        options: IssueOptions & { all?: true; newCa?: true },
-        command: Command,
-      ) => {
-        if (names.length > 0 && (options.all ?? options.newCa)) {
-          throw usageError('names: --all and --new-ca renew all identities, and take no names');
-        }
-        const folder = (await loadCaFolder()).open(options.in);
-        if (options.newCa) {
-          const { run, issued } = await folder.replaceCa(options.validFor);
-          await printIssued(outputOf(command), issued);
-          note(AFTER_RUN[run - 1] as string);
-          return;
-        }
-        const issued = await folder.renew(
-          names.length > 0 ? names : options.all ? 'all' : 'due',
-          options.validFor,
-        );
+    .action(async (names: string[], options: RenewOptions, command: Command) => {
+      if (names.length > 0 && (options.all ?? options.newCa)) {
+        throw usageError('names: --all and --new-ca renew all identities, and take no names');
+      }
+      const folder = (await loadCaFolder()).open(options.in);
+      if (options.newCa) {
+        const { run, issued } = await folder.replaceCa(options.validFor);
         await printIssued(outputOf(command), issued);
-        if (issued.length === 0)
-          note(
-            'No identity is in the last third of its life. To renew sooner, give names or --all.',
-          );
-      },
-    );
+        note(AFTER_RUN[run - 1] as string);
+        return;
+      }
+      const issued = await folder.renew(
+        names.length > 0 ? names : options.all ? 'all' : 'due',
+        options.validFor,
+      );
+      await printIssued(outputOf(command), issued);
+      if (issued.length === 0)
+        note('No identity is in the last third of its life. To renew sooner, give names or --all.');
+    });
 }
 
 function folderOption(): Option {

@@ -1,3 +1,4 @@
+import { latin1Of } from '../../src/core/bytes.js';
 import { ArraySplitter } from './array-splitter.js';
 import { BrokenInput } from './broken-input.js';
 import type { InputRecord } from './record-assembler.js';
@@ -22,7 +23,7 @@ const MOST_HELD = 100_000;
 
 /** The store whose export the input looks like. */
 export function foreignStoreOf(start: Uint8Array): ForeignStore | undefined {
-  const text = textOf(start);
+  const text = latin1Of(start);
   if (ETCD_START.test(text)) return 'etcd';
   return CONSUL_START.test(text) ? 'consul' : undefined;
 }
@@ -39,8 +40,8 @@ export async function* readForeign(
     }
     return;
   }
-  const [header = ''] = ETCD_START.exec(textOf(start)) ?? [];
-  const rest = textOf(start).slice(header.length);
+  const [header = ''] = ETCD_START.exec(latin1Of(start)) ?? [];
+  const rest = latin1Of(start).slice(header.length);
   const before = ETCD_KEYS.exec(rest)?.[0];
   if (header === '' || (before === undefined && !ETCD_TAIL.test(rest.replace(/\s/g, '')))) {
     throw new BrokenInput(
@@ -101,11 +102,6 @@ function asEntry(record: InputRecord, entryOf: (fields: Fields) => unknown): Inp
 
 function fieldsOf(value: unknown): Fields {
   return typeof value === 'object' && value !== null ? (value as Fields) : {};
-}
-
-/** Decodes one character per byte, so that lengths of the text are lengths in bytes. */
-function textOf(start: Uint8Array): string {
-  return Buffer.from(start).toString('latin1');
 }
 
 async function* without(

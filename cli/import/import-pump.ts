@@ -1,4 +1,5 @@
 import { setTimeout as sleep } from 'node:timers/promises';
+import { latin1Of } from '../../src/core/bytes.js';
 import { KvError } from '../../src/core/errors.js';
 import { MAX_TTL_MS } from '../../src/core/limits.js';
 import type { Kv } from '../../src/index.js';
@@ -60,7 +61,7 @@ export class ImportPump {
   ): Promise<void> | undefined {
     if (this.#failure !== undefined) throw this.#failure;
     if (this.#stop.signal.aborted) throw new Error('the import was stopped');
-    const name = Buffer.from(key).toString('latin1');
+    const name = latin1Of(key);
     if (
       this.#keys.size >= this.#options.concurrency ||
       (this.#bytes > 0 && this.#bytes + value.length > MAX_BYTES_UNDER_WAY) ||

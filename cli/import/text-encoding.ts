@@ -1,4 +1,5 @@
 import { isUtf8 } from 'node:buffer';
+import { latin1Of } from '../../src/core/bytes.js';
 import { BrokenInput } from './broken-input.js';
 
 /** The text of an input, converted to UTF-8. */
@@ -40,7 +41,7 @@ export function decodeText(bytes: Uint8Array): string {
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(bytes);
   } catch {
-    const lines = Buffer.from(bytes).toString('latin1').split('\n');
+    const lines = latin1Of(bytes).split('\n');
     const at = lines.findIndex((line) => !isUtf8(Buffer.from(line, 'latin1')));
     const line = Math.max(at, 0) + 1;
     throw new BrokenInput(`line ${line} is not ${encoding}`, 'Save the file as UTF-8.');
@@ -137,9 +138,9 @@ async function* decoded(
  * control characters. Here they are what Windows means: the euro sign, quotation marks, dashes.
  */
 function windows1252(bytes: Uint8Array): string {
-  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
-    .toString('latin1')
-    .replaceAll(/[\u0080-\u009f]/g, (control) => FROM_0X80.charAt(control.charCodeAt(0) - 0x80));
+  return latin1Of(bytes).replaceAll(/[\u0080-\u009f]/g, (control) =>
+    FROM_0X80.charAt(control.charCodeAt(0) - 0x80),
+  );
 }
 
 const FROM_0X80 = '€\u0081‚ƒ„…†‡ˆ‰Š‹Œ\u008dŽ\u008f\u0090‘’“”•–—˜™š›œ\u009džŸ';

@@ -1,10 +1,11 @@
 import { isUtf8 } from 'node:buffer';
+import { bufferOf } from '../../src/core/bytes.js';
 
 /** Bytes in JSON: a string if they are UTF-8, else `{"base64": ...}`. The mapping is one to one. */
 export type BytesJson = string | { readonly base64: string };
 
 export function bytesToJson(bytes: Uint8Array): BytesJson {
-  const buffer = asBuffer(bytes);
+  const buffer = bufferOf(bytes);
   return isUtf8(buffer) ? buffer.toString('utf8') : { base64: buffer.toString('base64') };
 }
 
@@ -23,7 +24,7 @@ export function jsonToBytes(value: unknown): Uint8Array | undefined {
 
 /** Bytes for people: UTF-8 with control characters escaped, or `0x` and hexadecimal digits. */
 export function bytesToDisplay(bytes: Uint8Array): string {
-  const buffer = asBuffer(bytes);
+  const buffer = bufferOf(bytes);
   return isUtf8(buffer) ? printable(buffer.toString('utf8')) : `0x${buffer.toString('hex')}`;
 }
 
@@ -48,7 +49,3 @@ export function printable(text: string): string {
 const LONE_SURROGATE = /\p{Surrogate}/u;
 
 const NAMED: Record<string, string> = { '\n': '\\n', '\r': '\\r', '\t': '\\t' };
-
-function asBuffer(bytes: Uint8Array): Buffer {
-  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-}

@@ -1,4 +1,5 @@
 import { isUtf8 } from 'node:buffer';
+import { bufferOf } from '../core/bytes.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 
 /**
@@ -98,13 +99,6 @@ export function decodeText(bytes: Uint8Array): string | undefined {
   const text = bufferOf(bytes).toString();
   // Bad bytes become this character, so text without it needs no check.
   return text.includes('\uFFFD') && !isUtf8(bytes) ? undefined : text;
-}
-
-function bufferOf(bytes: Uint8Array): Buffer {
-  if (bytes instanceof Buffer) return bytes;
-  // V8 keeps up to 64 bytes in its heap. Asking for their `buffer` costs more than a copy.
-  if (bytes.length <= 64) return Buffer.from(bytes);
-  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
 /** Whether it is a promise, or another object that `await` treats as one. */

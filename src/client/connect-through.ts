@@ -1,5 +1,5 @@
-import { KvError } from '../core/errors.js';
 import { textCodec, type Codec } from './codec.js';
+import { throwIfFired } from './requests/signals.js';
 import { parseEndpoints } from './routing/endpoints.js';
 import { checkCodec } from './requests/entry.js';
 import { Keyspace } from './keyspace.js';
@@ -35,10 +35,7 @@ export async function connectThrough<V = string>(
     'connectTimeoutMs',
     named.connectTimeoutMs ?? DEFAULT_CONNECT_TIMEOUT_MS,
   );
-  if (signal !== undefined && checkSignal(signal).aborted) {
-    const cause: unknown = signal.reason;
-    throw new KvError('CANCELLED', 'The signal had fired before the call.', { cause });
-  }
+  if (signal !== undefined) throwIfFired(checkSignal(signal));
   const tracing = named.trace === undefined ? undefined : new Tracing(named.trace);
   const session = new Session(ports, tracing);
   await session.open(endpoints, timeoutMs, signal);

@@ -1,3 +1,4 @@
+import { latin1Of } from '../core/bytes.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { hash32 } from '../core/records/hash.js';
 import { checkValue } from '../core/limits.js';
@@ -59,6 +60,7 @@ import {
 } from './requests/requests.js';
 import { rangeOf } from './bulk/scan-range.js';
 import { scanRecords, type ScannedRecord } from './bulk/scan.js';
+import { throwIfFired } from './requests/signals.js';
 import { TransactionMethods } from './transactions/transaction-methods.js';
 import type { Session } from './session.js';
 import { cachedOf } from './watch/cached.js';
@@ -265,7 +267,7 @@ export class Keyspace<V> extends TransactionMethods<V> implements Kv<V> {
     const { timeoutMs } = this.#plan(this.#linear, options);
     const stored = this.storedKey(key);
     const own = stored.subarray(this.#prefix.length);
-    const turnKey = Buffer.from(stored).toString('latin1');
+    const turnKey = latin1Of(stored);
     const parts = this.#partsWith(this.#codec);
     return this.#session.window.during(() =>
       updateAtomically(parts, this.#session, own, update, options, timeoutMs, turnKey),
@@ -360,10 +362,7 @@ export class Keyspace<V> extends TransactionMethods<V> implements Kv<V> {
     const plan = planRequest(base, options, expect);
     try {
       this.#session.checkOpen(this.#isPart);
-      if (plan.signal?.aborted === true) {
-        const cause: unknown = plan.signal.reason;
-        throw new KvError('CANCELLED', 'The signal had fired before the call.', { cause });
-      }
+      throwIfFired(plan.signal);
     } catch (error) {
       throw notSent(error as KvError, plan.version);
     }

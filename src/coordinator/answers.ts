@@ -17,7 +17,17 @@ import type { Operation } from './request.js';
 /** What the coordinator knows of one replica: its answer, or why there is none. */
 export type SlotAnswer = ApplyAnswer | ReadAnswer | 'pending' | 'not-asked';
 
-/** Gives an answer that may have a record. If that has an intent, a read may have to go on. */
+/** Whether the replica has the record that it was sent, or a newer one, on disk. */
+export function isStored(answer: SlotAnswer | undefined): boolean {
+  return typeof answer === 'object' && (answer.kind === 'applied' || answer.kind === 'kept');
+}
+
+/** Whether the replica refused because it has promised a higher version. */
+export function isPromised(answer: SlotAnswer | undefined): boolean {
+  return typeof answer === 'object' && answer.kind === 'refused' && answer.promised !== undefined;
+}
+
+/** Answers the operation. If the record has an intent, its transaction decides what is read. */
 export function answerWith(context: Context, operation: Operation, answer: NodeAnswer): void {
   if (answer.record === undefined || !hasIntent(answer.record)) operation.onAnswer(answer);
   else context.intents.answerRead(operation, answer);

@@ -5,7 +5,7 @@ import type { Clock } from '../io/clock.js';
 import type { Timers } from '../io/timers.js';
 import type { Level } from './validation.js';
 import type { InFlight } from './in-flight.js';
-import type { Operation } from './request.js';
+import type { CoordinatorCounters, Operation } from './request.js';
 import type { Route } from './routes.js';
 import type { Decision } from '../core/transactions/decision.js';
 import type { Intent } from '../core/transactions/intent.js';
@@ -33,7 +33,7 @@ export interface Context {
   readonly timers: Timers;
   readonly inFlight: InFlight;
   readonly hedges: HedgeBudget;
-  readonly counters: Counters;
+  readonly counters: CoordinatorCounters;
   readonly observe: (version: Version) => void;
   readonly keepHint: (nodeId: string, key: Uint8Array, holder: string) => void;
   /** Returns a stamp above all that the node's clock has issued or seen. Rejects with a KvError. */
@@ -90,15 +90,4 @@ export interface Rounds {
     outcome: Outcome,
     above?: Uint8Array,
   ): void;
-}
-
-export interface Counters {
-  writes: number;
-  reads: number;
-  scans: number;
-  rounds: number;
-  repairs: number;
-  hedges: number;
-  shed: number;
-  driftRefusals: number;
 }

@@ -8,7 +8,7 @@ import { readVersion, type Version } from '../core/records/version.js';
 import { PLAIN, type CallOptions, type NodeAnswer, type NodeScan } from '../io/link.js';
 import { silentLog } from '../io/log.js';
 import { refusal } from './answers.js';
-import type { Context, Counters, Incarnations, Rounds } from './context.js';
+import type { Context, Incarnations, Rounds } from './context.js';
 import { checkGet, checkOutcome, checkPut, checkScan, checkStamp, levelOn } from './validation.js';
 import { Explanation } from './explain.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from './in-flight.js';
@@ -69,10 +69,10 @@ const ONE_INCARNATION: Incarnations = { version: 0, changedAt: () => 0 };
  * in flight.
  */
 export function createCoordinator(options: CoordinatorOptions): NodeCoordinator {
-  const { nodeId, clock, limits, maxDriftMs } = options;
+  const { nodeId, clock, timers, limits, maxDriftMs } = options;
   const log = options.log ?? silentLog;
-  const inFlight = new InFlight(clock, options.timers, options.inFlight ?? DEFAULT_IN_FLIGHT);
-  const counters: Counters & CoordinatorCounters = {
+  const inFlight = new InFlight(clock, timers, options.inFlight ?? DEFAULT_IN_FLIGHT);
+  const counters: CoordinatorCounters = {
     get inFlight() {
       return inFlight.count;
     },
@@ -90,7 +90,7 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
     incarnations: options.incarnations ?? ONE_INCARNATION,
     clock,
     maxDriftMs,
-    timers: options.timers,
+    timers,
     inFlight,
     hedges: new HedgeBudget(),
     counters,
@@ -110,8 +110,7 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
     // No stamp is drawn either: one from a wrong clock would keep all later versions of the node
     // too high.
     options.quarantined() ? Promise.reject(quarantine()) : options.stamp();
-  const { timers, random } = options;
-  const rounds = new LinearRounds({ context, timers, random });
+  const rounds = new LinearRounds(context, options.random);
   const peers = new Map<string, PeerState>();
   let table: RouteTable | undefined;
   let plans: ScanPlans | undefined;
@@ -316,7 +315,7 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
       isStopping = true;
       feeder.stop();
       return new Promise((resolve) => {
-        const cancelGrace = options.timers.after(graceMs, resolve);
+        const cancelGrace = timers.after(graceMs, resolve);
         inFlight.whenEmpty(() => {
           cancelGrace();
           resolve();

@@ -1,3 +1,4 @@
+import { latin1Of } from '../core/bytes.js';
 import { backoffMs } from '../core/load/backoff.js';
 import { KvError, type ErrorCode, type Outcome } from '../core/errors.js';
 import { reachMs } from '../core/clocks/hlc.js';
@@ -82,7 +83,7 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
     super();
     const { operation, id, change } = terms;
     this.keyHash = terms.keyHash;
-    this.turnKey = Buffer.from(operation.key).toString('latin1');
+    this.turnKey = latin1Of(operation.key);
     this.deadlineMs = operation.deadlineMs;
     this.bytes = operation.key.length + operation.record.length;
     const { key, options } = operation;
@@ -170,7 +171,7 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
     const backoff = backoffOf(this.#fates !== undefined, this.ports.promising.p99Ms);
     const pauseMs = backoffMs(backoff, this.#retries, this.ports.random.fraction());
     this.#retries += 1;
-    this.#cancelPause = this.ports.timers.after(pauseMs, () => {
+    this.#cancelPause = this.ports.context.timers.after(pauseMs, () => {
       if (this.isUnderWay) this.onTurn();
     });
   }

@@ -4,8 +4,9 @@ import type { Change, NextValue } from '../core/paxos/linear-decision.js';
 import { LatencyEstimate } from '../core/load/latency.js';
 import { decodeRecord, versionOf, type RecordFields } from '../core/records/record.js';
 import { readVersion, ZERO_VERSION, type Version } from '../core/records/version.js';
+import type { Random } from '../io/random.js';
 import { ChosenRecords } from './chosen-records.js';
-import type { Rounds } from './context.js';
+import type { Context, Rounds } from './context.js';
 import type { Level } from './validation.js';
 import { KeyTurns } from './ballot-turns.js';
 import { LinearOperation } from './linear-operation.js';
@@ -18,9 +19,10 @@ import type { Route } from './routes.js';
 export class LinearRounds implements Rounds {
   readonly #ports: RoundPorts<LinearOperation>;
 
-  constructor(ports: Pick<RoundPorts<LinearOperation>, 'context' | 'timers' | 'random'>) {
+  constructor(context: Context, random: Random) {
     this.#ports = {
-      ...ports,
+      context,
+      random,
       turns: new KeyTurns(),
       chosen: new ChosenRecords(),
       promising: new LatencyEstimate(),

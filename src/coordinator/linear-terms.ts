@@ -1,5 +1,6 @@
 import { nextVersion, reachMs } from '../core/clocks/hlc.js';
 import type { Outcome } from '../core/errors.js';
+import { ANSWERED } from '../core/paxos/dedup-table.js';
 import type { Change, LinearResult } from '../core/paxos/linear-decision.js';
 import { majority } from '../core/quorums/consistency.js';
 import type { Receipt } from '../core/quorums/receipt.js';
@@ -8,7 +9,7 @@ import { compareVersions, readU32, type Version } from '../core/records/version.
 import type { Fates } from '../core/transactions/intent.js';
 import type { Step } from '../core/transactions/proposals.js';
 import type { Random } from '../io/random.js';
-import { replicaOutcome } from './answers.js';
+import { isStored, replicaOutcome } from './answers.js';
 import type { Context } from './context.js';
 import type { Operation } from './request.js';
 import type { Round } from './round.js';
@@ -61,8 +62,8 @@ export function ballotFrom(
 
 /**
  * The pause before the next ballot of a preempted request: about the time of a round, then longer.
- * Among transactions it stays within a few round trips. They come from all nodes, and a request that
- * pauses ever longer would lose to each one that has just begun.
+ * Among transactions it stays within a few round trips. They come from all nodes, and a request
+ * that pauses ever longer would lose to each one that has just begun.
  */
 export function backoffOf(isAmongTransactions: boolean, slowTripMs: number): Backoff {
   return {
@@ -80,9 +81,7 @@ export function verdictOn({ needed, counted }: Level, { answers }: Round): Write
   const tally = new WriteTally(needed, counted);
   for (const [slot, answer] of answers.entries()) {
     if (answer === 'pending') tally.sent(slot);
-    else if (typeof answer === 'object' && (answer.kind === 'applied' || answer.kind === 'kept')) {
-      tally.took(slot);
-    }
+    else if (isStored(answer)) tally.took(slot);
   }
   return tally.verdict;
 }
@@ -93,7 +92,7 @@ export function receiptOf(
   round: Round | undefined,
   result: LinearResult | undefined,
 ): Receipt {
-  const isShadowed = change.kind === 'plain' && result?.code !== 1;
+  const isShadowed = change.kind === 'plain' && result?.code !== ANSWERED.applied;
   return {
     coordinator,
     needed: majority(peers.length),

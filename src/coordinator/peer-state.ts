@@ -42,7 +42,7 @@ const TRIPPED: ReplicaFailure = {
   code: 'UNAVAILABLE',
   message: 'it failed repeatedly and is left out for now (circuit breaker open)',
 };
-const BURIED: ReplicaFailure = {
+const BACKLOGGED: ReplicaFailure = {
   kind: 'unreachable',
   code: 'OVERLOADED',
   message: 'too many calls to it are waiting for an answer',
@@ -66,19 +66,14 @@ export class PeerState {
   #calls = 0;
   #bytes = 0;
 
-  readonly #clock: Clock;
-  readonly #events: PeerStateEvents;
-
   constructor(
     readonly peer: Peer,
     member: Member,
     /** The coordinator's own node. It is always asked, and refuses by itself if it must. */
     readonly local: boolean,
-    clock: Clock,
-    events: PeerStateEvents,
+    private readonly clock: Clock,
+    private readonly events: PeerStateEvents,
   ) {
-    this.#clock = clock;
-    this.#events = events;
     this.nodeId = member.id;
     this.zone = member.zone;
   }
@@ -97,7 +92,8 @@ export class PeerState {
     if (!this.peer.connected) return NOT_CONNECTED;
     if (this.believed === 'dead') return DEAD;
     if (!this.breaker.admits(nowMs)) return TRIPPED;
-    if (this.#calls >= MAX_OUTSTANDING_CALLS || this.#bytes >= MAX_OUTSTANDING_BYTES) return BURIED;
+    if (this.#calls >= MAX_OUTSTANDING_CALLS || this.#bytes >= MAX_OUTSTANDING_BYTES)
+      return BACKLOGGED;
     return undefined;
   }
 
@@ -116,7 +112,7 @@ export class PeerState {
       this.alive();
       return;
     }
-    const nowMs = this.#clock.monotonicMs();
+    const nowMs = this.clock.monotonicMs();
     if (answer.code !== 'TIMED_OUT' || nowMs - sentAtMs >= FAIR_WAIT_MS) this.failing(nowMs);
   }
 
@@ -125,10 +121,10 @@ export class PeerState {
     this.peer.onAnswered?.(this.latency);
     const wasClosed = this.breaker.closed;
     this.breaker.succeeded();
-    if (!wasClosed) this.#events.onBreaker(this.nodeId, false);
+    if (!wasClosed) this.events.onBreaker(this.nodeId, false);
     if (this.believed === 'alive') return;
     this.believed = 'alive';
-    this.#events.onAlive(this.nodeId);
+    this.events.onAlive(this.nodeId);
   }
 
   /** The node has not answered in a fair time. */
@@ -136,6 +132,6 @@ export class PeerState {
     if (this.local) return;
     const wasClosed = this.breaker.closed;
     this.breaker.failed(nowMs);
-    if (wasClosed && !this.breaker.closed) this.#events.onBreaker(this.nodeId, true);
+    if (wasClosed && !this.breaker.closed) this.events.onBreaker(this.nodeId, true);
   }
 }

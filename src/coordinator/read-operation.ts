@@ -11,6 +11,8 @@ import {
   describeMiss,
   EARLIER_INCARNATION,
   failure,
+  isPromised,
+  isStored,
   missCode,
   replicaOutcome,
   staleAnswer,
@@ -50,7 +52,9 @@ export class ReadOperation extends UnderWay implements ReadCall, ApplyCall {
   readonly #answers: SlotAnswer[] = [];
   /** Slots that were asked after the start. Their answers are not used to estimate latency. */
   #askedLater: Slots = 0;
-  /** When the last later question or repair was sent. The latency of its answer counts from then. */
+  /**
+   * When the last later question or repair was sent. The latency of its answer counts from then.
+   */
   #askedAgainMs: number;
   #hedgeAtMs: number;
   /** Whether a replica refused a repair, or did not answer, because of a promised ballot. */
@@ -132,7 +136,7 @@ export class ReadOperation extends UnderWay implements ReadCall, ApplyCall {
     }
     if (!this.isUnderWay) return;
     this.#answers[slot] = answer;
-    this.#notePromise(answer);
+    this.#metPromise ||= isPromised(answer);
     switch (answer.kind) {
       case 'found':
         this.#tally.found(slot, answer.header, answer.record, answer.horizon);
@@ -151,7 +155,7 @@ export class ReadOperation extends UnderWay implements ReadCall, ApplyCall {
 
   onApplied(slot: number, answer: ApplyAnswer): void {
     this.route.peers[slot]?.answered(answer, this.#repairBytes, this.#askedAgainMs);
-    const took = answer.kind === 'applied' || answer.kind === 'kept';
+    const took = isStored(answer);
     if (took) this.context.counters.repairs++;
     if (!this.isUnderWay) return;
     if (answer.kind === 'kept' && !countsAs(answer.header, this.record)) {
@@ -161,7 +165,7 @@ export class ReadOperation extends UnderWay implements ReadCall, ApplyCall {
     this.#answers[slot] = answer;
     if (took) this.#tally.took(slot);
     else this.#tally.refused(slot);
-    this.#notePromise(answer);
+    this.#metPromise ||= isPromised(answer);
     this.#proceed();
   }
 
@@ -190,10 +194,6 @@ export class ReadOperation extends UnderWay implements ReadCall, ApplyCall {
 
   serves(operation: object): boolean {
     return operation === this.operation;
-  }
-
-  #notePromise(answer: ReadAnswer | ApplyAnswer): void {
-    if (answer.kind === 'refused' && answer.promised !== undefined) this.#metPromise = true;
   }
 
   /**

@@ -58,7 +58,7 @@ export interface Coordinator {
    * higher bound on disk.
    */
   stamp(): Promise<Version>;
-  readonly counters: CoordinatorCounters;
+  readonly counters: Readonly<CoordinatorCounters>;
   /**
    * Refuses new requests with UNAVAILABLE. Resolves when all others are answered, or after
    * `graceMs`.
@@ -73,14 +73,14 @@ export interface ReplicaCopy {
 
 export interface CoordinatorCounters {
   readonly inFlight: number;
-  readonly writes: number;
-  readonly reads: number;
-  readonly scans: number;
+  writes: number;
+  reads: number;
+  scans: number;
   /** CASPaxos rounds, for LINEARIZABLE requests and for plain ones that met a promise. */
-  readonly rounds: number;
-  readonly repairs: number;
-  readonly hedges: number;
+  rounds: number;
+  repairs: number;
+  hedges: number;
   /** Requests refused with OVERLOADED. */
-  readonly shed: number;
-  readonly driftRefusals: number;
+  shed: number;
+  driftRefusals: number;
 }

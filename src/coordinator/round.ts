@@ -24,6 +24,7 @@ import {
 } from '../io/peer.js';
 import { CORRUPT, EARLIER_INCARNATION, type SlotAnswer } from './answers.js';
 import type { Context } from './context.js';
+import { keepHints } from './keep-hints.js';
 import type { PeerState } from './peer-state.js';
 import type { Route } from './routes.js';
 
@@ -53,8 +54,8 @@ export interface RoundTerms {
 
 /**
  * One ballot on the replicas of one key. The object is the call that all replicas get;
- * core/paxos/round-tally.ts counts the answers. Answers that come after the request has left the round
- * still count for the health of peers, and for hints.
+ * core/paxos/round-tally.ts counts the answers. Answers that come after the request has left the
+ * round still count for the health of peers, and for hints.
  */
 export class Round implements PrepareCall, ApplyCall {
   readonly source = 'accept';
@@ -75,7 +76,7 @@ export class Round implements PrepareCall, ApplyCall {
   lockAgeMs = 0;
   /** The answers in the present phase, by slot. */
   readonly answers: SlotAnswer[];
-  #half: 'prepare' | 'accept' | 'left' = 'prepare';
+  #phase: 'prepare' | 'accept' | 'left' = 'prepare';
   #asked: Slots = NO_SLOTS;
   #wasChosen = false;
   #preparedMs = 0;
@@ -101,7 +102,7 @@ export class Round implements PrepareCall, ApplyCall {
     this.above = terms.above;
     this.known = last === undefined ? NO_HORIZON : headerOf(last);
     this.prepared = new PrepareTally(needed);
-    this.accepted = new AcceptTally(needed);
+    this.accepted = new AcceptTally(needed, route.all);
     this.answers = route.peers.map(() => 'not-asked');
     this.#incarnationsVersion = context.incarnations.version;
   }
@@ -119,7 +120,7 @@ export class Round implements PrepareCall, ApplyCall {
 
   /** Asks one more replica, because the others are slow. */
   hedge(): void {
-    if (this.#half === 'prepare') this.#askAnother();
+    if (this.#phase === 'prepare') this.#askAnother();
   }
 
   /** Sends the record to all replicas. */
@@ -130,7 +131,7 @@ export class Round implements PrepareCall, ApplyCall {
       compareBytesAt(record, VERSION_AT, this.ballot, 0, VERSION_BYTES) === 0,
       'a round was to propose a record that does not have its ballot',
     );
-    this.#half = 'accept';
+    this.#phase = 'accept';
     this.record = record;
     const nowMs = this.context.clock.monotonicMs();
     this.#proposedMs = nowMs;
@@ -140,7 +141,7 @@ export class Round implements PrepareCall, ApplyCall {
       this.answers[slot] = obstacle ?? 'pending';
       if (obstacle === undefined) this.accepted.sent(slot);
     }
-    const isHopeless = this.accepted.verdict === 'short';
+    const isHopeless = this.accepted.verdict === 'missed';
     for (let slot = 0; slot < peers.length; slot++) {
       if (this.answers[slot] !== 'pending') continue;
       if (isHopeless) {
@@ -156,13 +157,13 @@ export class Round implements PrepareCall, ApplyCall {
 
   /** Ends the events: the request has its answer or gives up. */
   leave(): void {
-    this.#half = 'left';
+    this.#phase = 'left';
   }
 
   onPrepared(slot: number, received: PrepareAnswer): void {
     const peer = this.route.peers[slot] as PeerState;
     peer.answered(received, this.key.length, this.#preparedMs);
-    if (this.#half !== 'prepare') return;
+    if (this.#phase !== 'prepare') return;
     const answer = peer.local || this.#isUndamaged(received) ? received : CORRUPT;
     if (answer.kind === 'promised') {
       const record = answer.header === undefined ? answer.record : this.last;
@@ -187,11 +188,11 @@ export class Round implements PrepareCall, ApplyCall {
     const tally = this.accepted;
     switch (answer.kind) {
       case 'applied':
-        tally.accepted(slot);
+        tally.took(slot);
         this.lockAgeMs = Math.max(this.lockAgeMs, answer.lockAgeMs ?? 0);
         break;
       case 'kept':
-        if (compareRecords(answer.header, this.record) === 0) tally.accepted(slot);
+        if (compareRecords(answer.header, this.record) === 0) tally.took(slot);
         else tally.preempted(slot, answer.header.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES));
         break;
       case 'failed':
@@ -208,7 +209,9 @@ export class Round implements PrepareCall, ApplyCall {
     if (this.context.incarnations.version !== this.#incarnationsVersion)
       this.#discardEarlierIncarnations();
     this.#judgeAccepted();
-    if (tally.complete) this.#keepHints();
+    if (tally.complete && this.#wasChosen) {
+      keepHints(this.context, this.key, this.route.peers, this.answers);
+    }
   }
 
   get #recordBytes(): number {
@@ -216,22 +219,22 @@ export class Round implements PrepareCall, ApplyCall {
   }
 
   #judgePrepared(): void {
-    if (this.#half !== 'prepare') return;
+    if (this.#phase !== 'prepare') return;
     while (this.prepared.verdict === 'short' && this.#askAnother());
     if (this.prepared.verdict === 'pending') return;
     const isPromised = this.prepared.verdict === 'promised';
-    this.#half = 'left';
+    this.#phase = 'left';
     if (isPromised) this.events.onPromised();
     else this.events.onShort(this.prepared.preemptedBy);
   }
 
   #judgeAccepted(): void {
     const { verdict, preemptedBy } = this.accepted;
-    if (verdict === 'chosen') this.#wasChosen = true;
-    if (this.#half !== 'accept' || verdict === 'pending') return;
-    if (verdict === 'chosen') this.events.onChosen();
+    if (verdict === 'met') this.#wasChosen = true;
+    if (this.#phase !== 'accept' || verdict === 'pending') return;
+    if (verdict === 'met') this.events.onChosen();
     else {
-      this.#half = 'left';
+      this.#phase = 'left';
       this.events.onShort(preemptedBy);
     }
   }
@@ -263,7 +266,7 @@ export class Round implements PrepareCall, ApplyCall {
       if (this.context.incarnations.changedAt(nodeId) <= this.#incarnationsVersion) continue;
       const answer = this.answers[slot] as SlotAnswer;
       if (answer === 'pending' || answer === 'not-asked' || isReplicaFailure(answer)) continue;
-      if (this.#half === 'prepare') this.prepared.lost(slot);
+      if (this.#phase === 'prepare') this.prepared.lost(slot);
       this.accepted.discard(slot);
       this.answers[slot] = EARLIER_INCARNATION;
     }
@@ -278,33 +281,6 @@ export class Round implements PrepareCall, ApplyCall {
     const { record, header } = answer;
     if (header !== undefined) return haveSameHeader(header, this.known);
     return record === undefined || isIntact(this.keyHash, record);
-  }
-
-  /**
-   * Keeps hints for replicas that missed the record, as for a plain write. A replica that refused
-   * because of a higher promise needs none: the round that it promised to will bring it the key,
-   * or, if it promised a tombstone GC horizon, the comparison before that horizon takes effect.
-   */
-  #keepHints(): void {
-    if (!this.#wasChosen) return;
-    const holder = this.#holder();
-    if (holder === undefined) return;
-    for (const [slot, { nodeId }] of this.route.peers.entries()) {
-      const answer = this.answers[slot] as SlotAnswer;
-      if (typeof answer === 'string' || !isReplicaFailure(answer)) continue;
-      if (answer.promised === undefined) this.context.keepHint(nodeId, this.key, holder);
-    }
-  }
-
-  #holder(): string | undefined {
-    let holder: string | undefined;
-    for (const [slot, { nodeId, local }] of this.route.peers.entries()) {
-      const answer = this.answers[slot] as SlotAnswer;
-      if (typeof answer === 'string' || isReplicaFailure(answer)) continue;
-      if (local) return nodeId;
-      holder ??= nodeId;
-    }
-    return holder;
   }
 }
 

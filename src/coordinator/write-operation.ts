@@ -11,15 +11,16 @@ import {
   describeMiss,
   EARLIER_INCARNATION,
   failure,
+  isPromised,
   missCode,
   replicaOutcome,
   type SlotAnswer,
 } from './answers.js';
 import type { Context } from './context.js';
+import { keepHints } from './keep-hints.js';
 import type { Level } from './validation.js';
 import { UnderWay } from './in-flight.js';
 import type { Operation } from './request.js';
-import type { PeerState } from './peer-state.js';
 import type { Route } from './routes.js';
 
 /**
@@ -136,7 +137,7 @@ export class WriteOperation extends UnderWay implements ApplyCall {
         break;
     }
     if (this.isUnderWay) this.#decide();
-    if (tally.complete) this.#keepHints();
+    if (tally.complete) keepHints(this.context, this.key, this.route.peers, this.#answers);
   }
 
   expire(): void {
@@ -230,38 +231,6 @@ export class WriteOperation extends UnderWay implements ApplyCall {
     this.operation.onAnswer(failure(code, this.#tally.outcome, this.#miss(receipt), receipt));
   }
 
-  /**
-   * Keeps hints once all replicas have reported. If a replica has the record, it can deliver it to
-   * those that may lack it. If none confirmed the record, one may still have it on disk, and
-   * anti-entropy will find it.
-   */
-  #keepHints(): void {
-    for (let slot = 0; slot < this.#answers.length; slot++) {
-      // The round that this replica promised to will bring it the key.
-      if (this.#has(slot) || isPromised(this.#answers[slot] as SlotAnswer)) continue;
-      const holder = this.#holder();
-      if (holder === undefined) return;
-      this.context.keepHint(this.route.peers[slot]?.nodeId ?? '', this.key, holder);
-    }
-  }
-
-  /** The id of a replica that has the record or a newer one: this node if possible. */
-  #holder(): string | undefined {
-    let holder: string | undefined;
-    for (let slot = 0; slot < this.#answers.length; slot++) {
-      if (!this.#has(slot)) continue;
-      const { nodeId, local } = this.route.peers[slot] as PeerState;
-      if (local) return nodeId;
-      holder ??= nodeId;
-    }
-    return holder;
-  }
-
-  #has(slot: number): boolean {
-    const { kind } = this.#answers[slot] as ApplyAnswer;
-    return kind === 'applied' || kind === 'kept';
-  }
-
   #receipt(): Receipt {
     const { needed, answered } = this.#tally;
     return {
@@ -278,8 +247,4 @@ export class WriteOperation extends UnderWay implements ApplyCall {
   #miss(receipt: Receipt): string {
     return describeMiss(this.operation.options, receipt, this.#answers, this.#tally.counted);
   }
-}
-
-function isPromised(answer: SlotAnswer): boolean {
-  return typeof answer === 'object' && answer.kind === 'refused' && answer.promised !== undefined;
 }

@@ -162,3 +162,7 @@ export class KvError extends Error {
 export function invalidArgument(field: string, problem: string): KvError {
   return new KvError('INVALID_ARGUMENT', `${field}: ${problem}`);
 }
+
+export function messageOf(thrown: unknown): string {
+  return thrown instanceof Error ? thrown.message : String(thrown);
+}

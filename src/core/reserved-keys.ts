@@ -1,3 +1,5 @@
+import { hasPrefix } from './scans/key-range.js';
+
 /**
  * The store keeps records of its own under this prefix: the byte ff and the text `quorate/`. No
  * UTF-8 text contains that byte. Other keys that begin with it belong to users.
@@ -14,14 +16,12 @@ export function reservedKey(name: string): Uint8Array {
  * no role covers them. Replicas store, compare and repair them like all others.
  */
 export function isReserved(key: Uint8Array): boolean {
-  if (key.length < PREFIX.length) return false;
-  for (let i = 0; i < PREFIX.length; i++) if (key[i] !== PREFIX[i]) return false;
-  return true;
+  return hasPrefix(key, PREFIX);
 }
 
 const PROBES = reservedKey('probe/');
 
 /** Whether this is a key that `kvctl doctor --probe` writes. */
 export function isProbe(key: Uint8Array): boolean {
-  return PROBES.every((byte, at) => key[at] === byte);
+  return hasPrefix(key, PROBES);
 }

@@ -7,6 +7,7 @@ import {
 } from '../core/access/access-record.js';
 import type { Revocations } from '../core/access/revocations.js';
 import { rolesOf, type Roles } from '../core/access/roles.js';
+import { hexOf } from '../core/bytes.js';
 import { changedOf, decodeRecord } from '../core/records/record.js';
 import { formatVersion } from '../core/records/version.js';
 import type { Clock } from '../io/clock.js';
@@ -66,8 +67,8 @@ interface Saved {
  * Keeps the newest valid access record in force on this node, and a copy of it in the data folder.
  *
  * A record that is absent, invalid or older never replaces it. So without a quorum the last rules
- * hold, also after a restart. But a node that is new or has lost data would let revoked names in. It
- * has no roles until it has read the record in its present incarnation.
+ * hold, also after a restart. But a node that is new or has lost data would let revoked names in.
+ * It has no roles until it has read the record in its present incarnation.
  */
 export class AccessWatch implements Part {
   readonly #options: AccessWatchOptions;
@@ -177,8 +178,4 @@ export class AccessWatch implements Part {
       // The replica reports its failing disk, and the next look tries again.
     }
   }
-}
-
-function hexOf(bytes: Uint8Array): string {
-  return Buffer.from(bytes).toString('hex');
 }

@@ -1,4 +1,4 @@
-import { KvError, type ErrorCode } from '../core/errors.js';
+import { KvError, messageOf, type ErrorCode } from '../core/errors.js';
 import { HANDLES_ADVICE } from '../io/file-handles.js';
 import type { ReplicaFailure } from '../io/peer.js';
 import { StoreError } from '../io/store.js';
@@ -21,7 +21,7 @@ export const STOPPING = refused('UNAVAILABLE', 'the replica is stopping');
 
 /** A store error as people read it: the reason first, then the message of the disk. */
 export function describeStoreError(error: unknown): string {
-  const message = error instanceof Error ? error.message : String(error);
+  const message = messageOf(error);
   if (!(error instanceof StoreError)) return message;
   switch (error.reason) {
     case 'locked':

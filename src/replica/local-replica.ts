@@ -1,3 +1,4 @@
+import { hexOf } from '../core/bytes.js';
 import { HybridClock, lastVersionOf, reachMs } from '../core/clocks/hlc.js';
 import { DEFAULT_TEMPO } from '../core/tempo.js';
 import { readU32, type Version } from '../core/records/version.js';
@@ -107,7 +108,7 @@ export class LocalReplica implements Peer {
     this.#options = options;
     this.#folder = folder;
     const writer = options.random.bytes(8);
-    this.writer = Buffer.from(writer).toString('hex');
+    this.writer = hexOf(writer);
     this.hlc = new HybridClock({
       wallMs: () => clock.wallMs(),
       writer: { hi: readU32(writer, 0), lo: readU32(writer, 4) },

@@ -1,4 +1,5 @@
 import { ANSWERED } from '../../src/core/paxos/dedup-table.js';
+import { firstSlots, MAX_SLOTS } from '../../src/core/quorums/slots.js';
 import { horizonVersion, NO_HORIZON } from '../../src/core/records/horizon.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { leasedUntilMs } from '../../src/core/paxos/ballot-lease.js';
@@ -157,7 +158,7 @@ export class RoundsModel {
       id: { ...ballot, logical: 0 },
       ballot,
       prepared: new PrepareTally(this.#needed),
-      accepted: new AcceptTally(this.#needed),
+      accepted: new AcceptTally(this.#needed, firstSlots(MAX_SLOTS)),
       record: undefined,
     };
     this.#attempts.set(coordinator, attempt);
@@ -287,9 +288,9 @@ export class RoundsModel {
     const isTaken =
       answer.kind === 'applied' ||
       (answer.kind === 'kept' && compareRecords(answer.header, record as Uint8Array) === 0);
-    if (isTaken) accepted.accepted(slot);
+    if (isTaken) accepted.took(slot);
     else accepted.refused(slot);
-    if (accepted.verdict !== 'chosen' || append.endedAt !== undefined) return;
+    if (accepted.verdict !== 'met' || append.endedAt !== undefined) return;
     // The append has succeeded, even if its coordinator no longer waits for it.
     append.endedAt = this.#step;
     if (this.#attempts.get(coordinator) !== attempt) return;

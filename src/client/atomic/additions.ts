@@ -1,3 +1,4 @@
+import { latin1Of } from '../../core/bytes.js';
 import { KvError, type KvErrorDetails } from '../../core/errors.js';
 import { nextTurn, type CancelTimer, type Timers } from '../../io/timers.js';
 import { Add, PromisedResult } from '../requests/requests.js';
@@ -41,7 +42,7 @@ class Additions {
    * nothing was added, and never will be.
    */
   add(key: Uint8Array, delta: number, plan: Plan): Promise<number | undefined> {
-    const turnKey = Buffer.from(key).toString('latin1');
+    const turnKey = latin1Of(key);
     const addition = new Addition(delta, plan, this.#session.nowMs(), this.#timers);
     const waiting = this.#byKey.get(turnKey);
     if (waiting === undefined) {

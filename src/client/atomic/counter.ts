@@ -1,3 +1,4 @@
+import { latin1Of } from '../../core/bytes.js';
 import { decodeCount, encodeCount } from '../../core/paxos/addition.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { additionsOf } from './additions.js';
@@ -52,7 +53,7 @@ export function counterOf(
       // A signal must not cancel the additions of other callers.
       if (delta === 0 || plan.ttlMs === undefined || plan.signal !== undefined)
         return send(() => delta);
-      const kind = `${delta > 0} ${plan.ttlMs} ${plan.timeoutMs} ${Buffer.from(stored).toString('latin1')}`;
+      const kind = `${delta > 0} ${plan.ttlMs} ${plan.timeoutMs} ${latin1Of(stored)}`;
       return addJoined(session, kind, delta, send);
     },
   };

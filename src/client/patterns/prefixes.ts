@@ -1,3 +1,4 @@
+import { hexOf } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import { keyAfter, prefixEnd } from '../../core/scans/key-range.js';
 import { keyBytes } from '../keys.js';
@@ -69,7 +70,7 @@ async function sumOverPages(
     const last = keys.at(-1);
     if (last === undefined) return;
     count += await countOf(keys.splice(0), request);
-    await onProgress?.({ count, after: Buffer.from(last).toString('hex') });
+    await onProgress?.({ count, after: hexOf(last) });
   };
   for await (const { key } of kv.scan({ ...request, ...range, pageSize, keysOnly: true })) {
     if (keys.push(key) === pageSize) await endPage();

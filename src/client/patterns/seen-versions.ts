@@ -1,3 +1,4 @@
+import { latin1Of } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
 import {
@@ -61,7 +62,7 @@ export class SeenVersions {
   }
 
   of(key: Uint8Array): Seen {
-    const name = nameOf(key);
+    const name = latin1Of(key);
     const seen = this.#byKey.get(name) ?? {
       key: new Uint8Array(key),
       version: ZERO_VERSION,
@@ -88,7 +89,7 @@ export class SeenVersions {
   /** Forgets the key if that is safe. */
   forget(seen: Seen): void {
     if (seen.users > 0 || !isOnMajority(seen)) return;
-    this.#byKey.delete(nameOf(seen.key));
+    this.#byKey.delete(latin1Of(seen.key));
     this.#hasForgotten = true;
   }
 
@@ -138,8 +139,4 @@ export class SeenVersions {
 
 export function isOnMajority({ version, onMajority }: Seen): boolean {
   return compareVersions(onMajority, version) >= 0;
-}
-
-function nameOf(key: Uint8Array): string {
-  return Buffer.from(key).toString('latin1');
 }

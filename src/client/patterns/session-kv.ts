@@ -14,6 +14,7 @@ import {
   type Profile,
 } from '../requests/request-options.js';
 import { Get, PromisedResult, type Reader } from '../requests/requests.js';
+import { throwIfFired } from '../requests/signals.js';
 import type { Session } from '../session.js';
 import type { KvSession, SessionOptions, SessionReadOptions } from './patterns.js';
 import { isOnMajority, SeenVersions, type Seen } from './seen-versions.js';
@@ -118,10 +119,7 @@ export class SessionKv<V> implements KvSession<V> {
     let { version } = seen;
     const plan = planRequest(profile.read, { ...options, minVersion: version });
     session.checkOpen();
-    if (plan.signal?.aborted === true) {
-      const cause: unknown = plan.signal.reason;
-      throw new KvError('CANCELLED', 'The signal had fired before the call.', { cause });
-    }
+    throwIfFired(plan.signal);
     const beganMs = session.nowMs();
     const reader = { read, saw: (fields: RecordFields) => void (version = fields.version) };
     const result = new PromisedResult<R | undefined>();

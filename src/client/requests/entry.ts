@@ -1,4 +1,4 @@
-import { invalidArgument, KvError } from '../../core/errors.js';
+import { invalidArgument, KvError, messageOf } from '../../core/errors.js';
 import { changedOf, expiryOf, type RecordFields } from '../../core/records/record.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
 import type { Version } from '../../core/records/version.js';
@@ -90,7 +90,7 @@ function codecFailure(
   cause: unknown,
 ): KvError {
   if (cause instanceof KvError) return cause;
-  const why = cause instanceof Error ? cause.message : String(cause);
+  const why = messageOf(cause);
   return new KvError(
     'INVALID_ARGUMENT',
     `value: the ${codec.name} codec cannot ${did} it: ${why}`,

@@ -1,6 +1,13 @@
+import { KvError } from '../../core/errors.js';
+
 /** Something that a signal can cancel, such as an AbortController. */
 export interface Abortable {
   abort(reason: unknown): void;
+}
+
+export function throwIfFired(signal: AbortSignal | undefined): void {
+  if (signal?.aborted !== true) return;
+  throw new KvError('CANCELLED', 'The signal had fired before the call.', { cause: signal.reason });
 }
 
 /** Everything that one signal cancels. */

@@ -1,5 +1,5 @@
 import { isReserved } from '../reserved-keys.js';
-import { compareKeys, prefixEnd } from '../scans/key-range.js';
+import { compareKeys, hasPrefix, prefixEnd } from '../scans/key-range.js';
 
 /** What a role may do with keys. The empty prefix covers all keys of users. */
 export interface RoleRules {
@@ -32,8 +32,9 @@ export class Grant {
   }
 
   /**
-   * Whether the range lies within one readable prefix. An empty `lt` is the end of all keys. A wider
-   * range is refused as a whole: if forbidden keys were only left out, they would look absent.
+   * Whether the range lies within one readable prefix. An empty `lt` is the end of all keys. A
+   * wider range is refused as a whole: if forbidden keys were only left out, they would look
+   * absent.
    */
   mayScan(gte: Uint8Array, lt: Uint8Array): boolean {
     return this.#readable.some((prefix) => {
@@ -61,10 +62,4 @@ function covers(prefixes: readonly Uint8Array[], key: Uint8Array): boolean {
     if (hasPrefix(key, prefixes[i] as Uint8Array)) return !isReserved(key);
   }
   return false;
-}
-
-function hasPrefix(key: Uint8Array, prefix: Uint8Array): boolean {
-  if (key.length < prefix.length) return false;
-  for (let i = 0; i < prefix.length; i++) if (key[i] !== prefix[i]) return false;
-  return true;
 }

@@ -1,3 +1,5 @@
+import { hexOf } from '../bytes.js';
+
 /**
  * The votes of one member on the identity of the cluster. This is Paxos with a single decision
  * (Lamport, Paxos Made Simple, 2001). Ballots and identities are hexadecimal text, so they compare
@@ -56,5 +58,5 @@ export function joinVotes(all: readonly IdentityVotes[]): IdentityVotes {
 /** Returns a ballot above `promised`. */
 export function ballotAbove(promised: string, chance: Uint8Array): string {
   const round = Number.parseInt(promised.slice(0, ROUND_CHARACTERS) || '0', 16) + 1;
-  return round.toString(16).padStart(ROUND_CHARACTERS, '0') + Buffer.from(chance).toString('hex');
+  return round.toString(16).padStart(ROUND_CHARACTERS, '0') + hexOf(chance);
 }

@@ -1,3 +1,4 @@
+import { latin1Of } from '../bytes.js';
 import type { Version } from '../records/version.js';
 
 const WORD = 0x1_0000_0000;
@@ -9,7 +10,7 @@ export function encodeCount(count: number): Uint8Array {
 
 /** Undefined if the value is not a counter, or too large for an exact JavaScript number. */
 export function decodeCount(value: Uint8Array): number | undefined {
-  const text = Buffer.from(value.buffer, value.byteOffset, value.length).toString('latin1');
+  const text = latin1Of(value);
   const count = /^-?\d{1,16}$/.test(text) ? Number(text) : Number.NaN;
   return Number.isSafeInteger(count) ? count : undefined;
 }

@@ -329,11 +329,7 @@ export function meets(
     case 'absent':
       return present === undefined;
     case 'version':
-      return (
-        present !== undefined &&
-        changed !== undefined &&
-        compareVersions(changed, expect.version) === 0
-      );
+      return present !== undefined && isAt(expect.version, changed);
     case 'value':
       return present !== undefined && Buffer.compare(present.value, expect.value) === 0;
   }

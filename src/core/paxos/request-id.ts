@@ -1,3 +1,4 @@
+import { latin1Of } from '../bytes.js';
 import { formatVersion, parseVersion, type Version } from '../records/version.js';
 
 /** The id of a LINEARIZABLE request. The version is unique among the requests on its key. */
@@ -21,7 +22,7 @@ const OTHER = /[^A-Za-z0-9._~:/-]/gs;
  * stamp and the whole key, with other bytes escaped as `%20`. A shell takes it as one word.
  */
 export function formatRequestId({ key, version, isCommit = false }: RequestId): string {
-  const text = Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
+  const text = latin1Of(key);
   return `${formatVersion(version)}${isCommit ? '-tx' : ''}@${PLAIN.test(text) ? text : text.replaceAll(OTHER, escaped)}`;
 }
 

@@ -1,4 +1,4 @@
-import type { Outcome } from '../errors.js';
+import { WriteTally } from '../quorums/write-tally.js';
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../records/horizon.js';
 import { compareRecords } from '../records/record.js';
 import { countSlots, slotBit, type Slots } from '../quorums/slots.js';
@@ -27,8 +27,8 @@ import { compareBytesAt, VERSION_BYTES } from '../records/version.js';
  * A replica can lose its promises with its disk. It could then accept a lower ballot that it had
  * promised to refuse. So a rebuild copies promises along with records. It copies from so many
  * replicas that at least one of them was counted together with the lost promise
- * (core/cluster/replica-groups.ts shows why). If the rebuilt replica holds only a copy of a record below
- * such a promise, it has not accepted that record, and does not vote with it
+ * (core/cluster/replica-groups.ts shows why). If the rebuilt replica holds only a copy of a record
+ * below such a promise, it has not accepted that record, and does not vote with it
  * (replica/paxos/promises.ts).
  */
 
@@ -121,75 +121,21 @@ export class PrepareTally {
   }
 }
 
-/** Counts the answers to an accept. It does no I/O. Each slot answers once. */
-export class AcceptTally {
-  #awaited: Slots = 0;
-  #accepted: Slots = 0;
-  /** The replicas that may have stored the record, but did not confirm it. */
-  #unknown: Slots = 0;
+/**
+ * Counts the answers to an accept, like those to a plain write. With the verdict `met` the record
+ * is chosen. After `missed`, a later round may still find the record and choose it.
+ */
+export class AcceptTally extends WriteTally {
   #preemptedBy: Uint8Array | undefined;
 
-  constructor(readonly needed: number) {}
-
-  sent(slot: number): void {
-    this.#awaited |= slotBit(slot);
-  }
-
-  /** The record is on the disk of the replica. */
-  accepted(slot: number): void {
-    this.#awaited &= ~slotBit(slot);
-    this.#accepted |= slotBit(slot);
-  }
-
-  /**
-   * The replica has promised, or holds, the higher version `by`. It will never store the record.
-   */
+  /** The replica has promised, or holds, the higher version `by`. It never stores the record. */
   preempted(slot: number, by: Uint8Array): void {
-    this.#awaited &= ~slotBit(slot);
+    this.refused(slot);
     this.#preemptedBy = higher(this.#preemptedBy, by);
-  }
-
-  /** The replica has not stored the record, and never will. */
-  refused(slot: number): void {
-    this.#awaited &= ~slotBit(slot);
-  }
-
-  /** The replica may have stored the record, or may still store it. */
-  failed(slot: number): void {
-    this.#awaited &= ~slotBit(slot);
-    this.#unknown |= slotBit(slot);
-  }
-
-  /** The replica has forgotten writes, so its answer no longer counts. */
-  discard(slot: number): void {
-    if ((this.#accepted & slotBit(slot)) !== 0) this.failed(slot);
-    this.#accepted &= ~slotBit(slot);
-  }
-
-  /**
-   * `short`: even if all pending replicas accept, there is no majority. A later round may still
-   * find the record and choose it.
-   */
-  get verdict(): 'pending' | 'chosen' | 'short' {
-    if (this.answered >= this.needed) return 'chosen';
-    return countSlots(this.#accepted | this.#awaited) < this.needed ? 'short' : 'pending';
-  }
-
-  get answered(): number {
-    return countSlots(this.#accepted);
   }
 
   get preemptedBy(): Uint8Array | undefined {
     return this.#preemptedBy;
-  }
-
-  /** `none`: no replica has stored the record, and none can. */
-  get outcome(): Outcome {
-    return (this.#awaited | this.#accepted | this.#unknown) === 0 ? 'none' : 'unknown';
-  }
-
-  get complete(): boolean {
-    return this.#awaited === 0;
   }
 }
 

@@ -1,3 +1,4 @@
+import { latin1Of } from '../../core/bytes.js';
 import { compareHorizons, isAtOrBelow } from '../../core/records/horizon.js';
 import { hash32 } from '../../core/records/hash.js';
 import { compareRecords, isBareTombstone } from '../../core/records/record.js';
@@ -40,8 +41,8 @@ export interface KeyDifferences {
  */
 export function keyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDifferences {
   const unreadable = new Map<string, Uint8Array>();
-  for (const key of own.corrupt) unreadable.set(nameOf(key), key);
-  for (const key of theirs.corrupt) unreadable.set(nameOf(key), key);
+  for (const key of own.corrupt) unreadable.set(latin1Of(key), key);
+  for (const key of theirs.corrupt) unreadable.set(latin1Of(key), key);
 
   const differences: KeyDifference[] = [];
   const add = (
@@ -58,10 +59,10 @@ export function keyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDifferen
   };
 
   const ownHeaders = new Map<string, number>();
-  for (let i = 0; i < own.keys.length; i++) ownHeaders.set(nameOf(own.keys[i] as Uint8Array), i);
+  for (let i = 0; i < own.keys.length; i++) ownHeaders.set(latin1Of(own.keys[i] as Uint8Array), i);
   for (let i = 0; i < theirs.keys.length; i++) {
     const key = theirs.keys[i] as Uint8Array;
-    const name = nameOf(key);
+    const name = latin1Of(key);
     const at = ownHeaders.get(name);
     ownHeaders.delete(name);
     if (unreadable.has(name)) continue;
@@ -80,9 +81,4 @@ export function keyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDifferen
     add(own.keys[at] as Uint8Array, 'own', own.headers[at] as Uint8Array, undefined);
   }
   return { keys: differences, corrupt: [...unreadable.values()] };
-}
-
-/** A string with one character for each byte, to use keys in maps. */
-function nameOf(key: Uint8Array): string {
-  return Buffer.from(key.buffer, key.byteOffset, key.byteLength).toString('latin1');
 }

@@ -1,3 +1,4 @@
+import { latin1Of } from '../../core/bytes.js';
 import { hash32 } from '../../core/records/hash.js';
 import {
   addPartition,
@@ -257,7 +258,7 @@ class Verification {
   }
 
   #suspect(key: Uint8Array): void {
-    if (this.#suspects.size < MAX_SUSPECTS) this.#suspects.add(nameOf(key));
+    if (this.#suspects.size < MAX_SUSPECTS) this.#suspects.add(latin1Of(key));
     else this.#count(partitionOf(hash32(key)));
   }
 
@@ -317,8 +318,4 @@ class Verification {
 
 function newPair(base: Peer, other: Peer): Pair {
   return { base, other, partitions: emptyPartitionSet(), numbers: [] };
-}
-
-function nameOf(key: Uint8Array): string {
-  return Buffer.from(key.buffer, key.byteOffset, key.byteLength).toString('latin1');
 }

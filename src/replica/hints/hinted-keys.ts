@@ -1,3 +1,5 @@
+import { latin1Of } from '../../core/bytes.js';
+
 /**
  * A key as a string, with one character for each byte. It can be an element of a Set, and takes
  * half as much memory as a buffer.
@@ -5,7 +7,7 @@
 export type Mark = string;
 
 export function markOf(key: Uint8Array): Mark {
-  return Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
+  return latin1Of(key);
 }
 
 export function keyOfMark(mark: Mark): Buffer {

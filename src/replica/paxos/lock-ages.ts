@@ -1,3 +1,4 @@
+import { latin1Of } from '../../core/bytes.js';
 import { isLockValue } from '../../core/paxos/lock-value.js';
 import { decodeRecord, isPlainRecord, isTombstone } from '../../core/records/record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
@@ -19,8 +20,8 @@ interface HeldLock {
  * How long ago each lock was last changed.
  *
  * The holder of a lock renews it by changing its record. If the record has not changed for the
- * lock's time to live, another client may take the lock over (client/locks/lease.ts). A client that has
- * just started cannot know how long that was, but the replicas can: they remember when the last
+ * lock's time to live, another client may take the lock over (client/locks/lease.ts). A client that
+ * has just started cannot know how long that was, but the replicas can: they remember when the last
  * change arrived.
  *
  * An age must never be too high, or a lock could have two holders. If it is too low, a client
@@ -54,12 +55,12 @@ export class LockAges {
     // Locks are written by rounds only, and nearly all records are plain.
     if (isPlainRecord(record)) return undefined;
     if (isTombstone(record)) {
-      if (this.#locks.size > 0) this.#locks.delete(nameOf(key));
+      if (this.#locks.size > 0) this.#locks.delete(latin1Of(key));
       return undefined;
     }
     const changed = changeOfLock(record);
     if (changed === undefined) return undefined;
-    const name = nameOf(key);
+    const name = latin1Of(key);
     const held = this.#locks.get(name);
     const nowMs = this.#clock.monotonicMs();
     if (held !== undefined && compareVersions(held.changed, changed) === 0) {
@@ -76,7 +77,7 @@ export class LockAges {
   found(key: Uint8Array, record: Uint8Array): void {
     const changed = isPlainRecord(record) ? undefined : changeOfLock(record);
     if (changed === undefined) return;
-    const name = nameOf(key);
+    const name = latin1Of(key);
     if (this.#locks.has(name)) return;
     this.#remember(name, { changed, sinceMs: this.#othersSinceMs });
   }
@@ -102,8 +103,4 @@ function changeOfLock(record: Uint8Array): Version | undefined {
   const fields = decodeRecord(record);
   if (fields === undefined || fields.tombstone || !isLockValue(fields.value)) return undefined;
   return fields.changed ?? fields.version;
-}
-
-function nameOf(key: Uint8Array): string {
-  return Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
 }

@@ -1,3 +1,4 @@
+import { latin1Of } from '../../core/bytes.js';
 import { hasIntent, isPlainRecord, isTombstone, VERSION_AT } from '../../core/records/record.js';
 import { VERSION_BYTES } from '../../core/records/version.js';
 import { isDecisionKey } from '../../core/transactions/decision.js';
@@ -38,7 +39,7 @@ export class OpenRecords {
   found(key: Uint8Array, record: Uint8Array): boolean {
     if (!hasIntent(record) && (isPlainRecord(record) || isTombstone(record) || !isDecisionKey(key)))
       return false;
-    const name = nameOf(key);
+    const name = latin1Of(key);
     const above = Uint8Array.from(record.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES));
     const sinceMs = this.#open.get(name)?.sinceMs ?? this.clock.monotonicMs();
     this.#open.set(name, { key: Uint8Array.from(key), above, sinceMs, bytes: record.length });
@@ -48,7 +49,7 @@ export class OpenRecords {
   /** The key has this record on disk now, or none. */
   stored(key: Uint8Array, record: Uint8Array | undefined): void {
     if (record !== undefined && this.found(key, record)) return;
-    if (this.#open.size > 0) this.#open.delete(nameOf(key));
+    if (this.#open.size > 0) this.#open.delete(latin1Of(key));
   }
 
   /** Keys that have been open for `ageMs`. They move to the end, so that none keeps others out. */
@@ -61,8 +62,4 @@ export class OpenRecords {
     }
     return old.map(([, open]) => open);
   }
-}
-
-function nameOf(key: Uint8Array): string {
-  return Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
 }

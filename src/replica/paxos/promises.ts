@@ -1,3 +1,4 @@
+import { latin1Of } from '../../core/bytes.js';
 import { HashChains, type Chained } from '../../core/hash-chains.js';
 import { hash32 } from '../../core/records/hash.js';
 import {
@@ -67,7 +68,8 @@ interface Promised extends Chained<Promised>, KeptPromise {
  * ever refuses, and the next round of the key ends it.
  *
  * Each record on disk also acts as a promise of its own version, and a leased one as a promise of
- * more (core/paxos/ballot-lease.ts). So this map is usually empty, and costs a plain write one lookup.
+ * more (core/paxos/ballot-lease.ts). So this map is usually empty, and costs a plain write one
+ * lookup.
  */
 export class Promises {
   readonly #promised = new HashChains<Promised>();
@@ -182,7 +184,7 @@ export class Promises {
     const above = lastOfLease(holds);
     if (call.source === 'copy' && this.#keptOut.size < MAX_KEPT_OUT) {
       const key = Uint8Array.from(call.key);
-      this.#keptOut.set(Buffer.from(key).toString('latin1'), { key, above });
+      this.#keptOut.set(latin1Of(key), { key, above });
     }
     return preempted(above);
   }

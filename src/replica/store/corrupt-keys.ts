@@ -1,3 +1,4 @@
+import { latin1Of } from '../../core/bytes.js';
 import type { Clock } from '../../io/clock.js';
 import type { ReplicaFailure, ReplicaPage } from '../../io/peer.js';
 import { CORRUPT } from '../failure.js';
@@ -67,7 +68,7 @@ export class CorruptKeys {
    * if the disk returns its record again.
    */
   judge(key: Uint8Array): ReplicaFailure | undefined {
-    return this.#keys.size > 0 && this.#keys.has(nameOf(key)) ? CORRUPT : undefined;
+    return this.#keys.size > 0 && this.#keys.has(latin1Of(key)) ? CORRUPT : undefined;
   }
 
   /**
@@ -83,7 +84,7 @@ export class CorruptKeys {
   }
 
   add(key: Uint8Array, keyHash: number): void {
-    const name = nameOf(key);
+    const name = latin1Of(key);
     if (this.isFull || this.#keys.has(name)) return;
     const longestMs = this.#clock.monotonicMs() + this.#longestRequestMs;
     const uncountedFromMs = Math.min(this.#latestDeadlineMs, longestMs) + SPARE_MS;
@@ -92,7 +93,7 @@ export class CorruptKeys {
 
   /** The key has been repaired. */
   delete(key: Uint8Array): void {
-    if (this.#keys.delete(nameOf(key))) this.#repaired += 1;
+    if (this.#keys.delete(latin1Of(key))) this.#repaired += 1;
   }
 
   list(): readonly CorruptKey[] {
@@ -102,8 +103,4 @@ export class CorruptKeys {
   clear(): void {
     this.#keys.clear();
   }
-}
-
-function nameOf(key: Uint8Array): string {
-  return Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
 }

@@ -157,14 +157,11 @@ export class ChannelClient implements ClientStreamListener {
   async close(graceMs: number): Promise<void> {
     if (this.#closed) return;
     this.#closed = true;
-    this.#state = closedState(
-      'UNAVAILABLE',
-      `the channel to ${this.#options.endpoint} was closed`,
-      true,
-    );
+    const message = `the channel to ${this.#options.endpoint} was closed`;
+    this.#state = closedState('UNAVAILABLE', message, true);
     this.#cancelRetry?.();
     await this.#calls.idle(graceMs);
-    this.#disconnect(`the channel to ${this.#options.endpoint} was closed`);
+    this.#disconnect(message);
   }
 
   onConnected(): void {
@@ -173,15 +170,15 @@ export class ChannelClient implements ClientStreamListener {
 
   onFrame(frame: v1.AnswerFrame): void {
     if (!this.#greeted && !this.#isWelcome(frame)) return;
-    if (!this.#hears(frame)) return;
+    if (!this.#readSender(frame)) return;
     if (!this.#greeted) this.#onWelcome(frame.welcome as v1.Welcome);
     const { answers } = frame;
-    let told = 0;
+    let answered = 0;
     for (let i = 0; i < answers.length; i++) {
       const answer = answers[i] as v1.Answer;
-      told += 1 + answer.more;
-      if (answer.more >= MAX_BATCH_CALLS || told > MAX_ANSWERED_CALLS) {
-        this.#break(`${this.#options.endpoint} answered ${told} calls in a frame`);
+      answered += 1 + answer.more;
+      if (answer.more >= MAX_BATCH_CALLS || answered > MAX_ANSWERED_CALLS) {
+        this.#break(`${this.#options.endpoint} answered ${answered} calls in a frame`);
         return;
       }
       for (let id = answer.id; id <= answer.id + answer.more; id++) {
@@ -230,7 +227,7 @@ export class ChannelClient implements ClientStreamListener {
   }
 
   /** Reads what the frame tells about its sender. False if the channel was closed because of it. */
-  #hears(frame: v1.AnswerFrame): boolean {
+  #readSender(frame: v1.AnswerFrame): boolean {
     const { endpoint, onSender } = this.#options;
     if (onSender === undefined) return true;
     let incarnations: Incarnations | undefined;

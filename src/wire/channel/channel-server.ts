@@ -1,5 +1,5 @@
 import type { ServerDuplexStream } from '@grpc/grpc-js';
-import { invalidArgument, type ErrorCode, type KvError } from '../../core/errors.js';
+import { invalidArgument, messageOf, type ErrorCode, type KvError } from '../../core/errors.js';
 import type { Log } from '../../io/log.js';
 import type { Incarnations } from '../../io/peer.js';
 import { afterCallback, type Timers } from '../../io/timers.js';
@@ -66,9 +66,7 @@ export type ChannelStream = ServerDuplexStream<Buffer, Buffer>;
 export class ServerChannel {
   readonly #stream: ChannelStream;
   readonly #host: ChannelHost;
-  readonly #timers: Timers;
-  readonly #log: Log;
-  readonly #refusals: RefusalLog;
+  readonly #ports: ChannelPorts;
   readonly #onEnd: (channel: ServerChannel) => void;
   #peerNodeId = '';
   /** The incarnations that the other side was told last. */
@@ -90,14 +88,12 @@ export class ServerChannel {
   constructor(
     stream: ChannelStream,
     host: ChannelHost,
-    { timers, log, refusals }: ChannelPorts,
+    ports: ChannelPorts,
     onEnd: (channel: ServerChannel) => void,
   ) {
     this.#stream = stream;
     this.#host = host;
-    this.#timers = timers;
-    this.#log = log;
-    this.#refusals = refusals;
+    this.#ports = ports;
     this.#onEnd = onEnd;
     stream.on('data', (bytes: Buffer) => this.#onFrame(bytes));
     // The client sends no more calls, but still waits for answers.
@@ -153,14 +149,14 @@ export class ServerChannel {
       this.#flushing = true;
       // No other answer can join this frame.
       if (this.#running.size === 0) afterCallback(this.#flush);
-      else this.#timers.turn(this.#flush);
+      else this.#ports.timers.turn(this.#flush);
     }
     return true;
   }
 
   /** Logs a refusal of the other side, once. */
   logRefusal(code: ErrorCode, message: string): void {
-    this.#refusals.refused(code, this.#stream.getPeer(), message);
+    this.#ports.refusals.refused(code, this.#stream.getPeer(), message);
   }
 
   /** Drops the call without an answer, like a network that loses it. For injected faults. */
@@ -190,8 +186,9 @@ export class ServerChannel {
     try {
       frame = v1.CallFrame.decode(new FrameReader(bytes));
     } catch (error) {
-      const reason = error instanceof Error ? error.message : String(error);
-      this.#refuse(invalidArgument('frame', `not a valid quorate.v1.CallFrame (${reason})`));
+      this.#refuse(
+        invalidArgument('frame', `not a valid quorate.v1.CallFrame (${messageOf(error)})`),
+      );
       return;
     }
     if (!this.#greeted) {
@@ -282,7 +279,7 @@ export class ServerChannel {
     try {
       return this.#host.start(call, this);
     } catch (error) {
-      this.#log.error(
+      this.#ports.log.error(
         { event: 'request.defect', err: error },
         'a call failed unexpectedly; the node goes on, please report this',
       );

@@ -4,7 +4,7 @@ import {
   type ClientDuplexStream,
   type StatusObject,
 } from '@grpc/grpc-js';
-import { KvError } from '../../core/errors.js';
+import { KvError, messageOf } from '../../core/errors.js';
 import type { Limits } from '../../core/limits.js';
 import { CuttableCredentials } from './cuttable-credentials.js';
 import { FrameReader } from './frame-reader.js';
@@ -110,8 +110,7 @@ export class ClientStream {
     try {
       frame = v1.AnswerFrame.decode(new FrameReader(bytes));
     } catch (cause) {
-      const reason = cause instanceof Error ? cause.message : String(cause);
-      this.#end(this.#failure(`sent a malformed frame (${reason})`));
+      this.#end(this.#failure(`sent a malformed frame (${messageOf(cause)})`));
       return;
     }
     this.#listener.onFrame(frame);

@@ -1,12 +1,14 @@
 import type { Incarnations } from '../../io/peer.js';
+import type { Exhaustive } from '../messages/call-options.js';
 import { v1 } from '../messages/messages.js';
 import {
   bytesSize,
+  elementSize,
   numberSize,
   putBytes,
+  putElement,
   putNumber,
   putVarint,
-  varintSize,
 } from '../messages/protobuf-fields.js';
 
 /** A body that writes itself into the frame, so that a large one is not copied. */
@@ -20,6 +22,12 @@ export interface Body {
 export interface OutgoingMessage extends Omit<v1.Call.$Properties, 'body'> {
   body?: Uint8Array | Body | null;
 }
+
+// The fields that `FrameWriter.call` deals with. Add a new one here once it is written there.
+type Envelope = 'id' | 'kind' | 'timeoutMs' | 'traceparent' | '$unknowns';
+type Payload = 'key' | 'record' | 'version' | 'body' | 'expect' | 'add';
+type ClientOption = 'consistency' | 'zone' | 'receipt' | 'lockAge' | 'fresh' | 'inTurn';
+type ReplicaOption = 'placementVersion' | 'fence' | 'above';
 
 /** An answer to be written into a frame. Its data must not change until then. */
 export interface OutgoingAnswer extends Omit<v1.Answer.$Properties, 'body'> {
@@ -68,7 +76,7 @@ export class FrameWriter {
     return this.#append(v1.AnswerFrame.encode({ welcome }).finish());
   }
 
-  call(call: OutgoingMessage): void {
+  call(call: Exhaustive<OutgoingMessage, Envelope | Payload | ClientOption | ReplicaOption>): void {
     const zone = call.zone ? Buffer.from(call.zone) : undefined;
     const { add = 0, lockAge = false, fresh = false, inTurn = false } = call;
     // Of these fields most calls have only `fresh`.
@@ -125,7 +133,7 @@ export class FrameWriter {
   answer(answer: OutgoingAnswer): void {
     const message = answer.message ? Buffer.from(answer.message) : undefined;
     const receipt = answer.receipt ? v1.Receipt.encode(answer.receipt).finish() : undefined;
-    const receiptSize = receipt === undefined ? 0 : 1 + varintSize(receipt.length) + receipt.length;
+    const receiptSize = receipt === undefined ? 0 : elementSize(receipt);
     const size =
       numberSize(answer.id) +
       numberSize(answer.code) +
@@ -151,13 +159,8 @@ export class FrameWriter {
     at = putBytes(out, at, 42, answer.header);
     at = putBytes(out, at, 50, message);
     at = putBody(out, at, 58, answer.body);
-    if (receipt !== undefined) {
-      // An empty message is written too: its presence has a meaning.
-      out[at++] = 66;
-      at = putVarint(out, at, receipt.length);
-      out.set(receipt, at);
-      at += receipt.length;
-    }
+    // An empty message is written too: its presence has a meaning.
+    if (receipt !== undefined) at = putElement(out, at, 66, receipt);
     at = putBytes(out, at, 74, answer.fence);
     at = putBytes(out, at, 82, answer.version);
     at = putNumber(out, at, 88, answer.result);

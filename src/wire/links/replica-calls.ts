@@ -1,4 +1,6 @@
+import { INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import type { ErrorCode } from '../../core/errors.js';
+import { HORIZON_BYTES } from '../../core/records/horizon.js';
 import { HEADER_BYTES, headerOf } from '../../core/records/record.js';
 import { readVersion, VERSION_BYTES } from '../../core/records/version.js';
 import type {
@@ -12,15 +14,14 @@ import type {
   ReplicaFailure,
 } from '../../io/peer.js';
 import {
-  HORIZON_BYTES,
   hexFromWire,
-  INCARNATION_BYTES,
   requireBytes,
   requireCount,
   requireSmall,
   rumoursFromWire,
   START_BYTES,
 } from '../messages/ask-fields.js';
+import type { Exhaustive } from '../messages/call-options.js';
 import { v1 } from '../messages/messages.js';
 import { OutgoingCall } from '../channel/outgoing-call.js';
 import { codeFromWire } from '../messages/status.js';
@@ -71,6 +72,11 @@ abstract class ReplicaOutgoing extends OutgoingCall {
   }
 }
 
+/**
+ * A new field of a call must be sent in `message`, and that of a write compared in `batchedWith`.
+ */
+type CommonField = 'key' | 'keyHash' | 'deadlineMs' | 'placementVersion' | 'traceparent';
+
 const APPLY_KINDS = {
   write: v1.CallKind.CALL_APPLY,
   accept: v1.CallKind.CALL_ACCEPT,
@@ -82,7 +88,10 @@ const ABSENT = { kind: 'absent' } as const;
 export class OutgoingApply extends ReplicaOutgoing {
   constructor(
     peer: AnsweringPeer,
-    readonly call: ApplyCall,
+    readonly call: Exhaustive<
+      ApplyCall,
+      CommonField | 'record' | 'source' | 'horizon' | 'onApplied'
+    >,
     readonly slot: number,
   ) {
     super(peer, call.deadlineMs, call.key.length + call.record.length);
@@ -125,7 +134,7 @@ export class OutgoingApply extends ReplicaOutgoing {
 export class OutgoingRead extends ReplicaOutgoing {
   constructor(
     peer: AnsweringPeer,
-    readonly call: ReadCall,
+    readonly call: Exhaustive<ReadCall, CommonField | 'isHedging' | 'onRead'>,
     readonly slot: number,
     readonly part: 'record' | 'header',
   ) {
@@ -165,7 +174,10 @@ export class OutgoingRead extends ReplicaOutgoing {
 export class OutgoingPrepare extends ReplicaOutgoing {
   constructor(
     peer: AnsweringPeer,
-    readonly call: PrepareCall,
+    readonly call: Exhaustive<
+      PrepareCall,
+      CommonField | 'ballot' | 'above' | 'known' | 'onPrepared'
+    >,
     readonly slot: number,
   ) {
     super(peer, call.deadlineMs, call.key.length + call.known.length);

@@ -1,14 +1,14 @@
+import { hexOf } from '../../core/bytes.js';
+import { INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import { invalidArgument } from '../../core/errors.js';
 import type { MemberStatus, Rumour } from '../../core/cluster/membership.js';
 import { PARTITION_SET_BYTES, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
-import { VERSION_BYTES } from '../../core/records/version.js';
+import { HORIZON_BYTES } from '../../core/records/horizon.js';
 import type { Incarnations } from '../../io/peer.js';
 import type { Progress } from '../../io/peer-asks.js';
 import { EMPTY_BYTES, v1 } from './messages.js';
 
-export const INCARNATION_BYTES = 8;
-export const HORIZON_BYTES = VERSION_BYTES;
 /** Length of the random id that a node draws at each start. */
 export const START_BYTES = 8;
 
@@ -40,7 +40,7 @@ export function requireHorizon(bytes: Uint8Array, field: string): Uint8Array {
 /** The bytes in hexadecimal; an empty string if there are none. */
 export function hexFromWire(bytes: Uint8Array, length: number, field: string): string {
   if (bytes.length !== 0) requireBytes(bytes, length, field);
-  return Buffer.from(bytes).toString('hex');
+  return hexOf(bytes);
 }
 
 export function requirePartition(partition: number): number {

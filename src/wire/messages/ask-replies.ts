@@ -1,3 +1,4 @@
+import { hexOf } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import {
   GROUPS,
@@ -10,6 +11,7 @@ import {
   IDENTITY_BALLOT_BYTES,
 } from '../../core/cluster/identity-votes.js';
 import { countPartitions } from '../../core/cluster/partition-set.js';
+import { HORIZON_BYTES } from '../../core/records/horizon.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import { VERSION_BYTES } from '../../core/records/version.js';
 import {
@@ -21,7 +23,6 @@ import {
   type ReplicaState,
 } from '../../io/peer-asks.js';
 import {
-  HORIZON_BYTES,
   hexFromWire,
   progressFromWire,
   progressToWire,
@@ -139,7 +140,7 @@ const FORMS: { readonly [K in AskKind]: ReplyForm<K> } = {
         equal,
         busy,
         digests: requireBytes(digests, bytes, 'digests'),
-        ...(isTold && { changes: { epoch: Buffer.from(epoch).toString('hex'), position } }),
+        ...(isTold && { changes: { epoch: hexOf(epoch), position } }),
       };
     },
   },

@@ -1,3 +1,4 @@
+import { INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { GROUPS, SEGMENTS, TREE_DIGEST_BYTES } from '../../core/hash-tree.js';
 import {
@@ -5,12 +6,11 @@ import {
   IDENTITY_BALLOT_BYTES,
 } from '../../core/cluster/identity-votes.js';
 import { checkKey, DEFAULT_LIMITS } from '../../core/limits.js';
+import { HORIZON_BYTES } from '../../core/records/horizon.js';
 import { byList, listNamedBy } from '../../io/member-asks.js';
 import type { AskKind, AskRequest, HorizonRequest, HorizonSettlement } from '../../io/peer-asks.js';
 import {
-  HORIZON_BYTES,
   hexFromWire,
-  INCARNATION_BYTES,
   progressFromWire,
   progressToWire,
   requireBelow,

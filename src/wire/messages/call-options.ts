@@ -5,6 +5,12 @@ import type { v1 } from './messages.js';
 
 export const TRACEPARENT_BYTES = 25;
 
+/**
+ * `T` if `Handled` names all its fields, and otherwise `never`. Code that copies fields by hand
+ * would silently drop a new one. With this type it stops compiling instead.
+ */
+export type Exhaustive<T, Handled extends keyof T> = keyof T extends Handled ? T : never;
+
 /** The field of Call for each option. */
 interface FieldOf {
   readonly level: 'consistency';

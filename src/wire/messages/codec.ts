@@ -1,3 +1,4 @@
+import { hexOf } from '../../core/bytes.js';
 import {
   CONSISTENCY_LEVELS,
   DEFAULT_CONSISTENCY,
@@ -141,7 +142,7 @@ export function welcomeFromWire(welcome: v1.Welcome.$Properties): Welcome {
 
 /** An object without the field if the other side sent none. */
 export function clusterIdentityFromWire(bytes: Uint8Array): { readonly clusterIdentity?: string } {
-  return bytes.length === 0 ? {} : { clusterIdentity: Buffer.from(bytes).toString('hex') };
+  return bytes.length === 0 ? {} : { clusterIdentity: hexOf(bytes) };
 }
 
 export function membersFromWire(members: readonly v1.Member.$Properties[]): Welcome['members'] {

@@ -1,3 +1,4 @@
+import { hexOf } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import type { Member } from '../../core/cluster/placement.js';
 import { membersFromWire } from './codec.js';
@@ -75,7 +76,7 @@ export function checkHello(
       { node: nodeId },
     );
   }
-  const identity = Buffer.from(hello.clusterIdentity).toString('hex');
+  const identity = hexOf(hello.clusterIdentity);
   const own = facts.clusterIdentity ?? '';
   if (identity !== '' && own !== '' && identity !== own) {
     return new KvError(

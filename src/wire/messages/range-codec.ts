@@ -1,4 +1,4 @@
-import { invalidArgument } from '../../core/errors.js';
+import { invalidArgument, messageOf } from '../../core/errors.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
@@ -159,8 +159,10 @@ export function decodeBody<T>(decode: () => T, message: string): T {
   try {
     return decode();
   } catch (cause) {
-    const reason = cause instanceof Error ? cause.message : String(cause);
-    throw invalidArgument('request', `not a valid quorate.v1.${message} message (${reason})`);
+    throw invalidArgument(
+      'request',
+      `not a valid quorate.v1.${message} message (${messageOf(cause)})`,
+    );
   }
 }
 

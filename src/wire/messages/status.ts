@@ -1,5 +1,11 @@
 import { Metadata, status as grpc, type ServiceError, type StatusObject } from '@grpc/grpc-js';
-import { ERROR_CODES, KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
+import {
+  ERROR_CODES,
+  KvError,
+  messageOf,
+  type ErrorCode,
+  type Outcome,
+} from '../../core/errors.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
 import { receiptFromWire, receiptToWire } from './codec.js';
 import { v1 } from './messages.js';
@@ -89,7 +95,7 @@ export function outcomeFromWire(outcome: v1.Outcome): Outcome {
  */
 export function toKvError(thrown: unknown): KvError {
   if (thrown instanceof KvError) return thrown;
-  const message = thrown instanceof Error ? thrown.message : String(thrown);
+  const message = messageOf(thrown);
   return new KvError('INTERNAL', message, { outcome: 'unknown', cause: thrown });
 }
 

@@ -6,6 +6,7 @@ import {
   MAX_TIMEOUT_MS,
   type Limits,
 } from '../../core/limits.js';
+import { HORIZON_BYTES } from '../../core/records/horizon.js';
 import { encodeVersion, VERSION_BYTES } from '../../core/records/version.js';
 import type { Clock } from '../../io/clock.js';
 import type { Welcome } from '../../io/link.js';
@@ -25,7 +26,7 @@ import {
 } from '../../io/peer.js';
 import type { Timers } from '../../io/timers.js';
 import type { Guard } from '../access/guard.js';
-import { HORIZON_BYTES, rumoursFromWire, rumoursToWire } from '../messages/ask-fields.js';
+import { rumoursFromWire, rumoursToWire } from '../messages/ask-fields.js';
 import { encodeAskReply } from '../messages/ask-replies.js';
 import { decodeAsk } from '../messages/ask-requests.js';
 import type {
@@ -59,7 +60,9 @@ export interface PeerChannelOptions {
   readonly release: string;
   /** The features that other nodes must know by now. */
   readonly needs: () => readonly string[];
-  /** If given, nodes that the list does not name may connect, but only ping and ask for the list. */
+  /**
+   * If given, nodes that the list does not name may connect, but only ping and ask for the list.
+   */
   readonly isListed?: ((nodeId: string) => boolean) | undefined;
   /** What frames tell about this node. */
   readonly sender: FrameSender;

@@ -1,3 +1,4 @@
+import type { Socket } from 'node:net';
 import type { Caller } from '../../core/access/caller.js';
 import type { Revocations } from '../../core/access/revocations.js';
 import type { AuditLog } from '../../io/audit-log.js';
@@ -38,7 +39,9 @@ interface Age {
 export class Connections {
   readonly #ports: SecurityPorts;
   readonly #open = new Map<Connection, Age>();
-  /** The certificate that each node has shown last. Its older connections may still have another. */
+  /**
+   * The certificate that each node has shown last. Its older connections may still have another.
+   */
   readonly #nodes = new Map<string, Holder>();
   readonly #nodeAddresses = new Map<string, string>();
   #knownAddresses = new Set<string>();
@@ -106,7 +109,10 @@ export class Connections {
     }
   }
 
-  /** Leaves nodes connected: an expired certificate is no sign of an attack, and must not cost a quorum. */
+  /**
+   * Leaves nodes connected: an expired certificate is no sign of an attack, and must not cost a
+   * quorum.
+   */
   retireEnding(): void {
     const { clock, limits } = this.#ports;
     const nowMs = clock.wallMs();
@@ -116,7 +122,9 @@ export class Connections {
     });
   }
 
-  /** Has other nodes connect again, so that they see a new certificate. Not those that could not. */
+  /**
+   * Has other nodes connect again, so that they see a new certificate. Not those that could not.
+   */
   retireNodes(): void {
     const { clock, limits } = this.#ports;
     const backByMs = clock.wallMs() + limits.retireWithinMs + limits.retireGraceMs;
@@ -146,6 +154,11 @@ export class Connections {
       });
     }
   }
+}
+
+/** The remote `ADDRESS:PORT`, as `getPeer` of gRPC writes it. */
+export function fromOf({ remoteAddress, remotePort }: Socket): string {
+  return `${remoteAddress}:${remotePort}`;
 }
 
 /** The IP address alone. A socket that listens on `::` writes IPv4 addresses with a prefix. */

@@ -11,12 +11,8 @@ import {
 } from './certificate.js';
 
 /** Who somebody is, whom they trust, and where their cluster is. */
-export interface Identity {
+export interface Identity extends Pick<PemContents, 'members' | 'founders'> {
   readonly holder: Holder;
-  /** `ID=HOST:PORT/ZONE,...`, if the file has a member list. */
-  readonly members: string | undefined;
-  /** The members of the first start, if nodes have been added since. */
-  readonly founders?: string | undefined;
   readonly certificate: X509Certificate;
   /** The CAs that vouch for the certificate, from its issuer up to the root. */
   readonly issuers: readonly X509Certificate[];
@@ -30,6 +26,7 @@ export interface Identity {
 export interface PemContents {
   readonly keys: readonly KeyObject[];
   readonly certificates: readonly X509Certificate[];
+  /** `ID=HOST:PORT/ZONE,...`, if the file has a member list. */
   readonly members: string | undefined;
   /** The members of the first start, if nodes have been added since. */
   readonly founders?: string | undefined;
@@ -67,7 +64,10 @@ export function parsePem(text: string): PemContents {
   };
 }
 
-/** Checks that the parts belong together, in any order, but not their dates. Throws like {@link parsePem}. */
+/**
+ * Checks that the parts belong together, in any order, but not their dates. Throws like
+ * {@link parsePem}.
+ */
 export function parseIdentity(text: string): Identity {
   const { keys, certificates, members, founders } = parsePem(text);
   const [key] = keys;
@@ -104,14 +104,8 @@ function issuersOf(
   const issuer = authorities.find((each) => isSignedBy(certificate, each));
   if (issuer === undefined) throw new Error('its certificate does not lead to a root CA in it');
   if (roots.includes(issuer)) return [issuer];
-  return [
-    issuer,
-    ...issuersOf(
-      issuer,
-      authorities.filter((each) => each !== issuer),
-      roots,
-    ),
-  ];
+  const others = authorities.filter((each) => each !== issuer);
+  return [issuer, ...issuersOf(issuer, others, roots)];
 }
 
 /** Why others would refuse this identity now; undefined if they would not. */

@@ -9,7 +9,7 @@ import {
 import { ServerCredentials, type Server } from '@grpc/grpc-js';
 import type { Caller } from '../../core/access/caller.js';
 import type { Holder } from './certificate.js';
-import { addressOf, type Connection } from './connections.js';
+import { addressOf, fromOf, type Connection } from './connections.js';
 import type { Identity } from './identity.js';
 import type { NodeSecurity } from './node-security.js';
 import { provenHolder } from './proven-holder.js';
@@ -33,7 +33,9 @@ interface Arrival extends Stranger {
   connection?: Connection;
 }
 
-/** The port of a node that has an identity. gRPC gets only the connections that are accepted here. */
+/**
+ * The port of a node that has an identity. gRPC gets only the connections that are accepted here.
+ */
 export class Listener {
   readonly #security: NodeSecurity;
   readonly #grpc: Server;
@@ -206,9 +208,4 @@ export class Listener {
     }
     injector.injectConnection(socket);
   }
-}
-
-/** The same text as `getPeer` of gRPC. */
-function fromOf({ remoteAddress, remotePort }: Socket): string {
-  return `${remoteAddress}:${remotePort}`;
 }

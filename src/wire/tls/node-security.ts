@@ -8,7 +8,7 @@ import {
   validityOf,
   type Validity,
 } from './certificate.js';
-import { Connections, type SecurityPorts } from './connections.js';
+import { Connections, fromOf, type SecurityPorts } from './connections.js';
 import type { DialOptions } from './dial.js';
 import { problemOf, type Identity } from './identity.js';
 import type { IdentitySource } from './identity-source.js';
@@ -88,7 +88,7 @@ export class NodeSecurity {
         }
         const refusal = this.connections.refusalOf(principal);
         if (refusal !== undefined) return refusal.why;
-        const from = `${socket.remoteAddress}:${socket.remotePort}`;
+        const from = fromOf(socket);
         // Only the serving side can drain a channel. Calls under way fail, and clients repeat them.
         const destroy = (): void => void socket.destroy();
         const connection = { from, principal, outgoing: true, drain: destroy, destroy };

@@ -1,0 +1,16 @@
+/** The bytes as a Buffer, for reading only: it may be a view or a copy. */
+export function bufferOf(bytes: Uint8Array): Buffer {
+  if (bytes instanceof Buffer) return bytes;
+  // V8 keeps up to 64 bytes in its heap. Asking for their `buffer` costs more than a copy.
+  if (bytes.length <= 64) return Buffer.from(bytes);
+  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+}
+
+/** One character for each byte. Different keys give different strings, so a Map can hold them. */
+export function latin1Of(bytes: Uint8Array): string {
+  return bufferOf(bytes).toString('latin1');
+}
+
+export function hexOf(bytes: Uint8Array): string {
+  return bufferOf(bytes).toString('hex');
+}
