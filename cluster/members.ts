@@ -18,7 +18,9 @@ import { existingState, type Workplace } from './workplace.js';
 const START_MS = 30_000;
 const REPLICAS = 3;
 
-/** Starts nodes, and adds them in one change. A cluster that began with fewer gets three replicas. */
+/**
+ * Starts nodes, and adds them in one change. A cluster that began with fewer gets three replicas.
+ */
 export async function addNodes(at: Workplace, count: number): Promise<void> {
   const { replication } = await withNewNodes(at, count, (nodes) => ({
     kind: 'add',

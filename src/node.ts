@@ -13,7 +13,7 @@ import type { AntiEntropy } from './maintenance/anti-entropy/anti-entropy.js';
 import { Bootstrap } from './maintenance/bootstrap/bootstrap.js';
 import { createClockWatch, type ClockWatch } from './maintenance/gossip/clock-watch.js';
 import { Gossip } from './maintenance/gossip/gossip.js';
-import { answerOwe, HintHolders } from './maintenance/hints/hint-holders.js';
+import { answerHintRequests, HintHolders } from './maintenance/hints/hint-holders.js';
 import { IdentityAgreement } from './maintenance/bootstrap/identity-agreement.js';
 import type { Part } from './maintenance/loop.js';
 import { createMaintenance, type Maintenance } from './maintenance/maintenance.js';
@@ -131,7 +131,7 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
     changes: replica.changes,
     keepHint(id, key, holder) {
       if (holder === nodeId) replica.hints.mark(id, key);
-      else hintHolders.owe(holder, id, key);
+      else hintHolders.keepHint(holder, id, key);
     },
     incarnations: replica.memory,
     features: replica.features,
@@ -245,7 +245,7 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
 
   // Answers to other nodes, and announcements when the state of this node changes.
   const isOther = (id: string): boolean => introduced.has(id);
-  replica.answer('owe', answerOwe(replica.hints, limits, isOther));
+  replica.answer('owe', answerHintRequests(replica.hints, limits, isOther));
   replica.answer('members', async () => ({ kind: 'reply', members: ways.gossip.rumours }));
   replica.answer('probe', async ({ target }, deadlineMs) => ({
     kind: 'reply',

@@ -41,7 +41,9 @@ import { findOrigin, rememberOrigin, selfIn } from './origin.js';
 export interface NodeOptions extends NodeIdentity, ExposureOptions {
   /** For tests. Default: {@link CONNECTION_LIMITS}. */
   readonly connectionLimits?: ConnectionLimits;
-  /** For the test store: what replaces the machine's clock and LevelDB, and the faults that it sets. */
+  /**
+   * For the test store: what replaces the machine's clock and LevelDB, and the faults that it sets.
+   */
   readonly replaced?: { clock: Clock; opener: StoreOpener; faults: InjectedFaults };
   /** How long `stop` waits for requests in progress. */
   readonly graceMs: number;

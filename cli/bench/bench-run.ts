@@ -7,7 +7,7 @@ import { createKeyChooser, type Distribution, type KeyChooser } from './key-choo
 import { Latencies, type LatencySummary } from './latencies.js';
 import { runClosedLoop, runOpenLoop, type Extent } from './load.js';
 import { BenchRecords } from './records.js';
-import { createMix, OPERATIONS, type Operation, type Workload } from './workloads.js';
+import { createMix, OPERATIONS, type OperationKind, type Workload } from './workloads.js';
 
 export interface BenchOptions {
   readonly workload: Workload;
@@ -31,7 +31,7 @@ export interface BenchResult {
   readonly firstError?: string;
   /** Reads that found no record. With --no-load, this means that the records were never loaded. */
   readonly missing: number;
-  readonly latencies: Partial<Readonly<Record<Operation, LatencySummary>>>;
+  readonly latencies: Partial<Readonly<Record<OperationKind, LatencySummary>>>;
 }
 
 const LOAD_IN_FLIGHT = 512;
@@ -64,7 +64,7 @@ export class BenchRun {
   readonly #options: BenchOptions;
   readonly #dice: Dice;
   readonly #store: BenchRecords;
-  readonly #mix: () => Operation;
+  readonly #mix: () => OperationKind;
   readonly #choose: KeyChooser;
   readonly #end: Uint8Array | undefined;
   /** Number of the next record to insert. */
@@ -73,7 +73,7 @@ export class BenchRun {
   readonly #inserted: AcknowledgedPrefix;
   #missing = 0;
   #durationMs = 0;
-  #latencies!: Record<Operation, Latencies>;
+  #latencies!: Record<OperationKind, Latencies>;
   #errors!: Record<string, number>;
   #firstError: unknown;
 
@@ -163,7 +163,7 @@ export class BenchRun {
     this.#latencies[operation].record(performance.now() - beganMs);
   }
 
-  #carryOut(operation: Operation): Promise<unknown> {
+  #carryOut(operation: OperationKind): Promise<unknown> {
     switch (operation) {
       case 'read':
         return this.#read(this.#chosenKey());
@@ -217,7 +217,7 @@ export class BenchRun {
   forget(): void {
     this.#latencies = Object.fromEntries(
       OPERATIONS.map((operation) => [operation, new Latencies()]),
-    ) as Record<Operation, Latencies>;
+    ) as Record<OperationKind, Latencies>;
     this.#errors = {};
     this.#missing = 0;
     this.#durationMs = 0;

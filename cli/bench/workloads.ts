@@ -3,12 +3,12 @@ import type { Distribution } from './key-chooser.js';
 
 export const OPERATIONS = ['read', 'update', 'insert', 'scan', 'modify'] as const;
 /** `modify` reads a record and then writes it, and counts as one operation. */
-export type Operation = (typeof OPERATIONS)[number];
+export type OperationKind = (typeof OPERATIONS)[number];
 
 export interface Workload {
   readonly about: string;
   /** Percentage of each kind of operation. */
-  readonly shares: Partial<Readonly<Record<Operation, number>>>;
+  readonly shares: Partial<Readonly<Record<OperationKind, number>>>;
   readonly distribution: Distribution;
   /** Whether the records are stored before the measurement. */
   readonly isLoaded: boolean;
@@ -54,9 +54,9 @@ export const WORKLOADS = {
 export type WorkloadName = keyof typeof WORKLOADS;
 
 /** Draws random operations with the given percentages. */
-export function createMix(shares: Workload['shares'], dice: Dice): () => Operation {
-  const drawn: Operation[] = OPERATIONS.flatMap((operation) =>
+export function createMix(shares: Workload['shares'], dice: Dice): () => OperationKind {
+  const drawn: OperationKind[] = OPERATIONS.flatMap((operation) =>
     Array.from({ length: shares[operation] ?? 0 }, () => operation),
   );
-  return () => drawn[dice.below(drawn.length)] as Operation;
+  return () => drawn[dice.below(drawn.length)] as OperationKind;
 }

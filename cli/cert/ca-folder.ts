@@ -35,7 +35,7 @@ export interface Issued {
 interface CaState {
   readonly cluster: string;
   readonly members: readonly Member[];
-  /** The list of `init`, once it differs. The cluster id is computed from it. */
+  /** The first member list, if nodes were added since. The cluster id is computed from it. */
   readonly founders?: string | undefined;
   /** While the CA is being replaced: the old one, and then the new one. */
   readonly authorities: readonly Certified[];
@@ -160,7 +160,7 @@ export class CaFolder {
     return { run, issued };
   }
 
-  /** Reads all of them before anything is written, so that a bad file leaves the folder as it is. */
+  /** Reads and checks all identities first, so that a bad file leaves the folder unchanged. */
   async #identities(names?: readonly string[]): Promise<Identity[]> {
     const files = (await readdir(this.#folder)).filter((file) =>
       /^(?!ca\.pem$|\._).+\.pem$/.test(file),

@@ -16,7 +16,10 @@ import { verdictOf, type Finding } from './verdict.js';
 
 const BETWEEN_LOOKS_MS = 1_000;
 const ANSWER_WITHIN_MS = 3_000;
-/** On a machine that is short of CPU, kvctl starts slowly, and so does its side of a handshake. */
+/**
+ * On a machine that is short of CPU, handshakes are slow too. So the default timeout is at least
+ * this many times what kvctl took to start.
+ */
 const START_TIMES = 4;
 
 export interface Diagnosis {
@@ -114,7 +117,9 @@ function failedProbes(probed: Map<string, KvError | undefined>): Finding[] {
   });
 }
 
-/** Another probe may replace the key meanwhile, so the read asks for this version or a later one. */
+/**
+ * Another probe may replace the key meanwhile, so the read asks for this version or a later one.
+ */
 async function probe(client: UnaryClient, nodeId: string): Promise<undefined> {
   const key = reservedKey(`probe/${nodeId}`);
   const { version } = await client.put(key, Buffer.from('probe'), { ttlMs: 60_000 });

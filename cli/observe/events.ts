@@ -33,7 +33,7 @@ export async function readEvents(settings: Settings, look: Look): Promise<NodeEv
   return inOrder(look, answersOf(await askEach(settings, look, (client) => client.events())));
 }
 
-/** Times stay those of each node's own log. Only the order allows for wrong clocks. */
+/** Sorts by time, corrected for clock offsets. Each event keeps the time of its node's log. */
 function inOrder(look: Look, answers: Map<string, { events: LoggedEvent[] }>): NodeEvent[] {
   return [...answers]
     .flatMap(([node, { events }]) => events.map((event) => ({ node, ...event })))

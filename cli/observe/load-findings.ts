@@ -112,7 +112,9 @@ function* shortages({ id, report }: Running, { resources: has }: LoadStatus): It
   }
 }
 
-/** Shares are those of the whole cluster: SDKs send a key to one node, where its share is higher. */
+/**
+ * Shares are those of the whole cluster: SDKs send a key to one node, where its share is higher.
+ */
 export function* hotKeys({ nodes }: Look): Iterable<Finding> {
   const sampled = sum(nodes.map(({ slow }) => slow?.sampled ?? 0));
   const entries = nodes

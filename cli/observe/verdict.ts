@@ -28,7 +28,7 @@ export function reaches({ report }: Running, peerId: string): boolean {
   return report.peers.some(({ nodeId, state }) => nodeId === peerId && state === 'connected');
 }
 
-/** Such a node says that it serves. A commit that spans a pause of the process does not count. */
+/** Whether a commit hangs, not counting pauses of the process. The node still says `serving`. */
 export function diskHangs({ load }: Running['report']): boolean {
   return load !== undefined && load.disk.committingMs > HUNG_MS + load.loop.worstMs;
 }

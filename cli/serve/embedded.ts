@@ -66,7 +66,9 @@ export interface EmbeddedNode extends AsyncDisposable {
    * is rebuilt first. Rejects with CANCELLED if `signal` fires, and with UNAVAILABLE at a stop.
    */
   ready(options?: { readonly signal?: AbortSignal | undefined }): Promise<void>;
-  /** A connection to all members, with the `identity` of a client if TLS is on. `stop` closes it. */
+  /**
+   * A connection to all members, with the `identity` of a client if TLS is on. `stop` closes it.
+   */
   connect(options?: Omit<ConnectOptions, 'endpoints' | 'codec'>): Promise<Kv<string>>;
   /** Closes the connections, answers the requests under way, and closes port and data folder. */
   stop(): Promise<void>;

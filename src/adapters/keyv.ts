@@ -9,7 +9,9 @@ export interface KeyvStoreOptions {
 
 /** A storage adapter for keyv: `new Keyv({ store: new KeyvQuorate(kv) })`. Leaves `kv` open. */
 export class KeyvQuorate {
-  /** Keyv 5 offers `iterator` only for dialects that it knows. It makes no other use of the name. */
+  /**
+   * Keyv 5 offers `iterator` only for dialects that it knows. It makes no other use of the name.
+   */
   readonly opts = { dialect: 'etcd', url: '' };
   /** Set by keyv. */
   namespace?: string | undefined;

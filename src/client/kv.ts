@@ -73,7 +73,9 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * If the key holds something else, the call resolves with `swapped: false` and what it found.
    */
   cas(key: Key, options: CasOptions<V>, next: V | undefined): Promise<CasResult<V>>;
-  /** Begins to collect checks and changes of several keys, which take effect whole or not at all. */
+  /**
+   * Begins to collect checks and changes of several keys, which take effect whole or not at all.
+   */
   transaction(): Transaction<V>;
   /** What up to 32 keys held at one moment during the call; undefined where one was absent. */
   snapshot(keys: readonly Key[], options?: TransactionOptions): Promise<(Entry<V> | undefined)[]>;

@@ -176,8 +176,8 @@ export class Session {
   }
 
   /**
-   * The code for {@link unreachable}. UNAUTHENTICATED ends watches and is not retryable, so it takes
-   * half of the nodes. Fewer may have a bad certificate or clock, while the others restart.
+   * The code for {@link unreachable}. UNAUTHENTICATED ends watches and is not retryable, so it
+   * takes half of the nodes. Fewer may have a bad certificate or clock, while the others restart.
    */
   unreachableCode(): ErrorCode {
     const { nodes } = this.map;

@@ -143,6 +143,6 @@ export function missCode(answers: readonly SlotAnswer[]): ErrorCode {
     if (shared !== undefined && shared !== answer.code) return 'NO_QUORUM';
     shared = answer.code;
   }
-  // Which member list a replica goes by is nothing that a user could act on.
+  // Users cannot act on PLACEMENT_CHANGED, so they get NO_QUORUM.
   return shared === undefined || shared === 'PLACEMENT_CHANGED' ? 'NO_QUORUM' : shared;
 }

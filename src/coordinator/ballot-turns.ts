@@ -11,8 +11,8 @@ export interface TurnTaker {
 
 /**
  * Lets the requests of a key run their rounds one at a time, in the order in which they came.
- * Rounds of one coordinator would otherwise preempt each other. And core/paxos/ballot-lease.ts is only
- * correct if they never run at the same time.
+ * Rounds of one coordinator would otherwise preempt each other. And core/paxos/ballot-lease.ts is
+ * only correct if they never run at the same time.
  */
 export class KeyTurns<T extends TurnTaker> {
   readonly #queues = new HashChains<Queue<T>>();

@@ -10,8 +10,8 @@ const MAX_BYTES = 16 * 1024 * 1024;
 export interface Chosen {
   readonly record: Uint8Array;
   /**
-   * The {@link Incarnations.version} when the record was chosen. If it has changed, a replica may
-   * have lost the record.
+   * The {@link IncarnationChanges.version} when the record was chosen. If it has changed, a replica
+   * may have lost the record.
    */
   readonly incarnationsVersion: number;
   /** A lease is a promise of the replicas of this placement version, and of no others. */

@@ -17,7 +17,7 @@ import type { NodeAnswer } from '../io/link.js';
  * A replica that lost data may no longer hold what it answered before. No coordinator may combine
  * answers from before and after the data loss. The argument is in core/cluster/replica-groups.ts.
  */
-export interface Incarnations {
+export interface IncarnationChanges {
   /** Grows whenever a replica is found to have a new incarnation. */
   readonly version: number;
   /** The {@link version} at which this replica's last change was found. */
@@ -27,7 +27,7 @@ export interface Incarnations {
 /** What all operations of a coordinator share. */
 export interface Context {
   readonly nodeId: string;
-  readonly incarnations: Incarnations;
+  readonly incarnations: IncarnationChanges;
   readonly clock: Clock;
   readonly maxDriftMs: number;
   readonly timers: Timers;
@@ -53,9 +53,9 @@ export const PATIENCE_MS = 200;
 
 /** A request that cannot go on because of an intent. */
 export interface Waiter {
-  /** When it first met one, on the monotonic clock. */
+  /** When the request first met an intent, on the monotonic clock. */
   readonly sinceMs: number;
-  /** Set if it is a transaction itself. */
+  /** Set if the request is itself a transaction. */
   readonly own?: Pick<Intent, 'sinceMs' | 'decisionKey'> | undefined;
   /** How long a slow round trip to a majority takes at present. */
   readonly roundTripMs?: number;

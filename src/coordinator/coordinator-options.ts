@@ -6,7 +6,7 @@ import type { Log } from '../io/log.js';
 import type { Peer } from '../io/peer.js';
 import type { Random } from '../io/random.js';
 import type { Timers } from '../io/timers.js';
-import type { Incarnations } from './context.js';
+import type { IncarnationChanges } from './context.js';
 import type { InFlightBounds } from './in-flight.js';
 import type { FeederOptions } from './watch/feeder.js';
 import type { NodeFeatures } from '../replica/membership/node-features.js';
@@ -41,7 +41,7 @@ export interface CoordinatorOptions extends Pick<FeederOptions, 'changes'> {
   /** A node that was suspected or believed dead has answered a request. */
   readonly onAlive?: (nodeId: string) => void;
   /** Default: no replica ever loses data. */
-  readonly incarnations?: Incarnations;
+  readonly incarnations?: IncarnationChanges;
   /** What is finalized. Until transactions are, an earlier release could write over an intent. */
   readonly features?: Pick<NodeFeatures, 'own' | 'isNew'>;
   /** The tombstone GC horizon that this node has committed for a partition. Default: none. */

@@ -8,7 +8,7 @@ import { readVersion, type Version } from '../core/records/version.js';
 import { PLAIN, type CallOptions, type NodeAnswer, type NodeScan } from '../io/link.js';
 import { silentLog } from '../io/log.js';
 import { refusal } from './answers.js';
-import type { Context, Incarnations, Rounds } from './context.js';
+import type { Context, IncarnationChanges, Rounds } from './context.js';
 import { checkGet, checkOutcome, checkPut, checkScan, checkStamp, levelOn } from './validation.js';
 import { Explanation } from './explain.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from './in-flight.js';
@@ -41,8 +41,8 @@ export interface NodeCoordinator extends Coordinator {
    */
   believed(nodeId: string, status: MemberStatus): void;
   /**
-   * Runs a round that changes nothing. Afterwards the replicas of the key are equal, and no
-   * promise is left that no record has followed. A transaction on the key is brought to its end.
+   * Runs a round that changes nothing. Afterwards the replicas of the key are equal, and none holds
+   * a promise above its record. A transaction on the key is finished.
    *
    * `above` (16 bytes) is what this node's own replica has promised. The ballot must exceed it:
    * otherwise a majority of the others could complete the round, and the promise would remain
@@ -62,7 +62,7 @@ export interface NodeCoordinator extends Coordinator {
 
 const NO_BYTES = new Uint8Array(0);
 const QUORUM = { level: 'QUORUM', zone: '', traceparent: NO_BYTES } as const;
-const ONE_INCARNATION: Incarnations = { version: 0, changedAt: () => 0 };
+const ONE_INCARNATION: IncarnationChanges = { version: 0, changedAt: () => 0 };
 
 /**
  * Builds a coordinator. It opens nothing, and holds no resource except a timer while requests are
@@ -107,8 +107,7 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
   const quarantine = (): KvError =>
     new KvError('QUARANTINED', `the clock of ${nodeId} is too far from its peers`);
   const stamp = (): Promise<Version> =>
-    // No stamp is drawn either: one from a wrong clock would keep all later versions of the node
-    // too high.
+    // A stamp from a wrong clock would keep all later versions of the node too high.
     options.quarantined() ? Promise.reject(quarantine()) : options.stamp();
   const rounds = new LinearRounds(context, options.random);
   const peers = new Map<string, PeerState>();
@@ -229,8 +228,8 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
   };
 
   /**
-   * Reads a key again on which the replicas of a scan differ. The scan has been admitted already,
-   * so this read is not.
+   * Reads a key again on which the replicas of a scan differ. The scan has passed load shedding
+   * already, so this read is never shed.
    */
   const readAgain = (
     request: Pick<NodeScan, 'level' | 'zone' | 'traceparent'>,

@@ -240,7 +240,7 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
     this.#round = undefined;
     this.#blockedMs ??= context.clock.monotonicMs();
     const own = step?.kind === 'place' ? step.intent : undefined;
-    // Behind others it would meet the next intent, and so on. So a write yields only for a while.
+    // A write that always gave up its turn could starve, so it does so only for PATIENCE_MS.
     this.#hasTurn = !own && context.clock.monotonicMs() >= this.#blockedMs + PATIENCE_MS;
     if (!this.#hasTurn) turns.release(this);
     const waiter = { sinceMs: this.#blockedMs, own, roundTripMs: promising.p99Ms };

@@ -25,7 +25,7 @@ export interface LinearTerms {
   readonly operation: Operation;
   readonly keyHash: number;
   readonly route: Route;
-  /** What must store the record besides a majority, for a plain request that needs a round. */
+  /** For a plain request that needs a round: its level must be met as well as a majority. */
   readonly level: Level;
   readonly id: Version;
   readonly change: Change;
@@ -62,8 +62,8 @@ export function ballotFrom(
 
 /**
  * The pause before the next ballot of a preempted request: about the time of a round, then longer.
- * Among transactions it stays within a few round trips. They come from all nodes, and a request
- * that pauses ever longer would lose to each one that has just begun.
+ * Among transactions it stays within a few round trips. New transactions keep arriving from all
+ * nodes, and would starve a request whose pauses keep growing.
  */
 export function backoffOf(isAmongTransactions: boolean, slowTripMs: number): Backoff {
   return {

@@ -53,7 +53,7 @@ export class ReadOperation extends UnderWay implements ReadCall, ApplyCall {
   /** Slots that were asked after the start. Their answers are not used to estimate latency. */
   #askedLater: Slots = 0;
   /**
-   * When the last later question or repair was sent. The latency of its answer counts from then.
+   * When a further read or a repair was last sent. Its latency is counted from then.
    */
   #askedAgainMs: number;
   #hedgeAtMs: number;

@@ -155,7 +155,7 @@ export class Round implements PrepareCall, ApplyCall {
     if (isHopeless) this.#judgeAccepted();
   }
 
-  /** Ends the events: the request has its answer or gives up. */
+  /** Stops reporting events, because the request has its answer or gives up. */
   leave(): void {
     this.#phase = 'left';
   }

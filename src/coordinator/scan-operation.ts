@@ -149,7 +149,7 @@ export class ScanOperation extends UnderWay {
    */
   async #gather(range: Range): Promise<MergedRange | ReplicaPage> {
     const without = new Set<PeerState>();
-    const had: Had[] = [];
+    const earlier: EarlierPage[] = [];
     const { incarnations } = this.context;
     const incarnationsVersion = incarnations.version;
     let byDigest = true;
@@ -159,7 +159,7 @@ export class ScanOperation extends UnderWay {
       // A cancelled scan has been answered already, so its caller never sees this error.
       if (!this.isUnderWay || nowMs >= this.deadlineMs) throw new KvError('TIMED_OUT', LATE);
       const cover = this.plans.planFor(level, zone, without, nowMs);
-      const pages = await this.#askAll(cover, range, byDigest && cover.isMirrored, had);
+      const pages = await this.#askAll(cover, range, byDigest && cover.isMirrored, earlier);
       const failures: { readonly peer: PeerState; readonly failure: ReplicaFailure }[] = [];
       const answered: (MergePage & ReplicaPage)[] = [];
       for (const [place, page] of pages.entries()) {
@@ -171,7 +171,7 @@ export class ScanOperation extends UnderWay {
           failures.push({ peer, failure: EARLIER_INCARNATION });
         } else {
           answered.push({ ...page, checked: peer.local });
-          if (page.digest === undefined) had.push({ part, page });
+          if (page.digest === undefined) earlier.push({ part, page });
         }
       }
       if (failures.length === 0) {
@@ -213,11 +213,11 @@ export class ScanOperation extends UnderWay {
     cover: ScanCover,
     range: Range,
     byDigest: boolean,
-    had: readonly Had[],
+    earlier: readonly EarlierPage[],
   ): Promise<(ReplicaPage | ReplicaFailure)[]> {
     const pages: Promise<ReplicaPage | ReplicaFailure>[] = [];
     for (let place = cover.parts.length - 1; place >= 0; place--) {
-      const known = pageFrom(had, cover.parts[place] as CoverPart);
+      const known = pageFrom(earlier, cover.parts[place] as CoverPart);
       pages[place] =
         known === undefined ? this.#ask(cover, place, range, byDigest) : Promise.resolve(known);
     }
@@ -362,14 +362,14 @@ function isDead(record: Uint8Array, nowMs: number): boolean {
 }
 
 /** A page from the first attempt. It is used again if another node of the cover failed. */
-interface Had {
+interface EarlierPage {
   readonly part: CoverPart;
   readonly page: ReplicaPage;
 }
 
 /** The page that this node sent for the same part in an earlier attempt. */
-function pageFrom(had: readonly Had[], { member, partitions, whole }: CoverPart) {
-  return had.find(
+function pageFrom(earlier: readonly EarlierPage[], { member, partitions, whole }: CoverPart) {
+  return earlier.find(
     ({ part }) =>
       part.member === member &&
       compareKeys(part.partitions, partitions) === 0 &&

@@ -65,7 +65,7 @@ export class ScanPlans {
     );
   }
 
-  /** A replica refuses a whole scan for one partition that it is still filling. So others go first. */
+  /** Prefers filled replicas: one that is still copying a partition refuses the whole scan. */
   #filledOf(replicas: number[], partition: number, needed: number): number[] {
     const { placement, members } = this.table;
     if (placement.isSwitching !== true) return replicas;

@@ -8,7 +8,7 @@ const HEADER =
   /^(?!ff)[\da-f]{2}-(?!0{32})([\da-f]{32})-(?!0{16})([\da-f]{16})-([\da-f]{2})(?:-|$)/;
 const NOT_TRACED = new Uint8Array(0);
 
-/** The bytes for a sampled span. Requests of other spans carry none. */
+/** The bytes for a sampled span. Requests that are not sampled carry no trace parent. */
 export function encodeTraceParent({ traceId, spanId }: TraceParent): Uint8Array {
   return parseTraceParent(`00-${traceId}-${spanId}-01`);
 }

@@ -189,8 +189,8 @@ export interface NodeAnswer {
   /**
    * For a get: the newest record, which may be a tombstone; undefined if the key is absent. If the
    * record has expired by the coordinator's clock, this is a tombstone with its version
-   * (`core/records/expiry.ts`). For a compare-and-set that lost: the record that it found. The receiver
-   * may keep these bytes.
+   * (`core/records/expiry.ts`). For a compare-and-set that lost: the record that it found. The
+   * receiver may keep these bytes.
    */
   readonly record: Uint8Array | undefined;
   /** For a put that lost: the header of the newer record. */

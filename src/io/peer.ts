@@ -192,7 +192,9 @@ export interface ReplicaScan {
    * A bitmap of the partitions for which whole records are returned. The others return headers.
    */
   readonly whole: Uint8Array;
-  /** Whether to return a digest of the page instead of its entries (`core/scans/scan-digest.ts`). */
+  /**
+   * Whether to return a digest of the page instead of its entries (`core/scans/scan-digest.ts`).
+   */
   readonly asDigest: boolean;
   /** Reads the snapshot of this moment, instead of the present records. */
   readonly momentMs?: number | undefined;

@@ -14,8 +14,8 @@ export interface LoopOptions {
   /** The pause before each piece of work. A function is asked anew each time. */
   readonly everyMs: number | (() => number);
   /**
-   * The signal is aborted when the loop stops. Work that waits must end then, or the node would stop
-   * late. {@link untilAborted} and `sleep` (io/timers.ts) take the signal, and reject.
+   * The signal is aborted when the loop stops. Work that waits must end then, or the node would
+   * stop late. {@link untilAborted} and `sleep` (io/timers.ts) take the signal, and reject.
    */
   readonly work: (signal: AbortSignal) => Promise<unknown>;
   readonly timers: Timers;
@@ -85,9 +85,9 @@ class WorkLoop implements Loop {
 }
 
 /**
- * Waits for `answer`, but no longer than until the signal is aborted: then it rejects. For answers of
- * other nodes, which may take until their deadline. Wait for many answers by one call: Node.js warns of
- * a leak if a signal has more than ten listeners.
+ * Waits for `answer`, but no longer than until the signal is aborted: then it rejects. For answers
+ * of other nodes, which may take until their deadline. Wait for many answers by one call: Node.js
+ * warns of a leak if a signal has more than ten listeners.
  */
 export function untilAborted<T>(answer: Promise<T>, signal: AbortSignal): Promise<T> {
   return new Promise((resolve, reject) => {

@@ -25,7 +25,9 @@ export interface NodeIdentity {
   readonly maxValueBytes: number;
   /** Default: {@link DEFAULT_TEMPO}. */
   readonly tempo?: Tempo;
-  /** Addresses of nodes to ask where the members are, in case the list is outdated. Default: none. */
+  /**
+   * Addresses of nodes to ask where the members are, in case the list is outdated. Default: none.
+   */
   readonly seeds?: readonly string[];
   /**
    * An operator declares that the data folder is complete, although it looks incomplete. Default:

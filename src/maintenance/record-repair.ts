@@ -56,8 +56,8 @@ export interface RecordRepairOptions {
  * A damaged record is lost data, so repair must not lose anything that others rely on:
  *
  * 1. Answers that were counted. A quorum may have counted this replica's record. So as many
- * replicas must answer as are needed to rebuild a replica that lost data (core/cluster/replica-groups.ts).
- * One of them has every record that a majority holds.
+ * replicas must answer as are needed to rebuild a replica that lost data
+ * (core/cluster/replica-groups.ts). One of them has every record that a majority holds.
  *
  * 2. Answers that may still be counted. A coordinator may have this replica's answer and wait for
  * one more to complete a quorum. It counts nothing after its deadline, and it sent that deadline
@@ -67,8 +67,8 @@ export interface RecordRepairOptions {
  * 3. Promises. Ballots without a record are stored separately and are not lost. But the damaged
  * record itself may have fulfilled a promise. A majority made the same promise, and one of them is
  * asked: it tells the promise, or holds a record that followed it. Nothing below a promise or a
- * lease (core/paxos/ballot-lease.ts) is stored here, since a round may rely on this replica refusing it.
- * That round, or the one that settles the promise, brings a record that can be stored.
+ * lease (core/paxos/ballot-lease.ts) is stored here, since a round may rely on this replica
+ * refusing it. That round, or the one that settles the promise, brings a record that can be stored.
  *
  * With only two replicas, promises need not be checked. Every round needs both: the other one has
  * seen all that is copied here, and itself refuses what is below its promise.
@@ -111,14 +111,14 @@ class RecordRepair {
     const keys = corruptKeys.slice(this.#next, this.#next + KEYS_A_ROUND);
     if (keys.length === 0) return;
 
-    let mended = 0;
+    let repaired = 0;
     for (const key of keys) {
-      if (await this.#mend(key, signal)) mended += 1;
+      if (await this.#repairKey(key, signal)) repaired += 1;
       else this.#next += 1;
     }
-    if (mended === 0) return;
+    if (repaired === 0) return;
     log.info(
-      { event: 'record.repaired', mended },
+      { event: 'record.repaired', mended: repaired },
       'damaged records were replaced by copies from other replicas',
     );
     await this.#count(signal);
@@ -134,7 +134,7 @@ class RecordRepair {
     this.#told = keys;
   }
 
-  async #mend(
+  async #repairKey(
     key: CorruptKey,
 
     signal: AbortSignal,

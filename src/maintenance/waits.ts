@@ -32,8 +32,8 @@ export class Waits {
   }
 
   /**
-   * Resolves with `answer`, or with false at `untilMs` or when the node stops. Pass undefined, not a
-   * promise that never settles: that would keep all its waiters in memory.
+   * Resolves with `answer`, or with false at `untilMs` or when the node stops. Pass undefined, not
+   * a promise that never settles: that would keep all its waiters in memory.
    */
   within(answer: Promise<boolean> | undefined, untilMs: number): Promise<boolean> {
     return new Promise((resolve) => {

@@ -19,21 +19,21 @@ export class DiskLog implements DiskMeter {
   #waitingMs: number | undefined;
   /** The commit that runs, or else the last one. */
   readonly #commit = { queuedMs: 0, beganMs: 0, lookedUpMs: 0, endedMs: 0, writes: 0 };
-  /** When the read began that has ended last. */
+  /** The start time of the most recently finished read. */
   #readBeganMs = 0;
 
   constructor(
-    private readonly watch: Stopwatch,
+    private readonly stopwatch: Stopwatch,
     private readonly log: Log,
   ) {}
 
   queued(): void {
-    this.#waitingMs ??= this.watch.nowMs();
+    this.#waitingMs ??= this.stopwatch.nowMs();
   }
 
   began(writes: number): void {
     const commit = this.#commit;
-    commit.beganMs = this.watch.nowMs();
+    commit.beganMs = this.stopwatch.nowMs();
     // If nothing new has come, these are writes for which the last group had no room.
     commit.queuedMs = this.#waitingMs ?? commit.queuedMs;
     commit.writes = writes;
@@ -41,11 +41,11 @@ export class DiskLog implements DiskMeter {
   }
 
   lookedUp(): void {
-    this.#commit.lookedUpMs = this.watch.nowMs();
+    this.#commit.lookedUpMs = this.stopwatch.nowMs();
   }
 
   ended(hasSynced: boolean): void {
-    this.#commit.endedMs = this.watch.nowMs();
+    this.#commit.endedMs = this.stopwatch.nowMs();
     if (!hasSynced) return;
     const { queuedMs, beganMs, lookedUpMs, endedMs, writes } = this.#commit;
     const lookupMs = lookedUpMs - beganMs;
@@ -55,7 +55,7 @@ export class DiskLog implements DiskMeter {
     this.#lookup.observe(lookupMs);
     this.#sync.observe(syncMs);
     if (tookMs > this.slowest.barMs) {
-      this.slowest.add({ atMs: this.watch.wallOf(queuedMs), tookMs, lookupMs, syncMs, writes });
+      this.slowest.add({ atMs: this.stopwatch.wallOf(queuedMs), tookMs, lookupMs, syncMs, writes });
     }
     if (syncMs < SLOW_SYNC_MS) return;
     const ms = Math.round(syncMs);
@@ -63,16 +63,18 @@ export class DiskLog implements DiskMeter {
   }
 
   read<T>(reading: Promise<T>): Promise<T> {
-    const beganMs = this.watch.nowMs();
+    const beganMs = this.stopwatch.nowMs();
     const record = (): void => {
       this.#readBeganMs = beganMs;
-      this.#reads.observe(this.watch.nowMs() - beganMs);
+      this.#reads.observe(this.stopwatch.nowMs() - beganMs);
     };
     reading.then(record, record);
     return reading;
   }
 
-  /** For a write or promise that is being answered: adds the phases of its commit, if it had one. */
+  /**
+   * For a write or promise that is being answered: adds the phases of its commit, if it had one.
+   */
   explainWrite(span: OpenSpan): void {
     const { beganMs, lookedUpMs, endedMs, writes } = this.#commit;
     if (beganMs < span.beganMs || endedMs < beganMs) return;
@@ -82,7 +84,10 @@ export class DiskLog implements DiskMeter {
     span.phase('sync', lookedUpMs, endedMs);
   }
 
-  /** For a read that is being answered. From memory, it ends before any later read of the disk. */
+  /**
+   * Notes where a read that is being answered came from. A read from memory ends before any disk
+   * read that began after it, so the start times tell them apart.
+   */
   explainRead(span: OpenSpan): void {
     span.texts['quorate.read.from'] = this.#readBeganMs >= span.beganMs ? 'disk' : 'memory';
   }
@@ -94,7 +99,7 @@ export class DiskLog implements DiskMeter {
       lookup: this.#lookup.report(),
       sync: this.#sync.report(),
       reads: this.#reads.report(),
-      committingMs: endedMs < beganMs ? this.watch.nowMs() - beganMs : 0,
+      committingMs: endedMs < beganMs ? this.stopwatch.nowMs() - beganMs : 0,
     };
   }
 }

@@ -20,9 +20,9 @@ interface Window {
 }
 
 /**
- * A log that remembers its last lines. Of one event about one peer it writes 5 lines in 10 s. The
- * next line says in `times` how many were left out. Of errors that differ from the one before
- * it writes up to 50. Debug and audit lines only pass through.
+ * A log that remembers its last lines. It writes at most 5 lines in 10 s for each event and peer.
+ * The next line says in `times` how many were left out. Errors may take up to 50 lines if their
+ * texts differ. Debug and audit lines only pass through.
  */
 export class EventLog implements Log {
   readonly #ring = new Ring<LoggedEvent>(KEPT_LINES);

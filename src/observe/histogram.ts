@@ -22,7 +22,7 @@ export function sum(numbers: readonly number[]): number {
   return numbers.reduce((total, each) => total + each, 0);
 }
 
-/** What the histograms `now` have together, and those `before` had not. */
+/** The sum of the histograms `now`, minus the sum of those `before`. */
 export function growthOf(before: readonly Durations[], now: readonly Durations[]): Durations {
   const grown = (pick: (of: Durations) => number) => sum(now.map(pick)) - sum(before.map(pick));
   return {

@@ -1,12 +1,12 @@
 import { hash32 } from '../core/records/hash.js';
 import type { SlowResponse } from '../io/observations.js';
 
-/** A prime, so that a client that takes a few keys in turn is not always met at the same one. */
+/** A prime: if a client cycles through a few keys, the samples must not all hit the same one. */
 const SAMPLE_EVERY = 61;
 const TABLE_SIZE = 64;
 const KEY_BYTES = 64;
 
-/** A copy of as much of a key as lists show. */
+/** Copies the beginning of a key. Reports show no more than that. */
 export function keptKey(key: Uint8Array): Uint8Array {
   return new Uint8Array(key.subarray(0, KEY_BYTES));
 }

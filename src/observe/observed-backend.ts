@@ -8,7 +8,7 @@ import type { OpenSpan, Spans } from './spans.js';
 import type { Stopwatch } from './stopwatch.js';
 
 interface Records {
-  readonly watch: Stopwatch;
+  readonly stopwatch: Stopwatch;
   readonly requests: RequestLog;
   readonly hotKeys: HotKeys;
   readonly spans: Spans;
@@ -41,10 +41,10 @@ export class ObservedBackend implements KvBackend {
     deadlineMs: number,
     signal?: AbortSignal,
   ): Promise<NodePage | NodeFailure> {
-    const { watch, requests } = this.records;
+    const { stopwatch, requests } = this.records;
     const kind = request.watch ? 'changes' : request.snapshot ? 'backup' : 'scan';
     const waitsOnPurpose = request.watch !== undefined || request.snapshot?.step === 'hold';
-    const beganMs = waitsOnPurpose ? undefined : watch.sharedMs();
+    const beganMs = waitsOnPurpose ? undefined : stopwatch.sharedMs();
     const span = request.traceparent.length === 0 ? undefined : this.#spanOf(kind, request);
     const passed = span ? { ...request, traceparent: span.asParent() } : request;
     const page = await this.backend.scan(passed, deadlineMs, signal);
@@ -66,7 +66,7 @@ export class ObservedBackend implements KvBackend {
     return span;
   }
 
-  /** The span needs a receipt. The client gets that only if it would without a trace. */
+  /** The span needs a receipt. The client gets it only if it asked, or with an error. */
   #traced(operation: KvOperation): KvOperation {
     const { kind, key, record, options, fresh, deadlineMs } = operation;
     const span = this.#spanOf(kind, options);

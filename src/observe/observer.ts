@@ -38,7 +38,7 @@ export interface Observed {
 export class Observer implements Observations {
   /** The node must write its log through this. */
   readonly log: EventLog;
-  readonly watch: Stopwatch;
+  readonly stopwatch: Stopwatch;
   readonly requests: RequestLog;
   readonly hotKeys = new HotKeys();
   readonly disk: DiskLog;
@@ -56,23 +56,23 @@ export class Observer implements Observations {
     const { nodeId, clock, random, otlpEndpoint } = options;
     const log = options.log instanceof EventLog ? options.log : new EventLog(options.log, clock);
     this.log = log;
-    this.watch = new Stopwatch(clock);
-    this.requests = new RequestLog(this.watch, log);
-    this.disk = new DiskLog(this.watch, log);
-    this.spans = new Spans(nodeId, this.watch, random, (span) => this.#exporter?.add(span));
+    this.stopwatch = new Stopwatch(clock);
+    this.requests = new RequestLog(this.stopwatch, log);
+    this.disk = new DiskLog(this.stopwatch, log);
+    this.spans = new Spans(nodeId, this.stopwatch, random, (span) => this.#exporter?.add(span));
     this.#loop = new LoopWatch(log);
     if (otlpEndpoint) this.#exporter = new OtlpExporter(otlpEndpoint, { ...options, log });
-    this.#startedMs = this.watch.nowMs();
+    this.#startedMs = this.stopwatch.nowMs();
   }
 
-  /** A replica as the coordinator must call it. */
+  /** Wraps a replica, so that the coordinator's calls to it are traced. */
   called(peer: Peer): Peer {
     const traced = new TracedPeer(peer, peer.nodeId === this.options.nodeId, this);
     this.#peers.set(peer.nodeId, traced);
     return traced;
   }
 
-  /** The node's own replica as other nodes must call it. */
+  /** Wraps the node's own replica, so that calls from other nodes are traced. */
   served(replica: Peer): Peer {
     return (this.#own ??= new TracedPeer(replica, true, this));
   }
@@ -81,7 +81,7 @@ export class Observer implements Observations {
     const { timers } = this.options;
     this.#node = node;
     this.#timers = [
-      timers.every(TICK_MS, () => this.#loop.tick(this.watch.nowMs())),
+      timers.every(TICK_MS, () => this.#loop.tick(this.stopwatch.nowMs())),
       timers.every(1_000, () => {
         this.#noteComparisons(node);
         void this.#exporter?.flush();
@@ -103,7 +103,7 @@ export class Observer implements Observations {
   }
 
   load(peerIds: readonly string[]): Omit<LoadStatus, 'resources' | 'hedges' | `commit${string}`> {
-    const nowMs = this.watch.nowMs();
+    const nowMs = this.stopwatch.nowMs();
     return {
       ...this.requests.report(),
       disk: this.disk.report(),
@@ -139,7 +139,7 @@ export class Observer implements Observations {
   }
 
   #noteComparisons(node: Observed): void {
-    const nowMs = this.watch.nowMs();
+    const nowMs = this.stopwatch.nowMs();
     const before = this.#repairedAtMs;
     this.#repairedAtMs = new Map();
     for (const { peer, result, agoMs } of node.comparisons()) {

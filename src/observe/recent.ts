@@ -20,7 +20,7 @@ const MINUTES = 15;
 
 /** The slowest items of each of the last minutes. So one bad minute does not hide later ones. */
 export class Slowest<T extends { readonly tookMs: number }> {
-  /** Only what took longer is kept. Callers compare first, so that most make no item. */
+  /** Only slower items are kept. Callers check this first, so fast requests allocate nothing. */
   barMs = -1;
   #current: T[] = [];
   readonly #past = new Ring<T[]>(MINUTES);

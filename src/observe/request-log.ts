@@ -84,12 +84,12 @@ export class RequestLog {
   readonly #unlogged = new Map<keyof typeof SUMMARIES, { times: number; worst: LoggedRequest }>();
 
   constructor(
-    private readonly watch: Stopwatch,
+    private readonly stopwatch: Stopwatch,
     private readonly log: Log,
   ) {}
 
   timedFromNow(): AnswerMeter {
-    const nowMs = this.watch.sharedMs();
+    const nowMs = this.stopwatch.sharedMs();
     if (this.#latest.atMs !== nowMs) this.#latest = new Arrival(this, nowMs);
     return this.#latest;
   }
@@ -101,7 +101,7 @@ export class RequestLog {
     let tookMs = 0;
     let isSlow = false;
     if (beganMs !== undefined) {
-      tookMs = this.watch.sharedMs() - beganMs;
+      tookMs = this.stopwatch.sharedMs() - beganMs;
       series.took.observe(tookMs);
       isSlow = tookMs > this.slowest.barMs || tookMs > SLOW_MS;
     }
@@ -160,7 +160,7 @@ export class RequestLog {
     const replicas = receipt?.replicas ?? [];
     const silent = replicas.filter(({ result }) => result === 'pending' || result === 'failed');
     return {
-      atMs: this.watch.wallOf(this.watch.sharedMs() - tookMs),
+      atMs: this.stopwatch.wallOf(this.stopwatch.sharedMs() - tookMs),
       tookMs,
       operation: request.kind,
       level: request.options.level,

@@ -24,7 +24,7 @@ export class Spans {
 
   constructor(
     private readonly node: string,
-    private readonly watch: Stopwatch,
+    private readonly stopwatch: Stopwatch,
     random: Random,
     private readonly onSpan: (span: Span) => void,
   ) {
@@ -32,11 +32,11 @@ export class Spans {
   }
 
   begin(parent: Uint8Array, name: string, kind: Span['kind']): OpenSpan {
-    const { node, watch } = this;
+    const { node, stopwatch } = this;
     const { traceId, spanId: parentId } = decodeTraceParent(parent);
     const spanId = this.#nextId();
-    const beganMs = watch.nowMs();
-    const atMs = watch.wallOf(beganMs);
+    const beganMs = stopwatch.nowMs();
+    const atMs = stopwatch.wallOf(beganMs);
     const texts: Span['texts'] = {
       'rpc.system.name': 'quorate',
       'rpc.method': name,
@@ -65,7 +65,7 @@ export class Spans {
       end: (error = '') => {
         texts['rpc.response.status_code'] = error || 'OK';
         if (error !== '') texts['error.type'] = error;
-        const tookMs = watch.nowMs() - beganMs;
+        const tookMs = stopwatch.nowMs() - beganMs;
         this.#add({
           traceId,
           spanId,

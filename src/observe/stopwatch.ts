@@ -27,7 +27,10 @@ export class Stopwatch {
     return this.#sharedMs;
   }
 
-  /** The wall time of a reading. The offset stays until the clock is set, so fractions compare. */
+  /**
+   * The wall time of a reading. The wall clock has only whole milliseconds, so its offset is kept
+   * until it jumps. Otherwise close readings could change their order.
+   */
   wallOf(readingMs: number): number {
     const aheadMs = this.clock.wallMs() - this.nowMs();
     if (Math.abs(aheadMs - this.#wallAheadMs) > 2) this.#wallAheadMs = aheadMs;

@@ -20,7 +20,7 @@ import type { Stopwatch } from './stopwatch.js';
 const APPLY_METHODS = { write: 'Apply', accept: 'Accept', copy: 'Copy' };
 
 interface Records {
-  readonly watch: Stopwatch;
+  readonly stopwatch: Stopwatch;
   readonly spans: Spans;
   readonly disk: DiskLog;
   readonly requests: RequestLog;
@@ -72,7 +72,7 @@ export class TracedPeer implements Peer {
   }
 
   ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure> {
-    this.pingedAtMs.set(request.from, this.records.watch.nowMs());
+    this.pingedAtMs.set(request.from, this.records.stopwatch.nowMs());
     return this.peer.ping(request, deadlineMs);
   }
 

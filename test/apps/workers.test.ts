@@ -1,7 +1,7 @@
 import { EventEmitter, on } from 'node:events';
 import { expect, test } from 'vitest';
 import type { JobRecord, QueueKeys } from '../../src/client/patterns/job.js';
-import { sortable } from '../../src/client/patterns/ground.js';
+import { sortable } from '../../src/client/patterns/pattern-context.js';
 import { startWorker } from '../../src/client/patterns/worker.js';
 import { KvError } from '../../src/core/errors.js';
 import { sleep } from '../../src/io/timers.js';

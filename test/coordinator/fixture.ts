@@ -1,5 +1,5 @@
 import { seededRandom } from '../seeded-random.js';
-import type { Incarnations } from '../../src/coordinator/context.js';
+import type { IncarnationChanges } from '../../src/coordinator/context.js';
 import { createCoordinator, type NodeCoordinator } from '../../src/coordinator/coordinator.js';
 import type { InFlightBounds } from '../../src/coordinator/in-flight.js';
 import type { Operation } from '../../src/coordinator/request.js';
@@ -68,7 +68,7 @@ export interface WorldOptions {
   readonly peerOf: (nodeId: string) => Peer;
   readonly time?: VirtualTime;
   readonly inFlight?: InFlightBounds;
-  readonly incarnations?: Incarnations;
+  readonly incarnations?: IncarnationChanges;
   readonly stamp?: () => Promise<Version>;
   readonly observe?: (version: Version) => void;
 }

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import type { Incarnations } from '../../src/coordinator/context.js';
+import type { IncarnationChanges } from '../../src/coordinator/context.js';
 import { headerOf } from '../../src/core/records/record.js';
 import { createWorld, getOf, placementOf, putOf, recordAt } from './fixture.js';
 import { ScriptedPeer } from './scripted-peer.js';
@@ -10,7 +10,7 @@ const NODES = ['n1', 'n2', 'n3'].map((id) => ({ id, zone: 'a' }));
 function setUp() {
   const peers = new Map(NODES.map(({ id }) => [id, new ScriptedPeer(id)]));
   const changed = new Map<string, number>();
-  const incarnations: Incarnations & { version: number } = {
+  const incarnations: IncarnationChanges & { version: number } = {
     version: 0,
     changedAt: (nodeId) => changed.get(nodeId) ?? 0,
   };

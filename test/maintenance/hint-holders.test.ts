@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { memoryStoreOpener } from '../../src/io/memory-store.js';
 import type { Peer, ReplicaFailure } from '../../src/io/peer.js';
-import { answerOwe, HintHolders } from '../../src/maintenance/hints/hint-holders.js';
+import { answerHintRequests, HintHolders } from '../../src/maintenance/hints/hint-holders.js';
 import { bytes, openTestReplica } from '../replica/fixtures.js';
 
 const UNREACHABLE: ReplicaFailure = {
@@ -15,7 +15,11 @@ async function world() {
   const { replica, time } = await openTestReplica(memoryStoreOpener());
   replica.answer(
     'owe',
-    answerOwe(replica.hints, DEFAULT_LIMITS, (nodeId) => nodeId === 'n2' || nodeId === 'n3'),
+    answerHintRequests(
+      replica.hints,
+      DEFAULT_LIMITS,
+      (nodeId) => nodeId === 'n2' || nodeId === 'n3',
+    ),
   );
   let asked = 0;
   let connected = true;
@@ -44,8 +48,8 @@ async function world() {
 describe('a coordinator that does not store a key', () => {
   test('asks a replica that does to keep the hints, many at once', async () => {
     const { replica, time, holders, asked } = await world();
-    for (let i = 0; i < 100; i++) holders.owe('n1', 'n2', bytes(`key ${i}`));
-    holders.owe('n1', 'n3', bytes('other'));
+    for (let i = 0; i < 100; i++) holders.keepHint('n1', 'n2', bytes(`key ${i}`));
+    holders.keepHint('n1', 'n3', bytes('other'));
     await time.advance(100);
     expect(replica.hints.status().hinted).toEqual([
       { nodeId: 'n2', keys: 100 },
@@ -58,15 +62,15 @@ describe('a coordinator that does not store a key', () => {
   test('counts the hints that it could not hand over', async () => {
     const { time, holders, disconnect } = await world();
     disconnect();
-    holders.owe('n1', 'n2', bytes('a'));
-    holders.owe('stranger', 'n2', bytes('b'));
+    holders.keepHint('n1', 'n2', bytes('a'));
+    holders.keepHint('stranger', 'n2', bytes('b'));
     await time.advance(100);
     expect(holders.dropped).toBe(2);
   });
 
   test('holds a bounded number of keys', async () => {
     const { replica, time, holders } = await world();
-    for (let i = 0; i < 10_005; i++) holders.owe('n1', 'n2', bytes(`key ${i}`));
+    for (let i = 0; i < 10_005; i++) holders.keepHint('n1', 'n2', bytes(`key ${i}`));
     await time.advance(1_000);
     expect(replica.hints.hinted).toBe(10_000);
     expect(holders.dropped).toBe(5);

@@ -2,7 +2,9 @@ import type { Turn } from '../../core/watch/lock-ticket.js';
 
 /** Those that wait for a lease learn of its release within this time, also without a queue. */
 export const LOOK_MS = 200;
-/** A connection that has met no rival takes the lease again for so long without asking the queue. */
+/**
+ * A connection that has met no rival takes the lease again for so long without asking the queue.
+ */
 const ALONE_MS = 20;
 
 /** How a lease was taken. */

@@ -5,7 +5,7 @@ import { json } from '../json.js';
 import type { Kv } from '../kv.js';
 import type { Entry } from '../options.js';
 import type { Session } from '../session.js';
-import type { Ground } from './ground.js';
+import type { PatternContext } from './pattern-context.js';
 
 /** A connection never writes again to a share that it has not written for so long. */
 export const ABANDONED_AFTER_MS = 600_000;
@@ -22,7 +22,7 @@ const TOTAL = 'total';
 /** The shares that were joined. */
 interface Total {
   readonly sum: number;
-  /** Those that are part of `sum`, and may not be deleted yet. */
+  /** The keys of shares that `sum` includes, and that may still exist. */
   readonly joined: readonly string[];
 }
 
@@ -39,7 +39,7 @@ const pausedUntilMs = new WeakMap<Session, number>();
  * So a reader on any replica counts each share once, if the total is the same before and after
  * its scan.
  */
-export async function readCounter({ kv, session, timeoutMs }: Ground): Promise<number> {
+export async function readCounter({ kv, session, timeoutMs }: PatternContext): Promise<number> {
   const untilMs = session.nowMs() + timeoutMs;
   const totals = kv.withCodec(json<Total>());
   for (let after = await totals.getEntry(TOTAL); ;) {

@@ -1,5 +1,5 @@
 import { KvError } from '../../core/errors.js';
-import { sortable } from './ground.js';
+import { sortable } from './pattern-context.js';
 import type { FoundJob, QueueKeys } from './job.js';
 import { hashOfJob, type Rivals } from './rivals.js';
 
@@ -8,16 +8,24 @@ const MAX_JOBS = 768;
 const PAGE_JOBS = 256;
 /** A job that is meant for another worker is left to it until it has been due for so long. */
 const PATIENCE_MS = 50;
-/** With so many jobs in view, news can wait. Pages then are fewer, and tell of each job once. */
+/**
+ * With more jobs in view, the watch pauses between pages. It then needs fewer pages, and several
+ * changes of one job arrive as one.
+ */
 const BACKLOG_JOBS = 64;
 const BACKLOG_PAUSE_MS = 100;
-/** After a lost claim the view is known to be behind. News wait again after so many wins. */
+/** A lost claim shows that the view is stale. The watch pauses again after this many wins. */
 const CALM_WINS = 8;
 /** Nodes without watches may have been upgraded after this time. */
 const WATCH_AGAIN_MS = 60_000;
-/** The least time between two scans from the start of the queue. They look as far ahead. */
+/**
+ * The least time between two scans from the start of the queue. A scan also finds the jobs that
+ * become due within this time.
+ */
 export const SWEEP_MS = 1_000;
-/** A scan from the start passes over the tombstones of finished jobs. It gets a tenth of the time. */
+/**
+ * A scan from the start passes over the tombstones of finished jobs. It gets a tenth of the time.
+ */
 const SWEEP_SHARE = 0.1;
 const MAX_SWEEP_MS = 10_000;
 
@@ -33,11 +41,11 @@ export class DueJobs<T> {
   readonly #rivals: Rivals;
   /** From this key on there may be jobs for which there was no room. */
   #moreFrom: string | undefined;
-  /** Jobs of which the watch has told during this scan. The scan may show an older state. */
+  /** Jobs that the watch has reported during this scan. The scan may show an older state. */
   #overtaken: Set<string> | undefined;
   #sweptAtMs = 0;
   #sweepEveryMs = SWEEP_MS;
-  /** Among how many of the oldest jobs the next one is drawn. */
+  /** The next job is drawn at random from this many of the oldest. */
   #spread = 1;
 
   constructor(keys: QueueKeys<T>, rivals: Rivals) {

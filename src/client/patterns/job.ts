@@ -140,7 +140,7 @@ export class Attempt<T> {
     return stop;
   }
 
-  /** The letter is written first. After a crash between the two, the next worker buries it again. */
+  /** Writes the dead letter, then deletes the job. After a crash the next worker repeats both. */
   async #bury(error: string): Promise<void> {
     const held = await this.#renew();
     if (held === undefined) return;

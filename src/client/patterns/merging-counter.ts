@@ -5,10 +5,10 @@ import type { Kv } from '../kv.js';
 import { checkInteger } from '../requests/request-options.js';
 import type { Session } from '../session.js';
 import { ABANDONED_AFTER_MS, exact, readCounter } from './counter-total.js';
-import { partlyDone, type Ground } from './ground.js';
+import { partlyDone, type PatternContext } from './pattern-context.js';
 import type { MergingCounter } from './merging-types.js';
 
-/** A connection that adds to more counters begins new shares for those that it used least lately. */
+/** Beyond this, a connection forgets its least recently used share, and later begins a new one. */
 const MAX_SHARES = 10_000;
 const sharesOfSessions = new WeakMap<Session, Map<string, Share>>();
 
@@ -16,18 +16,18 @@ const sharesOfSessions = new WeakMap<Session, Map<string, Share>>();
  * A state-based counter (Shapiro et al. 2011). Of two writes to a key the store keeps one. So each
  * connection writes the sum of its own additions to a key of its own, and a read adds all of them.
  */
-export function mergingCounterOn(ground: Ground): MergingCounter {
-  const kv = ground.kv.withCodec(counterCodec);
+export function mergingCounterOn(context: PatternContext): MergingCounter {
+  const kv = context.kv.withCodec(counterCodec);
   return {
     async add(delta = 1) {
       checkInteger('delta', delta, Number.MIN_SAFE_INTEGER, Number.MAX_SAFE_INTEGER);
-      await shareOf(ground, kv).add(delta);
+      await shareOf(context, kv).add(delta);
     },
-    get: () => readCounter(ground),
+    get: () => readCounter(context),
   };
 }
 
-function shareOf({ session, id }: Ground, kv: Kv<number>): Share {
+function shareOf({ session, id }: PatternContext, kv: Kv<number>): Share {
   const shares = sharesOfSessions.get(session) ?? new Map<string, Share>();
   sharesOfSessions.set(session, shares);
   const share = shares.get(id) ?? new Share(kv, session);

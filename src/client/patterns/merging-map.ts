@@ -2,7 +2,7 @@ import { compareVersions } from '../../core/records/version.js';
 import { encodeText } from '../codec.js';
 import { json } from '../json.js';
 import type { Entry } from '../options.js';
-import { partlyDone, type Ground } from './ground.js';
+import { partlyDone, type PatternContext } from './pattern-context.js';
 import type { MergingMap, MergingSet } from './merging-types.js';
 
 /**
@@ -10,7 +10,7 @@ import type { MergingMap, MergingSet } from './merging-types.js';
  * which is written once and later deleted. So no two writes conflict, and the repair of replicas
  * is the merge: all tags of both sides, without those that either side has deleted.
  */
-export function mergingMapOn<T>({ kv: keys, session }: Ground): MergingMap<T> {
+export function mergingMapOn<T>({ kv: keys, session }: PatternContext): MergingMap<T> {
   const kv = keys.withCodec(json<T>());
   /** The highest version is last. */
   const observe = async (prefix?: string): Promise<Entry<T>[]> => {
@@ -37,8 +37,8 @@ export function mergingMapOn<T>({ kv: keys, session }: Ground): MergingMap<T> {
   };
 }
 
-export function mergingSetOn(ground: Ground): MergingSet {
-  const map = mergingMapOn<true>(ground);
+export function mergingSetOn(context: PatternContext): MergingSet {
+  const map = mergingMapOn<true>(context);
   return {
     add: (member) => map.set(member, true),
     delete: (member) => map.delete(member),

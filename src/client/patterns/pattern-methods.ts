@@ -4,7 +4,7 @@ import { keyBytes } from '../keys.js';
 import type { Kv } from '../kv.js';
 import type { Key, KvDefaults } from '../options.js';
 import { checkObject, profileWith } from '../requests/request-options.js';
-import { prefixOf, type Ground } from './ground.js';
+import { prefixOf, type PatternContext } from './pattern-context.js';
 import { mergingCounterOn } from './merging-counter.js';
 import { mergingMapOn, mergingSetOn } from './merging-map.js';
 import type { MergingCounter, MergingMap, MergingSet } from './merging-types.js';
@@ -58,31 +58,31 @@ export abstract class PatternMethods<V> implements Patterns<V> {
   }
 
   queue<T>(name: string): Queue<T> {
-    return queueOn(this.#ground('queue', name));
+    return queueOn(this.#context('queue', name));
   }
 
   stream<E, S>(name: string): Stream<E, S> {
-    return new EventStream(this.#ground('stream', name));
+    return new EventStream(this.#context('stream', name));
   }
 
   mergingCounter(name: string, defaults?: KvDefaults): MergingCounter {
-    return mergingCounterOn(this.#ground('counter', name, defaults));
+    return mergingCounterOn(this.#context('counter', name, defaults));
   }
 
   mergingSet(name: string, defaults?: KvDefaults): MergingSet {
-    return mergingSetOn(this.#ground('set', name, defaults));
+    return mergingSetOn(this.#context('set', name, defaults));
   }
 
   mergingMap<T>(name: string, defaults?: KvDefaults): MergingMap<T> {
-    return mergingMapOn(this.#ground('map', name, defaults));
+    return mergingMapOn(this.#context('map', name, defaults));
   }
 
-  #ground(kind: string, name: string, defaults: KvDefaults = {}): Ground {
+  #context(kind: string, name: string, defaults: KvDefaults = {}): PatternContext {
     const { session, prefix, profile } = this.#parts;
     const own = prefixOf(kind, name);
     const { level, zone, timeoutMs } = profileWith(profile, defaults).write;
     const kv = this.withCodec(jsonCodec).namespace(own).with(defaults);
-    // Writes under one id may be joined, so they must ask for the same.
+    // Writes under one id may be combined, so the id includes their options.
     const id = `${Buffer.from(prefix).toString()}${own}${level} ${timeoutMs} ${zone}`;
     return { kv, id, timeoutMs, session };
   }

@@ -28,9 +28,9 @@ export interface Patterns<V> {
    */
   count(prefix: Key, options?: PrefixOptions): Promise<number>;
   /**
-   * Deletes the keys that start with `prefix`, in their order, and resolves with their number. Not a
-   * transaction: what is written meanwhile may or may not stay, and after an error some keys may be
-   * gone. The prefix may be empty only in a namespace.
+   * Deletes the keys that start with `prefix`, in their order, and resolves with their number. Not
+   * a transaction: what is written meanwhile may or may not stay, and after an error some keys may
+   * be gone. The prefix may be empty only in a namespace.
    */
   deletePrefix(prefix: Key, options?: PrefixOptions): Promise<number>;
   /** A new session, or the continuation of the one that gave the token. */
@@ -51,7 +51,9 @@ export interface TouchOptions extends Pick<ReadOptions, 'timeoutMs' | 'signal'> 
   readonly ttlMs: number;
 }
 
-/** The default `consistency` is QUORUM, whatever that of the Kv. `timeoutMs` is for each request. */
+/**
+ * The default `consistency` is QUORUM, whatever that of the Kv. `timeoutMs` is for each request.
+ */
 export interface PrefixOptions extends Pick<
   ScanOptions,
   'consistency' | 'zone' | 'timeoutMs' | 'signal' | 'pageSize'

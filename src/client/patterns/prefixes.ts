@@ -5,7 +5,7 @@ import { keyBytes } from '../keys.js';
 import type { Kv } from '../kv.js';
 import type { BatchOptions, Key } from '../options.js';
 import { checkInteger, checkObject } from '../requests/request-options.js';
-import { partlyDone } from './ground.js';
+import { partlyDone } from './pattern-context.js';
 import type { PrefixOptions, PrefixProgress } from './patterns.js';
 
 type BytesKv = Kv<Uint8Array>;

@@ -13,7 +13,9 @@ export interface Queue<T> {
   stats(): Promise<QueueStats>;
   /** The jobs that have used up their attempts. They stay until they are retried or removed. */
   deadLetters(): AsyncIterable<DeadLetter<T>>;
-  /** Makes a new job of a dead letter. Resolves with its id; undefined if there is no such letter. */
+  /**
+   * Makes a new job of a dead letter. Resolves with its id; undefined if there is no such letter.
+   */
   retry(id: string): Promise<string | undefined>;
   /** Removes a job or a dead letter. An attempt that is under way may still finish. */
   remove(id: string): Promise<void>;
@@ -43,7 +45,7 @@ export interface WorkOptions {
    */
   readonly leaseMs?: number | undefined;
   /**
-   * Told of errors of the handler, with the job, and of failed requests, without. The worker goes
+   * Called with the job if the handler fails, and without one if a request fails. The worker goes
    * on. Default: errors that will not pass by themselves become warnings of the process.
    */
   readonly onError?: ((error: unknown, job?: Job) => void) | undefined;

@@ -4,7 +4,7 @@ import { formatVersion } from '../../core/records/version.js';
 import { jsonCodec } from '../codec.js';
 import { encodeValue } from '../requests/entry.js';
 import { checkInteger, checkObject } from '../requests/request-options.js';
-import { partlyDone, partOf, sortable, type Ground } from './ground.js';
+import { partlyDone, partOf, sortable, type PatternContext } from './pattern-context.js';
 import { BOOKKEEPING_BYTES, type QueueKeys } from './job.js';
 import type { Queue, QueueStats } from './queue-types.js';
 import { startWorker } from './worker.js';
@@ -14,11 +14,11 @@ import { startWorker } from './worker.js';
  * compare-and-set, and a crash leaves nothing half done. The id begins with the time at which the
  * job is first due: a scan finds old jobs first, and can end before the delayed ones.
  */
-export function queueOn<T>(ground: Ground): Queue<T> {
-  const { session } = ground;
+export function queueOn<T>(context: PatternContext): Queue<T> {
+  const { session } = context;
   const keys: QueueKeys<T> = {
-    jobs: partOf(ground, 'job/'),
-    dead: partOf(ground, 'dead/'),
+    jobs: partOf(context, 'job/'),
+    dead: partOf(context, 'dead/'),
     session,
   };
   const { jobs, dead } = keys;

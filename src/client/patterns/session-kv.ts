@@ -1,4 +1,4 @@
-import { KvError } from '../../core/errors.js';
+import type { KvError } from '../../core/errors.js';
 import { MAX_TTL_MS } from '../../core/limits.js';
 import type { RecordFields } from '../../core/records/record.js';
 import type { Codec } from '../codec.js';

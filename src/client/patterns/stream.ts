@@ -2,7 +2,7 @@ import { invalidArgument, KvError } from '../../core/errors.js';
 import { encodeText } from '../codec.js';
 import type { Kv } from '../kv.js';
 import { checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
-import { partOf, sortable, type Ground } from './ground.js';
+import { partOf, sortable, type PatternContext } from './pattern-context.js';
 import type {
   Appended,
   AppendOptions,
@@ -26,14 +26,14 @@ const RETRY_MS = 500;
  * with the length that a crash could leave behind.
  */
 export class EventStream<E, S> implements Stream<E, S> {
-  readonly #ground: Ground;
+  readonly #context: PatternContext;
   readonly #commits: Kv<Commit<E>>;
   readonly #snapshots: Kv<StreamSnapshot<S>>;
 
-  constructor(ground: Ground) {
-    this.#ground = ground;
-    this.#commits = partOf(ground, 'at/');
-    this.#snapshots = partOf(ground, 'snapshot/');
+  constructor(context: PatternContext) {
+    this.#context = context;
+    this.#commits = partOf(context, 'at/');
+    this.#snapshots = partOf(context, 'snapshot/');
   }
 
   async append(events: readonly E[], options: AppendOptions = {}): Promise<Appended> {
@@ -81,7 +81,7 @@ export class EventStream<E, S> implements Stream<E, S> {
   async *watch(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
     let from = startOf(options);
     const { signal } = options;
-    const { session } = this.#ground;
+    const { session } = this.#context;
     for (;;) {
       try {
         let unread = (await this.#lastBefore(from + 1, signal)).start;
@@ -116,7 +116,7 @@ export class EventStream<E, S> implements Stream<E, S> {
 
   /** Appends of one connection take turns, since they would only make each other lose. */
   #appendAtEnd(commit: Commit<E>, signal: AbortSignal | undefined): Promise<Appended> {
-    const { session, id, timeoutMs } = this.#ground;
+    const { session, id, timeoutMs } = this.#context;
     const deadlineMs = session.nowMs() + timeoutMs;
     const patience = (begun: AbortSignal) => session.pause(timeoutMs, begun, signal);
     return session.keyQueue.inTurn(id, patience, async () => {

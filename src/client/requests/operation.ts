@@ -30,8 +30,8 @@ const MIN_ATTEMPT_MS = 5;
 const MIN_RESYNC_MS = 20;
 
 /**
- * One get, put, commit or outcome request, until its promise settles. It is also the call object of its
- * first attempt, so a request that succeeds at once costs one object.
+ * One get, put, commit or outcome request, until its promise settles. It is also the call object of
+ * its first attempt, so a request that succeeds at once costs one object.
  *
  * A write has one attempt in flight at a time. An attempt that exceeds its share of the time is
  * cancelled, and counts as `unknown` until it is answered after all. A late success is a success.

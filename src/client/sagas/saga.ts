@@ -3,7 +3,7 @@ import { MAX_TTL_MS } from '../../core/limits.js';
 import { encodeText } from '../codec.js';
 import { json } from '../json.js';
 import type { Kv } from '../kv.js';
-import { partlyDone } from '../patterns/ground.js';
+import { partlyDone } from '../patterns/pattern-context.js';
 import { checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { Session } from '../session.js';

@@ -36,7 +36,7 @@ export function encodeAccess(record: AccessRecord): Uint8Array {
   return Buffer.from(JSON.stringify(accessToJson(record)));
 }
 
-/** Throws INVALID_ARGUMENT with the field. No message quotes a value: it may be of any file. */
+/** Throws INVALID_ARGUMENT with the field. No message quotes a value: it may be a secret. */
 export function decodeAccess(bytes: Uint8Array): AccessRecord {
   let json: unknown;
   try {
@@ -59,7 +59,7 @@ export function decodeAccess(bytes: Uint8Array): AccessRecord {
   return record;
 }
 
-/** For what a node without these checks may have stored. Undefined if it is no access record. */
+/** Undefined if the bytes are invalid. A release without these checks may have stored them. */
 export function decodeAccessIfValid(bytes: Uint8Array): AccessRecord | undefined {
   try {
     return decodeAccess(bytes);

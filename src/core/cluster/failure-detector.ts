@@ -6,7 +6,7 @@ const WINDOW = 32;
  */
 const LOST_DEVIATIONS = 5.225;
 
-export interface RhythmBounds {
+export interface DetectorBounds {
   /** The timeout of a probe before any round trip was measured. */
   readonly untriedMs: number;
   /**
@@ -25,14 +25,14 @@ export interface RhythmBounds {
  * Only the time at which phi reaches 8 is needed. It follows from Akka's logistic approximation of
  * the normal distribution.
  */
-export class LinkRhythm {
-  readonly #bounds: RhythmBounds;
+export class FailureDetector {
+  readonly #bounds: DetectorBounds;
   readonly #roundTripsMs: number[] = [];
   #observed = 0;
   #meanMs = 0;
   #deviationMs: number;
 
-  constructor(bounds: RhythmBounds) {
+  constructor(bounds: DetectorBounds) {
     this.#bounds = bounds;
     this.#deviationMs = bounds.untriedMs / LOST_DEVIATIONS;
   }

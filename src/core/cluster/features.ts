@@ -21,7 +21,7 @@ export interface Features extends Finalized {
   readonly knows: readonly string[];
 }
 
-/** What holds for a node that names no features, as those of release 0.1.0. */
+/** Assumed for a node that names no features, such as one of release 0.1.0. */
 export const NO_FEATURES: Features = { knows: [], needs: [], final: [] };
 
 /** The names of `wanted` that are not in `present`. */

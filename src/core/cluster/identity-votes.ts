@@ -56,7 +56,7 @@ export function joinVotes(all: readonly IdentityVotes[]): IdentityVotes {
 }
 
 /** Returns a ballot above `promised`. */
-export function ballotAbove(promised: string, chance: Uint8Array): string {
+export function ballotAbove(promised: string, nonce: Uint8Array): string {
   const round = Number.parseInt(promised.slice(0, ROUND_CHARACTERS) || '0', 16) + 1;
-  return round.toString(16).padStart(ROUND_CHARACTERS, '0') + hexOf(chance);
+  return round.toString(16).padStart(ROUND_CHARACTERS, '0') + hexOf(nonce);
 }

@@ -23,11 +23,11 @@ export function compareIncarnations(a: Uint8Array, b: Uint8Array): number {
 export function incarnationAfter(
   earlier: Uint8Array | undefined,
   wallMs: number,
-  chance: Uint8Array,
+  nonce: Uint8Array,
 ): Uint8Array {
   const beganMs = earlier === undefined ? 0 : Buffer.from(earlier).readUIntBE(0, WALL_BYTES);
   const incarnation = Buffer.alloc(INCARNATION_BYTES);
   incarnation.writeUIntBE(Math.max(wallMs, beganMs + 1), 0, WALL_BYTES);
-  incarnation.set(chance, WALL_BYTES);
+  incarnation.set(nonce, WALL_BYTES);
   return incarnation;
 }

@@ -21,7 +21,7 @@ export interface Rumour {
 export type MemberStatus = 'alive' | 'suspect' | 'dead';
 
 /**
- * What a node believes about one member, and how well the node can reach it. Ages are measured on
+ * What a node believes about one member. Ages are measured on
  * the monotonic clock of the node.
  */
 export interface MemberBelief extends Rumour {
@@ -36,8 +36,8 @@ export interface MemberBelief extends Rumour {
 export type RumourFate = 'old' | 'news' | 'refuted' | 'stranger';
 
 /**
- * The most rumours in one message: the sender, the receiver, new ones, and one of all members in
- * turn.
+ * The most rumours in one message: the sender, the receiver, new ones, and one member in
+ * round-robin order.
  */
 export const MAX_RUMOURS = 8;
 
@@ -89,9 +89,9 @@ interface Entry {
  * member is suspected before it is declared dead. It refutes a suspicion with a higher generation.
  * Pings carry new rumours, each a bounded number of times.
  *
- * A member can miss all of these messages. So each message also carries one rumour about all
- * members in turn, old or new. The list of members is agreed on elsewhere: this class adds and
- * removes nobody.
+ * A member can miss all of these messages. So each message also carries the rumour about one
+ * member, old or new, in round-robin order. The list of members is agreed on elsewhere: this class
+ * adds and removes nobody.
  */
 export class Membership {
   readonly #selfId: string;
@@ -221,8 +221,8 @@ export class Membership {
 
   /**
    * The rumours for a message to `to`, at most {@link MAX_RUMOURS}: this node, the receiver if
-   * something untrue or outdated is believed about it, some new rumours, and one of all members in
-   * turn. `itself` is what the receiver has just said about itself.
+   * something untrue or outdated is believed about it, some new rumours, and one member in
+   * round-robin order. `itself` is what the receiver has just said about itself.
    */
   news(to: string, itself?: Rumour): Rumour[] {
     const news = [this.self];

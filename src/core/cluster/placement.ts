@@ -17,10 +17,10 @@ export const PARTITIONS = 256;
 
 export interface Placement {
   /**
-   * The member list by which a partition last moved. Calls to replicas name it.
+   * The version of the last member list that moved a partition. Calls to replicas name it.
    */
   readonly version: number;
-  /** The same for each partition. Default: `version`. */
+  /** By partition: the version of the last member list that moved it. Default: `version`. */
   readonly moved?: readonly number[];
   /** Whether replicas are still taking over the records of others. Default: false. */
   readonly isSwitching?: boolean;

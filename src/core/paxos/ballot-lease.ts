@@ -29,8 +29,8 @@ const WRITER_BYTES = VERSION_BYTES - WRITER_AT;
  *   stamps b2, so no ballot is used twice. Plain writes that the node stamps for its clients have
  *   the same writer id, so replicas refuse them as well.
  * - A replica may forget a lease, or lose it with a damaged record. It then learns of the lease
- *   from other replicas, as of any promise, before it votes again (maintenance/bootstrap/rebuild.ts,
- *   maintenance/repair.ts).
+ *   from other replicas, as of any promise, before it votes again
+ *   (maintenance/bootstrap/rebuild.ts, maintenance/record-repair.ts).
  *
  * A lease covers ballots, not time. So it is safe with any clocks, and nobody waits for its end:
  * another coordinator prepares a ballot above the lease, which preempts b2.
@@ -38,7 +38,8 @@ const WRITER_BYTES = VERSION_BYTES - WRITER_AT;
  * Ballots must not run ahead of the clocks. So a record is leased only if the same writer proposed
  * the one before, and only if its ballot is not ahead of the writer's clock. Tombstones and
  * expiring records are never leased, because a horizon may drop them together with the promise.
- * A new intent needs only such a ballot: its writer comes back, and no horizon drops it.
+ * A record with a new intent is leased whenever its ballot is not ahead of the clock. Its writer
+ * will need another round to finish the transaction, and no horizon drops an intent.
  *
  * "Paxos Made Simple" (Lamport 2001) calls such a writer a distinguished proposer. CASPaxos
  * (Rystsov, arXiv 1802.07000, 2.2.1) piggybacks the next prepare on an accept. That needs to know

@@ -5,7 +5,7 @@ import { formatVersion, parseVersion, type Version } from '../records/version.js
 export interface RequestId {
   readonly key: Uint8Array;
   readonly version: Version;
-  /** It is a transaction, and this is its first key. Its text has `-tx` after the version. */
+  /** Set for a transaction, whose first key is `key`. As text, `-tx` follows the version. */
   readonly isCommit?: boolean;
 }
 

@@ -33,17 +33,17 @@ const DIFFER: ReadStep = { kind: 'differ' };
  *
  * Two rules make QUORUM reads safe:
  *
- * - The answer is the newest record that `needed` replicas hold. So it is no older than any write
- *   that a majority has acknowledged.
+ * - The answer is the newest record among those of `needed` replicas. So it is no older than any
+ *   write that a majority has acknowledged.
  * - The answer is given only when `needed` replicas have it, or something newer, on disk.
  *   Otherwise a later read could ask a majority without it, and clients would see the value go
  *   back.
  *
- * A third rule handles tombstone GC horizons (core/records/horizon.ts). Replicas commit a horizon one
- * after another. One that has committed it has dropped the tombstones below it. Another may still
- * hold those tombstones, and records that have expired. So at or below the highest horizon among
- * the answers, only replicas that have committed that horizon count. Absence has that horizon as
- * its version. A tombstone below it equals absence and is not copied back, and what was dropped
+ * A third rule handles tombstone GC horizons (core/records/horizon.ts). Replicas commit a horizon
+ * one after another. One that has committed it has dropped the tombstones below it. Another may
+ * still hold those tombstones, and records that have expired. So at or below the highest horizon
+ * among the answers, only replicas that have committed that horizon count. Absence has that horizon
+ * as its version. A tombstone below it equals absence and is not copied back, and what was dropped
  * cannot return.
  */
 export class ReadTally {
@@ -84,7 +84,7 @@ export class ReadTally {
      * hold the same record: that record was chosen, and nothing newer had been chosen when the
      * read began. If they differ, a CASPaxos round must decide.
      */
-    readonly agreeing = false,
+    readonly needsAgreement = false,
   ) {}
 
   /** The newest whole record received so far. It is the answer, and what repairs send. */
@@ -202,7 +202,7 @@ export class ReadTally {
    */
   hedge(): ReadStep {
     if (this.#chosen) return WAIT;
-    if (countSlots(this.#answered) >= this.needed) return this.agreeing ? DIFFER : WAIT;
+    if (countSlots(this.#answered) >= this.needed) return this.needsAgreement ? DIFFER : WAIT;
     return this.#askAnother(this.#record === undefined) ?? WAIT;
   }
 
@@ -230,12 +230,12 @@ export class ReadTally {
       this.#fetching = holder;
       return { kind: 'ask', slot: holder, part: 'record' };
     }
-    if (this.agreeing && !this.#isAgreed()) {
+    if (this.needsAgreement && !this.#isAgreed()) {
       return this.#askAnother(lacksWhole) ?? (awaited === 0 ? DIFFER : WAIT);
     }
     if (this.#record === undefined) return ANSWER;
     this.#choose(this.#record);
-    return this.agreeing ? ANSWER : this.#settle();
+    return this.needsAgreement ? ANSWER : this.#settle();
   }
 
   /** Whether enough replicas hold exactly the record that is to be answered. */

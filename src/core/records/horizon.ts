@@ -22,8 +22,8 @@ import {
  *    copies as well. Each checks that its mark is still that of the promise. From now on all
  *    replicas hold the same records at or below the horizon, or newer ones.
  * 3. *Committed*, once all have sealed it: the horizon hides tombstones, and records that expired
- *    before it, and they are dropped. A key without a record counts as deleted at that version. Copies below it are accepted
- *    again, but only from replicas that have committed it too.
+ *    before it, and they are dropped. A key without a record counts as deleted at that version.
+ *    Copies below it are accepted again, but only from replicas that have committed it too.
  *
  * Without the seal, a copy could reach one replica after the comparison and before the commit. A
  * client could read it there, and later find it missing on the others.

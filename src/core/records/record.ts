@@ -51,8 +51,8 @@ export interface RecordFields {
    */
   readonly changed?: Version | undefined;
   /**
-   * The last LINEARIZABLE requests answered on this key, encoded as in core/paxos/dedup-table.ts. Absent
-   * for a plain write, whose floor is its own version.
+   * The last LINEARIZABLE requests answered on this key, encoded as in core/paxos/dedup-table.ts.
+   * Absent for a plain write, whose floor is its own version.
    */
   readonly dedupTable?: Uint8Array | undefined;
   /**

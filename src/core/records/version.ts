@@ -36,7 +36,7 @@ export function higherVersion(a: Version, b: Version): Version {
   return compareVersions(a, b) >= 0 ? a : b;
 }
 
-/** The lowest version above this one. A record with it wins over no version that came later. */
+/** The lowest version above this one. A record with it cannot hide any later write. */
 export function successorOf(version: Version): Version {
   const bytes = encodeVersion(version);
   const at = bytes.findLastIndex((byte) => byte < 0xff);

@@ -60,9 +60,9 @@ export interface CopyFlowOptions<T> {
  * Copies records between replicas, many at once.
  *
  * A receiver that is slow, or has just come back, must not be overloaded. So the number of copies
- * in flight follows how it answers (core/load/aimd-window.ts). Each record is read just before it is
- * sent, so the newest one is copied. It carries the committed horizon of the replica that it comes
- * from.
+ * in flight follows how it answers (core/load/aimd-window.ts). Each record is read just before it
+ * is sent, so the newest one is copied. It carries the committed horizon of the replica that it
+ * comes from.
  */
 export class CopyFlow<T> {
   readonly #options: CopyFlowOptions<T>;

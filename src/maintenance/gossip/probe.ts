@@ -1,10 +1,10 @@
-import { LinkRhythm } from '../../core/cluster/failure-detector.js';
+import { FailureDetector } from '../../core/cluster/failure-detector.js';
 import { MAX_RUMOURS, type Rumour } from '../../core/cluster/membership.js';
 import type { Clock } from '../../io/clock.js';
 import type { Peer, PingAnswer } from '../../io/peer.js';
 import type { Waits } from '../waits.js';
 
-/** As parts of the interval between rounds: see {@link LinkRhythm}. */
+/** As parts of the interval between rounds: see {@link FailureDetector}. */
 const UNTRIED_PARTS = 3;
 const DEVIATION_PARTS = 40;
 /** On the slowest link, others are asked to ping after this many rounds. */
@@ -54,7 +54,7 @@ export class Probe {
   /** When a probe last failed, both directly and through others. */
   missedAtMs = -Infinity;
   readonly #ports: ProbePorts;
-  readonly #rhythm: LinkRhythm;
+  readonly #detector: FailureDetector;
   /**
    * The ping in progress. Further callers wait for the same one, so there is never more than one.
    */
@@ -68,7 +68,7 @@ export class Probe {
     const { intervalMs } = ports;
     this.nodeId = peer.nodeId;
     this.#ports = ports;
-    this.#rhythm = new LinkRhythm({
+    this.#detector = new FailureDetector({
       untriedMs: intervalMs / UNTRIED_PARTS,
       leastDeviationMs: intervalMs / DEVIATION_PARTS,
       mostMs: PATIENCE_ROUNDS * intervalMs,
@@ -109,7 +109,7 @@ export class Probe {
     this.#probing = true;
     const { clock, intervalMs, waits, onMissed } = this.#ports;
     const beganAtMs = clock.monotonicMs();
-    const { timeoutMs } = this.#rhythm;
+    const { timeoutMs } = this.#detector;
     const endAtMs = beganAtMs + Math.max(PROBE_SHARE * intervalMs, (1 + RELAY_SHARE) * timeoutMs);
     const direct = this.ping(endAtMs);
     const reached =
@@ -139,7 +139,7 @@ export class Probe {
     }
     const roundTripMs = clock.monotonicMs() - sentAtMs;
     onPing(nodeId, roundTripMs);
-    this.#rhythm.observe(roundTripMs);
+    this.#detector.observe(roundTripMs);
     if (answer.kind === 'pong') {
       onPong(nodeId, answer, sentAtMs);
       take(nodeId, answer.rumours.slice(0, MAX_RUMOURS));

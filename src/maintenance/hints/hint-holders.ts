@@ -51,7 +51,7 @@ export class HintHolders {
   }
 
   /** `holder` has the record, and `target` missed it. */
-  owe(holder: string, target: string, key: Uint8Array): void {
+  keepHint(holder: string, target: string, key: Uint8Array): void {
     if (this.#isStopped || this.#keys >= MAX_KEYS) {
       this.#dropped++;
       return;
@@ -97,7 +97,7 @@ export class HintHolders {
 }
 
 /** Answers `owe`, by which other nodes ask this replica to keep hints. */
-export function answerOwe(
+export function answerHintRequests(
   hints: Hints,
   limits: Limits,
   isTarget: (nodeId: string) => boolean,

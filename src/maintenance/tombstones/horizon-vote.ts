@@ -8,8 +8,8 @@ import type { AskKind, AskReply, AskRequest, HorizonPromise } from '../../io/pee
 const ASK_TIMEOUT_MS = 5_000;
 
 /**
- * Moves the tombstone GC horizon of one partition through its steps (core/records/horizon.ts) on all
- * replicas.
+ * Moves the tombstone GC horizon of one partition through its steps (core/records/horizon.ts) on
+ * all replicas.
  *
  * The order is promise, comparison, seal, commit. The caller does the comparison, and goes on only
  * if nothing differs at or below the horizon. Each step must succeed on all replicas. If a method

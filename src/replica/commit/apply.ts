@@ -14,9 +14,9 @@ const NO_VALUE = new Uint8Array(0);
  * function: writes, hints, read repair, anti-entropy and rebuilds. If one way skipped a check, it
  * could bring back a deleted value. So every condition on writes belongs here.
  *
- * A record is stored if it wins over the one on disk by the merge rule of core/records/record.ts, and no
- * horizon and no promised ballot is above it. A record that does not win changes nothing. So a
- * retry of a stored record gets the same answer as before, whatever horizons and promises say.
+ * A record is stored if it wins over the one on disk by the merge rule of core/records/record.ts,
+ * and no horizon and no promised ballot is above it. A record that does not win changes nothing. So
+ * a retry of a stored record gets the same answer as before, whatever horizons and promises say.
  * The exception is a record that is in doubt.
  */
 export function applyRecord(

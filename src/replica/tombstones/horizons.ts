@@ -58,9 +58,9 @@ const DISTURBED = refused(
 );
 
 /**
- * The tombstone GC horizons of this replica. It carries out the steps of core/records/horizon.ts. Each
- * step is enforced at once, and on disk before it is answered. What a committed horizon hides is
- * then removed from the disk.
+ * The tombstone GC horizons of this replica. It carries out the steps of core/records/horizon.ts.
+ * Each step is enforced at once, and on disk before it is answered. What a committed horizon hides
+ * is then removed from the disk.
  */
 export class Horizons {
   readonly #options: HorizonsOptions;

@@ -30,7 +30,8 @@ export function checkAccessChange(
   if (fields === undefined || fields.tombstone || fields.expiresAtMs !== undefined) {
     throw invalidArgument('access record', 'cannot be deleted, and cannot expire');
   }
-  // No admin overwrites the revocation of another unseen, and the audit log knows what was before.
+  // Without a compare-and-set, one admin could overwrite another's revocation unnoticed. The
+  // expected value also tells the audit log what changes.
   const expect = decodeExpectation(options.expect);
   if (expect === undefined || expect.kind === 'version' || options.add !== 0) {
     throw invalidArgument('expect', 'must be the present access record, or that there is none');

@@ -59,7 +59,7 @@ export class Gate<Services> {
         else callback(status);
       };
       const caller = this.#options.callerOf(call.getPeer());
-      // Were it taken for a client without TLS, it would gain the rights of one.
+      // An unknown caller must not count as a client without TLS, which may use all methods.
       if (caller === undefined) {
         refuse(new KvError('UNAUTHENTICATED', 'the node does not know this connection'));
         return;

@@ -10,7 +10,7 @@ import type { AuditLog } from '../../io/audit-log.js';
 import type { Clock } from '../../io/clock.js';
 import type { Right } from './method-rules.js';
 
-/** What a node with an identity goes by. */
+/** What a node with an identity needs to authorize calls. */
 export interface AccessControl {
   /** Undefined while the node does not know them. A new object after each change of the record. */
   readonly roles: () => Roles | undefined;

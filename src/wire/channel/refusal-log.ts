@@ -2,8 +2,8 @@ import type { Log } from '../../io/log.js';
 import type { CancelTimer, Timers } from '../../io/timers.js';
 
 /**
- * A refused client tries again every few seconds. A refusal is logged again if there was none for
- * this long, or up to twice that.
+ * A refused client tries again every few seconds. Its refusal is forgotten after one to two of
+ * these intervals without an attempt, and is then logged again.
  */
 const FORGET_MS = 60_000;
 /** The number of refusals that are remembered. Others are logged each time. */

@@ -110,8 +110,8 @@ export class Connections {
   }
 
   /**
-   * Leaves nodes connected: an expired certificate is no sign of an attack, and must not cost a
-   * quorum.
+   * Retires clients whose certificates have ended or end soon. Nodes stay connected: an expired
+   * certificate is no sign of an attack, and must not cost a quorum.
    */
   retireEnding(): void {
     const { clock, limits } = this.#ports;
@@ -123,7 +123,8 @@ export class Connections {
   }
 
   /**
-   * Has other nodes connect again, so that they see a new certificate. Not those that could not.
+   * Makes other nodes reconnect, so that they see this node's new certificate. A node stays
+   * connected if its own certificate ends too soon for another handshake.
    */
   retireNodes(): void {
     const { clock, limits } = this.#ports;
@@ -134,7 +135,7 @@ export class Connections {
     );
   }
 
-  /** Has everybody prove their identity again, because a CA is no longer trusted. */
+  /** Makes everybody prove their identity again, because a CA is no longer trusted. */
   retireAll(): void {
     this.#retire(() => true);
   }

@@ -20,7 +20,7 @@ export interface DialOptions {
 /** Receives each further socket, so that the caller can destroy it at any time. */
 export type OwnSocket = <S extends Socket>(socket: S) => S;
 
-/** What OpenSSL makes of an answer that is not TLS. */
+/** OpenSSL's error codes for an answer that is not TLS. */
 const NOT_TLS = /^ERR_SSL_(?:WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG)$/;
 
 /**
@@ -42,7 +42,7 @@ export async function dial(
       socket: tcp,
       secureContext: context,
       ALPNProtocols: ['h2'],
-      // `provenHolder` requires OpenSSL's consent, and can say what is wrong.
+      // `provenHolder` refuses whatever OpenSSL has not verified, and can say why.
       rejectUnauthorized: false,
       // The URI replaces the host name, because members can move.
       checkServerIdentity: () => undefined,
@@ -81,7 +81,9 @@ export async function dial(
   return socket;
 }
 
-/** Returns a function that opens another connection to the address that `socket` is connected to. */
+/**
+ * Returns a function that opens another connection to the address that `socket` is connected to.
+ */
 export function sameTarget({ remoteAddress: host, remotePort: port }: Socket): () => Socket {
   if (host === undefined || port === undefined) throw new Error('it closed the connection');
   return () => connectTcp({ host, port, noDelay: true });

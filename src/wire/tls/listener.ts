@@ -27,7 +27,7 @@ const NEEDS_IDENTITY =
 interface Arrival extends Stranger {
   readonly from: string;
   readonly tcp: Socket;
-  /** From then on, only TLS may write to the socket. */
+  /** Set when the handshake begins. From then on, only TLS may write to the socket. */
   inHandshake?: true;
   /** Set once it is accepted. */
   connection?: Connection;
@@ -163,7 +163,7 @@ export class Listener {
     else this.#refuse(arrival, socket, refusal, holder);
   }
 
-  /** It counts as a stranger until it is closed. */
+  /** Sends the reason and closes. Until then the connection counts as a stranger. */
   #refuse({ from }: Arrival, socket: Socket, refusal: Refusal, principal?: Holder): void {
     const { identity, ports } = this.#security;
     ports.audit.record({ audit: 'refused', principal, from, message: refusal.why });

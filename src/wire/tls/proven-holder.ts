@@ -1,7 +1,7 @@
 import type { TLSSocket } from 'node:tls';
 import { dateProblem, holderOf, URI_RULE, type Holder } from './certificate.js';
 
-/** Judges the other side after a handshake. Returns the reason if it is nobody of `cluster`. */
+/** Who the other side of a handshake is, or why it has no valid identity of `cluster`. */
 export function provenHolder(socket: TLSSocket, cluster: string, nowMs: number): Holder | string {
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return 'no certificate was presented';

@@ -21,8 +21,9 @@ export class Strangers {
   /** Oldest first, each with the timer of its deadline. */
   readonly #places = new Map<Stranger, CancelTimer>();
   /**
-   * Handshakes that no newcomer pushes out; otherwise none of a crowd would get through. They are
-   * few, so that stalled ones cannot take all places.
+   * Handshakes that are never closed to make room. Without them, a flood of new connections would
+   * evict every handshake before it ends. They are few, so that stalled ones cannot take all
+   * places.
    */
   readonly #spared = new Set<Stranger>();
   readonly #perAddress = new Map<string, number>();
@@ -36,7 +37,7 @@ export class Strangers {
     this.#isNode = isNode;
   }
 
-  /** Closes it at its deadline, unless it is removed before. Beyond a limit, closes one at once. */
+  /** Starts the deadline of a new stranger. If a limit is exceeded, closes one stranger. */
   add(stranger: Stranger): void {
     const { strangers, strangersPerAddress, proveWithinMs } = this.#limits;
     const cancelDeadline = this.#timers.after(proveWithinMs, () =>

@@ -5,10 +5,10 @@ import type { Kv } from '../kv.js';
 import type { Session } from '../session.js';
 
 /** What one queue, stream or merging type is built on. */
-export interface Ground {
-  /** Its own keys. */
+export interface PatternContext {
+  /** The namespace that holds its keys. */
   readonly kv: Kv<unknown>;
-  /** Tells it from all others of the connection. */
+  /** Unique among the queues, streams and merging types of one connection. */
   readonly id: string;
   readonly timeoutMs: number;
   /** Used only for time, randomness, taking turns, and to notice that the connection closes. */
@@ -22,7 +22,7 @@ export function prefixOf(kind: string, name: string): string {
 }
 
 /** The keys under `prefix` as JSON. At QUORUM, since weaker defaults would lose jobs and events. */
-export function partOf<T>({ kv }: Ground, prefix: string): Kv<T> {
+export function partOf<T>({ kv }: PatternContext, prefix: string): Kv<T> {
   return kv.namespace(prefix).withCodec(json<T>()).with({ consistency: 'QUORUM' });
 }
 
