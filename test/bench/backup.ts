@@ -1,116 +1,171 @@
 import { randomBytes, randomInt } from 'node:crypto';
-import { readFile } from 'node:fs/promises';
+import { once } from 'node:events';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
+import {
+  fileNameOf,
+  FileWriter,
+  FORMAT,
+  StateHash,
+  type Header,
+} from '../../cli/backup/file-format.js';
+import { diskFolder } from '../../cli/backup/folder.js';
+import { formatVersion, ZERO_VERSION } from '../../src/core/records/version.js';
 import { resultOf, startKvctl } from '../backup/kvctl.js';
 import { percentiles } from './percentiles.js';
+import { settle } from './speed/growth.js';
+import { cpuOf, PeakMemory } from './speed/measured.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
+import { anonBytesOf } from './repair/kernel-counts.js';
 
-// Backups and restores of three nodes with values of 256 bytes. Memory is measured on Linux.
+// Fills a cluster by restoring a generated backup, and then makes backups of it. Values have 256
+// hexadecimal digits. Needs Linux.
 //
-// Usage: node dist/test/bench/backup.js [--keys 1000000] [--parts changed,idle,puts,restore]
-//   [--writers 256]
+// Usage: node dist/test/bench/backup.js [--keys 1000000] [--nodes 3] [--parts again,backups,puts]
 
 const { values: options } = parseArgs({
   options: {
     keys: { type: 'string', default: '1000000' },
-    writers: { type: 'string', default: '256' },
-    parts: { type: 'string', default: 'changed,idle,puts,restore' },
+    nodes: { type: 'string', default: '3' },
+    parts: { type: 'string', default: 'again,backups,puts' },
   },
 });
 const KEYS = Number(options.keys);
-const WRITERS = Number(options.writers);
+const WRITERS = 256;
+/** How long puts are timed before a backup, and after it. During it, at most twice as long. */
+const WINDOW_MS = Math.min(15_000, KEYS / 20);
 const TEXT = Buffer.from(randomBytes(1 << 20).toString('hex'));
 
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1));
 const processes = new Processes(tmpdir());
-const folder = join(processes.folder, 'backups');
-let cluster = await QuorateCluster.start(processes, 'source', { size: 3 });
-const greatestRate = await putEvery(1);
-process.stdout.write(`${KEYS} keys loaded, ${Math.round(greatestRate)} puts/s\n`);
-await measure('full', 'backup');
-if (options.parts.includes('changed')) {
-  await putEvery(100);
-  await measure('1 % changed', 'backup');
+const backup = ['backup', join(processes.folder, 'backups')];
+await generateBackup(processes.folder);
+const cluster = await QuorateCluster.start(processes, 'nodes', { size: Number(options.nodes) });
+await measure('restore', 'restore', processes.folder);
+if (options.parts.includes('again')) await measure('restore again', 'restore', processes.folder);
+if (options.parts.includes('backups')) {
+  await measure('full, at once', ...backup);
+  await timed('until the nodes are idle', () => settle(cluster.pids));
+  await measure('full', ...backup, '--full');
+  await putAll(KEYS / 100, (turn) => 100 * turn);
+  await measure('1 % changed', ...backup);
+  await measure('nothing changed', ...backup);
 }
-if (options.parts.includes('idle')) await measure('nothing changed', 'backup');
-if (options.parts.includes('puts')) {
-  await putDuring('without a backup', sleep(5_000));
-  await putDuring('during the backup', measure('full, under load', 'backup', '--full'));
-}
-for (const size of options.parts.includes('restore') ? [3, 5] : []) {
-  await cluster.stop();
-  cluster = await QuorateCluster.start(processes, `target-${size}`, { size });
-  await measure(`restore into ${size} nodes`, 'restore');
-  if (size === 3) await measure('restore again', 'restore');
-}
+if (options.parts.includes('puts')) await putBesideBackup();
 await cluster.stop();
 
-function put(index: number): Promise<unknown> {
+function print(line: string): void {
+  process.stdout.write(`${line}\n`);
+}
+
+function keyAt(index: number): string {
+  return `key/${String(index).padStart(9, '0')}`;
+}
+
+function anyValue(): Buffer {
   const at = randomInt(TEXT.length - 256);
-  return cluster.kv.put(`key/${index}`, TEXT.subarray(at, at + 256), { timeoutMs: 60_000 });
+  return TEXT.subarray(at, at + 256);
+}
+
+function generateBackup(path: string): Promise<void> {
+  const origin = { cluster: 'generated', identity: '', prefix: '' };
+  const header: Header = { backup: FORMAT, kind: 'full', ...origin, at: new Date().toISOString() };
+  const version = formatVersion(ZERO_VERSION);
+  return diskFolder(path).write(fileNameOf(header), async (append) => {
+    const file = new FileWriter(header, append, 64 * 1024);
+    const state = new StateHash();
+    while (state.keys < KEYS) {
+      const lines = Array.from({ length: Math.min(1_000, KEYS - state.keys) }, (_, i) => ({
+        name: keyAt(state.keys + i),
+        value: anyValue().toString(),
+        version,
+        expiresAt: undefined,
+      }));
+      state.add(lines);
+      await file.add(lines);
+    }
+    await file.end(state);
+  });
+}
+
+function put(index: number): Promise<unknown> {
+  return cluster.kv.put(keyAt(index), anyValue(), { timeoutMs: 60_000 });
 }
 
 /** Returns the puts a second. */
-async function putEvery(step: number): Promise<number> {
+async function putAll(count: number, indexOf: (turn: number) => number): Promise<number> {
   const beganMs = performance.now();
   await Promise.all(
     Array.from({ length: WRITERS }, async (_, writer) => {
-      for (let index = writer * step; index < KEYS; index += WRITERS * step) await put(index);
+      for (let turn = writer; turn < count; turn += WRITERS) await put(indexOf(turn));
     }),
   );
-  return (1_000 * KEYS) / step / (performance.now() - beganMs);
+  return (1_000 * count) / (performance.now() - beganMs);
 }
 
-/** Puts at half of the greatest rate. Each is timed from when it was due. */
-async function putDuring(what: string, work: Promise<void>): Promise<void> {
+async function putBesideBackup(): Promise<void> {
+  const rate = Math.round((await putAll(KEYS / 10, () => randomInt(KEYS))) / 2);
+  print(`half of the greatest rate: ${rate} puts/s`);
+  await timed('puts before', () => putDuring(rate, sleep(WINDOW_MS)));
+  await timed('puts during a full backup', async () => {
+    const { child, ended } = kvctl(...backup, '--full');
+    const timer = setTimeout(() => child.kill('SIGINT'), 2 * WINDOW_MS);
+    return putDuring(rate, ended).finally(() => clearTimeout(timer));
+  });
+  await timed('puts after', () => putDuring(rate, sleep(WINDOW_MS)));
+}
+
+/** Each put is timed from when it was due. */
+async function putDuring(rate: number, work: Promise<unknown>): Promise<string> {
   const state = { isOver: false };
   void work.then(() => (state.isOver = true));
   const puts: Promise<number>[] = [];
   for (let nextMs = performance.now(); !state.isOver; await sleep(1)) {
-    for (const nowMs = performance.now(); nextMs <= nowMs; nextMs += 2_000 / greatestRate) {
+    for (const nowMs = performance.now(); nextMs <= nowMs; nextMs += 1_000 / rate) {
       const dueMs = nextMs;
       puts.push(put(randomInt(KEYS)).then(() => performance.now() - dueMs));
     }
   }
-  const took = percentiles(await Promise.all(puts));
-  process.stdout.write(`${Math.round(greatestRate / 2)} puts/s ${what}: ${took}\n`);
+  return percentiles(await Promise.all(puts));
 }
 
-async function measure(what: string, ...command: string[]): Promise<void> {
-  const before = await Promise.all(cluster.pids.map(megabytesOf));
-  const beganMs = performance.now();
-  const run = startKvctl([
-    ...command,
-    folder,
-    '--endpoints',
-    cluster.endpoints.join(),
-    '-o',
-    'json',
-  ]);
-  let [ownMb, moreMb, heldMs] = [0, 0, 0];
-  run.child.stderr.pipe(process.stderr);
-  run.child.stderr.once('data', () => (heldMs = Math.round(performance.now() - beganMs)));
-  while (run.child.exitCode === null && run.child.signalCode === null) {
-    const now = await Promise.all(cluster.pids.map(megabytesOf));
-    moreMb = Math.max(moreMb, ...now.map((mb, at) => mb - (before[at] as number)));
-    ownMb = Math.max(ownMb, await megabytesOf(run.child.pid));
-    await sleep(200);
-  }
-  const { durationMs = 0, bytes, written } = (await resultOf(run)) as Record<string, number>;
-  const did =
-    bytes === undefined ? `${written} written` : `held after ${heldMs} ms, ${bytes} bytes`;
-  const rate = Math.round((1_000 * KEYS) / durationMs);
-  process.stdout.write(
-    `${what}: ${durationMs} ms, ${rate} keys/s, ${did}; kvctl ${ownMb} MB, a node ${moreMb} MB more\n`,
-  );
+function kvctl(...command: string[]): ReturnType<typeof startKvctl> {
+  const run = startKvctl([...command, '--endpoints', cluster.endpoints.join(), '-o', 'json']);
+  run.child.stderr.on('data', (text: string) => process.stderr.write(text));
+  return run;
 }
 
-/** Anonymous memory, which leaves out the files that LevelDB has mapped. */
-async function megabytesOf(pid: number | undefined): Promise<number> {
-  const status = await readFile(`/proc/${pid}/status`, 'utf8').catch(() => '');
-  return Math.round(Number(/RssAnon:\s*(\d+)/.exec(status)?.[1] ?? 0) / 1_024);
+function measure(what: string, ...command: string[]): Promise<void> {
+  return timed(what, async () => {
+    const beganMs = performance.now();
+    const run = kvctl(...command);
+    const memory = new PeakMemory([run.child.pid as number]);
+    await once(run.child.stderr, 'data');
+    const held = `held after ${secondsSince(beganMs)} s`;
+    const { bytes, written } = (await resultOf(run)) as Record<string, number>;
+    memory.stop();
+    const did = bytes === undefined ? `${written} written` : `${held}, ${bytes} bytes`;
+    return `${did}, kvctl ${Math.round(memory.bytes / 1e6)} MB`;
+  });
+}
+
+/** Prints how long `work` takes, what it costs the nodes, and what it returns. */
+async function timed(what: string, work: () => Promise<string | void>): Promise<void> {
+  const { pids } = cluster;
+  const bytesBefore = await Promise.all(pids.map(anonBytesOf));
+  const peaks = pids.map((pid) => new PeakMemory([pid]));
+  const [beganMs, cpuBefore] = [performance.now(), await cpuOf(pids)];
+  const result = await work();
+  for (const peak of peaks) peak.stop();
+  const cpu = ((await cpuOf(pids)) - cpuBefore).toFixed(1);
+  const more = Math.max(...peaks.map(({ bytes }, at) => bytes - (bytesBefore[at] as number)));
+  const costs = `CPU of the nodes ${cpu} s, a node ${Math.round(more / 1e6)} MB more`;
+  print(`${what}: ${secondsSince(beganMs)} s, ${costs}; ${result ?? 'done'}`);
+}
+
+function secondsSince(beganMs: number): string {
+  return ((performance.now() - beganMs) / 1_000).toFixed(1);
 }

@@ -225,7 +225,7 @@ class Growth {
 }
 
 /** Until LevelDB has put in order what was stored: the nodes have next to nothing to do any more. */
-async function settle(pids: readonly number[]): Promise<void> {
+export async function settle(pids: readonly number[]): Promise<void> {
   const untilMs = performance.now() + MAX_SETTLE_MS;
   let coresBusy = Number.POSITIVE_INFINITY;
   while (coresBusy > IDLE_CORES && performance.now() < untilMs) {
