@@ -15,12 +15,14 @@ import {
   keyHexOption,
   outputOf,
   settingsOf,
+  type Settings,
 } from '../settings.js';
 import { backUp, backUpToPipe, type Saved, type Source } from './back-up.js';
 import { removeOldChains } from './chain.js';
 import { diskFolder } from './folder.js';
 import { checkLatest, printResult } from './inspect.js';
 import { giveUpOption, withLongRun, type LongRun } from './long-run.js';
+import { Pace } from './pace.js';
 
 interface BackupOptions {
   readonly prefix?: string;
@@ -37,8 +39,6 @@ interface BackupOptions {
 const DEFAULT_FULL_EVERY = 30;
 const MAX_FULL_EVERY = 200;
 const PAGE_SIZE = 1_000;
-/** Timers cannot rest for less, and a long wait for a node is no work. */
-const REST_MS = { least: 4, most: 1_000 };
 
 export function backupCommand(): Command {
   return new Command('backup')
@@ -57,7 +57,7 @@ export function backupCommand(): Command {
       'keep so many intact full backups with their increments, remove older ones',
       countArgument(1, 100_000),
     )
-    .option('--fast', 'work all the time, instead of half of it')
+    .option('--fast', 'do not rest half of the time while the cluster has other requests')
     .addOption(giveUpOption())
     .addOption(
       new Option(
@@ -91,14 +91,18 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
   const settings = settingsOf(command);
   return withLongRun(settings, async (run) => {
     const progress = startProgress({ verb: 'backed up', items: 'keys', total: undefined });
+    const ended = new AbortController();
     let saved: Saved;
     try {
-      const source = sourceOf(run, options, settings.timeoutMs, progress);
+      const nodes = options.fast ? [] : await openMembers(run, settings, ended.signal);
+      const pace = new Pace(nodes, run.session, ended.signal);
+      const source = sourceOf(run, options, settings.timeoutMs, progress, pace);
       if (path === '-') return await toPipe(source);
       await mkdir(path, { recursive: true, mode: 0o700 });
       const fullEvery = options.full ? 1 : (options.fullEvery ?? DEFAULT_FULL_EVERY);
       saved = await backUp({ ...source, folder, fullEvery });
     } finally {
+      ended.abort();
       progress.stop();
     }
     const removed =
@@ -108,15 +112,25 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
   });
 }
 
+/** A client for each member, which is closed when `ended` fires. */
+async function openMembers({ kv }: LongRun, settings: Settings, ended: AbortSignal) {
+  const { openUnaryClient } = await import('../../src/wire/client/unary-client.js');
+  const nodes = kv.cluster().members.map(({ address }) => openUnaryClient(address, settings));
+  ended.addEventListener('abort', () => {
+    for (const node of nodes) node.close();
+  });
+  return nodes;
+}
+
 function sourceOf(
   { kv, session, signal }: LongRun,
   options: BackupOptions,
   timeoutMs: number,
   progress: Progress,
+  pace: Pace,
 ): Source {
   const { name: cluster, identity } = kv.cluster();
   const prefix = bytesToJson(keyArgument(options.prefix ?? '', options.keyHex === true));
-  let restedAtMs = 0;
   return {
     origin: { cluster, identity, prefix },
     note: (line) => progress.note(line),
@@ -127,21 +141,18 @@ function sourceOf(
         giveUpMs: options.giveUp,
         pageSize: PAGE_SIZE,
         signal,
+        mayReadAhead: () => pace.isClusterIdle,
         onTrouble: ({ message }) => progress.note(`${message}; trying again`),
       });
       const { holders, momentMs } = snapshot;
       const who = holders.join(', ').replace(/, (?=[^,]*$)/, ' and ');
       progress.note(`${who} ${holders.length === 1 ? 'holds' : 'hold'} ${isoTime(momentMs)}`);
-      restedAtMs = session.nowMs();
       return snapshot;
     },
     async onKeys(keys) {
       signal.throwIfAborted();
       progress.update(keys, keys);
-      const workedMs = session.nowMs() - restedAtMs;
-      if (options.fast || workedMs < REST_MS.least) return;
-      await session.pause(Math.min(workedMs, REST_MS.most), signal);
-      restedAtMs = session.nowMs();
+      await pace.rest();
     },
   };
 }

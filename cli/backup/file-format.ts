@@ -93,24 +93,28 @@ export class FileWriter {
     this.#piece = `${JSON.stringify(header)}\n`;
   }
 
+  /** Writes the pieces that these lines complete, all at once. */
   async add(lines: readonly Line[]): Promise<void> {
     this.lines += lines.length;
+    const sealed: Buffer[] = [];
     for (const line of lines) {
       this.#piece += lineText(line);
-      if (this.#piece.length >= this.pieceCharacters) await this.#flush({});
+      if (this.#piece.length >= this.pieceCharacters) sealed.push(...this.#seal({}));
     }
+    if (sealed.length > 0) await this.write(Buffer.concat(sealed));
   }
 
-  end(state: StateHash): Promise<void> {
-    return this.#flush({ end: true, lines: this.lines, keys: state.keys, state: state.end() });
+  async end(state: StateHash): Promise<void> {
+    const summary: Summary = { lines: this.lines, keys: state.keys, state: state.end() };
+    await this.write(Buffer.concat(this.#seal({ end: true, ...summary })));
   }
 
-  async #flush(fields: object): Promise<void> {
+  #seal(fields: object): [piece: Buffer, seal: Buffer] {
     const piece = Buffer.from(this.#piece);
     this.#piece = '';
     const sha256 = this.#hash.update(piece).copy().digest('hex');
     const seal = Buffer.from(`${JSON.stringify({ sha256, ...fields })}\n`);
     this.#hash.update(seal);
-    await this.write(Buffer.concat([piece, seal]));
+    return [piece, seal];
   }
 }

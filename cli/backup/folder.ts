@@ -21,9 +21,10 @@ export interface Folder {
 
 export type Append = (piece: Uint8Array) => Promise<unknown> | undefined;
 
-/** The default level takes twice the time, for a few percent. */
-const GZIP = { level: 3 };
-const CHUNK_BYTES = 64 * 1024;
+/** Each chunk is a trip to a thread of zlib, which then waits for the event loop. */
+const CHUNK_BYTES = 256 * 1024;
+/** Even at this level, compressing is the largest cost of a full backup. */
+const GZIP = { level: 1, chunkSize: CHUNK_BYTES };
 
 export function diskFolder(path: string): Folder {
   const sync = async (): Promise<void> => {
@@ -42,14 +43,20 @@ export function diskFolder(path: string): Folder {
     read: (name) => unzipped(name, createReadStream(join(path, name))),
     async write(name, fill) {
       const handle = await open(join(path, name), 'wx', PRIVATE);
+      let writing = Promise.resolve();
       try {
-        // Each piece is a gzip member of its own, so nothing waits in a compressor at a crash.
-        const result = await fill(async (piece) =>
-          handle.appendFile(await promisify(gzip)(piece, GZIP)),
-        );
+        // One piece is written while the next is made. So a failure shows one piece later.
+        const result = await fill(async (piece) => {
+          await writing;
+          // Each piece is a gzip member of its own, so nothing waits in a compressor at a crash.
+          writing = promisify(gzip)(piece, GZIP).then((bytes) => handle.appendFile(bytes));
+          writing.catch(() => {});
+        });
+        await writing;
         await handle.sync();
         return result;
       } finally {
+        await Promise.allSettled([writing]);
         await handle.close();
       }
     },

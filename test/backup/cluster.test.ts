@@ -156,7 +156,7 @@ test('after a restart of all nodes a backup resumes, and all of it is of the new
     let restarts = 0;
     await backups.take(kv, {
       async onKeys(keys) {
-        if (keys < 60 || restarts++ > 0) return;
+        if (keys < 50 || restarts++ > 0) return;
         await Promise.all([kv.put('k100', 'new'), kv.delete('k101')]);
         for (const node of stage.world.nodes) node.crash(false);
         for (const node of stage.world.nodes) node.start();

@@ -17,7 +17,7 @@ let contents: Record<string, string>;
 beforeAll(() =>
   onQuietCluster({}, async (stage, kv) => {
     const value = `größe 🔑\r\n\n${ABANDONED}`.repeat(200);
-    await kv.putMany(Array.from({ length: 20 }, (_, i) => [`k${i}`, value] as const));
+    await kv.putMany(Array.from({ length: 27 }, (_, i) => [`k${i}`, value] as const));
     let restarts = 0;
     const onKeys = async (keys: number): Promise<void> => {
       if (keys < 10 || keys > 14 || restarts++ > 1) return;

@@ -4,11 +4,18 @@ import { mkdirSync, readdirSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { connect } from '../../src/index.js';
+import { openUnaryClient } from '../../src/wire/client/unary-client.js';
+import { NO_FAULT_SETTINGS } from '../../src/wire/messages/reports.js';
 import { resultOf, startKvctl } from '../backup/kvctl.js';
 import { eventually, ProcessCluster } from '../integration/processes.js';
 
 const KEYS = 20_000;
 const PATIENCE_MS = 60_000;
+
+async function delay(endpoint: string, delayMs: number): Promise<void> {
+  const node = openUnaryClient(endpoint, { timeoutMs: PATIENCE_MS });
+  await node.setFaults({ ...NO_FAULT_SETTINGS, delayMs }).finally(() => node.close());
+}
 
 test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and killed nodes', async () => {
   await using cluster = await ProcessCluster.start(3);
@@ -37,6 +44,8 @@ test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and ki
   // A limit on the size of files fails a write halfway, as a full disk does.
   const full = await startKvctl(backup, 'ulimit -f 400; exec "$@"').ended;
   expect(`${full.code} ${full.err}`).toMatch(/^1 .*EFBIG/s);
+  // Otherwise a backup could end before it is interrupted.
+  await Promise.all(cluster.endpoints.map((endpoint) => delay(endpoint, 100)));
   for (const [signal, code] of [
     ['SIGINT', 130],
     ['SIGKILL', null],
@@ -50,6 +59,7 @@ test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and ki
   const last = await writing();
   await Promise.all(cluster.nodes.slice(1).map((node) => node.stop('SIGKILL')));
   cluster.node('n2').launch();
+  await delay(cluster.node('n1').endpoint, 0);
   expect(await resultOf(last)).toMatchObject({ keys: KEYS });
   expect((await last.ended).err).toMatch(/with a new snapshot.*resuming from/s);
   expect(readdirSync(folder)).toHaveLength(2);

@@ -4,7 +4,7 @@ import { hash32 } from '../../core/records/hash.js';
 import { decodeRecord, isIntact } from '../../core/records/record.js';
 import { isAfter, momentMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/moment.js';
 import type { NodePage, NodeScan, NodeSnapshot } from '../../io/link.js';
-import type { CancelTimer } from '../../io/timers.js';
+import { nextTurn, type CancelTimer } from '../../io/timers.js';
 import type { Entry } from '../options.js';
 import { FAILURES_OF_THE_NODE } from '../requests/attempts.js';
 import { entryOf, keyEntryOf } from '../requests/entry.js';
@@ -17,6 +17,8 @@ export interface SnapshotOptions {
   readonly giveUpMs: number;
   readonly pageSize: number;
   readonly signal?: AbortSignal | undefined;
+  /** Whether the next page is fetched while the caller works on this one. Default: always. */
+  readonly mayReadAhead?: () => boolean;
   /** A call has failed for the first time, and is tried again. */
   readonly onTrouble?: (error: KvError) => void;
 }
@@ -29,7 +31,8 @@ export interface Snapshot {
   readonly holders: readonly string[];
   /**
    * The pages of a range, in order. Keys that last changed up to `valuesAfterMs()` come without
-   * their values. Rejects with STALE if too few replicas still hold the snapshot.
+   * their values; it may be asked one page early. Rejects with STALE if too few replicas still
+   * hold the snapshot.
    */
   scan(
     gte: Uint8Array,
@@ -74,23 +77,30 @@ export async function holdSnapshot(session: Session, options: SnapshotOptions): 
     momentMs,
     holders,
     async *scan(gte, lt, valuesAfter) {
-      let token: Uint8Array = NO_BYTES;
-      do {
+      const read = async (token: Uint8Array) => {
         const valuesAfterMs = valuesAfter();
-        const page = await calls.send({ step: 'page', momentMs, valuesAfterMs }, options, {
-          gte,
-          lt,
-          token,
-        });
+        const range = { gte, lt, token };
+        const page = await calls.send({ step: 'page', momentMs, valuesAfterMs }, options, range);
+        if (page.momentMs === momentMs) return { ...page, valuesAfterMs };
         // A node that went back to an earlier release meanwhile sends what it has now.
-        if (page.momentMs !== momentMs) {
-          throw new KvError('STALE', 'a node sent a page that is not of the snapshot');
+        throw new KvError('STALE', 'a node sent a page that is not of the snapshot');
+      };
+      for (let next = read(NO_BYTES); ;) {
+        const { entries, token, valuesAfterMs } = await next;
+        const readsAhead = token.length > 0 && options.mayReadAhead?.() !== false;
+        if (readsAhead) {
+          next = read(token);
+          // It may fail before it is awaited, or after the caller has left.
+          next.catch(() => {});
+          // The request leaves at the end of this turn, which the caller's work would put off.
+          await nextTurn(session.timers);
         }
-        yield page.entries.map(({ key, record }) =>
+        yield entries.map(({ key, record }) =>
           isAfter(record, valuesAfterMs) ? checkedEntry(key, record) : keyEntryOf(key, record),
         );
-        ({ token } = page);
-      } while (token.length > 0);
+        if (token.length === 0) return;
+        if (!readsAhead) next = read(token);
+      }
     },
     async letGo() {
       stopKeeping();

@@ -1,0 +1,62 @@
+import type { Session } from '../../src/client/session.js';
+import type { LoadStatus } from '../../src/io/observations.js';
+
+const ASK_EVERY_MS = 1_000;
+/** Requests of one node between two answers. Probes and renewals of leases stay below this. */
+const FEW_REQUESTS = 20;
+/** Timers cannot rest for less, and a long wait for a node is no work. */
+const REST_MS = { least: 4, most: 1_000 };
+
+export interface AskedNode {
+  status(): Promise<{ readonly load?: Pick<LoadStatus, 'requests'> | undefined }>;
+}
+
+/** Makes a backup rest half of the time, unless every node says that it has few other requests. */
+export class Pace {
+  readonly #busy: Set<AskedNode>;
+  #workingSinceMs: number | undefined;
+
+  /** Asks the nodes until `signal` fires. Without nodes, it never rests. */
+  constructor(
+    nodes: readonly AskedNode[],
+    private readonly time: Pick<Session, 'nowMs' | 'pause'>,
+    private readonly signal: AbortSignal,
+  ) {
+    this.#busy = new Set(nodes);
+    for (const node of nodes) void this.#follow(node);
+  }
+
+  get isClusterIdle(): boolean {
+    return this.#busy.size === 0;
+  }
+
+  /** Called after each piece of work. */
+  async rest(): Promise<void> {
+    const nowMs = this.time.nowMs();
+    const workedMs = nowMs - (this.#workingSinceMs ??= nowMs);
+    if (workedMs < REST_MS.least) return;
+    if (!this.isClusterIdle) await this.time.pause(Math.min(workedMs, REST_MS.most), this.signal);
+    this.#workingSinceMs = this.time.nowMs();
+  }
+
+  async #follow(node: AskedNode): Promise<void> {
+    for (let before: number | undefined; !this.signal.aborted;) {
+      const now = await requestsOf(node);
+      // The count falls when a node restarts.
+      const isIdle =
+        now !== undefined && before !== undefined && Math.abs(now - before) < FEW_REQUESTS;
+      if (isIdle) this.#busy.delete(node);
+      else this.#busy.add(node);
+      before = now;
+      await this.time.pause(ASK_EVERY_MS, this.signal);
+    }
+  }
+}
+
+/** Undefined if the node is down, or of a release that does not count them. */
+async function requestsOf(node: AskedNode): Promise<number | undefined> {
+  const status = await node.status().catch(() => undefined);
+  return status?.load?.requests
+    .filter(({ operation }) => operation !== 'backup')
+    .reduce((sum, { count }) => sum + count, 0);
+}
