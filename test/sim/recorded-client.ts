@@ -234,7 +234,7 @@ export abstract class RecordedClient {
     }
     const lacksReplicas =
       this.around.members?.hasChanged === true &&
-      /^(consistency|zone): .*replica/.test(error.message);
+      /^(key ".*": )?(consistency|zone): .*replica/.test(error.message);
     if (error.code === 'INTERNAL' || (error.code === 'INVALID_ARGUMENT' && !lacksReplicas)) {
       this.around.problem(`${this.name} was refused ${draft.started.op}: ${error.message}`);
     }
