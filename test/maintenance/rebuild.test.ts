@@ -1,5 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { hash32 } from '../../src/core/records/hash.js';
+import { emptyPartitionSet, type PartitionSet } from '../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../src/core/cluster/placement.js';
 import { LEASE_MS } from '../../src/core/paxos/ballot-lease.js';
 import { encodeVersion } from '../../src/core/records/version.js';
@@ -31,12 +32,16 @@ const KEY = 'k';
 const PARTITION = partitionOf(hash32(bytes(KEY)));
 
 /** A rebuild of the first replica. */
-function rebuildOf(three: ThreeReplicas, pace?: Pace): Rebuild {
+function rebuildOf(
+  three: ThreeReplicas,
+  pace?: Pace,
+  begun: PartitionSet = ALL_PARTITIONS,
+): Rebuild {
   const self = three.of(0);
   const { horizons, sweeper, promiseAnswers: promises } = self;
   const { clock, timers } = three.time;
   const ports = { self, horizons, promises, sweeper, clock, timers, placementVersion: () => 1 };
-  const part = { partitions: ALL_PARTITIONS, begun: ALL_PARTITIONS, pace };
+  const part = { partitions: ALL_PARTITIONS, begun, pace };
   return new Rebuild(pace ? { ...ports, part } : ports, new AbortController().signal);
 }
 
@@ -75,6 +80,26 @@ describe('a rebuild', () => {
     }
     const [idleMs = 0, busyMs] = tookMs;
     expect(busyMs).toBeGreaterThan(2 * idleMs);
+  });
+
+  test('stops resting if it copies writes more slowly than they came during its pages', async () => {
+    const three = await ThreeReplicas.open();
+    await three.hold(
+      1,
+      Array.from({ length: 50 }, (_, at) => put(`key ${at}`, 0)),
+    );
+    const { clock, timers } = three.time;
+    const far = three.far(1);
+    const written = wrapPeer(far, {
+      // The page was read before all these writes.
+      scan: () => sleep(timers, 20).then(() => ({ kind: 'page', entries: [], corrupt: [] })),
+      ask: (...call) => sleep(timers, 20).then(() => far.ask(...call)),
+    });
+    const beganMs = clock.monotonicMs();
+    const copy = rebuildOf(three, new Pace(clock, timers, () => true, 6), emptyPartitionSet());
+    expect(await three.finish(copy.from(written, ALL_PARTITIONS))).toBeUndefined();
+    expect(three.of(0).trees.totals().records).toBe(50);
+    expect(clock.monotonicMs() - beganMs).toBeLessThan(1_000);
   });
 
   test('adopts the horizon of its source, in case the source drops a tombstone in the meantime', async () => {

@@ -44,6 +44,8 @@ import { CoveredIntents } from './covered-intents.js';
  */
 const PAGE_ENTRIES = 4_096;
 const PAGE_BYTES = 1024 * 1024;
+/** Requests wait while a page is read and sent. Beside them, pages have this share of the size. */
+const BUSY_PAGE_SHARE = 1 / 4;
 /**
  * Pages applied at the same time. Together their records fill the group commits, and still fit the
  * queue.
@@ -114,12 +116,15 @@ export class Rebuild {
     const untold = await this.#hearPromises(source, partitions);
     if (untold !== undefined) return `${source.nodeId}: ${untold.message}`;
     const untouched = without(partitions, begun);
+    let pacedMs = COMPARE_TIMEOUT_MS;
     if (countPartitions(untouched) > 0) {
+      const beganMs = this.#ports.clock.monotonicMs();
       const failure = await this.#copyPages(source, untouched);
       if (failure !== undefined) return `${source.nodeId}: ${failure.message}`;
       for (const partition of partitionsIn(untouched)) addPartition(begun, partition);
+      pacedMs = this.#ports.clock.monotonicMs() - beganMs;
     }
-    const problem = await this.#compare(source, partitions);
+    const problem = await this.#compare(source, partitions, pacedMs);
     if (problem !== undefined) return problem;
     // Horizons must be read after records. Any tombstone that was missing by then lies at or below
     // these horizons.
@@ -233,16 +238,24 @@ export class Rebuild {
     }
   }
 
-  async #compare(source: Peer, partitions: PartitionSet): Promise<string | undefined> {
-    const { clock, timers } = this.#ports;
-    for (;;) {
+  /**
+   * The comparison copies what was written during the pages. If it takes longer than they did, it
+   * is slower than the writes, and would never catch up. So it rests only for `pacedMs`.
+   */
+  async #compare(
+    source: Peer,
+    partitions: PartitionSet,
+    pacedMs: number,
+  ): Promise<string | undefined> {
+    const { clock, timers, part } = this.#ports;
+    for (let pace = part?.pace; ;) {
       const result = await exchange(this.#ports, source, partitions, {
-        deadlineMs: clock.monotonicMs() + COMPARE_TIMEOUT_MS,
+        deadlineMs: clock.monotonicMs() + (pace ? pacedMs : COMPARE_TIMEOUT_MS),
         copies: 'pull',
         settleMs: 0,
         // Half a digest may be equal by chance, and nothing may be missed here.
         exact: true,
-        busy: () => this.#ports.part?.pace?.busy === true,
+        busy: () => pace?.busy === true,
         onDifference: (partition, differing) => this.#note(source, partition, differing),
         signal: this.#signal,
       });
@@ -252,10 +265,10 @@ export class Rebuild {
         if (unread > 0) return `${unread} records here or there cannot be read`;
         return this.#copyDoubted(source, result.differences);
       }
-      if (result.end !== 'busy' && result.end !== 'not-ready') {
-        return `${source.nodeId}: ${result.reason}`;
-      }
-      await sleep(timers, BUSY_PAUSE_MS);
+      if (result.end === 'late' && part?.pace !== undefined) pace = undefined;
+      else if (result.end === 'busy' || result.end === 'not-ready')
+        await sleep(timers, BUSY_PAUSE_MS);
+      else return `${source.nodeId}: ${result.reason}`;
     }
   }
 
@@ -343,14 +356,15 @@ export class Rebuild {
     partitions: PartitionSet,
     limit: number,
   ): Promise<ReplicaPage | ReplicaFailure> {
-    const { clock, placementVersion } = this.#ports;
+    const { clock, placementVersion, part } = this.#ports;
+    const share = part?.pace?.busy === true ? BUSY_PAGE_SHARE : 1;
     return from.scan(
       {
         gte,
         lt: NO_BYTES,
         reverse: false,
-        limit,
-        maxBytes: PAGE_BYTES,
+        limit: Math.ceil(limit * share),
+        maxBytes: PAGE_BYTES * share,
         partitions,
         whole: partitions,
         asDigest: false,

@@ -8,12 +8,14 @@ import type { Peer } from '../../io/peer.js';
 import { Rebuild } from '../bootstrap/rebuild.js';
 import { untilAborted } from '../loop.js';
 import { Pace } from '../pace.js';
-import type { ListExchange } from './list-exchange.js';
+import type { ListExchange, Reports } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
 import { Patience } from './patience.js';
 
 /** While either side serves requests, copying ahead rests so many times as long as it works. */
 const REST_SHARE = 6;
+/** How often a source is asked whether it serves requests. */
+const BUSY_CHECK_MS = 1_000;
 
 /** Brings partitions to this node, and deletes those that it has given up. */
 export class Arrival {
@@ -91,7 +93,7 @@ export class Arrival {
    * catch up with the writes, so they do not rest.
    */
   async copyAhead(layout: Layout, signal: AbortSignal, isFirstPass: boolean): Promise<string> {
-    const { replica, peerOf, clock, timers, busy } = this.ports;
+    const { replica, peerOf, clock, timers } = this.ports;
     const { list, nodeId } = replica;
     const fresh = list.partitions(
       (place, at) => place === 'none' && idsOf(layout.plannedOf(at)).includes(nodeId),
@@ -111,7 +113,7 @@ export class Arrival {
       bySource.set(source, [...(bySource.get(source) ?? []), partition]);
     }
     for (const [id, partitions] of bySource) {
-      const isBusy = (): boolean => busy() || reports.get(id)?.isBusy === true;
+      const isBusy = this.#watchLoad(layout, id, reports);
       // For an empty partition the source reads all its records, in any pass.
       const rests = isFirstPass || partitions.some((at) => replica.trees.counts(at).records === 0);
       const pace = rests ? new Pace(clock, timers, isBusy, REST_SHARE) : undefined;
@@ -135,6 +137,20 @@ export class Arrival {
       if (replica.trees.counts(partition).records === 0) continue;
       await replica.sweeper.sweep(partition, { drop: () => true, rests: busy(), signal });
     }
+  }
+
+  /** Tells whether this node or the source serves requests. That changes during a long copy. */
+  #watchLoad(layout: Layout, source: string, first: Reports): () => boolean {
+    const { clock, busy } = this.ports;
+    let reports = first;
+    let askedMs = clock.monotonicMs();
+    return () => {
+      if (clock.monotonicMs() - askedMs >= BUSY_CHECK_MS) {
+        askedMs = clock.monotonicMs();
+        void this.exchange.survey(layout, [source]).then((later) => (reports = later));
+      }
+      return busy() || reports.get(source)?.isBusy !== false;
+    };
   }
 
   /** Nobody relies on the records of partitions that are not served, so they need no repair. */

@@ -22,6 +22,12 @@ const CALM_MS = 1_000;
 const IDLE_MS = 3_600_000;
 /** Requests may wait at the switch for about as long as the last pass of copying ahead took. */
 const SHORT_PASS_MS = 500;
+/**
+ * At the switch, requests may wait until the writes since the last pass are copied. So a node that
+ * has caught up goes on with short pauses, for as long as a switch usually takes to come.
+ */
+const CLOSE_PAUSE_MS = 50;
+const CLOSE_FOR_MS = 3_000;
 const WORKING = 'it is copying records';
 
 /**
@@ -41,6 +47,7 @@ export class Growth implements Part {
   #step = new AbortController();
   #obstacle = WORKING;
   #lastPassMs = Infinity;
+  #readySinceMs = 0;
   #undecided: { readonly votes: ListVotes; readonly sinceMs: number } | undefined;
   #isStopped = false;
   #running: Promise<unknown> = Promise.resolve();
@@ -207,14 +214,17 @@ export class Growth implements Part {
   }
 
   async #work(layout: Layout, signal: AbortSignal): Promise<number> {
-    const { replica } = this.ports;
+    const { replica, clock } = this.ports;
     if (!replica.connected || layout.list.version === 0) return IDLE_MS;
     if (!replica.trees.ready) return this.#pauseMs;
     const obstacle =
       (await this.arrival.fill(layout, signal)) || (await this.#prepareNext(layout, signal));
     signal.throwIfAborted();
+    if (this.#obstacle !== '') this.#readySinceMs = clock.monotonicMs();
     this.#obstacle = obstacle;
-    return obstacle === '' ? CALM_MS : this.#pauseMs;
+    if (obstacle !== '') return this.#pauseMs;
+    const isSwitchNear = clock.monotonicMs() - this.#readySinceMs < CLOSE_FOR_MS;
+    return isSwitchNear && replica.list.places.includes('ahead') ? CLOSE_PAUSE_MS : CALM_MS;
   }
 
   async #prepareNext(layout: Layout, signal: AbortSignal): Promise<string> {
