@@ -90,6 +90,8 @@ console.log(`${calls.length} calls on one key: ${verdict ?? 'linearizable'}`);
 console.log(
   `slowest in ms: ${[...slowest].map(([name, ms]) => `${name} ${Math.round(ms)}`).join(', ')}`,
 );
+for (const request of missed)
+  if (!unexplained.includes(request)) console.log(`node down: ${request.text}`);
 for (const problem of problems.slice(0, 10)) console.log(problem);
 process.exitCode = problems.length > 0 || verdict !== undefined ? 1 : 0;
 

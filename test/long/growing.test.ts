@@ -106,3 +106,23 @@ test('an emptied first member that shared no keys asks the others for the member
   await untilSaid(n1, 'get key --consistency ALL', '0: value');
   expect(/member list 4|the replica serves/.exec(n1.log)?.[0]).toBe('member list 4');
 });
+
+test('the others refuse a lone first member that was emptied, and rebuild it once it has seeds', async () => {
+  await using cluster = await ProcessCluster.start(1);
+  const n1 = cluster.node('n1');
+  const [n2] = await Promise.all([startNew('n2', cluster), startNew('n3', cluster)]);
+  await kvctl(n1, 'put key value');
+  await untilSaid(n1, 'cluster replication 3', 'replication factor 3');
+  await untilSaid(n1, 'cluster add n2 n3', 'Add --seeds');
+  const empty = async (): Promise<void> => {
+    await n1.stop('SIGKILL');
+    rmSync(join(cluster.folder, 'n1'), { recursive: true });
+  };
+  await empty();
+  n1.launch();
+  await untilSaid(n1, 'put key astray', '0: ');
+  expect(await kvctl(n2, 'get key')).toMatch(/^0: .*value$/s);
+  await empty();
+  n1.launch(`exec "$@" --seeds ${n2.endpoint}`);
+  await untilSaid(n1, 'get key --consistency ALL', '0: value');
+});
