@@ -16,19 +16,24 @@ import { connect, type Kv } from '../../src/index.js';
 import { measureTraffic } from '../growth/traffic.js';
 import { bytesSentAmong } from './repair/kernel-counts.js';
 
-// What clients notice while a cluster of real processes grows, and how fast records are copied.
-// With `--traffic 100`: what so many simulated nodes send.
+// What clients notice while a cluster of real processes grows. With `--idle`: how fast records are
+// copied without clients. With `--traffic 100`: what so many simulated nodes send.
 const { values } = parseArgs({
-  options: { megabytes: { type: 'string', default: '50' }, traffic: { type: 'string' } },
+  options: {
+    megabytes: { type: 'string', default: '30' },
+    idle: { type: 'boolean', default: false },
+    traffic: { type: 'string' },
+  },
 });
 const RECORDS = Number(values.megabytes) * 1_000;
 const CLIENTS = 16;
+const WARM_UP_MS = 6_000;
 const CALM_MS = 4_000;
 const keyOf = (index: number): string => `key/${String(index).padStart(8, '0')}`;
 const newValue = (): string => randomBytes(750).toString('base64');
 const RECORD_BYTES = keyOf(0).length + HEADER_BYTES + newValue().length;
 
-/** The requests that began in one phase. */
+/** The requests that ended in one phase. */
 interface Phase {
   readonly name: string;
   readonly beganMs: number;
@@ -37,19 +42,25 @@ interface Phase {
 }
 
 await (values.traffic === undefined
-  ? withScratchCluster(1, grow)
+  ? withScratchCluster(1, values.idle ? addToIdle : grow)
   : measureTraffic(Number(values.traffic)));
 
-async function grow(at: Workplace): Promise<void> {
+async function connectAndFill(at: Workplace): Promise<Kv<string>> {
   const kv = await connect({
     endpoints: placesOf(existingState(at)).map(({ endpoint }) => endpoint),
   });
   for (let from = 0; from < RECORDS; from += 500)
     await Promise.all(Array.from({ length: 500 }, (_, i) => kv.put(keyOf(from + i), newValue())));
+  await changeClientOf(at).carryOut({ kind: 'replication', replication: 3, absent: [] });
+  return kv;
+}
+
+async function grow(at: Workplace): Promise<void> {
+  const kv = await connectAndFill(at);
   const client = changeClientOf(at);
   const add = (name: string, nodes: Member[]) =>
     underLoad(kv, async (enter) => {
-      await sleep(CALM_MS);
+      await sleep(WARM_UP_MS);
       enter(`${name}, before`);
       await sleep(CALM_MS);
       await client.carryOut(
@@ -60,9 +71,7 @@ async function grow(at: Workplace): Promise<void> {
         },
       );
     });
-  const first = await startSpares(at, 2);
-  await client.carryOut({ kind: 'replication', replication: 3, absent: [] });
-  await add('1 node to 3', first);
+  await add('1 node to 3', await startSpares(at, 2));
   await add('3 nodes to 4', await startSpares(at, 1));
   await underLoad(kv, async (enter) => {
     enter('a restart');
@@ -70,7 +79,6 @@ async function grow(at: Workplace): Promise<void> {
     await start(at, ['n2']);
   });
   await kv.close();
-  await addToIdle(at);
 }
 
 /** What comes before the first `enter` only warms the nodes up. */
@@ -83,15 +91,20 @@ async function underLoad(
   const load = Array.from({ length: CLIENTS }, async (_, index) => {
     const consistency = index === 0 ? 'ALL' : 'QUORUM';
     while (!done.signal.aborted) {
-      const phase = phases.at(-1);
       const key = keyOf(Math.floor(Math.random() * RECORDS));
       const askedMs = performance.now();
       const request =
         Math.random() < 0.1
           ? kv.put(key, newValue(), { consistency })
           : kv.get(key, { consistency });
-      await request.catch(() => phase && phase.errors++);
-      phase?.waits[consistency].push(performance.now() - askedMs);
+      const errors = await request.then(
+        () => 0,
+        () => 1,
+      );
+      const phase = phases.at(-1);
+      if (phase === undefined) continue;
+      phase.errors += errors;
+      phase.waits[consistency].push(performance.now() - askedMs);
     }
   });
   await work((name) => {
@@ -110,6 +123,7 @@ async function underLoad(
 }
 
 async function addToIdle(at: Workplace): Promise<void> {
+  await (await connectAndFill(at)).close();
   const [node] = (await startSpares(at, 1)) as [Member];
   const state = existingState(at);
   const pids = placesOf(state).flatMap(({ id }) => recordOf(state, id).process?.pid ?? []);
@@ -126,12 +140,12 @@ async function addToIdle(at: Workplace): Promise<void> {
     (client) => client.status(),
   );
   const gained = (contents?.keys ?? 0) * RECORD_BYTES;
-  const sample = randomBytes(64e6);
+  const sample = randomBytes(256e6);
   const diskMs = await timed(() =>
     writeFile(join(at.stateFolder, 'sample'), sample, { flush: true }),
   );
   console.log(
-    `4 nodes to 5, idle: ${(gained / 1e6).toFixed(1)} MB at ${(gained / ms / 1e3).toFixed(1)} MB/s; ` +
+    `1 node to 2, idle: ${(gained / 1e6).toFixed(1)} MB at ${(gained / ms / 1e3).toFixed(1)} MB/s; ` +
       `the disk writes ${Math.round(sample.length / diskMs / 1e3)} MB/s`,
   );
   console.log(
