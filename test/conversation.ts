@@ -5,8 +5,8 @@ interface Message {
 }
 
 /**
- * Tells messages line by line: `n1 -> n2, n3: prepare ballot 1`. What one node says to several in a row is one line, and so is
- * what several say to one.
+ * Prints messages line by line: `n1 -> n2, n3: prepare ballot 1`. Equal messages in a row share a
+ * line if they have the same sender or receiver.
  */
 export class Conversation {
   #last: Message | undefined;
@@ -25,7 +25,7 @@ export class Conversation {
   }
 }
 
-/** Both as one; undefined: they have neither their sender nor their receiver in common. */
+/** Joins two messages. Undefined if they share neither sender nor receiver. */
 function join({ from, to, text }: Message, sender: string, receiver: string): Message | undefined {
   if (from.length === 1 && from[0] === sender) {
     return { from, to: [...new Set([...to, receiver])], text };

@@ -8,8 +8,8 @@ export interface Stage {
 }
 
 /**
- * Runs a narrative: steps stand above a line of dashes, and what follows from them below it. An empty line ends such a block. A
- * line that starts with # is for the reader.
+ * Runs a narrative: steps stand above a line of dashes, and what follows from them below it. An
+ * empty line ends such a block. A line that starts with # is for the reader.
  */
 async function retell(text: string, stage: Stage): Promise<string> {
   const told: string[] = [];
@@ -24,8 +24,8 @@ async function retell(text: string, stage: Stage): Promise<string> {
 }
 
 /**
- * A test for each narrative in a folder of `test`. Compiled tests run from dist; the narratives stay where they are read and
- * edited. UPDATE_GOLDEN=1 rewrites them: only for whoever understands every line that changes.
+ * Defines a test for each narrative in a folder of `test`. Narratives are read from the source
+ * tree, not from dist. UPDATE_GOLDEN=1 rewrites them; review every line that changes.
  */
 export function testNarratives(folder: string, stageOf: (name: string) => Stage): void {
   const url = new URL(`../../test/${folder}/`, import.meta.url);

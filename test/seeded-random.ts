@@ -1,6 +1,6 @@
 import type { Random } from '../src/io/random.js';
 
-/** The same chance on every run: mulberry32, 32 bits of state. */
+/** The same random numbers on every run: mulberry32, with 32 bits of state. */
 export function seededRandom(seed: number): Random {
   let state = seed >>> 0;
   const next = (): number => {

@@ -7,14 +7,14 @@ export interface VirtualClock extends Clock {
   skewMs: number;
 }
 
-/** Time that passes only when the test says so, and then in one order only. */
+/** Time that passes only when the test advances it. Timers fire in a deterministic order. */
 export interface VirtualTime {
   /** A clock without skew. */
   readonly clock: VirtualClock;
   readonly timers: Timers;
   /** Another machine's clock on the same time. */
   clockWithSkew(skewMs: number): VirtualClock;
-  /** Lets `durationMs` pass: fires what falls due, in order of time and then of asking, with promises drained in between. */
+  /** Advances by `durationMs`. Fires due timers in order, and lets promises settle in between. */
   advance(durationMs: number): Promise<void>;
   /** Lets no time pass: runs what waits for this turn, and promises, until nothing is ready. */
   settle(): Promise<void>;
@@ -32,7 +32,7 @@ interface Timer {
   readonly action: () => void;
 }
 
-/** A turn that keeps asking for another one is a loop without end; this many in a row say so. */
+/** This many turns in a row count as an endless loop. */
 const MAX_TURNS = 100_000;
 
 export function createVirtualTime(startWallMs = 1_700_000_000_000): VirtualTime {
@@ -135,7 +135,7 @@ export function createVirtualTime(startWallMs = 1_700_000_000_000): VirtualTime 
   };
 }
 
-/** Microtasks run dry before the tick queue is looked at, so when this resolves every promise that could settle has. */
+/** Resolves when every promise that can settle has: ticks run only after all microtasks. */
 function drainPromises(): Promise<void> {
   return new Promise((resolve) => {
     queueMicrotask(() => process.nextTick(resolve));

@@ -1,7 +1,8 @@
 import { defineConfig } from 'vitest/config';
 import { CountReporter } from './count-reporter.js';
 
-// Tests run compiled, and dist/src and dist/cli are external to vitest: its own transform makes hot code ten times slower.
+// Tests run compiled, and dist/src and dist/cli are external to vitest: its own transform makes hot
+// code ten times slower.
 const external = [/\/dist\/(src|cli|cluster)\//];
 
 export default defineConfig({
@@ -17,7 +18,7 @@ export default defineConfig({
           // By default one core stays idle, which is half of a small machine.
           maxWorkers: '100%',
           sequence: { groupOrder: 1 },
-          // A slow machine is not a failure: only what never ends is.
+          // Generous, so that only a test that hangs fails, and not one on a slow machine.
           testTimeout: 60_000,
           hookTimeout: 60_000,
           server: { deps: { external } },

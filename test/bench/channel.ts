@@ -14,8 +14,9 @@ import { createPeerLink, type PeerLink } from '../../src/wire/links/peer-link.js
 import { asBuffer, asIs, KV_SERVICE } from '../../src/wire/messages/services.js';
 import { startFakeNode, welcomeOf } from '../wire/fake-node.js';
 
-// What a call costs on a channel beside a unary call, in the same run: `node dist/test/bench/channel.js [in flight] [calls]`.
-// The server runs in a process of its own and answers at once, so what is measured is the wire and nothing else.
+// What a call costs on a channel beside a unary call, in the same run: `node
+// dist/test/bench/channel.js [in flight] [calls]`. The server runs in a process of its own and
+// answers at once, so what is measured is the wire and nothing else.
 
 const [inFlight = 256, callCount = 300_000] = process.argv.slice(2).map(Number);
 const RECORD_BYTES = 300;

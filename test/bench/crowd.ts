@@ -1,7 +1,7 @@
 // Usage: node dist/test/bench/crowd.js [COUNT]
 //
-// How long it takes until 1,000 SDKs, which connect at once, are all connected to one node with TLS.
-// A client that was connected before reads meanwhile. Exits with 1 if anybody is not served.
+// How long it takes until 1,000 SDKs, which connect at once, are all connected to one node with
+// TLS. A client that was connected before reads meanwhile. Exits with 1 if anybody is not served.
 
 import { tmpdir } from 'node:os';
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
@@ -51,8 +51,8 @@ console.log(`${readCount} reads meanwhile, p50 ${p50Ms.toFixed(1)} ms`);
 process.exit();
 
 /**
- * Begins them as fast as this one thread can. In a single turn that would take it longer than a node
- * waits for a handshake, and the SDKs would miss their deadlines through no fault of the node.
+ * Begins them as fast as this one thread can. In a single turn that would take it longer than a
+ * node waits for a handshake, and the SDKs would miss their deadlines through no fault of the node.
  */
 async function connectAll(): Promise<void> {
   const options = { endpoints: node.endpoints, connectTimeoutMs: GIVE_UP_MS };

@@ -1,8 +1,8 @@
 import { GossipNet } from '../maintenance/gossip-net.js';
 
 /**
- * What the tests are too quick for: a hundred nodes for half an hour of virtual time on a network that loses every twentieth
- * message. Nobody may be declared dead. `npm run bench:gossip [-- nodes rounds]`.
+ * Runs a hundred nodes for half an hour of virtual time, on a network that loses every twentieth
+ * message. No node may be declared dead. Usage: npm run bench:gossip [-- nodes rounds]
  */
 const [nodes = 100, rounds = 1_800] = process.argv.slice(2).map(Number);
 const net = new GossipNet({ nodes, lossChance: 0.05 });

@@ -65,7 +65,7 @@ async function compete(kvs: readonly Pick<Kv<unknown>, 'lock'>[], forMs: number)
   );
 }
 
-/** A turn needs two writes, one after the other. So half of this is the most that it could be. */
+/** A turn of a lock needs two writes in a row, so half of this rate is its upper bound. */
 async function lonePuts(): Promise<number> {
   let count = 0;
   for (const untilMs = performance.now() + 1_000; performance.now() < untilMs; count++) {

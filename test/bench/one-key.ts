@@ -7,11 +7,13 @@ import { connect, KvError } from '../../src/index.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
 
-// Several processes change one key at the same time, each with several calls at once: how many changes a second, and how long a
-// call takes. What they were told is compared with the sum in the end, so it exits with 1 where a change was lost or made twice,
-// and where one ended with an unknown outcome though nothing had failed.
+// Several processes change one key at the same time, each with several calls at once: how many
+// changes a second, and how long a call takes. What they were told is compared with the sum in the
+// end, so it exits with 1 where a change was lost or made twice, and where one ended with an
+// unknown outcome though nothing had failed.
 //
-// Usage: npm run bench:one-key -- [--change add,atomic] [--processes 4] [--at-once 8] [--seconds 3] [--rounds 1]
+// Usage: npm run bench:one-key -- [--change add,atomic] [--processes 4] [--at-once 8] [--seconds 3]
+// [--rounds 1]
 
 const CHANGES = ['add', 'atomic'];
 
@@ -22,14 +24,14 @@ const { values: options } = parseArgs({
     'at-once': { type: 'string', default: '8' },
     seconds: { type: 'string', default: '3' },
     rounds: { type: 'string', default: '1' },
-    /** Of a process that this one starts: the cluster that it changes the key of. */
+    /** Set for child processes: the cluster to connect to. */
     endpoints: { type: 'string' },
   },
 });
 
 interface Told {
   readonly tookMs: readonly number[];
-  /** Messages of errors, of those whose outcome is unknown and of the others. */
+  /** Error messages, split by whether the outcome is unknown. */
   readonly unknown: readonly string[];
   readonly failed: readonly string[];
 }

@@ -3,7 +3,8 @@
 //     node dist/test/bench/queue.js [--jobs 2000] [--bullmq FOLDER] [--redis PROGRAM]
 //
 // With FOLDER, in which `npm install bullmq ioredis` was run, it also measures BullMQ on one
-// redis-server with `appendfsync always`. Each worker has its own connection; all are in this process.
+// redis-server with `appendfsync always`. Each worker has its own connection; all are in this
+// process.
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';

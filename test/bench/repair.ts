@@ -5,10 +5,13 @@ import { MEASURES, type Figure } from './repair/measures.js';
 
 // How three nodes on this machine, each a process of its own, repair themselves.
 //
-// Usage: npm run bench:repair -- [--only idle,diverged,foreground,missed,rebuild,trees] [--keys 200000] [--value-bytes 256]
-//          [--diverged 10000] [--down-seconds 60] [--idle-seconds 20] [--rate WRITES_A_SECOND] [--json]
+// Usage: npm run bench:repair -- [--only idle,diverged,foreground,missed,rebuild,trees] [--keys
+// 200000] [--value-bytes 256]
+//          [--diverged 10000] [--down-seconds 60] [--idle-seconds 20] [--rate WRITES_A_SECOND]
+//          [--json]
 //
-// Progress goes to standard error, the table (or with --json the figures) to standard output. It ends what it started.
+// Progress goes to standard error, the table (or with --json the figures) to standard output. It
+// ends what it started.
 
 const { values: options } = parseArgs({
   options: {
@@ -25,7 +28,7 @@ const { values: options } = parseArgs({
 
 /** Of the most puts that the machine takes. */
 const WRITES_SHARE = 0.2;
-/** The same of gets and puts that begin one by one, on schedule: each costs several times what it costs among many others. */
+/** The share for gets and puts on a schedule. They are not batched, so each costs much more. */
 const SERVED_SHARE = 0.04;
 
 const names = options.only.split(',');

@@ -13,9 +13,10 @@ import { systemTimers } from '../../src/io/timers.js';
 import type { LocalReplica } from '../../src/replica/local-replica.js';
 import { openLocalReplica } from '../../src/replica/open-replica.js';
 
-// What a replica makes of a disk: records a second and CPU a record through LocalReplica.apply, beside bare chained synced
-// batches of the same records. Bare batches and new keys take turns, so that what else the machine does falls on both alike.
-// Usage: node dist/test/bench/replica-apply.js [records] [in flight]
+// What a replica makes of a disk: records a second and CPU a record through LocalReplica.apply,
+// beside bare chained synced batches of the same records. Bare batches and new keys take turns, so
+// that what else the machine does falls on both alike. Usage: node dist/test/bench/replica-apply.js
+// [records] [in flight]
 
 const RECORDS = Number(process.argv[2] ?? 100_000);
 const IN_FLIGHT = Number(process.argv[3] ?? 256);

@@ -7,8 +7,9 @@ import { cpuOf } from './speed/measured.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
 
-// Three nodes are filled; then most keys are deleted, and written and deleted twice more. How much of its disk the fullest node takes
-// meanwhile, when it comes back, and how busy the nodes are. Exits with 1 where it does not within a quarter of an hour.
+// Three nodes are filled; then most keys are deleted, and written and deleted twice more. How much
+// of its disk the fullest node takes meanwhile, when it comes back, and how busy the nodes are.
+// Exits with 1 where it does not within a quarter of an hour.
 //
 // Usage: npm run bench:room -- [--keys 120000] [--deleted 75000]
 
@@ -65,7 +66,9 @@ async function remove(count: number): Promise<void> {
   }
 }
 
-/** One line about the node whose disk is fullest. True: every disk holds little more than what is live. */
+/**
+ * Prints a line about the fullest disk. True if every disk holds little more than the live data.
+ */
 async function tell(what: string): Promise<boolean> {
   const reports = await Promise.all(
     cluster.endpoints.map(async (endpoint) => {

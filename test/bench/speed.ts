@@ -23,9 +23,11 @@ import { BESIDE_ROWS, ROWS, SECURE_ROWS, type Row, type Task } from './speed/row
 import { growthText, machineText, rowsText, verdictsText } from './speed/tables.js';
 import { benchRun, loadScanned, sliceBySlice, VALUE_BYTES } from './speed/work.js';
 
-// How fast three nodes are beside three of etcd and beside what the disk and the cores allow, in one run (README.md).
+// How fast three nodes are beside three of etcd and beside what the disk and the cores allow, in
+// one run (README.md).
 //
-// Progress goes to standard error, tables to standard output. Needs Linux; `etcd` on the PATH for the rows against it.
+// Progress goes to standard error, tables to standard output. Needs Linux; `etcd` on the PATH for
+// the rows against it.
 
 interface Flags {
   readonly rows?: string;
@@ -158,7 +160,7 @@ function report(): void {
   }
 }
 
-/** The rows that are measured by turns on every system, all of which run all the time. */
+/** Measures these rows on each system in turn. All systems keep running throughout. */
 async function measureCompared(rows: readonly Row[], hasEtcd: boolean): Promise<RowResult[]> {
   tell('starting three nodes');
   const profileFolder = options.profile;

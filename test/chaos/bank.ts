@@ -6,7 +6,9 @@ export const BANK_PREFIX = 'lin/bank/';
 const ACCOUNTS = ['0', '1', '2', '3', '4', '5'];
 const TELLERS = ['ada', 'bob'];
 
-/** Transfers between accounts whose sum must always be 0. Each also counts itself, in the same step. */
+/**
+ * Transfers between accounts whose sum must always be 0. Each also counts itself, in the same step.
+ */
 export class Bank {
   transfers = 0;
   unknown = 0;

@@ -15,7 +15,7 @@ import { Bank } from './bank.js';
 
 export interface ChaosWish {
   readonly seed: number;
-  /** At least so many, and at least `rounds` faults of every kind. */
+  /** The run has at least this many operations, and at least `rounds` faults of every kind. */
   readonly operations: number;
   readonly rounds: number;
   /** At least so many more operations follow when all faults have ended. Default: 0. */
@@ -26,12 +26,12 @@ export interface ChaosWish {
   /** Mean times: how long a fault lasts, and how long it is from one to the next. */
   readonly faultMs: number;
   readonly gapMs: number;
-  /** How far clocks are set off at the most, either way; 100 at the least. */
+  /** The largest clock skew, in either direction. At least 100. */
   readonly maxSkewMs: number;
   readonly keys: KeyPlan;
   /** Faults end then, whatever has been reached. */
   readonly withinMs: number;
-  /** Where nodes keep data and logs, to be kept; absent: in a folder that goes when they have ended. */
+  /** Where nodes keep data and logs. Default: a temporary folder that is removed afterwards. */
   readonly folder?: string;
   /** The `kvctl.js` with which the nodes begin. Default: that of this release. */
   readonly kvctl?: string;
@@ -44,7 +44,7 @@ export type Play = (cluster: ChaosCluster, problem: (text: string) => void) => P
 export interface ChaosResult {
   readonly history: readonly HistoryEntry[];
   readonly violations: readonly Violation[];
-  /** What no law speaks of: a node that ended by itself, an error that may not be. */
+  /** Failures that no law covers, such as a node that exited or an unexpected error. */
   readonly problems: readonly string[];
   readonly faults: ReadonlyMap<FaultName, number>;
   /** Without the start and the end of the nodes. */
@@ -58,19 +58,22 @@ const TELL_MS = 5_000;
 const RECOVER_WITHIN_MS = 90_000;
 /** Load goes on for so long when everything is healed. */
 const CALM_MS = 1_000;
-/** Pages that are under way bring times of a wrong clock for so long after it is right again. */
+/** After a clock is corrected, pages in flight may carry its wrong times for this long. */
 const SKEW_LINGERS_MS = 6_000;
 const READ_TIMES = 20;
 const KINDS: readonly KeyKind[] = ['lin', 'lin', 'mix', 'mix', 'key'];
 
-/** One run on real processes: load and faults, then recovery, then a last read of every key, and judgement. */
+/**
+ * One run on real processes: load and faults, then recovery, then a last read of every key, and
+ * judgement.
+ */
 export async function chaos(
   wish: ChaosWish,
   signal: AbortSignal,
   tell: (line: string) => void,
 ): Promise<ChaosResult> {
   await using cluster = await ChaosCluster.start(wish);
-  // The cluster goes when this has ended, and not before.
+  // The `await` keeps the cluster from being disposed of before the run ends.
   return await new Run(wish, cluster, signal, tell).live();
 }
 
@@ -179,7 +182,7 @@ class Run implements Surroundings {
     for (const watcher of this.#watchers) await watcher.start(this.#cluster.endpoints, startWallMs);
   }
 
-  /** What fails of the nodes is told with the verdict, and does not come in its way. */
+  /** Records a failure of the nodes for the verdict, and lets the run continue. */
   async #note(action: Promise<void>): Promise<void> {
     try {
       await action;
@@ -198,7 +201,7 @@ class Run implements Surroundings {
     }
   }
 
-  /** Faults in the order of a shuffled deck, so that all kinds come equally often, some while others last. */
+  /** Draws faults from a shuffled deck, so that all kinds occur equally often. They may overlap. */
   async #bringFaults(): Promise<void> {
     const { seed, gapMs, faultMs } = this.#wish;
     const stream = createStream(seed, 'faults');

@@ -16,7 +16,7 @@ export interface Seen {
   readonly changed: string | undefined;
 }
 
-/** One connection of the SDK to real nodes, one operation at a time, and what came of each written down. */
+/** An SDK connection to real nodes. It runs one operation at a time, and records each result. */
 export class ChaosClient extends RecordedClient {
   readonly seen = new Map<string, Seen>();
 
@@ -38,7 +38,8 @@ export class ChaosClient extends RecordedClient {
       const value = entry === undefined ? undefined : tokenOf(entry.value);
       const changed = entry === undefined ? undefined : formatVersion(entry.version);
       this.seen.set(key, { value, changed });
-      // The version of the history is that of the record: of a value that was accepted anew it is later than its change.
+      // The history uses the record's version. If a round wrote the value again, that is later than
+      // its last change.
       return { status: 'ok', ...(value === undefined ? {} : { value }) };
     });
     return draft.ended?.status === 'ok';

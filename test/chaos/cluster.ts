@@ -24,7 +24,7 @@ interface StartWish {
   readonly kvctl?: string;
 }
 
-/** Three real nodes of the cluster script, in a folder of their own that goes with them. */
+/** Three real nodes, started by the cluster script in a temporary folder. */
 export class ChaosCluster implements Victims, AsyncDisposable {
   private constructor(
     readonly at: Workplace,
@@ -33,7 +33,7 @@ export class ChaosCluster implements Victims, AsyncDisposable {
     readonly isKept: boolean,
   ) {}
 
-  /** In a folder that goes with the nodes, or in the one that is given. */
+  /** Starts the nodes in `folder`, or else in a temporary one. */
   static async start({ folder, maxSkewMs, kvctl }: StartWish): Promise<ChaosCluster> {
     const stateFolder =
       folder === undefined ? mkdtempSync(join(tmpdir(), 'quorate-chaos-')) : resolve(folder);
@@ -64,7 +64,10 @@ export class ChaosCluster implements Victims, AsyncDisposable {
     return this.ids.filter((id) => processOf(state, id) === 'died');
   }
 
-  /** Ends every fault and waits until all nodes are ready. Rejects after `withinMs`, with the last thing that went wrong. */
+  /**
+   * Ends every fault and waits until all nodes are ready. Rejects after `withinMs`, with the last
+   * thing that went wrong.
+   */
   async recover(withinMs: number): Promise<void> {
     const endMs = performance.now() + withinMs;
     for (;;) {
@@ -79,7 +82,10 @@ export class ChaosCluster implements Victims, AsyncDisposable {
     }
   }
 
-  /** Waits until a node finds all replicas equal. Rejects with Problem after `withinMs`, saying what differs. */
+  /**
+   * Waits until a node finds all replicas equal. Rejects with Problem after `withinMs`, saying what
+   * differs.
+   */
   async untilEqual(withinMs: number): Promise<void> {
     const endMs = performance.now() + withinMs;
     const client = openUnaryClient(this.endpoints[0] ?? '', { timeoutMs: VERIFY_STALLS_MS });
@@ -115,13 +121,13 @@ export class ChaosCluster implements Victims, AsyncDisposable {
   }
 }
 
-/** A node that cannot be told now may be told later. */
+/** Whether the error is temporary, so that a later call to the node may succeed. */
 export function isPassing(error: unknown): boolean {
   return error instanceof Problem || error instanceof KvError;
 }
 
 async function freeLayout(): Promise<Layout> {
-  // Whoever runs this at the same time begins elsewhere.
+  // Concurrent runs begin their search at different ports.
   const first = PORTS.from + (process.pid % 1_000) * NODES;
   for (let basePort = first; basePort < PORTS.to; basePort += NODES) {
     const layout = { nodeCount: NODES, basePort };

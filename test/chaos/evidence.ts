@@ -3,8 +3,9 @@ import { laterOf, type Evidence, type StoredRecord } from '../sim/check/evidence
 import { isRoundKey, isWrite, observationsOf, type History } from '../sim/history.js';
 
 /**
- * What the clients of real nodes saw, in the place of what a simulation knows: what was read had been on disks; the last
- * reads, of replicas that are equal, say what is there in the end; and a delete that may have been stored explains absence.
+ * Builds the checker's evidence from what clients saw, because real disks cannot be inspected.
+ * Whatever was read has been on a disk. The last reads give the final state. A delete that may have
+ * been stored explains an absent key.
  */
 export function evidenceOf(
   history: History,

@@ -4,11 +4,11 @@ import { processOf, type NodeView } from '../../cluster/node-view.js';
 import { existingState, type Workplace } from '../../cluster/workplace.js';
 import type { Stream } from '../sim/seed.js';
 
-/** The nodes that faults befall, through the modules of the cluster script. */
+/** The nodes into which faults are injected, through the cluster script. */
 export interface Victims {
   readonly at: Workplace;
   readonly ids: readonly string[];
-  /** How far clocks are set off at the most, either way. */
+  /** The largest clock skew, in either direction. */
   readonly maxSkewMs: number;
 }
 
@@ -18,10 +18,13 @@ export interface Fault {
   end(): Promise<void>;
 }
 
-/** Undefined: there is no node that it could befall now. Rejects with KvError or Problem where a node cannot be told. */
+/**
+ * Begins a fault. Undefined if no node is eligible now. Rejects with KvError or Problem if a node
+ * cannot be reached.
+ */
 type Begin = (victims: Victims, stream: Stream) => Promise<Fault | undefined>;
 
-/** From what a coordinator lets pass to far beyond what a healthy node may have. */
+/** From skews that a coordinator accepts to those far beyond the limit for a healthy node. */
 const SKEWS_MS = [100, 300, 450, 800, 2_000, 15_000, 60_000, 300_000];
 const DELAYS_MS = [5, 20, 80, 250];
 
@@ -59,7 +62,7 @@ export const FAULTS = {
     return id === undefined ? undefined : killSome(victims, [id]);
   },
 
-  /** All at once, as when the power of a rack goes; what they had handed to the system is there. */
+  /** Kills all nodes at once. Unlike a power failure, this keeps writes that were not synced. */
   'kill all': async (victims) => {
     const there = victims.ids.filter((id) =>
       ['running', 'paused'].includes(conditionOf(victims, id)),
@@ -99,7 +102,7 @@ export const FAULTS = {
 export type FaultName = keyof typeof FAULTS;
 export const FAULT_NAMES = Object.keys(FAULTS) as FaultName[];
 
-/** Ends whatever is left of all faults. To be tried again when a node cannot be told yet. */
+/** Ends all remaining faults. Call it again if a node cannot be reached yet. */
 export async function endAll(victims: Victims): Promise<void> {
   for (const id of victims.ids) resumeIfPaused(victims, id);
   await startAgain(victims, victims.ids);

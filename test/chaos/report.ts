@@ -53,7 +53,7 @@ function countsByKind(history: readonly HistoryEntry[]): [string, string][] {
     ]);
 }
 
-/** What was not as it has to be, for people. Empty: nothing. */
+/** Describes the failures of a run. Empty if there were none. */
 export function describeFailures({ violations, problems }: ChaosResult): string {
   const told = violations
     .slice(0, STORIES)

@@ -32,7 +32,7 @@ export class ChaosWatcher implements WatchLog {
     this.#following.catch(() => {});
   }
 
-  /** When nothing changes any more and clocks are right: scans, and waits until it is that far. */
+  /** Call it after writes and clock faults end. Scans, and waits for the watch to catch up. */
   async finish(withinMs: number): Promise<void> {
     const scanned = [];
     for await (const { keyText, value, version } of this.#kv?.scan({

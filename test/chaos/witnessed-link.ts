@@ -1,7 +1,7 @@
 import type { Link, Linker, NodeAnswer, NodeCall, Welcome } from '../../src/io/link.js';
 import type { ClientWitness } from '../sim/recorder.js';
 
-/** The same network, with somebody who sees every call that is sent and every answer that comes back. */
+/** Wraps a linker, so that `witness` sees every call and every answer. */
 export function witnessed(linker: Linker, witness: ClientWitness): Linker {
   return {
     open: (endpoint, onState) => new WitnessedLink(linker.open(endpoint, onState), witness),
@@ -11,7 +11,7 @@ export function witnessed(linker: Linker, witness: ClientWitness): Linker {
 class WitnessedLink implements Link {
   readonly #link: Link;
   readonly #witness: ClientWitness;
-  /** What was sent in the place of a call, to find what is to be cancelled. */
+  /** The wrapper that was sent for each call. Cancelling needs it. */
   readonly #sent = new WeakMap<NodeCall, NodeCall>();
 
   constructor(link: Link, witness: ClientWitness) {

@@ -2,7 +2,7 @@ import type { Stream } from '../sim/seed.js';
 import type { Ask } from '../sim/recorded-client.js';
 import type { ChaosClient } from './client.js';
 
-/** Few keys that everybody wants, and more that are wanted now and then, all changed after so many operations. */
+/** A few hot keys and more cold ones. All are replaced after a number of operations. */
 export interface KeyPlan {
   readonly epochOperations: number;
   readonly hotKeys: number;
@@ -13,12 +13,12 @@ export interface KeyPlan {
 export type KeyKind = 'lin' | 'mix' | 'key';
 
 const HOT_CHANCE = 0.3;
-/** How often a key of an earlier epoch is chosen: what was not told at the time is seen then, and what was has to be there. */
+/** How often a key of an earlier epoch is chosen. This finds late effects and lost writes. */
 const EARLIER_CHANCE = 0.12;
-/** From plenty to far too little: unknown outcomes, retries and late answers are to be common. */
+/** Timeouts, from ample to far too short, to provoke unknown outcomes, retries and late answers. */
 const PATIENCE_MS = [40, 150, 500, 1_500, 3_000];
 
-/** A key of the time, by how many operations have begun. Histories of one key stay short, so that all of them can be judged. */
+/** Picks a key of the current epoch. Epochs keep each key's history short enough to check. */
 export function pickKey(stream: Stream, kind: KeyKind, begun: number, plan: KeyPlan): string {
   const latest = Math.floor(begun / plan.epochOperations);
   const epoch = stream.chance(EARLIER_CHANCE) ? stream.below(latest + 1) : latest;

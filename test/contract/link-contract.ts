@@ -61,7 +61,7 @@ class Call implements NodeCall {
   }
 }
 
-/** What every way from an SDK to a node promises. */
+/** The contract of the link port, through which an SDK calls a node. */
 export function describeLink(name: string, onStage: OnStage): void {
   describe(name, () => {
     test('opens with what the node says of its cluster', () =>
@@ -117,7 +117,7 @@ export function describeLink(name: string, onStage: OnStage): void {
           });
         }
         coordinator.failure = SUCCEEDED;
-        // Most options are left out of most calls, and one alone must not be taken for none.
+        // Calls without options take a shortcut. A call with any single option must not take it.
         for (const option of Object.keys(PLAIN) as (keyof typeof PLAIN)[]) {
           const one = { ...PLAIN, level: options.level, [option]: options[option] };
           const call = new Call('k', { options: one });
@@ -146,7 +146,7 @@ export function describeLink(name: string, onStage: OnStage): void {
         expect(await link.ping(30_000)).toEqual(pong);
       }));
 
-    test('answers no call within it, and says that nothing came of it where there is no connection', () =>
+    test('never answers synchronously, and reports no effect if there is no connection', () =>
       onStage(async (stage) => {
         const { link, states } = open(stage);
         const early = new Call('early');
@@ -197,7 +197,7 @@ export function describeLink(name: string, onStage: OnStage): void {
         }
       }));
 
-    test('is known to be closed before the calls that this fails are answered, and connects again', () =>
+    test('reports a broken connection before it fails its calls, and reconnects', () =>
       onStage(async (stage) => {
         const { coordinator } = stage;
         const { link, states } = open(stage);
@@ -321,7 +321,7 @@ export function describeLink(name: string, onStage: OnStage): void {
         expect(states).toHaveLength(1);
       }));
 
-    test('fails what is still under way when the grace of its closing is over', () =>
+    test('fails what is still under way when its grace period ends', () =>
       onStage(async (stage) => {
         const { coordinator } = stage;
         const { link, states } = open(stage);
@@ -358,7 +358,7 @@ async function connect(stage: Stage): Promise<Link> {
   return link;
 }
 
-/** What was under way either way has arrived, if it ever will. */
+/** Waits until all messages in flight, in both directions, have arrived or are lost. */
 async function allArrives(stage: Stage, link: Link): Promise<void> {
   await stage.skipAhead();
   expect(await link.ping(30_000)).toMatchObject({ kind: 'pong' });

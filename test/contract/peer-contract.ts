@@ -75,7 +75,7 @@ class Call implements ApplyCall, ReadCall, PrepareCall {
   }
 }
 
-/** What every way to another node's replica promises. */
+/** The contract of the peer port, through which a node calls another node's replica. */
 export function describePeer(name: string, onStage: OnStage): void {
   describe(name, () => {
     test('carries calls and answers as they were given', () =>
@@ -155,7 +155,7 @@ export function describePeer(name: string, onStage: OnStage): void {
         expect(replica.asked).toEqual([{ kind: 'introduce', request }]);
       }));
 
-    test('tells a failure as the replica told it', () =>
+    test('passes on the failure of a replica unchanged', () =>
       onStage(async (stage) => {
         const { replica } = stage;
         const peer = await connect(stage);
@@ -175,7 +175,7 @@ export function describePeer(name: string, onStage: OnStage): void {
         }
       }));
 
-    test('answers no call within it, and says that it was not sent where there is no connection', () =>
+    test('never answers synchronously, and reports a call as not sent if there is no connection', () =>
       onStage(async (stage) => {
         const { peer, isConnected } = open(stage);
         const early = soon(stage, 'early');
@@ -291,7 +291,7 @@ export function describePeer(name: string, onStage: OnStage): void {
         expect(replica.applied).toHaveLength(4);
       }));
 
-    test('tells who is there before it is connected, and all of it anew with every connection', () =>
+    test('reports the state of the other node before each connection opens', () =>
       onStage(async (stage) => {
         const { peer, told } = open(stage);
         const greeting = [
@@ -408,7 +408,7 @@ function deadlineIn({ callerClock }: Stage, timeoutMs: number): number {
   return callerClock.monotonicMs() + timeoutMs;
 }
 
-/** What was under way either way has arrived, if it ever will. */
+/** Waits until all messages in flight, in both directions, have arrived or are lost. */
 async function allArrives(stage: Stage, peer: Peer): Promise<void> {
   await stage.skipAhead();
   expect(await peer.ping(PING, deadlineIn(stage, 30_000))).toMatchObject({ kind: 'pong' });

@@ -7,7 +7,7 @@ import { createStream } from '../sim/seed.js';
 import { FakeCoordinator, FakeReplica } from '../wire/fake-node.js';
 import { WELCOME, type OnStage, type Stage } from './stage.js';
 
-/** Each has other delays, and messages that overtake each other in another order. */
+/** Each seed gives other delays, and reorders messages differently. */
 const SEEDS = 20;
 const [CALLER, NODE] = [0, 1] as const;
 const TEMPO = { delayMs: 2, grainMs: 0, tailChance: 0.2 };

@@ -4,12 +4,12 @@ import type { Peer, PeerEvents } from '../../src/io/peer.js';
 import type { ChannelBounds } from '../../src/wire/channel/call-table.js';
 import { welcomeOf, type FakeCoordinator, type FakeReplica } from '../wire/fake-node.js';
 
-/** What the cluster of the node on every stage was given at its first start. */
+/** The cluster identity of the fake node. */
 export const CLUSTER_IDENTITY = '00112233445566778899aabbccddeeff';
-/** What the node on every stage says to whoever connects. */
+/** The greeting of the fake node. */
 export const WELCOME: Welcome = { ...welcomeOf(), clusterIdentity: CLUSTER_IDENTITY };
 
-/** A node that only pretends, whoever calls it, and a network between them that the test can break. */
+/** A fake node, its caller, and a network between them that the test can break. */
 export interface Stage {
   /** Takes what comes over links. */
   readonly coordinator: FakeCoordinator;
@@ -28,9 +28,9 @@ export interface Stage {
   ): Link;
   /** Lets time pass until it holds. */
   until(holds: () => boolean): Promise<void>;
-  /** Breaks what connections there are. The node lives on, and can be reached again. */
+  /** Breaks all connections. The node keeps running, and can be reached again. */
   cut(): void;
-  /** What waits for several seconds need not wait any longer. */
+  /** Fires the timers that would wait for several seconds. */
   skipAhead(): Promise<void>;
 }
 

@@ -6,7 +6,10 @@ import { StoreError, type Store, type StoreEntry, type StoreRange } from '../../
 /** The longest range of keys that the suite uses. */
 const ALL = { gte: Buffer.alloc(0), lt: Buffer.alloc(8, 0xff) };
 
-/** What every store promises. `open` gives a fresh, empty one each time; `dispose` removes what it left. */
+/**
+ * What every store promises. `open` gives a fresh, empty one each time; `dispose` removes what it
+ * left.
+ */
 export function describeStore(
   name: string,
   open: () => Promise<Store>,

@@ -95,7 +95,7 @@ class SkippingTimers implements Timers {
   }
 
   skip(): void {
-    // What fires may wait anew, and that is not skipped.
+    // A timer that fires may set a new one, which is not skipped.
     const waiting = [...this.#long];
     for (const fire of waiting) fire();
   }

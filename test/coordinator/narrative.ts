@@ -141,7 +141,7 @@ function recordOf(word: string): Uint8Array {
 
 function answerOf(words: readonly string[]): ApplyAnswer | ReadAnswer {
   const [kind = '', word = ''] = words;
-  const at = words.find((one) => one.startsWith('fence=@'))?.slice('fence=@'.length);
+  const at = words.find((one) => one.startsWith('horizon=@'))?.slice('horizon=@'.length);
   const horizon = at === undefined ? {} : { horizon: encodeVersion(versionAt(Number(at))) };
   switch (kind) {
     case 'applied':
@@ -172,7 +172,7 @@ function versionText(version: Version): string {
 }
 
 function horizonText(horizon: Uint8Array): string {
-  return horizon.length === 0 ? '' : ` fence=${versionText(readVersion(horizon, 0))}`;
+  return horizon.length === 0 ? '' : ` horizon=${versionText(readVersion(horizon, 0))}`;
 }
 
 function recordText(record: Uint8Array): string {

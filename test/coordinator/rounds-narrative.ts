@@ -25,7 +25,8 @@ const WAY_MS = 4;
 const QUIET_MS = 200;
 
 /**
- * LINEARIZABLE requests for one key on three nodes, each with a client of its own. Coordinators and replicas are real.
+ * LINEARIZABLE requests for one key on three nodes, each with a client of its own. Coordinators and
+ * replicas are real.
  *
  * ```
  * put n1 a                the client of n1 writes a

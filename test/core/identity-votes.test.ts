@@ -46,8 +46,8 @@ function learn(known: number[], told: readonly number[]): void {
 }
 
 /**
- * Runs the steps by the rules of maintenance/bootstrap/identity-agreement.ts. Returns all identities that
- * were decided.
+ * Runs the steps by the rules of maintenance/bootstrap/identity-agreement.ts. Returns all
+ * identities that were decided.
  */
 function play(members: number, steps: readonly Step[]): ReadonlySet<string> {
   const decided = new Set<string>();

@@ -3,8 +3,8 @@ import { requestOf } from './imports.js';
 import { walk, type SourceFile } from './source-tree.js';
 
 /**
- * Files that import each other, types included, whatever the way round: none of them can be understood alone. One line for each
- * such group.
+ * Finds import cycles, types included, with one line for each group of files. No file in a cycle
+ * can be understood alone.
  */
 export function circleViolations(files: readonly SourceFile[]): string[] {
   const imports = new Map(files.map((file) => [file.path, ownImports(file)]));

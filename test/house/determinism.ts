@@ -1,10 +1,10 @@
 import type { Node } from 'oxc-parser';
 import { place, walk, type SourceFile } from './source-tree.js';
 
-/** Real time and chance live here, behind ports. */
+/** Only this folder may use real time and randomness. */
 const ALLOWED_FOLDER = 'src/io/';
 
-/** Names that mean real time or chance wherever they stand. */
+/** Names that always mean real time or randomness. */
 const BANNED_NAMES = new Set([
   'setTimeout',
   'setInterval',
@@ -23,7 +23,7 @@ const BANNED_NAMES = new Set([
 
 const BANNED_MODULES = /^(node:(timers|perf_hooks)|timers\/promises|perf_hooks)/;
 
-/** Objects that may be used only in these ways; anything else could carry their clock or dice away under another name. */
+/** The allowed members of these objects. Other uses could smuggle out time or randomness. */
 const ALLOWED_MEMBERS: Readonly<Record<string, (member: string) => boolean>> = {
   Date: (member) => member === 'UTC' || member === 'parse',
   Math: (member) => member !== 'random',
@@ -31,7 +31,7 @@ const ALLOWED_MEMBERS: Readonly<Record<string, (member: string) => boolean>> = {
   process: (member) => member !== 'uptime',
 };
 
-/** Where a file reaches for real time or chance instead of taking Clock, Timers and Random. */
+/** Finds uses of real time or randomness that bypass Clock, Timers and Random. */
 export function determinismViolations(file: SourceFile): string[] {
   if (file.path.startsWith(ALLOWED_FOLDER)) return [];
   const complaints = [...file.unreadable];

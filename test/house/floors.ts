@@ -9,14 +9,17 @@ interface Floor {
   readonly packages: RegExp;
 }
 
-// Of Node.js itself, what decides without reaching out may use bytes and hashes; the determinism rule bars the random
-// part of node:crypto.
+// Pure code may use Node's buffers and hashes. The determinism rule bans the random part of
+// node:crypto.
 const PURE = /^node:(buffer|crypto)$/;
 const GRPC = /^(@grpc\/|protobufjs|grpc-health-check(\/|$)|@protobufjs\/)/;
 const NO_GRPC = /^(?!@grpc\/|protobufjs|grpc-health-check|@protobufjs\/)/;
 const ANY = /^/;
 
-/** The table of `src/README.md`. A file belongs to the first entry that its path starts with; a star is a name, not a folder. */
+/**
+ * The table of `src/README.md`. A file belongs to the first entry that its path starts with; a star
+ * is a name, not a folder.
+ */
 const FLOORS: readonly (readonly [prefix: string, floor: Floor])[] = [
   ['src/core/', { floors: ['src/core/'], packages: PURE }],
   ['src/io/', { floors: ['src/core/', 'src/io/'], packages: NO_GRPC }],
@@ -36,7 +39,8 @@ const FLOORS: readonly (readonly [prefix: string, floor: Floor])[] = [
     { floors: ['src/core/', 'src/io/', 'src/wire/', 'src/observe/'], packages: PURE },
   ],
   ['src/index.ts', { floors: ['src/client/', 'src/core/'], packages: /^(?!)/ }],
-  // A node is put together without the wire, so that a simulation can put it on a network of its own.
+  // A node is put together without the wire, so that a simulation can put it on a network of its
+  // own.
   [
     'src/node.ts',
     {
@@ -53,7 +57,10 @@ const FLOORS: readonly (readonly [prefix: string, floor: Floor])[] = [
   ['cluster/', { floors: ['src/', 'cli/', 'cluster/'], packages: NO_GRPC }],
 ];
 
-/** Imports that go up or sideways where they must not, packages on the wrong floor, and imports that cannot be read. */
+/**
+ * Imports that go up or sideways where they must not, packages on the wrong floor, and imports that
+ * cannot be read.
+ */
 export function floorViolations(file: SourceFile): string[] {
   const floor = FLOORS.find(([prefix]) => isOn(file.path, prefix))?.[1];
   if (floor === undefined) return [`${file.path}: belongs to no floor`];

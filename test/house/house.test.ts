@@ -26,7 +26,7 @@ const all = [...src, ...cli, ...cluster, ...readSources('test')];
 
 type Rule = (file: SourceFile) => string[];
 
-/** What the rule has against a file of this path and text. */
+/** The violations that the rule finds in a file with this path and text. */
 function complaints(rule: Rule, path: string, text: string): string[] {
   return rule(parseSource(path, text));
 }
@@ -99,7 +99,7 @@ describe('the floors', () => {
   });
 });
 
-describe('real time and chance', () => {
+describe('real time and randomness', () => {
   test('are touched by src/io alone', () => {
     expect(src.flatMap(determinismViolations)).toEqual([]);
   });

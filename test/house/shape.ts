@@ -3,7 +3,7 @@ import { place, walk, type SourceFile } from './source-tree.js';
 
 const MAX_LINES = 400;
 
-/** What else stands at the top; names that start with a dot belong to tools. */
+/** The names allowed at the top of the repository. Those that start with a dot belong to tools. */
 const TOP = new Set([
   'proto',
   'src',
@@ -19,7 +19,10 @@ const TOP = new Set([
   'node_modules',
 ]);
 
-/** A tool insists on these: vitest on its configuration, generated code on how it imports protobufjs. */
+/**
+ * A tool insists on these: vitest on its configuration, generated code on how it imports
+ * protobufjs.
+ */
 const MAY_EXPORT_DEFAULT = new Set(['test/vitest.config.ts', 'src/wire/messages/protobuf.ts']);
 
 /** Names at the top of the repository that have no place there. */

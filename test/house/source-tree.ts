@@ -7,7 +7,10 @@ import type { Page } from './pages.js';
 /** The top of the repository, from dist/test/house, where this runs. */
 const ROOT = fileURLToPath(new URL('../../../', import.meta.url));
 
-/** One source file, read as a program. Rules are functions of these, so that each can be given a bad one. */
+/**
+ * One source file, read as a program. Rules are functions of these, so that each can be given a bad
+ * one.
+ */
 export interface SourceFile {
   /** From the top of the repository, with `/`. */
   readonly path: string;

@@ -9,7 +9,10 @@ import { listSetAside } from '../../src/io/set-aside.js';
 const keyOf = (i: number): Buffer => Buffer.from(`k${String(i).padStart(3, '0')}`);
 const KEYS = 20;
 
-/** The files of a store by their kind. There are several tables, a manifest and a log with something in it. */
+/**
+ * The files of a store by their kind. There are several tables, a manifest and a log with something
+ * in it.
+ */
 const CURRENT = /^CURRENT$/;
 const MANIFEST = /^MANIFEST/;
 const TABLE = /\.ldb$/;

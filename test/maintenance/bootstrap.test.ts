@@ -123,7 +123,7 @@ describe('a node that comes back', () => {
   });
 
   test.each(['an empty folder', 'an older folder', 'a damaged log', 'a store that does not open'])(
-    'with %s is refilled before it serves, in a life that the others have recorded',
+    'with %s is rebuilt before it serves, in an incarnation that the others have recorded',
     async (what) => {
       const cluster = await threeNodes();
       await cluster.stop('n3');

@@ -17,7 +17,7 @@ const TORN: ReplicaFailure = {
 const BELOW_HORIZON: ReplicaFailure = {
   kind: 'refused',
   code: 'REFUSED',
-  message: 'below the fence',
+  message: 'below the horizon',
 };
 
 const held: fc.Arbitrary<Held> = fc.record({

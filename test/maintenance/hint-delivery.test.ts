@@ -260,7 +260,7 @@ describe('a target that refuses', () => {
     await miss(world, 3);
     target.refusal = (key) =>
       key === 'key 1'
-        ? { kind: 'refused', code: 'REFUSED', message: 'below the committed fence' }
+        ? { kind: 'refused', code: 'REFUSED', message: 'below the committed horizon' }
         : undefined;
     connect(world);
     await time.advance(LOOK_MS);

@@ -57,8 +57,8 @@ const HORIZON_STEPS: ReadonlySet<AskKind> = new Set([
 ]);
 
 /**
- * Three real nodes, each key on all of them. What they say to each other is told, but for what goes on all the time: gossip, and
- * comparisons that nobody waits for.
+ * Three real nodes, each key on all of them. What they say to each other is told, but for what goes
+ * on all the time: gossip, and comparisons that nobody waits for.
  *
  * ```
  * cluster                 starts three new nodes, n1 to n3

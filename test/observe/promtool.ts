@@ -8,7 +8,9 @@ import { metricsText } from '../../cli/serve/metrics.js';
 
 export const DEPLOY = fileURLToPath(new URL('../../../cluster/deploy/', import.meta.url));
 
-/** Runs `promtool`, which comes with Prometheus and must be in PATH. Resolves with its complaints. */
+/**
+ * Runs `promtool`, which comes with Prometheus and must be in PATH. Resolves with its complaints.
+ */
 export function promtool(args: string[], input = ''): Promise<string> {
   return new Promise((resolve) => {
     const { stdin } = execFile('promtool', args, (error, stdout) =>
@@ -18,7 +20,9 @@ export function promtool(args: string[], input = ''): Promise<string> {
   });
 }
 
-/** Complains of each query that has no result once the cluster has gone on like this for a while. */
+/**
+ * Complains of each query that has no result once the cluster has gone on like this for a while.
+ */
 export async function emptyQueries(
   look: Look,
   queries: readonly string[],

@@ -10,7 +10,10 @@ import type { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { loadModule } from './releases.js';
 import type { Form, ReleasedWire } from './wire-form.js';
 
-/** Command lines that between them answer with every field. `%` is a prefix that nothing else uses; FILE has JSON lines. */
+/**
+ * Command lines that between them answer with every field. `%` is a prefix that nothing else uses;
+ * FILE has JSON lines.
+ */
 const COMMAND_LINES = [
   'put %a 1 --ttl 1h --receipt',
   'put %a 2 --if-value 1',
@@ -60,7 +63,9 @@ const GRPC_CALLS: readonly (readonly [string, string, Form, string])[] = [
   ['Cluster/Describe', 'DescribeRequest', {}, 'Welcome'],
 ];
 
-/** What scripts, programs and dashboards always find in the answers of a built checkout: a line for each field. */
+/**
+ * The fields that a built checkout always gives to scripts, programs and dashboards, a line each.
+ */
 export async function lastingAnswersOf(
   checkout: string,
   wire: ReleasedWire,
@@ -193,7 +198,9 @@ async function metricFacts(checkout: string, endpoint: string): Promise<string[]
   });
 }
 
-/** The path of each field with the type of its value; not of a version's counter, which is left out where it is 0. */
+/**
+ * The path and type of each field. Skips the counter of a version, which is omitted when it is 0.
+ */
 function fieldsOf(value: unknown, path = ''): string[] {
   if (path.endsWith('.logical')) return [];
   if (Array.isArray(value)) return value.flatMap((each) => fieldsOf(each, `${path}[]`));

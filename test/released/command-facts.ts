@@ -2,12 +2,12 @@ import type { Command, Option } from 'commander';
 import type { EXIT, exitCodeOf } from '../../cli/exit-code.js';
 import type { ERROR_CODES, KvError } from '../../src/core/errors.js';
 
-/** Beyond this a command that takes any number of words is not asked for more. */
+/** A command that takes any number of arguments is recorded with up to this many. */
 const MANY_WORDS = 3;
 
 /**
- * What a script can say to kvctl, a line each. A command that takes more than it did keeps all its lines: one more
- * argument, choice or option only adds some.
+ * Lists what kvctl accepts, a line each. A new argument, choice or option only adds lines, so a
+ * missing line means a breaking change.
  */
 export function commandFacts(command: Command, path = command.name()): string[] {
   return [

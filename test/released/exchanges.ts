@@ -1,10 +1,10 @@
 import type { Form, ReleasedWire } from './wire-form.js';
 import type { TappedStream } from './wire-tap.js';
 
-/** A call of a release with its answer, as frames that carry nothing else. A run is one exchange. */
+/** One call of a release and its answer, each in its own frame. A batch is one exchange. */
 export interface Exchange {
   readonly service: 'Kv' | 'Peer';
-  /** The kind of the call; of the first exchange of a channel, `greeting`. */
+  /** The kind of the call, or `greeting` for the first exchange of a channel. */
   readonly name: string;
   readonly sent: Buffer;
   readonly answered: Buffer;
@@ -15,7 +15,7 @@ const MOST_BYTES = 4_096;
 
 export type Message = Form & { readonly id?: number };
 
-/** The calls that a frame carries, those of a run one by one, in their order. */
+/** The calls in a frame, in order. A batch is split into its calls. */
 export function callsIn(wire: ReleasedWire, frame: Uint8Array): Message[] {
   const { calls = [] } = wire.decode('CallFrame', frame) as { calls?: Message[] };
   return calls.flatMap((call) => {
@@ -74,8 +74,8 @@ export function readExchanges(text: string): Exchange[] {
 }
 
 /**
- * Of all that went over the wire the smallest exchange of each kind: calls and answers are of one kind when the same fields are
- * set in both, at all depths. Calls are the very bytes that were sent.
+ * The smallest recorded exchange of each kind. Two exchanges are of one kind if they set the same
+ * fields, at all depths. Calls keep the exact bytes that were sent.
  */
 export function examplesOf(wire: ReleasedWire, streams: readonly TappedStream[]): Exchange[] {
   const smallest = new Map<string, Exchange>();
@@ -152,7 +152,7 @@ function shapeOf(wire: ReleasedWire, { service, name, sent, answered }: Exchange
   return `${service} ${name}${run} ${[...new Set(fieldsOf(both, ''))].sort().join(' ')}`;
 }
 
-/** Fields whose values are names: another one is another kind of message. */
+/** Enum fields. Messages that differ in one of them are of different kinds. */
 const NAMES = new Set(['kind', 'code', 'outcome', 'consistency', 'state', 'status']);
 
 function fieldsOf(value: unknown, path: string): string[] {

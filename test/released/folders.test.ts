@@ -15,9 +15,11 @@ import { pathOfReleased, readReleased, RECORDINGS, RELEASES, ROOT } from './rele
 import { ReleasedWire } from './wire-form.js';
 
 const IDS = ['n1', 'n2', 'n3'];
-/** Of a round that was given up: nobody knows whether it took effect. */
+/** The key of an abandoned round, which may or may not have taken effect. */
 const UNKNOWN_KEY = Buffer.from('given-up').toString('hex');
-/** Bits of the flags of a record that the release of format 4 knows (src/core/records/record.ts). */
+/**
+ * Bits of the flags of a record that the release of format 4 knows (src/core/records/record.ts).
+ */
 const KNOWN_FLAGS = 0b11111;
 
 interface ReleasedSdkProgram {
@@ -66,7 +68,7 @@ describe.each(RECORDINGS)('the data folders that three nodes of %s left', (relea
     rmSync(folder, { recursive: true, force: true });
   });
 
-  test('are whole: no node has to be filled again', async () => {
+  test('are whole: no node has to be rebuilt', async () => {
     await untilWhole();
   });
 
@@ -78,7 +80,7 @@ describe.each(RECORDINGS)('the data folders that three nodes of %s left', (relea
     expect(await readOneByOne(endpoints, keys, 'ALL')).toEqual(expected);
   });
 
-  test('become equal, with what a node was owed', async () => {
+  test('become equal, hinted writes included', async () => {
     const client = openUnaryClient(endpoints.split(',')[0] ?? '', { timeoutMs: 10_000 });
     await eventually('nothing differs', async () => {
       const watch = { onProgress: () => {}, onDifference: () => {} };
@@ -88,7 +90,7 @@ describe.each(RECORDINGS)('the data folders that three nodes of %s left', (relea
     client.close();
   });
 
-  test('are written on', async () => {
+  test('take new writes', async () => {
     await using kv = await connect(endpoints);
     expect(await kv.counter('linearizable/count').add()).toBe(11);
     const entry = await kv.getEntry('linearizable/3', { consistency: 'LINEARIZABLE' });

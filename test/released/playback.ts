@@ -11,10 +11,10 @@ import type { Form, ReleasedWire } from './wire-form.js';
 
 const METHODS = { Kv: KV_SERVICE.channel, Peer: PEER_SERVICE.channel };
 
-/** A node of a release that knows only what it once said: it answers each call with what the exchange has. */
+/** Stands in for a node of a release: it answers each call from the recording. */
 export class PlayedNode {
   readonly #server = new Server();
-  /** What has come of the exchange that is played. */
+  /** The messages of the current exchange that have arrived. */
   arrived: Message[] = [];
   readonly hellos = new Map<Exchange['service'], Form>();
   #answers: readonly Message[] = [];
@@ -73,7 +73,7 @@ export class PlayedNode {
   }
 }
 
-/** An SDK or a node of a release, as far as it is what it once said. */
+/** Stands in for an SDK or a node of a release: it sends recorded calls. */
 export class PlayedClient {
   readonly #client: Client;
   readonly #stream;

@@ -1,8 +1,8 @@
 import protobuf from 'protobufjs';
 
 /**
- * What a proto file promises, a line for each field, value of an enum and method, with all that the other side relies on. Throws when two
- * fields of a message have one number.
+ * What a proto file promises, a line for each field, value of an enum and method, with all that the
+ * other side relies on. Throws when two fields of a message have one number.
  */
 export function protoFacts(text: string): string[] {
   const { root } = protobuf.parse(text, { keepCase: true });

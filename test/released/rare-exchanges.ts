@@ -5,7 +5,10 @@ const HORIZON = Buffer.from('0192a1b2c3d400010123456789abcdef', 'hex');
 const ALL_PARTITIONS = Buffer.alloc(32, 0xff);
 const KEY = Buffer.from('key');
 
-/** Calls to nodes with their answers, as forms of the proto file; what they ask is the message of a body. */
+/**
+ * Calls to nodes with their answers, as forms of the proto file; what they ask is the message of a
+ * body.
+ */
 const CALLS: readonly (readonly [call: Form, answer: Form])[] = [
   [
     ask({ release_fence: { partition: 3, fence: HORIZON, promised: HORIZON } }),
@@ -34,7 +37,7 @@ function reply(message: Form): Form {
   return { body: { AskReply: message } };
 }
 
-/** What nodes say only when several things go wrong at once, in the bytes that the release's proto file gives it. */
+/** Exchanges that occur only when several things fail at once, encoded by the release's proto. */
 export function rareExchanges(wire: ReleasedWire): Exchange[] {
   const withBody = (form: Form): Form => {
     const [message, body] = Object.entries(form['body'] ?? {})[0] ?? [];

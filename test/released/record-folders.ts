@@ -17,8 +17,8 @@ const HORIZONS_WITHIN_MS = 600_000;
 const FAMILIES = { meta: 1, records: 2, promises: 3, hints: 4, segments: 5, fences: 6 };
 
 /**
- * Has three nodes of the release fill their data folders with every kind of entry. Writes the folders as `folders.tar.gz`, and what
- * reads find in them as `contents.txt`.
+ * Has three nodes of the release fill their data folders with every kind of entry. Writes the
+ * folders as `folders.tar.gz`, and what reads find in them as `contents.txt`.
  */
 export async function recordFolders(checkout: string, target: string): Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), 'quorate-record-'));
@@ -63,7 +63,7 @@ async function fill(sdk: typeof Sdk, cluster: ReleasedCluster): Promise<void> {
   await Promise.all(numbered('deleted-early', 60).map(([key]) => kv.delete(key)));
 }
 
-/** More than one run of each node, a rebuilt one among them; deletes that are forgotten; then newer entries. */
+/** Restarts each node, rebuilds one, waits until tombstones are dropped, and writes again. */
 async function liveOn(sdk: typeof Sdk, cluster: ReleasedCluster, folder: string): Promise<void> {
   await eventually(
     'fences move',
@@ -97,7 +97,10 @@ async function liveOn(sdk: typeof Sdk, cluster: ReleasedCluster, folder: string)
   for (let i = 0; i < 10; i++) await kv.get(`plain/${i}`, { consistency: 'LINEARIZABLE' });
 }
 
-/** Leaves a node owed writes, and another with a promise of a round that was given up. Resolves with what reads found before. */
+/**
+ * Leaves hints for one node, and the promise of an abandoned round on another. Resolves with what
+ * reads found before that.
+ */
 async function endInTrouble(sdk: typeof Sdk, cluster: ReleasedCluster): Promise<string[]> {
   await cluster.node('n3').stop();
   await using kv = await sdk.connect(cluster.endpoints);

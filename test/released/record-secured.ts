@@ -8,8 +8,9 @@ import { kvctlOf } from './checkout.js';
 import { archiveFolders } from './record-folders.js';
 
 /**
- * Writes `secured.tar.gz`: the folder of a node with an identity, a role, a revocation and a changed
- * member list. The node is alone, because it would look for others at their recorded addresses.
+ * Writes `secured.tar.gz`: the folder of a node with an identity, a role, a revocation and a
+ * changed member list. The node is alone, because it would look for others at their recorded
+ * addresses.
  */
 export async function recordSecured(checkout: string, target: string): Promise<void> {
   const cwd = mkdtempSync(join(tmpdir(), 'quorate-record-'));

@@ -12,7 +12,7 @@ const run = promisify(execFile);
 /** A horizon stays two minutes behind the clock, and is looked for once a minute. */
 const HORIZONS_WITHIN_MS = 400_000;
 
-/** Lets nodes and clients of the release do all that they have to say to each other, and gives what went over the wire. */
+/** Makes the release's nodes and clients send every kind of message, and returns the traffic. */
 export async function tapRelease(checkout: string, sdkProgram: string): Promise<TappedStream[]> {
   const folder = mkdtempSync(join(tmpdir(), 'quorate-record-'));
   try {
@@ -31,7 +31,8 @@ export async function tapRelease(checkout: string, sdkProgram: string): Promise<
     );
     console.error(`Fences moved after ${Math.round((performance.now() - from) / 1_000)} s.`);
 
-    // A replica that is away is owed what it misses, by another replica where the coordinator is none; and finds it by comparing.
+    // A replica that is down gets hints, held by another replica if the coordinator is not one.
+    // Anti-entropy finds the missed writes too.
     await cluster.node('n4').stop();
     for (let i = 0; i < 40; i++) {
       await cluster.ask('n1', (node) => node.put(Buffer.from(`owed/${i}`), Buffer.from('x')));
@@ -49,7 +50,7 @@ export async function tapRelease(checkout: string, sdkProgram: string): Promise<
     });
     await setFaults(cluster, ['n1', 'n3', 'n4'], {});
 
-    // One that has lost its disk is filled again, and takes over what others have promised to rounds that were given up.
+    // A node that has lost its disk is rebuilt, and copies the promises of abandoned rounds.
     await cluster.node('n3').stop('SIGKILL');
     rmSync(join(folder, 'n3'), { recursive: true });
     await setFaults(cluster, ['n1'], { dropTo: ['n2', 'n4'] });

@@ -1,7 +1,7 @@
 // Usage: node dist/test/released/record.js CHECKOUT [format-N]
 //
-// Writes down what the users of a release rely on. CHECKOUT is the repository at its commit, with its packages and built.
-// With a second argument it records only data folders, under that name.
+// Writes down what the users of a release rely on. CHECKOUT is the repository at its commit, with
+// its packages and built. With a second argument it records only data folders, under that name.
 import { copyFileSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
@@ -17,7 +17,7 @@ import { FIXTURES } from './releases.js';
 import { surfaceOf } from './surface.js';
 import { ReleasedWire } from './wire-form.js';
 
-/** When the release was recorded, by the clocks of all that takes part: no machine that runs the tests is behind that. */
+/** All clocks show this time during a recording. No machine that runs the tests is behind it. */
 const RECORDED_AT_MS = Date.UTC(2025, 0, 1);
 const { now } = Date;
 const aheadMs = now() - RECORDED_AT_MS;
@@ -52,7 +52,7 @@ const scratch = mkdtempSync(join(tmpdir(), 'quorate-record-'));
 }
 rmSync(scratch, { recursive: true, force: true });
 
-// Each takes some minutes, in which nodes come to forget deletes.
+// Each takes some minutes, because it waits until tombstones are dropped.
 const sdkProgram = fileURLToPath(new URL(`${version}/sdk.js`, import.meta.url));
 const [streams] = await Promise.all([
   tapRelease(checkout, sdkProgram),

@@ -27,9 +27,10 @@ export interface Relay {
 }
 
 /**
- * Today's server whose coordinator and replica are today's ways to another node. All that a release says goes through today's
- * forms of it, both ways: if both sides hear what they would have heard without the relay, today's code can take the place of
- * either. Resolves when it is connected to `target`, which it calls as `caller` would.
+ * A server of this build that forwards each call to `target` through this build's links. So every
+ * message of a release is decoded and encoded again, in both directions. If both sides receive what
+ * they would without the relay, this build can replace either. Resolves when it has connected to
+ * `target` as `caller`.
  */
 export async function startRelay(
   target: string,

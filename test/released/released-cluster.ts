@@ -4,7 +4,9 @@ import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-c
 import { eventually, freePorts, NodeProcess } from '../integration/processes.js';
 import { WireTap } from './wire-tap.js';
 
-/** Nodes of the release in `checkout`, as processes, each behind a tap that all others go through. */
+/**
+ * Nodes of the release in `checkout`, as processes, each behind a tap that all others go through.
+ */
 export class ReleasedCluster implements AsyncDisposable {
   private constructor(
     readonly nodes: readonly NodeProcess[],

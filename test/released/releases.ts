@@ -11,7 +11,7 @@ export const RECORDINGS: readonly string[] = readdirSync(FIXTURES, { withFileTyp
   .filter((entry) => entry.isDirectory())
   .map(({ name }) => name);
 
-/** Every release whose users we still have; each has a folder of what it said and wrote. */
+/** The supported releases. Each has a folder of recorded messages and data. */
 export const RELEASES = RECORDINGS.filter((name) => !name.startsWith('format-'));
 
 export function pathOfReleased(release: string, file: string): string {

@@ -3,7 +3,7 @@ import type { environmentName, SETTINGS } from '../../cli/serve/config.js';
 import { commandFacts, exitFacts, type ExitCodes } from './command-facts.js';
 import { loadModule } from './releases.js';
 
-/** What a built checkout lets scripts say to kvctl, and how that exits: a line for each thing. */
+/** The commands, options and exit codes of kvctl in a built checkout, a line each. */
 export async function surfaceOf(checkout: string): Promise<string[]> {
   const program = await loadModule<{ createProgram: typeof createProgram }>(
     checkout,

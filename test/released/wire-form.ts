@@ -1,6 +1,9 @@
 import protobuf from 'protobufjs';
 
-/** A message as plain data: bytes in base64, enum values by name, and nothing of fields that are not set. */
+/**
+ * A message as plain data: bytes in base64, enum values by name, and nothing of fields that are not
+ * set.
+ */
 export type Form = { readonly [field: string]: unknown };
 
 /** Which messages the body of a call and of its answer are, by the kind of the call. */
@@ -13,9 +16,7 @@ const BODIES: Readonly<Record<string, readonly [call: string, answer: string]>> 
   CALL_ASK: ['Ask', 'AskReply'],
 };
 
-/**
- * Reads and writes messages as a release does, by its own proto file: a field that it does not know is nothing to it.
- */
+/** Reads and writes messages by the proto file of a release, and so ignores newer fields. */
 export class ReleasedWire {
   readonly #root: protobuf.Root;
 

@@ -109,7 +109,7 @@ async function forget(node: TestReplica, key: Uint8Array, atMs: number): Promise
 
 type Event =
   | { readonly kind: 'group'; readonly calls: readonly (readonly [0 | 1, number, number])[] }
-  | { readonly kind: 'fence' | 'forget'; readonly key: number; readonly atMs: number }
+  | { readonly kind: 'horizon' | 'forget'; readonly key: number; readonly atMs: number }
   | { readonly kind: 'restart' }
   | { readonly kind: 'fault'; readonly fault: 'written' | 'lost' | 'put' };
 
@@ -127,7 +127,7 @@ const quiet: readonly fc.Arbitrary<Event>[] = [
   group,
   group,
   fc.record({
-    kind: fc.constantFrom('fence' as const, 'forget' as const),
+    kind: fc.constantFrom('horizon' as const, 'forget' as const),
     key: place,
     atMs: moment,
   }),
@@ -173,7 +173,7 @@ class Run {
     else if (event.kind === 'fault') {
       if (event.fault === 'put') this.disk.failNextPut = true;
       else this.disk.failNextCommit = event.fault;
-    } else if (event.kind === 'fence') {
+    } else if (event.kind === 'horizon') {
       await commitHorizon(this.node, KEYS[event.key] as Buffer, event.atMs);
     } else if (event.kind === 'forget') {
       this.asked[event.key] = Math.max(this.asked[event.key] as number, event.atMs);

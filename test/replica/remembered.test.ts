@@ -290,7 +290,7 @@ describe('after any writes, reads, horizons and losses', () => {
     { weight: 4, arbitrary: fc.record({ does: fc.constant('write' as const), key, kind }) },
     { weight: 3, arbitrary: fc.record({ does: fc.constant('read' as const), key }) },
     { weight: 4, arbitrary: fc.record({ does: fc.constant('scan' as const), request: fc.nat(2) }) },
-    { weight: 1, arbitrary: fc.record({ does: fc.constant('fence' as const), partition }) },
+    { weight: 1, arbitrary: fc.record({ does: fc.constant('horizon' as const), partition }) },
     { weight: 1, arbitrary: fc.constant({ does: 'fail' as const }) },
     { weight: 3, arbitrary: fc.constant({ does: 'wait' as const }) },
   );
@@ -311,7 +311,7 @@ describe('after any writes, reads, horizons and losses', () => {
           } else if (one.does === 'read') replica.read(readCall(one.key), 0, 'record');
           else if (one.does === 'scan') {
             scans.push(replica.scan(scanOf(ranges[one.request]), Infinity));
-          } else if (one.does === 'fence') {
+          } else if (one.does === 'horizon') {
             const horizon = horizonAt(atMs);
             const state = { promised: horizon, sealed: horizon, committed: horizon };
             scans.push(replica.horizons.adopt(one.partition, state).catch(() => undefined));

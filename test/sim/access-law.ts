@@ -87,10 +87,10 @@ export class AccessLaw {
     const { id, node } = machine;
     if (node?.access === undefined) return;
     const { roles, version, savedVersion } = node.access;
-    const life = `${id} ${Buffer.from(node.replica.incarnation).toString('hex')}`;
+    const incarnation = `${id} ${Buffer.from(node.replica.incarnation).toString('hex')}`;
     const atBirth = this.#acknowledgedAtLastLook.get(machine) ?? '';
-    const floors = this.#floors.get(life) ?? { atBirth, saved: '' };
-    this.#floors.set(life, floors);
+    const floors = this.#floors.get(incarnation) ?? { atBirth, saved: '' };
+    this.#floors.set(incarnation, floors);
     this.#acknowledgedAtLastLook.set(machine, this.#acknowledged);
     if (roles === undefined) return;
     // A node with an old disk cannot know that it is old until it meets another one.

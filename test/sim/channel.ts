@@ -3,7 +3,7 @@ import { DEFAULT_CHANNEL_BOUNDS, type ChannelBounds } from '../../src/wire/chann
 import type { Network } from './network.js';
 import type { SimProcess } from './process.js';
 
-/** What one side says to the other: plain values and bytes of its own, nothing shared. */
+/** Plain values and copied bytes. Sender and receiver share no memory. */
 export type Message = object;
 
 /** Why a call on a channel has no answer. */
@@ -20,7 +20,9 @@ export type OnReply = (reply: Message | undefined, none: NoAnswer | undefined) =
 export interface IncomingCall {
   readonly body: Message;
   readonly bytes: number;
-  /** How much time it has: less than its caller waits, so that an answer given at the last moment is still in time. */
+  /**
+   * Shorter than the caller's timeout, so that an answer at the last moment still arrives in time.
+   */
   readonly timeoutMs: number;
   reply(body: Message, bytes: number): void;
   /** Called when the caller does not wait any more. */
@@ -48,7 +50,7 @@ interface OutgoingCall {
   readonly bytes: number;
   readonly deadlineMs: number;
   readonly onReply: OnReply;
-  /** Set when it has arrived; a call that never will may be said not to have been sent. */
+  /** Set on arrival. Only a call that never arrives may be reported as not sent. */
   arrived: boolean;
   replied: boolean;
   withdrawn: boolean;
@@ -58,12 +60,13 @@ interface OutgoingCall {
 }
 
 const CONNECT_TIMEOUT_MS = 2_000;
-/** As on the real wire: so much of a call's time, but no more than a tenth of it, is kept for the way back. */
+/** As on the real wire, this much of a timeout, and at most a tenth, is kept for the answer. */
 const MAX_HEAD_START_MS = 20;
 
 /**
- * One connection between two processes that carries many calls at once, with the contract of a channel: it delivers a call
- * at most once, answers in any order, gives every call exactly one answer, and knows what was not sent from what may have been.
+ * A simulated connection that carries many calls at once. Like a real channel, it delivers a call
+ * at most once, and answers each exactly once, in any order. A failure says whether the call may
+ * have been sent.
  */
 export class Channel {
   readonly client: SimProcess;
@@ -82,7 +85,7 @@ export class Channel {
   #calls = new Map<number, OutgoingCall>();
   #bytes = 0;
   #nextId = 1;
-  /** Grows with every connection: what belongs to an earlier one is void. */
+  /** Grows with every connection. Messages of earlier connections are ignored. */
   #epoch = 0;
   #closed = false;
   #onIdle: () => void = () => {};
@@ -149,7 +152,10 @@ export class Channel {
     });
   }
 
-  /** Sends a call. `onReply` follows exactly once, never within this. The id is for {@link cancel}. */
+  /**
+   * Sends a call, and returns its id for {@link cancel}. `onReply` is called exactly once, and
+   * never before this returns.
+   */
   call(body: Message, bytes: number, timeoutMs: number, onReply: OnReply): number {
     const id = this.#nextId++;
     const { client } = this;
@@ -175,7 +181,7 @@ export class Channel {
     this.#sweepBy(call.deadlineMs);
     const epoch = this.#epoch;
     this.#network.carry(client, server, bytes, () => {
-      // At most once: a copy of the message, or one that its sender was told would never arrive, is dropped.
+      // Drop duplicates, and calls that were reported as not sent.
       if (call.arrived || call.withdrawn) return;
       call.arrived = true;
       const incoming: IncomingCall = {
@@ -199,7 +205,10 @@ export class Channel {
     return id;
   }
 
-  /** Tells the other side that nobody waits. The call is answered CANCELLED, unless it has been answered. */
+  /**
+   * Tells the other side that nobody waits. The call is answered CANCELLED, unless it has been
+   * answered.
+   */
   cancel(id: number): void {
     const server = this.#server;
     const call = this.#take(id);
@@ -217,24 +226,27 @@ export class Channel {
     this.#server = undefined;
     this.#epoch++;
     client.say(`${this.#callerName} broken: ${reason}`);
-    // Whoever hears that its call has failed already finds the channel closed.
+    // The channel must be closed before callers learn that their calls have failed.
     client.post(0, () => {
       if (this.#closed) return;
       this.onState({ kind: 'closed', code: 'UNAVAILABLE', message: reason, fatal: false });
     });
     for (const [id, call] of this.#calls) {
       this.#take(id);
-      // What has not arrived may have been still on this side: then the caller is told so, and it never arrives.
+      // A call that has not arrived may count as not sent. Then it must never arrive.
       call.withdrawn = !call.arrived && this.#network.stream.chance(0.5);
       const none: NoAnswer = { code: 'UNAVAILABLE', message: reason, sent: !call.withdrawn };
       client.post(0, () => call.onReply(undefined, none));
-      // The other side notices as well, and works for nobody.
+      // The server notices too, and cancels the calls.
       server.post(this.#network.delayMs(client.host, server.host), () => abandon(call));
     }
     this.#retryLater();
   }
 
-  /** Lets calls under way finish for up to `graceMs`, then closes; what is left fails as if the channel had broken. */
+  /**
+   * Lets calls under way finish for up to `graceMs`, then closes; what is left fails as if the
+   * channel had broken.
+   */
   async close(graceMs: number): Promise<void> {
     if (this.#closed) return;
     this.#closed = true;
@@ -248,7 +260,7 @@ export class Channel {
     this.#network.forget(this);
   }
 
-  /** Why a call is not even sent, where the channel is open. */
+  /** Why an open channel refuses to send a call. */
   #refusalOf(bytes: number, timeoutMs: number): [ErrorCode, string] | undefined {
     if (this.#closed) return ['UNAVAILABLE', 'the channel was closed'];
     if (timeoutMs <= 0) return ['TIMED_OUT', 'not sent by the deadline'];
@@ -259,7 +271,7 @@ export class Channel {
     return ['OVERLOADED', `${size} calls and ${this.#bytes} bytes are under way`];
   }
 
-  /** Takes the call out; its caller is about to be answered. Undefined: it has been. */
+  /** Removes a call that is about to be answered. Undefined if it was answered already. */
   #take(id: number): OutgoingCall | undefined {
     const call = this.#calls.get(id);
     if (call === undefined) return undefined;
@@ -304,7 +316,7 @@ export class Channel {
   }
 }
 
-/** Nobody waits for the call any more. Where it has yet to arrive, its server hears of that right after it. */
+/** Cancels the call on the server. If it has not arrived yet, it is cancelled on arrival. */
 function abandon(call: OutgoingCall): void {
   if (call.cancelled) return;
   call.cancelled = true;

@@ -17,7 +17,7 @@ import { transfer, TRANSFER_KEYS } from '../transactions/transfers.js';
 /** One process that uses the SDK, or the unary service, and writes down what it did and saw. */
 export class SimClient extends RecordedClient {
   readonly process: SimProcess;
-  /** Resolves when it has ended what it was given to do. Never, when its process dies first. */
+  /** Resolves when the workload ends. Never resolves if the process dies first. */
   done: Promise<void> = Promise.resolve();
   readonly #world: World;
   #unary: Channel[] = [];
@@ -141,7 +141,9 @@ export class SimClient extends RecordedClient {
     }
   }
 
-  /** A write through the unary service, stamped by the node and not protected from its own retries: it is tried once. */
+  /**
+   * A unary write, which the node stamps. It is tried only once, since a retry could apply twice.
+   */
   async putUnstamped(key: string, tombstone: boolean, ask: Ask): Promise<void> {
     const { level, zone = '' } = ask;
     const op = tombstone ? 'delete' : 'put';
@@ -199,7 +201,7 @@ export class SimClient extends RecordedClient {
     return this.connected().namespace('lin/').counter('visits');
   }
 
-  /** Adds to the counter, by a change of its own where `isAtomic`. When nobody knows what became of it, asks as often as not. */
+  /** Adds to the counter, with `atomic` if `isAtomic`. Asks about half of the unknown outcomes. */
   async add(delta: number, isAtomic: boolean, timeoutMs: number): Promise<void> {
     const ended = this.#world.counters.begins(this.name, delta);
     try {

@@ -1,6 +1,6 @@
 /** What became of an addition, as far as its client knows. */
 export type Added =
-  /** With the sum that it has made, where the client was told. */
+  /** `sum` is the resulting sum, if the client learned it. */
   | { readonly kind: 'counted'; readonly sum?: number }
   | { readonly kind: 'never' }
   | { readonly kind: 'unknown' };
@@ -14,9 +14,9 @@ interface Addition {
 }
 
 /**
- * Law: every acknowledged addition to a counter counts once, and one of which nobody knows once at the most. All add more than nothing,
- * so each covers the numbers from the sum before it up to its own; no two cover the same, and what ended before another began
- * lies below it.
+ * Law: an acknowledged addition counts exactly once, and one with an unknown outcome at most once.
+ * All deltas are positive, so each covers the interval from the previous sum to its own. No two
+ * intervals overlap, and an addition that ended before another began lies below it.
  */
 export class CounterWatch {
   readonly #additions: Addition[] = [];
@@ -35,7 +35,7 @@ export class CounterWatch {
     return this.#additions.filter(({ became }) => became.kind === kind).length;
   }
 
-  /** Tell what it returns what became of the addition. Who dies first never does. */
+  /** Returns a function for reporting the result. A client that dies never calls it. */
   begins(name: string, delta: number): (became: Added) => void {
     const startedMs = this.nowMs();
     const became: Added = { kind: 'unknown' };

@@ -8,8 +8,8 @@ import type { Observer } from '../../src/observe/observer.js';
 import type { SimProcess } from './process.js';
 
 /**
- * A part of the world that is wrong on purpose, to prove that the checker sees it. It wraps ports and parts where the world
- * puts them together; the code under test knows nothing of it.
+ * A deliberate bug, to prove that the checker finds it. It wraps ports and parts from outside, so
+ * the code under test is unchanged.
  */
 export interface Defect {
   readonly name: string;
@@ -19,7 +19,7 @@ export interface Defect {
   peer?(peer: Peer, process: SimProcess): Peer;
   /** A node's replica, as it serves others. */
   replica?(replica: Peer, process: SimProcess): Peer;
-  /** A node that has just been put together: whatever of it can be reached may be changed. */
+  /** Called with each new node. It may change any part that it can reach. */
   node?(node: Node, process: SimProcess): void;
   /** A node's coordinator, as it serves clients. */
   coordinator?(coordinator: NodeCoordinator, process: SimProcess): NodeCoordinator;

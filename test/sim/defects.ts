@@ -38,7 +38,7 @@ import { UPGRADE_DEFECTS } from './upgrades.js';
 
 /** A defect, where it shows, and by which law. */
 export interface KnownDefect extends Defect {
-  /** The letters of the laws of which at least one has to speak, in capitals where they are double. */
+  /** The letters of the laws, at least one of which must be violated. `A` stands for (aa). */
   readonly laws: string;
   /** Default: every fault. */
   readonly faults?: readonly FaultName[];
@@ -48,7 +48,7 @@ export interface KnownDefect extends Defect {
   readonly workloads?: readonly WorkloadName[];
   /** What else a run of it is drawn like. */
   readonly shape?: Partial<Shape>;
-  /** A seed that showed it when it was last looked for: where the search begins. Default: 1. */
+  /** The seed that last showed the defect. The search begins there. Default: 1. */
   readonly shownBy?: number;
 }
 
@@ -342,7 +342,8 @@ export const DEFECTS: readonly KnownDefect[] = [
     name: 'a write past its deadline is answered as if it had not happened',
     laws: 'g',
     shownBy: 12,
-    // An answer at the deadline comes too late for the client, which has given up by then and says unknown.
+    // An answer at the deadline comes too late for the client, which has given up by then and says
+    // unknown.
     coordinator: (coordinator) =>
       wrapCoordinator(coordinator, (operation) => ({
         deadlineMs: operation.deadlineMs - 100,
@@ -420,7 +421,7 @@ function readable(key: Uint8Array, value: Uint8Array | undefined): Uint8Array | 
   return isIntact(hash32(userKeyOf(key)), value) ? value : undefined;
 }
 
-/** Every SDK stamps as if it were the same process, on a clock that ticks ten times a second: equal versions are common. */
+/** Makes equal versions common: all SDKs get one writer id, and a clock that ticks every 100 ms. */
 export function cloneWriters(linker: Linker): Linker {
   return wrapLinker(linker, (call, link) => {
     if (call.kind !== 'put') {

@@ -4,7 +4,7 @@ import { describeStore } from '../contract/store-contract.js';
 import { SimDisk, type DiskUser } from './disk.js';
 import { createStream } from './seed.js';
 
-/** Everything takes one turn: what a disk does and not how long it takes. */
+/** Everything takes one turn, because these tests are not about timing. */
 const AT_ONCE: DiskUser = { alive: true, post: (_, action) => setImmediate(action) };
 
 const ALL = { gte: Uint8Array.of(0), lt: Uint8Array.of(0xff) };

@@ -9,7 +9,7 @@ import type { Stream } from './seed.js';
 import { SimStore } from './sim-store.js';
 import { bytesOf, SortedEntries, textOf } from './sorted-entries.js';
 
-/** What a disk needs of the process that uses it: an answer that comes later, and never once the process is dead. */
+/** The process that uses a disk. It gets its answers later, and none after it has died. */
 export interface DiskUser {
   readonly alive: boolean;
   post(delayMs: number, action: () => void): void;
@@ -24,7 +24,7 @@ export interface DiskLatency {
   readonly openMs: number;
 }
 
-/** Every put that reached the disk, at the moment it did: nobody can write there without being seen. */
+/** Called for every put at the moment when it reaches the disk. */
 export type DiskWitness = (key: Uint8Array, value: Uint8Array | undefined) => void;
 
 /** A put, or a delete where there is no value. Keys are text of the same order. */
@@ -37,27 +37,27 @@ interface Commit {
   readonly reject: (error: StoreError) => void;
 }
 
-/** However slow it is: a disk that keeps a call for longer is one that has failed. */
+/** No call takes longer. A slower disk would count as failed. */
 const LONGEST_MS = 5_000;
 /** What came before is in tables. */
 const LOG_BATCHES = 64;
 const NO_VALUE = new Uint8Array(0);
 
 /**
- * The disk of one machine, which outlives its processes, with LevelDB's semantics: batches are in one order and atomic, a
- * read sees a batch when its commit is done, a synced commit makes durable itself and all before it, and after a failed one
- * nothing more is taken until the store has been opened again.
+ * The disk of one machine, which outlives its processes. It behaves like LevelDB. Batches are
+ * ordered and atomic, and reads see them once committed. A synced commit makes all earlier ones
+ * durable too. After a failed commit the store takes no more until it is reopened.
  */
 export class SimDisk {
   /** How many times slower than usual it is. */
   slowness = 1;
   /** No commit succeeds, and it cannot be opened. */
   full = false;
-  /** How likely a commit fails. Whether it is there after all is seen when the store is opened again. */
+  /** The probability that a commit fails. A failed commit may still appear after reopening. */
   failureChance = 0;
   /** Called for every change that reached the disk. */
   witness: DiskWitness = () => {};
-  /** How many commits a crash took apart: handed over and not to be found afterwards. */
+  /** How many commits in flight were lost in crashes. */
   torn = 0;
 
   readonly #stream: Stream;
@@ -67,9 +67,9 @@ export class SimDisk {
   #unsynced: Change[][] = [];
   /** Handed over and not answered, oldest first. */
   #underWay: Commit[] = [];
-  /** Batches whose commit failed: in the log or not. */
+  /** Batches whose commit failed. They may or may not be in the log. */
   #limbo: Commit[] = [];
-  /** The log: what each batch since it was begun has changed, and what undoes that; oldest first. */
+  /** The changes of each batch in the log, and how to undo them. Oldest first. */
   #log: { readonly changes: readonly Change[]; readonly undo: readonly Change[] }[] = [];
   #damaged = false;
   #session: SimStore | undefined;
@@ -114,8 +114,8 @@ export class SimDisk {
   }
 
   /**
-   * The process that used it is gone. Of what it had handed over and not heard of, a prefix is there. With the power went
-   * also what was not synced, or the end of it.
+   * The process has died. A prefix of its unanswered commits survives. A power failure also loses
+   * some or all of the last commits that were not synced.
    */
   crash(power: boolean): void {
     let lostTail = false;
@@ -137,7 +137,7 @@ export class SimDisk {
     this.torn += written.length - kept;
   }
 
-  /** Flips one bit of one stored value among those whose keys `eligible` takes. What was there; undefined: there was none. */
+  /** Flips one bit in the value of an eligible key. Returns the old entry, if there was one. */
   flipBit(eligible: (key: Uint8Array) => boolean): StoreEntry | undefined {
     const candidates = this.#entries
       .between('', '\u{ff}\u{ff}')
@@ -175,7 +175,7 @@ export class SimDisk {
     return this.#entries.copy();
   }
 
-  /** Replaces what is on it, as someone does who restores a folder; without `from` it is empty. Nothing may have it open. */
+  /** Replaces the contents, like restoring a folder. Default: empty. The store must be closed. */
   restore(from = new SortedEntries(), condition: 'intact' | 'damaged' = 'intact'): void {
     this.#entries = from.copy();
     this.#damaged = condition === 'damaged';
@@ -186,13 +186,14 @@ export class SimDisk {
   }
 
   /**
-   * What would be on it if batches that were synced had got lost in the log. In the `middle`: any one, which opening passes
-   * over. At the `end`: the last few; the log looks as it does after any crash then. Undefined: the log is empty.
+   * The contents after the log has lost synced batches. `middle` loses any one, which opening
+   * skips. `end` loses the last few, which looks like an ordinary crash. Undefined if the log is
+   * empty.
    */
   withoutSynced(where: 'middle' | 'end', stream: Stream): SortedEntries | undefined {
     const log = this.#log;
     const lost = where === 'middle' ? 1 : Math.min(1 + stream.below(3), log.length);
-    // Without the first batch of all it is no folder of a node any more, which is refused.
+    // Keep the first batch. Without it the node would not recognize its folder, and refuse it.
     const from = where === 'middle' ? 1 + stream.below(log.length) : log.length - lost;
     if (lost === 0 || from >= log.length) return undefined;
     const entries = this.#entries.copy();
@@ -301,7 +302,7 @@ export class SimDisk {
     return undefined;
   }
 
-  /** What opening does with the log: of the batches whose commit failed, a prefix is there after all, and durable. */
+  /** Replays the log on opening: a prefix of the failed commits turns out to be durable. */
   #replay(): void {
     const kept = this.#stream.below(this.#limbo.length + 1);
     for (const commit of this.#limbo.splice(0, kept)) this.#apply(commit.changes);

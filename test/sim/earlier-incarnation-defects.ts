@@ -8,7 +8,7 @@ import { wrapPeer } from './wrap.js';
 const NEVER_MS = 1_000_000_000;
 /** Longer than it takes to lose a disk and to be rebuilt. */
 const SLOW_MS = 600;
-/** Long enough for a record to be damaged, found and repaired, and not for whoever waits. */
+/** Long enough for a record to be damaged, found and repaired, but within the caller's timeout. */
 const LATE_MS = 900;
 /** For so long replicas do not compare what they hold. */
 const ALONE_MS = 6_000;
@@ -23,8 +23,8 @@ const NO_UPKEEP: Shape['upkeep'] = {
 };
 
 /**
- * Three nodes on quick machines that lose their disks, and so many keys that what one write missed is seldom read or written
- * again: nothing but a rebuild brings it.
+ * Three fast nodes that lose their disks. There are so many keys that few are used twice, so only a
+ * rebuild brings back a missed write.
  */
 const FORGETFUL: Pick<KnownDefect, 'nodes' | 'faults' | 'workloads' | 'shape'> = {
   nodes: 3,
@@ -47,17 +47,17 @@ const BUSY: ReplicaFailure = {
   message: 'refused on purpose',
 };
 
-/** An answer that was given before a disk, or a record, was lost, and is counted nevertheless. */
+/** Defects that count an answer from before a disk or a record was lost. */
 export const EARLIER_INCARNATION_DEFECTS: readonly KnownDefect[] = [
   {
-    name: 'an answer of an earlier life is counted',
+    name: 'an answer of an earlier incarnation is counted',
     laws: 'ab',
     shownBy: 10,
     ...FORGETFUL,
     ...countedTooLong(),
   },
   {
-    name: 'a record is mended while a write that counted it is under way',
+    name: 'a record is repaired while a write that counted it is under way',
     laws: 'ab',
     shownBy: 2,
     nodes: 3,
@@ -93,7 +93,7 @@ export const EARLIER_INCARNATION_DEFECTS: readonly KnownDefect[] = [
   },
 ];
 
-/** Of each write the next node hears, and the one after that does not. */
+/** Each write reaches the next node, but not the one after that. */
 function missingTheThird(peer: Peer, { name }: SimProcess): Peer {
   const isNext = Number(peer.nodeId.slice(1)) === (Number(name.slice(1)) % 3) + 1;
   return wrapPeer(peer, {
@@ -103,7 +103,7 @@ function missingTheThird(peer: Peer, { name }: SimProcess): Peer {
   });
 }
 
-/** The own replica is so slow to take a write that the other one may have forgotten it by then. */
+/** Delays writes to the own replica so long that the other replica may have lost them by then. */
 function countedTooLong(): Pick<KnownDefect, 'peer' | 'node' | 'replica'> {
   const applies = new WeakMap<Peer, Peer['apply']>();
   return {

@@ -5,16 +5,16 @@ import type { Stream } from './seed.js';
 import { SortedEntries } from './sorted-entries.js';
 import type { World } from './world.js';
 
-/** Brings a fault about. What it gives ends it; undefined: there was nothing that it could hit. */
+/** Begins a fault, and returns a function that ends it. Undefined if it found no target. */
 type Fault = (world: World, stream: Stream) => (() => void) | undefined;
 
 /** Every fault by its name, as `--faults` takes them. */
 export const FAULTS = {
-  /** A node is killed right before some event of its own, so at any await, and starts again with its disk. */
+  /** A node is killed at any await, and restarts with its disk. */
   crash: (world, stream) => killNode(world, stream, false),
   /** The same, and the machine loses what was not synced and what was on its way out. */
   power: (world, stream) => killNode(world, stream, true),
-  /** A node is killed, and there again as soon as it can be: connections are broken for longer than it is away. */
+  /** A node is killed and restarts at once, before others have reconnected. */
   'quick-crash': (world, stream) => {
     const node = upNode(world, stream);
     node?.process?.afterEvents(1 + stream.below(60), () => {
@@ -49,7 +49,10 @@ export const FAULTS = {
     process.pause();
     return () => process.resume();
   },
-  /** A node starts with addresses of another cluster whose members are called alike, and is started anew with the right ones. */
+  /**
+   * A node starts with the addresses of another cluster that has the same node ids. Later it
+   * restarts with the right ones.
+   */
   'other-cluster': (world, stream) => world.strangers.cross(stream),
   /** Two machines do not hear each other. */
   cut(world, stream) {
@@ -129,7 +132,7 @@ export const FAULTS = {
     clock.setSkew(stream.between(-farMs, farMs));
     return () => clock.setSkew(stream.between(-world.shape.skewMs, world.shape.skewMs));
   },
-  /** All nodes follow a time server that is wrong, or all but one; clients as often as not. */
+  /** All nodes, or all but one, follow a wrong time server. Clients do so half of the time. */
   'jump-together': (world, stream) => {
     world.clocksSane = false;
     const hosts = stream.chance(0.5) ? world.hosts() : world.nodes.map(({ host }) => host);
@@ -164,7 +167,7 @@ export const FAULTS = {
       disk.full = false;
     };
   },
-  /** Syncs fail now and then; whether what they carried is there is seen when the store is opened again. */
+  /** Some syncs fail. Their data may still appear when the store is reopened. */
   'disk-fail': (world, stream) => {
     const { disk } = stream.pick(world.nodes);
     disk.failureChance = stream.pick([0.02, 0.3, 1]);
@@ -172,9 +175,9 @@ export const FAULTS = {
       disk.failureChance = 0;
     };
   },
-  /** One bit of one record of one replica changes, of each key in at most one: what is promised needs the others. */
+  /** One bit of one record flips. The guarantees allow this on only one replica of each key. */
   'bit-flip': (world, stream) => {
-    // A node that forgot and a record that cannot be read are two replicas of a key that have lost it.
+    // Together with a lost disk, this could destroy two copies of one key.
     if (world.forgetting !== undefined || !world.members.mayLoseData) return undefined;
     const node = stream.pick(world.nodes);
     const flipped = node.disk.flipBit(
@@ -192,10 +195,10 @@ export const FAULTS = {
   /** A node comes back with its disk as it was some time ago. */
   'old-disk': (world, stream) =>
     forgetful(world, stream, (node) => world.olderBackupOf(node, stream)),
-  /** A node comes back, and the checksums of its log show that something in it is not there any more. */
+  /** A node restarts, and the checksums of its log show that data is missing. */
   'damaged-log': (world, stream) =>
     forgetful(world, stream, (node) => node.disk.withoutSynced('middle', stream), 'damaged'),
-  /** A disk has lost the last that it had synced, and nothing shows it but what others remember. */
+  /** A disk loses its last synced writes. Only what other nodes remember reveals that. */
   'lost-tail': (world, stream) =>
     forgetful(world, stream, (node) => {
       const disk = node.disk.withoutSynced('end', stream);
@@ -207,7 +210,7 @@ export type FaultName = keyof typeof FAULTS;
 
 export const FAULT_NAMES = Object.keys(FAULTS) as FaultName[];
 
-/** What only one replica acknowledged may be gone after these, so they blunt some of the laws. */
+/** These faults can lose writes that only one replica acknowledged, so they weaken some laws. */
 const FORGETTING: ReadonlySet<FaultName> = new Set([
   'empty-disk',
   'old-disk',
@@ -215,15 +218,15 @@ const FORGETTING: ReadonlySet<FaultName> = new Set([
   'lost-tail',
 ]);
 
-/** What others do as well, more often than a run under every fault should have it. */
+/** Targeted forms of other faults. They are left out by default, or they would occur too often. */
 const AIMED: ReadonlySet<FaultName> = new Set(['quick-crash']);
 
 /** A second cluster takes as long to simulate as the first. */
 const COSTLY: ReadonlySet<FaultName> = new Set(['other-cluster']);
 
 /**
- * Every fault; those that blunt laws in every third seed only, and not together, and those that are slow to simulate in every
- * fourth.
+ * The faults of a seed. Those that weaken laws occur in every third seed, and not together. Those
+ * that are slow to simulate occur in every fourth.
  */
 export function defaultFaults(seed: number): readonly FaultName[] {
   return FAULT_NAMES.filter((name) => {
@@ -243,7 +246,7 @@ function cutWays(world: World, ways: readonly Way[]): (() => void) | undefined {
   );
   for (const [from, to] of real) world.network.cut(from, to);
   return () => {
-    for (const [from, to] of real) world.network.mend(from, to);
+    for (const [from, to] of real) world.network.uncut(from, to);
   };
 }
 
@@ -260,7 +263,7 @@ function crossing(one: readonly number[], other: readonly number[]): Way[] {
   );
 }
 
-/** A machine: as often one of the few nodes as one of the many clients. */
+/** Picks a machine: a node half of the time, and otherwise a client. */
 function someHost(world: World, stream: Stream): number {
   return stream.chance(0.5) ? stream.pick(world.nodes).host : stream.pick(world.hosts());
 }
@@ -287,7 +290,10 @@ function killNode(world: World, stream: Stream, power: boolean): (() => void) | 
   };
 }
 
-/** One node of those that share keys at a time, as is promised to be survived; and only where others hold what it held. */
+/**
+ * Makes a node lose data, within the guarantees: one node at a time, and only if its keys have
+ * other replicas.
+ */
 function forgetful(
   world: World,
   stream: Stream,

@@ -2,48 +2,56 @@ import type { Consistency } from '../../src/core/quorums/consistency.js';
 import type { ErrorCode } from '../../src/core/errors.js';
 
 /**
- * One operation as its client saw it. Versions are text (`formatVersion`), which sorts as versions do; the empty text is
- * below all of them: never written.
+ * One operation as its client saw it. Versions are text (`formatVersion`), which sorts as versions
+ * do; the empty text is below all of them: never written.
  */
 export interface HistoryEntry {
   readonly index: number;
   readonly process: string;
   readonly op: 'get' | 'put' | 'delete' | 'scan' | 'cas';
-  /** Of a scan: the empty text. */
+  /** For a scan: the empty text. */
   readonly key: string;
   readonly level: Consistency;
   readonly zone: string;
   /** `fail`: it certainly did not happen. `unknown`: it may have, or may still. */
   readonly status: 'ok' | 'fail' | 'unknown';
   readonly code?: ErrorCode;
-  /** Milliseconds of true time. An operation that was never answered returns at the end of the run. */
+  /**
+   * Milliseconds of true time. An operation that was never answered returns at the end of the run.
+   */
   readonly callMs: number;
   readonly returnMs: number;
-  /** What began or ended before what, when both happened in the same millisecond: no two are the same. */
+  /** Unique numbers that order calls and returns, also within one millisecond. */
   readonly call: number;
   readonly return: number;
-  /** Written or read; absent for a tombstone and for what was not there. No two writes have the same. */
+  /** The value written or read; absent if there was none. Every write has a unique value. */
   readonly value?: string;
-  /** Of a write: its stamp. Of a read: the version that was found, a tombstone's too; absent when the client cannot know. */
+  /**
+   * The stamp of a write, or the version that a read found, even of a tombstone. Absent if the
+   * client cannot know it.
+   */
   readonly version?: string;
-  /** Of a write: every stamp that was sent for it, in any attempt. */
+  /** For a write: every stamp that was sent for it, in any attempt. */
   readonly stamps?: readonly string[];
-  /** Of a write: true where its stamp is not from the clock of its SDK, but of the node or given by the caller. */
+  /** For a write: whether the node or the caller chose the stamp, instead of the SDK's clock. */
   readonly foreignStamp?: boolean;
-  /** Of a put that expires: how long after its stamp. */
+  /** For a put that expires: how long after its stamp. */
   readonly ttlMs?: number;
-  /** Of a write: how many calls carried it to a node. */
+  /** For a write: how many calls carried it to a node. */
   readonly attempts?: number;
-  /** Of a get: at least this version was asked for. */
+  /** For a get: at least this version was asked for. */
   readonly minVersion?: string;
-  /** Of an acknowledged write: on how many of the counted replicas it, or something newer, was durable at that moment. */
+  /**
+   * For a write: how many counted replicas had it, or a newer one, on disk when it was
+   * acknowledged.
+   */
   readonly holders?: number;
-  /** Of a scan: its range, and what it found in it. Of a compare-and-set that was told that it lost: what is there. */
+  /** The range of a scan and what it found, or what a lost compare-and-set found. */
   readonly range?: { readonly gte: string; readonly lt: string };
   readonly found?: readonly FoundEntry[];
-  /** Of a write: the newer version that hid it, or kept it out. */
+  /** For a write: the newer version that hid it, or kept it out. */
   readonly shadowedBy?: string;
-  /** Of a compare-and-set: the value it asked for (absent: none), and whether it was so. */
+  /** The value that a compare-and-set expected, if any, and whether it matched. */
   readonly expected?: string;
   readonly swapped?: boolean;
 }
@@ -65,7 +73,9 @@ export interface Observation {
   readonly value: string | undefined;
 }
 
-/** Every successful read of a key: gets, and for each key that a scan covered what it found there. */
+/**
+ * Every successful read of a key: gets, and for each key that a scan covered what it found there.
+ */
 export function observationsOf(history: History, keys: readonly string[]): Observation[] {
   const observations: Observation[] = [];
   for (const entry of history) {

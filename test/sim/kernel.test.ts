@@ -9,7 +9,7 @@ function machine(kernel: Kernel): SimProcess {
 }
 
 describe('virtual time', () => {
-  test('takes events in the order of time, and of asking where that is the same', async () => {
+  test('takes events in the order of time, and ties in the order of scheduling', async () => {
     const delays = fc.array(fc.integer({ min: 0, max: 5 }), { maxLength: 60 });
     await fc.assert(
       fc.asyncProperty(delays, async (asked) => {
@@ -131,7 +131,7 @@ function draw(seed: number, name: string): number[] {
   return Array.from({ length: 8 }, () => stream.next());
 }
 
-describe('chance', () => {
+describe('randomness', () => {
   test('is the same for the same seed and name, and another for any other', () => {
     expect(draw(1, 'a')).toEqual(draw(1, 'a'));
     const others = [draw(1, 'a'), draw(2, 'a'), draw(1, 'b'), draw(2 ** 40 + 1, 'a')];

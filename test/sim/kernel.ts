@@ -1,12 +1,12 @@
 import { Trace } from './trace.js';
 
-/** Whoever events belong to: they fire only while it lives, and wait while it is paused. */
+/** The owner of events. They fire only while it is alive, and wait while it is paused. */
 export interface Owner {
   readonly alive: boolean;
   readonly paused: boolean;
   /** Takes an event that fell due while it was paused. */
   defer(event: SimEvent): void;
-  /** Told before each event of its own; it may die of that, and then the event does not happen. */
+  /** Called before each of its events. If the owner dies here, the event does not fire. */
   countDown(): void;
 }
 
@@ -19,8 +19,8 @@ export interface SimEvent {
 }
 
 /**
- * Virtual time: one heap of events, taken in the order of time and then of asking. Between two events every promise that
- * can settle does, so a run depends on nothing but what was scheduled.
+ * Virtual time. Events fire in the order of their times, and ties in the order of scheduling. All
+ * promises that can settle do so between two events, which makes a run deterministic.
  */
 export class Kernel {
   readonly trace: Trace;
@@ -28,7 +28,7 @@ export class Kernel {
   #order = 0;
   #fired = 0;
   #heap: SimEvent[] = [];
-  /** Events of the present moment, in order: most of what happens is a turn, and a heap is dear for those. */
+  /** Events that are due now, in order. Most events are, and a queue is cheaper than the heap. */
   #ready: SimEvent[] = [];
   #readyAt = 0;
   #failure: unknown;
@@ -64,7 +64,10 @@ export class Kernel {
     return event;
   }
 
-  /** Resolves after `delayMs`; for what stands outside every process, such as the schedule of faults. */
+  /**
+   * Resolves after `delayMs`; for what stands outside every process, such as the schedule of
+   * faults.
+   */
   sleep(delayMs: number): Promise<void> {
     return new Promise((resolve) => {
       this.schedule(delayMs, undefined, resolve);
@@ -72,8 +75,8 @@ export class Kernel {
   }
 
   /**
-   * Lets time pass until `scenario` has ended and gives what it gave. Rejects when it does, when an event throws, and when
-   * nothing is left that could happen.
+   * Advances time until `scenario` ends, and returns its result. Also rejects if an event throws,
+   * or if no event is left.
    */
   async run<T>(scenario: () => Promise<T>): Promise<T> {
     let ended = false;
@@ -82,7 +85,8 @@ export class Kernel {
     });
     result.catch(() => {});
     await new Promise<void>((resolve) => {
-      // The microtask runs after all that are queued and what they queue; the tick runs when they have run dry.
+      // The microtask runs after all that are queued and what they queue; the tick runs when they
+      // have run dry.
       const hop = () => queueMicrotask(later);
       const later = () => process.nextTick(step);
       const step = () => {

@@ -146,7 +146,7 @@ describe('the laws', () => {
     );
   });
 
-  test('(b) what levels owe each other is their arithmetic', () => {
+  test('(b) a read must see a write if their levels overlap', () => {
     const one = { level: 'ONE' } as const;
     const all = { level: 'ALL' } as const;
     const seen = evidence(B, [A, B]);

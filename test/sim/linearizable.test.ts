@@ -44,7 +44,7 @@ describe('the judge of linearizability', () => {
     expect(verdictOf([write('a', 1, 8), read(undefined, 2, 3), read('a', 4, 5)])).toBe(
       'linearizable',
     );
-    // Nobody knows of a write, and it explains a read long afterwards.
+    // A write with an unknown outcome explains a read long afterwards.
     const late = [write('a', 1, FOREVER), write('b', 2, 3), read('b', 4, 5), read('a', 6, 7)];
     expect(verdictOf(late)).toBe('linearizable');
     expect(verdictOf([cas(undefined, 'a', true, 1, 2), cas('a', 'b', true, 1, 2)])).toBe(
@@ -81,7 +81,8 @@ describe('the judge of linearizability', () => {
       read(`k${i}`, 102 + 4 * i, 103 + 4 * i),
     ]).flat();
     const calls = [...open, ...swaps, ...known];
-    // The last swap was seen, so each before it took place; after that the writes, one after another.
+    // The last swap was seen, so each before it took place; after that the writes, one after
+    // another.
     const seen = [
       read('swap 39', 400, 401),
       ...open.map(({ value }, i) => read(value, 500 + 2 * i, 501 + 2 * i)),
@@ -150,7 +151,7 @@ describe('the judge of linearizability', () => {
   });
 });
 
-/** The deliberately dumb twin: takes any call that may be first, and goes on with the rest. */
+/** The brute-force reference: tries each call that may be first, and recurses on the rest. */
 function tryEveryOrder(left: readonly RegisterCall[], state: string | undefined): boolean {
   if (left.every(({ known }) => !known)) return true;
   const firstReturn = Math.min(...left.map((call) => call.return));

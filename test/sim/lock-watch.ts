@@ -1,8 +1,8 @@
 import type { Lock } from '../../src/client/linearizable.js';
 
 /**
- * Law: of all that hold a lock no two count on it at the same moment, the dead and the paused included, and each has a higher token than
- * those before.
+ * Law: no two clients rely on the lock at the same time, even dead or paused ones. Each holder has
+ * a higher token than all earlier ones.
  */
 export class LockWatch {
   readonly #holders: { readonly name: string; readonly lock: Lock }[] = [];

@@ -22,7 +22,9 @@ interface Flags {
   readonly history?: string;
 }
 
-/** Progress is told this often: on a terminal on one line, elsewhere line by line, and then not so often. */
+/**
+ * The interval of progress reports on a terminal. Elsewhere they are rarer, and take a line each.
+ */
 const TERMINAL_MS = 500;
 const LINE_MS = 15_000;
 /** Of further failures only the seeds are told. */
@@ -76,7 +78,7 @@ const asked: Omit<Job, 'seed'> = {
 const failed = isOne ? await replay(flags) : await simulate(flags);
 process.exitCode = failed ? 1 : 0;
 
-/** One seed, told in full. True: it violates a law, or could not be judged. */
+/** Runs one seed, with a full report. True if it violates a law or could not be judged. */
 async function replay({ seed, scenario, trace, history }: Flags): Promise<boolean> {
   const named = SCENARIOS.find(({ name }) => name === scenario);
   const wish =
@@ -105,7 +107,10 @@ function save(path: string, text: string): void {
   }
 }
 
-/** Many seeds. True: some violate a law, or could not be judged. Interrupted, it tells of those that it has done. */
+/**
+ * Runs many seeds. True if any violates a law or could not be judged. If interrupted, it reports
+ * the finished ones.
+ */
 async function simulate({ from, seeds }: Flags): Promise<boolean> {
   const totals = new Totals();
   const startMs = performance.now();

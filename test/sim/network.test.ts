@@ -126,7 +126,7 @@ describe('a simulated channel', () => {
     });
   });
 
-  test('a cut way lets nothing through, and silence breaks the channel in the end', async () => {
+  test('a cut link lets nothing through, and silence breaks the channel in the end', async () => {
     await inWorld(1, async ({ kernel, network, send, heard, arrived, channel }) => {
       network.cut(0, 1);
       send('a', 60_000);
@@ -136,7 +136,7 @@ describe('a simulated channel', () => {
       expect(channel.server).toBeUndefined();
       expect(arrived).toEqual([]);
       expect(heard).toHaveLength(1);
-      network.mend(0, 1);
+      network.uncut(0, 1);
       await kernel.sleep(5_000);
       expect(channel.server).toBeDefined();
     });
@@ -152,7 +152,7 @@ describe('a simulated channel', () => {
     });
   });
 
-  test('what is cancelled is answered so at once, and the other side is told', async () => {
+  test('a cancelled call is answered at once, and the other side is told', async () => {
     await inWorld(1, async ({ kernel, channel, send, heard }) => {
       channel.cancel(send('a'));
       await kernel.sleep(0.001);

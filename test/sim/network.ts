@@ -5,9 +5,9 @@ import type { SimProcess } from './process.js';
 import type { Stream } from './seed.js';
 
 export interface NetworkTempo {
-  /** The mean of a message's way, most of it the same for all messages between two machines. */
+  /** The mean delay of a message. Most of it is fixed for each pair of machines. */
   readonly delayMs: number;
-  /** Messages arrive on multiples of it, so that several arrive at once. 0: whenever they do. */
+  /** Arrival times are multiples of this, so that messages arrive together. 0 turns that off. */
   readonly grainMs: number;
   /** How likely a message is held up, for ten times as long as usual and more. */
   readonly tailChance: number;
@@ -20,7 +20,7 @@ const RECONNECT_MS = { low: 50, high: 600 };
 /** How long an open channel whose other side does not answer takes to be seen as broken. */
 const KEEPALIVE_MS = 4_000;
 
-/** A message that a cut holds up is tried again so often. */
+/** The interval at which a message is sent again across a cut. */
 const RESEND_MS = 250;
 const RESENDS = 40;
 
@@ -32,7 +32,7 @@ export interface NetworkCounts {
   blocked: number;
 }
 
-/** Every machine, the ways between them, and what is wrong with the ways. */
+/** The machines, the links between them, and the faults of those links. */
 export class Network {
   readonly kernel: Kernel;
   readonly stream: Stream;
@@ -46,7 +46,7 @@ export class Network {
   readonly #baseMs: Float64Array;
   /** How many times slower than usual a way is. */
   readonly #slowness: Float64Array;
-  /** Since when nothing gets through on a way; negative: it does. */
+  /** When each link was cut; negative if it is not. */
   readonly #cutAtMs: Float64Array;
   readonly #listeners: (Listener | undefined)[] = [];
   readonly #channels = new Set<Channel>();
@@ -73,7 +73,10 @@ export class Network {
     this.#listeners[process.host] = { process, service };
   }
 
-  /** A channel from `process` to whoever answers on `host`, now or later; it connects by itself until it is closed. */
+  /**
+   * A channel from `process` to whoever answers on `host`, now or later; it connects by itself
+   * until it is closed.
+   */
   open(process: SimProcess, host: number, callerName: string, bounds?: ChannelBounds): Channel {
     const channel = new Channel(this, process, host, callerName, bounds);
     this.#channels.add(channel);
@@ -96,7 +99,7 @@ export class Network {
     this.kernel.schedule(KEEPALIVE_MS, undefined, () => this.#breakSilent(from, to));
   }
 
-  mend(from: number, to: number): void {
+  uncut(from: number, to: number): void {
     this.#cutAtMs[this.#way(from, to)] = -1;
   }
 
@@ -116,7 +119,7 @@ export class Network {
     this.#cutAtMs.fill(-1);
   }
 
-  /** Whoever talks to the machine finds out that nobody is there: at once where the ways are open, later where not. */
+  /** Breaks the channels to a dead process: at once over working links, later over cut ones. */
   died(process: SimProcess): void {
     for (const channel of this.#channels) {
       if (channel.server === process) this.#notice(channel, process.host);
@@ -133,7 +136,9 @@ export class Network {
     });
   }
 
-  /** Breaks one open channel, as a middlebox does that forgets a connection. False: there is none. */
+  /**
+   * Breaks one open channel, as a middlebox does that forgets a connection. False: there is none.
+   */
   reset(): boolean {
     const open = [...this.#channels].filter((channel) => channel.server !== undefined);
     if (open.length === 0) return false;
@@ -142,8 +147,8 @@ export class Network {
   }
 
   /**
-   * Carries one message: `arrive` runs when it is there, and again for a copy of it. It may be lost, and it is when the
-   * sender died with the power gone.
+   * Carries one message. `arrive` runs on arrival, and again for a duplicate. The message may be
+   * lost, and always is if the sender's power fails.
    */
   carry(from: SimProcess, to: SimProcess, bytes: number, arrive: () => void): void {
     if (!from.alive) return;
@@ -160,7 +165,10 @@ export class Network {
     }
   }
 
-  /** Carries the first message of a connection to whoever listens on `host` when it is there; undefined: nobody does. */
+  /**
+   * Carries the first message of a connection to whoever listens on `host` when it is there;
+   * undefined: nobody does.
+   */
   carryToHost(
     from: SimProcess,
     host: number,
@@ -188,7 +196,9 @@ export class Network {
     return arrivalMs - this.kernel.nowMs;
   }
 
-  /** A way that is cut loses a message, or holds it until it is repaired, however late: the sender sends it again and again. */
+  /**
+   * A cut link loses a message, or delivers it once the link is repaired, as retransmission would.
+   */
   #arrive(from: SimProcess, to: SimProcess, arrive: () => void, tries: number): void {
     if (from.lostInFlight) return;
     if (!this.isCut(from.host, to.host)) {

@@ -15,12 +15,12 @@ import type { NodeIdentity } from '../../src/maintenance/node-ports.js';
 import type { Channel } from './channel.js';
 import { wrapCoordinator } from './wrap.js';
 
-/** How long the world waits before it tries again to start a node that could not be. */
+/** The pause before another attempt to start a node that failed to start. */
 const START_AGAIN_MS = 500;
 /** Some 300 entries, so that watchers which fall behind are forgotten. */
 const CHANGE_BUFFER_BYTES = 16 * 1024;
 
-/** Everything of one machine that runs a node: what stays (disk, clock) and what comes and goes (its process). */
+/** A machine that runs a node. Its disk and clock outlive the node's processes. */
 export interface MachineParts {
   readonly kernel: Kernel;
   readonly network: Network;
@@ -99,7 +99,7 @@ export class SimNode {
     if (process.alive) this.#serve(process, node);
   }
 
-  /** Ends the process where it stands. With `power` the machine loses what was not synced or still on its way out. */
+  /** Kills the process. With `power`, unsynced writes and outgoing messages are lost too. */
   crash(power: boolean): void {
     this.#wanted = false;
     if (this.process === undefined) return;
@@ -115,7 +115,7 @@ export class SimNode {
     this.parts.network.died(process);
   }
 
-  /** Lets it finish, as a person does who restarts it. */
+  /** Stops the node gracefully. */
   stop(graceMs: number): void {
     const { process, node } = this;
     if (process === undefined || node === undefined) return;

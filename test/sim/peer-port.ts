@@ -24,7 +24,7 @@ import type { AskKind, AskReply, AskRequest } from '../../src/io/peer-asks.js';
 import type { Channel, IncomingCall, NoAnswer } from './channel.js';
 import type { SimProcess } from './process.js';
 
-/** What a node says to another one: the calls of the peer port, with bytes of their own. */
+/** The calls of the peer port as messages. Their bytes are copies. */
 export type PeerMessage =
   | {
       readonly kind: 'apply';
@@ -87,7 +87,10 @@ interface Answered extends SenderState {
 /** Bytes beside keys and records that a message has, roughly. */
 const CALL_BYTES = 40;
 
-/** Another node's replica, over a simulated channel: the twin of `wire/links/peer-link.ts`, with the same failure kinds. */
+/**
+ * Another node's replica, over a simulated channel: the twin of `wire/links/peer-link.ts`, with the
+ * same failure kinds.
+ */
 export function createSimPeer(
   nodeId: string,
   process: SimProcess,
@@ -126,9 +129,10 @@ export function createSimPeer(
         return;
       }
       const { answer, ...sender } = reply as Answered;
-      // A real channel delivers answers in the order in which they were given: none arrives after news of a later incarnation.
+      // A real channel delivers answers in the order in which they were given: none arrives after
+      // news of a later incarnation.
       if (isOlderIncarnation(sender.incarnations, heard)) {
-        const why = 'it was answered in an earlier life';
+        const why = 'it was answered in an earlier incarnation';
         settle(failureOf({ code: 'UNAVAILABLE', message: why, sent: true }));
         return;
       }
@@ -213,7 +217,9 @@ export function greetingOf(
   return { welcome, incarnations, commitCounter };
 }
 
-/** The serving side: hands a call that arrived to the node's own replica, and sends its answer back. */
+/**
+ * The serving side: hands a call that arrived to the node's own replica, and sends its answer back.
+ */
 export function servePeerCall(
   replica: Peer,
   sender: SenderState,

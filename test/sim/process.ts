@@ -3,7 +3,7 @@ import type { Timers } from '../../src/io/timers.js';
 import type { Kernel, Owner, SimEvent } from './kernel.js';
 import type { Stream } from './seed.js';
 
-/** When every simulated machine believes to have started, more or less: 2023-11-14. */
+/** The wall time at which every run begins, apart from skew: 2023-11-14. */
 export const START_WALL_MS = 1_700_000_000_000;
 
 /** The clock of one machine. It outlives the processes that run there. */
@@ -16,7 +16,10 @@ export class MachineClock implements Clock {
   #sinceMs = 0;
   #worstErrorMs = 0;
 
-  /** `originMs`: what the monotonic clock shows at the start; of two machines they must not be comparable by accident. */
+  /**
+   * `originMs` is the first reading of the monotonic clock. It differs between machines, so that
+   * code which compares their readings fails.
+   */
   constructor(kernel: Kernel, originMs: number, skewMs = 0, rate = 1) {
     this.#kernel = kernel;
     this.#rate = rate;
@@ -51,7 +54,7 @@ export class MachineClock implements Clock {
     this.#noteError();
   }
 
-  /** Both clocks show so much more, as after a time in which nothing happened on the machine. */
+  /** Moves both clocks forward, as if the machine had been idle for that long. */
   skip(durationMs: number): void {
     this.#wallBaseMs += durationMs;
     this.#monotonicBaseMs += durationMs;
@@ -83,12 +86,12 @@ export class MachineClock implements Clock {
 }
 
 /**
- * One life of one process: its timers fire, its messages arrive and its disk answers only while it lives. A node that
- * starts again is another process on the same machine.
+ * A process, from its start to its death. Only while it is alive do its timers fire, its messages
+ * arrive and its disk answer. A restarted node is a new process on the same machine.
  */
 export class SimProcess implements Owner {
   readonly kernel: Kernel;
-  /** `n1`, `c3`. Another life of the same machine has the same name. */
+  /** `n1`, `c3`. All processes of one machine have the same name. */
   readonly name: string;
   /** The index of the machine in the network. */
   readonly host: number;
@@ -101,7 +104,7 @@ export class SimProcess implements Owner {
   readonly #onDeath: (() => void)[] = [];
   #eventsLeft = 0;
   #onCountedDown: () => void = () => {};
-  /** Whether what it had handed to the network but not yet delivered is lost with it, as when the power fails. */
+  /** Whether its undelivered messages are lost when it dies, as in a power failure. */
   lostInFlight = false;
 
   constructor(kernel: Kernel, name: string, host: number, clock: MachineClock, random: Stream) {
@@ -144,7 +147,7 @@ export class SimProcess implements Owner {
     this.#onDeath.push(action);
   }
 
-  /** Runs `action` right before the `events`-th event from now: how a process is ended at any await, not at any time. */
+  /** Runs `action` just before the `events`-th event from now. So a crash can hit any await. */
   afterEvents(events: number, action: () => void): void {
     this.#eventsLeft = events;
     this.#onCountedDown = action;
@@ -178,7 +181,7 @@ export class SimProcess implements Owner {
   }
 
   #createTimers(): Timers {
-    // Whole milliseconds, as real timers have them: what is due about then is then due together.
+    // Round to whole milliseconds, like real timers, so that timers often fire together.
     const waitMs = (delayMs: number) => Math.max(1, Math.ceil(delayMs)) / this.clock.rate;
     return {
       after: (delayMs, action) => {

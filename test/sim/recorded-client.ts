@@ -20,25 +20,28 @@ export interface Ask {
 
 /** How a compare-and-set is asked for. */
 export interface CasForm {
-  /** The version of the value that is expected, to be asked for in its place: no two writes have one value. */
+  /** Expects this version instead of the value. That is equivalent, because values are unique. */
   readonly changed?: string | undefined;
   readonly isDelete?: boolean;
 }
 
-/** What a client is surrounded by: who writes down, and who knows what no client sees. */
+/** What a client needs from its run: the recorder, and facts that real clients cannot see. */
 export interface Surroundings {
   readonly recorder: Recorder;
   /** A value that nobody has written before. */
   nextToken(): string;
   /** Takes note of what no law speaks of. */
   problem(text: string): void;
-  /** On how many replicas (of a zone) the version, or something newer, is durable; undefined: nobody can tell. */
+  /**
+   * On how many replicas (of a zone) the version, or something newer, is durable; undefined: nobody
+   * can tell.
+   */
   holders(key: string, version: string, zone?: string): number | undefined;
   /** Once members have changed, a key may lack the replicas that a level or a zone asks for. */
   readonly members?: { readonly hasChanged: boolean };
 }
 
-/** What a value is padded with to its size; only what comes before it is told in histories. */
+/** Pads a value to its size. Histories leave the padding out. */
 const PADDING = '~';
 
 export function tokenOf(value: string): string {
@@ -106,7 +109,7 @@ export abstract class RecordedClient {
     return draft.ended?.version;
   }
 
-  /** Writes (undefined: deletes) at LINEARIZABLE; when nobody knows what became of it, asks as often as not. */
+  /** Writes or deletes at LINEARIZABLE. Asks about half of the unknown outcomes. */
   async putLinear(key: string, isDelete: boolean, ask: Ask): Promise<void> {
     const draft = isDelete ? this.beginDelete(key, ask) : this.beginPut(key, ask);
     await this.perform(draft, () =>

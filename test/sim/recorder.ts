@@ -37,8 +37,8 @@ export class Draft {
   readonly stamps = new Set<string>();
   attempts = 0;
   /**
-   * Of a get: the version of the record that the last successful answer carried; of a write at LINEARIZABLE the one that it named.
-   * Empty when there was none.
+   * The version in the last successful answer to a get or a LINEARIZABLE write. Empty if it had
+   * none.
    */
   answered: string | undefined;
   ended: Ended | undefined;
@@ -54,14 +54,19 @@ export class Draft {
   ) {}
 }
 
-/** What histories are timed by: virtual time, or the clock of the process that all clients are in. */
+/**
+ * What histories are timed by: virtual time, or the clock of the process that all clients are in.
+ */
 export interface Timeline {
   readonly nowMs: number;
   /** A number above all given before. */
   nextOrder(): number;
 }
 
-/** Writes the history of a run, from what clients did and from what passed between them and the nodes. */
+/**
+ * Writes the history of a run, from what clients did and from what passed between them and the
+ * nodes.
+ */
 export class Recorder {
   readonly #time: Timeline;
   readonly #trace: Trace | undefined;
@@ -96,7 +101,7 @@ export class Recorder {
     trace.mixText(`${ended.status}${ended.version ?? ''}${ended.value ?? ''}${ended.code ?? ''}`);
   }
 
-  /** What was never answered has ended now, and nobody knows how. */
+  /** Operations without an answer end now, with an unknown outcome. */
   history(): HistoryEntry[] {
     const endOrder = this.#time.nextOrder();
     return this.#drafts.map((draft) => entryOf(draft, this.#time.nowMs, endOrder));
@@ -137,7 +142,7 @@ function entryOf(draft: Draft, nowMs: number, endOrder: number): HistoryEntry {
   };
 }
 
-/** Ties what one client's SDK sends to the operation that it sends it for: one at a time for each key. */
+/** Matches the calls of one SDK to their operations. Each key has one operation at a time. */
 export class ClientWitness implements LinkWitness {
   readonly #underWay = new Map<string, Draft>();
   readonly #drafts = new WeakMap<NodeCall, Draft>();

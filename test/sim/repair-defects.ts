@@ -40,7 +40,7 @@ const QUICK_HORIZONS: Partial<Shape> = {
   },
 };
 
-/** Each is left alone for so long that what is stale stays so for a while. */
+/** With so many keys each is rarely used, so a stale copy stays stale for a while. */
 const MANY_KEYS = Array.from({ length: 100 }, (_, i) => `key/${i + 100}`);
 
 /** A node that forgets is rebuilt while others still wait for answers. */
@@ -49,7 +49,7 @@ const QUICK_MACHINES: Partial<Shape> = {
   disk: { syncMs: 0.5, readMs: 0.05, walkMs: 0.2, openMs: 20 },
 };
 
-/** Ways in which nodes could repair each other, and forget what is deleted, wrongly. */
+/** Defects in repair and in tombstone collection. */
 export const REPAIR_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a tombstone is dropped by its age',
@@ -114,7 +114,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
     },
   },
   {
-    name: 'a fence ignores a replica that cannot be reached',
+    name: 'a horizon ignores a replica that cannot be reached',
     laws: 'bj',
     shownBy: 41,
     faults: ['isolate'],
@@ -154,7 +154,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
     },
   },
   {
-    name: 'a fence is committed before replicas were found equal',
+    name: 'a horizon is committed before replicas were found equal',
     laws: 'bj',
     shownBy: 84,
     faults: ['cut', 'isolate', 'halves', 'disk-fail', 'crash', 'drop'],
@@ -205,7 +205,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
       setAside: (reason) => opener.setAside(reason),
       salvage: () => opener.salvage(),
     }),
-    // Nobody hears what is remembered of it, and everybody is told that it is all there.
+    // No node learns what others remember of it, and each claims that its data is complete.
     peer: (peer) =>
       wrapPeer(peer, {
         async ask(kind, request, deadlineMs) {
@@ -220,7 +220,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
       }),
   },
   {
-    name: 'a node that forgot is refilled from one replica',
+    name: 'a node that forgot is rebuilt from one replica',
     laws: 'ab',
     shownBy: 102,
     faults: ['empty-disk', 'cut', 'halves'],
@@ -263,7 +263,7 @@ function isOld(clock: Clock, key: Uint8Array, value: Uint8Array | undefined): bo
   return versionOf(value).wallMs < clock.wallMs() - 800;
 }
 
-/** Another answer than the peer gives: `change` to what it replied, `instead` of a failure. */
+/** Alters the peer's answers: `change` rewrites a reply, and `instead` replaces a failure. */
 function answering<A extends AskKind>(
   peer: Peer,
   asked: A,

@@ -15,7 +15,7 @@ export interface RunSummary {
   readonly traceHash: string;
   readonly isVoid: boolean;
   readonly violations: number;
-  /** The letters of the laws that were broken; `!` for what no law speaks of, `?` for what the checker could not tell. */
+  /** The letters of the violated laws. `!`: a failure that no law covers. `?`: undecided. */
   readonly laws: string;
   /** The violations for people, with what led to the first of them. Empty when there are none. */
   readonly story: string;
@@ -65,7 +65,10 @@ function describeViolation({ law, key, problem, entries }: Violation): string {
   return [head, ...entries.slice(0, 8).map((entry) => `    ${describeEntry(entry)}`)].join('\n');
 }
 
-/** The lines about the key, and those about nodes and faults, around the operations that show the violation. */
+/**
+ * The lines about the key, and those about nodes and faults, around the operations that show the
+ * violation.
+ */
 function relevantLines({ key, entries }: Violation, trace: readonly string[]): readonly string[] {
   const fromMs = Math.min(...entries.map((entry) => entry.callMs)) - BEFORE_MS;
   const toMs = Math.max(...entries.map((entry) => entry.returnMs));
@@ -109,10 +112,10 @@ export class Totals {
   operations = 0;
   succeeded = 0;
   events = 0;
-  /** Promises that were not kept, and the runs in which that was so. */
+  /** The number of violations, and of runs that had any. */
   violations = 0;
   violated = 0;
-  /** Runs of which the checker could not tell, whether something else was violated in them or not. */
+  /** Runs that the checker could not decide, with or without other violations. */
   undecided = 0;
   isVoid = 0;
   readonly faults = new Map<string, number>();

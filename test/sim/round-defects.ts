@@ -49,7 +49,7 @@ const CROWDED: Partial<Shape> = {
   tempo: { delayMs: 5, grainMs: 1, tailChance: 0.1 },
 };
 
-/** What a node's own replica answers to the calls of its coordinator, for who counts it once more. */
+/** Records the answers of a coordinator's own replica, so that a defect can count them twice. */
 class OwnAnswers<Answer> {
   readonly #answers = new WeakMap<object, Answer>();
   readonly #waiting = new WeakMap<object, ((answer: Answer) => void)[]>();
@@ -66,7 +66,7 @@ class OwnAnswers<Answer> {
   }
 }
 
-/** The same while messages are lost, and so rounds given up that one replica had heard of. */
+/** With message loss as well, so that rounds are abandoned after reaching one replica. */
 const LOSSY: Pick<KnownDefect, 'nodes' | 'faults' | 'shape'> = {
   nodes: 3,
   faults: ['drop'],
@@ -95,7 +95,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     laws: 'h',
     shownBy: 126,
     nodes: 3,
-    // Nodes are there again before a round is over: one that is away for longer seldom meets it between its halves.
+    // A node must restart between the prepare and the accept of one round, so it must be quick.
     faults: ['quick-crash'],
     workloads: ['linear'],
     shape: {
@@ -208,8 +208,9 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     },
   },
   {
-    // Of a writer that is drawn once, whose clock begins below what it has issued. A ballot that was prepared is harmless: promises must
-    // be above all that was promised and is held. One that a lease has saved the prepare for is still promised to that writer.
+    // The node keeps its writer id, and its clock restarts below what it has issued. Reusing a
+    // prepared ballot is harmless, because replicas promise only higher ones. But a leased ballot
+    // needs no prepare, and is still promised to that writer.
     name: 'ballots are used again after a restart',
     laws: 'h',
     shownBy: 13,
@@ -228,7 +229,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
       faultsAtOnce: 1,
       faultLastsMs: [1],
     },
-    // Requests go to one node alone, and go on as soon as it is there again: nobody else passes what it had proposed.
+    // All requests go to one node, so no other coordinator supersedes its proposals.
     linker: (linker, process) =>
       wrapLinker(linker, (call, link) => {
         if (link.welcome?.nodeId === 'n1') link.send(call);
@@ -276,7 +277,9 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   },
 ];
 
-/** Whatever the own replica of a coordinator answers is taken for the answers of the others, too. */
+/**
+ * Whatever the own replica of a coordinator answers is taken for the answers of the others, too.
+ */
 function countedTwice(): Pick<KnownDefect, 'node' | 'peer'> {
   const promised = new OwnAnswers<PrepareAnswer>();
   const accepted = new OwnAnswers<ApplyAnswer>();
@@ -313,7 +316,7 @@ function countedTwice(): Pick<KnownDefect, 'node' | 'peer'> {
   };
 }
 
-/** What a slow network may do: between the halves of a round there is time for a node to start again. */
+/** Delays accepts, so that a node can restart between the two phases of a round. */
 function withSlowAccepts(peer: Peer, process: SimProcess, chance: number, slowMs: number): Peer {
   return wrapPeer(peer, {
     apply: (call, slot) => {
@@ -324,7 +327,7 @@ function withSlowAccepts(peer: Peer, process: SimProcess, chance: number, slowMs
   });
 }
 
-/** Calls of which this is so are answered as if they had been carried out. */
+/** Acknowledges the calls that `isLost` selects, without carrying them out. */
 function withoutApplying(peer: Peer, isLost: (call: ApplyCall) => boolean): Peer {
   return wrapPeer(peer, {
     apply: (call, slot) => {

@@ -36,7 +36,7 @@ export interface RunWish extends ShapeWish {
   readonly traceLines?: number;
   /** Reads one level as another when it judges freshness. */
   readonly countAs?: (level: Consistency) => Consistency;
-  /** What else to draw differently than the seed says. */
+  /** Overrides parts of the shape that the seed draws. */
   readonly shape?: Partial<Shape>;
 }
 
@@ -68,7 +68,7 @@ const START_WITHIN_MS = 60_000;
 const MIN_SUCCEEDED = 60;
 
 /**
- * One run: start, faults under load, heal, converge, check. What comes of it depends on the wish alone.
+ * One run: start, faults under load, heal, converge, check. The same wish gives the same result.
  */
 export async function run(wish: RunWish): Promise<RunResult> {
   // Defects name a seed that shows them, in a run without an admin.
@@ -93,7 +93,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
   } catch (error) {
     world.problem(describe(error));
   } finally {
-    // Rejections that nobody caught are told of between two turns.
+    // Node.js reports unhandled rejections between two turns of the event loop.
     await new Promise(setImmediate);
     process.off('unhandledRejection', onStray);
   }
@@ -202,7 +202,7 @@ async function live(
   await converge(world, watchers);
 }
 
-/** Brings faults about, a few at once, each for a while, until their time is over. */
+/** Injects faults, a few at once and each for a while, until the fault phase ends. */
 async function bringFaults(
   world: World,
   names: readonly FaultName[],
@@ -232,8 +232,8 @@ async function bringFaults(
 }
 
 /**
- * Nodes repair themselves: nothing is read before all is equal. Then every key is read at QUORUM, and all of them by a scan; and
- * then each is written, and read once more.
+ * Waits, without reading, until the nodes have repaired themselves. Then reads every key at QUORUM,
+ * scans all keys, and writes and reads each once more.
  */
 async function converge(world: World, watchers: readonly SimWatcher[]): Promise<void> {
   const { shape } = world;
@@ -269,7 +269,7 @@ async function converge(world: World, watchers: readonly SimWatcher[]): Promise<
         `no transaction commits after the healing: ${world.transactions.steps.at(-1)?.error}`,
       );
   }
-  // A horizon may just be reaching one node after the other: what is judged is a moment at which it has reached all.
+  // A horizon reaches the nodes one by one. Judge them only when it has reached all.
   await untilEqual(world);
 }
 

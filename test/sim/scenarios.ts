@@ -1,8 +1,8 @@
 import type { RunWish } from './run.js';
 
 /**
- * A failure that the simulation found, and that is repaired: what was wrong, and runs that showed it. What a seed means changes
- * with the simulation, so the wish is narrow and there are several seeds: most of them would show it again.
+ * A regression test for a bug that the simulation found. The run of a seed changes with the code.
+ * So the wish is narrow and has several seeds, most of which would show the bug again.
  */
 export interface Scenario {
   readonly name: string;

@@ -1,6 +1,8 @@
 import type { Random } from '../../src/io/random.js';
 
-/** Chance drawn from a seed: one stream for each subsystem, so that a change in one does not shift the others. */
+/**
+ * Seeded randomness. Each subsystem has its own stream, so a change in one does not shift others.
+ */
 export interface Stream extends Random {
   /** An unsigned 32-bit number. */
   next(): number;
@@ -10,14 +12,14 @@ export interface Stream extends Random {
   between(low: number, high: number): number;
   /** True with probability `probability`. */
   chance(probability: number): boolean;
-  /** Exponentially distributed with mean `mean`: the gap between events that do not know of each other. */
+  /** Exponentially distributed with this mean, like the gaps between independent events. */
   exponential(mean: number): number;
   pick<T>(list: readonly T[]): T;
   /** The list in another order; the one given is untouched. */
   shuffled<T>(list: readonly T[]): T[];
 }
 
-/** The stream named `name` of a seed. The same two give the same numbers for ever, whatever else is drawn. */
+/** The same seed and name always give the same numbers, whatever other streams draw. */
 export function createStream(seed: number, name: string): Stream {
   let [a, b, c, d] = spread(seed, name);
 

@@ -14,27 +14,32 @@ export interface Shape {
   /** Whether nodes follow the access record, and an admin changes it: law (m). */
   readonly hasAccess: boolean;
   readonly keys: readonly string[];
-  /** Those of LINEARIZABLE workloads, of which only law (h) and (d) speak: what is written there gets versions of rounds. */
+  /**
+   * The keys of LINEARIZABLE workloads. Their records get the versions of rounds, so the laws for
+   * plain writes do not apply.
+   */
   readonly roundKeys: readonly string[];
   /** The mean pause of a client between two operations. */
   readonly thinkMs: number;
   readonly tempo: NetworkTempo;
-  /** How often nodes do what they do by themselves: much more often than real ones, so that a short run shows it. */
+  /** How often background work runs: much more often than in production, so short runs cover it. */
   readonly upkeep: Tempo;
   readonly disk: DiskLatency;
-  /** How far the machines' clocks are off, and how fast they drift: parts of a second in a second. */
+  /** The skew of the machines' clocks, and their drift in seconds per second. */
   readonly skewMs: number;
   readonly driftRate: number;
   /** How long faults come. */
   readonly faultsMs: number;
-  /** The mean time between two of them, and how many there may be at once. */
+  /** The mean time between two faults, and how many may overlap. */
   readonly faultGapMs: number;
-  /** How long one lasts at the most, as often each; half of that at the least. */
+  /** Each fault picks one of these durations, and lasts between half of it and all of it. */
   readonly faultLastsMs: readonly number[];
   readonly faultsAtOnce: number;
   /** Whether nodes change their release while the faults last (upgrades.ts). */
   readonly upgrades: boolean;
-  /** Machines beside the members. If there are any, members change (../growth/member-changes.ts). */
+  /**
+   * Machines beside the members. If there are any, members change (../growth/member-changes.ts).
+   */
   readonly spares: number;
 }
 
@@ -79,7 +84,7 @@ export function drawShape(wish: ShapeWish): Shape {
     disk: {
       syncMs: stream.pick([0.5, 2, 10]),
       readMs: stream.pick([0.05, 0.2, 2]),
-      // A real disk holds more than a simulated one: what walks over all of it takes long.
+      // Real disks hold more data than simulated ones, so a full scan must sometimes be slow.
       walkMs: stream.pick([0.2, 2, 100]),
       openMs: 20,
     },

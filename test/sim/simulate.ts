@@ -17,7 +17,7 @@ export interface Job {
   readonly defect?: string;
   /** Members change. Default: in about every fifth seed, unless the job narrows the run. */
   readonly changes?: boolean;
-  /** Levels are weaker than the laws are told: reads and writes at ONE, judged as QUORUM. */
+  /** Reads and writes at ONE, but judges them as QUORUM. The checker must then find violations. */
   readonly oneAsQuorum?: boolean;
 }
 
@@ -53,7 +53,7 @@ export function wishOf(job: Job): RunWish {
   };
 }
 
-/** Does one run; where it fails, once more with a trace to tell. */
+/** Does one run. If it fails, repeats it with a trace for the report. */
 export async function runAndTell(job: Job): Promise<RunSummary> {
   const wish = wishOf(job);
   const result = await run(wish);
@@ -61,7 +61,10 @@ export async function runAndTell(job: Job): Promise<RunSummary> {
   return summarize(await run({ ...wish, traceLines: STORY_TRACE_LINES }));
 }
 
-/** Does the runs that `jobs` names, on all cores. `onRun` hears of each as it ends, in no certain order. */
+/**
+ * Does the runs that `jobs` names, on all cores. `onRun` hears of each as it ends, in no certain
+ * order.
+ */
 export async function runMany(
   jobs: Iterator<Job>,
   onRun: (summary: RunSummary, job: Job) => void,

@@ -4,39 +4,41 @@ import { SimNode, type MachineParts } from './node.js';
 import { createStream, type Stream } from './seed.js';
 import type { World } from './world.js';
 
-/** What the other cluster writes under the keys of this one: no client of this one ever does. */
+/** The value that the other cluster writes. No client of this cluster ever writes it. */
 const VALUE = Buffer.from('of another cluster');
 /** As long as a client waits. */
 const PUT_TIMEOUT_MS = 5_000;
 
 /**
- * Another cluster, with the same name, ids and addresses in its member list, as every cluster has that was started as the examples
- * show. It lives on the machines of the clients, and its addresses lead there.
+ * A second cluster with the same name and member list, as happens when two are started from one
+ * example. It runs on the machines of the clients, and its addresses resolve to them.
  */
 export class Strangers {
   readonly #world: World;
   #nodes: readonly SimNode[] = [];
-  /** By the node of either cluster that has wrong addresses, which they are. */
+  /** The wrong addresses of each misconfigured node, in either cluster. */
   readonly #wrong = new Map<SimNode, ReadonlySet<string>>();
 
   constructor(world: World) {
     this.#world = world;
   }
 
-  /** The machine of the other cluster that the node `id`, of this one, has under the address by mistake; undefined: it has the right one. */
+  /** The machine of the other cluster that node `id` reaches at this address by mistake, if any. */
   wrongHostOf(id: string, address: string): number | undefined {
     const node = this.#world.nodes.find((one) => one.id === id);
     const wrong = node === undefined ? undefined : this.#wrong.get(node);
     return wrong?.has(address) === true ? this.#hostOf(address) : undefined;
   }
 
-  /** One node of either cluster starts anew, and has addresses of the other one. What this gives repairs that. */
+  /**
+   * Restarts a node of either cluster with addresses of the other. Returns a function to undo it.
+   */
   cross(stream: Stream): (() => void) | undefined {
     const { shape, nodes } = this.#world;
     if (shape.spares > 0) return undefined;
     if (shape.nodes < 2 || shape.nodes > shape.clients || this.#wrong.size > 0) return undefined;
     if (this.#nodes.length === 0) this.#found();
-    // Whoever is given the addresses of a cluster before it has one of its own belongs there.
+    // A node without a cluster identity would rightly join the cluster that it is pointed at.
     const isOther = this.#nodes.every(hasCluster) && stream.chance(0.5);
     const node = stream.pick(isOther ? this.#nodes : nodes);
     if (node.process === undefined) return undefined;
@@ -87,7 +89,7 @@ export class Strangers {
     void this.#write();
   }
 
-  /** Every key, as soon as the cluster takes writes. */
+  /** Writes every key, as soon as the cluster takes writes. */
   async #write(): Promise<void> {
     const { kernel, shape } = this.#world;
     const keys = [...shape.keys];

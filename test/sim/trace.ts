@@ -1,4 +1,4 @@
-/** What a run did, as a running hash of every step; and as text, for those who ask for it. */
+/** A running hash of every step of a run, and optionally the steps as text. */
 export class Trace {
   #high = 0x2545f491;
   #low = 0x9e3779b9;

@@ -26,8 +26,8 @@ export function mixReleases(world: World): void {
 
 /**
  * A careless operator, at work until the faults end. They upgrade nodes, take them back, and
- * finalize, in any order and without waiting for anything. In odd seeds they also declare nodes dead
- * that only restart, and come back with the earlier release. Law (gg) is checked at each step.
+ * finalize, in any order and without waiting for anything. In odd seeds they also declare nodes
+ * dead that only restart, and come back with the earlier release. Law (gg) is checked at each step.
  */
 export async function operateUpgrade(world: World): Promise<void> {
   const { kernel, nodes, shape } = world;
@@ -44,7 +44,7 @@ export async function operateUpgrade(world: World): Promise<void> {
       for (const { id } of old) declared.add(id);
       for (const node of old) restart(node);
       const asked = stream.pick(nodes.filter((node) => !old.includes(node)));
-      // Only in the moment in which they are away is it not refused.
+      // Finalizing without these nodes succeeds only while they are down.
       for (let tries = 0; tries < DEAD_TRIES; tries++) {
         await kernel.sleep(stream.exponential(DEAD_PAUSE_MS));
         finalize(asked, old);

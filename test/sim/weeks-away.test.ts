@@ -45,7 +45,10 @@ async function until(world: World, holds: () => boolean): Promise<void> {
   }
 }
 
-/** On every machine, and nobody writes anything. A wall clock that is only set ahead is not trusted for a day. */
+/**
+ * Advances the clocks of all machines, without writes. Setting only the wall clocks would not do:
+ * nodes distrust such a jump for a day.
+ */
 async function letWeeksPass(world: World): Promise<void> {
   for (const host of world.hosts()) world.clockOf(host).skip(WEEKS_MS);
   await world.kernel.sleep(30_000);

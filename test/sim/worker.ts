@@ -1,7 +1,7 @@
 import { parentPort } from 'node:worker_threads';
 import { runAndTell, type Job } from './simulate.js';
 
-/** One thread of many runs: does those that it is sent, one after another. */
+/** A worker thread. It does the runs that it is sent, one after another. */
 if (parentPort === null) throw new Error('this runs in a worker thread');
 const port = parentPort;
 

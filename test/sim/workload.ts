@@ -24,7 +24,7 @@ function someBytes(stream: Stream): number {
   return stream.chance(0.05) ? 4_000 : 16;
 }
 
-/** Patience from plenty to far too little, so that retries through other nodes and late answers are common. */
+/** A timeout, from ample to far too short, to provoke retries and late answers. */
 function somePatience(stream: Stream): number {
   return stream.pick([20, 100, 400, 1_000, 3_000, LONGEST_REQUEST_MS]);
 }
@@ -129,7 +129,7 @@ export const WORKLOADS = {
     return choice < 0.85 ? client.get(key, ask) : client.scan('key/', 'key0', false, 100, ask);
   }),
 
-  /** Reads never older than what it has read or written, by `minVersion`, at levels that do not give that themselves. */
+  /** Uses `minVersion` at weak levels, so that it never reads below what it has read or written. */
   sessions: async (client, shape, going) => {
     const { stream } = client;
     const seen = new Map<string, string>();
@@ -242,7 +242,7 @@ export const WORKLOADS = {
     }
   },
 
-  /** Changes its mind: what was sent may happen or not. */
+  /** Cancels its requests, which may or may not take effect. */
   impatient: forever((client, { keys }) => {
     const { stream } = client;
     const key = stream.pick(keys);
@@ -261,7 +261,7 @@ export const WORKLOADS = {
 
 export type WorkloadName = keyof typeof WORKLOADS;
 
-/** What a seed draws from: another one would change the runs of all seeds. */
+/** Seeds draw from this list, so adding a workload here would change the run of every seed. */
 export const COMMON_WORKLOADS = (Object.keys(WORKLOADS) as WorkloadName[]).filter(
   (name) => name !== 'locks' && name !== 'counters' && !name.endsWith('transfers'),
 );

@@ -63,7 +63,7 @@ interface Forgetting {
   hasLost: boolean;
 }
 
-/** A whole cluster with its clients, from one seed: every machine, what runs there, and what is known of it all. */
+/** A cluster and its clients, built from one seed, with the facts that the checker needs. */
 export class World {
   readonly shape: Shape;
   readonly kernel: Kernel;
@@ -114,7 +114,9 @@ export class World {
   readonly #scrubbed: string[] = [];
   readonly #backups = new Map<SimNode, SortedEntries[]>();
   readonly #workloads: readonly WorkloadName[];
-  /** The version of each record that a flipped bit has hit, on one node at most, by its store key. */
+  /**
+   * The version of each record that a flipped bit has hit, on one node at most, by its store key.
+   */
   readonly #damage = new Map<string, Version>();
 
   constructor(
@@ -194,7 +196,7 @@ export class World {
     if (this.#going) this.employ(client);
   }
 
-  /** No client begins anything more, and what was begun ends within `limitMs`: every request has a deadline. */
+  /** Stops new requests. Those in flight have deadlines, and must end within `limitMs`. */
   async stopClients(limitMs: number): Promise<void> {
     this.#going = false;
     const busy = new Set(this.clients);
@@ -208,7 +210,7 @@ export class World {
     }
   }
 
-  /** Ends every fault: all ways open, all disks sound, all clocks right, every process there and running. */
+  /** Ends every fault: repairs links, disks and clocks, and restarts or resumes every process. */
   heal(stream: Stream): void {
     this.healedMs = this.kernel.nowMs;
     this.network.heal();
@@ -233,7 +235,7 @@ export class World {
     }
   }
 
-  /** Whose disk is about to be emptied or put back, or has been: until it serves in another incarnation than that disk is of. */
+  /** The node that is losing its data, until it serves again in a new incarnation. */
   get forgetting(): SimNode | undefined {
     const replica = this.#forgetting?.node.node?.replica;
     // Until then another fault may have started it again with the disk that it is to lose.
@@ -281,8 +283,9 @@ export class World {
   }
 
   /**
-   * Whether every other node knows that this was the disk of the node at an earlier time, as it does once it has heard of the
-   * node for two rounds of gossip since. If only some did, it would count what the node says until it meets one of those.
+   * Whether every other node would recognize this disk as an old one. A node does so once it has
+   * heard from the disk's owner for two rounds of gossip since. A node that did not would count the
+   * owner's answers until it met one that does.
    */
   isKnownOlder(node: SimNode, disk: SortedEntries): boolean {
     const made = progressOn(disk);
@@ -295,9 +298,9 @@ export class World {
     });
   }
 
-  /** On how many replicas of the key, of those of `zone` where given, the version or a newer one is on disk now. */
+  /** How many replicas of the key, in `zone` if given, have this version or a newer one on disk. */
   holders(key: string, version: string, zone?: string): number | undefined {
-    // Which replicas have counted is not known from outside while they change.
+    // During a member change, the world cannot tell which replicas were counted.
     if (this.members.hasChanged) return undefined;
     const storeKey = recordKey(Buffer.from(key));
     const least = parseVersion(version) as Version;
@@ -310,7 +313,8 @@ export class World {
       // A damaged copy counts as what it was: it was sound when its write was acknowledged.
       const flipped = node.disk.isFlipped(storeKey) ? damage : undefined;
       const held = flipped ?? (record === undefined ? undefined : versionOf(record));
-      // It had it when the write was acknowledged, or the write would not have been; that disk is gone.
+      // It had it when the write was acknowledged, or the write would not have been; that disk is
+      // gone.
       if (node === this.forgetting) {
         count++;
         continue;
@@ -343,13 +347,15 @@ export class World {
     );
   }
 
-  /** Whether some replica says nothing of a key: it cannot read it, or could not and has not been repaired since. */
+  /** Whether a replica abstains on some key, because its damaged record is not repaired yet. */
   isAbstaining(): boolean {
     const abstaining = this.nodes.flatMap(({ node }) => node?.replica.corruptKeys ?? []);
     return this.damagedKeys().size + abstaining.length > 0;
   }
 
-  /** In what the disks do not agree yet, in words; empty: all replicas are equal, and nobody is owed anything. */
+  /**
+   * Describes how the disks still differ. Empty if all replicas are equal and no hints are left.
+   */
   disagreement(): string {
     // A record of which there is no other copy stays as it is.
     const damaged = [...this.damagedKeys()].filter((key) => this.replicasOf(key).length > 1);
@@ -369,7 +375,7 @@ export class World {
     if (this.#damage.size > 0) return;
     for (const { id, node } of this.nodes) {
       const differed = (await node?.replica.status())?.treesDiffered ?? 0;
-      if (differed > 0) this.#scrubbed.push(`${id}: the scrub had to mend ${differed} segments`);
+      if (differed > 0) this.#scrubbed.push(`${id}: the scrub had to repair ${differed} segments`);
     }
   }
 
@@ -520,7 +526,7 @@ function metaOn(disk: SortedEntries, key: Uint8Array): Uint8Array | undefined {
   return sealed === undefined ? undefined : unseal(key, sealed);
 }
 
-/** Which life of a node the disk is of, and how far it had come; undefined: it is empty. */
+/** The incarnation and the progress that a disk records. Undefined if it is empty. */
 function progressOn(disk: SortedEntries): Progress | undefined {
   const incarnation = metaOn(disk, INCARNATION_KEY);
   if (incarnation === undefined) return undefined;
@@ -553,7 +559,10 @@ function copiesOn(node: SimNode): ReadonlyMap<string, StoredRecord> {
   return copies;
 }
 
-/** The stamp of the write that the record has its value from, where that took effect at another version, and is remembered. */
+/**
+ * The stamp of the write that gave the record its value, if the write took effect at another
+ * version and the record remembers it.
+ */
 function stampIn(record: Uint8Array): string | undefined {
   const dedupTable = decodeRecord(record)?.dedupTable;
   if (dedupTable === undefined) return undefined;

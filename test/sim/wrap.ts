@@ -8,7 +8,7 @@ import type { Store, StoreBatch, StoreOpener } from '../../src/io/store.js';
 import { ALL_RECORDS } from '../../src/replica/store/layout.js';
 import { CLOCK_BOUND_KEY } from '../../src/replica/store/meta.js';
 
-/** What a replica did with a call, told to the caller as something else. */
+/** Wraps a call, so that its caller gets an altered answer. */
 export function retold(
   peer: Peer,
   retell: (call: ApplyCall, answer: ApplyAnswer) => ApplyAnswer,
@@ -107,12 +107,14 @@ export function nameOf(storeKey: Uint8Array): string {
   return Buffer.from(storeKey).toString('latin1');
 }
 
-/** What is different of a call; of its options, too, only what is different. */
+/** The fields and options of a call that are to be replaced. */
 type Changed<Call extends { readonly options: CallOptions }> = Partial<Omit<Call, 'options'>> & {
   readonly options?: Partial<CallOptions>;
 };
 
-/** Each operation is changed before the coordinator sees it, or its answer before the client does. */
+/**
+ * Each operation is changed before the coordinator sees it, or its answer before the client does.
+ */
 export function wrapCoordinator(
   coordinator: NodeCoordinator,
   change: (operation: Operation) => Changed<Operation>,
@@ -164,7 +166,7 @@ export function wrapLinker(linker: Linker, send: (call: NodeCall, link: Link) =>
   };
 }
 
-/** The call with other contents; answers go to the one it stands for. */
+/** A copy of the call with some fields replaced. Answers go to the original. */
 export function callLike(call: NodeCall, other: Changed<NodeCall>): NodeCall {
   return {
     kind: call.kind,
@@ -184,7 +186,7 @@ export function restamped(key: Uint8Array, record: Uint8Array, version: Version)
   return encodeRecord(key, { ...fields, version });
 }
 
-/** A disk that says nothing of how far the clock of its node had come. */
+/** Hides the clock bound that a node has stored on its disk. */
 export function withoutClockBound(opener: StoreOpener): StoreOpener {
   const bound = nameOf(CLOCK_BOUND_KEY);
   return wrapStore(opener, (store) => ({

@@ -355,7 +355,7 @@ describe('what frames tell about their sender', () => {
     const told: string[] = [];
     const { peer, remote } = await pair({
       onIncarnations: ({ incarnation, known }) =>
-        told.push(`life ${Buffer.from(incarnation).toString()} knows ${known.length}`),
+        told.push(`incarnation ${Buffer.from(incarnation).toString()} knows ${known.length}`),
       onState: ({ kind }) => told.push(kind),
       onCommitCounter: (counter) => told.push(`commit ${counter}`),
     });
@@ -367,8 +367,8 @@ describe('what frames tell about their sender', () => {
     await ping();
     await ping();
     expect(told.join(', ')).toBe(
-      'life 12345678 knows 0, commit 9, connected, commit 9, pong, ' +
-        `life 22345678 knows 1, commit ${2 ** 40}, pong, commit ${2 ** 40}, pong`,
+      'incarnation 12345678 knows 0, commit 9, connected, commit 9, pong, ' +
+        `incarnation 22345678 knows 1, commit ${2 ** 40}, pong, commit ${2 ** 40}, pong`,
     );
   });
 

@@ -10,7 +10,7 @@ import { ProcessCluster, type NodeProcess } from '../../integration/processes.js
 import { contentsOf, Frontier, openLink, type Contents } from './frontier.js';
 import { bytesSentAmong, cpuSecondsOf, type BytesSent } from './kernel-counts.js';
 
-/** Between two looks at contents, seldom: they are work in the foreground, for which what a node does by itself steps back. */
+/** Contents are checked rarely: scans are foreground work, and slow down background repair. */
 const LOOK_MS = 500;
 /** Between two looks at the status, which costs a node next to nothing. */
 const POLL_MS = 50;
@@ -88,7 +88,7 @@ export class BenchCluster implements AsyncDisposable {
     }
   }
 
-  /** Resolves when each of the nodes holds just this; false when one does not `withinMs`. */
+  /** Waits until each node holds exactly these contents. False after `withinMs`. */
   async hold(contents: Contents, ids: readonly string[], withinMs: number): Promise<boolean> {
     const endMs = performance.now() + withinMs;
     const links: Link[] = [];
@@ -106,7 +106,7 @@ export class BenchCluster implements AsyncDisposable {
     }
   }
 
-  /** Resolves when their digests are the same, and what each waits for is over; false when they are not `withinMs`. */
+  /** Waits until the nodes have equal digests and nothing pending. False after `withinMs`. */
   async agree(ids: readonly string[], withinMs: number): Promise<boolean> {
     return this.#polled(withinMs, async () => {
       const reports = await Promise.all(ids.map((id) => this.status(id)));
@@ -121,7 +121,7 @@ export class BenchCluster implements AsyncDisposable {
     });
   }
 
-  /** Resolves when the node serves, so is not being rebuilt any more; false when it does not `withinMs`. */
+  /** Waits until the node is rebuilt and serves. False after `withinMs`. */
   async serves(id: string, withinMs: number): Promise<boolean> {
     return this.#polled(withinMs, async () => (await this.status(id))?.state === 'serving');
   }

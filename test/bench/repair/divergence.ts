@@ -14,8 +14,8 @@ export interface Divergence {
 }
 
 /**
- * Edits the folder of a node that does not run: of `count` keys spread over all, a third goes, a third becomes older and a
- * third newer than on the other nodes. No hint knows of it.
+ * Edits the folder of a node that does not run: of `count` keys spread over all, a third goes, a
+ * third becomes older and a third newer than on the other nodes. No hint knows of it.
  */
 export async function diverge(
   folder: string,

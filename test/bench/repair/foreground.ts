@@ -32,7 +32,10 @@ export interface Served extends LatencySummary {
   readonly errors: number;
 }
 
-/** Gets and puts by turns at QUORUM, so many a second, until `isOver` says so; latency counts from when each was due. */
+/**
+ * Alternates QUORUM gets and puts at a fixed rate until `isOver`. Latency counts from when each was
+ * due.
+ */
 export async function serveUntil(
   kv: Kv<Uint8Array>,
   perSecond: number,
@@ -59,7 +62,10 @@ export async function serveUntil(
   return { ...latencies.summary(), errors };
 }
 
-/** Writes with a number that grows, and reads that must not find less than was acknowledged before they began. */
+/**
+ * Writes with a number that grows, and reads that must not find less than was acknowledged before
+ * they began.
+ */
 export class FreshnessCheck {
   readonly #acknowledged: Uint32Array;
   readonly #dice = new Dice(4);

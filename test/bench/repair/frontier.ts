@@ -6,7 +6,7 @@ import { systemRandom } from '../../../src/io/random.js';
 import { systemTimers } from '../../../src/io/timers.js';
 import { createGrpcLinker } from '../../../src/wire/links/node-link.js';
 
-/** Keys of a page: a look that finds a difference at once costs the node next to nothing. */
+/** The first page is small, so a check that finds a difference at once is cheap. */
 const FIRST_KEYS = 16;
 const MOST_KEYS = 2_000;
 const TIMEOUT_MS = 10_000;
@@ -46,8 +46,8 @@ export async function contentsOf(link: Link, prefix: Uint8Array): Promise<Conten
 }
 
 /**
- * How far a node holds what it must. Each look goes on where the last one found a difference, so that waiting for a node to
- * catch up costs it one scan in all, and not one each time.
+ * Tracks how far a node has caught up. Each check resumes at the last difference, so all checks
+ * together cost the node one scan.
  */
 export class Frontier {
   #reached = 0;

@@ -18,8 +18,9 @@ interface Socket {
 }
 
 /**
- * What the processes have sent to each other over the TCP connections that they have now, as the kernel counts it: all of
- * HTTP/2 included, headers of TCP not. Undefined where `ss` of iproute2 is not there to tell.
+ * What the processes have sent to each other over the TCP connections that they have now, as the
+ * kernel counts it: all of HTTP/2 included, headers of TCP not. Undefined where `ss` of iproute2 is
+ * not there to tell.
  */
 export async function bytesSentAmong(pids: readonly number[]): Promise<BytesSent | undefined> {
   let text: string;
@@ -51,15 +52,15 @@ function socketOf(line: string): Socket[] {
   return [{ local, remote, pid: Number(pid), sentBytes }];
 }
 
-/** Seconds of CPU that a process has used so far, in it and for it. */
+/** Seconds of CPU that a process has used so far, user and system time. */
 export async function cpuSecondsOf(pid: number): Promise<number> {
   const text = await readFile(`/proc/${pid}/stat`, 'utf8');
-  // The name may hold anything, but for the last closing bracket: the fields after it begin with the third.
+  // The name may contain brackets, so look for the last one. The third field follows it.
   const fields = text.slice(text.lastIndexOf(')') + 2).split(' ');
   return (Number(fields[11]) + Number(fields[12])) / TICKS_PER_SECOND;
 }
 
-/** Memory of a process that belongs to it alone and to no file, which LevelDB's tables do: RssAnon of /proc/PID/status. */
+/** RssAnon of /proc/PID/status. It leaves out mapped files, such as LevelDB's tables. */
 export async function anonBytesOf(pid: number): Promise<number> {
   const text = await readFile(`/proc/${pid}/status`, 'utf8');
   return Number(/^RssAnon:\s+(\d+) kB$/m.exec(text)?.[1] ?? 0) * 1_024;

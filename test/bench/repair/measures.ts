@@ -9,7 +9,7 @@ import type { Contents } from './frontier.js';
 import { FreshnessCheck, serveUntil } from './foreground.js';
 import type { BytesSent } from './kernel-counts.js';
 
-/** Whatever is to be reached is given up after this long. */
+/** Every wait gives up after this long. */
 const PATIENCE_MS = 120_000;
 /** Before latencies are measured. */
 const WARM_UP_MS = 3_000;
@@ -23,7 +23,7 @@ export interface Figure {
   readonly what: string;
   readonly value: number | string;
   readonly unit: string;
-  /** What issue 4 asks for, in words; absent: it is told for its own sake. */
+  /** The target, in words. Absent if the figure has none. */
   readonly target?: string;
   readonly isMet?: boolean;
 }
@@ -37,14 +37,16 @@ export interface Setting {
   readonly idleSeconds: number;
   /** Writes a second while a node is down. */
   readonly writesPerSecond: number;
-  /** Gets and puts a second where latencies are measured, and where the cluster serves meanwhile. */
+  /**
+   * Gets and puts a second where latencies are measured, and where the cluster serves meanwhile.
+   */
   readonly servedPerSecond: number;
   readonly tell: (progress: string) => void;
 }
 
 type Measure = (setting: Setting) => Promise<Figure[]>;
 
-/** In the order in which they are done: the first ones need nodes that were not lately started. */
+/** They run in this order, because the first ones need nodes that are warmed up. */
 export const MEASURES = {
   idle,
   diverged,
@@ -86,7 +88,7 @@ async function converged({ cluster, tell }: Setting): Promise<Contents> {
   return contents;
 }
 
-/** They say that they hold it: key by key that must be so at once. */
+/** Checks key by key, without waiting, that the nodes hold these contents. */
 async function mustHold({ cluster, tell }: Setting, contents: Contents, ids: readonly string[]) {
   tell('comparing what they hold, key by key');
   if (!(await cluster.hold(contents, ids, 0))) throw new Error('the contents differ after all');
@@ -258,7 +260,7 @@ async function missed(setting: Setting): Promise<Figure[]> {
   }
 }
 
-/** Of the nodes that stayed, once they have had a moment to deliver the last. */
+/** The hints of the nodes that stayed up, after a moment to deliver the last ones. */
 async function hintsOf(cluster: BenchCluster) {
   const endMs = performance.now() + PATIENCE_MS;
   while (true) {
@@ -297,7 +299,7 @@ async function rebuild(setting: Setting): Promise<Figure[]> {
   const rate = bytes / 1e6 / ((fullMs - connectedMs) / 1_000);
   return [
     {
-      measure: 'refill',
+      measure: 'rebuild',
       what: `${round(bytes / 1e6)} MB into an empty folder, once connected`,
       value: isFull ? round(rate) : 'not reached',
       unit: 'MB/s',
@@ -305,18 +307,18 @@ async function rebuild(setting: Setting): Promise<Figure[]> {
       isMet: isFull && rate >= 20,
     },
     {
-      measure: 'refill',
+      measure: 'rebuild',
       what: 'full after the process was started',
       value: round((fullMs - launchedMs) / 1_000),
       unit: 's',
     },
     {
-      measure: 'refill',
+      measure: 'rebuild',
       what: 'p99 of the cluster meanwhile',
       value: round(served.p99Ms),
       unit: 'ms',
     },
-    { measure: 'refill', what: 'errors', value: served.errors, unit: '' },
+    { measure: 'rebuild', what: 'errors', value: served.errors, unit: '' },
   ];
 }
 

@@ -11,7 +11,9 @@ import type { Launched, Processes } from './processes.js';
 
 const NODES = 3;
 const PROTO = fileURLToPath(new URL('../../../../test/bench/speed/etcd.proto', import.meta.url));
-/** Revisions are kept until somebody compacts them, and the default of 2 GB could stop a long run. */
+/**
+ * Revisions are kept until somebody compacts them, and the default of 2 GB could stop a long run.
+ */
 const QUOTA_BYTES = 8 * 1024 ** 3;
 
 interface Header {
@@ -58,8 +60,9 @@ export async function etcdVersion(): Promise<string | undefined> {
 }
 
 /**
- * Three nodes of etcd as processes of this machine, with its defaults (each write synced by a majority), and a plain grpc-js
- * client: one connection to each node, a unary call for each operation.
+ * Three nodes of etcd as processes of this machine, with its defaults (each write synced by a
+ * majority), and a plain grpc-js client: one connection to each node, a unary call for each
+ * operation.
  */
 export class EtcdCluster {
   readonly #nodes: Launched[] = [];
@@ -103,8 +106,9 @@ export class EtcdCluster {
   }
 
   /**
-   * `leader`: writes and linearizable reads go to the leader, which spares a lone one the way through another node. `all`: each
-   * node is asked in turn, as etcd's own client does, which shares out the work of many. Serializable reads always do that.
+   * `leader`: writes and linearizable reads go to the leader, which saves a single request one hop.
+   * `all`: the nodes are asked in turn, as by etcd's own client, which spreads the load.
+   * Serializable reads always go to all nodes.
    */
   store(reads: 'linearizable' | 'serializable', through: 'leader' | 'all'): BenchStore {
     const serializable = reads === 'serializable';

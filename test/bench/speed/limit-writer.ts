@@ -3,8 +3,9 @@ import { Dice } from '../../../cli/bench/dice.js';
 import { createKeyChooser } from '../../../cli/bench/key-chooser.js';
 import { BenchRecords } from '../../../cli/bench/records.js';
 
-// One of the three processes of limit.ts: puts records straight into LevelDB, in synced chained batches, for as long as each
-// message says. Usage: limit-writer.js FOLDER RECORDS VALUE_BYTES, forked.
+// One of the three processes of limit.ts: puts records straight into LevelDB, in synced chained
+// batches, for as long as each message says. Usage: limit-writer.js FOLDER RECORDS VALUE_BYTES,
+// forked.
 
 /** Gathered in one synced write. */
 const BATCH = 256;

@@ -8,8 +8,9 @@ const WRITER = fileURLToPath(new URL('limit-writer.js', import.meta.url));
 const WRITERS = 3;
 
 /**
- * The most that three replicas of every record can do on this machine: three processes at once, each of which puts all
- * records straight into LevelDB in the fastest form it has. There is no network in it, no request and no answer.
+ * The most that three replicas of every record can do on this machine: three processes at once,
+ * each of which puts all records straight into LevelDB in the fastest form it has. There is no
+ * network in it, no request and no answer.
  */
 export class Limit {
   private constructor(private readonly writers: readonly Launched[]) {}
@@ -30,7 +31,7 @@ export class Limit {
     return this.writers.map(({ pid }) => pid);
   }
 
-  /** A record counts as an operation once it is in all three: the mean of what they wrote, as slices end together. */
+  /** A record counts once it is in all three stores, so the result is the mean of the three. */
   async measure(durationMs: number): Promise<Seen> {
     const written = await Promise.all(
       this.writers.map(async ({ child }) => {

@@ -3,7 +3,7 @@ import { availableParallelism, cpus, loadavg, release, totalmem, type } from 'no
 import { join } from 'node:path';
 import { RELEASE } from '../../../src/release.js';
 
-/** On what it was measured, and what else the machine did. */
+/** The machine that was measured, and its other load. */
 export interface Machine {
   readonly cores: number;
   readonly cpu: string;
@@ -12,7 +12,7 @@ export interface Machine {
   readonly node: string;
   readonly quorate: string;
   readonly etcd: string;
-  /** Of the file system that holds the data, and how often a second it syncs a small append. */
+  /** The file system that holds the data, and how many small appends it syncs a second. */
   readonly fileSystem: string;
   readonly syncsPerSecond: number;
   /** Processes that wanted to run in the last minute, before the first slice. */

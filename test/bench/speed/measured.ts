@@ -10,13 +10,13 @@ export interface Seen {
   readonly errors: number;
   /** What the first of them said. */
   readonly firstError?: string;
-  /** Reads that found nothing, though all that is asked for is there: a sign that something else was measured. */
+  /** Reads that found nothing. All keys exist, so any such read makes the measurement suspect. */
   readonly missing: number;
   /** Absent where operations are not answered one by one. */
   readonly latency?: LatencySummary;
 }
 
-/** The same in numbers that can be compared, with what it cost. Undefined: it does not apply. */
+/** The rates and costs of a measurement. A figure is undefined if it does not apply. */
 export interface Figures {
   readonly perSecond: number;
   readonly seconds: number;
@@ -38,7 +38,7 @@ const SAMPLE_MS = 100;
 
 /** What some processes use while something is measured. */
 export class Meter {
-  /** `client`: undefined where nobody asks for anything. `ours`: all processes of the benchmark. */
+  /** `client` is undefined if there is none. `ours` are all processes of the benchmark. */
   constructor(
     private readonly nodes: readonly number[],
     private readonly client: number | undefined,
@@ -118,7 +118,7 @@ export function median(numbers: readonly number[]): number {
   return sorted.length % 2 === 1 ? upper : ((sorted[middle - 1] ?? upper) + upper) / 2;
 }
 
-/** Of each figure the median over the rounds; of errors and missing reads the sum, of memory the most. */
+/** The median of each figure. Errors and missing reads are summed, and memory is the maximum. */
 export function mediansOf(rounds: readonly Figures[]): Figures {
   const of = (name: keyof Figures) => rounds.flatMap((round) => round[name] ?? []);
   const perhaps = (name: keyof Figures) => (of(name).length === 0 ? undefined : median(of(name)));

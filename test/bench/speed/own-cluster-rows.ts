@@ -7,7 +7,7 @@ import { KVCTL, QuorateCluster } from './quorate.js';
 import { rest, type RowResult, type Verdict } from './rounds.js';
 import { benchRun, LOAD_TIMEOUT_MS, sliceBySlice } from './work.js';
 
-/** Rows that need a cluster of their own, started anew: they stand against a number, and not against etcd. */
+/** Rows that need a fresh cluster. They are compared with a fixed target, not with etcd. */
 export interface OwnClusterSetting {
   readonly processes: Processes;
   readonly rounds: number;
@@ -104,7 +104,7 @@ async function importCities(
   };
 }
 
-/** Many keys, then a node that is ended and started again, after a stop and after a crash, by turns. */
+/** Writes many keys, then restarts a node, alternating between a clean stop and a crash. */
 async function restart(setting: OwnClusterSetting): Promise<RowResult> {
   const { processes, rounds, keys, sliceMs, tell } = setting;
   const cluster = await QuorateCluster.start(processes, 'restart', { size: NODES });

@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 
-/** Of what a process says on standard error, the end. */
+/** How much of the end of a process's standard error is kept. */
 const TOLD_CHARACTERS = 2_000;
 const END_WITHIN_MS = 15_000;
 
@@ -14,12 +14,12 @@ export interface Launched {
 }
 
 /**
- * The processes that the benchmark starts and the folder that they write to. However this process ends, but for SIGKILL,
- * each of them is ended by its own id and the folder is removed.
+ * The benchmark's processes and their folder. When this process ends, except by SIGKILL, it ends
+ * each of them by its id and removes the folder.
  */
 export class Processes {
   readonly folder: string;
-  /** Rejects when a process ends that was not stopped: what is measured afterwards would be something else. */
+  /** Rejects if a process ends unexpectedly, because later measurements would be wrong. */
   readonly broken: Promise<never>;
   readonly #running = new Set<ChildProcess>();
   readonly #expected = new WeakSet<ChildProcess>();
@@ -31,7 +31,7 @@ export class Processes {
     this.broken = new Promise((_, reject) => {
       this.#break = reject;
     });
-    // Whoever is to hear of it races with it; until then it is nobody's error.
+    // Avoids an unhandled rejection while no caller waits for it.
     this.broken.catch(() => {});
     process.on('exit', () => this.#end());
   }

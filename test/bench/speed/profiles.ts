@@ -26,8 +26,9 @@ export function startProfile(): StopProfile {
 }
 
 /**
- * Profiles of this process and of a node (profile-on-signal.ts) while `work` runs, written to `folder` as NAME-client.cpuprofile
- * and NAME-node.cpuprofile, which Chrome's DevTools and speedscope open. Resolves with the dearest functions of both, in lines.
+ * Profiles of this process and of a node (profile-on-signal.ts) while `work` runs, written to
+ * `folder` as NAME-client.cpuprofile and NAME-node.cpuprofile, which Chrome's DevTools and
+ * speedscope open. Resolves with the dearest functions of both, in lines.
  */
 export async function profileBoth(
   name: string,
@@ -58,7 +59,7 @@ export async function profileBoth(
 /** The profiler itself, in its first samples; a thread with nothing to do. */
 const NOT_WORK = new Set(['dispatch', '(idle)']);
 
-/** Functions by the time spent in themselves, of the time in which the main thread did something. */
+/** The functions with the most self time, as a share of the main thread's busy time. */
 function hottest({ nodes, samples = [], timeDeltas = [] }: Profiler.Profile): string[] {
   const byId = new Map(nodes.map((node) => [node.id, node.callFrame]));
   const spent = new Map<string, number>();

@@ -21,11 +21,17 @@ export interface QuorateOptions {
   readonly checkout?: string;
   /** Whether nodes and client have identities. */
   readonly secure?: boolean;
-  /** Where a node writes its profiles; it takes one while it is told to (profiles.ts). Absent: it takes none. */
+  /**
+   * Where a node writes its profiles; it takes one while it is told to (profiles.ts). Absent: it
+   * takes none.
+   */
   readonly profileFolder?: string | undefined;
 }
 
-/** Nodes of Quorate as processes of this machine, as `kvctl serve` starts them, with an SDK connected to them. */
+/**
+ * Nodes of Quorate as processes of this machine, as `kvctl serve` starts them, with an SDK
+ * connected to them.
+ */
 export class QuorateCluster {
   readonly #nodes: Launched[] = [];
   #kv: Kv<Uint8Array> | undefined;
@@ -76,7 +82,10 @@ export class QuorateCluster {
     return this.#nodes.map(({ pid }) => pid);
   }
 
-  /** Ends a node and starts it again. How long it took from its start until it served with all others, in ms. */
+  /**
+   * Ends a node and starts it again. How long it took from its start until it served with all
+   * others, in ms.
+   */
   async restart(at: number, signal: NodeJS.Signals): Promise<number> {
     await this.processes.stop(this.#nodes[at] as Launched, signal);
     const startedMs = performance.now();
@@ -123,7 +132,7 @@ export class QuorateCluster {
 
   /** Resolves when the node serves and hears every other. */
   async #ready(at: number): Promise<void> {
-    // Only then a client: one that has failed to connect once waits a second before it tries again.
+    // Connect the client only after that. After a failed attempt it would wait for a second.
     await eventually(
       `n${at + 1} listens`,
       () => isListening({ host: '127.0.0.1', port: Number(this.endpoints[at]?.split(':')[1]) }),

@@ -39,13 +39,13 @@ export interface Verdict {
   /** Absent: it stands for itself. */
   readonly other?: string;
   readonly ratio?: number;
-  /** The same in each round: how far they are apart says how much the machine had to do with it. */
+  /** The ratio in each round. Their spread shows how noisy the machine was. */
   readonly roundRatios?: readonly number[];
   readonly target: string;
   readonly isMet: boolean;
 }
 
-/** Lets a compaction or a collection of what the last slice left behind end before the next one begins. */
+/** A pause between slices, so that compaction and garbage collection can finish. */
 const REST_MS = 250;
 
 export function storeSystem(
@@ -87,8 +87,8 @@ interface Lane {
 }
 
 /**
- * Each row on each system, a slice of each by turns, round after round, so that what else the machine does hits all alike.
- * Within a row the order of the systems turns with the rounds: none always follows the same one.
+ * Measures each row on each system in short alternating slices, so that other load on the machine
+ * affects all alike. The order of the systems rotates from round to round.
  */
 export async function measureRows(
   rows: readonly Row[],
@@ -153,7 +153,7 @@ function verdictOf(
   if (own === undefined || other === undefined) return undefined;
   const ratio = own / other;
   const isWithin = 'atLeast' in bound ? ratio >= bound.atLeast : ratio <= bound.atMost;
-  // What fails is quick, and what finds nothing too: a row with either proves nothing.
+  // Errors and reads that find nothing are fast, so a row with either proves nothing.
   const isSound = [systems.quorate, systems[against]].every(
     (result) => result?.median.errors === 0 && result.median.missing === 0,
   );

@@ -13,7 +13,7 @@ export type Task =
     }
   | { readonly kind: 'scan'; readonly inFlight: number };
 
-/** What Quorate's figure must be, against that of another. */
+/** The target for Quorate's figure, relative to that of another system. */
 export interface Target {
   readonly against: Exclude<SystemName, 'quorate'>;
   readonly of: 'perSecond' | 'p50Ms' | 'p99Ms';
@@ -48,7 +48,10 @@ function workload(
 const PUT = { workload: 'put', reads: 'strong' } as const;
 const GET = { workload: 'get', reads: 'strong' } as const;
 
-/** Strong reads are those at QUORUM, and the linearizable ones of etcd; reads at ONE stand against its serializable ones. */
+/**
+ * Strong reads are those at QUORUM, and the linearizable ones of etcd; reads at ONE stand against
+ * its serializable ones.
+ */
 export const ROWS: readonly Row[] = [
   workload(
     'put-1024',
@@ -70,7 +73,7 @@ export const ROWS: readonly Row[] = [
   workload(
     'put-open',
     "QUORUM put at half of etcd's greatest rate",
-    // As many as can be late in the longest stall that is still told apart from a failure.
+    // Enough for the requests that pile up during the longest stall that is not a failure.
     { ...PUT, inFlight: 10_000, isOpen: true },
     noSlower('p99Ms'),
   ),

@@ -65,7 +65,7 @@ export function rowsText(results: readonly RowResult[]): string {
   return renderTable(columns, lines) + troublesText(results);
 }
 
-/** What would make a figure mean something else than it says. */
+/** Warnings about anything that makes a figure misleading. */
 function troublesText(results: readonly RowResult[]): string {
   const lines = results.flatMap(({ name, systems }) =>
     Object.entries(systems).flatMap(([system, { median: figures, firstError }]) => {

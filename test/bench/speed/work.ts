@@ -8,11 +8,11 @@ import { prefixEnd } from '../../../src/core/scans/key-range.js';
 import type { Seen } from './measured.js';
 import type { Task } from './rows.js';
 
-/** One row on one system: so much more of it each time. */
+/** Runs one row on one system for another `durationMs`. */
 export type Work = (durationMs: number) => Promise<Seen>;
 
 export const VALUE_BYTES = 256;
-/** For the writes that fill a store, which nobody measures: a busy machine is to cost time, not the run. */
+/** Generous, so that a busy machine does not fail the unmeasured writes that fill a store. */
 export const LOAD_TIMEOUT_MS = 60_000;
 const PREFIX = 'bench/';
 const SCANNED_GROUPS = 10;
@@ -94,7 +94,7 @@ export async function loadScanned(store: BenchStore): Promise<void> {
   await runClosedLoop(put, LOAD_IN_FLIGHT, { operations, durationMs: Number.POSITIVE_INFINITY });
 }
 
-/** An operation is a scan to its end, as a program writes it that does not know how many keys there are. */
+/** One operation is a complete scan, without a limit on the number of keys. */
 function scanning(store: BenchStore, inFlight: number): Work {
   const dice = new Dice(SEED);
   const ranges = Array.from({ length: SCANNED_GROUPS }, (_, group) => {
