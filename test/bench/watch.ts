@@ -1,5 +1,6 @@
 import { readFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
+import { resolve as resolvePath } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { connect, type Change, type WatchOptions } from '../../src/index.js';
@@ -8,18 +9,21 @@ import { eventually } from '../integration/processes.js';
 import { percentile, percentiles } from './percentiles.js';
 import { EtcdCluster, etcdVersion } from './speed/etcd.js';
 import { Processes } from './speed/processes.js';
+import { profileBoth } from './speed/profiles.js';
 import { QuorateCluster } from './speed/quorate.js';
 
 // What watches cost and how soon they deliver, on three nodes. Needs Linux. With `etcd` on the
 // PATH, its latency is measured by turns.
 //
-// Usage: npm run bench:watch -- [--only idle,crowd,hot,latency,load,failover] [--seconds 5]
+// Usage: npm run bench:watch -- [--only idle,hot,crowd,latency,resolved,load,failover]
+//        [--seconds 5] [--profile FOLDER] [--against BUILT_CHECKOUT]
 
 const MEASURES = {
   idle,
-  crowd: () => crowd('new keys'),
   hot: () => crowd('one key'),
+  crowd: () => crowd('new keys'),
   latency,
+  resolved,
   load,
   failover,
 };
@@ -27,18 +31,25 @@ const { values: options } = parseArgs({
   options: {
     only: { type: 'string', default: Object.keys(MEASURES).join() },
     seconds: { type: 'string', default: '5' },
+    against: { type: 'string' },
+    profile: { type: 'string' },
   },
 });
 const durationMs = Number(options.seconds) * 1_000;
+/** Code is compiled during the first changes, so those are not measured. */
+const WARM_UP_MS = 3_000;
 const VALUE = Buffer.alloc(100, 'v');
 
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1));
 const processes = new Processes(tmpdir());
-const cluster = await QuorateCluster.start(processes, 'nodes', { size: 3 });
+const { against, profile: profileFolder } = options;
+const cluster = await QuorateCluster.start(processes, 'nodes', { size: 3, profileFolder });
 const watcher = await connect({ endpoints: cluster.endpoints });
 await putMany(2_000);
 for (const [name, measure] of Object.entries(MEASURES)) {
-  if (options.only.split(',').includes(name)) await measure();
+  if (!options.only.split(',').includes(name)) continue;
+  if (profileFolder === undefined || name === 'failover') await measure();
+  else say((await profileBoth(name, profileFolder, cluster.pids[0] as number, measure)).join('\n'));
 }
 await watcher.close();
 await cluster.stop();
@@ -52,8 +63,8 @@ async function follow(
   range: WatchOptions,
   onChange: (change: Change<string | undefined>) => void,
 ): Promise<() => unknown> {
-  const changes = watcher.watch({ ...range, from: 'now' });
-  await changes[Symbol.asyncIterator]().next();
+  const changes = watcher.watch({ from: 'now', ...range });
+  if (range.from === undefined) await changes[Symbol.asyncIterator]().next();
   void (async () => {
     for await (const change of changes) onChange(change);
   })();
@@ -61,49 +72,65 @@ async function follow(
 }
 
 async function latency(): Promise<void> {
-  const key = Buffer.from('latency');
   let onDelivered: ((atMs: number) => void) | undefined;
   const delivered = (): void => onDelivered?.(performance.now());
-  const agesMs: number[] = [];
-  const end = await follow({ key }, (change) =>
-    change.type === 'resolved' ? agesMs.push(Date.now() - change.atMs) : delivered(),
+  const ends = await Promise.all(
+    (['QUORUM', 'ONE'] as const).map((consistency) =>
+      follow({ key: consistency, consistency }, ({ type }) => type === 'put' && delivered()),
+    ),
   );
   const etcd = (await etcdVersion()) === undefined ? undefined : await EtcdCluster.start(processes);
-  await etcd?.watch(key, delivered);
+  await etcd?.watch(Buffer.from('etcd'), delivered);
   const stores = Object.entries({
-    quorate: cluster.kv,
+    QUORUM: cluster.kv,
+    ONE: cluster.kv,
     ...(etcd && { etcd: etcd.store('linearizable', 'leader') }),
-  }).map(([name, store]) => ({ name, store, sinceAck: [] as number[], sincePut: [] as number[] }));
-  for (const untilMs = performance.now() + 2 * durationMs; performance.now() < untilMs;) {
-    for (const { store, sinceAck, sincePut } of stores) {
+  }).map(([name, store]) => ({ name, store, times: [] as { ackMs: number; gotMs: number }[] }));
+  const warmMs = performance.now() + WARM_UP_MS;
+  while (performance.now() < warmMs + 2 * durationMs) {
+    for (const { name, store, times } of stores) {
       const arrival = new Promise<number>((resolve) => void (onDelivered = resolve));
       const startMs = performance.now();
-      await store.put(key, VALUE);
-      const ackMs = performance.now();
-      sinceAck.push(Math.max((await arrival) - ackMs, 0));
-      sincePut.push((await arrival) - startMs);
+      await store.put(Buffer.from(name), VALUE);
+      const took = { ackMs: performance.now() - startMs, gotMs: (await arrival) - startMs };
+      if (startMs > warmMs) times.push(took);
       await sleep(2);
     }
   }
-  for (const { name, sinceAck, sincePut } of stores) {
+  for (const { name, times } of stores) {
+    const sinceAck = times.map(({ ackMs, gotMs }) => Math.max(gotMs - ackMs, 0));
+    say(`${name}, put to acknowledged: ${percentiles(times.map(({ ackMs }) => ackMs))}`);
     say(`${name}, acknowledged to delivered: ${percentiles(sinceAck)}`);
-    say(`${name}, put to delivered: ${percentiles(sincePut)}`);
+    say(`${name}, put to delivered: ${percentiles(times.map(({ gotMs }) => gotMs))}`);
   }
-  say(`age of resolved, nearly idle: ${percentiles(agesMs)}`);
-  end();
+  for (const end of ends) end();
   await etcd?.stop();
 }
 
-/** Puts of new keys, 256 at once. Resolves with their number. */
-async function putMany(forMs: number, { kv } = cluster): Promise<number> {
+/** Resolves with how often `act` was done. */
+async function repeat(
+  forMs: number,
+  atOnce: number,
+  act: (i: number) => Promise<unknown>,
+): Promise<number> {
   const untilMs = performance.now() + forMs;
-  const prefix = `load/${Math.round(untilMs)}/`;
   let count = 0;
-  const write = async (): Promise<void> => {
-    while (performance.now() < untilMs) await kv.put(`${prefix}${count++}`, VALUE);
+  const loop = async (): Promise<void> => {
+    while (performance.now() < untilMs) await act(count++);
   };
-  await Promise.all(Array.from({ length: 256 }, write));
+  await Promise.all(Array.from({ length: atOnce }, loop));
   return count;
+}
+
+/** Puts of new keys. Resolves with their number. */
+function putMany(forMs: number, { kv } = cluster, atOnce = 256): Promise<number> {
+  const prefix = `load/${Math.round(performance.now())}/`;
+  return repeat(forMs, atOnce, (i) => kv.put(`${prefix}${i}`, VALUE));
+}
+
+function ofRounds(ratios: readonly number[]): string {
+  const [least, median, most] = [0, 0.5, 1].map((share) => percentile(ratios, share).toFixed(2));
+  return `${median} (rounds: ${least} to ${most})`;
 }
 
 /**
@@ -111,34 +138,59 @@ async function putMany(forMs: number, { kv } = cluster): Promise<number> {
  * buffers are filled for a watcher that has left. The other cluster has never had one.
  */
 async function idle(): Promise<void> {
-  const other = await QuorateCluster.start(processes, 'never', { size: 3 });
+  const other = await QuorateCluster.start(processes, 'never', {
+    size: 3,
+    ...(against !== undefined && { checkout: resolvePath(against) }),
+  });
   const end = await follow({ key: 'idle' }, () => {});
   await putMany(2_000, other);
   end();
-  const ratios: number[] = [];
-  while (ratios.length < 7)
-    ratios.push((await putMany(durationMs / 2)) / (await putMany(durationMs / 2, other)));
-  const [least, median, most] = [0, 0.5, 1].map((share) => percentile(ratios, share).toFixed(2));
-  say(`put-256 after a watcher has left: ${median} of never watched (rounds: ${least} to ${most})`);
+  for (const { kv } of [cluster, other]) await kv.put('idle', VALUE);
+  const forMs = durationMs / 5;
+  const rows: Record<string, (on: QuorateCluster) => Promise<number>> = {
+    'put-1024': (on) => putMany(forMs, on, 1_024),
+    'put-256': (on) => putMany(forMs, on),
+    'get-1': ({ kv }) => repeat(forMs, 1, () => kv.get('idle')),
+  };
+  for (const [row, run] of Object.entries(rows)) {
+    const ratios: number[] = [];
+    while (ratios.length < 5) ratios.push((await run(cluster)) / (await run(other)));
+    say(`${row} after a watcher has left, against never watched: ${ofRounds(ratios)}`);
+  }
   await other.stop();
 }
 
 async function load(): Promise<void> {
-  for (let round = 0; round < 3; round++) {
-    const alone = await putMany(durationMs);
-    const agesMs: number[] = [];
+  const ratios: number[] = [];
+  while (ratios.length < 3) {
+    const alone = await putMany(durationMs / 2);
     let delivered = 0;
-    const end = await follow({}, (change) =>
-      change.type === 'resolved' ? agesMs.push(Date.now() - change.atMs) : delivered++,
-    );
-    const watched = await putMany(durationMs);
-    const endMs = performance.now();
+    const end = await follow({}, ({ type }) => type === 'put' && delivered++);
+    const startMs = performance.now();
+    const watched = await putMany(durationMs / 2);
     await eventually('all is delivered', () => delivered >= watched);
     end();
-    say(
-      `put-256 beside a watcher: ${(watched / alone).toFixed(2)} of ${Math.round((alone * 1_000) / durationMs)} a second, ` +
-        `${Math.round(performance.now() - endMs)} ms behind; age of resolved: ${percentiles(agesMs)}`,
-    );
+    ratios.push(watched / (performance.now() - startMs) / (alone / (durationMs / 2)));
+  }
+  say(`put-256 until a watcher of all keys has them, against alone: ${ofRounds(ratios)}`);
+}
+
+/** How old each resolved timestamp is when it arrives, and when the next one replaces it. */
+async function resolved(): Promise<void> {
+  const states = { idle: () => sleep(durationMs), 'put-256': () => putMany(3 * durationMs) };
+  for (const [state, work] of Object.entries(states)) {
+    const agesMs: number[] = [];
+    let [lastMs, oldestMs] = [Date.now(), 0];
+    const end = await follow({}, (change) => {
+      if (change.type !== 'resolved') return;
+      oldestMs = Math.max(oldestMs, Date.now() - lastMs);
+      lastMs = change.atMs;
+      agesMs.push(Date.now() - lastMs);
+    });
+    await work();
+    end();
+    say(`${state}, age of ${agesMs.length} resolved timestamps: ${percentiles(agesMs)}`);
+    say(`${state}, the newest was at most ${Math.max(oldestMs, Date.now() - lastMs)} ms old`);
   }
 }
 
@@ -170,45 +222,61 @@ async function crowd(to: 'new keys' | 'one key'): Promise<void> {
         tookMs[i] = nowMs - (sentMs[i] as number);
       next = last + 1;
     };
+  const put = (prefix: string, i: number): Promise<unknown> =>
+    cluster.kv.put(`${prefix}${to === 'one key' ? 0 : i}`, Buffer.from(`${i}`), {
+      timeoutMs: 60_000,
+    });
+  const putWatched = (): Promise<unknown> => put('crowd/', sentMs.push(performance.now()) - 1);
   const ends = await Promise.all(
     Array.from({ length: 1_000 }, () => follow({ prefix: 'crowd/' }, listener())),
   );
-  const cpuMs = (): number => usage().reduce((sum, node) => sum + node.cpuMs, 0);
-  const [startMs, startCpuMs] = [performance.now(), cpuMs()];
-  const puts = [];
-  for (let i = 0; i < (2 * durationMs) / 10; i++) {
-    const earlyMs = startMs + 10 * i - performance.now();
-    if (earlyMs > 0) await sleep(earlyMs);
-    sentMs.push(performance.now());
-    puts.push(
-      cluster.kv.put(`crowd/${to === 'one key' ? 0 : i}`, Buffer.from(`${i}`), {
-        timeoutMs: 60_000,
-      }),
-    );
-  }
-  await Promise.all(puts);
-  const cores = (cpuMs() - startCpuMs) / (performance.now() - startMs);
+  const allHaveAll = () =>
+    eventually('all have all', () => deliveries >= ends.length * sentMs.length);
+  await paced(WARM_UP_MS, putWatched);
+  await allHaveAll();
+  const first = sentMs.length;
+  const cores = await paced(2 * durationMs, putWatched);
   const more = usage().map(({ megabytes }, at) =>
     Math.round(megabytes - (before[at]?.megabytes ?? 0)),
   );
-  await eventually('all have all', () => deliveries >= ends.length * puts.length);
-  say(
-    `1,000 watchers, 100 changes a second to ${to}: all have it after ${percentiles(tookMs)}; nodes use ${cores.toFixed(2)} cores, and ${more.join(', ')} MB more`,
-  );
+  await allHaveAll();
   for (const end of ends) end();
+  // The first puts share the nodes with the cancelling of the watches.
+  await paced(500, (i) => put('after/', i));
+  const alone = await paced(durationMs / 2, (i) => put('alone/', i));
+  say(`1,000 watchers, 100 changes a second to ${to}: ${percentiles(tookMs.slice(first))}`);
+  say(`  ${cores}; without watchers: ${alone}; ${more.join(', ')} MB more`);
 }
 
+/** Does 100 puts a second, however long they take. Resolves with the cores used, in words. */
+async function paced(forMs: number, put: (i: number) => Promise<unknown>): Promise<string> {
+  const nodesMs = (): number => usage().reduce((sum, node) => sum + node.cpuMs, 0);
+  const [startMs, startNodesMs, startOwn] = [performance.now(), nodesMs(), process.cpuUsage()];
+  const puts = [];
+  for (let i = 0; i < forMs / 10; i++) {
+    const earlyMs = startMs + 10 * i - performance.now();
+    if (earlyMs > 0) await sleep(earlyMs);
+    puts.push(put(i));
+  }
+  await Promise.all(puts);
+  const { user, system } = process.cpuUsage(startOwn);
+  const cores = (ms: number): string => (ms / (performance.now() - startMs)).toFixed(2);
+  return `nodes ${cores(nodesMs() - startNodesMs)} cores, client ${cores((user + system) / 1_000)}`;
+}
+
+/** The SDK drops repeats. A second watch, from the last token, shows those that nodes send. */
 async function failover(): Promise<void> {
   for (const signal of ['SIGSTOP', 'SIGKILL'] as const) {
     const seen: string[] = [];
-    let isCompared = false;
+    let token = '';
     const end = await follow({ prefix: signal }, (change) => {
       if (change.type === 'put') seen.push(change.keyText);
-      isCompared ||= change.type === 'resolved';
+      ({ token } = change);
     });
-    for (let i = 0; i < 100; i++)
-      await Promise.all([cluster.kv.put(`${signal}/${i}`, VALUE), sleep(20)]);
-    await eventually('another node could continue', () => isCompared);
+    const earlier = durationMs / 10;
+    await paced(durationMs, (i) => cluster.kv.put(`${signal}/${i}`, VALUE));
+    await eventually('all is delivered', () => seen.length >= earlier);
+    const from = token;
     let feeder = -1;
     await eventually(
       'a node feeds',
@@ -224,9 +292,18 @@ async function failover(): Promise<void> {
     await eventually('the watch goes on', () => seen.some((key) => key.includes('later')));
     const tookMs = performance.now() - startMs;
     await puts;
-    await eventually('nothing is missing', () => new Set(seen).size === 200);
+    await eventually('nothing is missing', () => new Set(seen).size === earlier + 100);
+    let [later, repeats] = [0, 0];
+    const endSecond = await follow({ prefix: signal, from }, (change) => {
+      if (change.type !== 'put') return;
+      if (change.keyText.includes('later')) later++;
+      else repeats++;
+    });
+    await eventually('the second watch has caught up', () => later === 100);
+    endSecond();
+    say(`feeder gets ${signal}: next change after ${Math.round(tookMs)} ms, none missing`);
     say(
-      `feeder gets ${signal}: next change after ${Math.round(tookMs)} ms, none missing, ${seen.length - 200} repeated`,
+      `  ${seen.length - earlier - 100} repeated; from a saved token, those of ${repeats / 100} s`,
     );
     if (signal === 'SIGSTOP') process.kill(pid, 'SIGCONT');
     await back;
