@@ -293,7 +293,7 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
       if (signal === undefined) return page;
       const onAbort = (): void => scan.cancel();
       if (signal.aborted) onAbort();
-      signal.addEventListener('abort', onAbort, { once: true });
+      signal.addEventListener('abort', onAbort);
       return page.finally(() => signal.removeEventListener('abort', onAbort));
     },
 

@@ -1,3 +1,4 @@
+import type { CallSignal } from '../core/cancellation.js';
 import type { Version } from '../core/records/version.js';
 import type {
   CallKind,
@@ -44,11 +45,7 @@ export interface Coordinator {
   /**
    * `deadlineMs` is a time on the node's monotonic clock. It replaces the timeout in the request.
    */
-  scan(
-    request: NodeScan,
-    deadlineMs: number,
-    signal?: AbortSignal,
-  ): Promise<NodePage | NodeFailure>;
+  scan(request: NodeScan, deadlineMs: number, signal?: CallSignal): Promise<NodePage | NodeFailure>;
   /**
    * Asks each replica of a key what it holds. The answers are in the order of the preference list.
    */

@@ -1,3 +1,4 @@
+import type { CallSignal } from '../core/cancellation.js';
 import type { Consistency } from '../core/quorums/consistency.js';
 import type { ErrorCode, Outcome } from '../core/errors.js';
 import type { AnsweredCode } from '../core/paxos/dedup-table.js';
@@ -21,7 +22,7 @@ export interface Link {
    */
   cancel(call: NodeCall): void;
   /** If `signal` is aborted, the node is told, and the result is CANCELLED. */
-  scan(request: NodeScan, signal?: AbortSignal): Promise<NodePage | NodeFailure>;
+  scan(request: NodeScan, signal?: CallSignal): Promise<NodePage | NodeFailure>;
   ping(timeoutMs: number): Promise<NodePong | NodeFailure>;
   /** Waits up to `graceMs` for the calls under way, then closes the channel. */
   close(graceMs: number): Promise<void>;

@@ -1,3 +1,5 @@
+import type { CallSignal } from '../core/cancellation.js';
+
 /** Cancels a timer. Does nothing if it has already fired. */
 export type CancelTimer = () => void;
 
@@ -46,11 +48,11 @@ export function afterCallback(action: () => void): void {
 }
 
 /** Resolves after `delayMs`. If `signal` is aborted, rejects at once with its reason. */
-export function sleep(timers: Timers, delayMs: number, signal?: AbortSignal): Promise<void> {
+export function sleep(timers: Timers, delayMs: number, signal?: CallSignal): Promise<void> {
   return new Promise((resolve, reject) => {
     const onAbort = (): void => {
       cancel();
-      reject(signal?.reason as Error);
+      reject(signal?.reason);
     };
     const cancel = timers.after(delayMs, () => {
       signal?.removeEventListener('abort', onAbort);

@@ -1,3 +1,4 @@
+import type { CallSignal } from '../core/cancellation.js';
 import type { Version } from '../core/records/version.js';
 import { methodOf } from '../core/traceparent.js';
 import type { NodeFailure, NodePage, NodeScan } from '../io/link.js';
@@ -39,7 +40,7 @@ export class ObservedBackend implements KvBackend {
   async scan(
     request: NodeScan,
     deadlineMs: number,
-    signal?: AbortSignal,
+    signal?: CallSignal,
   ): Promise<NodePage | NodeFailure> {
     const { stopwatch, requests } = this.records;
     const kind = request.watch ? 'changes' : request.snapshot ? 'backup' : 'scan';

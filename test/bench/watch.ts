@@ -248,9 +248,12 @@ async function crowd(to: 'new keys' | 'one key'): Promise<void> {
   say(`  ${cores}; without watchers: ${alone}; ${more.join(', ')} MB more`);
 }
 
+function nodesMs(): number {
+  return usage().reduce((sum, node) => sum + node.cpuMs, 0);
+}
+
 /** Does 100 puts a second, however long they take. Resolves with the cores used, in words. */
 async function paced(forMs: number, put: (i: number) => Promise<unknown>): Promise<string> {
-  const nodesMs = (): number => usage().reduce((sum, node) => sum + node.cpuMs, 0);
   const [startMs, startNodesMs, startOwn] = [performance.now(), nodesMs(), process.cpuUsage()];
   const puts = [];
   for (let i = 0; i < forMs / 10; i++) {

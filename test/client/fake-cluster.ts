@@ -1,3 +1,4 @@
+import type { CallSignal } from '../../src/core/cancellation.js';
 import type { ErrorCode, Outcome } from '../../src/core/errors.js';
 import { compareKeys, keyAfter } from '../../src/core/scans/key-range.js';
 import { isExpired } from '../../src/core/records/expiry.js';
@@ -316,7 +317,7 @@ export class FakeLink implements Link {
     for (const call of this.#pending) this.#answer(call, answer);
   }
 
-  async scan(request: NodeScan, signal?: AbortSignal): Promise<NodePage | NodeFailure> {
+  async scan(request: NodeScan, signal?: CallSignal): Promise<NodePage | NodeFailure> {
     const { cluster, node } = this;
     if (node === undefined || this.#welcome === undefined) {
       return { kind: 'failure', code: 'UNAVAILABLE', outcome: 'none', message: 'not open' };

@@ -1,3 +1,4 @@
+import type { CallSignal } from '../../src/core/cancellation.js';
 import type { Consistency } from '../../src/core/quorums/consistency.js';
 import { KvError, type ErrorCode, type Outcome } from '../../src/core/errors.js';
 import { encodeRecord, versionOf } from '../../src/core/records/record.js';
@@ -151,7 +152,7 @@ class SimLink implements Link {
     if (id !== undefined) this.channel.cancel(id);
   }
 
-  scan(request: NodeScan, signal?: AbortSignal): Promise<NodePage | NodeFailure> {
+  scan(request: NodeScan, signal?: CallSignal): Promise<NodePage | NodeFailure> {
     return new Promise((resolve) => {
       const scan: NodeScan = {
         ...request,
@@ -222,7 +223,7 @@ async function answerScan(
   validator: RequestValidator,
   request: NodeScan,
   deadlineMs: number,
-  signal: AbortSignal,
+  signal: CallSignal,
   call: IncomingCall,
   process: SimProcess,
 ): Promise<void> {

@@ -1,5 +1,7 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
+import { Delivered } from '../../src/client/watch/delivered.js';
+import { Cancellation, type CallSignal } from '../../src/core/cancellation.js';
 import { allPartitions } from '../../src/core/cluster/partition-set.js';
 import { Comparisons } from '../../src/core/watch/comparisons.js';
 import { Epoch } from '../../src/core/watch/epoch.js';
@@ -75,6 +77,43 @@ test('a resume token gives back its cursor, unless a bit or the range has change
     }),
     SEEDED,
   );
+});
+
+test('a watch remembers the last delivery of each key', () => {
+  const [wallMs, half] = [fc.integer({ min: 0, max: 2 ** 48 - 1 }), fc.nat(2 ** 32 - 1)];
+  const delivery = fc.record({
+    type: fc.constantFrom('put', 'delete'),
+    version: fc.record({ wallMs, logical: fc.nat(0xffff), writerHi: half, writerLo: half }),
+  });
+  const names = ['a', 'b', 'c'];
+  fc.assert(
+    fc.property(fc.array(fc.tuple(fc.constantFrom(...names), delivery)), (all) => {
+      const delivered = new Delivered();
+      for (const [name, { type, version }] of all) delivered.set(name, type, version);
+      for (const name of names) expect(delivered.get(name)).toEqual(new Map(all).get(name));
+    }),
+    SEEDED,
+  );
+});
+
+function listenTo(signal: CallSignal, controller: { abort(): void }): unknown[] {
+  const heard: unknown[] = [signal.aborted];
+  const removed = (): unknown => heard.push('removed');
+  const first = (): void => {
+    heard.push('first', signal.aborted);
+    for (const one of [first, removed]) signal.removeEventListener('abort', one);
+  };
+  for (const one of [first, () => heard.push('second'), removed])
+    signal.addEventListener('abort', one);
+  controller.abort();
+  signal.addEventListener('abort', () => heard.push('late'));
+  controller.abort();
+  return heard;
+}
+
+test('a cancellation calls the listeners that an AbortSignal calls', () => {
+  const [real, own] = [new AbortController(), new Cancellation()];
+  expect(listenTo(own, own)).toEqual(listenTo(real.signal, real));
 });
 
 test('of five replicas, two others must have been compared', () => {

@@ -1,3 +1,4 @@
+import type { CallSignal } from '../../src/core/cancellation.js';
 import { connectThrough } from '../../src/client/connect-through.js';
 import type { Kv } from '../../src/client/kv.js';
 import { formatVersion } from '../../src/core/records/version.js';
@@ -127,7 +128,7 @@ export class SimWatcher implements WatchLog {
     }
   }
 
-  async #scan(link: Link, request: NodeScan, signal?: AbortSignal): ReturnType<Link['scan']> {
+  async #scan(link: Link, request: NodeScan, signal?: CallSignal): ReturnType<Link['scan']> {
     if (request.watch === undefined) return link.scan(request, signal);
     let { limit } = request;
     if (!this.#isHealed) {

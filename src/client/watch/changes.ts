@@ -6,6 +6,7 @@ import type { Codec } from '../codec.js';
 import { decodeValue, keyTextOf } from '../requests/entry.js';
 import type { Session } from '../session.js';
 import type { Change } from './change.js';
+import { Delivered } from './delivered.js';
 import type { FeedPage } from './feed.js';
 import { ownKey } from '../keys.js';
 
@@ -13,11 +14,6 @@ import { ownKey } from '../keys.js';
 const REMEMBERED = 16_384;
 /** A `resolved` is delivered when it is this much later than the last one. */
 const RESOLVED_STEP_MS = 500;
-
-interface Delivered {
-  readonly type: 'put' | 'delete';
-  readonly version: Version;
-}
 
 class KeyChange {
   declare value?: unknown;
@@ -37,8 +33,8 @@ class KeyChange {
 
 /** Turns the pages of a watch into what its user gets. */
 export class Changes<V> {
-  #recent = new Map<string, Delivered>();
-  #earlier = new Map<string, Delivered>();
+  #recent = new Delivered();
+  #earlier = new Delivered();
   #resolvedMs = 0;
 
   constructor(
@@ -54,8 +50,8 @@ export class Changes<V> {
   of({ reset, records, before, after, resolvedMs: atMs }: FeedPage): Change<V>[] {
     const changes: Change<V>[] = [];
     if (reset) {
-      this.#recent.clear();
-      this.#earlier.clear();
+      this.#recent = new Delivered();
+      this.#earlier = new Delivered();
       this.#resolvedMs = 0;
       changes.push({ type: 'reset', token: before });
     }
@@ -83,14 +79,14 @@ export class Changes<V> {
     const name = nameOfKey(key);
     const known = this.#recent.get(name) ?? this.#earlier.get(name);
     const type = isTombstone(record) ? 'delete' : 'put';
-    let version = changedOf(record);
+    let version = fields?.changed ?? fields?.version ?? changedOf(record);
     if (type === 'delete' && known !== undefined) version = higherVersion(version, known.version);
     if (known?.type === type && compareVersions(known.version, version) === 0) return undefined;
     if (this.#recent.size === REMEMBERED) {
       this.#earlier = this.#recent;
-      this.#recent = new Map();
+      this.#recent = new Delivered();
     }
-    this.#recent.set(name, { type, version });
+    this.#recent.set(name, type, version);
 
     const change = new KeyChange(type, ownKey(this.prefix, key), version, token);
     if (type === 'delete') return change;

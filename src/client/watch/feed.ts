@@ -1,3 +1,4 @@
+import { Cancellation } from '../../core/cancellation.js';
 import { isSubset, overlap, without, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { invalidArgument } from '../../core/errors.js';
 import { decodeResumeToken, encodeResumeToken } from '../../core/watch/resume-token.js';
@@ -23,8 +24,7 @@ export interface FeedPage {
 export class Feed {
   #ready: { readonly part: Part; readonly step: Promise<Step> }[] = [];
   #onReady: (() => void) | undefined;
-  /** Each has a signal of its own, because Node.js warns of more than ten listeners on one. */
-  readonly #parts = new Map<Part, AbortController>();
+  readonly #parts = new Map<Part, Cancellation>();
   #fromNow: boolean;
   /** A `reset` waits for the first page, so that no cache is emptied while the cluster is away. */
   #owesReset = false;
@@ -104,9 +104,9 @@ export class Feed {
     this.#ask({ cursor, token: encodeResumeToken(this.plan, cursor), resolvedMs: 0 });
   }
 
-  #ask(part: Part, calls = new AbortController()): void {
+  #ask(part: Part, calls = new Cancellation()): void {
     this.#parts.set(part, calls);
-    const step = nextPage(this.session, this.plan, part, this.#fromNow, calls.signal);
+    const step = nextPage(this.session, this.plan, part, this.#fromNow, calls);
     const onSettled = (): void => {
       this.#ready.push({ part, step });
       this.#onReady?.();
@@ -120,9 +120,10 @@ export class Feed {
   }
 
   #joinTokens(): string {
-    return Array.from(this.#parts.keys(), ({ token }) =>
-      Buffer.from(token).toString('base64url'),
-    ).join('.');
+    let text = '';
+    for (const { token } of this.#parts.keys())
+      text += `${text && '.'}${Buffer.from(token).toString('base64url')}`;
+    return text;
   }
 
   /** The parts must have each partition once: a token that was cut short would lose keys. */

@@ -1,3 +1,4 @@
+import type { Cancellation } from '../../core/cancellation.js';
 import {
   countPartitions,
   intersection,
@@ -15,6 +16,7 @@ import {
   type WatchScope,
 } from '../../core/watch/resume-token.js';
 import type { NodeScan, Welcome } from '../../io/link.js';
+import { sleep } from '../../io/timers.js';
 import { verifiedPage, type ScannedRecord } from '../bulk/scan.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Session } from '../session.js';
@@ -61,7 +63,7 @@ export async function nextPage(
   plan: WatchPlan,
   part: Part,
   fromNow: boolean,
-  signal: AbortSignal,
+  signal: Cancellation,
 ): Promise<Step> {
   const { cursor, token } = part;
   const { partitions } = cursor;
@@ -69,7 +71,7 @@ export async function nextPage(
   let search: Search | undefined;
   let node = part.feeder?.open === true ? part.feeder : undefined;
   for (let attempt = 0; ; attempt++, node = undefined) {
-    if (attempt > 1) await session.pause(session.backoffMs(attempt - 2), signal);
+    if (attempt > 1) await sleep(session.timers, session.backoffMs(attempt - 2), signal);
     signal.throwIfAborted();
     if (node === undefined) {
       if (search === undefined || search.welcome !== session.map.welcome)

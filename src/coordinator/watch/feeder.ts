@@ -1,3 +1,4 @@
+import type { CallSignal } from '../../core/cancellation.js';
 import {
   allPartitions,
   hasPartition,
@@ -92,7 +93,7 @@ export class Feeder {
     request: NodeScan,
     watch: NodeWatch,
     deadlineMs: number,
-    signal?: AbortSignal,
+    signal?: CallSignal,
   ): Promise<NodePage | NodeFailure> {
     try {
       if (++this.#calls > MAX_CALLS) {
@@ -127,7 +128,7 @@ export class Feeder {
   }
 
   /** Waits in the queue of the lock whose key is `gte`. That needs no change buffer. */
-  async #turn({ gte, token }: NodeScan, watch: NodeWatch, signal?: AbortSignal): Promise<NodePage> {
+  async #turn({ gte, token }: NodeScan, watch: NodeWatch, signal?: CallSignal): Promise<NodePage> {
     const partition = partitionOf(hash32(gte));
     if (this.#locks === undefined || this.options.changes?.serves(partition) !== true)
       throw new KvError('UNAVAILABLE', `${this.context.nodeId} does not serve this lock`);
@@ -140,7 +141,7 @@ export class Feeder {
     request: NodeScan,
     watch: NodeWatch,
     deadlineMs: number,
-    signal: AbortSignal | undefined,
+    signal: CallSignal | undefined,
   ): Promise<NodePage> {
     const { clock, nodeId } = this.context;
     const scope = { clusterId: this.options.clusterId, gte: request.gte, lt: request.lt };
@@ -200,19 +201,19 @@ export class Feeder {
     request: NodeScan,
     { partitions }: Cursor,
     deadlineMs: number,
-    signal: AbortSignal | undefined,
+    signal: CallSignal | undefined,
   ): Call {
     const groups = this.#layout.groups.filter((group) => overlap(group.partitions, partitions));
-    const epoch = this.options.changes?.watch();
-    if (epoch === undefined) {
+    const { changes } = this.options;
+    const epoch = changes?.watch();
+    if (changes === undefined || epoch === undefined) {
       throw new KvError(
         'UNAVAILABLE',
         `the replica of ${this.context.nodeId} does not serve, or takes no writes`,
       );
     }
     for (let partition = 0; partition < PARTITIONS; partition++) {
-      if (!hasPartition(partitions, partition) || this.options.changes?.serves(partition) === true)
-        continue;
+      if (changes.serves(partition) || !hasPartition(partitions, partition)) continue;
       throw new KvError(
         'UNAVAILABLE',
         `${this.context.nodeId} does not serve partition ${partition}`,

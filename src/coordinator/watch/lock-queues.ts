@@ -1,3 +1,4 @@
+import type { CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
 import { ttlOfLock } from '../../core/paxos/lock-value.js';
 import { hash32 } from '../../core/records/hash.js';
@@ -44,7 +45,7 @@ export class LockQueues {
     key: Uint8Array,
     ticket: Uint8Array,
     waitMs: number,
-    signal?: AbortSignal,
+    signal?: CallSignal,
   ): Promise<Turn | undefined> {
     const keyHash = hash32(key);
     let queue = this.#queues.get(keyHash);
@@ -92,7 +93,7 @@ class LockQueue {
     private readonly drop: () => void,
   ) {}
 
-  wait(ticket: Uint8Array, waitMs: number, signal?: AbortSignal): Promise<Turn | undefined> {
+  wait(ticket: Uint8Array, waitMs: number, signal?: CallSignal): Promise<Turn | undefined> {
     return new Promise((resolve, reject) => {
       const waiters = this.#waiters;
       const end: Waiter['end'] = (result) => {

@@ -1,3 +1,4 @@
+import type { CallSignal } from '../../core/cancellation.js';
 import type { ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import { KvError } from '../../core/errors.js';
 import { KeyRecord } from '../../core/records/key-record.js';
@@ -20,7 +21,7 @@ export const PAGE_MS = 1_000;
 export interface Call extends Watched {
   readonly request: NodeScan;
   readonly deadlineMs: number;
-  readonly signal: AbortSignal | undefined;
+  readonly signal: CallSignal | undefined;
   /** The replica groups of its partitions. */
   readonly groups: readonly ReplicaGroup[];
   readonly epoch: Epoch;

@@ -1,3 +1,4 @@
+import type { CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
 import type { Epoch } from '../../core/watch/epoch.js';
 import { RangeTable } from '../../core/watch/range-table.js';
@@ -10,7 +11,7 @@ import { SharedReads } from './key-reads.js';
 const PAGES_PER_MS = 10;
 /** It saves CPU by a lower rate, as long as no watcher waits longer than this for it. */
 const THRIFTY_PAGES_PER_MS = 2;
-const THRIFTY_PAUSE_MS = 150;
+const THRIFTY_PAUSE_MS = 100;
 
 /** A call may make its page now. */
 export interface Woken {
@@ -42,7 +43,7 @@ export class WaitingCalls {
   ) {}
 
   /** Resolves when a watched key has changed since `from`, or after `waitMs`. */
-  wait(watched: Watched, from: number, waitMs: number, signal?: AbortSignal): Promise<Woken> {
+  wait(watched: Watched, from: number, waitMs: number, signal?: CallSignal): Promise<Woken> {
     return new Promise((resolve, reject) => {
       this.#look();
       const { gte, lt, partitions } = watched;

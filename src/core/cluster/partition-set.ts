@@ -41,11 +41,14 @@ export function without(set: PartitionSet, others: PartitionSet): PartitionSet {
 }
 
 export function overlap(a: PartitionSet, b: PartitionSet): boolean {
-  return a.some((bits, i) => (bits & (b[i] as number)) !== 0);
+  for (let i = 0; i < a.length; i++) if ((a[i] as number) & (b[i] as number)) return true;
+  return false;
 }
 
 export function isSubset(part: PartitionSet, whole: PartitionSet): boolean {
-  return part.every((bits, i) => (bits & ~(whole[i] as number)) === 0);
+  for (let i = 0; i < part.length; i++)
+    if ((part[i] as number) & ~(whole[i] as number)) return false;
+  return true;
 }
 
 export function partitionSetOf(partitions: readonly number[]): PartitionSet {

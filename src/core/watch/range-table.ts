@@ -1,5 +1,7 @@
 /** A key as a string with one character for each byte. Such names sort as their keys do. */
 export function nameOfKey(key: Uint8Array): string {
+  // For a short key, making a Buffer costs more than the conversion.
+  if (key.length <= 64) return Reflect.apply(String.fromCharCode, undefined, key) as string;
   return Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
 }
 

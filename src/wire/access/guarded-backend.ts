@@ -1,3 +1,4 @@
+import type { CallSignal } from '../../core/cancellation.js';
 import type { KvError } from '../../core/errors.js';
 import { ANSWERED } from '../../core/paxos/dedup-table.js';
 import type { Version } from '../../core/records/version.js';
@@ -48,7 +49,7 @@ export class GuardedBackend implements KvBackend {
   async scan(
     request: NodeScan,
     deadlineMs: number,
-    signal?: AbortSignal,
+    signal?: CallSignal,
   ): Promise<NodePage | NodeFailure> {
     const { guard } = this;
     const refusal =

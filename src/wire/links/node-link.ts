@@ -1,3 +1,4 @@
+import type { CallSignal } from '../../core/cancellation.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
 import { IN_TURN, isAnsweredCode } from '../../core/paxos/dedup-table.js';
 import { DEFAULT_LIMITS, type Limits } from '../../core/limits.js';
@@ -96,7 +97,7 @@ class ChannelLink implements Link {
     if (outgoing !== undefined) this.#channel.cancel(outgoing);
   }
 
-  scan(request: NodeScan, signal?: AbortSignal): Promise<NodePage | NodeFailure> {
+  scan(request: NodeScan, signal?: CallSignal): Promise<NodePage | NodeFailure> {
     return new Promise((resolve) => {
       const deadlineMs = this.#deadlineIn(request.timeoutMs);
       const call = new OutgoingNodeScan(request, deadlineMs, (answer) => {

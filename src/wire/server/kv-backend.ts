@@ -1,3 +1,4 @@
+import type { CallSignal } from '../../core/cancellation.js';
 import type { NodeAnswer, NodeCall, NodeFailure, NodePage, NodeScan } from '../../io/link.js';
 import type { Version } from '../../core/records/version.js';
 
@@ -19,11 +20,7 @@ export interface KvBackend {
   /** Calls `operation.onAnswer` exactly once, perhaps before it returns. */
   execute(operation: KvOperation): void;
   cancel(operation: KvOperation): void;
-  scan(
-    request: NodeScan,
-    deadlineMs: number,
-    signal?: AbortSignal,
-  ): Promise<NodePage | NodeFailure>;
+  scan(request: NodeScan, deadlineMs: number, signal?: CallSignal): Promise<NodePage | NodeFailure>;
   /** The version for a write that came without one. */
   stamp(): Promise<Version>;
 }

@@ -1,3 +1,4 @@
+import { Cancellation } from '../../core/cancellation.js';
 import { invalidArgument, type KvError } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import type { Clock } from '../../io/clock.js';
@@ -104,24 +105,25 @@ export class KvChannelHost implements ChannelHost {
   }
 
   #startScan(call: v1.Call, channel: ServerChannel): CancellableCall {
-    const abort = new AbortController();
-    this.#scan(call, abort.signal)
+    const signal = new Cancellation();
+    this.#scan(call, signal)
       .catch((error: unknown) => failedAnswer(call.id, toKvError(error)))
       .then((answer) => this.reply(channel, answer))
       // Never reached. It only satisfies the rule that every promise is handled.
       .catch(() => {});
-    return { cancel: () => abort.abort() };
+    return { cancel: () => signal.abort() };
   }
 
-  async #scan(call: v1.Call, signal: AbortSignal): Promise<OutgoingAnswer> {
+  async #scan(call: v1.Call, signal: Cancellation): Promise<OutgoingAnswer> {
     const deadlineMs = this.#deadlineOf(call);
     const page = await this.options.backend.scan(
       {
-        ...decodeNodeScan(call.body, call.kind),
         level: requireConsistency(call.consistency),
         zone: call.zone,
         timeoutMs: call.timeoutMs,
         traceparent: requireLength(call.traceparent, TRACEPARENT_BYTES, 'traceparent'),
+        // If the spread came first, V8 would make a new hidden class for every request.
+        ...decodeNodeScan(call.body, call.kind),
       },
       deadlineMs,
       signal,
