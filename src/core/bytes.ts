@@ -2,7 +2,8 @@
 export function bufferOf(bytes: Uint8Array): Buffer {
   if (bytes instanceof Buffer) return bytes;
   // V8 keeps up to 64 bytes in its heap. Asking for their `buffer` costs more than a copy.
-  if (bytes.length <= 64) return Buffer.from(bytes);
+  // Bytes with an offset are a view of a buffer already.
+  if (bytes.length <= 64 && !bytes.byteOffset) return Buffer.from(bytes);
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
