@@ -4,7 +4,6 @@ import { idsOf } from '../../src/core/members/member-list.js';
 import { whyNotAtomic } from './atomic-register.js';
 import { adding, onChangeStage, removing, replacing } from './change-stage.js';
 import { RULES } from './rules.js';
-import { explains } from './outages.js';
 
 test.each(RULES)('$says', async (rule) => {
   await expect(onChangeStage(rule, rule.scene)).resolves.toBeUndefined();
@@ -151,24 +150,6 @@ test('a change without enough voters has no effect, and names those that are mis
       'no answer from n2',
     );
   }));
-
-test('an outage explains a failure only if the level needed the node all the time', () => {
-  const before = ['a', 'b', 'c'].map((id) => ({ id, zone: id, address: '' }));
-  const request = {
-    level: 'ALL',
-    zone: 'a',
-    beganMs: 0,
-    endedMs: 5_000,
-    before,
-    after: before,
-  } as const;
-  const outage = { node: 'b', beganMs: 0, endedMs: 6_000 };
-  expect(explains(outage, request)).toBe(true);
-  for (const other of [{ node: 'd' }, { beganMs: 2_000 }, { endedMs: 3_000 }])
-    expect(explains({ ...outage, ...other }, request)).toBe(false);
-  for (const level of ['QUORUM', 'LOCAL_ONE'] as const)
-    expect(explains(outage, { ...request, level })).toBe(false);
-});
 
 test('the second checker refuses a stale read, and reads that go back and forth', () => {
   const [a, b] = [

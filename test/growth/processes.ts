@@ -3,22 +3,18 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { withNode } from '../../cli/output/node-reports.js';
 import { withScratchCluster } from '../../cluster/growth-demo.js';
-import { kill, pause, resume, start } from '../../cluster/lifecycle.js';
-import { findTakenPort } from '../../cluster/node-process.js';
+import { pause, resume } from '../../cluster/lifecycle.js';
 import { changeClientOf, startSpares } from '../../cluster/members.js';
-import { withClient } from '../../cluster/node-view.js';
 import { existingState, type Workplace } from '../../cluster/workplace.js';
-import { partitionOf, type Member } from '../../src/core/cluster/placement.js';
-import { hash32 } from '../../src/core/records/hash.js';
+import type { Member } from '../../src/core/cluster/placement.js';
 import type { MemberChange } from '../../src/core/members/member-change.js';
-import { idsOf, replicasBy } from '../../src/core/members/member-list.js';
+import { idsOf } from '../../src/core/members/member-list.js';
 import { CONSISTENCY_LEVELS, type Consistency } from '../../src/core/quorums/consistency.js';
-import { connect, KvError, type Kv } from '../../src/index.js';
-import { problemIn } from '../../src/maintenance/members/member-ports.js';
+import { connect, type Kv } from '../../src/index.js';
 import { NO_FAULT_SETTINGS } from '../../src/wire/messages/reports.js';
 import { createStream } from '../sim/seed.js';
 import { whyNotAtomic, type RegisterCall } from './atomic-register.js';
-import { explains, type MissedRequest, type Outage } from './outages.js';
+import { prepareRestart } from './quick-restart.js';
 
 // Changes the members of a cluster of real processes again and again, under load and faults.
 const { values } = parseArgs({
@@ -30,13 +26,23 @@ const { values } = parseArgs({
 });
 const ZONE = 'z1';
 const KEYS = 23;
-const FAULTS = ['paused', 'cut off', 'killed', 'cut off', 'paused'] as const;
+/** Faults are short, because a request at ALL must outlast them. */
+const FAULT_MS = 400;
+/** Each prepares a fault. What it returns causes the fault, and resolves when that has ended. */
+const FAULTS = [
+  ['killed', prepareRestart],
+  [
+    'paused',
+    async (at: Workplace, { id }: NodePlace) =>
+      () =>
+        hang(at, id),
+  ],
+  ['cut off', async (_: Workplace, place: NodePlace) => () => cutOff(place)],
+] as const;
 const stream = createStream(Number(values.seed), 'changes');
 const problems: string[] = [];
 const calls: RegisterCall[] = [];
 const slowest = new Map<string, number>();
-const missed: (Omit<MissedRequest, 'before' | 'after'> & { key: string; text: string })[] = [];
-const outages: (Outage & Record<'before' | 'after', readonly Member[]>)[] = [];
 /** What each key must hold. A key whose last write has failed is left out. */
 const written = new Map<string, string>();
 let changes = 0;
@@ -72,26 +78,12 @@ await withScratchCluster(3, async (at, interrupted) => {
     await kv.close();
   }
 }).catch((error: unknown) => problems.push(`the run ended early: ${String(error)}`));
-const unexplained = missed.filter((request) => {
-  const partition = partitionOf(hash32(Buffer.from(request.key)));
-  const of = (members: readonly Member[]) =>
-    replicasBy({ members, replication: 3 })[partition] ?? [];
-  return !outages.some((outage) =>
-    explains(outage, { ...request, before: of(outage.before), after: of(outage.after) }),
-  );
-});
-problems.push(...unexplained.map(({ text }) => text));
 const verdict = whyNotAtomic(calls);
 console.log(`${changes} changes, ${requests} requests, ${problems.length} failed or stale`);
-console.log(
-  `${missed.length - unexplained.length} more failed because their level needed a node that was down`,
-);
 console.log(`${calls.length} calls on one key: ${verdict ?? 'linearizable'}`);
 console.log(
-  `slowest in ms: ${[...slowest].map(([name, ms]) => `${name} ${Math.round(ms)}`).join(', ')}`,
+  `slowest turn in ms: ${[...slowest].map(([name, ms]) => `${name} ${Math.round(ms)}`).join(', ')}`,
 );
-for (const request of missed)
-  if (!unexplained.includes(request)) console.log(`node down: ${request.text}`);
 for (const problem of problems.slice(0, 10)) console.log(problem);
 process.exitCode = problems.length > 0 || verdict !== undefined ? 1 : 0;
 
@@ -117,74 +109,52 @@ async function changeBesideFault(
   const client = changeClientOf(at);
   const joining = 'nodes' in change ? change.nodes : 'by' in change ? [change.by] : [];
   const { id: node } = stream.pick([...before, ...joining]);
-  const fault = FAULTS[changes % FAULTS.length] as (typeof FAULTS)[number];
+  const [fault, prepare] = FAULTS[changes % FAULTS.length] as (typeof FAULTS)[number];
+  const disturb = await prepare(at, selectPlaces(existingState(at), [node])[0] as NodePlace);
   const isLate = stream.chance(0.5);
   const begun = await client.begin(change);
-  let disturbed: Promise<Outage> | undefined;
+  let disturbed: Promise<number> | undefined;
   let when = '';
   const { members: after } = await client.untilOver(begun.listVersion, {
     onProgress({ step, listVersion }) {
       if (disturbed !== undefined || listVersion < begun.listVersion + Number(isLate)) return;
       when = step === 'none' ? 'over' : step;
-      disturbed = disturb(at, node, fault);
+      const beganMs = performance.now();
+      disturbed = disturb().then(() => Math.round(performance.now() - beganMs));
       // It is awaited below. Until then a rejection must not end the process.
       disturbed.catch(() => {});
     },
   });
-  const outage = (await disturbed) as Outage;
-  if (fault === 'killed') outages.push({ ...outage, before, after });
-  const ms = Math.round(outage.endedMs - outage.beganMs);
+  const ms = await disturbed;
   console.error(`${++changes}: ${begun.change}; ${node} ${fault} for ${ms} ms when ${when}`);
   return after;
 }
 
-/** Faults are short, because a request at ALL must outlast them. */
-async function disturb(
-  at: Workplace,
-  node: string,
-  fault: (typeof FAULTS)[number],
-): Promise<Outage> {
-  const [place] = selectPlaces(existingState(at), [node]) as [NodePlace];
-  const beganMs = performance.now();
-  if (fault === 'killed') {
-    await kill(at, [node]);
-    // The last threads of a killed process may still hold its port.
-    while (await findTakenPort([place])) await sleep(20);
-    await start(at, [node], { wait: false });
-    return { node, beganMs, endedMs: await lastSeenDown(place) };
-  }
-  if (fault === 'paused') {
-    pause(at, [node]);
-    await sleep(400);
-    resume(at, [node]);
-  } else {
-    await withNode(place.endpoint, { timeoutMs: 10_000, identity: undefined }, async (client) => {
-      const cut = async () => {
-        const others = idsOf((await client.describe()).members).filter((id) => id !== node);
-        await client.setFaults({ ...NO_FAULT_SETTINGS, dropTo: others, dropFrom: others });
-      };
-      // If the switch comes between the two calls, the member that has left cannot be named.
-      await cut().catch(cut);
-      await sleep(400);
-      await client.setFaults(NO_FAULT_SETTINGS);
-    });
-  }
-  return { node, beganMs, endedMs: performance.now() };
+async function hang(at: Workplace, node: string): Promise<void> {
+  pause(at, [node]);
+  await sleep(FAULT_MS);
+  resume(at, [node]);
 }
 
-/** Waits until a node that was started answers, and has met the others. */
-async function lastSeenDown(place: NodePlace): Promise<number> {
-  for (let downMs = performance.now(); ; await sleep(100)) {
-    const report = await withClient(place, (client) => client.status()).catch(problemIn);
-    if (typeof report !== 'string' && !report.reason.includes('just started')) return downMs;
-    downMs = performance.now();
-  }
+function cutOff({ id: node, endpoint }: NodePlace): Promise<void> {
+  return withNode(endpoint, { timeoutMs: 10_000, identity: undefined }, async (client) => {
+    const cut = async () => {
+      const others = idsOf((await client.describe()).members).filter((id) => id !== node);
+      await client.setFaults({ ...NO_FAULT_SETTINGS, dropTo: others, dropFrom: others });
+    };
+    // If the switch comes between the two calls, the member that has left cannot be named.
+    await cut().catch(cut);
+    await sleep(FAULT_MS);
+    await client.setFaults(NO_FAULT_SETTINGS);
+  });
 }
 
 async function repeat(name: string, signal: AbortSignal, work: () => Promise<void>): Promise<void> {
   while (!signal.aborted) {
     const beganMs = performance.now();
-    await work().catch((error: unknown) => problems.push(`${name}: ${String(error)}`));
+    await work().catch((error: unknown) =>
+      problems.push(`${name} in change ${changes + 1}: ${String(error)}`),
+    );
     slowest.set(name, Math.max(slowest.get(name) ?? 0, performance.now() - beganMs));
     await sleep(Number(values['pause-ms']));
   }
@@ -193,28 +163,16 @@ async function repeat(name: string, signal: AbortSignal, work: () => Promise<voi
 /** Also reads a key that was written some changes ago. */
 async function writeAndRead(kv: Kv<string>, level: Consistency): Promise<void> {
   const drawKey = (): string => `${level}/${Math.floor(Math.random() * KEYS)}`;
-  const request = async (key: string, send: () => Promise<void>): Promise<void> => {
-    const beganMs = performance.now();
-    requests++;
-    await send().catch((error: unknown) => {
-      if (!(error instanceof KvError) || !error.retryable) throw error;
-      const text = `${level} in change ${changes + 1}: ${error.message}`;
-      missed.push({ level, zone: ZONE, key, beganMs, endedMs: performance.now(), text });
-    });
-  };
   const changed = drawKey();
-  await request(changed, async () => {
-    const value = String(requests);
-    written.delete(changed);
-    await kv.put(changed, value, { consistency: level });
-    if (/THREE|QUORUM|ALL|LINEAR/.test(level)) written.set(changed, value);
-  });
+  const value = String(++requests);
+  written.delete(changed);
+  await kv.put(changed, value, { consistency: level });
+  if (/THREE|QUORUM|ALL|LINEAR/.test(level)) written.set(changed, value);
   for (const key of [changed, drawKey()]) {
-    await request(key, async () => {
-      const found = await kv.get(key, { consistency: level });
-      if (found !== (written.get(key) ?? found))
-        throw new Error(`read ${found} after ${written.get(key)}`);
-    });
+    requests++;
+    const found = await kv.get(key, { consistency: level });
+    if (found !== (written.get(key) ?? found))
+      throw new Error(`read ${found} after ${written.get(key)}`);
   }
 }
 
