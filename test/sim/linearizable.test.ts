@@ -4,8 +4,8 @@ import { judgeRegister, type RegisterCall } from './check/register.js';
 
 const FOREVER = Number.POSITIVE_INFINITY;
 
-function verdictOf(calls: readonly RegisterCall[], maxServingStates?: number): string {
-  return judgeRegister(calls, maxServingStates).verdict;
+function verdictOf(calls: readonly RegisterCall[], maxStates?: number): string {
+  return judgeRegister(calls, maxStates).verdict;
 }
 
 function write(value: string, call: number, back: number): RegisterCall {

@@ -24,7 +24,7 @@ import type { Network } from './network.js';
 import type { Greeting } from './peer-port.js';
 import { START_WALL_MS, type SimProcess } from './process.js';
 
-/** What an SDK says to a node: the calls of the link port, with bytes of their own. */
+/** A message from an SDK to a node: a call of the link port, with its bytes copied. */
 export type NodeMessage =
   | {
       readonly kind: CallKind;
@@ -37,15 +37,15 @@ export type NodeMessage =
   | UnstampedPut
   | { readonly kind: 'ping' };
 
-/** A write as a client without a clock sends it, through the unary service: the node stamps it. */
+/** A write from a client of the unary service. The client has no clock, so the node stamps it. */
 export interface UnstampedPut {
   readonly kind: 'unstamped-put';
   readonly key: Uint8Array;
-  /** Undefined: a delete. */
+  /** Undefined for a delete. */
   readonly value: Uint8Array | undefined;
   readonly level: Consistency;
   readonly zone: string;
-  /** For the history: told of the stamp when it is taken. */
+  /** Called when the node takes the stamp, so that the history can record it. */
   readonly onStamp: (version: string) => void;
 }
 
@@ -57,7 +57,7 @@ export interface SimPage extends NodePage {
 export interface UnstampedAnswer {
   readonly code: ErrorCode | undefined;
   readonly outcome: Outcome;
-  /** At which it took effect, where that is not the stamp. */
+  /** The version at which the write took effect, if that differs from its stamp. */
   readonly version?: string;
 }
 
@@ -67,8 +67,8 @@ export interface LinkWitness {
   answered(call: NodeCall, answer: NodeAnswer): void;
 }
 
-/** What a node gives to SDKs. */
-export interface RequestValidator {
+/** The parts of a node that serve SDKs. */
+export interface ServingNode {
   readonly coordinator: Coordinator;
   welcome(): Welcome;
   /** Sees every stamp that the node takes from its clock. */
@@ -78,7 +78,10 @@ export interface RequestValidator {
 const NO_BYTES = new Uint8Array(0);
 const CALL_BYTES = 60;
 
-/** The simulated network of an SDK: the twin of `wire/links/node-link.ts`, with the same failures. `hostOf` resolves endpoints. */
+/**
+ * Connects an SDK to the simulated network. It stands in for `wire/links/node-link.ts`, and fails
+ * in the same ways. `hostOf` resolves endpoints.
+ */
 export function createSimLinker(
   network: Network,
   process: SimProcess,
@@ -109,7 +112,7 @@ export function createSimLinker(
   };
 }
 
-/** On the real wire it is the node that refuses. */
+/** Refuses a link to the wrong cluster. Here the client side checks; over gRPC the node does. */
 function refusalOf(welcome: Welcome, meant: string): KvError | undefined {
   const { clusterIdentity = '', nodeId } = welcome;
   if (meant === '' || clusterIdentity === '' || meant === clusterIdentity) return undefined;
@@ -186,11 +189,7 @@ class SimLink implements Link {
 }
 
 /** The serving side: hands a call that arrived to the coordinator, and sends its answer back. */
-export function serveNodeCall(
-  validator: RequestValidator,
-  process: SimProcess,
-  call: IncomingCall,
-): void {
+export function serveNodeCall(node: ServingNode, process: SimProcess, call: IncomingCall): void {
   const message = call.body as NodeMessage;
   const deadlineMs = process.clock.monotonicMs() + call.timeoutMs;
   switch (message.kind) {
@@ -199,35 +198,35 @@ export function serveNodeCall(
     case 'commit':
     case 'outcome': {
       const operation = new ArrivedOperation(message, deadlineMs, call, process);
-      call.onCancel = () => validator.coordinator.cancel(operation);
-      validator.coordinator.execute(operation);
+      call.onCancel = () => node.coordinator.cancel(operation);
+      node.coordinator.execute(operation);
       return;
     }
     case 'scan': {
       const abort = new AbortController();
       call.onCancel = () => abort.abort();
-      void answerScan(validator, message.scan, deadlineMs, abort.signal, call, process);
+      void answerScan(node, message.scan, deadlineMs, abort.signal, call, process);
       return;
     }
     case 'unstamped-put':
-      void answerUnstamped(validator, message, deadlineMs, call);
+      void answerUnstamped(node, message, deadlineMs, call);
       return;
     case 'ping': {
-      const { wallMs, quarantined, placementVersion } = validator.welcome();
+      const { wallMs, quarantined, placementVersion } = node.welcome();
       call.reply({ kind: 'pong', wallMs, quarantined, placementVersion }, CALL_BYTES);
     }
   }
 }
 
 async function answerScan(
-  validator: RequestValidator,
+  node: ServingNode,
   request: NodeScan,
   deadlineMs: number,
   signal: CallSignal,
   call: IncomingCall,
   process: SimProcess,
 ): Promise<void> {
-  const page = await validator.coordinator.scan(request, deadlineMs, signal);
+  const page = await node.coordinator.scan(request, deadlineMs, signal);
   const told = request.watch && {
     clockErrorMs: process.clock.wallMs() - START_WALL_MS - process.kernel.nowMs,
   };
@@ -235,35 +234,35 @@ async function answerScan(
 }
 
 async function answerUnstamped(
-  validator: RequestValidator,
+  node: ServingNode,
   put: UnstampedPut,
   deadlineMs: number,
   call: IncomingCall,
 ): Promise<void> {
-  call.reply(await stampAndPut(validator, put, deadlineMs), CALL_BYTES);
+  call.reply(await stampAndPut(node, put, deadlineMs), CALL_BYTES);
 }
 
-/** The twin of what the unary service does with a write (`wire/server/kv-service.ts`). */
+/** Handles a write as the unary service does (`wire/server/kv-service.ts`). */
 export async function stampAndPut(
-  validator: RequestValidator,
+  node: ServingNode,
   put: UnstampedPut,
   deadlineMs: number,
 ): Promise<UnstampedAnswer> {
   const { key, value, level, zone } = put;
   let version: Version;
   try {
-    version = await validator.coordinator.stamp();
+    version = await node.coordinator.stamp();
   } catch (error) {
     if (error instanceof KvError) return { code: error.code, outcome: error.outcome };
     throw error;
   }
   const stamp = formatVersion(version);
-  validator.onStamp(stamp);
+  node.onStamp(stamp);
   put.onStamp(stamp);
   const tombstone = value === undefined;
   const record = encodeRecord(key, { version, tombstone, value: value ?? NO_BYTES });
   return new Promise((resolve) => {
-    validator.coordinator.execute({
+    node.coordinator.execute({
       kind: 'put',
       key,
       record,
@@ -321,7 +320,7 @@ class ArrivedOperation implements Operation {
   }
 }
 
-/** With bytes of its own, and no more than the options: what an SDK hands over may hold more. */
+/** The SDK's object may have extra fields. This copies only the options, including their bytes. */
 function copyOfOptions(options: CallOptions): CallOptions {
   const names = [...Object.keys(PLAIN), 'level'] as (keyof CallOptions)[];
   const copies = names.map((name) => {
@@ -343,7 +342,7 @@ function copyOfPage(page: NodePage): NodePage {
 }
 
 function noAnswer({ code, message, sent }: NoAnswer, kind: CallKind): NodeAnswer {
-  // A get changes nothing, sent or not.
+  // A get changes nothing, so its outcome is `none` even if it was sent.
   const outcome = sent && kind !== 'get' ? 'unknown' : 'none';
   return { code, outcome, message, record: undefined, shadow: undefined, receipt: undefined };
 }

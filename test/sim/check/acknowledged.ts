@@ -5,10 +5,12 @@ import { replicasIn, shareIn } from './levels.js';
 const LAW = '(a) no acknowledged write is lost';
 
 /**
- * Law (a). When a write is acknowledged, as many replicas as its level asks for have it on disk, or something newer; and in
- * the end it is there, or something newer is, or was until its tombstone could go. One copy of a key may have been damaged by
- * its disk, so of such a key only writes that were on more than one replica must be there; and where disks were lost, only
- * those that a majority had.
+ * Law (a). When a write is acknowledged, as many replicas as its level requires have that version
+ * or a newer one on disk. At the end of the run, some node still has such a version, or has
+ * dropped it under the tombstone GC horizon.
+ *
+ * A disk may damage one copy of a key. For such a key, only writes that were on two or more
+ * replicas must survive. If disks were lost, only writes that a majority had must survive.
  */
 export function checkAcknowledged(history: History, evidence: Evidence): Violation[] {
   const violations: Violation[] = [];

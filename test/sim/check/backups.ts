@@ -12,7 +12,7 @@ export interface Taken {
   readonly momentMs: number;
   /** The versions that the cluster sent for its snapshot, by key. */
   readonly scanned: ReadonlyMap<string, string>;
-  /** What its chain has. */
+  /** The records that the backup's chain holds, by key. */
   readonly saved: ReadonlyMap<string, Saved>;
 }
 
@@ -58,7 +58,7 @@ export function checkBackup(taken: Taken, history: History, evidence: Evidence):
   const lacking = history.filter((entry) => {
     const { key, version = '', status, level, op, swapped } = entry;
     if (status !== 'ok' || !STRONG.has(level) || (op === 'cas' && swapped !== true)) return false;
-    // The history has the id of such a request, which is lower than the version of its change.
+    // For such a request the history records the id, which is lower than the version it wrote.
     if (isRoundKey(key) && (key.startsWith('mix/') || entry.returnMs > momentAtMs - MARGIN_MS))
       return false;
     return (scanned.get(key) ?? gone.get(key) ?? '') < version;
@@ -82,7 +82,7 @@ export function checkBackup(taken: Taken, history: History, evidence: Evidence):
   return violations;
 }
 
-/** For each key the highest version up to the moment that is a delete, or has expired by then. */
+/** For each key, the highest version up to `momentMs` that is a delete or has expired by then. */
 function goneAt(momentMs: number, history: History, { stored }: Evidence): Map<string, string> {
   const gone = new Map<string, string>();
   const add = (key: string, version = ''): void => {
@@ -91,7 +91,7 @@ function goneAt(momentMs: number, history: History, { stored }: Evidence): Map<s
   for (const { key, version, tombstone, expiresAtMs = Infinity } of stored) {
     if (tombstone || expiresAtMs <= momentMs) add(key, version);
   }
-  // A late record may be on no disk.
+  // A record that arrived late may never have reached a disk, so the history counts too.
   for (const { key, op, version, stamps = [], ttlMs = Infinity } of history) {
     for (const stamp of [version, ...stamps]) {
       if (op === 'delete' || timeOf(stamp) + ttlMs <= momentMs) add(key, stamp);

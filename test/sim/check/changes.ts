@@ -16,9 +16,11 @@ interface Known {
 }
 
 /**
- * Law (l). A majority has what was read or acknowledged at these levels, so later reads at them find that version or a newer one.
- * On keys that rounds write, records get new versions while their values stay the same. So this law goes by the version of the
- * last change, which is the one that users see.
+ * Law (l). A majority holds whatever was read or acknowledged at QUORUM, ALL or LINEARIZABLE. So
+ * later reads at these levels must find that version or a newer one.
+ *
+ * A CASPaxos round can give a record a new version without changing its value. So this law
+ * compares the version of the last change, which is the one that users see.
  */
 export function checkChanges(history: History, evidence: Evidence): Violation[] {
   const ofMajorities = history.filter(({ level }) => isOfMajority(level));
@@ -36,7 +38,7 @@ export function checkChanges(history: History, evidence: Evidence): Violation[] 
       known.get(key)?.push({ version, entry });
   }
   return [...known].flatMap(([key, all]) => {
-    // Absence has no version of its own: it is as new as the newest tombstone that it may have been.
+    // An empty read has no version. It counts as the newest dropped tombstone of the key.
     const absence = evidence.dropped.get(key) ?? '';
     return checkKey(key, all, absence);
   });
@@ -46,7 +48,7 @@ function isOfMajority(level: HistoryEntry['level']): boolean {
   return level === 'QUORUM' || level === 'ALL' || level === 'LINEARIZABLE';
 }
 
-/** Walks through one key in the order of time, with the newest version that was known so far. */
+/** Checks one key in time order, and tracks the newest version known so far. */
 function checkKey(key: string, all: readonly Known[], absence: string): Violation[] {
   const ended = all.toSorted((a, b) => a.entry.return - b.entry.return);
   const reads = all

@@ -2,7 +2,10 @@ import type { Evidence, Violation } from './evidence.js';
 
 const LAW = '(d) after healing all replicas are equal';
 
-/** Law (d). In the end every replica of a key holds the same bytes or nothing, and nobody else holds any. */
+/**
+ * Law (d). At the end of the run, all replicas of a key hold the same bytes, or all hold nothing.
+ * No other node holds the key.
+ */
 export function checkEqual(evidence: Evidence): Violation[] {
   const violations: Violation[] = [];
   for (const key of [...evidence.keys, ...evidence.roundKeys]) {

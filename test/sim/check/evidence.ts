@@ -4,34 +4,40 @@ import type { HistoryEntry } from '../history.js';
 export interface Evidence {
   /** Every key that the workload used. */
   readonly keys: readonly string[];
-  /** Those of LINEARIZABLE workloads. */
+  /** The keys that LINEARIZABLE workloads used. */
   readonly roundKeys: readonly string[];
   /** The replicas of a key. */
   replicasOf(key: string): readonly ReplicaPlace[];
   /** Every record that reached a disk, once each. */
   readonly stored: readonly StoredRecord[];
-  /** Of writes that took effect at another version than their stamp: the stamp, by `key@version`. */
+  /**
+   * A write may take effect at a version other than its stamp. Maps `key@version` to the stamp.
+   */
   readonly stampsOf: ReadonlyMap<string, string>;
   /** What is on the disks at the end, by node. */
   readonly copies: ReadonlyMap<string, ReadonlyMap<string, StoredRecord>>;
-  /** Of each key the highest version that some node has dropped under a horizon, or hides until it is dropped. */
+  /**
+   * For each key, the highest version that some node has dropped under a tombstone GC horizon, or
+   * hides until it can drop it.
+   */
   readonly dropped: ReadonlyMap<string, string>;
-  /** Keys of which a disk has damaged a copy, repaired since or not. */
+  /** Keys that have had a copy damaged on disk, even if it was repaired later. */
   readonly everDamaged: ReadonlySet<string>;
   /** Keys that a replica holds in a form it cannot read. */
   readonly damaged: ReadonlySet<string>;
   /** Every stamp that a node took from its own clock, in order of time. */
   readonly nodeStamps: readonly NodeStamp[];
-  /** False: a clock was further off than `maxDriftMs` for a time. */
+  /** False if any clock was ever off by more than `maxDriftMs`. */
   readonly clocksSane: boolean;
-  /** From then on all clocks are right, all replicas equal, and there are no faults; milliseconds of true time. */
+  /** After this true time (ms), all clocks are right, all replicas equal, and no fault occurs. */
   readonly settledMs: number;
-  /** What clocks that are right showed when the run began, and how far that of any node was off at the worst. */
+  /** The true wall time when the run began. */
   readonly startWallMs: number;
+  /** The largest error of any node's clock during the run. */
   readonly clockErrorMs: number;
-  /** Horizons that were committed while a replica had not what another one had. */
+  /** Tombstone GC horizons that were committed while one replica lacked a record of another. */
   readonly behindHorizons: readonly { readonly key: string; readonly problem: string }[];
-  /** Trees that are, or were, not those of their disk. */
+  /** Hash trees that disagreed with their disk at some time. */
   readonly wrongTrees: readonly string[];
   /** Whether a disk was emptied or put back to an older state. */
   readonly forgot: boolean;
@@ -41,9 +47,9 @@ export interface Evidence {
 
 export interface NodeStamp {
   readonly node: string;
-  /** Which of the disks that the node has had: another one knows nothing of the stamps before it. */
+  /** Which of its disks the node was using. A new disk has no record of earlier stamps. */
   readonly disk: number;
-  /** What its clock showed. */
+  /** The time on the node's wall clock. */
   readonly wallMs: number;
   readonly version: string;
 }
@@ -56,21 +62,21 @@ export interface ReplicaPlace {
 export interface StoredRecord {
   readonly node: string;
   readonly key: string;
-  /** At which its value last changed: the one that users see. */
+  /** The version at which the value last changed. Users see this version. */
   readonly version: string;
-  /** Of the record itself, where a round has written it. */
+  /** The version of the record itself, if a CASPaxos round wrote it. */
   readonly ballot?: string;
   readonly digest: string;
   readonly tombstone: boolean;
-  /** A round has found no record, and has stored that under the version of a horizon. */
+  /** A round found no record, and stored this tombstone at the tombstone GC horizon. */
   readonly isAbsence?: boolean;
   /** Absent for a tombstone. */
   readonly value: string | undefined;
-  /** Wall ms; absent: it does not expire. */
+  /** In wall-clock ms. Absent if the value never expires. */
   readonly expiresAtMs?: number;
 }
 
-/** Under which stamp the write was sent that took effect at this version. */
+/** Returns the original stamp of the write that took effect at this version. */
 export function stampOf(key: string, version: string, { stampsOf }: Evidence): string {
   return stampsOf.get(`${key}@${version}`) ?? version;
 }
@@ -90,14 +96,15 @@ export interface Violation {
   readonly entries: readonly HistoryEntry[];
 }
 
-/** Whether a round has written the record in the place of a value that had expired: with its version, as a tombstone. */
+/** Whether a round replaced an expired value with this tombstone, keeping the value's version. */
 export function isExpired({ ballot, tombstone }: StoredRecord, { ttlMs }: HistoryEntry): boolean {
   return ballot !== undefined && tombstone && ttlMs !== undefined;
 }
 
 /**
- * Whether the record is what a rebuild has put in the place of one that a horizon has passed, under the same version, so that the horizon
- * takes it off the disk (maintenance/bootstrap/rebuild.ts). It says no more than the horizon does.
+ * A rebuild may find a record that the tombstone GC horizon has passed. It replaces the record
+ * with a tombstone of the same version, which GC then removes (maintenance/bootstrap/rebuild.ts).
+ * Returns whether this is such a tombstone. It carries no information beyond the horizon.
  */
 export function isGivenUp({ key, version, value }: StoredRecord, evidence: Evidence): boolean {
   return (

@@ -4,26 +4,29 @@ import { isExpired, isGivenUp, stampOf, type Evidence, type Violation } from './
 
 const LAW = '(i) what has expired is never served, and what has not is';
 
-/** When the write under that stamp expires, wall ms; infinity: never. */
+/** When the write with this stamp expires, in wall-clock ms. Infinity if it never does. */
 export function expiryOf(write: HistoryEntry, stamp: string): number {
   const { ttlMs } = write;
   return ttlMs === undefined ? Infinity : (parseVersion(stamp) as Version).wallMs + ttlMs;
 }
 
-/** Whether some node could take the moment for reached before the operation had ended. */
+/** Whether some node's clock may have reached `expiresAtMs` before the read returned. */
 export function mayHaveExpired(expiresAtMs: number, read: HistoryEntry, seen: Evidence): boolean {
   return seen.startWallMs + read.returnMs + seen.clockErrorMs >= expiresAtMs;
 }
 
-/** Whether every node took the moment for reached before the operation began. */
+/** Whether every node's clock had reached `expiresAtMs` before the read began. */
 function mustHaveExpired(expiresAtMs: number, read: HistoryEntry, seen: Evidence): boolean {
   return seen.startWallMs + read.callMs - seen.clockErrorMs >= expiresAtMs;
 }
 
 /**
- * Law (i). A read is judged by the clock of the node that coordinates it, and clocks are off by so much at the most: a value
- * is not read by anything that began later than that after its expiry, and a tombstone is not read in its place by anything
- * that ended earlier than that before it. On disk it expires as long after its stamp as was asked, whichever attempt brought it.
+ * Law (i). The coordinator of a read decides expiry by its own clock, which may be off by up to
+ * `clockErrorMs`. So the law allows that margin on both sides of the expiry time. A read that
+ * begins after the margin must not return the value. A read that ends before the margin must not
+ * return a tombstone in its place.
+ *
+ * A stored record must expire at its stamp plus the requested TTL, whichever attempt wrote it.
  */
 export function checkExpiry(history: History, evidence: Evidence): Violation[] {
   const writes = new Map<string, HistoryEntry>();

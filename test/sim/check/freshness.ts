@@ -6,18 +6,18 @@ import { overlap, replicasIn, shareIn, type Share } from './levels.js';
 
 const LAW = '(b) reads are fresh and never go backwards';
 
-/** Something that a key was known to hold from a moment on, and on how many replicas at least. */
+/** Once `entry` has returned, at least `share` replicas hold this version or a newer one. */
 interface Known {
   readonly share: Share;
   readonly version: string;
   readonly entry: HistoryEntry;
 }
 
-/** What explains that nothing is found: a tombstone, or a value that expires, with the beginning of its write. */
+/** A tombstone or expiring value, which can explain an empty read. Its write began at `call`. */
 interface Deletion {
   readonly call: number;
   readonly version: string;
-  /** Wall ms; of a tombstone 0. */
+  /** When the value expires, in wall-clock ms. 0 for a tombstone. */
   readonly fromMs: number;
 }
 
@@ -28,12 +28,15 @@ interface Reading {
 }
 
 /**
- * Law (b). An acknowledged write is on as many replicas as its level asks for, and so is what a read answered, because a read
- * first brings it there. A later read that must share a replica with them, by the arithmetic of the two levels, finds
- * that version or a newer one. For QUORUM this is the promise that a read sees every write acknowledged before it began, and
- * that successive reads never go backwards; for a write at ALL it holds for reads at any level.
+ * Law (b). An acknowledged write is on as many replicas as its level requires. So is the result of
+ * a read, because the read repairs replicas before it answers. If the level of a later read
+ * guarantees that it reaches one of those replicas, it must find that version or a newer one.
  *
- * `countAs` reads one level as another: a world that is run at ONE and judged as QUORUM must be found wanting.
+ * So a QUORUM read sees every QUORUM write acknowledged before it began, and successive QUORUM
+ * reads never go backwards. A read at any level sees a write at ALL.
+ *
+ * `countAs` judges one level as another, to test the checker: a simulation that runs at ONE and is
+ * judged as QUORUM must violate this law.
  */
 export function checkFreshness(
   history: History,
@@ -64,7 +67,7 @@ export function checkFreshness(
   return violations;
 }
 
-/** Walks through one key in the order of time, keeping for every kind of share the newest version known. */
+/** Checks one key in time order. Tracks the newest known version per zone and replica count. */
 function checkKey(
   key: string,
   known: readonly Known[],
@@ -77,7 +80,8 @@ function checkKey(
   const reads = readings.toSorted((a, b) => a.entry.call - b.entry.call);
   const newest = new Map<string, Known>();
   const violations: Violation[] = [];
-  // A lost disk is rebuilt, and a damaged record repaired, with what a majority had.
+  // Rebuilding a lost disk or repairing a damaged record is only sure to restore what a majority
+  // had. After either fault, versions on fewer replicas do not count.
   const isLossy = evidence.forgot || evidence.everDamaged.has(key);
   const isKept = (one: Known) => !isLossy || one.share.count > all >> 1;
   let at = 0;
@@ -102,7 +106,7 @@ function checkKey(
   for (const { entry } of readings) {
     const { minVersion, version } = entry;
     if (minVersion === undefined || version === undefined) continue;
-    // Nothing at all is as new as the newest tombstone that it may have been.
+    // An empty read has no version. It counts as the newest dropped tombstone of the key.
     const least = version === '' ? (evidence.dropped.get(key) ?? '') : version;
     if (least < minVersion) {
       const problem = `read ${version || 'nothing'}, though not less than ${minVersion} was asked for`;
@@ -113,8 +117,9 @@ function checkKey(
 }
 
 /**
- * Who finds nothing has found a tombstone whose version is not told, or one that is gone by now: some deletion must explain
- * it, and of a get, which would tell the tombstone, one that some node has dropped.
+ * Whether the read is at least as new as `floor`. An empty read has no version to compare, so a
+ * deletion at or above `floor` must explain it. A scan omits tombstones (version `undefined`). A
+ * get reports them, so if it finds no record (version ''), a node must have dropped the tombstone.
  */
 function satisfies(
   { key, version, entry }: Reading & { readonly key: string },
@@ -130,9 +135,9 @@ function satisfies(
   );
 }
 
-/** Those that reached a disk: no other can explain anything. */
+/** The deletions that reached a disk. No other deletion can explain an empty read. */
 function deletionsByKey(history: History, evidence: Evidence): Map<string, Deletion[]> {
-  /** The highest version that each took effect at, by key and stamp. */
+  /** The highest version at which each deletion took effect, by `key@stamp`. */
   const ends = new Map<string, string>();
   for (const { key, version, tombstone, expiresAtMs } of evidence.stored) {
     if (!tombstone && expiresAtMs === undefined) continue;

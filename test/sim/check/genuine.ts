@@ -4,8 +4,9 @@ import { isExpired, isGivenUp, stampOf, type Evidence, type Violation } from './
 const LAW = '(c) nothing is read that was never written';
 
 /**
- * Law (c). What is read under a version is what a write sent under that version, and not before it began. The same holds for
- * every record that reached a disk, and a scan finds nothing outside its range.
+ * Law (c). A read returns the value that a write sent under that version, and does not return
+ * before that write began. Every record that reached a disk also matches a write. A scan finds
+ * nothing outside its range.
  */
 export function checkGenuine(history: History, evidence: Evidence): Violation[] {
   const writes = new Map<string, HistoryEntry>();
@@ -27,7 +28,7 @@ export function checkGenuine(history: History, evidence: Evidence): Violation[] 
     } else if (write.call > entry.return) {
       violations.push(violation(key, 'read before it was written', [write, entry]));
     } else if (value === undefined && write.ttlMs !== undefined) {
-      // It may have expired; law (i) says whether.
+      // The value may have expired. Law (i) checks that.
       continue;
     } else if (write.value !== value) {
       const problem = `read ${value ?? 'a tombstone'} where ${write.value ?? 'a tombstone'} was written`;

@@ -1,12 +1,15 @@
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import type { Evidence, ReplicaPlace } from './evidence.js';
 
-/** So many replicas, of those of one zone or of all: what a level asks for. Stated here anew, not taken from the node. */
+/**
+ * How many replicas a level requires, out of one zone or out of all. The checker computes this
+ * itself, so that it does not depend on the node's code.
+ */
 export interface Share {
-  /** Empty: all replicas of the key. */
+  /** Empty if replicas in any zone count. */
   readonly zone: string;
   readonly count: number;
-  /** How many there are to choose from. */
+  /** How many replicas there are to choose from. */
   readonly of: number;
 }
 
@@ -32,7 +35,7 @@ function shareOf(level: Consistency, zone: string, replicas: readonly ReplicaPla
   }
 }
 
-/** Whether the two must have a replica in common, whichever ones they are. `all` is how many replicas the key has. */
+/** Whether two shares always have a replica in common. The key has `all` replicas. */
 export function overlap(a: Share, b: Share, all: number): boolean {
   if (a.zone !== '' && b.zone !== '' && a.zone !== b.zone) return false;
   const choice = a.zone === b.zone ? a.of : all;
@@ -45,8 +48,9 @@ export function replicasIn(evidence: Evidence, key: string): number {
 }
 
 /**
- * When replicas change, their numbers prove nothing. Each level then gets the share that overlaps
- * with just those for which users have a promise. Declaring a node dead leaves only that of QUORUM.
+ * When members change, counting replicas proves no overlap. So each level gets an artificial
+ * share, which overlaps another only if users are promised fresh reads for that pair of levels.
+ * After a node is declared dead, only the promise of QUORUM remains.
  */
 export function shareIn(evidence: Evidence, key: string, level: Consistency, zone: string): Share {
   if (evidence.changed === undefined) return shareOf(level, zone, evidence.replicasOf(key));

@@ -3,14 +3,17 @@ import type { Violation } from './evidence.js';
 import { judgeRegister, type RegisterCall } from './register.js';
 
 const LAW = '(h) LINEARIZABLE operations have one order that agrees with real time';
-/** No law of the store: a run of which the checker cannot tell has failed, and proves nothing about a defect either. */
+/**
+ * This is not a law of the store. If the checker reaches no verdict, the run fails, but that
+ * failure does not show a defect.
+ */
 const UNDECIDED = '(?) the checker comes to a verdict about (h)';
 
-/** As many operations as a person wants to see of what led to a violation. */
+/** A report shows this many of the operations that led to a violation. */
 const TOLD = 8;
 
-/** Law (h), for every key by itself: linearizability is local (Herlihy and Wing 1990). */
-export function checkLinearizable(history: History, maxServingStates?: number): Violation[] {
+/** Law (h). Linearizability is local (Herlihy and Wing 1990), so each key is checked alone. */
+export function checkLinearizable(history: History, maxStates?: number): Violation[] {
   const byKey = new Map<string, HistoryEntry[]>();
   for (const entry of history) {
     if (!isJudged(entry)) continue;
@@ -20,7 +23,7 @@ export function checkLinearizable(history: History, maxServingStates?: number): 
   }
   const violations: Violation[] = [];
   for (const [key, all] of byKey) {
-    const { verdict, until } = judgeRegister(all.flatMap(callsOf), maxServingStates);
+    const { verdict, until } = judgeRegister(all.flatMap(callsOf), maxStates);
     if (verdict === 'linearizable') continue;
     const entries = all.filter(({ call }) => call <= until).slice(-TOLD);
     const broken = verdict === 'illegal';
@@ -32,14 +35,16 @@ export function checkLinearizable(history: History, maxServingStates?: number): 
   return violations;
 }
 
-/** Whether it says only that the search was given up. */
+/** Whether the violation says only that the search gave up. */
 export function isUndecided({ law }: Violation): boolean {
   return law === UNDECIDED;
 }
 
 /**
- * Plain reads of a key promise less than this law asks for. Plain writes are taken in, as what LINEARIZABLE operations may find:
- * one that a majority holds and nothing hides has taken place, any other may have, or may still.
+ * Reads at other levels promise less than this law requires, so the check skips them. It includes
+ * writes at other levels, because LINEARIZABLE operations may see them. Such a write has taken
+ * effect if a majority holds it and no newer write hides it. Otherwise its outcome is unknown: it
+ * may have taken effect, or may do so later.
  */
 function isJudged(entry: HistoryEntry): boolean {
   if (entry.level === 'LINEARIZABLE') return entry.op !== 'scan';
@@ -53,9 +58,13 @@ function isKnown(entry: HistoryEntry): boolean {
 }
 
 /**
- * What certainly did not happen, and reads that nobody was told the answer of, say nothing. A value that expires may be gone at
- * any time since, once and for all. What a compare-and-set that lost was told is there was there at some time of it: a retry is
- * told that it lost at its first attempt, and what is there now.
+ * Translates one operation into register calls.
+ *
+ * - A definite failure or an unanswered read gives no information, so it becomes no call.
+ * - A value with a TTL may vanish for good at any time after its write. So its expiry becomes a
+ *   compare-and-set of unknown outcome.
+ * - A retried compare-and-set reports the failure of its first attempt, but the current value. So
+ *   the reported value becomes a separate read, at any time during the operation.
  */
 function callsOf(entry: HistoryEntry): RegisterCall[] {
   const known = isKnown(entry);

@@ -3,7 +3,7 @@ import { stampOf, type Evidence, type Violation } from './evidence.js';
 
 const LAW = '(g) what failed with outcome none never took effect';
 
-/** Law (g). Nothing of a write that was answered `none` ever reached a disk, before the answer or after. */
+/** Law (g). A write with the outcome `none` never reaches a disk, before or after the answer. */
 export function checkOutcomes(history: History, evidence: Evidence): Violation[] {
   const applied = new Map(
     evidence.stored.map((one) => [`${one.key}@${stampOf(one.key, one.version, evidence)}`, one]),

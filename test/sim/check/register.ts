@@ -1,87 +1,109 @@
 import { settleUnknown } from './unknown-outcomes.js';
 
-/** What a register did. `known` false: nobody was told, so it may have taken effect at any time since, or never. */
+/**
+ * One call on a register. If `known` is false, the outcome is unknown: the call may have taken
+ * effect at any time after it began, or never.
+ */
 export interface RegisterCall {
   readonly kind: 'read' | 'write' | 'cas';
-  /** When it began and ended; of what is not known to have ended, infinity. */
+  /** When the call began and returned. `return` is infinity if the outcome is unknown. */
   readonly call: number;
   readonly return: number;
   readonly known: boolean;
-  /** Read or written; undefined: nothing there. No two calls write the same, nothing apart. */
+  /** The value read or written. No two calls write the same value, except `undefined`. */
   readonly value: Value;
   readonly expected: Value;
-  /** Whether the compare-and-set took place; only where known. */
+  /** Whether the compare-and-set succeeded. Valid only if the outcome is known. */
   readonly swapped: boolean;
 }
 
 export interface Judgement {
-  /** `undecided`: neither is proved. */
+  /** `undecided` means that the search gave up before it proved either answer. */
   readonly verdict: 'linearizable' | 'illegal' | 'undecided';
-  /** No order was found for what had returned by then. Infinity: one was found for all. */
+  /**
+   * The search found no order for the calls that had returned by this time. Infinity if it found
+   * an order for all calls.
+   */
   readonly until: number;
 }
 
+/** `undefined` means that the register is empty. */
 export type Value = string | undefined;
 
-/** Where the search has come to. Calls are named by their place in the order in which they began. */
-interface ServingState {
-  /** All calls before this one have their place in the order, and so have these after it, ascending. */
+/**
+ * The search builds an order by appending ("placing") calls. A state says which calls it has
+ * placed so far. Calls are indexes into the list of known calls, which is sorted by start time.
+ */
+interface SearchState {
+  /** All calls before `first` are placed. `beyond` lists the later placed calls, ascending. */
   readonly first: number;
   readonly beyond: readonly number[];
+  /** The value of the register after the placed calls. */
   readonly state: Value;
-  /** The places in {@link Search.#open} of what was used and would bring the same about again, ascending. */
+  /**
+   * A call of unknown outcome must not take effect twice. So this lists the indexes in {@link
+   * Search.#open} that the order has already used, ascending.
+   */
   readonly used: readonly number[];
 }
 
-/** Of a standing: which calls may come next, in the order in which they began, and the first return among them. */
+/** The calls that may be placed next, sorted by start time, and their earliest return time. */
 interface Choice {
   readonly calls: readonly number[];
   readonly endsAt: number;
 }
 
 /**
- * Whether one order of the calls agrees with what each was told and with real time: the search of Wing and Gong (1993) with the
- * memory of Lowe (2017), which looks at a standing once. That a value is written once forces most of the order (Gibbons and Korach
- * 1997), so the search has a choice only where nothing does:
+ * Decides whether some order of the calls agrees with their answers and with real time. This is
+ * the search of Wing and Gong (1993) with the cache of Lowe (2017), which visits each state once.
  *
- * - What changes nothing, and fits, takes its place at once: it gains nothing by waiting.
- * - A value that some call has yet to meet is not left, for it does not come again.
- * - Writes that nobody meets take their places together, or right before another.
- * - What has an unknown outcome takes its place right before the call that needs it, or never.
+ * There are too many orders to try them all. But each value is written only once, and that forces
+ * most of the order (Gibbons and Korach 1997). A call "observes" a value if it reads the value, or
+ * replaces it by compare-and-set. The search branches only where these rules leave a choice:
  *
- * A history of thousands of calls then has some thousands of standings; a search that meets more than `maxStandings` is given up.
+ * - A read or failed compare-and-set changes nothing, so delaying it gains nothing. The search
+ *   places it as soon as its answer agrees with the current value.
+ * - An overwritten value never returns. So the search keeps a value until it has placed all calls
+ *   that observe it.
+ * - It places writes that no call observes as one group, alone or right before another write.
+ * - It places a call of unknown outcome right before the call that needs its effect, or never.
+ *
+ * A history of thousands of calls then has a few thousand states. The search gives up when it has
+ * seen more than `maxStates`.
  */
-export function judgeRegister(
-  history: readonly RegisterCall[],
-  maxServingStates = 300_000,
-): Judgement {
-  return new Search(settleUnknown(history)).run(maxServingStates);
+export function judgeRegister(history: readonly RegisterCall[], maxStates = 300_000): Judgement {
+  return new Search(settleUnknown(history)).run(maxStates);
 }
 
 class Search {
   readonly #calls: readonly RegisterCall[];
-  /** By value who has to meet it: reads, and compare-and-sets that took its place. */
-  readonly #meets = new Map<Value, number[]>();
-  /** By value who has to meet another: compare-and-sets that lost. */
-  readonly #avoids = new Map<Value, number[]>();
-  /** Of unknown outcome, by the value that they take the place of. */
+  /** For each value, the reads that returned it and the compare-and-sets that replaced it. */
+  readonly #observers = new Map<Value, number[]>();
+  /** For each value, the failed compare-and-sets that expected it. They need a different value. */
+  readonly #failedSwaps = new Map<Value, number[]>();
+  /** The compare-and-sets of unknown outcome, by the value that they expect. */
   readonly #openSwaps = new Map<Value, RegisterCall[]>();
-  /** Of unknown outcome, and not tied to a value that goes for good: writes, and swaps for nothing at all. */
+  /**
+   * The calls of unknown outcome that could fit more than once: writes, and compare-and-sets that
+   * expect an empty register. The others expect a value, which never returns once it is replaced.
+   */
   readonly #open: readonly RegisterCall[];
-  /** Of each of them: those of one kind may stand for each other. */
+  /** The kind of each call in `#open`. Calls of the same kind are interchangeable. */
   readonly #kinds: readonly string[];
-  /** By call: a write that may as well be right before another. */
+  /**
+   * For each call, whether it is a write that no call depends on, so another may hide it at once.
+   */
   readonly #isBlind: readonly boolean[];
   readonly #goneAt = new Map<Value, number>();
   readonly #seen = new Set<string>();
-  readonly #left: ServingState[] = [];
+  readonly #stack: SearchState[] = [];
 
   constructor(calls: readonly RegisterCall[]) {
     const ordered = calls.toSorted((a, b) => a.call - b.call || a.return - b.return);
     this.#calls = ordered.filter(({ known }) => known);
     for (const [i, { kind, value, expected, swapped }] of this.#calls.entries()) {
-      if (kind === 'read') listAt(this.#meets, value).push(i);
-      if (kind === 'cas') listAt(swapped ? this.#meets : this.#avoids, expected).push(i);
+      if (kind === 'read') listAt(this.#observers, value).push(i);
+      if (kind === 'cas') listAt(swapped ? this.#observers : this.#failedSwaps, expected).push(i);
     }
     const open = ordered.filter(({ known }) => !known);
     for (const call of open) {
@@ -90,7 +112,7 @@ class Search {
     this.#open = open.filter(({ kind, expected }) => kind === 'write' || expected === undefined);
     this.#kinds = this.#open.map((call, i) => this.#kindOf(call, i));
     const writtenFrom = beginningsOfValues(ordered);
-    const losers = [...this.#avoids.values()].flat().map((i) => {
+    const losers = [...this.#failedSwaps.values()].flat().map((i) => {
       const { expected, return: by } = this.#call(i);
       return { from: writtenFrom.get(expected) ?? Number.NEGATIVE_INFINITY, by };
     });
@@ -98,20 +120,20 @@ class Search {
       (call) =>
         call.kind === 'write' &&
         call.value !== undefined &&
-        !this.#meets.has(call.value) &&
-        !this.#avoids.has(call.value) &&
+        !this.#observers.has(call.value) &&
+        !this.#failedSwaps.has(call.value) &&
         !this.#openSwaps.has(call.value) &&
-        // Whoever lost may have lost to it.
+        // A compare-and-set may have failed because of this write, unless their times rule it out.
         losers.every(({ from, by }) => by < call.call || call.return < from),
     );
   }
 
-  run(maxServingStates: number): Judgement {
+  run(maxStates: number): Judgement {
     let until = Number.NEGATIVE_INFINITY;
     this.#add({ first: 0, beyond: [], state: undefined, used: [] });
-    for (let at = this.#left.pop(); at !== undefined; at = this.#left.pop()) {
+    for (let at = this.#stack.pop(); at !== undefined; at = this.#stack.pop()) {
       if (at.first === this.#calls.length) return { verdict: 'linearizable', until: Infinity };
-      if (this.#seen.size > maxServingStates) return { verdict: 'undecided', until };
+      if (this.#seen.size > maxStates) return { verdict: 'undecided', until };
       const choice = this.#choiceOf(at.first, at.beyond);
       until = Math.max(until, choice.endsAt);
       this.#branch(at, choice);
@@ -119,11 +141,14 @@ class Search {
     return { verdict: 'illegal', until };
   }
 
-  /** The standings that may follow; what is likely comes last, and is looked at first. */
-  #branch(at: ServingState, { calls, endsAt }: Choice): void {
+  /**
+   * Pushes the states that may follow. It pushes the likeliest last, so that it is tried first.
+   */
+  #branch(at: SearchState, { calls, endsAt }: Choice): void {
     const { state } = at;
     const swap = calls.find((i) => this.#swapsFrom(i, state));
-    if (state !== undefined && this.#unmet(at, state) > (swap === undefined ? 0 : 1)) return;
+    if (state !== undefined && this.#observersLeft(at, state) > (swap === undefined ? 0 : 1))
+      return;
     if (swap === undefined || state === undefined) {
       const blind = calls.filter((i) => this.#isBlind[i]);
       if (blind.length > 0) this.#place(at, blind, this.#call(blind[0] as number).value);
@@ -138,8 +163,8 @@ class Search {
     }
   }
 
-  /** Calls of unknown outcome take their place where a call that may be next needs the state that they lead to. */
-  #bridge(at: ServingState, calls: readonly number[], endsAt: number): void {
+  /** Places calls of unknown outcome if one of the possible next calls needs their effect. */
+  #bridge(at: SearchState, calls: readonly number[], endsAt: number): void {
     const { state, used } = at;
     const some = (tells: (call: RegisterCall) => boolean): boolean =>
       calls.some((i) => tells(this.#call(i)));
@@ -176,8 +201,8 @@ class Search {
     }
   }
 
-  /** Adds the standing in which these calls, all of them choices, come next. */
-  #place({ first, beyond, used }: ServingState, calls: readonly number[], state: Value): void {
+  /** Adds the state in which these calls come next. All must belong to the current `Choice`. */
+  #place({ first, beyond, used }: SearchState, calls: readonly number[], state: Value): void {
     this.#add({ ...this.#after(first, beyond, calls), state, used });
   }
 
@@ -185,15 +210,15 @@ class Search {
     first: number,
     beyond: readonly number[],
     calls: readonly number[],
-  ): Pick<ServingState, 'first' | 'beyond'> {
+  ): Pick<SearchState, 'first' | 'beyond'> {
     const placed = [...beyond, ...calls].sort((a, b) => a - b);
     let next = first;
     while (placed[next - first] === next) next++;
     return { first: next, beyond: placed.slice(next - first) };
   }
 
-  /** What fits and changes nothing is placed; a standing that was met before is not looked at again. */
-  #add({ first: from, beyond: early, state, used }: ServingState): void {
+  /** Places all calls that fit and change nothing. Then pushes the state, if it is new. */
+  #add({ first: from, beyond: early, state, used }: SearchState): void {
     let [first, beyond] = [from, early];
     for (;;) {
       const { calls } = this.#choiceOf(first, beyond);
@@ -202,11 +227,11 @@ class Search {
       ({ first, beyond } = this.#after(first, beyond, fitting));
     }
     const at = { first, beyond, state, used };
-    const stands = state === undefined ? '' : this.#matters(at, state) ? `=${state}` : '*';
-    const key = `${first} ${beyond.join(',')} ${used.join(',')} ${stands}`;
+    const held = state === undefined ? '' : this.#matters(at, state) ? `=${state}` : '*';
+    const key = `${first} ${beyond.join(',')} ${used.join(',')} ${held}`;
     if (this.#seen.has(key)) return;
     this.#seen.add(key);
-    this.#left.push(at);
+    this.#stack.push(at);
   }
 
   #choiceOf(first: number, beyond: readonly number[]): Choice {
@@ -236,18 +261,21 @@ class Search {
     return kind === 'cas' && swapped && expected === state;
   }
 
-  /** How many calls that are not placed have to meet the value. */
-  #unmet(at: ServingState, value: Value): number {
-    return countLeft(at, this.#meets.get(value));
+  /** Counts the unplaced calls that observe the value. */
+  #observersLeft(at: SearchState, value: Value): number {
+    return countLeft(at, this.#observers.get(value));
   }
 
-  /** Whether anything that may follow depends on it that this value, and no other, is there. */
-  #matters(at: ServingState, value: Value): boolean {
-    const left = this.#unmet(at, value) + countLeft(at, this.#avoids.get(value));
+  /** Whether any remaining call can tell this value from other values. */
+  #matters(at: SearchState, value: Value): boolean {
+    const left = this.#observersLeft(at, value) + countLeft(at, this.#failedSwaps.get(value));
     return left > 0 || this.#openSwaps.has(value);
   }
 
-  /** From when on the value may be gone, with nothing in its place, by calls of unknown outcome that began from it. */
+  /**
+   * The earliest time at which a chain of compare-and-sets of unknown outcome can lead from this
+   * value to an empty register.
+   */
   #goneFrom(value: Value): number {
     if (value === undefined) return Number.NEGATIVE_INFINITY;
     const known = this.#goneAt.get(value);
@@ -264,7 +292,7 @@ class Search {
   #kindOf({ kind, call, value }: RegisterCall, i: number): string {
     if (value === undefined) return kind;
     const swaps = this.#openSwaps.get(value) ?? [];
-    if (this.#avoids.has(value)) return `${i}`;
+    if (this.#failedSwaps.has(value)) return `${i}`;
     if (swaps.length === 0) return `${kind} of anything`;
     const expires = swaps.every((swap) => swap.value === undefined && swap.call <= call);
     return expires ? `${kind} of what expires` : `${i}`;
@@ -287,7 +315,7 @@ function beginningsOfValues(calls: readonly RegisterCall[]): ReadonlyMap<Value, 
   return beginnings;
 }
 
-function countLeft({ first, beyond }: ServingState, calls: readonly number[] = []): number {
+function countLeft({ first, beyond }: SearchState, calls: readonly number[] = []): number {
   let left = 0;
   for (let k = calls.length - 1; k >= 0 && (calls[k] as number) >= first; k--) {
     if (!beyond.includes(calls[k] as number)) left++;

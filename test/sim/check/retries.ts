@@ -3,7 +3,10 @@ import { stampOf, type Evidence, type Violation } from './evidence.js';
 
 const LAW = '(f) a retry never applies twice';
 
-/** Law (f). However often and through whichever nodes a write was sent, it reached the disks under one stamp only. */
+/**
+ * Law (f). A client may send a write many times, through different nodes. The write must still
+ * reach the disks under only one stamp.
+ */
 export function checkRetries(history: History, evidence: Evidence): Violation[] {
   const applied = new Set(
     evidence.stored.map(({ key, version }) => `${key}@${stampOf(key, version, evidence)}`),

@@ -2,21 +2,31 @@ import type { RegisterCall, Value } from './register.js';
 
 /** What calls of one key say about its values. */
 interface Clues {
-  /** How many may have brought the value about; nothing at all is how a key begins. */
+  /**
+   * How many calls may have written each value. The empty start counts as a write of `undefined`.
+   */
   readonly writers: ReadonlyMap<Value, number>;
-  /** When the first began, and the first ended, of the operations that saw it and whose answer is known. */
+  /**
+   * For each value, the earliest start and earliest return of the known calls that observed it.
+   */
   readonly seen: ReadonlyMap<Value, { readonly from: number; readonly by: number }>;
-  /** Every value that an operation needs, whether its own answer is known or not. */
+  /** Every value that a call must observe to take effect, whether or not its outcome is known. */
   readonly needed: ReadonlySet<Value>;
-  /** A compare-and-set that lost says only what the value was not, which any write may explain. */
+  /**
+   * Whether a compare-and-set failed. That only rules out one value, so any write may explain it.
+   */
   readonly someLost: boolean;
 }
 
 /**
- * The same calls with fewer open ends, legal exactly when the given ones are. Each call of which nobody was told doubles the
- * orders to try, and a network partition leaves dozens; but the value of most was either seen or not. Seen, and written by
- * nobody else: it took effect, before the first who saw it had ended, and it may as well have been right before that one.
- * Needed by nobody: it may as well never have been.
+ * Each call of unknown outcome doubles the orders to try, and a network partition leaves dozens.
+ * This function settles most of them by whether their value was observed:
+ *
+ * - If a call observed the value and no other call writes it, the write took effect before the
+ *   first observer returned. The search may assume that it did so right before that observer.
+ * - If no call needs the value, the search may assume that the write never happened.
+ *
+ * The result is linearizable exactly when the input is.
  */
 export function settleUnknown(calls: readonly RegisterCall[]): readonly RegisterCall[] {
   for (let left = calls; ;) {
@@ -50,8 +60,9 @@ function settle(call: RegisterCall, clues: Clues): readonly RegisterCall[] {
 }
 
 /**
- * Whether it is known without this compare-and-set that what it lost for was not there: something else was, while it was under
- * way, or since the value had been written, which happens once.
+ * Whether the other calls already explain why this compare-and-set failed. They do if its expected
+ * value was not written yet, or if the register held another value during the call. They also do
+ * if another value had replaced the expected one earlier, because no value is written twice.
  */
 function isExplained(
   { call, return: end, expected }: RegisterCall,

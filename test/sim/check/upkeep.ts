@@ -1,11 +1,13 @@
 import type { Evidence, Violation } from './evidence.js';
 
-const HORIZONS = '(j) no fence passes a replica that is behind';
+const HORIZONS = '(j) no tombstone GC horizon passes a replica that is behind';
 const TREES = '(k) trees say what is on the disks';
 
 /**
- * Laws (j) and (k). When a horizon is committed for the first time, no replica of its partition holds a value at or below it of
- * which another one has the tombstone. And the trees in memory are those of the disk, without the scrub having to repair them.
+ * Law (j). When a tombstone GC horizon is first committed, no replica of its partition still holds
+ * a value at or below the horizon for which another replica has the tombstone.
+ *
+ * Law (k). The hash trees in memory match the disk, without any repair by the scrub.
  */
 export function checkUpkeep({ behindHorizons, wrongTrees }: Evidence): Violation[] {
   return [

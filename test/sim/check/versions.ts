@@ -5,13 +5,16 @@ import type { Evidence, Violation } from './evidence.js';
 
 const LAW = '(e) no version is issued twice, and every clock is monotone';
 
-/** Stamps further ahead of the wall than this were left behind: it was set back. */
+/** If a node's last stamp is this far ahead of its wall clock, that clock was set back. */
 const LEFT_BEHIND_MS = DEFAULT_MAX_DRIFT_MS / 2;
 
 /**
- * Law (e). No two writes were sent under the same version, whoever stamped them. What a node stamps grows, across restarts
- * too, for as long as it keeps its disk, which has the bound of its clock, and unless its wall is set back below what it has
- * stamped. An SDK stamps above all that it had read or written when the write began.
+ * Law (e) has three parts:
+ *
+ * - No two writes are sent under the same version, whoever stamped them.
+ * - A node's stamps increase, even across restarts, because its disk stores a bound for its clock.
+ *   They may go back only if it loses that disk, or its wall clock is set back below its stamps.
+ * - An SDK stamps a write above every version that it had read or written when the write began.
  */
 export function checkVersions(history: History, evidence: Evidence): Violation[] {
   const violations: Violation[] = [];
@@ -38,7 +41,8 @@ export function checkVersions(history: History, evidence: Evidence): Violation[]
     }
     latest.set(clock, version);
   }
-  // Beyond drift a client cannot follow what it reads: no node would take what it then stamped.
+  // Nodes refuse stamps beyond the allowed drift, so a client cannot stamp above a version that is
+  // so far ahead. The third part therefore applies only if clocks stayed within the drift.
   if (evidence.clocksSane) violations.push(...checkCauses(history, evidence));
   return violations;
 }
@@ -47,7 +51,7 @@ function isStampedWrite(entry: HistoryEntry): boolean {
   return isWrite(entry) && entry.foreignStamp !== true;
 }
 
-/** Each client in the order of time: what it stamps is above what it knew. */
+/** Checks, in time order, that each client stamps above every version that it already knew. */
 function checkCauses(history: History, evidence: Evidence): Violation[] {
   const seen = [
     ...observationsOf(history, evidence.keys).map(({ entry, version }) => ({ entry, version })),

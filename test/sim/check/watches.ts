@@ -22,13 +22,13 @@ interface KeyEvent {
 export type WatchEvent =
   KeyEvent | { readonly type: 'reset' } | { readonly type: 'resolved'; readonly atMs: number };
 
-/** All that one watcher got, through however many watches. */
+/** All events that one watcher received, across all its watches. */
 export interface WatchLog {
   readonly prefix: string;
   readonly events: readonly WatchEvent[];
   /**
-   * What a QUORUM scan found when nothing changed any more; absent if none was made. `mayBeGone`:
-   * the value may have expired by the clock of some node.
+   * What a QUORUM scan found after the last change. Absent if no scan was made. `mayBeGone` means
+   * that the value may have expired by the clock of some node.
    */
   readonly scanned?: readonly (FoundEntry & { readonly mayBeGone?: boolean })[] | undefined;
 }
@@ -50,7 +50,7 @@ export function eventOf(change: Change<string>, startWallMs: number): WatchEvent
   };
 }
 
-/** Laws (r) to (u). Each is reported once for a key. */
+/** Laws (r) to (u). Reports at most one violation per law and key. */
 export function checkWatch(
   log: WatchLog,
   history: History,
@@ -99,20 +99,20 @@ function describe(event: KeyEvent | undefined): string {
   return event === undefined ? 'nothing' : `${event.value ?? 'a delete'} ${event.version}`;
 }
 
-/** What is known of the watched keys apart from the watcher. */
+/** What the history and the disks say about the watched keys, independently of the watcher. */
 class Facts {
-  /** Writes that a majority had, and reads that show what it had. */
+  /** Writes that a majority acknowledged, and reads that show what a majority held. */
   readonly acknowledged: readonly HistoryEntry[];
   readonly #keys: ReadonlySet<string>;
-  /** By value: no two writes have the same. */
+  /** The write of each value. No two writes have the same value. */
   readonly #writes = new Map<string | undefined, HistoryEntry>();
-  /** By value: the versions under which it was seen on disks. */
+  /** The versions under which each value reached a disk. */
   readonly #versions = new Map<string | undefined, string[]>();
-  /** For keys whose records are known: the newest version that is a delete or expires. */
+  /** For each key with stored records, the newest version that is a delete or has a TTL. */
   readonly #gone = new Map<string, string>();
-  /** As `key@version`: tombstones that say no more than that a round found no record. */
+  /** The `key@version` of each tombstone that means only that a round found no record. */
   readonly #absences = new Set<string>();
-  /** By `key@version`: when the value expires. */
+  /** When each value expires, by `key@version`. */
   readonly #expiries = new Map<string, number>();
   readonly #dropped: Evidence['dropped'];
 

@@ -6,9 +6,12 @@ import { stampOf, type Evidence, type Violation } from './evidence.js';
 const LAW = '(ff) whatever clocks did, every key takes writes once they are right';
 
 /**
- * Law (ff). A write that begins when all clocks are right and all replicas equal takes effect: it does not fail, and no write
- * hides it whose stamp is ahead of all clocks. A write whose stamp is within the allowed drift may hide it, as at any time, also
- * if that write was given a higher version. Keys of which a record was damaged may wait for their repair.
+ * Law (ff). Once all clocks are right and all replicas equal, a new write must take effect. It
+ * must not fail, and no write with a stamp ahead of all clocks may hide it. As always, a write
+ * stamped within the allowed drift may hide it, even if that write was later given a higher
+ * version.
+ *
+ * A key with a damaged record may have to wait for its repair, so the law skips such keys.
  */
 export function checkWritable(history: History, evidence: Evidence): Violation[] {
   const violations: Violation[] = [];
