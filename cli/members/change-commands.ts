@@ -1,5 +1,5 @@
 import { startProgress, type Progress } from '../output/progress.js';
-import { Command } from 'commander';
+import { Command, Option } from 'commander';
 import { PARTITIONS, type Member } from '../../src/core/cluster/placement.js';
 import { KvError } from '../../src/core/errors.js';
 import type { MemberChange } from '../../src/core/members/member-change.js';
@@ -83,11 +83,13 @@ export function changeCommands(): Command[] {
 function changing(name: string, description: string): Command {
   return new Command(name)
     .description(description)
-    .option(
-      '--absent <nodes>',
-      'do not wait for these members: they are down, and no client reaches them',
-      listOf,
-      [],
+    .addOption(
+      new Option(
+        '--absent <nodes>',
+        'do not wait for these members: they are down, and no client reaches them',
+      )
+        .argParser(listOf)
+        .default([], 'none'),
     )
     .option('--dry-run', 'only check the change, and say what it would do')
     .addHelpText(
@@ -102,13 +104,15 @@ async function run(command: Command, change: MemberChange): Promise<void> {
   const client = new ChangeClient(settings);
   const view = new ChangeView();
   try {
+    const { listVersion, step, members } = await client.progress(true);
+    for (const warning of warningsBefore(change, members)) note(`warning: ${warning}`);
     if (dryRun || (change.kind === 'rescue' && !yes)) {
       const begun = await client.begin(change, true);
       await print(settings, begun, linesOf(begun));
       if (!dryRun) throw usageError('nothing was changed', 'To go on, add --yes.');
+      note('This was a dry run. Nothing was changed.');
       return;
     }
-    const { listVersion, step } = await client.progress(true);
     const end = await client.carryOut(change, view).finally(() => view.stop());
     const isSame = step === 'none' && end.listVersion === listVersion;
     const result = isSame
@@ -175,7 +179,9 @@ async function show(settings: Settings): Promise<void> {
 function linesOf({ change, endangered }: ChangeBegun): string[] {
   if (endangered.length === 0) return [change || NOTHING];
   const which =
-    endangered.length === PARTITIONS ? 'all partitions' : `partitions ${endangered.join(', ')}`;
+    endangered.length === PARTITIONS
+      ? 'all partitions'
+      : `${endangered.length} of ${PARTITIONS} partitions`;
   return [
     change,
     `Too few replicas are left of ${which}. There, what only the lost nodes had acknowledged is gone.`,
@@ -184,11 +190,27 @@ function linesOf({ change, endangered }: ChangeBegun): string[] {
 }
 
 function waitLine({ node, reason, silent }: ChangeProgress['waits'][number]): string {
-  return `waiting for ${node}: ${reason}${silent ? `. If it is down for good, repeat the command with --absent ${node}` : ''}`;
+  return `waiting for ${node}: ${reason}${silent ? `. Start it. Or, if it is down and no client reaches it, repeat the change with --absent ${node}` : ''}`;
 }
 
 function membersLine({ members, replication }: ChangeProgress): string {
   return `Members: ${idsOf(members).join(', ')}; replication factor ${replication}.`;
+}
+
+/** Where a change is valid, but probably does not do what the operator expects. */
+function* warningsBefore(change: MemberChange, members: readonly Member[]): Generator<string> {
+  if (change.kind === 'replication' && change.replication > members.length)
+    yield `a key has at most as many replicas as there are members, now ${members.length}`;
+  if (change.kind !== 'add') return;
+  const zones = [...new Set(members.map(({ zone }) => zone))];
+  for (const { id, zone } of change.nodes) {
+    const member = members.find((one) => one.id === id);
+    const advice = `To move it: kvctl cluster zone ${id} ${zone || 'ZONE'}`;
+    if (member === undefined && zone === '' && !zones.includes('default'))
+      yield `without --zone, ${id} gets a new zone "default" beside ${zones.join(', ')}. ${advice}`;
+    if (member !== undefined && zone !== '' && zone !== member.zone)
+      yield `${id} is a member already, and stays in zone ${member.zone}. ${advice}`;
+  }
 }
 
 function* adviceAfter(

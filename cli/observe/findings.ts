@@ -38,7 +38,11 @@ function silence({ id, address, reason }: Seen, look: Look): Finding {
   });
   const witnesses = witnessesOf(look, id).join(' and ');
   if (reason.startsWith(`${address} is `)) {
-    return found('wrong-address', `${reason}, not ${id}.`, 'Correct DNS or the member list.');
+    return found(
+      'wrong-address',
+      `${reason}, not ${id}.`,
+      `Correct DNS or the member list. If ${id} lost its folder and began a new cluster, see cluster/growing.md.`,
+    );
   }
   if (witnesses !== '') {
     return found(

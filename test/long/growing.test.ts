@@ -94,6 +94,17 @@ test('an operator aborts a change, replaces a dead node, and rescues the last on
   expect(await kvctl(n3, 'get key')).toBe('0: value');
 });
 
+test('kvctl warns of a change that does not do what it seems to', async () => {
+  await using cluster = await ProcessCluster.start(1);
+  const n1 = cluster.node('n1');
+  await startNew('n2', cluster);
+  await untilSaid(n1, 'cluster zone n1 east', 'Members: n1;');
+  expect(await kvctl(n1, 'cluster add n2 --dry-run')).toContain('new zone "default" beside east');
+  expect(await kvctl(n1, 'cluster add n2/west --dry-run')).toMatch(/^0: This was a dry run/);
+  expect(await kvctl(n1, 'cluster add n1 --zone west')).toContain('stays in zone east');
+  expect(await kvctl(n1, 'cluster replication 5 --dry-run')).toContain('members, now 1');
+});
+
 test('an emptied first member that shared no keys asks the others for the member list', async () => {
   await using cluster = await ProcessCluster.start(2, ['--replication', '1']);
   const n1 = cluster.node('n1');
