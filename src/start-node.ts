@@ -56,6 +56,7 @@ export interface NodeOptions extends NodeIdentity, ExposureOptions {
 }
 
 export interface RunningNode {
+  readonly clusterName: string;
   readonly clusterId: string;
   /** The `host:port` that it listens on. */
   readonly endpoint: string;
@@ -296,6 +297,7 @@ export async function startNode(
     await observer.stop();
   };
   return {
+    clusterName: cluster,
     clusterId: node.clusterId,
     endpoint: server.address,
     status,

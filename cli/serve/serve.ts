@@ -73,11 +73,11 @@ export async function serve(config: NodeConfig): Promise<void> {
     {
       event: 'node.started',
       endpoint: node.endpoint,
-      cluster: config.cluster,
+      cluster: node.clusterName,
       clusterId: node.clusterId,
       pid: process.pid,
     },
-    `node ${config.node} serves cluster ${config.cluster} at ${node.endpoint}`,
+    `node ${config.node} serves cluster ${node.clusterName} at ${node.endpoint}`,
   );
   const metrics = await metricsOf(node, config, log);
   const signal = await new Promise<NodeJS.Signals>((resolve) => {

@@ -94,6 +94,13 @@ test('an operator aborts a change, replaces a dead node, and rescues the last on
   expect(await kvctl(n3, 'get key')).toBe('0: value');
 });
 
+test('a new node logs the name of the cluster that its seeds belong to', async () => {
+  await using cluster = await ProcessCluster.start(1, ['--cluster', 'shop']);
+  const n2 = await startNew('n2', cluster);
+  await eventually('n2 has started', () => n2.log.includes('node.started'));
+  expect(n2.log).toContain('serves cluster shop');
+});
+
 test('kvctl warns of a change that does not do what it seems to', async () => {
   await using cluster = await ProcessCluster.start(1);
   const n1 = cluster.node('n1');
