@@ -123,6 +123,15 @@ describe('the laws', () => {
     expect(lawsBroken([putA, read], evidence(absence, [A, absence]))).toBe('ab');
   });
 
+  test('(a) a dropped tombstone explains a missing write only if it was a delete', () => {
+    const absence = { ...stored('3', undefined), ballot: '4', isAbsence: true };
+    const dropped = new Map([['k', '4']]);
+    expect(lawsBroken([putA], evidence(undefined, [A, absence], { dropped }))).toBe('a');
+    const history = [putA, entry('delete', 3, 4, { version: '2' })];
+    const ever = [A, stored('2', undefined), absence];
+    expect(lawsBroken(history, evidence(undefined, ever, { dropped }))).toBe('');
+  });
+
   test('(a) a write counts as acknowledged only with enough copies on disk at that moment', () => {
     expect(lawsBroken([{ ...putA, holders: 1 }], evidence(A, [A]))).toBe('a');
     expect(lawsBroken([{ ...putA, holders: 1, level: 'ONE' }], evidence(A, [A]))).toBe('');

@@ -1,6 +1,6 @@
 import type { Consistency } from '../../src/core/quorums/consistency.js';
 import { operateMembers } from '../growth/member-changes.js';
-import { withoutAbsences } from './check/absences.js';
+import { droppedWithoutAbsences, withoutAbsences } from './check/absences.js';
 import { checkAcknowledged } from './check/acknowledged.js';
 import { checkChanges } from './check/changes.js';
 import { checkEqual } from './check/equal.js';
@@ -142,12 +142,13 @@ export function judge(
 ): Violation[] {
   const all = history;
   const unequal = checkEqual(evidence);
+  const dropped = droppedWithoutAbsences(evidence);
   [history, evidence] = withoutAbsences(
     all.filter((entry) => !isOfRounds(entry)),
     { ...evidence, stored: evidence.stored.filter(({ key }) => !isRoundKey(key)) },
   );
   return [
-    ...checkAcknowledged(history, evidence),
+    ...checkAcknowledged(history, { ...evidence, dropped }),
     ...checkFreshness(history, evidence, countAs),
     ...checkGenuine(history, evidence),
     ...unequal,

@@ -1,5 +1,5 @@
 import type { History } from '../history.js';
-import type { Evidence } from './evidence.js';
+import { laterOf, type Evidence } from './evidence.js';
 
 /**
  * A round that finds no record and changes nothing stores a tombstone, whose version is the
@@ -19,6 +19,21 @@ export function withoutAbsences(history: History, evidence: Evidence): [History,
   });
   const stored = evidence.stored.filter(({ isAbsence }) => isAbsence !== true);
   return [seen, { ...evidence, stored, copies: new Map(copies) }];
+}
+
+/**
+ * Such a tombstone is dropped in time, like any other. That must not explain why an older write is
+ * gone. So for its key, this counts only the drops of real deletes and of values that expire.
+ */
+export function droppedWithoutAbsences({ stored, dropped }: Evidence): Evidence['dropped'] {
+  const real = new Map(dropped);
+  for (const { key, isAbsence } of stored) if (isAbsence === true) real.delete(key);
+  for (const { key, version, tombstone, expiresAtMs, isAbsence } of stored) {
+    if (isAbsence === true || version > (dropped.get(key) ?? '')) continue;
+    if (tombstone || expiresAtMs !== undefined)
+      real.set(key, laterOf(real.get(key) ?? '', version));
+  }
+  return real;
 }
 
 function nameOf({ key, version }: { key: string; version?: string | undefined }): string {
