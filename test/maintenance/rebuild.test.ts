@@ -90,16 +90,23 @@ describe('a rebuild', () => {
     );
     const { clock, timers } = three.time;
     const far = three.far(1);
+    let leastMs = Infinity;
     const written = wrapPeer(far, {
       // The page was read before all these writes.
       scan: () => sleep(timers, 20).then(() => ({ kind: 'page', entries: [], corrupt: [] })),
-      ask: (...call) => sleep(timers, 20).then(() => far.ask(...call)),
+      // The end of resting must not cut a request short: its failure would end the whole pass.
+      async ask(kind, request, deadlineMs) {
+        leastMs = Math.min(leastMs, deadlineMs - clock.monotonicMs());
+        await sleep(timers, 20);
+        return far.ask(kind, request, deadlineMs);
+      },
     });
     const beganMs = clock.monotonicMs();
     const copy = rebuildOf(three, new Pace(clock, timers, () => true, 6), emptyPartitionSet());
     expect(await three.finish(copy.from(written, ALL_PARTITIONS))).toBeUndefined();
     expect(three.of(0).trees.totals().records).toBe(50);
     expect(clock.monotonicMs() - beganMs).toBeLessThan(1_000);
+    expect(leastMs).toBeGreaterThan(1_000);
   });
 
   test('adopts the horizon of its source, in case the source drops a tombstone in the meantime', async () => {

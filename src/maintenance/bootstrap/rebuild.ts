@@ -248,14 +248,16 @@ export class Rebuild {
     pacedMs: number,
   ): Promise<string | undefined> {
     const { clock, timers, part } = this.#ports;
-    for (let pace = part?.pace; ;) {
+    const pace = part?.pace;
+    const pacedUntilMs = clock.monotonicMs() + (pace ? pacedMs : 0);
+    for (;;) {
       const result = await exchange(this.#ports, source, partitions, {
-        deadlineMs: clock.monotonicMs() + (pace ? pacedMs : COMPARE_TIMEOUT_MS),
+        deadlineMs: Math.max(clock.monotonicMs(), pacedUntilMs) + COMPARE_TIMEOUT_MS,
         copies: 'pull',
         settleMs: 0,
         // Half a digest may be equal by chance, and nothing may be missed here.
         exact: true,
-        busy: () => pace?.busy === true,
+        busy: () => clock.monotonicMs() < pacedUntilMs && pace?.busy === true,
         onDifference: (partition, differing) => this.#note(source, partition, differing),
         signal: this.#signal,
       });
@@ -265,10 +267,11 @@ export class Rebuild {
         if (unread > 0) return `${unread} records here or there cannot be read`;
         return this.#copyDoubted(source, result.differences);
       }
-      if (result.end === 'late' && part?.pace !== undefined) pace = undefined;
-      else if (result.end === 'busy' || result.end === 'not-ready')
-        await sleep(timers, BUSY_PAUSE_MS);
-      else return `${source.nodeId}: ${result.reason}`;
+      // The caller would try again with rests, which is slower still.
+      if (result.end === 'late' && pace !== undefined) continue;
+      if (result.end !== 'busy' && result.end !== 'not-ready')
+        return `${source.nodeId}: ${result.reason}`;
+      await sleep(timers, BUSY_PAUSE_MS);
     }
   }
 
