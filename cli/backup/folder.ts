@@ -23,6 +23,8 @@ export type Append = (piece: Uint8Array) => Promise<unknown> | undefined;
 
 /** Each chunk is a trip to a thread of zlib, which then waits for the event loop. */
 const CHUNK_BYTES = 256 * 1024;
+/** All increments of a chain are read at once, and each holds several chunks in memory. */
+const INCREMENT_CHUNK_BYTES = 64 * 1024;
 /** Even at this level, compressing is the largest cost of a full backup. */
 const GZIP = { level: 1, chunkSize: CHUNK_BYTES };
 
@@ -69,9 +71,10 @@ export async function* unzipped(
   name: string,
   source: Readable | AsyncIterable<Uint8Array>,
 ): AsyncGenerator<Uint8Array> {
+  const chunkSize = name.includes('-changes.') ? INCREMENT_CHUNK_BYTES : CHUNK_BYTES;
   try {
     // Errors of both streams come out of the last one.
-    yield* pipeline(source, createGunzip({ chunkSize: CHUNK_BYTES }), () => {});
+    yield* pipeline(source, createGunzip({ chunkSize }), () => {});
   } catch (error) {
     const { code, message } = error as NodeJS.ErrnoException;
     throw code?.startsWith('Z_') === true ? damaged(name, `is damaged: ${message}`) : error;
