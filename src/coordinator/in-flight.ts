@@ -125,7 +125,8 @@ export class InFlight {
     this.timers.after(SWEEP_MS, () => {
       this.#sweeping = false;
       this.#sweep();
-      if (this.#count > 0) this.#armSweep();
+      // A request that was added during the sweep has set the timer already.
+      if (this.#count > 0 && !this.#sweeping) this.#armSweep();
     });
   }
 
