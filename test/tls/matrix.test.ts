@@ -204,6 +204,18 @@ test('an outage stays UNAVAILABLE although one of three nodes has an expired cer
   expect(result).toMatch(/^UNAVAILABLE: /);
 });
 
+test('a client without an identity hears why, even if the refusal is slower than its backoff', async () => {
+  const refusal = 'n1 refused: it accepts only TLS. Give an identity\n';
+  using slow = await listening(
+    createServer((tcp) =>
+      tcp.on('error', () => {}).once('data', () => setTimeout(() => tcp.end(refusal), 400)),
+    ),
+  );
+  expect(await resultOf(askAs('', slow.endpoint, (client) => client.describe()))).toMatch(
+    /^UNAUTHENTICATED: .*only TLS/,
+  );
+});
+
 function resultOf(attempt: Promise<unknown>): Promise<string> {
   return attempt.then(
     () => 'admitted',

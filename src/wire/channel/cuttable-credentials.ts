@@ -20,6 +20,7 @@ export class CuttableCredentials extends ChannelCredentials {
   readonly #endpoint: string;
   readonly #tls: DialOptions | undefined;
   #isCut = false;
+  #lastPlain: Socket | undefined;
   /** Finds out whether the last attempt to connect was refused. */
   #findRefusal: (() => Promise<KvError | undefined>) | undefined;
 
@@ -72,8 +73,11 @@ export class CuttableCredentials extends ChannelCredentials {
     this.#findRefusal = undefined;
     if (this.#tls === undefined) {
       const again = sameTarget(tcp);
+      // gRPC repeats a slow attempt at once, before it reports that the attempt has failed.
+      const failed = this.#lastPlain?.bytesRead ? this.#lastPlain : tcp;
+      this.#lastPlain = tcp;
       let asked: Promise<KvError | undefined> | undefined;
-      this.#findRefusal = () => (asked ??= this.#askWhy(tcp, again).catch(() => undefined));
+      this.#findRefusal = () => (asked ??= this.#askWhy(failed, again).catch(() => undefined));
       return tcp;
     }
     try {
