@@ -342,7 +342,7 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
 
     settle: async (key, above, deadlineMs) =>
       isStopping
-        ? refusal(quarantine())
+        ? refusal(new KvError('UNAVAILABLE', `${nodeId} is stopping`))
         : transactions.settle(key, readVersion(above, 0), { deadlineMs, traceparent: NO_BYTES }),
 
     readOwn: (key, deadlineMs) => readAgain(QUORUM, deadlineMs, key, hash32(key), NO_BYTES),

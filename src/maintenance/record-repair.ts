@@ -193,13 +193,13 @@ async function repairOne(
   if (isEnough !== true || replica.list.layout !== layout) return false;
   const held = heard.map(({ answer }) => (answer.kind === 'found' ? answer.record : undefined));
   const record = withCoveredIntent(key, choose(heard.map(({ answer }) => answer)), held);
-  if (others.length === 1) return replica.sweeper.mend(key, keyHash, record);
+  if (others.length === 1) return replica.sweeper.repair(key, keyHash, record);
   // No round ends a promise of a replica that has left. Those that read it take the promise over.
   const own = places[partition] === 'left' ? undefined : replica.promises.of(key, keyHash);
   const promises = [own, ...heard.map(({ promised }) => promised)];
   if (promises.some((ballot) => ballot !== undefined && isBelow(record, ballot))) return false;
   if (heard.some(({ answer }) => isLeasedFrom(answer, record))) return false;
-  return replica.sweeper.mend(key, keyHash, record);
+  return replica.sweeper.repair(key, keyHash, record);
 }
 
 function isBelow(record: Uint8Array | undefined, ballot: Uint8Array): boolean {

@@ -149,7 +149,7 @@ export const RULES: readonly Rule[] = [
       expect(await askHorizon(stage, 3)).toMatchObject({ kind: 'reply' });
     },
     defects: {
-      'fence-any-list': judges((version, use, own) => [use === 'horizon' ? own : version, use]),
+      'horizon-any-list': judges((version, use, own) => [use === 'horizon' ? own : version, use]),
     },
   },
   {
@@ -159,7 +159,7 @@ export const RULES: readonly Rule[] = [
       expect(await askHorizon(stage, 3)).toMatchObject(MOVED);
     },
     defects: {
-      'fence-too-soon': judges((version, use) => [version, use === 'horizon' ? 'write' : use]),
+      'horizon-too-soon': judges((version, use) => [version, use === 'horizon' ? 'write' : use]),
     },
   },
   {
@@ -321,7 +321,7 @@ export const RULES: readonly Rule[] = [
       expect(stage.list.version).toBe(1);
     },
     defects: {
-      'earlier-life'({ replica }) {
+      'earlier-incarnation'({ replica }) {
         Object.defineProperty(replica.memory, 'version', { value: 0 });
       },
     },

@@ -252,7 +252,7 @@ const RULES: readonly Rule[] = [
       await follower.ask('n1');
       stage.machine('n1').disk.flipBit((storeKey) => recordKey(key).equals(storeKey));
       const record = await stage.store(['n2', 'n3'], 'a', 'new');
-      await stage.node('n1').replica.sweeper.mend(key, hash32(key), record);
+      await stage.node('n1').replica.sweeper.repair(key, hash32(key), record);
     }),
     breakIt: () => replace(ChangeBuffer, 'repaired', () => () => {}),
   },

@@ -1,5 +1,5 @@
 import { KvError } from '../../core/errors.js';
-import { Operation } from '../requests/operation.js';
+import { ClientOperation } from '../requests/operation.js';
 import type { Outlet } from '../requests/requests.js';
 import type { Session } from '../session.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
@@ -14,7 +14,7 @@ const LANES = 512;
  * Creates the operation of an item, which reports to `outlet`. Returns or throws an error if there
  * is nothing to send.
  */
-export type ItemStarter<R> = (index: number, outlet: Outlet<R>) => Operation | KvError;
+export type ItemStarter<R> = (index: number, outlet: Outlet<R>) => ClientOperation | KvError;
 
 export interface BatchOutcome<R> {
   /** In the order of the items. Also undefined for items that were not started. */
@@ -52,7 +52,7 @@ class Batch<R> implements Outlet<R> {
   readonly #signal: AbortSignal | undefined;
   readonly #resolve: (outcome: BatchOutcome<R>) => void;
   /** The operation of an item while it is in flight, then its result. */
-  readonly #results: (Operation | R | KvError | undefined)[];
+  readonly #results: (ClientOperation | R | KvError | undefined)[];
   #firstFailure: { readonly index: number; readonly error: KvError } | undefined;
   #begun = 0;
   #underWay = 0;
@@ -103,7 +103,7 @@ class Batch<R> implements Outlet<R> {
     }
   }
 
-  #make(index: number): Operation | KvError {
+  #make(index: number): ClientOperation | KvError {
     try {
       return this.#start(index, this);
     } catch (error) {
@@ -132,7 +132,7 @@ class Batch<R> implements Outlet<R> {
     const error = new KvError('CANCELLED', 'The caller cancelled the batch.', { cause });
     for (let index = this.#begun - 1; index >= 0; index--) {
       const item = this.#results[index];
-      if (item instanceof Operation) item.abort(cause);
+      if (item instanceof ClientOperation) item.abort(cause);
     }
     for (let index = this.#begun; index < this.#size; index++) this.#results[index] = error;
     this.#firstFailure ??= { index: this.#begun, error };

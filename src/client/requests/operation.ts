@@ -36,7 +36,7 @@ const MIN_RESYNC_MS = 20;
  * A write has one attempt in flight at a time. An attempt that exceeds its share of the time is
  * cancelled, and counts as `unknown` until it is answered after all. A late success is a success.
  */
-export abstract class Operation implements Retried, Queued {
+export abstract class ClientOperation implements Retried, Queued {
   readonly kind: CallKind;
   readonly key: Uint8Array;
   readonly keyHash: number;
@@ -193,7 +193,7 @@ export abstract class Operation implements Retried, Queued {
     }
   }
 
-  /** Called when {@link Operation.wakeAtMs} has passed. */
+  /** Called when {@link ClientOperation.wakeAtMs} has passed. */
   wake(nowMs: number): void {
     const node = this.#node;
     const call = this.#call;

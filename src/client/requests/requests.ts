@@ -21,7 +21,7 @@ import {
 import type { NodeAnswer } from '../../io/link.js';
 import type { Entry, Written } from '../options.js';
 import type { CasResult, RequestOutcome } from '../linearizable.js';
-import { Operation } from './operation.js';
+import { ClientOperation } from './operation.js';
 import type { Plan } from './request-options.js';
 import type { Session } from '../session.js';
 import { parseRequestId } from '../../core/paxos/request-id.js';
@@ -76,7 +76,7 @@ export interface Reader<R> {
  * decides by its own clock what has expired, and answers with a tombstone. The SDK must not decide
  * again, since its clock may differ.
  */
-export class Get<R> extends Operation {
+export class Get<R> extends ClientOperation {
   readonly #reader: Reader<R>;
   readonly #outlet: Outlet<R | undefined>;
   readonly #index: number;
@@ -118,7 +118,7 @@ export class Get<R> extends Operation {
 }
 
 /** A put or delete, also a conditional one. Its version and record are made once, here. */
-abstract class StampedWrite<R> extends Operation {
+abstract class StampedWrite<R> extends ClientOperation {
   protected readonly outlet: Outlet<R>;
   protected readonly index: number;
 
@@ -304,7 +304,7 @@ export class Add extends StampedWrite<number | undefined> {
 }
 
 /** Asks what became of a LINEARIZABLE request. */
-export class OutcomeQuestion extends Operation {
+export class OutcomeQuestion extends ClientOperation {
   readonly #outlet: Outlet<RequestOutcome>;
 
   /** Throws INVALID_ARGUMENT if `requestId` is none. */

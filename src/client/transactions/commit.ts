@@ -12,7 +12,7 @@ import {
   type Transaction,
 } from '../../core/transactions/transaction.js';
 import type { NodeAnswer } from '../../io/link.js';
-import { Operation } from '../requests/operation.js';
+import { ClientOperation } from '../requests/operation.js';
 import type { Plan } from '../requests/request-options.js';
 import { PromisedResult } from '../requests/requests.js';
 import type { Session } from '../session.js';
@@ -99,7 +99,7 @@ export async function commitParts(effort: Effort, parts: readonly Part[]): Promi
 }
 
 /** A transaction under one id. It is retried as a write is. */
-class Commit extends Operation {
+class Commit extends ClientOperation {
   readonly result = new PromisedResult<NodeAnswer>();
 
   constructor(session: Session, transaction: Transaction, plan: Plan) {

@@ -331,7 +331,7 @@ export class Bootstrap implements Part {
   #pull(rebuild: Pick<Rebuild, 'from' | 'finish'>, source: string): Promise<string | undefined> {
     const { peerOf, sharedWith, replica } = this.#options;
     replica.servingState.explain(
-      `${replica.servingState.cause}; it is being refilled from ${source}`,
+      `${replica.servingState.cause}; it is being rebuilt from ${source}`,
     );
     return rebuild.from(peerOf(source) as Peer, sharedWith(source));
   }

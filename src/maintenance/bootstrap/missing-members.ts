@@ -14,7 +14,7 @@ export function obstacleOf(
   const [trusted] = [nodeId, ...forgot].sort();
   const trust = `restart ${trusted} once with --trust-folder (or QUORATE_TRUST_FOLDER=true), and no other node`;
   const forgotToo = `${forgot.join(', ')} ${forgot.length === 1 ? 'has' : 'have'} forgotten too`;
-  const needs = `to be refilled it needs ${missing.join(', ')}${forgot.length === 0 ? '' : `, and ${forgotToo}`}`;
+  const needs = `to be rebuilt it needs ${missing.join(', ')}${forgot.length === 0 ? '' : `, and ${forgotToo}`}`;
   return away.length === 0
     ? `${needs}: what only they knew is lost. To go on without it, ${trust}`
     : `${needs}. Should ${away.join(', ')} never come back, ${trust}`;

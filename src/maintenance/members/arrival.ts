@@ -157,7 +157,7 @@ export class Arrival {
   async #dropDamaged(partitions: readonly number[]): Promise<void> {
     const { corruptKeys, sweeper } = this.ports.replica;
     for (const { key, keyHash } of corruptKeys) {
-      if (partitions.includes(partitionOf(keyHash))) await sweeper.mend(key, keyHash, undefined);
+      if (partitions.includes(partitionOf(keyHash))) await sweeper.repair(key, keyHash, undefined);
     }
   }
 

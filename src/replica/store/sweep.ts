@@ -121,7 +121,7 @@ export class Sweeper {
    * digest of its segment again. If the record on disk can be read after all, it stays. False if
    * the trees are not ready, and nothing was done. Rejects with a StoreError or a KvError.
    */
-  async mend(key: Uint8Array, keyHash: number, record: Uint8Array | undefined): Promise<boolean> {
+  async repair(key: Uint8Array, keyHash: number, record: Uint8Array | undefined): Promise<boolean> {
     const { trees } = this.#known;
     const partition = partitionOf(keyHash);
     const segment = segmentOf(keyHash);

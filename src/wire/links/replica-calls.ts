@@ -149,7 +149,7 @@ export class OutgoingRead extends ReplicaOutgoing {
 
   protected succeeded({ header, record, fence: horizon }: v1.Answer): void {
     if (horizon.length !== 0 && horizon.length !== HORIZON_BYTES) {
-      this.malformed(`a read with a fence of ${horizon.length} bytes`);
+      this.malformed(`a read with a horizon of ${horizon.length} bytes`);
     } else if (record.length >= HEADER_BYTES) {
       this.#give({ kind: 'found', header: headerOf(record), record }, horizon);
     } else if (record.length > 0) {
@@ -191,7 +191,7 @@ export class OutgoingPrepare extends ReplicaOutgoing {
 
   protected succeeded({ record, header, fence: horizon }: v1.Answer): void {
     if (horizon.length !== 0 && horizon.length !== HORIZON_BYTES) {
-      this.malformed(`a prepare with a fence of ${horizon.length} bytes`);
+      this.malformed(`a prepare with a horizon of ${horizon.length} bytes`);
     } else if (record.length > 0 && record.length < HEADER_BYTES) {
       this.malformed(`a prepare with a record of ${record.length} bytes`);
     } else if (header.length !== 0 && header.length !== HEADER_BYTES) {

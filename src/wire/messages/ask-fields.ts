@@ -100,10 +100,10 @@ export function incarnationsFromWire({
   if (incarnation.length === 0) return undefined;
   return {
     incarnation: requireSmall(incarnation, INCARNATION_BYTES, 'incarnation'),
-    known: known.map((life, index) => ({
-      nodeId: requireName(life.nodeId ?? '', `known[${index}].node_id`),
+    known: known.map((member, index) => ({
+      nodeId: requireName(member.nodeId ?? '', `known[${index}].node_id`),
       incarnation: requireSmall(
-        life.incarnation ?? EMPTY_BYTES,
+        member.incarnation ?? EMPTY_BYTES,
         INCARNATION_BYTES,
         `known[${index}].incarnation`,
       ),

@@ -37,12 +37,12 @@ export function explain(keyHash: number, copies: readonly Copy[], nowMs: number)
   const winners = held.filter(
     ({ record }) => winning !== undefined && compareRecords(record, winning) === 0,
   );
-  const fences = copies.flatMap(({ answer }) =>
+  const horizons = copies.flatMap(({ answer }) =>
     answer.kind === 'absent' ? [answer.horizon ?? NO_HORIZON] : [],
   );
   return {
     partition: partitionOf(keyHash),
-    replicas: copies.map((copy) => explainCopy(copy, fences, nowMs)),
+    replicas: copies.map((copy) => explainCopy(copy, horizons, nowMs)),
     winner: winners.map(({ node }) => node).join(','),
     why: why(
       winning,
@@ -77,10 +77,10 @@ function recordOf({ answer }: Copy): Uint8Array | undefined {
   return answer.kind === 'found' ? answer.record : undefined;
 }
 
-/** `fences` are the horizons committed by the replicas that hold no record. */
+/** `horizons` are the horizons committed by the replicas that hold no record. */
 function explainCopy(
   { node, answer }: Copy,
-  fences: readonly Uint8Array[],
+  horizons: readonly Uint8Array[],
   nowMs: number,
 ): ExplainedReplica {
   const nothing = {
@@ -118,7 +118,7 @@ function explainCopy(
     tombstone: fields.tombstone,
     ...(fields.expiresAtMs === undefined ? {} : { expiresAtMs: fields.expiresAtMs }),
     expired: isExpired(record, nowMs),
-    hidden: fences.length > 0 && fences.every((fence) => isHidden(record, fence)),
+    hidden: horizons.length > 0 && horizons.every((horizon) => isHidden(record, horizon)),
     reason: '',
   };
 }
