@@ -32,12 +32,12 @@ export abstract class UnderWay {
   abstract cancel(): void;
   /** Whether this carries out the operation that the caller handed in. */
   abstract serves(operation: object): boolean;
-  /** Whether {@link look} has anything to do. */
-  get needsLooks(): boolean {
+  /** Whether {@link onTick} has anything to do. */
+  get needsTicks(): boolean {
     return true;
   }
   /** Called every few milliseconds until the deadline, for example to hedge. */
-  look(_nowMs: number): void {}
+  onTick(_nowMs: number): void {}
 }
 
 /** The requests in flight: their number, their size, and one timer for all deadlines. */
@@ -46,8 +46,8 @@ export class InFlight {
   #last: UnderWay | undefined;
   #count = 0;
   #bytes = 0;
-  /** How many of them have {@link UnderWay.needsLooks} set. */
-  #lookedAt = 0;
+  /** How many of them have {@link UnderWay.needsTicks} set. */
+  #ticking = 0;
   /** No deadline is earlier than this. */
   #earliestMs = Infinity;
   #sweeping = false;
@@ -80,7 +80,7 @@ export class InFlight {
     this.#last = operation;
     this.#count++;
     this.#bytes += operation.bytes;
-    if (operation.needsLooks) this.#lookedAt++;
+    if (operation.needsTicks) this.#ticking++;
     if (operation.deadlineMs < this.#earliestMs) this.#earliestMs = operation.deadlineMs;
     if (!this.#sweeping) this.#armSweep();
   }
@@ -97,7 +97,7 @@ export class InFlight {
     operation.after = undefined;
     this.#count--;
     this.#bytes -= operation.bytes;
-    if (operation.needsLooks) this.#lookedAt--;
+    if (operation.needsTicks) this.#ticking--;
     if (this.#count === 0 && this.#onEmpty.length > 0) {
       for (const tell of this.#onEmpty.splice(0)) tell();
     }
@@ -133,14 +133,14 @@ export class InFlight {
   #sweep(): void {
     const nowMs = this.clock.monotonicMs();
     // There may be a thousand writes, with nothing to do for any of them before the deadline.
-    if (this.#lookedAt === 0 && nowMs < this.#earliestMs) return;
+    if (this.#ticking === 0 && nowMs < this.#earliestMs) return;
     this.#earliestMs = Infinity;
     for (let one = this.#first; one !== undefined;) {
       const { after }: UnderWay = one;
       if (nowMs >= one.deadlineMs) one.expire();
       else {
         if (one.deadlineMs < this.#earliestMs) this.#earliestMs = one.deadlineMs;
-        one.look(nowMs);
+        one.onTick(nowMs);
       }
       // Answering one request may cancel others. If the next one is gone, the rest waits for the
       // next sweep.

@@ -176,7 +176,7 @@ export class LinearOperation extends UnderWay implements TurnTaker, RoundEvents 
     });
   }
 
-  override look(nowMs: number): void {
+  override onTick(nowMs: number): void {
     if (nowMs < this.#hedgeAtMs) return;
     this.#hedgeAtMs = Infinity;
     this.#round?.hedge();

@@ -22,8 +22,8 @@ const MAX_OUTSTANDING_CALLS = 16_384;
 const MAX_OUTSTANDING_BYTES = 64 * 1024 * 1024;
 
 /**
- * A timeout counts against a peer only if the peer had at least this long: callers may ask for
- * less.
+ * A timeout counts against a peer only if the peer had at least this long: a short deadline is not
+ * its fault.
  */
 const FAIR_WAIT_MS = 250;
 

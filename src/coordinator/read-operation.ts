@@ -169,7 +169,7 @@ export class ReadOperation extends UnderWay implements ReadCall, ApplyCall {
     this.#proceed();
   }
 
-  override look(nowMs: number): void {
+  override onTick(nowMs: number): void {
     if (nowMs < this.#hedgeAtMs) return;
     this.#hedgeAtMs = Infinity;
     this.#noteSilence(nowMs);
@@ -358,12 +358,12 @@ export class ReadOperation extends UnderWay implements ReadCall, ApplyCall {
   }
 
   #missed(): void {
-    const late = this.#isPastDeadline;
-    if (this.#metPromise && !late) {
+    const isPastDeadline = this.#isPastDeadline;
+    if (this.#metPromise && !isPastDeadline) {
       this.#continueAsRound();
       return;
     }
-    this.#fail(late ? 'TIMED_OUT' : missCode(this.#answers));
+    this.#fail(isPastDeadline ? 'TIMED_OUT' : missCode(this.#answers));
   }
 
   #stale(): void {

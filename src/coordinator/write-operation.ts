@@ -26,8 +26,8 @@ import type { Route } from './routes.js';
 /**
  * One write. The record goes to all replicas of the key at once. The caller is answered as soon as
  * the level is met or can't be met any more. The object is the call that all replicas get. It
- * continues after the answer until each replica has answered or timed out, so that hints can be
- * kept for those that failed.
+ * continues after answering the caller, until each replica has answered or timed out, so that hints
+ * can be kept for those that failed.
  */
 export class WriteOperation extends UnderWay implements ApplyCall {
   readonly source = 'write';
@@ -72,7 +72,7 @@ export class WriteOperation extends UnderWay implements ApplyCall {
   }
 
   /** All replicas are asked at once, so there is nothing to do before the deadline. */
-  override get needsLooks(): boolean {
+  override get needsTicks(): boolean {
     return false;
   }
 
@@ -160,15 +160,16 @@ export class WriteOperation extends UnderWay implements ApplyCall {
       this.#discardEarlierIncarnations();
     const verdict = this.#tally.verdict;
     if (verdict === 'pending') return;
-    const late = this.context.clock.monotonicMs() >= this.deadlineMs;
+    const isPastDeadline = this.context.clock.monotonicMs() >= this.deadlineMs;
     if (verdict === 'missed') {
-      if (!late && this.#answers.some((answer) => this.#metRound(answer))) this.#continueAsRound();
-      else this.#fail(late ? 'TIMED_OUT' : missCode(this.#answers));
+      if (!isPastDeadline && this.#answers.some((answer) => this.#metRound(answer)))
+        this.#continueAsRound();
+      else this.#fail(isPastDeadline ? 'TIMED_OUT' : missCode(this.#answers));
       return;
     }
     // A replica that repairs a damaged record waits out this deadline. After that it assumes that
     // no coordinator counts its earlier answers (maintenance/record-repair.ts).
-    if (late) {
+    if (isPastDeadline) {
       this.#fail('TIMED_OUT');
       return;
     }

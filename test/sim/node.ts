@@ -184,7 +184,7 @@ export class SimNode {
       : wrapCoordinator(node.coordinator, () => ({ options: { add: 0, isInTurn: false } }));
     const coordinator = defect?.coordinator?.(own, process) ?? own;
     const replica = defect?.replica?.(node.replica, process) ?? node.replica;
-    const validator = {
+    const servingNode = {
       coordinator,
       welcome: () => node.welcome(),
       onStamp,
@@ -193,7 +193,7 @@ export class SimNode {
       greet: () => greetingOf(node.welcome(), node.replica),
       serve: (call) => {
         if (isOfPeer(call.body)) servePeerCall(replica, node.replica, process, call);
-        else serveNodeCall(validator, process, call);
+        else serveNodeCall(servingNode, process, call);
       },
     });
     process.say('serves');

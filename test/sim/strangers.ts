@@ -96,7 +96,7 @@ export class Strangers {
     while (keys.length > 0 && this.#nodes.length > 0) {
       const { node, clock } = this.#nodes[0] as SimNode;
       if (node !== undefined) {
-        const validator = {
+        const servingNode = {
           coordinator: node.coordinator,
           welcome: () => node.welcome(),
           onStamp: () => {},
@@ -109,7 +109,7 @@ export class Strangers {
           zone: '',
           onStamp: () => {},
         };
-        const written = stampAndPut(validator, put, clock.monotonicMs() + PUT_TIMEOUT_MS);
+        const written = stampAndPut(servingNode, put, clock.monotonicMs() + PUT_TIMEOUT_MS);
         // A process that is killed answers nothing.
         const answer = await Promise.race([written, kernel.sleep(PUT_TIMEOUT_MS)]);
         if (answer?.code === undefined) keys.shift();

@@ -23,7 +23,7 @@ export class StepwiseRequest extends UnderWay implements Scope {
     this.bytes = operation.key.length + operation.record.length;
   }
 
-  override get needsLooks(): boolean {
+  override get needsTicks(): boolean {
     return false;
   }
 
