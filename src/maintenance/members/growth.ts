@@ -121,7 +121,7 @@ export class Growth implements Part {
     if (this.#layout.has(nodeId)) return '';
     return connected
       ? `removed from the cluster by list ${this.#layout.list.version} or earlier; its data folder can be deleted`
-      : `it is no member yet: run \`kvctl cluster add ${nodeId}\``;
+      : `it is no member. If it is new, run \`kvctl cluster add ${nodeId}\`; if it was removed, stop it`;
   }
 
   /** One attempt of a node without data to take part. Returns why it may not; empty if it may. */

@@ -184,9 +184,13 @@ export class PeerChannelHost implements ChannelHost {
   #checkNode(hello: v1.Hello, welcome: Welcome): KvError | undefined {
     const { nodeId } = hello;
     if (nodeId === this.nodeId) {
-      return new KvError('WRONG_CLUSTER', `another node calls itself ${nodeId} too`, {
-        node: this.nodeId,
-      });
+      return new KvError(
+        'WRONG_CLUSTER',
+        `another node calls itself ${nodeId} too, or it has dialled its own address`,
+        {
+          node: this.nodeId,
+        },
+      );
     }
     const mayJoin =
       this.options.isListed !== undefined && nodeId !== '' && hello.knows.includes(MEMBER_LIST);
