@@ -31,6 +31,11 @@ describe('bad input gets a clear error, changes nothing, and leaves the node ser
     cluster = await ProcessCluster.start(3);
     kv = await connect({ endpoints: cluster.endpoints });
     unary = openUnaryClient(cluster.endpoints[0] as string, { timeoutMs: 5_000 });
+    // A node updates its health on a timer, so its status may say earlier that it serves.
+    await eventually(
+      'n1 is healthy',
+      async () => (await unary.health('quorate.v1.Kv')) === 'SERVING',
+    );
   });
 
   afterAll(async () => {

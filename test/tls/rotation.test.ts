@@ -65,6 +65,7 @@ describe('three nodes under load', () => {
 
   test('keep their identity while the file is half-written, wrong or missing, and say so', async () => {
     const good = readFileSync(nodes.fileOf('n1'), 'utf8');
+    await eventually('n1 is healthy', async () => (await health('')) === 'SERVING');
     for (const [text, why] of [
       [good.slice(0, 500), 'incomplete'],
       [await nodes.ca.identity('node', 'n2'), 'belongs to node n2'],
