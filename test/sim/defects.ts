@@ -135,7 +135,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'reads skip the repair of replicas that lag',
     laws: 'b',
-    shownBy: 18,
+    shownBy: 22,
     peer: (peer) =>
       wrapPeer(peer, {
         apply: (call, slot) => {
@@ -261,7 +261,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'ties are broken differently on each node',
     laws: 'd',
-    shownBy: 20,
+    shownBy: 24,
     linker: cloneWriters,
     store: (opener, { name }) =>
       wrapStore(opener, (store) => {
@@ -354,7 +354,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a replica refuses as late what it then applies',
     laws: 'g',
-    shownBy: 5,
+    shownBy: 8,
     faults: ['disk-full', 'disk-fail', 'drop', 'isolate'],
     replica: (replica) => {
       let calls = 0;

@@ -4,7 +4,7 @@ export const IDENTITY_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'whoever has the id of a member is taken for it',
     laws: 'ad',
-    shownBy: 2,
+    shownBy: 3,
     faults: ['other-cluster'],
     nodes: 3,
     node({ replica }) {

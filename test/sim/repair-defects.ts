@@ -116,7 +116,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a horizon ignores a replica that cannot be reached',
     laws: 'bj',
-    shownBy: 41,
+    shownBy: 49,
     faults: ['isolate'],
     nodes: 3,
     workloads: ['deletes'],
@@ -156,7 +156,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a horizon is committed before replicas were found equal',
     laws: 'bj',
-    shownBy: 84,
+    shownBy: 101,
     faults: ['cut', 'isolate', 'halves', 'disk-fail', 'crash', 'drop'],
     workloads: ['deletes'],
     shape: QUICK_HORIZONS,

@@ -93,7 +93,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a promise is not on disk',
     laws: 'h',
-    shownBy: 126,
+    shownBy: 146,
     nodes: 3,
     // A node must restart between the prepare and the accept of one round, so it must be quick.
     faults: ['quick-crash'],
@@ -172,7 +172,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a read takes a newer record of a round for what it has found',
     laws: 'l',
-    shownBy: 22,
+    shownBy: 32,
     workloads: ['linear', 'mixed', 'observers'],
     ...LOSSY,
     peer: (peer) =>
@@ -199,7 +199,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'ballots are used again',
     laws: 'h',
-    shownBy: 135,
+    shownBy: 138,
     workloads: ['linear'],
     shape: CROWDED,
     node({ replica }) {
@@ -213,7 +213,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     // needs no prepare, and is still promised to that writer.
     name: 'ballots are used again after a restart',
     laws: 'h',
-    shownBy: 13,
+    shownBy: 16,
     nodes: 3,
     faults: ['quick-crash'],
     workloads: ['linear'],

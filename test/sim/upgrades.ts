@@ -117,6 +117,7 @@ function isQuorum(ids: readonly string[], nodes: readonly SimNode[]): boolean {
 export const UPGRADE_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'finalizing does not wait until every member has written its features',
+    shownBy: 3,
     laws: 'G',
     faults: ['disk-full'],
     nodes: 3,
