@@ -1,6 +1,6 @@
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../core/records/horizon.js';
 import { compareKeys } from '../core/scans/key-range.js';
-import { leaseRefuses } from '../core/paxos/ballot-lease.js';
+import { lastOfLease, leaseRefuses } from '../core/paxos/ballot-lease.js';
 import { addPartition, emptyPartitionSet, hasPartition } from '../core/cluster/partition-set.js';
 import { partitionOf, type Placement } from '../core/cluster/placement.js';
 import { compareRecords, isIntact, VERSION_AT } from '../core/records/record.js';
@@ -26,6 +26,7 @@ import type { CorruptKey } from '../replica/store/corrupt-keys.js';
 import type { LocalReplica } from '../replica/local-replica.js';
 import { createLoop, untilAborted, type Part } from './loop.js';
 import { withCoveredIntent } from '../core/transactions/intent.js';
+import { readStoredRecord } from './stored-record.js';
 
 const READ_TIMEOUT_MS = 2_000;
 /** Further keys wait for the next round. */
@@ -66,12 +67,10 @@ export interface RecordRepairOptions {
  *
  * 3. Promises. Ballots without a record are stored separately and are not lost. But the damaged
  * record itself may have fulfilled a promise. A majority made the same promise, and one of them is
- * asked: it tells the promise, or holds a record that followed it. Nothing below a promise or a
- * lease (core/paxos/ballot-lease.ts) is stored here, since a round may rely on this replica
- * refusing it. That round, or the one that settles the promise, brings a record that can be stored.
- *
- * With only two replicas, promises need not be checked. Every round needs both: the other one has
- * seen all that is copied here, and itself refuses what is below its promise.
+ * asked: it tells the promise, or holds a record that followed it. So this replica adopts the
+ * promises and leases (core/paxos/ballot-lease.ts) that it hears of. A round may have relied on it
+ * to refuse a record below them, so such a record is in doubt until another round has settled it.
+ * Repair must not wait for that round, because the round may need this replica.
  */
 export function createRecordRepair(options: RecordRepairOptions): Part {
   const { replica, everyMs, timers, log } = options;
@@ -134,15 +133,11 @@ class RecordRepair {
     this.#told = keys;
   }
 
-  async #repairKey(
-    key: CorruptKey,
-
-    signal: AbortSignal,
-  ): Promise<boolean> {
+  async #repairKey(key: CorruptKey, signal: AbortSignal): Promise<boolean> {
     try {
-      const isMended = await repairOne(key, this.#options, signal);
-      if (isMended) this.#uncounted.add(partitionOf(key.keyHash));
-      return isMended;
+      const isRepaired = await repairOne(key, this.#options, signal);
+      if (isRepaired) this.#uncounted.add(partitionOf(key.keyHash));
+      return isRepaired;
     } catch (error) {
       // Neighbouring data on disk can't be read either.
       if (error instanceof StoreError) return false;
@@ -164,7 +159,6 @@ class RecordRepair {
 
 async function repairOne(
   { key, keyHash, uncountedFromMs }: CorruptKey,
-
   options: RecordRepairOptions,
   signal: AbortSignal,
 ): Promise<boolean> {
@@ -193,12 +187,14 @@ async function repairOne(
   if (isEnough !== true || replica.list.layout !== layout) return false;
   const held = heard.map(({ answer }) => (answer.kind === 'found' ? answer.record : undefined));
   const record = withCoveredIntent(key, choose(heard.map(({ answer }) => answer)), held);
-  if (others.length === 1) return replica.sweeper.repair(key, keyHash, record);
-  // No round ends a promise of a replica that has left. Those that read it take the promise over.
-  const own = places[partition] === 'left' ? undefined : replica.promises.of(key, keyHash);
-  const promises = [own, ...heard.map(({ promised }) => promised)];
-  if (promises.some((ballot) => ballot !== undefined && isBelow(record, ballot))) return false;
-  if (heard.some(({ answer }) => isLeasedFrom(answer, record))) return false;
+  const ballots = [
+    replica.promises.of(key, keyHash),
+    ...heard.flatMap(({ promised, answer }) => [promised, leaseAgainst(answer, record)]),
+  ].filter((ballot): ballot is Uint8Array => ballot !== undefined && isBelow(record, ballot));
+  // The promises must be on disk first. Otherwise a crash could leave the record without them.
+  await replica.promiseAnswers.keep(
+    ballots.map((ballot) => ({ key, ballot, isInDoubt: record !== undefined })),
+  );
   return replica.sweeper.repair(key, keyHash, record);
 }
 
@@ -207,12 +203,14 @@ function isBelow(record: Uint8Array | undefined, ballot: Uint8Array): boolean {
 }
 
 /**
- * Whether a lease in the replica's record keeps `record` out. This replica may have held the same
- * lease.
+ * The last ballot of a lease in the replica's record that keeps `record` out. This replica may have
+ * held the same lease.
  */
-function isLeasedFrom(answer: ReadAnswer, record: Uint8Array | undefined): boolean {
-  if (answer.kind !== 'found' || record === undefined) return false;
-  return compareRecords(record, answer.header) > 0 && leaseRefuses(answer.header, record);
+function leaseAgainst(answer: ReadAnswer, record: Uint8Array | undefined): Uint8Array | undefined {
+  if (answer.kind !== 'found' || record === undefined) return undefined;
+  const { header } = answer;
+  const isKeptOut = compareRecords(record, header) > 0 && leaseRefuses(header, record);
+  return isKeptOut ? lastOfLease(header) : undefined;
 }
 
 /** What another replica says about a key. */
@@ -233,9 +231,9 @@ async function hear(
   const deadlineMs = clock.monotonicMs() + READ_TIMEOUT_MS;
   // Promises must be read before the record. A promise that ends in between is followed by a
   // record, which is then read.
-  const promised = await promiseOf(peer, key, keyHash, deadlineMs, placement().version);
+  let promised = await promiseOf(peer, key, keyHash, deadlineMs, placement().version);
   if (promised === 'failed') return undefined;
-  const answer = await new Promise<ReadAnswer>((resolve) => {
+  let answer = await new Promise<ReadAnswer>((resolve) => {
     const call: ReadCall = {
       key,
       keyHash,
@@ -246,6 +244,11 @@ async function hear(
     };
     peer.read(call, 0, 'record');
   });
+  if (isReplicaFailure(answer) && answer.promised !== undefined) {
+    // The other replica is in doubt of its record.
+    promised = Uint8Array.from(answer.promised);
+    answer = await readStoredRecord(peer, key, placement().version, deadlineMs);
+  }
   return isWhole(answer, keyHash) ? { nodeId: peer.nodeId, answer, promised } : undefined;
 }
 

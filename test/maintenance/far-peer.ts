@@ -121,8 +121,9 @@ export class FarPeer implements Peer {
     return this.twist(kind, request, reply) as typeof reply;
   }
 
-  scan(): Promise<never> {
-    throw new Error('nothing is scanned here');
+  async scan(...call: Parameters<Peer['scan']>): ReturnType<Peer['scan']> {
+    await this.#wait();
+    return this.#failure('read') ?? this.replica.scan(...call);
   }
 
   ping(): Promise<never> {

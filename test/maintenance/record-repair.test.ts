@@ -1,5 +1,6 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
+import { lastOfLease } from '../../src/core/paxos/ballot-lease.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { compareRecords, headerOf, VERSION_AT } from '../../src/core/records/record.js';
 import { encodeVersion, VERSION_BYTES } from '../../src/core/records/version.js';
@@ -31,7 +32,10 @@ import { FarPeer } from './far-peer.js';
 const KEY = bytes('key');
 const KEY_HASH = hash32(KEY);
 const DOWN: ReplicaFailure = { kind: 'unreachable', code: 'UNAVAILABLE', message: 'down' };
+const IN_DOUBT = { kind: 'refused', code: 'REFUSED' };
 
+const ballotAt = (atMs: number) =>
+  recordOf(KEY, atMs).subarray(VERSION_AT, VERSION_AT + VERSION_BYTES);
 const horizonAt = (atMs: number) =>
   encodeVersion({ wallMs: START_WALL_MS + atMs, logical: 0xffff, writerHi: 0, writerLo: 0 });
 
@@ -255,50 +259,59 @@ describe('a damaged record', () => {
     expect(await onDisk()).toEqual(recordOf(KEY, 3));
   });
 
-  test('is replaced despite a promise if there are only two replicas, because every round needs both', async () => {
-    const { time, node, others, spoil, onDisk, isAbstaining } = await open({ zones: 'zz' });
-    const ballot = recordOf(KEY, 5).subarray(VERSION_AT, VERSION_AT + VERSION_BYTES);
+  test.each([
+    ['itself', 'zzz', 0],
+    ['another', 'zzz', 2],
+    ['the only other', 'zz', 1],
+  ])('is in doubt below what was promised by %s, until a round ends', async (_, zones, place) => {
+    const { time, node, others, spoil, onDisk, isAbstaining } = await open({ zones });
     await applyOne(node, KEY, recordOf(KEY, 1));
-    for (const one of [node, others[0]]) await prepareOne(one, KEY, ballot);
+    await prepareOne([node, ...others][place] as TestReplica, KEY, ballotAt(5));
     await spoil(recordOf(KEY, 1));
     expect(await isAbstaining()).toBe(true);
     await time.advance(1_300);
     expect(await onDisk()).toEqual(recordOf(KEY, 2));
+    expect(await readOne(node, KEY)).toMatchObject(IN_DOUBT);
+    expect(await applyOne(node, KEY, recordOf(KEY, 2))).toMatchObject(IN_DOUBT);
+    expect(await prepareOne(node, KEY, ballotAt(4))).toMatchObject({ code: 'REFUSED' });
+    expect(await prepareOne(node, KEY, ballotAt(6))).toMatchObject({ kind: 'promised' });
+    await applyOne(node, KEY, proposalOf(KEY, 7), { source: 'accept' });
+    expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
   });
 
-  test.each(['by itself', 'by another'])(
-    'is followed by nothing below what has been promised %s',
-    async (whose) => {
-      const { time, node, others, spoil, onDisk, isAbstaining } = await open();
-      const promising = whose === 'by itself' ? node : others[1];
-      const ballot = recordOf(KEY, 5).subarray(VERSION_AT, VERSION_AT + VERSION_BYTES);
-      await applyOne(node, KEY, recordOf(KEY, 1));
-      expect(await prepareOne(promising, KEY, ballot)).toMatchObject({ kind: 'promised' });
-      await spoil(recordOf(KEY, 1));
-      expect(await isAbstaining()).toBe(true);
-      await time.advance(5_000);
-      expect(await isAbstaining()).toBe(true);
-      // The round that it was promised to, or the one that settles it.
-      for (const other of others) await applyOne(other, KEY, recordOf(KEY, 6));
-      await time.advance(200);
-      expect(await onDisk()).toEqual(recordOf(KEY, 6));
-    },
-  );
+  test('is still in doubt after a restart', async () => {
+    const { time, disk, node, others, repair, spoil, isAbstaining } = await open();
+    await prepareOne(others[0], KEY, ballotAt(5));
+    await applyOne(node, KEY, recordOf(KEY, 1));
+    await spoil(recordOf(KEY, 1));
+    expect(await isAbstaining()).toBe(true);
+    await time.advance(1_300);
+    await repair.stop();
+    await node.replica.close();
+    expect(await readOne(await openTestReplica(disk, {}, time), KEY)).toMatchObject(IN_DOUBT);
+  });
 
-  test('is not replaced by a record that the lease of another replica keeps out', async () => {
-    const { time, node, others, spoil, onDisk, isAbstaining } = await open();
+  test('is replaced from a replica that is in doubt of it, since a round may need both', async () => {
+    const { time, node, others, spoil, onDisk, isAbstaining } = await open({ zones: 'zz' });
+    await prepareOne(others[0], KEY, ballotAt(5));
+    others[0].replica.promises.doubt(KEY, KEY_HASH);
+    await applyOne(node, KEY, recordOf(KEY, 1));
+    await spoil(recordOf(KEY, 1));
+    expect(await isAbstaining()).toBe(true);
+    await time.advance(1_300);
+    expect(await onDisk()).toEqual(recordOf(KEY, 2));
+    expect(await readOne(node, KEY)).toMatchObject(IN_DOUBT);
+  });
+
+  test('is in doubt if the lease of another replica keeps its replacement out', async () => {
+    const { time, node, others, spoil, isAbstaining } = await open();
     const leased = proposalOf(KEY, 5, true);
     for (const one of [node, others[1]]) await applyOne(one, KEY, leased, { source: 'accept' });
     await applyOne(others[0], KEY, recordOf(KEY, 6));
     await spoil(leased);
     expect(await isAbstaining()).toBe(true);
-    await time.advance(5_000);
-    expect(await isAbstaining()).toBe(true);
-    // The next ballot of the lease, or the round that goes beyond it.
-    const next = proposalOf(KEY, 7);
-    for (const other of others) await applyOne(other, KEY, next, { source: 'accept' });
-    await time.advance(200);
-    expect(await onDisk()).toEqual(next);
+    await time.advance(1_300);
+    expect(await readOne(node, KEY)).toMatchObject({ ...IN_DOUBT, promised: lastOfLease(leased) });
   });
 });
 

@@ -1,9 +1,11 @@
 import type { Kv } from '../../src/client/kv.js';
+import { partitionOf } from '../../src/core/cluster/placement.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { encodeRecord } from '../../src/core/records/record.js';
 import { DEFAULT_TEMPO, type Tempo } from '../../src/core/tempo.js';
 import type { ApplyAnswer } from '../../src/io/peer.js';
 import type { Node } from '../../src/node.js';
+import { recordKey } from '../../src/replica/store/layout.js';
 import type { SimNode } from '../sim/node.js';
 import { drawShape } from '../sim/shape.js';
 import { Trace } from '../sim/trace.js';
@@ -84,6 +86,13 @@ export class Stage {
       await this.sleep(5);
     }
     throw new Error(`never so: ${String(holds)}`);
+  }
+
+  /** Flips a bit of a record on disk. The replica knows of it, as after a scrub. */
+  damage(id: string, name: string): void {
+    const key = Buffer.from(name, 'latin1');
+    this.machine(id).disk.flipBit((storeKey) => Buffer.compare(storeKey, recordKey(key)) === 0);
+    void this.node(id).replica.sweeper.sweep(partitionOf(hash32(key)), { rests: false });
   }
 
   /** Writes one record to the disks of these replicas only, one after another, and returns it. */

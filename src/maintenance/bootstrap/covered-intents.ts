@@ -1,17 +1,13 @@
-import {
-  hasPartition,
-  partitionSetOf,
-  type PartitionSet,
-} from '../../core/cluster/partition-set.js';
+import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
 import { KeyRecord } from '../../core/records/key-record.js';
-import { compareRecords, isIntact, isPlainRecord } from '../../core/records/record.js';
-import { keyAfter } from '../../core/scans/key-range.js';
+import { compareRecords, isPlainRecord } from '../../core/records/record.js';
 import { withCoveredIntent } from '../../core/transactions/intent.js';
 import { KvError } from '../../core/errors.js';
 import { isReplicaFailure, type Peer } from '../../io/peer.js';
 import type { RebuildPorts } from './rebuild-ports.js';
+import { readStoredRecord } from '../stored-record.js';
 
 const TIMEOUT_MS = 10_000;
 
@@ -65,24 +61,11 @@ export class CoveredIntents {
     throw new KvError('UNAVAILABLE', 'other replicas must first settle a transaction');
   }
 
-  /** By a scan, because a replica answers no read of a record that is in doubt. */
   async #read(peer: Peer, key: Uint8Array): Promise<Uint8Array | undefined> {
     const { clock, placementVersion } = this.ports;
-    const partitions = partitionSetOf([partitionOf(hash32(key))]);
-    const range = { gte: key, lt: keyAfter(key), reverse: false, limit: 1, maxBytes: 1 };
-    const page = await peer.scan(
-      {
-        ...range,
-        partitions,
-        whole: partitions,
-        asDigest: false,
-        placementVersion: placementVersion(),
-      },
-      clock.monotonicMs() + TIMEOUT_MS,
-    );
-    if (isReplicaFailure(page)) throw new KvError(page.code, `${peer.nodeId}: ${page.message}`);
-    const record = page.entries[0]?.record;
-    if (page.corrupt.length === 0 && (!record || isIntact(hash32(key), record))) return record;
-    throw new KvError('RECORD_CORRUPT', `${peer.nodeId} has a record that cannot be read`);
+    const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
+    const read = await readStoredRecord(peer, key, placementVersion(), deadlineMs);
+    if (isReplicaFailure(read)) throw new KvError(read.code, `${peer.nodeId}: ${read.message}`);
+    return read.kind === 'found' ? read.record : undefined;
   }
 }

@@ -92,6 +92,11 @@ export class PromiseAnswers {
       }
     }
     this.#promises.enforce(partitions);
+    await this.keep(kept);
+  }
+
+  /** Makes these promises. They are durable when this resolves. Rejects with a KvError. */
+  async keep(kept: readonly StoredPromise[]): Promise<void> {
     for (const { key, ballot, isInDoubt } of kept) {
       const keyHash = hash32(key);
       this.#promises.raise(key, keyHash, ballot);
