@@ -1,6 +1,7 @@
 import { afterEach, describe, expect, test } from 'vitest';
 import { Feeder } from '../../src/coordinator/watch/feeder.js';
 import { KeyReads } from '../../src/coordinator/watch/key-reads.js';
+import { allPartitions } from '../../src/core/cluster/partition-set.js';
 import { KvError } from '../../src/core/errors.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { decodeRecord } from '../../src/core/records/record.js';
@@ -357,6 +358,13 @@ describe('a feeder', () => {
       ] as const) {
         expect(await follower.ask('n1', wrong)).toBe('INVALID_ARGUMENT');
       }
+    }));
+
+  test('names its partitions if it lacks some, and lets a client with another member list retry', () =>
+    onStage(4, {}, async (stage) => {
+      const follower = new Follower(stage);
+      expect(await follower.ask('n1')).toBe('INVALID_ARGUMENT');
+      expect(await follower.ask('n1', { partitions: allPartitions() })).toBe('UNAVAILABLE');
     }));
 
   test('stops remembering an hour after the last watcher', () =>

@@ -5,7 +5,7 @@ import {
   PARTITION_SET_BYTES,
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
-import { invalidArgument } from '../../core/errors.js';
+import { invalidArgument, KvError } from '../../core/errors.js';
 import { decodeResumeToken, type Cursor, type WatchScope } from '../../core/watch/resume-token.js';
 import type { NodeScan, NodeWatch } from '../../io/link.js';
 
@@ -14,7 +14,7 @@ const ALL = allPartitions();
 
 /**
  * Checks what a request for changes has beyond a scan, and returns how far its watch has come.
- * `own` are the partitions of this node. Throws INVALID_ARGUMENT.
+ * `own` are the partitions of this node. Throws a KvError.
  */
 export function cursorOf(
   scope: WatchScope,
@@ -35,7 +35,12 @@ export function cursorOf(
   }
   if (!isSubset(partitions, own)) {
     const bitmap = Buffer.from(own).toString('base64');
-    throw invalidArgument('partitions', `this node has only ${bitmap}; ask others for the rest`);
+    // A client that names partitions goes by a member list. Its list or this node's may be behind.
+    const mayPass = watch.partitions.length > 0 || !overlap(own, ALL);
+    throw new KvError(
+      mayPass ? 'UNAVAILABLE' : 'INVALID_ARGUMENT',
+      `partitions: this node has only ${bitmap}; ask others for the rest`,
+    );
   }
   if (token.length === 0) return { partitions, positions: new Map() };
   const cursor = decodeResumeToken(scope, token);

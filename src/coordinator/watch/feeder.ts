@@ -1,10 +1,5 @@
 import type { CallSignal } from '../../core/cancellation.js';
-import {
-  allPartitions,
-  hasPartition,
-  overlap,
-  type PartitionSet,
-} from '../../core/cluster/partition-set.js';
+import { hasPartition, overlap, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { replicaGroups, type ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import { sharedPartitions } from '../../core/cluster/shared-partitions.js';
@@ -146,9 +141,7 @@ export class Feeder {
     const { clock, nodeId } = this.context;
     const scope = { clusterId: this.options.clusterId, gte: request.gte, lt: request.lt };
     const { table, own: listed } = this.#layout;
-    // Once members have changed, a client that asks the wrong node may just be behind.
-    const isAsAtFirst = table.placement.version === 1 && overlap(listed, listed);
-    const cursor = cursorOf(scope, request, watch, isAsAtFirst ? listed : allPartitions());
+    const cursor = cursorOf(scope, request, watch, listed);
     const call = this.#admit(request, cursor, deadlineMs, signal);
     const { epoch, partitions } = call;
 
