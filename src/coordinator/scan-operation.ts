@@ -237,8 +237,7 @@ export class ScanOperation extends UnderWay {
     const { whole } = asDigest ? (parts[0] as CoverPart) : part;
     const share = Math.min((countPartitions(part.partitions) / PARTITIONS) * SHARE_MARGIN, 1);
     const peer = this.#peerOf(part);
-    // Calls to other nodes leave at the end of this turn, so the local read starts in the next
-    // one.
+    // Calls to other nodes leave at the end of this turn, so the local read starts in the next.
     if (peer.local && parts.length > 1) await nextTurn(this.context.timers);
     const sentAtMs = this.context.clock.monotonicMs();
     peer.sent(sentAtMs, 0);
@@ -319,7 +318,9 @@ export class ScanOperation extends UnderWay {
     return keys.length;
   }
 
-  #isSettled({ agreed, whole, newest }: MergedKey, nowMs: number): boolean {
+  #isSettled({ key, agreed, whole, newest }: MergedKey, nowMs: number): boolean {
+    // It is left out anyway, so damage to it must not fail the scan.
+    if (isReserved(key)) return true;
     if (!agreed || newest === undefined || coversIntent(newest)) return false;
     return whole || this.request.keysOnly || isDead(newest, nowMs);
   }

@@ -177,6 +177,7 @@ export class LocalReplica implements Peer {
     this.snapshots = new Snapshots(options, this, {
       ...parts,
       corrupt,
+      latestMs: () => this.#bound.latestMs(),
       serves: (partition) => this.list.serves(partition),
       placementVersion: () => this.list.layout.placement.version,
     });

@@ -231,3 +231,21 @@ test('a restore waits out a lost quorum, wins over a delete that is ahead, and i
     expect(await restoring).toMatchObject({ written: 1 });
     await stage.until(() => cached.get('k100') === 'old');
   }));
+
+test('a snapshot can be taken after all clocks were ahead and have been set back', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    for (const { clock } of stage.world.nodes) clock.setSkew(3_600_000);
+    await stage.store(['n1', 'n2', 'n3'], 'key', 'from the future');
+    for (const { clock } of stage.world.nodes) clock.setSkew(0);
+    await stage.sleep(5_000);
+    expect(await read(await holdOn(kv))).toEqual(['key=from the future']);
+  }));
+
+test('a damaged record of the store itself fails neither a scan nor a snapshot', () =>
+  onQuietCluster({ nodes: 1 }, async (stage, kv) => {
+    await kv.put('key', 'value');
+    await stage.store(['n1'], '\u00ffquorate/probe/n1', 'reserved');
+    stage.damage('n1', '\u00ffquorate/probe/n1');
+    expect(await contentsOf(kv)).toEqual({ key: 'value' });
+    expect(await read(await holdOn(kv))).toEqual(['key=value']);
+  }));

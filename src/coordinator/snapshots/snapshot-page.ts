@@ -125,7 +125,7 @@ async function ask(
   if (page.kind !== 'page') failures.set(node, page);
   // An earlier release ignores the moment, and sends what it has now.
   else if (page.momentMs !== momentMs) failures.set(node, TOO_OLD);
-  else if (page.corrupt.length > 0) failures.set(node, DAMAGED);
+  else if (!page.corrupt.every((key) => isReserved(key))) failures.set(node, DAMAGED);
   else return { ...page, checked: node.local };
   return undefined;
 }
@@ -135,9 +135,10 @@ function select({ request, snapshot }: PageCall, { keys, scannedTo }: MergedRang
   const entries: KeyRecord[] = [];
   let bytes = 0;
   for (const { key, newest, whole, corrupt } of keys) {
+    if (isReserved(key)) continue;
     if (corrupt || newest === undefined) return undefined;
     if (!whole && !isIntact(hash32(key), newest)) return undefined;
-    if (isTombstone(newest) || isExpired(newest, snapshot.momentMs) || isReserved(key)) continue;
+    if (isTombstone(newest) || isExpired(newest, snapshot.momentMs)) continue;
     bytes += key.length + newest.length;
     if (entries.length === request.limit || (bytes > PAGE_BYTES && entries.length > 0)) {
       return { entries, scannedTo: entries.at(-1)?.key };

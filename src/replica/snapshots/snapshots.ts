@@ -1,4 +1,3 @@
-import type { HybridClock } from '../../core/clocks/hlc.js';
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { momentMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/moment.js';
@@ -28,21 +27,20 @@ interface SnapshotsOptions {
   readonly timers: Timers;
   readonly log: Log;
   readonly maxDriftMs: number;
-
   readonly quarantined: () => boolean;
 }
 
 export interface SnapshotPorts {
   readonly store: Store;
   readonly corrupt: CorruptKeys;
+  /** The highest time of any version that the replica has seen. */
+  readonly latestMs: () => number;
   readonly serves: (partition: number) => boolean;
   readonly placementVersion: () => number;
-
   readonly commit: { alone(task: () => Promise<undefined>): Promise<void> };
 }
 
 interface Replica {
-  readonly hlc: HybridClock;
   readonly open: OpenRecords;
   readonly trees: { readonly ready: boolean };
   readonly incarnation: Uint8Array;
@@ -120,7 +118,7 @@ export class Snapshots {
     if (aheadMs > 2 * momentMarginMs(maxDriftMs)) {
       return refused('CLOCK_DRIFT', `has a clock that is ${aheadMs} ms before the moment`);
     }
-    if (aheadMs < 0 || this.replica.hlc.latest.wallMs > momentMs) {
+    if (aheadMs < 0 || this.ports.latestMs() > momentMs) {
       return refused('STALE', 'has seen a later time already');
     }
     if (this.#held.has(momentMs))

@@ -56,8 +56,7 @@ export class ClockBound {
    */
   async stamp(): Promise<Version> {
     for (;;) {
-      const aheadMs = driftMs(this.#hlc.latest, this.#clock.wallMs());
-      if (aheadMs > REPLICA_DRIFT_FACTOR * this.#maxDriftMs) this.#startOver();
+      this.#startOverIfAhead();
       const version = this.#hlc.stamp();
       if (version !== undefined) {
         if (this.#hlc.needsRaise(this.#maxDriftMs / 2)) this.#raiseAhead();
@@ -65,6 +64,12 @@ export class ClockBound {
       }
       await this.#raised();
     }
+  }
+
+  /** The highest time issued or observed. If the wall clock was set back, it starts over first. */
+  latestMs(): number {
+    this.#startOverIfAhead();
+    return this.#hlc.latest.wallMs;
   }
 
   /**
@@ -101,7 +106,9 @@ export class ClockBound {
    * The clock may have observed versions of other nodes up to `maxDriftMs` ahead of the wall
    * clock. New versions must be above these.
    */
-  #startOver(): void {
+  #startOverIfAhead(): void {
+    const aheadMs = driftMs(this.#hlc.latest, this.#clock.wallMs());
+    if (aheadMs <= REPLICA_DRIFT_FACTOR * this.#maxDriftMs) return;
     const after = lastVersionOf(Math.floor(this.#clock.wallMs()) + this.#maxDriftMs - 1);
     const writer = this.#random.bytes(8);
     this.#hlc.startOver(after, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
