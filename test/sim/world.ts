@@ -13,6 +13,7 @@ import type { Member } from '../../src/core/cluster/placement.js';
 import { Trees } from '../../src/replica/merkle/trees.js';
 import type { Progress } from '../../src/io/peer-asks.js';
 import {
+  CLUSTER_KEY,
   COMMIT_COUNTER_KEY,
   INCARNATION_KEY,
   PEERS_KEY,
@@ -52,6 +53,7 @@ import type { Trace } from './trace.js';
 import { WORKLOADS, type WorkloadName } from './workload.js';
 import { RecordedTransactions } from '../transactions/recorded-transactions.js';
 import { TRANSFER_KEYS } from '../transactions/transfers.js';
+import type { StoredIdentity } from '../../src/replica/membership/cluster-identity.js';
 
 /** How often a backup of every disk is made, for the fault that puts an old one back. */
 const BACKUP_MS = 5_000;
@@ -279,7 +281,23 @@ export class World {
   olderBackupOf(node: SimNode, stream: Stream): SortedEntries | undefined {
     const backups = this.#backups.get(node) ?? [];
     const older = backups.filter((backup) => this.isKnownOlder(node, backup));
-    return older.length === 0 ? undefined : stream.pick(older);
+    const backup = older.length === 0 ? undefined : stream.pick(older);
+    return backup && this.#isRecognizable(node, backup) ? backup : undefined;
+  }
+
+  /**
+   * A backup from before the members agreed on an identity knows its cluster only by their
+   * incarnations. If all of these have ended since, it is rightly taken for that of another cluster.
+   */
+  #isRecognizable(node: SimNode, disk: SortedEntries): boolean {
+    const stored = metaOn(disk, CLUSTER_KEY);
+    if (stored && (JSON.parse(String(stored)) as StoredIdentity).identity !== '') return true;
+    const memory = new PeerMemory(node.id, metaOn(disk, PEERS_KEY));
+    return this.members.nodes.some((other) => {
+      const then = other === node ? progressOn(disk) : memory.of(other.id);
+      const now = progressOn(other.disk.backup());
+      return then === undefined || (now && Buffer.compare(then.incarnation, now.incarnation) === 0);
+    });
   }
 
   /**
