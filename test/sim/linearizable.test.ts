@@ -101,7 +101,7 @@ describe('the judge of linearizability', () => {
       kind: fc.constantFrom('read' as const, 'write' as const, 'cas' as const),
       seen: value,
       expected: value,
-      isGone: fc.integer({ max: 3 }).map((drawn) => drawn === 0),
+      isGone: fc.nat(3).map((drawn) => drawn === 0),
       swapped: fc.boolean(),
       start: fc.integer({ min: 0, max: 12 }),
       length: fc.integer({ min: 1, max: 8 }),

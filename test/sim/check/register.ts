@@ -2,7 +2,8 @@ import { settleUnknown } from './unknown-outcomes.js';
 
 /**
  * One call on a register. If `known` is false, the outcome is unknown: the call may have taken
- * effect at any time after it began, or never.
+ * effect at any time after it began, or never. The expiry of a value is such a call, too: a
+ * compare-and-set from that value to `undefined`.
  */
 export interface RegisterCall {
   readonly kind: 'read' | 'write' | 'cas';
@@ -42,7 +43,7 @@ interface SearchState {
   readonly state: Value;
   /**
    * A call of unknown outcome must not take effect twice. So this lists the indexes in {@link
-   * Search.#open} that the order has already used, ascending.
+   * Search.#repeatable} that the order has already used, ascending.
    */
   readonly used: readonly number[];
 }
@@ -63,9 +64,10 @@ interface Choice {
  *
  * - A read or failed compare-and-set changes nothing, so delaying it gains nothing. The search
  *   places it as soon as its answer agrees with the current value.
- * - An overwritten value never returns. So the search keeps a value until it has placed all calls
- *   that observe it.
- * - It places writes that no call observes as one group, alone or right before another write.
+ * - An overwritten value never comes back, though the register may be empty again. So the search
+ *   keeps a value until it has placed all calls that observe it.
+ * - Some writes matter to no call: none observes them, and none can have failed because of them.
+ *   It places these as one group, alone or right before another write.
  * - It places a call of unknown outcome right before the call that needs its effect, or never.
  *
  * A history of thousands of calls then has a few thousand states. The search gives up when it has
@@ -82,19 +84,19 @@ class Search {
   /** For each value, the failed compare-and-sets that expected it. They need a different value. */
   readonly #failedSwaps = new Map<Value, number[]>();
   /** The compare-and-sets of unknown outcome, by the value that they expect. */
-  readonly #openSwaps = new Map<Value, RegisterCall[]>();
+  readonly #unknownSwaps = new Map<Value, RegisterCall[]>();
   /**
    * The calls of unknown outcome that could fit more than once: writes, and compare-and-sets that
-   * expect an empty register. The others expect a value, which never returns once it is replaced.
+   * expect an empty register. The others expect a value, which never comes back.
    */
-  readonly #open: readonly RegisterCall[];
-  /** The kind of each call in `#open`. Calls of the same kind are interchangeable. */
-  readonly #kinds: readonly string[];
+  readonly #repeatable: readonly RegisterCall[];
+  /** The equivalence class of each of these calls. Calls of one class are interchangeable. */
+  readonly #classes: readonly string[];
   /**
    * For each call, whether it is a write that no call depends on, so another may hide it at once.
    */
   readonly #isBlind: readonly boolean[];
-  readonly #goneAt = new Map<Value, number>();
+  readonly #earliestEmptyCache = new Map<Value, number>();
   readonly #seen = new Set<string>();
   readonly #stack: SearchState[] = [];
 
@@ -105,14 +107,16 @@ class Search {
       if (kind === 'read') listAt(this.#observers, value).push(i);
       if (kind === 'cas') listAt(swapped ? this.#observers : this.#failedSwaps, expected).push(i);
     }
-    const open = ordered.filter(({ known }) => !known);
-    for (const call of open) {
-      if (call.kind === 'cas') listAt(this.#openSwaps, call.expected).push(call);
+    const unknown = ordered.filter(({ known }) => !known);
+    for (const call of unknown) {
+      if (call.kind === 'cas') listAt(this.#unknownSwaps, call.expected).push(call);
     }
-    this.#open = open.filter(({ kind, expected }) => kind === 'write' || expected === undefined);
-    this.#kinds = this.#open.map((call, i) => this.#kindOf(call, i));
+    this.#repeatable = unknown.filter(
+      ({ kind, expected }) => kind === 'write' || expected === undefined,
+    );
+    this.#classes = this.#repeatable.map((call, i) => this.#classOf(call, i));
     const writtenFrom = beginningsOfValues(ordered);
-    const losers = [...this.#failedSwaps.values()].flat().map((i) => {
+    const failedSwapTimes = [...this.#failedSwaps.values()].flat().map((i) => {
       const { expected, return: by } = this.#call(i);
       return { from: writtenFrom.get(expected) ?? Number.NEGATIVE_INFINITY, by };
     });
@@ -122,9 +126,9 @@ class Search {
         call.value !== undefined &&
         !this.#observers.has(call.value) &&
         !this.#failedSwaps.has(call.value) &&
-        !this.#openSwaps.has(call.value) &&
+        !this.#unknownSwaps.has(call.value) &&
         // A compare-and-set may have failed because of this write, unless their times rule it out.
-        losers.every(({ from, by }) => by < call.call || call.return < from),
+        failedSwapTimes.every(({ from, by }) => by < call.call || call.return < from),
     );
   }
 
@@ -147,12 +151,13 @@ class Search {
   #branch(at: SearchState, { calls, endsAt }: Choice): void {
     const { state } = at;
     const swap = calls.find((i) => this.#swapsFrom(i, state));
+    // This order leads nowhere if a call other than the swap still needs the value.
     if (state !== undefined && this.#observersLeft(at, state) > (swap === undefined ? 0 : 1))
       return;
     if (swap === undefined || state === undefined) {
       const blind = calls.filter((i) => this.#isBlind[i]);
       if (blind.length > 0) this.#place(at, blind, this.#call(blind[0] as number).value);
-      this.#bridge(at, calls, endsAt);
+      this.#placeUnknown(at, calls, endsAt);
       for (const i of calls.toReversed()) {
         const { kind, value } = this.#call(i);
         if (kind === 'write' && this.#isBlind[i] !== true) this.#place(at, [...blind, i], value);
@@ -164,40 +169,53 @@ class Search {
   }
 
   /** Places calls of unknown outcome if one of the possible next calls needs their effect. */
-  #bridge(at: SearchState, calls: readonly number[], endsAt: number): void {
-    const { state, used } = at;
-    const some = (tells: (call: RegisterCall) => boolean): boolean =>
-      calls.some((i) => tells(this.#call(i)));
-    const ways = new Set<string>();
-    const use = (i: number, to: Value): void => {
-      const kind = this.#kinds[i] as string;
-      const way = `${kind}, ${to === undefined ? 'gone' : 'there'}`;
-      if (ways.has(way) || used.includes(i)) return;
-      ways.add(way);
-      this.#add({ ...at, state: to, used: [...used, i].sort((a, b) => a - b) });
-    };
-    const needsNothing =
-      state !== undefined &&
-      some(({ kind, value, swapped, expected }) =>
-        kind === 'read' ? value === undefined : kind === 'cas' && swapped && expected === undefined,
-      );
-    const needsOther = some(
-      ({ kind, swapped, expected }) => kind === 'cas' && !swapped && expected === state,
+  #placeUnknown(at: SearchState, calls: readonly number[], endsAt: number): void {
+    const next = calls.map((i) => this.#call(i));
+    const needsEmpty = next.some(({ kind, value, swapped, expected }) =>
+      kind === 'read' ? value === undefined : kind === 'cas' && swapped && expected === undefined,
     );
-    if (needsNothing && this.#goneFrom(state) > endsAt) {
-      for (const [i, { kind, call, value }] of this.#open.entries()) {
-        if (kind === 'write' && Math.max(call, this.#goneFrom(value)) <= endsAt) use(i, undefined);
-      }
-    } else if (needsNothing) this.#add({ ...at, state: undefined });
-    if (!needsOther) return;
-    for (const [i, { kind, call, value }] of this.#open.entries()) {
-      if (call <= endsAt && value !== state && (kind === 'write' || state === undefined)) {
-        use(i, value);
-      }
+    const needsOtherValue = next.some(
+      ({ kind, swapped, expected }) => kind === 'cas' && !swapped && expected === at.state,
+    );
+    if (needsEmpty && at.state !== undefined) this.#emptyRegister(at, endsAt);
+    if (needsOtherValue) this.#changeValue(at, endsAt);
+  }
+
+  /** Empties the register by calls of unknown outcome that began up to `endsAt`. */
+  #emptyRegister(at: SearchState, endsAt: number): void {
+    // Compare-and-sets from this value are of no use later, so they are preferred to writes.
+    if (this.#earliestEmpty(at.state) <= endsAt) {
+      this.#add({ ...at, state: undefined });
+      return;
     }
+    const empties = ({ kind, call, value }: RegisterCall): boolean =>
+      kind === 'write' && Math.max(call, this.#earliestEmpty(value)) <= endsAt;
+    this.#tryEachClass(at, empties, () => undefined);
+  }
+
+  /** Changes the value by one call of unknown outcome that began up to `endsAt`. */
+  #changeValue(at: SearchState, endsAt: number): void {
+    const { state } = at;
+    const changes = ({ kind, call, value }: RegisterCall): boolean =>
+      call <= endsAt && value !== state && (kind === 'write' || state === undefined);
+    this.#tryEachClass(at, changes, ({ value }) => value);
     if (state === undefined) return;
-    for (const { call, value } of this.#openSwaps.get(state) ?? []) {
+    for (const { call, value } of this.#unknownSwaps.get(state) ?? []) {
       if (call <= endsAt) this.#add({ ...at, state: value });
+    }
+  }
+
+  /** Of each equivalence class, uses the first call that fits and is not used yet. */
+  #tryEachClass(
+    at: SearchState,
+    fits: (call: RegisterCall) => boolean,
+    valueAfter: (call: RegisterCall) => Value,
+  ): void {
+    const tried = new Set<string | undefined>();
+    for (const [i, call] of this.#repeatable.entries()) {
+      if (!fits(call) || tried.has(this.#classes[i]) || at.used.includes(i)) continue;
+      tried.add(this.#classes[i]);
+      this.#add({ ...at, state: valueAfter(call), used: [...at.used, i].sort((a, b) => a - b) });
     }
   }
 
@@ -269,31 +287,32 @@ class Search {
   /** Whether any remaining call can tell this value from other values. */
   #matters(at: SearchState, value: Value): boolean {
     const left = this.#observersLeft(at, value) + countLeft(at, this.#failedSwaps.get(value));
-    return left > 0 || this.#openSwaps.has(value);
+    return left > 0 || this.#unknownSwaps.has(value);
   }
 
   /**
    * The earliest time at which a chain of compare-and-sets of unknown outcome can lead from this
    * value to an empty register.
    */
-  #goneFrom(value: Value): number {
+  #earliestEmpty(value: Value): number {
     if (value === undefined) return Number.NEGATIVE_INFINITY;
-    const known = this.#goneAt.get(value);
+    const known = this.#earliestEmptyCache.get(value);
     if (known !== undefined) return known;
-    this.#goneAt.set(value, Infinity);
-    const ways = (this.#openSwaps.get(value) ?? []).map((swap) =>
-      Math.max(swap.call, this.#goneFrom(swap.value)),
+    this.#earliestEmptyCache.set(value, Infinity);
+    const ways = (this.#unknownSwaps.get(value) ?? []).map((swap) =>
+      Math.max(swap.call, this.#earliestEmpty(swap.value)),
     );
     const from = Math.min(Infinity, ...ways);
-    this.#goneAt.set(value, from);
+    this.#earliestEmptyCache.set(value, from);
     return from;
   }
 
-  #kindOf({ kind, call, value }: RegisterCall, i: number): string {
+  #classOf({ kind, call, value }: RegisterCall, i: number): string {
     if (value === undefined) return kind;
-    const swaps = this.#openSwaps.get(value) ?? [];
+    const swaps = this.#unknownSwaps.get(value) ?? [];
     if (this.#failedSwaps.has(value)) return `${i}`;
     if (swaps.length === 0) return `${kind} of anything`;
+    // The value can only be emptied, at any time after it was written.
     const expires = swaps.every((swap) => swap.value === undefined && swap.call <= call);
     return expires ? `${kind} of what expires` : `${i}`;
   }
