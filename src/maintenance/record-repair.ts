@@ -29,8 +29,8 @@ import { withCoveredIntent } from '../core/transactions/intent.js';
 import { readStoredRecord } from './stored-record.js';
 
 const READ_TIMEOUT_MS = 2_000;
-/** Further keys wait for the next round. */
-const KEYS_A_ROUND = 256;
+/** Further keys wait for the next batch. */
+const KEYS_PER_BATCH = 256;
 
 export interface RecordRepairOptions {
   readonly replica: LocalReplica;
@@ -45,7 +45,7 @@ export interface RecordRepairOptions {
   readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
-  /** Interval at which damaged records are looked for. Without any, this costs nothing. */
+  /** How often the repair of records that are known to be damaged is tried. */
   readonly everyMs: number;
 }
 
@@ -58,7 +58,7 @@ export interface RecordRepairOptions {
  *
  * 1. Answers that were counted. A quorum may have counted this replica's record. So as many
  * replicas must answer as are needed to rebuild a replica that lost data
- * (core/cluster/replica-groups.ts). One of them has every record that a majority holds.
+ * (core/cluster/replica-groups.ts). Every majority includes one of them.
  *
  * 2. Answers that may still be counted. A coordinator may have this replica's answer and wait for
  * one more to complete a quorum. It counts nothing after its deadline, and it sent that deadline
@@ -66,11 +66,11 @@ export interface RecordRepairOptions {
  * this node, the longest time that a request may take is used.
  *
  * 3. Promises. Ballots without a record are stored separately and are not lost. But the damaged
- * record itself may have fulfilled a promise. A majority made the same promise, and one of them is
- * asked: it tells the promise, or holds a record that followed it. So this replica adopts the
- * promises and leases (core/paxos/ballot-lease.ts) that it hears of. A round may have relied on it
- * to refuse a record below them, so such a record is in doubt until another round has settled it.
- * Repair must not wait for that round, because the round may need this replica.
+ * record may have taken the place of a promise. If a majority made that promise, one of the answers
+ * has it, or has a record at or above its ballot. So this replica adopts the promises and leases
+ * (core/paxos/ballot-lease.ts) in the answers. A round may have relied on it to refuse a record
+ * below them, so such a record is in doubt until another round has settled it. Repair must not wait
+ * for that round, because the round may need this replica.
  */
 export function createRecordRepair(options: RecordRepairOptions): Part {
   const { replica, everyMs, timers, log } = options;
@@ -79,7 +79,7 @@ export function createRecordRepair(options: RecordRepairOptions): Part {
     name: 'the repair of damaged records',
     everyMs,
     work: async (signal) => {
-      if (replica.trees.ready) await repair.round(signal);
+      if (replica.trees.ready) await repair.repairBatch(signal);
     },
     timers,
     log,
@@ -94,20 +94,20 @@ class RecordRepair {
    * Partitions with repaired records. Their counts of records and bytes are not exact until they
    * are counted again.
    */
-  readonly #uncounted = new Set<number>();
-  /** How many damaged keys the log last mentioned. */
+  readonly #toRecount = new Set<number>();
+  /** How many keys were damaged at the last check. */
   #told = 0;
 
   constructor(options: RecordRepairOptions) {
     this.#options = options;
   }
 
-  async round(signal: AbortSignal): Promise<void> {
+  async repairBatch(signal: AbortSignal): Promise<void> {
     const { replica, log } = this.#options;
     const { corruptKeys } = replica;
     this.#tell(corruptKeys.length);
     if (this.#next >= corruptKeys.length) this.#next = 0;
-    const keys = corruptKeys.slice(this.#next, this.#next + KEYS_A_ROUND);
+    const keys = corruptKeys.slice(this.#next, this.#next + KEYS_PER_BATCH);
     if (keys.length === 0) return;
 
     let repaired = 0;
@@ -125,9 +125,13 @@ class RecordRepair {
 
   #tell(keys: number): void {
     if (keys > this.#told) {
+      const remedy =
+        this.#options.placement().replicas > 1
+          ? 'they are being replaced from other replicas'
+          : 'their keys have no other replica to repair them from';
       this.#options.log.warn(
         { event: 'record.unreadable', keys },
-        `${keys} records on disk are damaged; they are being replaced from other replicas; check the health of the disk`,
+        `${keys} records on disk are damaged; ${remedy}; check the health of the disk`,
       );
     }
     this.#told = keys;
@@ -136,7 +140,7 @@ class RecordRepair {
   async #repairKey(key: CorruptKey, signal: AbortSignal): Promise<boolean> {
     try {
       const isRepaired = await repairOne(key, this.#options, signal);
-      if (isRepaired) this.#uncounted.add(partitionOf(key.keyHash));
+      if (isRepaired) this.#toRecount.add(partitionOf(key.keyHash));
       return isRepaired;
     } catch (error) {
       // Neighbouring data on disk can't be read either.
@@ -149,10 +153,10 @@ class RecordRepair {
   async #count(signal: AbortSignal): Promise<void> {
     const { replica } = this.#options;
     const corrupt = new Set(replica.corruptKeys.map(({ keyHash }) => partitionOf(keyHash)));
-    for (const partition of this.#uncounted) {
+    for (const partition of this.#toRecount) {
       if (corrupt.has(partition)) continue;
       await replica.sweeper.sweep(partition, { rests: true, signal });
-      this.#uncounted.delete(partition);
+      this.#toRecount.delete(partition);
     }
   }
 }
@@ -176,7 +180,7 @@ async function repairOne(
 
   const asked = others.flatMap((id) => {
     const peer = options.peerOf(id);
-    return peer?.connected === true ? [hear(peer, key, keyHash, options)] : [];
+    return peer?.connected === true ? [askReplica(peer, key, keyHash, options)] : [];
   });
   const answers = await untilAborted(Promise.all(asked), signal);
   const heard = answers.filter((one) => one !== undefined);
@@ -203,8 +207,8 @@ function isBelow(record: Uint8Array | undefined, ballot: Uint8Array): boolean {
 }
 
 /**
- * The last ballot of a lease in the replica's record that keeps `record` out. This replica may have
- * held the same lease.
+ * If the other replica has a lease that refuses `record`, the last ballot of that lease. The damaged
+ * record may have had the same lease.
  */
 function leaseAgainst(answer: ReadAnswer, record: Uint8Array | undefined): Uint8Array | undefined {
   if (answer.kind !== 'found' || record === undefined) return undefined;
@@ -222,7 +226,7 @@ interface Heard {
   readonly promised: Uint8Array | undefined;
 }
 
-async function hear(
+async function askReplica(
   peer: Peer,
   key: Uint8Array,
   keyHash: number,
@@ -249,7 +253,7 @@ async function hear(
     promised = Uint8Array.from(answer.promised);
     answer = await readStoredRecord(peer, key, placement().version, deadlineMs);
   }
-  return isWhole(answer, keyHash) ? { nodeId: peer.nodeId, answer, promised } : undefined;
+  return isUsableAnswer(answer, keyHash) ? { nodeId: peer.nodeId, answer, promised } : undefined;
 }
 
 async function promiseOf(
@@ -280,7 +284,7 @@ async function promiseOf(
 }
 
 /** Whether this is an answer, and its record is undamaged. */
-export function isWhole(answer: ReadAnswer, keyHash: number): boolean {
+export function isUsableAnswer(answer: ReadAnswer, keyHash: number): boolean {
   if (isReplicaFailure(answer)) return false;
   return (
     answer.kind === 'absent' || (answer.record !== undefined && isIntact(keyHash, answer.record))
@@ -295,18 +299,18 @@ export function isWhole(answer: ReadAnswer, keyHash: number): boolean {
  * nothing for the key, unless the holder of the record has committed the same horizon.
  */
 export function choose(answers: readonly ReadAnswer[]): Uint8Array | undefined {
-  let passed: Uint8Array = NO_HORIZON;
+  let absentUpTo: Uint8Array = NO_HORIZON;
   for (const answer of answers) {
     if (answer.kind !== 'absent') continue;
     const { horizon = NO_HORIZON } = answer;
-    if (compareHorizons(horizon, passed) > 0) passed = horizon;
+    if (compareHorizons(horizon, absentUpTo) > 0) absentUpTo = horizon;
   }
   let newest: Uint8Array | undefined;
   for (const answer of answers) {
     if (answer.kind !== 'found') continue;
     const { record, horizon = NO_HORIZON } = answer;
     if (record === undefined) continue;
-    const isGone = isAtOrBelow(record, passed) && compareHorizons(horizon, passed) < 0;
+    const isGone = isAtOrBelow(record, absentUpTo) && compareHorizons(horizon, absentUpTo) < 0;
     if (!isGone && (newest === undefined || compareRecords(record, newest) > 0)) newest = record;
   }
   return newest;

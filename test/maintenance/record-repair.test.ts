@@ -7,7 +7,7 @@ import { encodeVersion, VERSION_BYTES } from '../../src/core/records/version.js'
 import type { ReadAnswer, ReplicaFailure } from '../../src/io/peer.js';
 import { silentLog } from '../../src/io/log.js';
 import { createPlacement, partitionOf } from '../../src/core/cluster/placement.js';
-import { choose, isWhole, createRecordRepair } from '../../src/maintenance/record-repair.js';
+import { choose, isUsableAnswer, createRecordRepair } from '../../src/maintenance/record-repair.js';
 import { createScrub } from '../../src/maintenance/scrub.js';
 import { recordKey } from '../../src/replica/store/layout.js';
 import { createFaultyDisk } from '../replica/faulty-disk.js';
@@ -71,8 +71,9 @@ describe('the replacement for a damaged record', () => {
     const damaged = damagedCopy(recordOf(KEY, 9));
     const lie: ReadAnswer = { kind: 'found', header: headerOf(damaged), record: damaged };
     const headerAlone: ReadAnswer = { kind: 'found', header: headerOf(recordOf(KEY, 1)) };
-    for (const other of [DOWN, lie, headerAlone]) expect(isWhole(other, KEY_HASH)).toBe(false);
-    for (const answer of [found(1), absent()]) expect(isWhole(answer, KEY_HASH)).toBe(true);
+    for (const other of [DOWN, lie, headerAlone])
+      expect(isUsableAnswer(other, KEY_HASH)).toBe(false);
+    for (const answer of [found(1), absent()]) expect(isUsableAnswer(answer, KEY_HASH)).toBe(true);
   });
 
   test('is nothing if all other replicas have nothing', () => {

@@ -129,7 +129,7 @@ export class Promises {
   }
 
   /**
-   * Marks the record of the key as in doubt. While a replica is being rebuilt, it accepts copies
+   * Marks the record of the key as in doubt. In a rebuild or a repair, a replica accepts copies
    * below ballots that it has promised. It never accepted these records in a round, so a round
    * that trusted the promise may have missed them. So the replica must not count among those
    * that hold the record. This lasts, over restarts too, until it stores a record at or above the
