@@ -72,9 +72,7 @@ abstract class ReplicaOutgoing extends OutgoingCall {
   }
 }
 
-/**
- * A new field of a call must be sent in `message`, and that of a write compared in `batchedWith`.
- */
+/** Send each new field in `message`. For `ApplyCall`, also compare it in `batchedWith`. */
 type CommonField = 'key' | 'keyHash' | 'deadlineMs' | 'placementVersion' | 'traceparent';
 
 const APPLY_KINDS = {
