@@ -220,7 +220,10 @@ export interface ReplicaPage {
    * still have come further.
    */
   readonly scannedTo?: Uint8Array;
-  /** Keys of the range that the replica holds but cannot read. */
+  /**
+   * Keys of the range for which the replica does not answer. Their records are damaged, or in
+   * doubt. Those in doubt are among the entries too.
+   */
   readonly corrupt: readonly Uint8Array[];
   /** The snapshot that was read, if any. */
   readonly momentMs?: number;

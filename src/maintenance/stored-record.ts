@@ -24,8 +24,7 @@ export async function readStoredRecord(
     deadlineMs,
   );
   if (isReplicaFailure(page)) return page;
-  if (page.corrupt.length > 0) return CORRUPT;
   const record = page.entries[0]?.record;
-  if (record === undefined) return { kind: 'absent' };
+  if (record === undefined) return page.corrupt.length > 0 ? CORRUPT : { kind: 'absent' };
   return isIntact(keyHash, record) ? { kind: 'found', header: headerOf(record), record } : CORRUPT;
 }

@@ -85,18 +85,30 @@ export class ReplicaCalls implements Peer {
   }
 
   async scan(request: ReplicaScan, deadlineMs: number): Promise<ReplicaPage | ReplicaFailure> {
-    const { validator, known, scans } = this.parts;
+    const { validator, known, scans, replica } = this.parts;
     const refusal = this.#closed ?? validator.judgeRange(request, deadlineMs, this.#reading);
     if (refusal !== undefined) return refusal;
     // A digest cannot say for which keys the replica does not answer.
-    const scan = { ...request, asDigest: request.asDigest && known.corrupt.size === 0 };
+    const answersAll = known.corrupt.size === 0 && !replica.promises.hasDoubts;
+    const scan = { ...request, asDigest: request.asDigest && answersAll };
     const answer = await scans.page(scan, deadlineMs);
     if (answer.kind !== 'page' || request.momentMs !== undefined) return answer;
     for (const key of answer.corrupt) known.foundCorrupt(key, hash32(key));
     // A partition may have been given up, and deleted, while the scan waited.
     return (
-      validator.judgeRange(request, deadlineMs, this.#reading) ?? known.corrupt.judgePage(answer)
+      validator.judgeRange(request, deadlineMs, this.#reading) ??
+      this.#withDoubts(known.corrupt.judgePage(answer))
     );
+  }
+
+  /** A scan must not count a record that is in doubt, but a rebuild must copy it. */
+  #withDoubts(page: ReplicaPage): ReplicaPage {
+    const { promises } = this.parts.replica;
+    if (!promises.hasDoubts) return page;
+    const doubted = page.entries
+      .map(({ key }) => key)
+      .filter((key) => promises.judgeHeld({ key, keyHash: hash32(key) }) !== undefined);
+    return { ...page, corrupt: [...page.corrupt, ...doubted] };
   }
 
   ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure> {

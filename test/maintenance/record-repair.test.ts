@@ -274,6 +274,9 @@ describe('a damaged record', () => {
     expect(await onDisk()).toEqual(recordOf(KEY, 2));
     expect(await readOne(node, KEY)).toMatchObject(IN_DOUBT);
     expect(await applyOne(node, KEY, recordOf(KEY, 2))).toMatchObject(IN_DOUBT);
+    const scan = node.replica.scan({ ...scanOf(), asDigest: true }, Infinity);
+    await time.settle();
+    expect(await scan).toMatchObject({ entries: { length: 1 }, corrupt: { length: 1 } });
     expect(await prepareOne(node, KEY, ballotAt(4))).toMatchObject({ code: 'REFUSED' });
     expect(await prepareOne(node, KEY, ballotAt(6))).toMatchObject({ kind: 'promised' });
     await applyOne(node, KEY, proposalOf(KEY, 7), { source: 'accept' });

@@ -21,7 +21,7 @@ const NO_KEY = new Uint8Array(0);
 
 /**
  * Sends the promises of this replica to a replica that is being rebuilt, and adopts those of
- * others when this one is.
+ * others when this one is, or repairs a record.
  */
 export class PromiseAnswers {
   readonly #promises: Promises;

@@ -73,6 +73,7 @@ interface Promised extends Chained<Promised>, KeptPromise {
  */
 export class Promises {
   readonly #promised = new HashChains<Promised>();
+  readonly #doubted = new Set<Promised>();
   readonly #entries = new PromiseEntries();
   /** Keys of which a copy was refused because of a ballot lease, by the key as text. */
   readonly #keptOut = new Map<string, UnsettledKey>();
@@ -91,6 +92,11 @@ export class Promises {
 
   get size(): number {
     return this.#promised.size;
+  }
+
+  /** Whether any record is in doubt. */
+  get hasDoubts(): boolean {
+    return this.#doubted.size > 0;
   }
 
   /** The promised ballot, 16 bytes, read only; undefined if only the record acts as a promise. */
@@ -141,6 +147,7 @@ export class Promises {
     promised.isOld = true;
     if (promised.isInDoubt) return;
     promised.isInDoubt = true;
+    this.#doubted.add(promised);
     this.#entries.changed(promised);
   }
 
@@ -300,6 +307,8 @@ export class Promises {
     taken.ballot = new Uint8Array(ballot);
     taken.isInDoubt = isInDoubt === true;
     taken.isOld = taken.isInDoubt;
+    if (taken.isInDoubt) this.#doubted.add(taken);
+    else this.#doubted.delete(taken);
     return taken;
   }
 
@@ -336,6 +345,7 @@ export class Promises {
 
   #over(promised: Promised): void {
     this.#promised.delete(promised);
+    if (promised.isInDoubt) this.#doubted.delete(promised);
     this.#entries.over(promised);
   }
 }

@@ -33,7 +33,7 @@ interface SnapshotsOptions {
 export interface SnapshotPorts {
   readonly store: Store;
   readonly corrupt: CorruptKeys;
-  /** The highest time of any version that the replica has seen. */
+  /** The highest time of any version seen, unless the wall clock has been set back since. */
   readonly latestMs: () => number;
   readonly serves: (partition: number) => boolean;
   readonly placementVersion: () => number;
