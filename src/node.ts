@@ -18,6 +18,7 @@ import { IdentityAgreement } from './maintenance/bootstrap/identity-agreement.js
 import type { Part } from './maintenance/loop.js';
 import { createMaintenance, type Maintenance } from './maintenance/maintenance.js';
 import { Rebuild } from './maintenance/bootstrap/rebuild.js';
+import type { AcceptLoss } from './maintenance/record-repair.js';
 import type { VerifyOptions, VerifyReport } from './maintenance/anti-entropy/verify.js';
 import type { HintsStatus } from './replica/hints/hints.js';
 import type { LocalReplica } from './replica/local-replica.js';
@@ -40,6 +41,7 @@ export interface Node {
   /** The hints that this node knows of. */
   hints(): HintsStatus;
   readonly antiEntropy: AntiEntropy;
+  readonly acceptLoss: AcceptLoss;
   /** Compares all replicas of all partitions, and changes nothing. */
   verify(options: VerifyOptions): Promise<VerifyReport>;
   /** Ends an upgrade: see {@link Finalizer.finalize}. */
@@ -287,6 +289,7 @@ export async function createNode(identity: NodeIdentity, ports: NodePorts): Prom
       return { hinted, delivered, dropped: dropped + hintHolders.dropped };
     },
     antiEntropy: maintenance.antiEntropy,
+    acceptLoss: maintenance.acceptLoss,
     verify: (options) => maintenance.verify(options),
     finalize: (dead, deadlineMs) => finalizer.finalize(dead, deadlineMs),
     beliefs: () => ways.gossip.beliefs(),

@@ -64,6 +64,8 @@ export function repairsOf(node: Node, clock: Clock): NodeRepairs {
       for (const { nodeId: peer, result } of results) onPeer(peerRepair(peer, result));
     },
 
+    acceptLoss: node.acceptLoss,
+
     local(key) {
       const partition = partitionOf(hash32(key));
       const replicas = node.replicasOf(partition).filter((id) => id !== nodeId);

@@ -9,6 +9,7 @@ import { withoutName } from '../output/repair-view.js';
 import { note, printRows, type Column } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
 import { settingsOf, type Settings } from '../settings.js';
+import { acceptLoss } from './accept-loss.js';
 
 /** The comparison of one node with one peer, or `unreachable` if the node did not answer. */
 export type RepairRow =
@@ -26,10 +27,16 @@ const COLUMNS: readonly Column<RepairRow>[] = [
   { title: 'TOOK', align: 'right', cell: numbers(({ durationMs }) => formatDuration(durationMs)) },
 ];
 
+interface Flags {
+  readonly node?: string;
+  readonly acceptLoss?: boolean;
+}
+
 export function repairCommand(): Command {
   return new Command('repair')
     .description('compare all nodes with each other now, and repair what differs')
     .option('--node <id>', 'only this node, with each of its peers')
+    .option('--accept-loss', 'with --node: give up damaged records that cannot be repaired')
     .addHelpText(
       'after',
       `
@@ -38,16 +45,33 @@ Nodes also do this by themselves all the time, one peer after another. This comm
 KEYS is how many keys differed. PULLED records were copied to NODE, PUSHED ones to its peer. Exit
 code 5: some nodes could not be compared.
 
+A damaged record is repaired from other replicas, usually within a minute. If there are none, or they
+are gone or damaged too, it stays damaged, and holds up rebuilds and member changes. --accept-loss
+replaces each such record by the newest copy that can be read now, or removes it. The last writes of
+the keys that it prints may be lost, so start all nodes that still exist first.
+
 Examples:
   kvctl repair
-  kvctl repair --node n2 && kvctl verify`,
+  kvctl repair --node n2 && kvctl verify
+  kvctl repair --node n2 --accept-loss`,
     )
-    .action(async ({ node: only }: { readonly node?: string }, command: Command) => {
+    .action(async ({ node: only, acceptLoss: accepts }: Flags, command: Command) => {
+      if (accepts === true && only === undefined) {
+        throw usageError(
+          '--accept-loss needs --node',
+          '`kvctl cluster status` names the nodes with damaged records.',
+        );
+      }
       const settings = settingsOf(command);
       const { nodes } = await reportNodes(settings);
-      if (only !== undefined && !nodes.some(({ id }) => id === only)) {
+      const named = nodes.find(({ id }) => id === only);
+      if (only !== undefined && named === undefined) {
         const known = nodes.map(({ id }) => id).join(', ');
         throw usageError(`--node: there is no node "${only}"`, `The cluster has ${known}.`);
+      }
+      if (accepts === true && named !== undefined) {
+        await acceptLoss(named.id, named.endpoint, settings);
+        return;
       }
       const rows: RepairRow[] = [];
       const progress = startProgress({ verb: 'copied', items: 'records', total: undefined });

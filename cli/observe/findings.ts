@@ -189,7 +189,12 @@ function* differences({ id, report }: Running, look: Look): Iterable<Finding> {
   };
   const { corruptKeys } = report.repair;
   if (corruptKeys > 0)
-    yield { ...about, sentence: `${id} cannot read ${formatItems(corruptKeys, 'record')}.` };
+    yield {
+      ...about,
+      sentence: `${id} cannot read ${formatItems(corruptKeys, 'record')}.`,
+      advice:
+        'It repairs them from other replicas. If that lasts, see --accept-loss in kvctl repair --help.',
+    };
   for (const { nodeId, repairedAgoMs } of report.load?.peers ?? []) {
     if (repairedAgoMs <= NOT_REPAIRED_MS || report.memberChange?.change) continue;
     const both = [id, nodeId].sort().join(' and ');

@@ -80,7 +80,7 @@ export const ERROR_CODES = {
   RECORD_CORRUPT: {
     retryable: true,
     advice:
-      'The stored record is damaged: its checksum fails. The replica does not answer for this key until the record is repaired.',
+      'The stored record is damaged: its checksum fails. The replica does not answer for this key until the record is repaired. If that lasts, see --accept-loss in `kvctl repair --help`.',
   },
   LOCKED: {
     retryable: false,

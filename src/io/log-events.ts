@@ -24,7 +24,7 @@ interface Events {
     | 'blocked'
     | 'suspected';
   peer: 'connected' | 'lost' | 'moved' | 'suspected' | 'dead' | 'tripped' | 'recovered' | 'refused';
-  record: 'repaired' | 'unreadable';
+  record: 'repaired' | 'given-up' | 'unreadable';
   repair: 'done' | 'incomplete';
   replica: 'serving' | 'waiting' | 'forgot' | 'rebuilt' | 'stuck';
   request: 'defect';

@@ -12,7 +12,7 @@ import { createHintDelivery } from './hints/hint-delivery.js';
 import { createHorizonRounds } from './tombstones/horizon-round.js';
 import type { Part } from './loop.js';
 import { createReclaim } from './tombstones/reclaim.js';
-import { createRecordRepair, type RecordRepairOptions } from './record-repair.js';
+import { createRecordRepair, type AcceptLoss, type RecordRepairOptions } from './record-repair.js';
 import { createScrub } from './scrub.js';
 import { createSettleRounds, type SettleRoundsOptions } from './settle-rounds.js';
 import { verify, type VerifyOptions, type VerifyReport } from './anti-entropy/verify.js';
@@ -41,6 +41,7 @@ export interface MaintenanceOptions extends SystemPorts {
 /** All background work that keeps replicas equal and the disk in order. */
 export interface Maintenance extends Part {
   readonly antiEntropy: AntiEntropy;
+  readonly acceptLoss: AcceptLoss;
   /** Whether the node has client requests to serve. */
   readonly busy: () => boolean;
   /** A member can be reached again, so it gets what it missed. */
@@ -95,18 +96,19 @@ export function createMaintenance(options: MaintenanceOptions): Maintenance {
   replica.changes.onWatched = () => {
     for (const { nodeId } of options.others()) antiEntropy.connected(nodeId);
   };
+  const recordRepair = createRecordRepair({
+    ...ports,
+    mayRepair: options.mayRepair,
+    replica,
+    placement,
+    peerOf,
+    everyMs: tempo.antiEntropyMs,
+  });
   const parts: readonly Part[] = [
     hints,
     antiEntropy,
     createHorizonRounds({ ...ports, replica, turns, peerOf, placement, tempo, busy, quarantined }),
-    createRecordRepair({
-      ...ports,
-      mayRepair: options.mayRepair,
-      replica,
-      placement,
-      peerOf,
-      everyMs: tempo.antiEntropyMs,
-    }),
+    recordRepair,
     createSettleRounds({ ...ports, replica, settle: options.settle }),
     createScrub({ ...ports, replica, everyMs: tempo.scrubMs }),
     createReclaim({ ...ports, replica, everyMs: tempo.horizonEveryMs / 2 }),
@@ -114,6 +116,7 @@ export function createMaintenance(options: MaintenanceOptions): Maintenance {
 
   return {
     antiEntropy,
+    acceptLoss: recordRepair.acceptLoss,
     busy,
     connected(nodeId) {
       catchUp.connected(nodeId);

@@ -1,4 +1,5 @@
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../core/records/horizon.js';
+import { KvError } from '../core/errors.js';
 import { compareKeys } from '../core/scans/key-range.js';
 import { lastOfLease, leaseRefuses } from '../core/paxos/ballot-lease.js';
 import { addPartition, emptyPartitionSet, hasPartition } from '../core/cluster/partition-set.js';
@@ -27,10 +28,13 @@ import type { LocalReplica } from '../replica/local-replica.js';
 import { createLoop, untilAborted, type Part } from './loop.js';
 import { withCoveredIntent } from '../core/transactions/intent.js';
 import { readStoredRecord } from './stored-record.js';
+import type { GivenUpRecord } from '../io/given-up.js';
 
 const READ_TIMEOUT_MS = 2_000;
 /** Further keys wait for the next batch. */
 const KEYS_PER_BATCH = 256;
+
+export const IF_DAMAGE_STAYS = 'if that lasts, see --accept-loss in `kvctl repair --help`';
 
 export interface RecordRepairOptions {
   readonly replica: LocalReplica;
@@ -50,9 +54,18 @@ export interface RecordRepairOptions {
 }
 
 /**
+ * Replaces each damaged record by the newest one that can be read now, or by none. It waits for no
+ * other replica, so an acknowledged write of these keys may be lost.
+ */
+export type AcceptLoss = (
+  onGivenUp: (record: GivenUpRecord) => void,
+  signal: AbortSignal,
+) => Promise<void>;
+
+/**
  * Repairs records that cannot be read. It asks the other replicas of the key, and stores the
  * newest record that they hold. Until then this replica does not answer for the key. If it is the
- * only replica, it never will: nobody else has the data.
+ * only replica, or others have lost the key too, that lasts until an operator accepts the loss.
  *
  * A damaged record is lost data, so repair must not lose anything that others rely on:
  *
@@ -72,10 +85,12 @@ export interface RecordRepairOptions {
  * below them, so such a record is in doubt until another round has settled it. Repair must not wait
  * for that round, because the round may need this replica.
  */
-export function createRecordRepair(options: RecordRepairOptions): Part {
+export function createRecordRepair(
+  options: RecordRepairOptions,
+): Part & { acceptLoss: AcceptLoss } {
   const { replica, everyMs, timers, log } = options;
   const repair = new RecordRepair(options);
-  return createLoop({
+  const loop = createLoop({
     name: 'the repair of damaged records',
     everyMs,
     work: async (signal) => {
@@ -84,7 +99,17 @@ export function createRecordRepair(options: RecordRepairOptions): Part {
     timers,
     log,
   });
+  return {
+    start: () => loop.start(),
+    stop: () => loop.stop(),
+    acceptLoss: (...args) => repair.acceptLoss(...args),
+  };
 }
+
+/** Whether a repair may lose an acknowledged write. */
+type Loss = 'refuse' | 'accept';
+/** What became of a damaged record. Undefined if it is still damaged. */
+type Result = 'copied' | 'removed' | undefined;
 
 class RecordRepair {
   readonly #options: RecordRepairOptions;
@@ -112,7 +137,7 @@ class RecordRepair {
 
     let repaired = 0;
     for (const key of keys) {
-      if (await this.#repairKey(key, signal)) repaired += 1;
+      if (await this.#repairKey(key, 'refuse', signal)) repaired += 1;
       else this.#next += 1;
     }
     if (repaired === 0) return;
@@ -123,12 +148,32 @@ class RecordRepair {
     await this.#count(signal);
   }
 
+  async acceptLoss(...[onGivenUp, signal]: Parameters<AcceptLoss>): Promise<void> {
+    const { replica, log } = this.#options;
+    // Before it has met the others, it would remove records that they have.
+    if (!replica.connected) throw new KvError('UNAVAILABLE', replica.servingState.reason);
+    let keys = 0;
+    try {
+      for (const damaged of replica.corruptKeys) {
+        signal.throwIfAborted();
+        const result = await this.#repairKey(damaged, 'accept', signal);
+        if (result === undefined) continue;
+        keys += 1;
+        onGivenUp({ key: damaged.key, copied: result === 'copied' });
+      }
+    } finally {
+      const message = `an operator has given up ${keys} damaged records; their last writes may be lost`;
+      if (keys > 0) log.warn({ event: 'record.given-up', keys }, message);
+    }
+    await this.#count(signal);
+  }
+
   #tell(keys: number): void {
     if (keys > this.#told) {
       const remedy =
         this.#options.placement().replicas > 1
           ? 'they are being replaced from other replicas'
-          : 'their keys have no other replica to repair them from';
+          : 'their keys have no other replica: see --accept-loss in `kvctl repair --help`';
       this.#options.log.warn(
         { event: 'record.unreadable', keys },
         `${keys} records on disk are damaged; ${remedy}; check the health of the disk`,
@@ -137,14 +182,14 @@ class RecordRepair {
     this.#told = keys;
   }
 
-  async #repairKey(key: CorruptKey, signal: AbortSignal): Promise<boolean> {
+  async #repairKey(key: CorruptKey, loss: Loss, signal: AbortSignal): Promise<Result> {
     try {
-      const isRepaired = await repairOne(key, this.#options, signal);
-      if (isRepaired) this.#toRecount.add(partitionOf(key.keyHash));
-      return isRepaired;
+      const result = await repairOne(key, loss, this.#options, signal);
+      if (result !== undefined) this.#toRecount.add(partitionOf(key.keyHash));
+      return result;
     } catch (error) {
       // Neighbouring data on disk can't be read either.
-      if (error instanceof StoreError) return false;
+      if (error instanceof StoreError) return undefined;
       throw error;
     }
   }
@@ -163,11 +208,12 @@ class RecordRepair {
 
 async function repairOne(
   { key, keyHash, uncountedFromMs }: CorruptKey,
+  loss: Loss,
   options: RecordRepairOptions,
   signal: AbortSignal,
-): Promise<boolean> {
+): Promise<Result> {
   const { replica, clock } = options;
-  if (clock.monotonicMs() < uncountedFromMs) return false;
+  if (loss === 'refuse' && clock.monotonicMs() < uncountedFromMs) return undefined;
   const { layout, places } = replica.list;
   const partition = partitionOf(keyHash);
   const { nodeId: self } = replica;
@@ -176,7 +222,7 @@ async function repairOne(
   );
   const isMoving = layout.isMoving(partition);
   const others = isMoving ? sourcesOf(layout, partition, self) : (group?.others ?? []);
-  if (others.length === 0 || !isSource(places[partition])) return false;
+  if ((loss === 'refuse' && others.length === 0) || !isSource(places[partition])) return undefined;
 
   const asked = others.flatMap((id) => {
     const peer = options.peerOf(id);
@@ -188,7 +234,7 @@ async function repairOne(
   const isEnough = isMoving
     ? ids.size > 0 && (await options.mayRepair?.(layout, partition, ids))
     : group && rebuilds(group, ids);
-  if (isEnough !== true || replica.list.layout !== layout) return false;
+  if ((loss === 'refuse' && isEnough !== true) || replica.list.layout !== layout) return undefined;
   const held = heard.map(({ answer }) => (answer.kind === 'found' ? answer.record : undefined));
   const record = withCoveredIntent(key, choose(heard.map(({ answer }) => answer)), held);
   const ballots = [
@@ -199,7 +245,8 @@ async function repairOne(
   await replica.promiseAnswers.keep(
     ballots.map((ballot) => ({ key, ballot, isInDoubt: record !== undefined })),
   );
-  return replica.sweeper.repair(key, keyHash, record);
+  if (!(await replica.sweeper.repair(key, keyHash, record))) return undefined;
+  return record === undefined ? 'removed' : 'copied';
 }
 
 function isBelow(record: Uint8Array | undefined, ballot: Uint8Array): boolean {

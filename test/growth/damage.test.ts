@@ -1,8 +1,18 @@
-import { expect, test } from 'vitest';
+import { describe, expect, test } from 'vitest';
 import { hash32 } from '../../src/core/records/hash.js';
 import { encodeVersion } from '../../src/core/records/version.js';
+import { StoreError } from '../../src/io/store.js';
 import { recordKey } from '../../src/replica/store/layout.js';
-import { adding, KEY, onChangeStage, removing, replacing } from './change-stage.js';
+import {
+  adding,
+  KEY,
+  onChangeStage,
+  removing,
+  replacing,
+  type ChangeStage,
+} from './change-stage.js';
+
+const isOfKey = (storeKey: Uint8Array) => Buffer.compare(storeKey, recordKey(KEY)) === 0;
 
 // In each case no round of the key can end the promise while the record is damaged.
 test.each([
@@ -29,11 +39,86 @@ test.each([
   }),
 );
 
-test('the last replica of a key finds and repairs its damage before the other one leaves', () =>
+const onTwo = (scene: (stage: ChangeStage) => Promise<void>) =>
   onChangeStage({ zones: ['a', 'b'], spares: 0, antiEntropyMs: 500 }, async (stage) => {
     await stage.store(['n1', 'n2'], 'key', 'value');
-    stage.machine('n1').disk.flipBit((storeKey) => Buffer.compare(storeKey, recordKey(KEY)) === 0);
-    await stage.change(removing('n2'));
-    expect([...stage.world.damagedKeys()]).toEqual([]);
-    expect(stage.has('n1')).toBe(true);
-  }));
+    await scene(stage);
+  });
+
+describe('a replica that will be the only one', () => {
+  test('first finds and repairs a damaged record', () =>
+    onTwo(async (stage) => {
+      stage.machine('n1').disk.flipBit(isOfKey);
+      await stage.change(removing('n2'));
+      expect([...stage.world.damagedKeys()]).toEqual([]);
+      expect(stage.has('n1')).toBe(true);
+    }));
+
+  test('first gets back a record that its disk has lost', () =>
+    onTwo(async (stage) => {
+      const { disk } = stage.machine('n1');
+      const contents = disk.backup();
+      contents.delete(Buffer.from(recordKey(KEY)).toString('latin1'));
+      disk.restore(contents);
+      await stage.change(removing('n2'));
+      expect(stage.has('n1')).toBe(true);
+    }));
+
+  test('holds up the switch if it cannot read its disk, so that the change can be aborted', () =>
+    onTwo(async (stage) => {
+      const { disk } = stage.machine('n1');
+      const getMany = disk.getMany.bind(disk);
+      disk.getMany = (keys, user) =>
+        keys.some(isOfKey) ? Promise.reject(new StoreError('failed', 'EIO')) : getMany(keys, user);
+      await stage.begin(removing('n2'));
+      await stage.until(() => stage.node('n1').growth.report().obstacle.includes('EIO'));
+      await stage.change({ kind: 'abort', absent: [] });
+      expect(stage.list.members).toHaveLength(2);
+    }));
+});
+
+/** Waits until `waiting` names the way out, and takes it on n1. */
+async function acceptLoss(stage: ChangeStage, waiting: string): Promise<boolean[]> {
+  await stage.sleep(10_000);
+  expect(stage.node(waiting).growth.report().obstacle).toContain('--accept-loss');
+  const copies: boolean[] = [];
+  await stage
+    .node('n1')
+    .acceptLoss(({ copied }) => copies.push(copied), new AbortController().signal);
+  return copies;
+}
+
+describe('damage that cannot be repaired', () => {
+  test('holds up the replacement of a dead node until its loss is accepted', () =>
+    onChangeStage({ spares: 1, antiEntropyMs: 500 }, async (stage) => {
+      await stage.store(['n1', 'n2', 'n3'], 'key', 'value');
+      stage.machine('n3').crash(true);
+      stage.damage('n1', 'key');
+      await stage.begin(replacing('n3', 'n4', 'n3'));
+      expect(await acceptLoss(stage, 'n1')).toEqual([true]);
+      await stage.over();
+      expect(stage.has('n4')).toBe(true);
+    }));
+
+  test('holds up a rebuild until its loss is accepted', () =>
+    onChangeStage({ spares: 0, antiEntropyMs: 500 }, async (stage) => {
+      await stage.store(['n1', 'n2', 'n3'], 'key', 'value');
+      stage.machine('n1').disk.flipBit(isOfKey);
+      stage.wipe('n3');
+      expect(await acceptLoss(stage, 'n3')).toEqual([true]);
+      await stage.until(() => stage.serves('n3'));
+      expect(stage.has('n3')).toBe(true);
+    }));
+
+  test('holds up the growth of a single node until its loss is accepted', () =>
+    onChangeStage({ zones: ['a'], spares: 1, antiEntropyMs: 500 }, async (stage) => {
+      await stage.store(['n1'], 'key', 'value');
+      stage.machine('n1').disk.flipBit(isOfKey);
+      await stage.begin(adding('n2'));
+      expect(await acceptLoss(stage, 'n1')).toEqual([false]);
+      await stage.over();
+      const kv = await stage.connect();
+      await kv.put('key', 'again');
+      expect(await kv.get('key')).toBe('again');
+    }));
+});

@@ -170,6 +170,31 @@ describe('a difference between replicas', () => {
     expect(repair.stdout).toMatch(/n3 +- +unreachable/);
     expect(repair.stderr).toMatch(/could not be compared: .*n3/);
   });
+
+  test('that is damage beyond repair is given up when an operator accepts the loss', async () => {
+    const n1 = bench.cluster.node('n1');
+    await n1.stop('SIGKILL');
+    const store = await levelStoreOpener(join(bench.cluster.folder, 'n1')).open();
+    await store
+      .batch()
+      .put(recordKey(Buffer.from('key/9')), Buffer.alloc(40))
+      .commit({ sync: true });
+    await store.close();
+    n1.launch();
+    await eventually('n1 knows of the damage', async () => {
+      const status = await bench.status('n1').catch(() => undefined);
+      return status?.repair.treesReady === true && status.repair.corruptKeys === 1;
+    });
+    // With n3 down, this needs n1 and n2 to be connected.
+    await bench.kv.get('key/1', { timeoutMs: 30_000 });
+    expect(await bench.kvctl('repair', '--accept-loss')).toMatchObject({ code: 2 });
+    expect(await bench.kvctl('repair', '--accept-loss', '--node', 'n1', '-o', 'jsonl')).toEqual({
+      code: 0,
+      stdout: '{"key":"key/9","copied":true}\n',
+      stderr: 'n1 has given up 1 damaged record.\n',
+    });
+    expect(await bench.kv.get('key/9')).toBeDefined();
+  });
 });
 
 describe('a network partition', () => {

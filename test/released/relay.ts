@@ -80,7 +80,7 @@ export async function startRelay(
     welcome: () => welcome,
     release,
     status: notAsked,
-    repairs: { verify: notAsked, repair: notAsked, local: notAsked },
+    repairs: { verify: notAsked, repair: notAsked, acceptLoss: notAsked, local: notAsked },
     limits: DEFAULT_LIMITS,
     log: silentLog,
   });

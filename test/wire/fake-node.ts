@@ -331,6 +331,7 @@ const NO_REPAIRS: NodeRepairs = {
       durationMs: 1,
     }),
   repair: () => Promise.resolve(),
+  acceptLoss: () => Promise.resolve(),
   local: () => ({ node: 'n1', hintsOwed: [], rounds: [] }),
 };
 

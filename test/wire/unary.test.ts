@@ -408,6 +408,7 @@ const repairs: NodeRepairs = {
     return Promise.resolve({ ...SUMMARY, differing: limit });
   },
   repair: () => Promise.resolve(),
+  acceptLoss: () => Promise.resolve(),
   local: () => ({ node: 'n1', hintsOwed: [], rounds: [] }),
 };
 

@@ -37,6 +37,7 @@ import { HeldAlone } from './held-alone.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
 import type { RebuildPorts } from './rebuild-ports.js';
 import { CoveredIntents } from './covered-intents.js';
+import { IF_DAMAGE_STAYS } from '../record-repair.js';
 
 /**
  * Large enough that the overhead of a page is small, and small enough that the source can serve
@@ -264,7 +265,8 @@ export class Rebuild {
       if (result.end === 'complete') {
         if (result.reason !== '') return result.reason;
         const unread = result.differences.reduce((sum, { corrupt }) => sum + corrupt, 0);
-        if (unread > 0) return `${unread} records here or there cannot be read`;
+        if (unread > 0)
+          return `${unread} records on ${source.nodeId} or on this node are damaged; ${IF_DAMAGE_STAYS}`;
         return this.#copyDoubted(source, result.differences);
       }
       // The caller would try again with rests, which is slower still.
@@ -276,8 +278,8 @@ export class Rebuild {
   }
 
   /**
-   * Copies what the source itself holds back because of a horizon (replica/paxos/promises.ts).
-   * Horizons are set aside here during a rebuild, so pages bring these records, and the promises
+   * Copies what the source itself holds back because of a promise (replica/paxos/promises.ts).
+   * Promises are set aside here during a rebuild, so pages bring these records, and the promises
    * of the source make them just as doubtful here. Waiting for a round to settle them would not
    * work: with two replicas, the round needs this one.
    */

@@ -28,8 +28,6 @@ export class Equalizer {
   #signal: AbortSignal | undefined;
   /** The partitions that have been read, by source. */
   readonly #read = new Map<string, Set<number>>();
-  /** The partitions whose checksums have been checked. */
-  readonly #checked = new Set<number>();
   readonly #patience: Patience;
 
   constructor(
@@ -43,10 +41,7 @@ export class Equalizer {
   async run(layout: Layout, signal: AbortSignal): Promise<string> {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
-    if (signal !== this.#signal) {
-      this.#read.clear();
-      this.#checked.clear();
-    }
+    if (signal !== this.#signal) this.#read.clear();
     this.#signal = signal;
     const moving = replica.list.partitions((place, at) => place === 'held' && layout.isMoving(at));
     if (moving.length === 0) return '';
@@ -89,7 +84,6 @@ export class Equalizer {
     signal: AbortSignal,
   ): Promise<number[]> {
     const { replica: self, clock, timers } = this.ports;
-    if (!(await this.#checkLastCopies(layout, partitions, signal))) return [];
     const noted: KeyDifference[] = [];
     const ports = { self, clock, timers, placementVersion: () => layout.placement.version };
     const from = this.#patience.with(source, layout.list.version);
@@ -113,25 +107,6 @@ export class Equalizer {
         taken.delete(partition);
     }
     return [...taken];
-  }
-
-  /**
-   * Hash trees do not show a record that was damaged after it was stored. If this replica will be
-   * the only one, it must find such records while they can be repaired. False if it cannot look yet.
-   */
-  async #checkLastCopies(
-    layout: Layout,
-    partitions: readonly number[],
-    signal: AbortSignal,
-  ): Promise<boolean> {
-    for (const partition of partitions) {
-      if (layout.replicasOf(partition).length > 1 || this.#checked.has(partition)) continue;
-      const swept = await this.ports.replica.sweeper.sweep(partition, { rests: true, signal });
-      signal.throwIfAborted();
-      if (swept === undefined) return false;
-      this.#checked.add(partition);
-    }
-    return true;
   }
 
   /**

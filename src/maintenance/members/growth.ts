@@ -6,10 +6,12 @@ import { idsOf, stepAfter } from '../../core/members/member-list.js';
 import { isUnfilled } from '../../core/members/places.js';
 import type { MemberReport } from '../../io/member-asks.js';
 import { untilAborted, type Part } from '../loop.js';
+import { IF_DAMAGE_STAYS } from '../record-repair.js';
 import { Signal } from '../signal.js';
 import { Arrival } from './arrival.js';
 import { waitsOf } from './change-progress.js';
 import { Equalizer } from './equalizer.js';
+import { LastCopies } from './last-copies.js';
 import { ListBallots } from './list-ballots.js';
 import { ListExchange } from './list-exchange.js';
 import { problemIn, type MemberPorts } from './member-ports.js';
@@ -28,6 +30,7 @@ const SHORT_PASS_MS = 500;
  */
 const CLOSE_PAUSE_MS = 50;
 const CLOSE_FOR_MS = 3_000;
+const DAMAGED = `it has damaged records; ${IF_DAMAGE_STAYS}`;
 const WORKING = 'it is copying records';
 
 /**
@@ -39,6 +42,7 @@ export class Growth implements Part {
   readonly ballots: ListBallots;
   readonly arrival: Arrival;
   readonly equalizer: Equalizer;
+  readonly #lastCopies: LastCopies;
   readonly #workNews: Signal;
   readonly #voteNews: Signal;
   #layout: Layout;
@@ -57,6 +61,7 @@ export class Growth implements Part {
     this.ballots = new ListBallots(ports, this.exchange);
     this.arrival = new Arrival(ports, this.exchange);
     this.equalizer = new Equalizer(ports, this.exchange);
+    this.#lastCopies = new LastCopies(ports.replica);
     this.#workNews = new Signal(ports.timers);
     this.#voteNews = new Signal(ports.timers);
     this.#layout = ports.replica.list.layout;
@@ -175,8 +180,11 @@ export class Growth implements Part {
   #unfitness(): string {
     const { replica, quarantined } = this.ports;
     if (!replica.connected) return replica.servingState.reason;
+    // The comparison at the end of a change waits for their repair.
+    const isStuck = this.#layout.isChanging && this.#obstacle !== '';
+    if (isStuck && replica.corruptKeys.length > 0) return DAMAGED;
     if (this.#layout.list.next === undefined) return '';
-    if (replica.corruptKeys.length > 0) return 'it has damaged records';
+    if (replica.corruptKeys.length > 0) return DAMAGED;
     if (quarantined() && replica.list.places.includes('ahead')) return 'its clock is wrong';
     return replica.problem ?? (replica.trees.ready ? '' : 'it is building its hash trees');
   }
@@ -233,6 +241,8 @@ export class Growth implements Part {
     if (layout.list.before !== undefined) return this.equalizer.run(layout, signal);
     await this.arrival.purge(signal);
     if (!replica.trees.ready) return WORKING;
+    const unchecked = await this.#lastCopies.check(layout, signal);
+    if (unchecked !== '') return unchecked;
     const beganMs = clock.monotonicMs();
     const obstacle = await this.arrival.copyAhead(layout, signal, this.#lastPassMs === Infinity);
     if (obstacle !== '') return obstacle;

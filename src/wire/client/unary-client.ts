@@ -68,6 +68,7 @@ import {
   type Encoded,
   type HealthAnswer,
 } from './unary-calls.js';
+import type { GivenUpRecord } from '../../io/given-up.js';
 
 /**
  * The unary gRPC services of one node, for operators' tools and tests. Every method rejects with
@@ -88,6 +89,8 @@ export interface UnaryClient {
    * as long as the node reports progress.
    */
   repair(watch: RepairWatch): Promise<void>;
+  /** Has the node give up its damaged records. */
+  acceptLoss(onGivenUp: (record: GivenUpRecord) => void): Promise<void>;
   /** Ends an upgrade. Resolves with the features that were not final before. */
   finalize(dead: readonly string[]): Promise<readonly string[]>;
   /** Begins a member change, or joins it. `dryRun` only checks it. */
@@ -189,6 +192,12 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions): 
       await eachMessage(caller, CLUSTER_SERVICE.repair, request, v1.RepairEvent, (event) => {
         if (event.progress) onProgress(plainMessage(event.progress) as RepairProgressReport);
         if (event.peer) onPeer(plainMessage(event.peer) as PeerRepairReport);
+      });
+    },
+    async acceptLoss(onGivenUp) {
+      const request = v1.RepairRequest.encode({ acceptLoss: true });
+      await eachMessage(caller, CLUSTER_SERVICE.repair, request, v1.RepairEvent, ({ givenUp }) => {
+        if (givenUp) onGivenUp({ key: givenUp.key as Uint8Array, copied: givenUp.copied === true });
       });
     },
     async finalize(dead) {

@@ -30,6 +30,7 @@ import {
 } from '../messages/repair-reports.js';
 import { streamHandler } from './stream-handler.js';
 import { unaryHandler } from './unary-handler.js';
+import type { GivenUpRecord } from '../../io/given-up.js';
 
 /**
  * The longest injected delay. It exceeds every deadline; to cut the network, use `drop_to` and
@@ -79,6 +80,8 @@ export interface NodeRepairs {
     readonly onProgress: (progress: RepairProgressReport) => void;
     readonly onPeer: (repair: PeerRepairReport) => void;
   }): Promise<void>;
+  /** Gives up the damaged records of the node. */
+  acceptLoss(onGivenUp: (record: GivenUpRecord) => void, signal: AbortSignal): Promise<void>;
   /** What the node knows about a key besides its record. */
   local(key: Uint8Array): LocalKeyReport;
 }
@@ -142,25 +145,34 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
         meter.stop();
       }
     }),
-    repair: streamHandler(ports, v1.RepairRequest, v1.RepairEvent, async (_, { send, signal }) => {
-      const nothing: RepairProgressReport = {
-        peer: '',
-        partitions: 0,
-        done: 0,
-        copied: 0,
-        bytes: 0,
-      };
-      const meter = new Meter(timers, nothing, (progress) => send({ progress }));
-      try {
-        await repairs.repair({
-          signal,
-          onProgress: (progress) => meter.show(progress),
-          onPeer: (peer) => send({ peer }),
-        });
-      } finally {
-        meter.stop();
-      }
-    }),
+    repair: streamHandler(
+      ports,
+      v1.RepairRequest,
+      v1.RepairEvent,
+      async (ask, { send, signal }) => {
+        const nothing: RepairProgressReport = {
+          peer: '',
+          partitions: 0,
+          done: 0,
+          copied: 0,
+          bytes: 0,
+        };
+        const meter = new Meter(timers, nothing, (progress) => send({ progress }));
+        try {
+          if (ask.acceptLoss) {
+            await repairs.acceptLoss((givenUp) => send({ givenUp }), signal);
+            return;
+          }
+          await repairs.repair({
+            signal,
+            onProgress: (progress) => meter.show(progress),
+            onPeer: (peer) => send({ peer }),
+          });
+        } finally {
+          meter.stop();
+        }
+      },
+    ),
   };
 }
 
