@@ -38,7 +38,7 @@ export function acceptLoss(node: string, endpoint: string, settings: Settings): 
       EXIT.unavailable,
       'UNAVAILABLE',
       `${node} still has ${formatItems(corruptKeys, 'damaged record')}`,
-      'Run the command again. If that changes nothing, see the log of the node. Release 0.1.0 must be upgraded first.',
+      'Another replica may be slow: run the command again, or stop a node that hangs. A node of release 0.1.0 must be upgraded first.',
     );
   });
 }

@@ -8,8 +8,8 @@ import {
 import type { Revocations } from '../core/access/revocations.js';
 import { rolesOf, type Roles } from '../core/access/roles.js';
 import { hexOf } from '../core/bytes.js';
-import { changedOf, decodeRecord } from '../core/records/record.js';
-import { formatVersion } from '../core/records/version.js';
+import { changedOf, decodeRecord, encodeRecord } from '../core/records/record.js';
+import { formatVersion, parseVersion } from '../core/records/version.js';
 import type { Clock } from '../io/clock.js';
 import type { NodeAnswer } from '../io/link.js';
 import type { Log } from '../io/log.js';
@@ -61,6 +61,26 @@ interface Saved {
   readonly readIn: string;
   readonly version: string;
   readonly record: string;
+}
+
+/**
+ * An access record that is lost would let revoked names in. So for its key, this returns the copy
+ * that the node has saved, if that is newer than `record`. Otherwise it returns `record`.
+ */
+export async function orSavedAccess(
+  replica: LocalReplica,
+  key: Uint8Array,
+  record: Uint8Array | undefined,
+): Promise<Uint8Array | undefined> {
+  if (Buffer.compare(key, ACCESS_KEY) !== 0) return record;
+  const bytes = await replica.loadMeta(SAVED_ACCESS_KEY);
+  if (bytes === undefined) return record;
+  const saved = JSON.parse(Buffer.from(bytes).toString()) as Saved;
+  if (saved.version <= (record ? formatVersion(changedOf(record)) : '')) return record;
+  const version = parseVersion(saved.version);
+  return (
+    version && encodeRecord(key, { version, tombstone: false, value: Buffer.from(saved.record) })
+  );
 }
 
 /**

@@ -1,10 +1,9 @@
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../core/records/horizon.js';
 import { KvError } from '../core/errors.js';
-import { compareKeys } from '../core/scans/key-range.js';
 import { lastOfLease, leaseRefuses } from '../core/paxos/ballot-lease.js';
-import { addPartition, emptyPartitionSet, hasPartition } from '../core/cluster/partition-set.js';
+import { hasPartition } from '../core/cluster/partition-set.js';
 import { partitionOf, type Placement } from '../core/cluster/placement.js';
-import { compareRecords, isIntact, VERSION_AT } from '../core/records/record.js';
+import { compareRecords, VERSION_AT } from '../core/records/record.js';
 import { rebuilds, replicaGroups } from '../core/cluster/replica-groups.js';
 import { sourcesOf } from '../core/members/arrivals.js';
 import type { Layout } from '../core/members/layout.js';
@@ -12,25 +11,19 @@ import { isSource } from '../core/members/places.js';
 import { compareBytesAt, VERSION_BYTES } from '../core/records/version.js';
 import type { Clock } from '../io/clock.js';
 import type { Log } from '../io/log.js';
-import { byList } from '../io/member-asks.js';
-import type { AskReply } from '../io/peer-asks.js';
-import {
-  isReplicaFailure,
-  type Peer,
-  type ReadAnswer,
-  type ReadCall,
-  type ReplicaFailure,
-} from '../io/peer.js';
+import type { Peer, ReadAnswer } from '../io/peer.js';
 import { StoreError } from '../io/store.js';
 import type { Timers } from '../io/timers.js';
 import type { CorruptKey } from '../replica/store/corrupt-keys.js';
 import type { LocalReplica } from '../replica/local-replica.js';
 import { createLoop, untilAborted, type Part } from './loop.js';
 import { withCoveredIntent } from '../core/transactions/intent.js';
-import { readStoredRecord } from './stored-record.js';
+import { orSavedAccess } from './access-watch.js';
+import { askReplica } from './repair-source.js';
 import type { GivenUpRecord } from '../io/given-up.js';
 
-const READ_TIMEOUT_MS = 2_000;
+/** A replica that fails in these ways may well answer the next time. */
+const PASSING = new Set<string>(['OVERLOADED', 'TIMED_OUT']);
 /** Further keys wait for the next batch. */
 const KEYS_PER_BATCH = 256;
 
@@ -109,7 +102,7 @@ export function createRecordRepair(
 /** Whether a repair may lose an acknowledged write. */
 type Loss = 'refuse' | 'accept';
 /** What became of a damaged record. Undefined if it is still damaged. */
-type Result = 'copied' | 'removed' | undefined;
+type Result = 'copied' | 'removed' | 'intact' | undefined;
 
 class RecordRepair {
   readonly #options: RecordRepairOptions;
@@ -152,18 +145,17 @@ class RecordRepair {
     const { replica, log } = this.#options;
     // Before it has met the others, it would remove records that they have.
     if (!replica.connected) throw new KvError('UNAVAILABLE', replica.servingState.reason);
-    let keys = 0;
-    try {
-      for (const damaged of replica.corruptKeys) {
-        signal.throwIfAborted();
-        const result = await this.#repairKey(damaged, 'accept', signal);
-        if (result === undefined) continue;
-        keys += 1;
-        onGivenUp({ key: damaged.key, copied: result === 'copied' });
-      }
-    } finally {
-      const message = `an operator has given up ${keys} damaged records; their last writes may be lost`;
-      if (keys > 0) log.warn({ event: 'record.given-up', keys }, message);
+    for (const damaged of replica.corruptKeys) {
+      signal.throwIfAborted();
+      const result = await this.#repairKey(damaged, 'accept', signal);
+      if (result === undefined || result === 'intact') continue;
+      const copied = result === 'copied';
+      // The caller may be gone, and nothing else remembers the key.
+      log.warn(
+        { event: 'record.given-up', key: Buffer.from(damaged.key).toString(), copied },
+        'an operator has given up a damaged record; the last write of its key may be lost',
+      );
+      onGivenUp({ key: damaged.key, copied });
     }
     await this.#count(signal);
   }
@@ -229,14 +221,18 @@ async function repairOne(
     return peer?.connected === true ? [askReplica(peer, key, keyHash, options)] : [];
   });
   const answers = await untilAborted(Promise.all(asked), signal);
-  const heard = answers.filter((one) => one !== undefined);
+  const heard = answers.filter((one) => one.kind === 'heard');
   const ids = new Set(heard.map(({ nodeId }) => nodeId));
   const isEnough = isMoving
     ? ids.size > 0 && (await options.mayRepair?.(layout, partition, ids))
     : group && rebuilds(group, ids);
-  if ((loss === 'refuse' && isEnough !== true) || replica.list.layout !== layout) return undefined;
+  const givesUp =
+    loss === 'accept' && answers.every((one) => one.kind === 'heard' || !PASSING.has(one.code));
+  if (isEnough !== true && !givesUp) return undefined;
   const held = heard.map(({ answer }) => (answer.kind === 'found' ? answer.record : undefined));
-  const record = withCoveredIntent(key, choose(heard.map(({ answer }) => answer)), held);
+  const newest = withCoveredIntent(key, choose(heard.map(({ answer }) => answer)), held);
+  const record = givesUp ? await orSavedAccess(replica, key, newest) : newest;
+  if (replica.list.layout !== layout) return undefined;
   const ballots = [
     replica.promises.of(key, keyHash),
     ...heard.flatMap(({ promised, answer }) => [promised, leaseAgainst(answer, record)]),
@@ -245,7 +241,8 @@ async function repairOne(
   await replica.promiseAnswers.keep(
     ballots.map((ballot) => ({ key, ballot, isInDoubt: record !== undefined })),
   );
-  if (!(await replica.sweeper.repair(key, keyHash, record))) return undefined;
+  const result = await replica.sweeper.repair(key, keyHash, record);
+  if (result !== 'replaced') return result;
   return record === undefined ? 'removed' : 'copied';
 }
 
@@ -262,80 +259,6 @@ function leaseAgainst(answer: ReadAnswer, record: Uint8Array | undefined): Uint8
   const { header } = answer;
   const isKeptOut = compareRecords(record, header) > 0 && leaseRefuses(header, record);
   return isKeptOut ? lastOfLease(header) : undefined;
-}
-
-/** What another replica says about a key. */
-interface Heard {
-  readonly nodeId: string;
-  /** Never a failure, and its record is undamaged. */
-  readonly answer: ReadAnswer;
-  /** A ballot that it has promised and that no record has followed yet. */
-  readonly promised: Uint8Array | undefined;
-}
-
-async function askReplica(
-  peer: Peer,
-  key: Uint8Array,
-  keyHash: number,
-  { clock, placement }: RecordRepairOptions,
-): Promise<Heard | undefined> {
-  const deadlineMs = clock.monotonicMs() + READ_TIMEOUT_MS;
-  // Promises must be read before the record. A promise that ends in between is followed by a
-  // record, which is then read.
-  let promised = await promiseOf(peer, key, keyHash, deadlineMs, placement().version);
-  if (promised === 'failed') return undefined;
-  let answer = await new Promise<ReadAnswer>((resolve) => {
-    const call: ReadCall = {
-      key,
-      keyHash,
-      deadlineMs,
-      placementVersion: placement().version,
-      traceparent: new Uint8Array(0),
-      onRead: (_slot, read) => resolve(read),
-    };
-    peer.read(call, 0, 'record');
-  });
-  if (isReplicaFailure(answer) && answer.promised !== undefined) {
-    // The other replica is in doubt of its record.
-    promised = Uint8Array.from(answer.promised);
-    answer = await readStoredRecord(peer, key, placement().version, deadlineMs);
-  }
-  return isUsableAnswer(answer, keyHash) ? { nodeId: peer.nodeId, answer, promised } : undefined;
-}
-
-async function promiseOf(
-  peer: Peer,
-  key: Uint8Array,
-  keyHash: number,
-  deadlineMs: number,
-  placementVersion: number,
-): Promise<Uint8Array | undefined | 'failed'> {
-  const partitions = emptyPartitionSet();
-  addPartition(partitions, partitionOf(keyHash));
-  // Keys come in order. Starting from a prefix of this key, it is among the first ones.
-  let after: Uint8Array | undefined = key.subarray(0, -1);
-  while (after !== undefined) {
-    const reply: AskReply<'promises'> | ReplicaFailure = await peer.ask(
-      'promises',
-      byList(placementVersion, { partitions, after }),
-      deadlineMs,
-    );
-    if (isReplicaFailure(reply)) return 'failed';
-    const at = reply.keys.findIndex((one) => compareKeys(one, key) >= 0);
-    if (at !== -1) {
-      return compareKeys(reply.keys[at] as Uint8Array, key) === 0 ? reply.ballots[at] : undefined;
-    }
-    after = reply.more ? reply.keys.at(-1) : undefined;
-  }
-  return undefined;
-}
-
-/** Whether this is an answer, and its record is undamaged. */
-export function isUsableAnswer(answer: ReadAnswer, keyHash: number): boolean {
-  if (isReplicaFailure(answer)) return false;
-  return (
-    answer.kind === 'absent' || (answer.record !== undefined && isIntact(keyHash, answer.record))
-  );
 }
 
 /**

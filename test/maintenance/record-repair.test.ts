@@ -1,15 +1,18 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
+import { ACCESS_KEY } from '../../src/core/access/access-record.js';
 import { lastOfLease } from '../../src/core/paxos/ballot-lease.js';
 import { hash32 } from '../../src/core/records/hash.js';
-import { compareRecords, headerOf, VERSION_AT } from '../../src/core/records/record.js';
-import { encodeVersion, VERSION_BYTES } from '../../src/core/records/version.js';
+import { compareRecords, headerOf, VERSION_AT, versionOf } from '../../src/core/records/record.js';
+import { encodeVersion, formatVersion, VERSION_BYTES } from '../../src/core/records/version.js';
 import type { ReadAnswer, ReplicaFailure } from '../../src/io/peer.js';
 import { silentLog } from '../../src/io/log.js';
 import { createPlacement, partitionOf } from '../../src/core/cluster/placement.js';
-import { choose, isUsableAnswer, createRecordRepair } from '../../src/maintenance/record-repair.js';
+import { choose, createRecordRepair } from '../../src/maintenance/record-repair.js';
+import { isUsableAnswer } from '../../src/maintenance/repair-source.js';
 import { createScrub } from '../../src/maintenance/scrub.js';
 import { recordKey } from '../../src/replica/store/layout.js';
+import { SAVED_ACCESS_KEY } from '../../src/replica/store/meta.js';
 import { createFaultyDisk } from '../replica/faulty-disk.js';
 import {
   applyOne,
@@ -281,6 +284,61 @@ describe('a damaged record', () => {
     expect(await prepareOne(node, KEY, ballotAt(6))).toMatchObject({ kind: 'promised' });
     await applyOne(node, KEY, proposalOf(KEY, 7), { source: 'accept' });
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
+  });
+
+  /** n3 is dead, so there is no repair. `accept` returns which keys got a copy. */
+  async function beyondRepair(key: Uint8Array = KEY) {
+    const opened = await open();
+    const { time, disk, node, peers, repair } = opened;
+    (peers.get('n3') as FarPeer).connected = false;
+    await applyOne(node, key, recordOf(key, 1));
+    await disk.store.batch().put(recordKey(key), Buffer.alloc(40)).commit({ sync: true });
+    expect(await readOne(node, key)).toMatchObject({ code: 'RECORD_CORRUPT' });
+    const accept = async (): Promise<boolean[]> => {
+      const copies: boolean[] = [];
+      const done = repair.acceptLoss(
+        ({ copied }) => copies.push(copied),
+        new AbortController().signal,
+      );
+      await time.advance(5_000);
+      await done;
+      return copies;
+    };
+    return { ...opened, accept };
+  }
+
+  describe('whose loss is accepted', () => {
+    test('is not given up while a connected replica does not answer', async () => {
+      const { peers, accept, onDisk } = await beyondRepair();
+      const slow = peers.get('n2') as FarPeer;
+      slow.silent = true;
+      expect(await accept()).toEqual([]);
+      slow.silent = false;
+      expect(await accept()).toEqual([true]);
+      expect(await onDisk()).toEqual(recordOf(KEY, 2));
+    });
+
+    test('stays, and is not reported, if it can be read after all', async () => {
+      const { disk, accept, onDisk } = await beyondRepair();
+      await disk.store.batch().put(recordKey(KEY), recordOf(KEY, 1)).commit({ sync: true });
+      expect(await accept()).toEqual([]);
+      expect(await onDisk()).toEqual(recordOf(KEY, 1));
+    });
+
+    test('comes back from the saved copy if it is the access record', async () => {
+      const { time, disk, node, accept } = await beyondRepair(ACCESS_KEY);
+      const saved = {
+        readIn: '',
+        version: formatVersion(versionOf(recordOf(KEY, 1))),
+        record: 'rules',
+      };
+      void node.replica.saveMeta(SAVED_ACCESS_KEY, bytes(JSON.stringify(saved)));
+      await time.settle();
+      expect(await accept()).toEqual([true]);
+      expect(Buffer.from((await disk.store.get(recordKey(ACCESS_KEY))) ?? []).toString()).toContain(
+        'rules',
+      );
+    });
   });
 
   test('is still in doubt after a restart', async () => {

@@ -86,7 +86,7 @@ async function expectAllAgree(disk: FaultyDisk, node: TestReplica): Promise<void
 async function mend(node: TestReplica, record: Uint8Array | undefined): Promise<boolean> {
   const mended = node.replica.sweeper.repair(KEY, hash32(KEY), record);
   await node.time.settle();
-  return mended;
+  return (await mended) !== undefined;
 }
 
 describe('a sweep', () => {

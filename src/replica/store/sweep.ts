@@ -118,14 +118,18 @@ export class Sweeper {
 
   /**
    * Replaces the damaged record of `key` by `record` (undefined: by nothing), and computes the
-   * digest of its segment again. If the record on disk can be read after all, it stays. False if
-   * the trees are not ready, and nothing was done. Rejects with a StoreError or a KvError.
+   * digest of its segment again. If the record on disk can be read after all, it stays. Undefined
+   * if the trees are not ready, and nothing was done. Rejects with a StoreError or a KvError.
    */
-  async repair(key: Uint8Array, keyHash: number, record: Uint8Array | undefined): Promise<boolean> {
+  async repair(
+    key: Uint8Array,
+    keyHash: number,
+    record: Uint8Array | undefined,
+  ): Promise<'replaced' | 'intact' | undefined> {
     const { trees } = this.#known;
     const partition = partitionOf(keyHash);
     const segment = segmentOf(keyHash);
-    let isDone = false;
+    let result: 'replaced' | 'intact' | undefined;
     await this.#commit.alone(async (batch) => {
       if (!trees.ready) return undefined;
       const [held] = await lookUp(this.#store, [recordKey(key)]);
@@ -142,12 +146,12 @@ export class Sweeper {
         if (isIntact(other.keyHash, other.record)) disk.toggle(segment, other.record);
       }
       return () => {
-        isDone = true;
+        result = isCorrupt ? 'replaced' : 'intact';
         trees.setSegment(partition, segment, disk);
         this.#known.repaired(key, keyHash, now);
       };
     });
-    return isDone;
+    return result;
   }
 
   /**
