@@ -87,7 +87,13 @@ async function withSnapshots<T>(
       const result = await use(snapshot);
       if (result !== undefined) return result;
     } catch (error) {
-      if (!(error instanceof KvError && error.code === 'STALE') || ++lost > MAX_LOST) throw error;
+      if (!(error instanceof KvError && error.code === 'STALE')) throw error;
+      if (++lost > MAX_LOST) {
+        throw new KvError('STALE', error.message, {
+          advice:
+            'See `kvctl cluster status` for nodes that restart or have damaged records. Then run the command again.',
+        });
+      }
       job.note(`${error.message}; going on with a new snapshot`);
     } finally {
       await snapshot.letGo();

@@ -129,7 +129,7 @@ export function verdictOn({ summary }: Verification): CommandFailure | undefined
     EXIT.unavailable,
     'UNAVAILABLE',
     `${summary.uncompared.map(({ node }) => node).join(', ')} could not be compared`,
-    'The node is down, paused or cut off from the others; see `kvctl cluster status`. Once it is connected again, differences are repaired by themselves.',
+    'The node is down, paused, being rebuilt, or cut off from the others; see `kvctl cluster status`. Once it is connected again, differences are repaired by themselves.',
   );
 }
 

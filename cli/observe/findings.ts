@@ -88,7 +88,9 @@ function* state({ id, report }: Running, look: Look): Iterable<Finding> {
       ...failure,
       trouble: 'not-serving',
       sentence: `${id} is ${report.state}: ${reason}.`,
-      advice: 'Wait, and follow it with kvctl events --follow.',
+      advice: reason.includes('--accept-loss')
+        ? 'Deal with the damaged records first.'
+        : 'Wait, and follow it with kvctl events --follow.',
     };
   } else {
     yield {
@@ -192,8 +194,7 @@ function* differences({ id, report }: Running, look: Look): Iterable<Finding> {
     yield {
       ...about,
       sentence: `${id} cannot read ${formatItems(corruptKeys, 'record')}.`,
-      advice:
-        'It repairs them from other replicas. If that lasts, see --accept-loss in kvctl repair --help.',
+      advice: `It repairs them if enough other replicas serve. If that cannot be, kvctl repair --node ${id} --accept-loss gives them up.`,
     };
   for (const { nodeId, repairedAgoMs } of report.load?.peers ?? []) {
     if (repairedAgoMs <= NOT_REPAIRED_MS || report.memberChange?.change) continue;

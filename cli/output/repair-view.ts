@@ -40,7 +40,7 @@ export function repairNotes({ id, report }: NodeReport): string[] {
   if (repair.corruptKeys > 0) {
     const keys = formatItems(repair.corruptKeys, 'key');
     notes.push(
-      `${id} has damaged records of ${keys} (checksums fail). Reads use the other replicas, and ${id} gets good copies from them`,
+      `${id} has damaged records of ${keys} (checksums fail). It repairs them if enough other replicas serve. If that cannot be, \`kvctl repair --node ${id} --accept-loss\` gives them up`,
     );
   }
   for (const { target, keys } of hints.owed) {

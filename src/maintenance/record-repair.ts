@@ -26,6 +26,7 @@ import type { GivenUpRecord } from '../io/given-up.js';
 const PASSING = new Set<string>(['OVERLOADED', 'TIMED_OUT']);
 /** Further keys wait for the next batch. */
 const KEYS_PER_BATCH = 256;
+const KEYS_LOGGED = 10;
 
 export const IF_DAMAGE_STAYS = 'if that lasts, see --accept-loss in `kvctl repair --help`';
 
@@ -123,7 +124,7 @@ class RecordRepair {
   async repairBatch(signal: AbortSignal): Promise<void> {
     const { replica, log } = this.#options;
     const { corruptKeys } = replica;
-    this.#tell(corruptKeys.length);
+    this.#tell(corruptKeys);
     if (this.#next >= corruptKeys.length) this.#next = 0;
     const keys = corruptKeys.slice(this.#next, this.#next + KEYS_PER_BATCH);
     if (keys.length === 0) return;
@@ -144,7 +145,11 @@ class RecordRepair {
   async acceptLoss(...[onGivenUp, signal]: Parameters<AcceptLoss>): Promise<void> {
     const { replica, log } = this.#options;
     // Before it has met the others, it would remove records that they have.
-    if (!replica.connected) throw new KvError('UNAVAILABLE', replica.servingState.reason);
+    if (!replica.connected)
+      throw new KvError(
+        'UNAVAILABLE',
+        `${replica.nodeId} does not serve, so it has given up nothing; \`kvctl cluster status\` names the node with damaged records`,
+      );
     for (const damaged of replica.corruptKeys) {
       signal.throwIfAborted();
       const result = await this.#repairKey(damaged, 'accept', signal);
@@ -160,14 +165,16 @@ class RecordRepair {
     await this.#count(signal);
   }
 
-  #tell(keys: number): void {
+  #tell(damaged: readonly CorruptKey[]): void {
+    const keys = damaged.length;
     if (keys > this.#told) {
+      const latest = damaged.slice(-KEYS_LOGGED).map(({ key }) => Buffer.from(key).toString());
       const remedy =
         this.#options.placement().replicas > 1
-          ? 'they are being replaced from other replicas'
+          ? `they are being replaced from other replicas; ${IF_DAMAGE_STAYS}`
           : 'their keys have no other replica: see --accept-loss in `kvctl repair --help`';
       this.#options.log.warn(
-        { event: 'record.unreadable', keys },
+        { event: 'record.unreadable', keys, latest },
         `${keys} records on disk are damaged; ${remedy}; check the health of the disk`,
       );
     }

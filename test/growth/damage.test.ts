@@ -110,6 +110,16 @@ describe('damage that cannot be repaired', () => {
       expect(stage.has('n3')).toBe(true);
     }));
 
+  test('holds up no comparison of other nodes while a rebuild waits for it', () =>
+    onChangeStage({ spares: 0, antiEntropyMs: 500 }, async (stage) => {
+      await stage.store(['n1', 'n2', 'n3'], 'key', 'value');
+      stage.machine('n1').disk.flipBit(isOfKey);
+      stage.wipe('n3');
+      await stage.until(() => stage.node('n3').growth.report().obstacle.includes('damaged'));
+      const [withN2] = await stage.node('n1').antiEntropy.repair(stage.deadlineOn('n1'));
+      expect(withN2?.result?.end).toBe('complete');
+    }));
+
   test('holds up the growth of a single node until its loss is accepted', () =>
     onChangeStage({ zones: ['a'], spares: 1, antiEntropyMs: 500 }, async (stage) => {
       await stage.store(['n1'], 'key', 'value');

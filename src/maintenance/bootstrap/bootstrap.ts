@@ -294,6 +294,7 @@ export class Bootstrap implements Part {
     if (!(await this.#settled())) return;
     const rebuild = this.#options.newRebuild(this.#abort.signal);
     const sources = new Set<string>();
+    let told = '';
     while (isCurrent()) {
       if (await this.#isHeldUp()) continue;
       const lacking = this.#groups.filter((group) => !rebuilds(group, sources));
@@ -322,7 +323,10 @@ export class Bootstrap implements Part {
         sources.add(next);
         log.info({ event: 'replica.rebuilt', source: next }, `rebuilt from ${next}`);
       } else {
-        servingState.explain(`${servingState.cause}; ${problem}, and it tries again`);
+        const news = `the rebuild is tried again: ${problem}`;
+        if (news !== told) log.info({ event: 'replica.waiting', source: next }, news);
+        told = news;
+        servingState.explain(`${servingState.cause}; ${news}`);
         await this.#news.wait(PAUSE_MS);
       }
     }

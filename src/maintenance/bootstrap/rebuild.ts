@@ -266,7 +266,7 @@ export class Rebuild {
         if (result.reason !== '') return result.reason;
         const unread = result.differences.reduce((sum, { corrupt }) => sum + corrupt, 0);
         if (unread > 0)
-          return `${unread} records on ${source.nodeId} or on this node are damaged; ${IF_DAMAGE_STAYS}`;
+          return `${source.nodeId} or this node has damaged records (${unread}); ${IF_DAMAGE_STAYS}`;
         return this.#copyDoubted(source, result.differences);
       }
       // The caller would try again with rests, which is slower still.

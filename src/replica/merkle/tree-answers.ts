@@ -208,6 +208,8 @@ export class TreeAnswers {
   #lease(from: string): void {
     // This node's own comparison ends by a call, not after a time: see {@link beginExchange}.
     if (from === this.#nodeId) return;
+    // A rebuild that waits for a damaged record compares again and again. It would shut others out.
+    if (this.#known.corrupt.size > 0) return;
     this.#leasedTo = from;
     this.#leaseEndsMs = this.#clock.monotonicMs() + LEASE_MS;
   }
