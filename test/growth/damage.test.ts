@@ -115,7 +115,9 @@ describe('damage that cannot be repaired', () => {
       await stage.store(['n1', 'n2', 'n3'], 'key', 'value');
       stage.machine('n1').disk.flipBit(isOfKey);
       stage.wipe('n3');
-      await stage.until(() => stage.node('n3').growth.report().obstacle.includes('damaged'));
+      await stage.until(
+        () => stage.machine('n3').node?.growth.report().obstacle.includes('damaged') === true,
+      );
       const [withN2] = await stage.node('n1').antiEntropy.repair(stage.deadlineOn('n1'));
       expect(withN2?.result?.end).toBe('complete');
     }));
