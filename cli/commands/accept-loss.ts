@@ -1,6 +1,5 @@
+import { KvError } from '../../src/core/errors.js';
 import type { GivenUpRecord } from '../../src/io/given-up.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure } from '../failure.js';
 import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { formatItems } from '../output/durations.js';
 import { withNode } from '../output/node-reports.js';
@@ -23,6 +22,15 @@ export function acceptLoss(node: string, endpoint: string, settings: Settings): 
         rows.push(record);
         progress.update(rows.length, rows.length);
       });
+      const { corruptKeys } = (await client.status()).repair;
+      if (corruptKeys > 0) throw stillDamaged(node, corruptKeys);
+    } catch (error) {
+      if (rows.length === 0 || !(error instanceof KvError)) throw error;
+      // The step that failed may have had no effect, but the command has had one.
+      throw new KvError(error.code, `${error.message}; the keys that are printed were given up`, {
+        outcome: 'unknown',
+        advice: error.advice,
+      });
     } finally {
       progress.stop();
       // Also after a failure: a second run would not name these keys again.
@@ -32,13 +40,12 @@ export function acceptLoss(node: string, endpoint: string, settings: Settings): 
       }));
     }
     note(`${node} has given up ${formatItems(rows.length, 'damaged record')}.`);
-    const { corruptKeys } = (await client.status()).repair;
-    if (corruptKeys === 0) return;
-    throw new CommandFailure(
-      EXIT.unavailable,
-      'UNAVAILABLE',
-      `${node} still has ${formatItems(corruptKeys, 'damaged record')}`,
+  });
+}
+
+function stillDamaged(node: string, count: number): KvError {
+  return new KvError('UNAVAILABLE', `${node} still has ${formatItems(count, 'damaged record')}`, {
+    advice:
       'Another replica may be slow: run the command again, or stop a node that hangs. A node of release 0.1.0 must be upgraded first.',
-    );
   });
 }

@@ -319,7 +319,7 @@ export class ScanOperation extends UnderWay {
   }
 
   #isSettled({ key, agreed, whole, newest }: MergedKey, nowMs: number): boolean {
-    // It is left out anyway, so damage to it must not fail the scan.
+    // A reserved key is left out anyway, so damage to it must not fail the scan.
     if (isReserved(key)) return true;
     if (!agreed || newest === undefined || coversIntent(newest)) return false;
     return whole || this.request.keysOnly || isDead(newest, nowMs);

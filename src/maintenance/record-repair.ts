@@ -23,7 +23,7 @@ import { askReplica } from './repair-source.js';
 import type { GivenUpRecord } from '../io/given-up.js';
 
 /** A replica that fails in these ways may well answer the next time. */
-const PASSING = new Set<string>(['OVERLOADED', 'TIMED_OUT']);
+const TRANSIENT = new Set<string>(['OVERLOADED', 'TIMED_OUT']);
 /** Further keys wait for the next batch. */
 const KEYS_PER_BATCH = 256;
 const KEYS_LOGGED = 10;
@@ -48,8 +48,8 @@ export interface RecordRepairOptions {
 }
 
 /**
- * Replaces each damaged record by the newest one that can be read now, or by none. It waits for no
- * other replica, so an acknowledged write of these keys may be lost.
+ * Replaces each damaged record by the newest one that can be read now, or by none. It does not wait
+ * for replicas that are down, so an acknowledged write of these keys may be lost.
  */
 export type AcceptLoss = (
   onGivenUp: (record: GivenUpRecord) => void,
@@ -234,7 +234,7 @@ async function repairOne(
     ? ids.size > 0 && (await options.mayRepair?.(layout, partition, ids))
     : group && rebuilds(group, ids);
   const givesUp =
-    loss === 'accept' && answers.every((one) => one.kind === 'heard' || !PASSING.has(one.code));
+    loss === 'accept' && answers.every((one) => one.kind === 'heard' || !TRANSIENT.has(one.code));
   if (isEnough !== true && !givesUp) return undefined;
   const held = heard.map(({ answer }) => (answer.kind === 'found' ? answer.record : undefined));
   const newest = withCoveredIntent(key, choose(heard.map(({ answer }) => answer)), held);

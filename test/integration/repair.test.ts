@@ -185,8 +185,14 @@ describe('a difference between replicas', () => {
       const status = await bench.status('n1').catch(() => undefined);
       return status?.repair.treesReady === true && status.repair.corruptKeys === 1;
     });
-    // With n3 down, this needs n1 and n2 to be connected.
-    await bench.kv.get('key/1', { timeoutMs: 30_000 });
+    const client = openUnaryClient(n1.endpoint, { timeoutMs: 5_000 });
+    await eventually('n1 reads from n2', () =>
+      client.get(Buffer.from('key/1'), { consistency: 'QUORUM' }).then(
+        () => true,
+        () => false,
+      ),
+    );
+    client.close();
     expect(await bench.kvctl('repair', '--accept-loss')).toMatchObject({ code: 2 });
     expect(await bench.kvctl('repair', '--accept-loss', '--node', 'n1', '-o', 'jsonl')).toEqual({
       code: 0,

@@ -320,7 +320,7 @@ export interface FakeNodeOptions {
 }
 
 /** Reports no differences and no peers. */
-const NO_REPAIRS: NodeRepairs = {
+export const NO_REPAIRS: NodeRepairs = {
   verify: () =>
     Promise.resolve({
       partitions: 256,

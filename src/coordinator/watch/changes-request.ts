@@ -36,9 +36,9 @@ export function cursorOf(
   if (!isSubset(partitions, own)) {
     const bitmap = Buffer.from(own).toString('base64');
     // A client that names partitions goes by a member list. Its list or this node's may be behind.
-    const mayPass = watch.partitions.length > 0 || !overlap(own, ALL);
+    const isTransient = watch.partitions.length > 0 || !overlap(own, ALL);
     throw new KvError(
-      mayPass ? 'UNAVAILABLE' : 'INVALID_ARGUMENT',
+      isTransient ? 'UNAVAILABLE' : 'INVALID_ARGUMENT',
       `partitions: this node has only ${bitmap}; ask others for the rest`,
     );
   }

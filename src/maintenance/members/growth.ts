@@ -180,7 +180,7 @@ export class Growth implements Part {
   #unfitness(): string {
     const { replica, quarantined } = this.ports;
     if (!replica.connected) return replica.servingState.reason;
-    // The comparison at the end of a change waits for their repair.
+    // A change that is held up may wait for the repair of damaged records, so these are named.
     const isStuck = this.#layout.isChanging && this.#obstacle !== '';
     if (isStuck && replica.corruptKeys.length > 0) return DAMAGED;
     if (this.#layout.list.next === undefined) return '';
