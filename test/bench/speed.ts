@@ -3,7 +3,6 @@ import { tmpdir } from 'node:os';
 import { Command } from 'commander';
 import type { BenchStore } from '../../cli/bench/bench-run.js';
 import { builtCheckout } from '../released/checkout.js';
-import { EtcdCluster, etcdVersion } from './speed/etcd.js';
 import { GROWTH_AXES, measureGrowth, type GrowthPoint } from './speed/growth.js';
 import { Limit } from './speed/limit.js';
 import { machineOf } from './speed/machine.js';
@@ -21,7 +20,7 @@ import {
 } from './speed/rounds.js';
 import { BESIDE_ROWS, ROWS, SECURE_ROWS, type Row, type Task } from './speed/rows.js';
 import { growthText, machineText, rowsText, verdictsText } from './speed/tables.js';
-import { benchRun, loadScanned, sliceBySlice, VALUE_BYTES } from './speed/work.js';
+import { benchRun, loadScanned, VALUE_BYTES } from './speed/work.js';
 
 // How fast three nodes are beside three of etcd and beside what the disk and the cores allow, in
 // one run (README.md).
@@ -103,8 +102,7 @@ for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) {
   process.once(signal, () => process.exit(130));
 }
 
-const etcd = await etcdVersion();
-const machine = machineOf(processes.folder, etcd);
+const machine = machineOf(processes.folder, undefined);
 const results: RowResult[] = [];
 const growth: GrowthPoint[] = [];
 try {
@@ -133,7 +131,7 @@ async function measure(): Promise<void> {
     return measureVariants(BESIDE_ROWS, ['quorate', {}], ['before', { checkout }]);
   }
   const compared = ROWS.filter(({ name }) => names.includes(name));
-  if (compared.length > 0) results.push(...(await measureCompared(compared, etcd !== undefined)));
+  if (compared.length > 0) results.push(...(await measureCompared(compared)));
   for (const [name, row] of Object.entries(OWN_CLUSTER_ROWS)) {
     if (!names.includes(name)) continue;
     results.push(await row({ processes, rounds, sliceMs, cities, keys, tell }));
@@ -161,27 +159,20 @@ function report(): void {
 }
 
 /** Measures these rows on each system in turn. All systems keep running throughout. */
-async function measureCompared(rows: readonly Row[], hasEtcd: boolean): Promise<RowResult[]> {
+async function measureCompared(rows: readonly Row[]): Promise<RowResult[]> {
   tell('starting three nodes');
   const profileFolder = options.profile;
   const quorate = await QuorateCluster.start(processes, 'quorate', { size: 3, profileFolder });
   const strong = quorate.kv;
   await load('quorate', strong, rows);
-  const rival = hasEtcd ? await startEtcd(rows) : undefined;
-  const isOpen = rows.some(({ task }) => task.kind === 'workload' && task.isOpen === true);
-  const rate = isOpen && rival !== undefined ? await halfOfGreatest(rival.many) : undefined;
-  if (isOpen && rate === undefined) tell('put-open is left out: it needs etcd to say the rate');
   const one = strong.with({ consistency: 'ONE' });
   const own = (task: Task) => (isAtOne(task) ? one : strong);
-  const systems: System[] = [storeSystem('quorate', quorate.pids, own, records, rate)];
-  if (rival !== undefined) {
-    systems.push(storeSystem('etcd', rival.cluster.pids, rival.storeFor, records, rate));
-  }
+  const systems: System[] = [storeSystem('quorate', quorate.pids, own, records, undefined)];
   const limit = rows.some(({ targets }) => targets.some(({ against }) => against === 'limit'));
   if (limit) systems.push(limitSystem(await Limit.start(processes, records, VALUE_BYTES)));
   const measured = await measureRows(rows, systems, pace, () => processes.pids, tell);
   if (profileFolder !== undefined) await profile(rows, systems[0] as System, profileFolder);
-  await Promise.all([quorate.stop(), rival?.cluster.stop()]);
+  await quorate.stop();
   return measured;
 }
 
@@ -202,18 +193,6 @@ async function measureVariants(
   results.push(...(await measureRows(rows, systems, pace, () => processes.pids, tell)));
 }
 
-async function startEtcd(rows: readonly Row[]) {
-  tell('starting three nodes of etcd');
-  const cluster = await EtcdCluster.start(processes);
-  const many = cluster.store('linearizable', 'all');
-  const lone = cluster.store('linearizable', 'leader');
-  const serializable = cluster.store('serializable', 'all');
-  const storeFor = (task: Task) =>
-    isAtOne(task) ? serializable : task.inFlight === 1 ? lone : many;
-  await load('etcd', many, rows);
-  return { cluster, many, storeFor };
-}
-
 function isAtOne(task: Task): boolean {
   return task.kind === 'workload' && task.reads === 'one';
 }
@@ -223,21 +202,6 @@ async function load(name: string, store: BenchStore, rows: readonly Row[]): Prom
   const task = { kind: 'workload', workload: 'get', reads: 'strong', inFlight: 1 } as const;
   await benchRun(store, task, records, undefined).load(() => {});
   if (rows.some(({ task: { kind } }) => kind === 'scan')) await loadScanned(store);
-}
-
-/** Operations a second: half of the most puts that etcd was seen to take. */
-async function halfOfGreatest(store: BenchStore): Promise<number> {
-  let greatest = 0;
-  for (const inFlight of [256, 1_024]) {
-    tell(`looking for etcd's greatest rate of puts, ${inFlight} in flight`);
-    const task = { kind: 'workload', workload: 'put', reads: 'strong', inFlight } as const;
-    const work = sliceBySlice(benchRun(store, task, records, undefined));
-    await work(pace.warmUpMs);
-    const { operations, durationMs } = await work(sliceMs);
-    greatest = Math.max(greatest, (operations / durationMs) * 1_000);
-  }
-  tell(`it takes ${Math.round(greatest)} puts a second`);
-  return greatest / 2;
 }
 
 /** One more slice of each row, which is not counted: being profiled costs time. */

@@ -2,12 +2,10 @@ import { tmpdir } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { percentiles } from './percentiles.js';
-import { EtcdCluster, etcdVersion } from './speed/etcd.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
 
-// Transactions that put 3 of 10,000 keys, on three nodes. By turns with QUORUM puts, and with
-// `etcd` if it is on the PATH.
+// Transactions that put 3 of 10,000 keys, on three nodes. By turns with QUORUM puts.
 //
 // Usage: npm run bench -- transactions [--seconds 3] [--rounds 3]
 
@@ -19,14 +17,12 @@ const VALUE = Buffer.alloc(100, 'v');
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1));
 const processes = new Processes(tmpdir());
 const cluster = await QuorateCluster.start(processes, 'nodes', { size: 3 });
-const etcd = (await etcdVersion()) === undefined ? undefined : await EtcdCluster.start(processes);
 const kv = cluster.kv.with({ timeoutMs: 30_000 });
 const commit = (keys = someKeys()) =>
   keys.reduce((all, key) => all.put(key, VALUE), kv.transaction()).commit();
 const requests = Object.entries({
   'QUORUM put': () => kv.put(`put/${Math.floor(Math.random() * 10_000)}`, VALUE),
   transaction: () => commit(),
-  ...(etcd && { 'etcd txn': () => etcd.putAll(someKeys(), VALUE) }),
 });
 
 // Until its code is compiled, a node does a fraction of what it can.
@@ -47,7 +43,6 @@ for (const inFlight of [256, 1]) {
     );
   }
 }
-await etcd?.stop();
 // Not each kill leaves a transaction undecided.
 for (let i = 0; i < 6; i++) await behindDeadCoordinator();
 await cluster.stop();

@@ -7,13 +7,11 @@ import { connect, type Change, type WatchOptions } from '../../src/index.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { eventually } from '../integration/processes.js';
 import { percentile, percentiles } from './percentiles.js';
-import { EtcdCluster, etcdVersion } from './speed/etcd.js';
 import { Processes } from './speed/processes.js';
 import { profileBoth } from './speed/profiles.js';
 import { QuorateCluster } from './speed/quorate.js';
 
-// What watches cost and how soon they deliver, on three nodes. Needs Linux. With `etcd` on the
-// PATH, its latency is measured by turns.
+// What watches cost and how soon they deliver, on three nodes. Needs Linux.
 //
 // Usage: npm run bench -- watch [--only idle,hot,crowd,latency,resolved,load,failover]
 //        [--seconds 5] [--profile FOLDER] [--against BUILT_CHECKOUT]
@@ -79,12 +77,9 @@ async function latency(): Promise<void> {
       follow({ key: consistency, consistency }, ({ type }) => type === 'put' && delivered()),
     ),
   );
-  const etcd = (await etcdVersion()) === undefined ? undefined : await EtcdCluster.start(processes);
-  await etcd?.watch(Buffer.from('etcd'), delivered);
   const stores = Object.entries({
     QUORUM: cluster.kv,
     ONE: cluster.kv,
-    ...(etcd && { etcd: etcd.store('linearizable', 'leader') }),
   }).map(([name, store]) => ({ name, store, times: [] as { ackMs: number; gotMs: number }[] }));
   const warmMs = performance.now() + WARM_UP_MS;
   while (performance.now() < warmMs + 2 * durationMs) {
@@ -104,7 +99,6 @@ async function latency(): Promise<void> {
     say(`${name}, put to delivered: ${percentiles(times.map(({ gotMs }) => gotMs))}`);
   }
   for (const end of ends) end();
-  await etcd?.stop();
 }
 
 /** Resolves with how often `act` was done. */

@@ -1,103 +1,76 @@
-import { execFile } from 'node:child_process';
+import { spawnSync } from 'node:child_process';
 import { once } from 'node:events';
+import { existsSync, mkdtempSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
+import { createInterface, type Interface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
-import { promisify } from 'node:util';
-import { Client, credentials, type MethodDefinition, type ServiceDefinition } from '@grpc/grpc-js';
-import { loadSync } from '@grpc/proto-loader';
-import type { BenchStore } from '../../../cli/bench/bench-run.js';
 import { eventually, freePorts } from '../../integration/processes.js';
 import type { Launched, Processes } from './processes.js';
+import type { Data, Seen, Task } from './task.js';
 
-const NODES = 3;
-const PROTO = fileURLToPath(new URL('../../../../test/bench/speed/etcd.proto', import.meta.url));
-/**
- * Revisions are kept until somebody compacts them, and the default of 2 GB could stop a long run.
- */
-const QUOTA_BYTES = 8 * 1024 ** 3;
+const DRIVER = fileURLToPath(
+  new URL('../../../../test/bench/speed/etcd-driver.go', import.meta.url),
+);
+const GOPATH = '/usr/share/gocode';
+const NODES = [0, 1, 2];
 
-interface Header {
-  readonly member_id: number;
+export const HOW_TO_GET_ETCD =
+  'etcd is left out. On Debian: apt-get install etcd-server golang-go golang-etcd-server-dev';
+
+/** Undefined if etcd is missing, or Go, or the sources of etcd's client. */
+export function etcdVersion(): string | undefined {
+  if (!existsSync(join(GOPATH, 'src/go.etcd.io/etcd/clientv3'))) return undefined;
+  if (spawnSync('go', ['version']).status !== 0) return undefined;
+  const { status, stdout } = spawnSync('etcd', ['--version'], { encoding: 'utf8' });
+  return status === 0 ? /etcd Version: (\S+)/.exec(stdout)?.[1] : undefined;
 }
 
-interface RangeRequest {
-  readonly key: Uint8Array;
-  readonly range_end?: Uint8Array;
-  readonly limit?: number;
-  readonly serializable: boolean;
-}
-
-interface RangeResponse {
-  readonly kvs?: readonly { readonly key: Uint8Array; readonly value?: Uint8Array }[];
-}
-
-interface Status {
-  readonly header: Header;
-  readonly version: string;
-  readonly leader?: number;
-}
-
-const definitions = loadSync(PROTO, { keepCase: true, longs: Number });
-const kvService = definitions['etcdserverpb.KV'] as ServiceDefinition;
-const maintenance = definitions['etcdserverpb.Maintenance'] as ServiceDefinition;
-const RANGE = kvService['Range'] as MethodDefinition<RangeRequest, RangeResponse>;
-const PUT = kvService['Put'] as MethodDefinition<object, object>;
-const TXN = kvService['Txn'] as MethodDefinition<object, object>;
-const WATCH = (definitions['etcdserverpb.Watch'] as ServiceDefinition)['Watch'] as MethodDefinition<
-  object,
-  object
->;
-const STATUS = maintenance['Status'] as MethodDefinition<object, Status>;
-
-/** What `etcd` on the PATH says of its version; undefined where there is none. */
-export async function etcdVersion(): Promise<string | undefined> {
-  try {
-    const { stdout } = await promisify(execFile)('etcd', ['--version']);
-    return /etcd Version: (\S+)/.exec(stdout)?.[1];
-  } catch {
-    return undefined;
-  }
+/** One caller, who repeats an operation on one key until it succeeds, and then begins the next. */
+export interface Steady {
+  /** A get is linearizable. It needs a put before it. */
+  readonly operation: 'put' | 'get';
+  readonly durationMs: number;
+  /** The deadline of one attempt. etcd's client has none of its own, and would wait for ever. */
+  readonly attemptMs: number;
+  /** Between two attempts. Default: 1. */
+  readonly pauseMs?: number;
+  /** The nodes that the client knows, and asks in turn. Default: all. */
+  readonly through?: readonly number[];
 }
 
 /**
- * Three nodes of etcd as processes of this machine, with its defaults (each write synced by a
- * majority), and a plain grpc-js client: one connection to each node, a unary call for each
- * operation.
+ * Three nodes of etcd as processes of this machine, and etcd-driver.go as their client. Nodes are
+ * numbered from 0. The driver does one thing at a time: await each call before the next.
  */
 export class EtcdCluster {
   readonly #nodes: Launched[] = [];
-  readonly #clients: Client[] = [];
-  #leader!: Client;
-  #turn = 0;
+  readonly #driver: Launched;
+  readonly #answers: Interface;
 
-  private constructor(private readonly processes: Processes) {}
+  private constructor(
+    private readonly processes: Processes,
+    private readonly folder: string,
+    private readonly urls: readonly string[],
+    private readonly flags: Readonly<Record<string, string>>,
+  ) {
+    this.#driver = processes.launch('the driver of etcd', build(folder), urls.slice(0, 3), {
+      stdio: 'pipe',
+      // Less garbage collection in the client leaves more of the cores to etcd.
+      env: { ...process.env, GOGC: '400' },
+    });
+    this.#answers = createInterface(this.#driver.child.stdout as NodeJS.ReadableStream);
+  }
 
-  static async start(processes: Processes): Promise<EtcdCluster> {
-    const cluster = new EtcdCluster(processes);
-    const ports = await freePorts(2 * NODES);
-    const names = Array.from({ length: NODES }, (_, i) => `e${i + 1}`);
-    const url = (at: number) => `http://127.0.0.1:${ports[at]}`;
-    const members = names.map((name, i) => `${name}=${url(NODES + i)}`).join(',');
-    for (const [i, name] of names.entries()) {
-      const settings = {
-        name,
-        'data-dir': join(processes.folder, 'etcd', name),
-        'listen-client-urls': url(i),
-        'advertise-client-urls': url(i),
-        'listen-peer-urls': url(NODES + i),
-        'initial-advertise-peer-urls': url(NODES + i),
-        'initial-cluster': members,
-        'initial-cluster-state': 'new',
-        'quota-backend-bytes': QUOTA_BYTES,
-        logger: 'zap',
-        'log-level': 'error',
-      };
-      const args = Object.entries(settings).map(([flag, value]) => `--${flag}=${value}`);
-      const stdio = ['ignore', 'ignore', 'pipe'] as const;
-      cluster.#nodes.push(processes.launch(name, 'etcd', args, { stdio: [...stdio] }));
-      cluster.#clients.push(new Client(`127.0.0.1:${ports[i]}`, credentials.createInsecure()));
-    }
-    await cluster.#findLeader();
+  /** `flags` are further flags of etcd, without the dashes. */
+  static async start(
+    processes: Processes,
+    flags: Readonly<Record<string, string>> = {},
+  ): Promise<EtcdCluster> {
+    const urls = (await freePorts(2 * NODES.length)).map((port) => `http://127.0.0.1:${port}`);
+    const folder = mkdtempSync(join(processes.folder, 'etcd-'));
+    const cluster = new EtcdCluster(processes, folder, urls, flags);
+    for (const at of NODES) cluster.launch(at);
+    await cluster.leader();
     return cluster;
   }
 
@@ -105,91 +78,88 @@ export class EtcdCluster {
     return this.#nodes.map(({ pid }) => pid);
   }
 
-  /**
-   * `leader`: writes and linearizable reads go to the leader, which saves a single request one hop.
-   * `all`: the nodes are asked in turn, as by etcd's own client, which spreads the load.
-   * Serializable reads always go to all nodes.
-   */
-  store(reads: 'linearizable' | 'serializable', through: 'leader' | 'all'): BenchStore {
-    const serializable = reads === 'serializable';
-    const leader = () => this.#leader;
-    const next = () => this.#next();
-    const writer = through === 'leader' ? leader : next;
-    const reader = serializable ? next : writer;
-    return {
-      async get(key) {
-        const { kvs } = await call(reader(), RANGE, { key, serializable });
-        return kvs?.[0]?.value;
-      },
-      put: (key, value) => call(writer(), PUT, { key, value }),
-      async *scan({ gte, lt, limit }) {
-        const range = {
-          ...(lt !== undefined && { range_end: lt }),
-          ...(limit !== undefined && { limit }),
-        };
-        const { kvs } = await call(reader(), RANGE, { key: gte, ...range, serializable });
-        yield* kvs ?? [];
-      },
-    };
+  get clientPid(): number {
+    return this.#driver.pid;
   }
 
-  /** One transaction, through the leader. */
-  putAll(keys: readonly Uint8Array[], value: Uint8Array): Promise<object> {
-    return call(this.#leader, TXN, {
-      success: keys.map((key) => ({ request_put: { key, value } })),
+  /** The number of the node that leads. Waits until one does. */
+  async leader(): Promise<number> {
+    let at = -1;
+    await eventually('etcd has a leader', async () => {
+      at = await this.#ask<number>({ operation: 'leader' });
+      return at >= 0;
+    });
+    return at;
+  }
+
+  /** Stores the keys from number `from` on. */
+  async fill(data: Data, from: number): Promise<void> {
+    const through = [await this.leader()];
+    await this.#ask({ operation: 'fill', ...data, from, inFlight: 16, through });
+  }
+
+  /** Asks the leader, which saves a hop. Any node answers a serializable read, so all are asked. */
+  async run(task: Task, data: Data, durationMs: number): Promise<Seen> {
+    const through = task.level === 'ONE' ? NODES : [await this.leader()];
+    return this.#ask({ ...task, ...data, durationMs, through });
+  }
+
+  /** Begins at once. `longestMs` is the longest time from a first attempt to the next success. */
+  steady(caller: Steady): Promise<Seen & { readonly longestMs: number }> {
+    const usual = { inFlight: 1, keys: 1, valueBytes: 256, pauseMs: 1, through: NODES };
+    return this.#ask({ ...usual, ...caller });
+  }
+
+  /** Starts a node, on the data that it had. */
+  launch(at: number): void {
+    const peerUrl = (node: number) => this.urls[NODES.length + node];
+    const settings = {
+      name: `e${at}`,
+      'data-dir': join(this.folder, `e${at}`),
+      'listen-client-urls': this.urls[at],
+      'advertise-client-urls': this.urls[at],
+      'listen-peer-urls': peerUrl(at),
+      'initial-advertise-peer-urls': peerUrl(at),
+      'initial-cluster': NODES.map((node) => `e${node}=${peerUrl(node)}`).join(','),
+      // The largest quota that etcd's manual suggests, and its example of compaction: keep an hour.
+      'quota-backend-bytes': 8 * 1024 ** 3,
+      'auto-compaction-retention': 1,
+      'experimental-backend-bbolt-freelist-type': 'map',
+      logger: 'zap',
+      'log-level': 'error',
+      ...this.flags,
+    };
+    const args = Object.entries(settings).map(([flag, value]) => `--${flag}=${value}`);
+    this.#nodes[at] = this.processes.launch(settings.name, 'etcd', args, {
+      stdio: ['ignore', 'ignore', 'pipe'],
     });
   }
 
-  /** Watches a key on the leader, until the nodes stop. Resolves when the watch has begun. */
-  async watch(key: Uint8Array, onChange: () => void): Promise<void> {
-    const { path, requestSerialize, responseDeserialize } = WATCH;
-    const stream = this.#leader.makeBidiStreamRequest(path, requestSerialize, responseDeserialize);
-    stream.write({ create_request: { key } });
-    await once(stream, 'data');
-    stream.on('data', onChange).on('error', () => {});
+  /** Ends a node. To pause one, send SIGSTOP to its entry of `pids`. */
+  kill(at: number, signal: NodeJS.Signals = 'SIGKILL'): Promise<void> {
+    return this.processes.stop(this.#nodes[at] as Launched, signal);
   }
 
   async stop(): Promise<void> {
-    for (const client of this.#clients) client.close();
-    await Promise.all(this.#nodes.map((node) => this.processes.stop(node, 'SIGKILL')));
+    const all = [this.#driver, ...this.#nodes];
+    await Promise.all(all.map((each) => this.processes.stop(each, 'SIGKILL')));
+    rmSync(this.folder, { recursive: true });
   }
 
-  #next(): Client {
-    this.#turn = (this.#turn + 1) % NODES;
-    return this.#clients[this.#turn] as Client;
-  }
-
-  async #findLeader(): Promise<void> {
-    await eventually('etcd has a leader', async () => {
-      try {
-        const states = await Promise.all(this.#clients.map((client) => call(client, STATUS, {})));
-        const at = states.findIndex(({ header, leader }) => header.member_id === leader);
-        const isAgreed = states.every(({ leader }) => leader === states[at]?.leader);
-        if (at >= 0 && isAgreed) this.#leader = this.#clients[at] as Client;
-        return at >= 0 && isAgreed;
-      } catch {
-        return false;
-      }
-    });
+  async #ask<Answer>(request: object): Promise<Answer> {
+    this.#driver.child.stdin?.write(`${JSON.stringify(request)}\n`);
+    const [line] = await Promise.race([once(this.#answers, 'line'), this.processes.broken]);
+    return JSON.parse(line as string) as Answer;
   }
 }
 
-function call<Request, Response>(
-  client: Client,
-  method: MethodDefinition<Request, Response>,
-  request: Request,
-): Promise<Response> {
-  return new Promise((resolve, reject) => {
-    const { path, requestSerialize, responseDeserialize } = method;
-    client.makeUnaryRequest(
-      path,
-      requestSerialize,
-      responseDeserialize,
-      request,
-      (error, answer) => {
-        if (error === null) resolve(answer as Response);
-        else reject(error);
-      },
-    );
+/** The first build takes about half a minute. Go's own cache makes later ones quick. */
+function build(folder: string): string {
+  const program = join(folder, 'driver');
+  const { status, stderr } = spawnSync('go', ['build', '-ldflags=-s -w', '-o', program, DRIVER], {
+    env: { ...process.env, GO111MODULE: 'off', GOPATH },
+    encoding: 'utf8',
   });
+  if (status !== 0) throw new Error(`the driver of etcd cannot be built: ${stderr}`);
+  return program;
 }

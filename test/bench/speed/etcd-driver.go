@@ -1,0 +1,276 @@
+// Drives etcd through its own Go client, for etcd.ts.
+//
+// The arguments are the endpoints. Each line of standard input is a request in JSON, and is
+// answered by one line of standard output.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"math/rand"
+	"os"
+	"sort"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/clientv3"
+)
+
+const (
+	// With two cores, etcd is slower with more connections: each write to a socket carries less.
+	connections = 2
+	// What etcd accepts in one transaction.
+	batchPuts  = 128
+	batchBytes = 1 << 20
+	poolBytes  = 32 << 20
+)
+
+// Task and Data of task.ts, and Steady of etcd.ts.
+type request struct {
+	Operation, Level                 string
+	InFlight, Keys, ValueBytes, From int
+	DurationMs, AttemptMs, PauseMs   float64
+	// Indexes of the endpoints that are asked. The client takes them in turn.
+	Through []int
+}
+
+type seen struct {
+	Operations int     `json:"operations"`
+	DurationMs float64 `json:"durationMs"`
+	Errors     int     `json:"errors"`
+	FirstError string  `json:"firstError,omitempty"`
+	P50Ms      float64 `json:"p50Ms"`
+	P99Ms      float64 `json:"p99Ms"`
+	LongestMs  float64 `json:"longestMs"`
+}
+
+var (
+	endpoints = os.Args[1:]
+	connected = map[string][]*clientv3.Client{}
+	pool      string
+)
+
+func main() {
+	random := make([]byte, poolBytes)
+	rand.Read(random)
+	pool = string(random)
+	input, output := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
+	for {
+		var r request
+		if input.Decode(&r) != nil {
+			return
+		}
+		switch r.Operation {
+		case "leader":
+			check(output.Encode(leader()))
+		case "fill":
+			fill(r)
+			check(output.Encode(r.Keys))
+		default:
+			check(output.Encode(run(r)))
+		}
+	}
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func duration(ms float64) time.Duration { return time.Duration(ms * 1e6) }
+
+func msSince(start time.Time) float64 { return float64(time.Since(start)) / 1e6 }
+
+// The same keys as in callers.ts.
+func key(number int) string { return fmt.Sprintf("key/%08x", uint32(number)*2654435761) }
+
+func value(dice *rand.Rand, bytes int) string {
+	at := dice.Intn(poolBytes - bytes)
+	return pool[at : at+bytes]
+}
+
+func clientsOf(through ...int) []*clientv3.Client {
+	name := fmt.Sprint(through)
+	for len(connected[name]) < connections {
+		var config clientv3.Config
+		for _, at := range through {
+			config.Endpoints = append(config.Endpoints, endpoints[at])
+		}
+		client, err := clientv3.New(config)
+		check(err)
+		connected[name] = append(connected[name], client)
+	}
+	return connected[name]
+}
+
+// The index of the endpoint that says it leads, or -1.
+func leader() int {
+	for at, endpoint := range endpoints {
+		ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
+		status, err := clientsOf(at)[0].Status(ctx, endpoint)
+		cancel()
+		if err == nil && status.Leader == status.Header.MemberId {
+			return at
+		}
+	}
+	return -1
+}
+
+// Runs `work` once for each caller, all at the same time.
+func together(r request, work func(caller int, kv clientv3.KV, dice *rand.Rand)) {
+	clients := clientsOf(r.Through...)
+	var group sync.WaitGroup
+	for caller := 0; caller < r.InFlight; caller++ {
+		group.Add(1)
+		go func(caller int) {
+			defer group.Done()
+			dice := rand.New(rand.NewSource(time.Now().UnixNano() + int64(caller)))
+			work(caller, clients[caller%connections], dice)
+		}(caller)
+	}
+	group.Wait()
+}
+
+// Stores the keys from r.From up to r.Keys, in transactions that are as large as may be.
+func fill(r request) {
+	next := int64(r.From)
+	together(r, func(_ int, kv clientv3.KV, dice *rand.Rand) {
+		for {
+			var puts []clientv3.Op
+			for len(puts) < batchPuts && len(puts)*r.ValueBytes < batchBytes {
+				number := int(atomic.AddInt64(&next, 1)) - 1
+				if number >= r.Keys {
+					break
+				}
+				puts = append(puts, clientv3.OpPut(key(number), value(dice, r.ValueBytes)))
+			}
+			if len(puts) == 0 {
+				return
+			}
+			_, err := kv.Txn(context.Background()).Then(puts...).Commit()
+			check(err)
+		}
+	})
+}
+
+// Each caller begins an operation when its last one has ended. After a failure, the wait goes on
+// until the caller's next success.
+func run(r request) (all seen) {
+	var lock sync.Mutex
+	var waitsMs []float64
+	start := time.Now()
+	together(r, func(caller int, kv clientv3.KV, dice *rand.Rand) {
+		operate := operation(r, caller, kv, dice)
+		for began := time.Now(); msSince(start) < r.DurationMs; {
+			err := attempt(operate, r.AttemptMs)
+			waitMs := msSince(began)
+			lock.Lock()
+			if waitMs > all.LongestMs {
+				all.LongestMs = waitMs
+			}
+			if err == nil {
+				waitsMs = append(waitsMs, waitMs)
+			} else if all.Errors++; all.Errors == 1 {
+				all.FirstError = err.Error()
+			}
+			lock.Unlock()
+			time.Sleep(duration(r.PauseMs))
+			if err == nil {
+				began = time.Now()
+			}
+		}
+	})
+	all.DurationMs, all.Operations = msSince(start), len(waitsMs)
+	if sort.Float64s(waitsMs); len(waitsMs) > 0 {
+		all.P50Ms, all.P99Ms = waitsMs[len(waitsMs)/2], waitsMs[len(waitsMs)*99/100]
+	}
+	return all
+}
+
+// A deadline costs both sides CPU, so there is none unless it is asked for.
+func attempt(operate func(context.Context) error, withinMs float64) error {
+	if withinMs == 0 {
+		return operate(context.Background())
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), duration(withinMs))
+	defer cancel()
+	return operate(ctx)
+}
+
+func operation(r request, caller int, kv clientv3.KV, dice *rand.Rand) func(context.Context) error {
+	switch r.Operation {
+	case "put":
+		return func(ctx context.Context) error {
+			_, err := kv.Put(ctx, key(dice.Intn(r.Keys)), value(dice, r.ValueBytes))
+			return err
+		}
+	case "get":
+		var options []clientv3.OpOption
+		if r.Level == "ONE" {
+			options = append(options, clientv3.WithSerializable())
+		}
+		return func(ctx context.Context) error {
+			answer, err := kv.Get(ctx, key(dice.Intn(r.Keys)), options...)
+			if err == nil && len(answer.Kvs) == 0 {
+				return errors.New("a key is missing")
+			}
+			return err
+		}
+	case "cas":
+		return swapping(kv, key(caller), func(string) string { return value(dice, r.ValueBytes) })
+	case "increment":
+		return swapping(kv, "hot", func(last string) string {
+			count, _ := strconv.Atoi(last)
+			return strconv.Itoa(count + 1)
+		})
+	case "transaction":
+		return func(ctx context.Context) error {
+			var puts []clientv3.Op
+			for _, number := range threeOf(r.Keys, dice) {
+				puts = append(puts, clientv3.OpPut(key(number), value(dice, r.ValueBytes)))
+			}
+			_, err := kv.Txn(ctx).Then(puts...).Commit()
+			return err
+		}
+	}
+	panic("no operation is called " + r.Operation)
+}
+
+func threeOf(count int, dice *rand.Rand) [3]int {
+	for {
+		if a, b, c := dice.Intn(count), dice.Intn(count), dice.Intn(count); a != b && b != c && a != c {
+			return [3]int{a, b, c}
+		}
+	}
+}
+
+// Compares and sets until it succeeds. A transaction that fails reads the key for the next one.
+func swapping(kv clientv3.KV, name string, change func(string) string) func(context.Context) error {
+	var revision int64
+	var last string
+	return func(ctx context.Context) error {
+		for {
+			next := change(last)
+			answer, err := kv.Txn(ctx).
+				If(clientv3.Compare(clientv3.ModRevision(name), "=", revision)).
+				Then(clientv3.OpPut(name, next)).
+				Else(clientv3.OpGet(name)).
+				Commit()
+			if err != nil {
+				return err
+			}
+			if answer.Succeeded {
+				revision, last = answer.Header.Revision, next
+				return nil
+			}
+			found := answer.Responses[0].GetResponseRange().Kvs[0]
+			revision, last = found.ModRevision, string(found.Value)
+		}
+	}
+}

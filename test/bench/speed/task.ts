@@ -1,0 +1,40 @@
+/** What a store is asked to do for one turn. etcd-driver.go reads the same fields. */
+export interface Task {
+  /**
+   * - `put`, `get`: of a key that is drawn uniformly.
+   * - `cas`: each caller swaps a key of its own, and expects the version that it wrote last.
+   * - `increment`: all callers add 1 to one key, each as a client of its own.
+   * - `transaction`: puts three keys, drawn uniformly.
+   */
+  readonly operation: 'put' | 'get' | 'cas' | 'increment' | 'transaction';
+  /** etcd reads serializably for `ONE`, and is linearizable in all else. */
+  readonly level: 'LINEARIZABLE' | 'QUORUM' | 'ONE';
+  readonly inFlight: number;
+}
+
+/** What a store holds before it is measured. */
+export interface Data {
+  readonly keys: number;
+  readonly valueBytes: number;
+}
+
+/** What the callers saw in one turn. */
+export interface Seen {
+  /** Those that succeeded. */
+  readonly operations: number;
+  readonly durationMs: number;
+  /** A get that finds nothing counts too, since all keys exist. */
+  readonly errors: number;
+  readonly firstError?: string | undefined;
+  readonly p50Ms: number;
+  readonly p99Ms: number;
+}
+
+/** Three servers, filled with some {@link Data}, and their client. */
+export interface Store {
+  readonly name: string;
+  readonly pids: readonly number[];
+  readonly clientPid: number;
+  run(task: Task, durationMs: number): Promise<Seen>;
+  stop(): Promise<void>;
+}
