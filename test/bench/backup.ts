@@ -15,11 +15,10 @@ import { diskFolder } from '../../cli/backup/folder.js';
 import { formatVersion, ZERO_VERSION } from '../../src/core/records/version.js';
 import { resultOf, startKvctl } from '../backup/kvctl.js';
 import { percentiles } from './percentiles.js';
-import { settle } from './speed/growth.js';
-import { cpuOf, PeakMemory } from './speed/measured.js';
+import { cpuOf, PeakMemory, settle } from './speed/measured.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
-import { anonBytesOf } from './repair/kernel-counts.js';
+import { anonBytesOf } from './speed/kernel-counts.js';
 
 // Fills a cluster by restoring a generated backup, and then makes backups of it. Values have 256
 // hexadecimal digits. Needs Linux.
@@ -48,7 +47,7 @@ await measure('restore', 'restore', processes.folder);
 if (options.parts.includes('again')) await measure('restore again', 'restore', processes.folder);
 if (options.parts.includes('backups')) {
   await measure('full, at once', ...backup);
-  await timed('until the nodes are idle', () => settle(cluster.pids));
+  await timed('until the nodes are idle', async () => void (await settle(cluster.pids)));
   await measure('full', ...backup, '--full');
   await putAll(KEYS / 100, (turn) => 100 * turn);
   await measure('1 % changed', ...backup);

@@ -12,7 +12,7 @@ import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
-import { cpuSecondsOf } from './repair/kernel-counts.js';
+import { cpuSecondsOf } from './speed/kernel-counts.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
 

@@ -14,7 +14,7 @@ import type { Member } from '../../src/core/cluster/placement.js';
 import { HEADER_BYTES } from '../../src/core/records/record.js';
 import { connect, type Kv } from '../../src/index.js';
 import { measureTraffic } from '../growth/traffic.js';
-import { bytesSentAmong } from './repair/kernel-counts.js';
+import { bytesSentAmong } from './speed/kernel-counts.js';
 
 // What clients notice while a cluster of real processes grows. With `--idle`: how fast records are
 // copied without clients. With `--traffic 100`: what so many simulated nodes send.

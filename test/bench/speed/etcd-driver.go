@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	// With two cores, etcd is slower with more connections: each write to a socket carries less.
+	// On a small machine, more do not make etcd faster: each write to a socket then carries less.
 	connections = 2
 	// What etcd accepts in one transaction.
 	batchPuts  = 128

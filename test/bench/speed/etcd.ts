@@ -6,7 +6,7 @@ import { createInterface, type Interface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
 import { eventually, freePorts } from '../../integration/processes.js';
 import type { Launched, Processes } from './processes.js';
-import type { Data, Seen, Task } from './task.js';
+import type { Data, Seen, Store, Task } from './task.js';
 
 const DRIVER = fileURLToPath(
   new URL('../../../../test/bench/speed/etcd-driver.go', import.meta.url),
@@ -42,7 +42,8 @@ export interface Steady {
  * Three nodes of etcd as processes of this machine, and etcd-driver.go as their client. Nodes are
  * numbered from 0. The driver does one thing at a time: await each call before the next.
  */
-export class EtcdCluster {
+export class EtcdCluster implements Store {
+  readonly name = 'etcd';
   readonly #nodes: Launched[] = [];
   readonly #driver: Launched;
   readonly #answers: Interface;
@@ -92,8 +93,7 @@ export class EtcdCluster {
     return at;
   }
 
-  /** Stores the keys from number `from` on. */
-  async fill(data: Data, from: number): Promise<void> {
+  async load(data: Data, from: number): Promise<void> {
     const through = [await this.leader()];
     await this.#ask({ operation: 'fill', ...data, from, inFlight: 16, through });
   }

@@ -1,23 +1,7 @@
 import { closeSync, fdatasyncSync, openSync, rmSync, statfsSync, writeSync } from 'node:fs';
-import { availableParallelism, cpus, loadavg, release, totalmem, type } from 'node:os';
+import { availableParallelism, cpus, totalmem } from 'node:os';
 import { join } from 'node:path';
 import { RELEASE } from '../../../src/release.js';
-
-/** The machine that was measured, and its other load. */
-export interface Machine {
-  readonly cores: number;
-  readonly cpu: string;
-  readonly memoryGB: number;
-  readonly kernel: string;
-  readonly node: string;
-  readonly quorate: string;
-  readonly etcd: string;
-  /** The file system that holds the data, and how many small appends it syncs a second. */
-  readonly fileSystem: string;
-  readonly syncsPerSecond: number;
-  /** Processes that wanted to run in the last minute, before the first slice. */
-  readonly loadBefore: number;
-}
 
 const FILE_SYSTEMS: Readonly<Record<number, string>> = {
   0xef53: 'ext4',
@@ -27,20 +11,18 @@ const FILE_SYSTEMS: Readonly<Record<number, string>> = {
   0x794c7630: 'overlayfs',
 };
 
-export function machineOf(folder: string, etcd: string | undefined): Machine {
-  const fileSystem = statfsSync(folder).type;
-  return {
-    cores: availableParallelism(),
-    cpu: cpus()[0]?.model ?? 'unknown',
-    memoryGB: Math.round(totalmem() / 1e9),
-    kernel: `${type()} ${release()}`,
-    node: process.version,
-    quorate: RELEASE,
-    etcd: etcd ?? 'not on the PATH',
-    fileSystem: FILE_SYSTEMS[fileSystem] ?? `0x${fileSystem.toString(16)}`,
-    syncsPerSecond: syncsPerSecond(folder),
-    loadBefore: loadavg()[0] ?? 0,
-  };
+/** The machine and the programs, in two sentences. `others` are versions, by name. */
+export function machineText(
+  folder: string,
+  others: Readonly<Record<string, string | undefined>> = {},
+): string {
+  const cores = `${availableParallelism()} cores (${cpus()[0]?.model})`;
+  const fileSystem = FILE_SYSTEMS[statfsSync(folder).type] ?? 'a disk';
+  const disk = `${fileSystem} with ${syncsPerSecond(folder).toLocaleString('en-US')} syncs a second`;
+  const programs = Object.entries({ Quorate: RELEASE, 'Node.js': process.versions.node, ...others })
+    .filter(([, version]) => version !== undefined)
+    .map((program) => program.join(' '));
+  return `${cores}, ${Math.round(totalmem() / 1e9)} GB, ${disk}.\n${programs.join(', ')}.`;
 }
 
 const SYNC_BYTES = 4_096;

@@ -1,5 +1,5 @@
+import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { sharedBytesCodec } from '../../../cli/bench/bench-run.js';
 import { CaFolder } from '../../../cli/cert/ca-folder.js';
 import { parseSetting } from '../../../src/node/settings.js';
@@ -7,11 +7,10 @@ import { isListening } from '../../../cluster/node-process.js';
 import { connect, type Kv } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
-import { eventually, freePorts } from '../../integration/processes.js';
+import { eventually, freePorts, KVCTL } from '../../integration/processes.js';
 import { kvctlOf } from '../../released/checkout.js';
 import type { Launched, Processes } from './processes.js';
 
-export const KVCTL = fileURLToPath(new URL('../../../cli/kvctl.js', import.meta.url));
 const PROFILER = new URL('profile-on-signal.js', import.meta.url).href;
 const READY_WITHIN_MS = 120_000;
 
@@ -19,6 +18,8 @@ export interface QuorateOptions {
   readonly size: number;
   /** A built checkout, whose nodes and SDK are used in place of this build's. */
   readonly checkout?: string;
+  /** A folder for the data that outlives the benchmark. The nodes go on with what it holds. */
+  readonly keptIn?: string | undefined;
   /** Whether nodes and client have identities. */
   readonly secure?: boolean;
   /**
@@ -40,7 +41,7 @@ export class QuorateCluster {
     private readonly processes: Processes,
     private readonly options: QuorateOptions,
     readonly endpoints: readonly string[],
-    private readonly folder: string,
+    readonly folder: string,
   ) {}
 
   static async start(
@@ -48,9 +49,9 @@ export class QuorateCluster {
     name: string,
     options: QuorateOptions,
   ): Promise<QuorateCluster> {
-    const ports = await freePorts(options.size);
-    const endpoints = ports.map((port) => `127.0.0.1:${port}`);
-    const cluster = new QuorateCluster(processes, options, endpoints, join(processes.folder, name));
+    const folder = options.keptIn ?? join(processes.folder, name);
+    const endpoints = await endpointsFor(folder, options.size);
+    const cluster = new QuorateCluster(processes, options, endpoints, folder);
     if (options.secure === true)
       await CaFolder.init(
         cluster.folder,
@@ -59,18 +60,19 @@ export class QuorateCluster {
       );
     for (let at = 0; at < options.size; at++) cluster.#launch(at);
     await Promise.all(endpoints.map((_, at) => cluster.#ready(at)));
-    const sdk =
-      options.checkout === undefined
-        ? { connect }
-        : ((await import(join(options.checkout, 'dist/src/index.js'))) as {
-            connect: typeof connect;
-          });
-    cluster.#kv = await sdk.connect({
-      endpoints,
-      identity: cluster.identityOf('admin'),
-      codec: sharedBytesCodec,
-    });
+    cluster.#kv = await cluster.connect();
     return cluster;
+  }
+
+  /** One more SDK, which the caller closes. */
+  async connect(): Promise<Kv<Uint8Array>> {
+    const { checkout } = this.options;
+    const sdk =
+      checkout === undefined
+        ? { connect }
+        : ((await import(join(checkout, 'dist/src/index.js'))) as { connect: typeof connect });
+    const identity = this.identityOf('admin');
+    return sdk.connect({ endpoints: this.endpoints, identity, codec: sharedBytesCodec });
   }
 
   get kv(): Kv<Uint8Array> {
@@ -159,4 +161,14 @@ export class QuorateCluster {
       client.close();
     }
   }
+}
+
+/** Nodes that start on a folder again get the addresses that they had. */
+async function endpointsFor(folder: string, size: number): Promise<string[]> {
+  const file = `${folder}/endpoints`;
+  if (!existsSync(file)) {
+    mkdirSync(folder, { recursive: true });
+    writeFileSync(file, (await freePorts(size)).map((port) => `127.0.0.1:${port}`).join());
+  }
+  return readFileSync(file, 'utf8').split(',');
 }

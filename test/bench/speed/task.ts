@@ -30,11 +30,13 @@ export interface Seen {
   readonly p99Ms: number;
 }
 
-/** Three servers, filled with some {@link Data}, and their client. */
+/** Three servers and their client. */
 export interface Store {
   readonly name: string;
   readonly pids: readonly number[];
   readonly clientPid: number;
-  run(task: Task, durationMs: number): Promise<Seen>;
+  /** Stores the keys from number `from` on. */
+  load(data: Data, from: number): Promise<void>;
+  run(task: Task, data: Data, durationMs: number): Promise<Seen>;
   stop(): Promise<void>;
 }

@@ -1,0 +1,63 @@
+import { randomBytes } from 'node:crypto';
+import { Latencies } from '../../../cli/bench/latencies.js';
+import type { Data, Seen } from './task.js';
+
+/** So large that no store finds anything to compress among neighbouring values. */
+const POOL = randomBytes(32 * 1024 * 1024);
+
+export function below(count: number): number {
+  return Math.floor(Math.random() * count);
+}
+
+/** Consecutive numbers are scattered, so a store is not filled in the order that suits it best. */
+export function keyOf(number: number): string {
+  return `key/${(Math.imul(number, 2_654_435_761) >>> 0).toString(16).padStart(8, '0')}`;
+}
+
+export function someValue(bytes: number): Buffer {
+  const at = below(POOL.length - bytes);
+  return POOL.subarray(at, at + bytes);
+}
+
+export function mustExist(value: unknown): void {
+  if (value === undefined || value === null) throw new Error('a key is missing');
+}
+
+/** Each caller begins an operation when its last one has ended. */
+export async function runCallers(
+  callers: number,
+  durationMs: number,
+  operate: (caller: number) => Promise<unknown>,
+): Promise<Seen> {
+  const latencies = new Latencies();
+  const startMs = performance.now();
+  let errors = 0;
+  let firstError: string | undefined;
+  const call = async (_: unknown, caller: number): Promise<void> => {
+    for (let beganMs = startMs; beganMs < startMs + durationMs; beganMs = performance.now()) {
+      try {
+        await operate(caller);
+        latencies.record(performance.now() - beganMs);
+      } catch (error) {
+        errors++;
+        firstError ??= String(error);
+      }
+    }
+  };
+  await Promise.all(Array.from({ length: callers }, call));
+  const { count: operations, p50Ms, p99Ms } = latencies.summary();
+  return { operations, durationMs: performance.now() - startMs, errors, firstError, p50Ms, p99Ms };
+}
+
+/** Puts the keys from number `from` on, with at most 16 MiB in flight. */
+export async function putAll(
+  { keys, valueBytes }: Data,
+  from: number,
+  put: (key: string, value: Buffer) => Promise<unknown>,
+): Promise<void> {
+  let next = from;
+  const call = async (): Promise<void> => {
+    while (next < keys) await put(keyOf(next++), someValue(valueBytes));
+  };
+  await Promise.all(Array.from({ length: Math.min(2_048, 2 ** 24 / valueBytes) }, call));
+}

@@ -1,0 +1,129 @@
+// Charts as SVG. Each has a background of its own, because a page may be dark in a browser that
+// prefers light, or the other way round.
+
+const WIDTH = 760;
+const TOP = 48;
+/** Okabe and Ito's colours, which colour-blind readers can tell apart. */
+const COLOURS = ['#0a84c8', '#d55e00', '#009e73', '#cc79a7', '#e69f00', '#56b4e9', '#8c8c8c'];
+const STYLE = `
+svg { font: 13px system-ui, sans-serif; --paper: #fff; --ink: #1f2328; --faint: #59636e; --grid: #d8dee4 }
+@media (prefers-color-scheme: dark) { svg { --paper: #0d1117; --ink: #e6edf3; --faint: #9198a1; --grid: #30363d } }
+text { fill: var(--ink); dominant-baseline: central }
+line { stroke: var(--grid) }
+.paper { fill: var(--paper) }
+.title { font-size: 15px; font-weight: 600 }
+.faint { fill: var(--faint) }
+.axis { stroke: var(--faint) }
+`;
+
+export interface Bar {
+  readonly label: string;
+  readonly note: string;
+  readonly ratio: number;
+}
+
+export interface Series {
+  readonly label: string;
+  /** Neither coordinate is negative. */
+  readonly points: readonly (readonly [x: number, y: number])[];
+}
+
+/** Bars that begin at 1, on a logarithmic scale: half is as long as twice. */
+export function ratioChart(title: string, bars: readonly Bar[]): string {
+  const [left, right, step] = [350, WIDTH - 50, 24];
+  const powers = bars.map(({ ratio }) => Math.log2(Math.max(ratio, 1 / 64)));
+  const [least, most] = [Math.floor(Math.min(-1, ...powers)), Math.ceil(Math.max(1, ...powers))];
+  const x = (power: number) => left + ((power - least) / (most - least)) * (right - left);
+  const bottom = TOP + bars.length * step;
+  const grid = steps(least, most, 1).flatMap((power) => [
+    line(x(power), TOP, x(power), bottom, power === 0 ? 'axis' : ''),
+    text(
+      x(power),
+      bottom + 14,
+      power < 0 ? `1/${2 ** -power}` : `${2 ** power}`,
+      'middle',
+      'faint',
+    ),
+  ]);
+  const marks = bars.flatMap(({ label, note, ratio }, at) => {
+    const [y, end, isWon] = [TOP + (at + 0.5) * step, x(powers[at] ?? 0), ratio >= 1];
+    return [
+      text(16, y, label, 'start'),
+      text(left - 44, y, note, 'end', 'faint'),
+      stroke(`${point(x(0), y)} ${point(end, y)}`, isWon ? 0 : 1, 14),
+      text(end + (isWon ? 6 : -6), y, ratio.toFixed(ratio < 2 ? 2 : 1), isWon ? 'start' : 'end'),
+    ];
+  });
+  return svg(title, bottom + 34, [...grid, ...marks]);
+}
+
+/** Both axes begin at 0. Lines are dashed once the colours have run out. */
+export function lineChart(
+  title: string,
+  axes: { readonly x: string; readonly y: string },
+  series: readonly Series[],
+): string {
+  const [left, right, top, bottom] = [70, WIDTH - 190, TOP + 24, 340];
+  const points = series.flatMap((each) => each.points);
+  const [xs, ys] = [ticks(points.map(([x]) => x)), ticks(points.map(([, y]) => y))];
+  const x = (value: number) => left + (value / Math.max(...xs)) * (right - left);
+  const y = (value: number) => bottom - (value / Math.max(...ys)) * (bottom - top);
+  return svg(title, bottom + 52, [
+    text(16, TOP, axes.y, 'start', 'faint'),
+    text((left + right) / 2, bottom + 36, axes.x, 'middle', 'faint'),
+    ...xs.map((value) => text(x(value), bottom + 14, value.toLocaleString('en-US'), 'middle')),
+    ...ys.flatMap((value) => [
+      line(left, y(value), right, y(value), value === 0 ? 'axis' : ''),
+      text(left - 8, y(value), value.toLocaleString('en-US'), 'end'),
+    ]),
+    ...series.flatMap((each, at) => [
+      stroke(each.points.map(([px, py]) => point(x(px), y(py))).join(' '), at, 2),
+      stroke(`${point(right + 20, top + at * 22)} ${point(right + 44, top + at * 22)}`, at, 2),
+      text(right + 52, top + at * 22, each.label, 'start'),
+    ]),
+  ]);
+}
+
+/** Round numbers from 0 up to the greatest value, or just beyond. */
+function ticks(values: readonly number[]): number[] {
+  const most = Math.max(...values, 0) || 1;
+  const unit = 10 ** Math.floor(Math.log10(most / 6));
+  const step = unit * ([1, 2, 5].find((times) => times * unit >= most / 6) ?? 10);
+  return steps(0, Math.ceil(most / step), step);
+}
+
+function steps(from: number, to: number, size: number): number[] {
+  return Array.from({ length: to - from + 1 }, (_, at) => (from + at) * size);
+}
+
+function svg(title: string, height: number, parts: readonly string[]): string {
+  return [
+    `<svg xmlns="http://www.w3.org/2000/svg" width="${WIDTH}" height="${height}" viewBox="0 0 ${WIDTH} ${height}" role="img">`,
+    `<title>${escaped(title)}</title><style>${STYLE}</style>`,
+    '<rect class="paper" width="100%" height="100%" rx="6"/>',
+    text(16, 22, title, 'start', 'title'),
+    ...parts,
+    '</svg>\n',
+  ].join('\n');
+}
+
+function point(x: number, y: number): string {
+  return `${x.toFixed(1)},${y.toFixed(1)}`;
+}
+
+function stroke(points: string, colour: number, width: number): string {
+  const dashes = colour < COLOURS.length ? '' : ' stroke-dasharray="5 4"';
+  return `<polyline points="${points}" fill="none" stroke="${COLOURS[colour % COLOURS.length]}" stroke-width="${width}"${dashes}/>`;
+}
+
+function line(x1: number, y1: number, x2: number, y2: number, kind: string): string {
+  return `<line class="${kind}" x1="${x1.toFixed(1)}" y1="${y1.toFixed(1)}" x2="${x2.toFixed(1)}" y2="${y2.toFixed(1)}"/>`;
+}
+
+function text(x: number, y: number, words: string, anchor: string, kind = ''): string {
+  return `<text class="${kind}" x="${x.toFixed(1)}" y="${y.toFixed(1)}" text-anchor="${anchor}">${escaped(words)}</text>`;
+}
+
+function escaped(words: string): string {
+  return words.replaceAll('&', '&amp;').replaceAll('<', '&lt;');
+}

@@ -1,0 +1,22 @@
+import { tmpdir } from 'node:os';
+import { Command, InvalidArgumentError } from 'commander';
+
+/** The command line of a benchmark, with `--folder`. */
+export function benchCommand(name: string, description: string): Command {
+  return new Command(`npm run bench -- ${name}`)
+    .description(description)
+    .option('--folder <folder>', 'where the data lies: writes wait for its disk', tmpdir());
+}
+
+export function positive(text: string): number {
+  const number = Number(text);
+  if (Number.isFinite(number) && number > 0) return number;
+  throw new InvalidArgumentError('It must be a number above 0.');
+}
+
+export function wholeFrom(least: number): (text: string) => number {
+  return (text) => {
+    if (Number.isSafeInteger(Number(text)) && Number(text) >= least) return Number(text);
+    throw new InvalidArgumentError(`It must be a whole number, at least ${least}.`);
+  };
+}

@@ -1,0 +1,67 @@
+import { json, type Kv, type Version } from '../../../src/index.js';
+import { below, keyOf, mustExist, putAll, runCallers, someValue } from './callers.js';
+import type { QuorateCluster } from './quorate.js';
+import type { Data, Store, Task } from './task.js';
+
+/** etcd's client has no deadline either. A slow operation shows in the p99. */
+const TIMEOUT_MS = 60_000;
+
+export function quorateStore(name: string, cluster: QuorateCluster): Store {
+  return {
+    name,
+    get pids() {
+      return cluster.pids;
+    },
+    clientPid: process.pid,
+    load(data, from) {
+      // At ALL, no replica is left to catch up while it is measured.
+      const kv = cluster.kv.with({ consistency: 'ALL', timeoutMs: TIMEOUT_MS });
+      return putAll(data, from, (key, value) => kv.put(key, value));
+    },
+    async run(task, data, durationMs) {
+      if (task.operation === 'increment') return increment(cluster, task.inFlight, durationMs);
+      const kv = cluster.kv.with({ consistency: task.level, timeoutMs: TIMEOUT_MS });
+      return runCallers(task.inFlight, durationMs, operationOf(kv, task, data));
+    },
+    stop: () => cluster.stop(),
+  };
+}
+
+function operationOf(
+  kv: Kv<Uint8Array>,
+  { operation }: Task,
+  { keys, valueBytes }: Data,
+): (caller: number) => Promise<unknown> {
+  if (operation === 'put') return () => kv.put(keyOf(below(keys)), someValue(valueBytes));
+  if (operation === 'get') return () => kv.get(keyOf(below(keys))).then(mustExist);
+  if (operation === 'transaction') {
+    return () => {
+      const numbers = new Set<number>();
+      while (numbers.size < 3) numbers.add(below(keys));
+      return [...numbers]
+        .reduce((all, number) => all.put(keyOf(number), someValue(valueBytes)), kv.transaction())
+        .commit();
+    };
+  }
+  const versions: (Version | undefined)[] = [];
+  return async (caller) => {
+    for (;;) {
+      const version = versions[caller];
+      const expect = version === undefined ? 'absent' : { version };
+      const result = await kv.cas(keyOf(caller), { expect }, someValue(valueBytes));
+      versions[caller] = result.swapped ? result.version : result.found?.version;
+      if (result.swapped) return;
+    }
+  };
+}
+
+/** One SDK would put its callers in a queue, and they would not compete as etcd's do. */
+async function increment(cluster: QuorateCluster, callers: number, durationMs: number) {
+  const kvs = await Promise.all(Array.from({ length: callers }, () => cluster.connect()));
+  const counts = kvs.map((kv) => kv.withCodec(json<number>()).with({ timeoutMs: TIMEOUT_MS }));
+  const seen = await runCallers(callers, durationMs, (caller) =>
+    (counts[caller] as Kv<number>).atomic('hot', (count = 0) => count + 1),
+  );
+  await Promise.all(kvs.map((kv) => kv.close()));
+  return seen;
+}

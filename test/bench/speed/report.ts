@@ -1,0 +1,64 @@
+import { formatCount } from '../../../cli/output/durations.js';
+import { ratioChart } from './chart.js';
+import { QUIET_CORES } from './measured.js';
+import { markdownTable } from './page.js';
+import type { Figures, Result } from './turns.js';
+
+const OWN = ['work', 'keys', 'in flight', 'a second', 'p50 / p99, ms'];
+const OTHER = ['beside', 'a second', 'p50 / p99, ms', 'ratio', 'of single turns'];
+
+/** One line for each row and each store that Quorate is compared with, then the doubts. */
+export function resultsText(results: readonly Result[]): string {
+  const isAlone = results.every(({ figures }) => figures.length === 1);
+  const lines = results.flatMap(({ row, figures: [own, ...others] }) => {
+    if (own === undefined) return [];
+    const cells = [row.work, formatCount(own.keys), `${row.inFlight}`, ...cellsOf(own)];
+    if (others.length === 0) return [cells];
+    return others.map((other) => [...cells, other.store, ...cellsOf(other), ...ratios(own, other)]);
+  });
+  const doubts = results.flatMap(({ row, figures }) =>
+    figures.flatMap((each) =>
+      each.doubts.map((doubt) => `- \`${row.name}\` on ${each.store}: ${doubt}`),
+    ),
+  );
+  const foreign = results.flatMap(({ figures }) => figures.map((each) => each.foreignCores));
+  const disturbed = foreign.filter((cores) => cores > QUIET_CORES);
+  if (disturbed.length > 0) {
+    const most = Math.max(...disturbed).toFixed(1);
+    doubts.push(
+      `- The machine was not idle for ${disturbed.length} of ${foreign.length} rates: other programs used up to ${most} cores.`,
+    );
+  }
+  const verdict =
+    'No operation failed, no store had a backlog, and the machine was otherwise idle.';
+  const table = markdownTable(isAlone ? OWN : [...OWN, ...OTHER], lines);
+  return `${table}\n\n${doubts.length === 0 ? verdict : doubts.join('\n')}`;
+}
+
+export function resultsChart(results: readonly Result[], rival: string): string {
+  const bars = results.flatMap(({ row, figures: [own, ...others] }) => {
+    const other = others.find(({ store }) => store === rival);
+    if (own === undefined || other === undefined) return [];
+    const label = `${row.work.replaceAll('`', '')}${row.inFlight === 1 ? ', alone' : ''}`;
+    return { label, note: `${formatCount(own.keys)} keys`, ratio: own.perSecond / other.perSecond };
+  });
+  return ratioChart(`Operations a second: Quorate divided by ${rival}`, bars);
+}
+
+function cellsOf({ perSecond, p50Ms, p99Ms }: Figures): string[] {
+  return [formatCount(perSecond), `${short(p50Ms)} / ${short(p99Ms)}`];
+}
+
+/** A ratio below 1 is bold. */
+function ratios(own: Figures, other: Figures): string[] {
+  const ratio = own.perSecond / other.perSecond;
+  const ofTurns = own.perSecondOfTurns.map((rate, at) => rate / (other.perSecondOfTurns[at] ?? 0));
+  return [
+    ratio < 1 ? `**${short(ratio)}**` : short(ratio),
+    `${short(Math.min(...ofTurns))} to ${short(Math.max(...ofTurns))}`,
+  ];
+}
+
+function short(number: number): string {
+  return number.toFixed(number < 2 ? 2 : number < 20 ? 1 : 0);
+}

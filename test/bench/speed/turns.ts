@@ -1,0 +1,159 @@
+import { availableParallelism } from 'node:os';
+import { formatCount } from '../../../cli/output/durations.js';
+import { percentile } from '../percentiles.js';
+import { busySeconds } from './kernel-counts.js';
+import { cpuOf, QUIET_CORES, settle, sum } from './measured.js';
+import type { Row } from './rows.js';
+import type { Data, Seen, Store } from './task.js';
+
+export interface Pace {
+  readonly rounds: number;
+  /** Of a row whose `length` is 1. */
+  readonly turnMs: number;
+}
+
+/** A store, and what it holds. */
+export interface Entrant {
+  readonly store: Store;
+  readonly data: Data;
+}
+
+/** One row on one store. */
+export interface Figures {
+  readonly store: string;
+  readonly keys: number;
+  /** Over all turns together: a median would leave out the turn with the compaction. */
+  readonly perSecond: number;
+  readonly perSecondOfTurns: readonly number[];
+  /** Medians of the turns. */
+  readonly p50Ms: number;
+  readonly p99Ms: number;
+  /** CPU of the three servers together, for one operation. */
+  readonly serverMicros: number;
+  /** Cores that other programs kept busy, on average. */
+  readonly foreignCores: number;
+  /** Whatever else makes these figures misleading. */
+  readonly doubts: readonly string[];
+}
+
+/** The first figures are those that the others are compared with. */
+export interface Result {
+  readonly row: Row;
+  readonly figures: readonly Figures[];
+}
+
+interface Turn extends Seen {
+  /** The part of `durationMs` that stands for work which the servers did after the turn. */
+  readonly backlogMs: number;
+  readonly serverSeconds: number;
+  /** Cores that the other stores kept busy, and that other programs did. */
+  readonly rivalCores: number;
+  readonly foreignCores: number;
+}
+
+/** Until its code is compiled, a node does a fraction of what it can. */
+const WARM_UP_LENGTH = 1.5;
+const MOST_BACKLOG = 0.2;
+const FILL_STEP = 100_000;
+
+export function tell(progress: string): void {
+  process.stderr.write(`${process.uptime().toFixed(0).padStart(5)} s  ${progress}\n`);
+}
+
+/** Stores the keys from number `from` on. `onStored` is told how many there are, now and then. */
+export async function fill(
+  { store, data }: Entrant,
+  from = 0,
+  onStored: (keys: number) => void = () => {},
+): Promise<void> {
+  for (let stored = from; stored < data.keys; stored += FILL_STEP) {
+    const keys = Math.min(stored + FILL_STEP, data.keys);
+    await store.load({ ...data, keys }, stored);
+    onStored(keys);
+    tell(`${store.name}: ${formatCount(keys)} of ${formatCount(data.keys)} keys are stored`);
+  }
+  await settle(store.pids);
+}
+
+/** The stores take turns, so that a machine that is slow for a while slows all alike. */
+export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Promise<Result> {
+  const lanes = all.map((entrant) => ({ entrant, turns: [] as Turn[] }));
+  for (const entrant of all) await takeTurn(row, entrant, all, pace.turnMs * WARM_UP_LENGTH);
+  for (let round = 0; round < pace.rounds; round++) {
+    for (const { entrant, turns } of round % 2 === 0 ? lanes : lanes.toReversed()) {
+      const take = () => takeTurn(row, entrant, all, pace.turnMs * row.length);
+      const turn = await take();
+      if (turn.rivalCores <= QUIET_CORES) {
+        turns.push(turn);
+      } else {
+        tell(`another store was busy, so ${entrant.store.name} takes its turn again`);
+        await Promise.all(all.map(({ store }) => settle(store.pids)));
+        turns.push(await take());
+      }
+    }
+  }
+  const figures = lanes.map(({ entrant, turns }) => figuresOf(entrant, turns));
+  for (const { store, perSecond, serverMicros, foreignCores, doubts } of figures) {
+    const cost = `${formatCount(perSecond)} a second, ${formatCount(serverMicros)} µs of CPU each`;
+    const foreign = foreignCores > QUIET_CORES ? ['the machine was not idle'] : [];
+    tell([`${row.name} on ${store}: ${cost}`, ...doubts, ...foreign].join('; '));
+  }
+  return { row, figures };
+}
+
+/**
+ * A store could look fast by putting off its compaction. So a turn ends only when the servers are
+ * quiet, and their CPU time until then counts as if all cores had shared it.
+ */
+async function takeTurn(
+  row: Row,
+  { store, data }: Entrant,
+  all: readonly Entrant[],
+  durationMs: number,
+): Promise<Turn> {
+  const groups = [
+    store.pids,
+    all.flatMap((other) => (other.store === store ? [] : other.store.pids)),
+    [...new Set([process.pid, store.clientPid])],
+  ];
+  const read = () => Promise.all([busySeconds(), ...groups.map(cpuOf)]);
+  const [startMs, before] = [performance.now(), await read()];
+  const seen = await store.run(row, data, durationMs);
+  const used = (await read()).map((now, at) => now - (before[at] ?? 0));
+  const [busy = 0, servers = 0, rivals = 0, clients = 0] = used;
+  const seconds = (performance.now() - startMs) / 1_000;
+  const backlog = await settle(store.pids);
+  const backlogMs = (backlog * 1_000) / availableParallelism();
+  return {
+    ...seen,
+    durationMs: seen.durationMs + backlogMs,
+    backlogMs,
+    serverSeconds: servers + backlog,
+    rivalCores: rivals / seconds,
+    foreignCores: (busy - servers - rivals - clients) / seconds,
+  };
+}
+
+function figuresOf({ store, data }: Entrant, turns: readonly Turn[]): Figures {
+  const each = (name: Exclude<keyof Turn, 'firstError'>) => turns.map((turn) => turn[name]);
+  const [operations, durationMs] = [sum(each('operations')), sum(each('durationMs'))];
+  const errors = sum(each('errors'));
+  const firstError = turns.find((turn) => turn.errors > 0)?.firstError;
+  const backlog = sum(each('backlogMs')) / durationMs;
+  const doubts = [
+    errors > 0 && `${formatCount(errors)} failed (${firstError})`,
+    backlog > MOST_BACKLOG && `not steady: ${Math.round(backlog * 100)} % of its time was backlog`,
+    Math.max(...each('rivalCores')) > QUIET_CORES && 'another store was busy meanwhile',
+  ];
+  return {
+    store: store.name,
+    keys: data.keys,
+    perSecond: (operations * 1_000) / durationMs,
+    perSecondOfTurns: turns.map((turn) => (turn.operations * 1_000) / turn.durationMs),
+    p50Ms: percentile(each('p50Ms'), 0.5),
+    p99Ms: percentile(each('p99Ms'), 0.5),
+    serverMicros: (sum(each('serverSeconds')) * 1e6) / operations,
+    foreignCores: sum(each('foreignCores')) / turns.length,
+    doubts: doubts.filter((doubt) => doubt !== false),
+  };
+}
