@@ -9,6 +9,8 @@ import type { Random } from '../io/ports/random.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import { deadlineTimers, type CancelTimer, type Timers } from '../io/ports/timers.js';
 import { ClusterMap } from './routing/cluster-map.js';
+import { LaggingNodes } from './routing/lagging-nodes.js';
+import { Hedging } from './requests/hedging.js';
 import { KeyQueue } from './atomic/key-queue.js';
 import { LeaseTurns } from './locks/lease-turns.js';
 import type { ClusterView } from './options.js';
@@ -42,6 +44,8 @@ const CLOSE_GRACE_MS = 5_000;
 export class Connection {
   readonly map: ClusterMap;
   readonly budget = new RetryBudget();
+  readonly hedging: Hedging;
+  readonly lagging = new LaggingNodes(this);
   readonly window: RequestWindow;
   readonly keyQueue = new KeyQueue();
   readonly leaseTurns = new LeaseTurns();
@@ -84,6 +88,7 @@ export class Connection {
       onChange: () => this.#onLinkChange?.(),
       onReplaced: (welcome) => this.#changeCluster(welcome),
     });
+    this.hedging = new Hedging(this.map, this.budget, this.lagging);
   }
 
   /**
@@ -141,7 +146,7 @@ export class Connection {
   }
 
   view(): ClusterView {
-    return this.map.view(this.#serverClock.offsetMs);
+    return this.map.view(this.#serverClock.offsetMs, this.hedging.count);
   }
 
   /**
@@ -277,7 +282,7 @@ export class Connection {
       `The request had not finished ${CLOSE_GRACE_MS} ms after the connection was closed.`,
     );
     this.#stopPings?.();
-    await Promise.all([this.map.close(CLOSE_GRACE_MS), this.watchLinks.close()]);
+    await Promise.all([this.map.close(), this.watchLinks.close()]);
   }
 
   #onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void {

@@ -251,6 +251,8 @@ export interface ClusterView {
    * corrected by it.
    */
   readonly clockOffsetMs: number;
+  /** How often this connection has sent a request to a second node because the first was silent. */
+  readonly hedgedRequests: number;
 }
 
 export interface MemberView {
@@ -258,6 +260,8 @@ export interface MemberView {
   readonly address: string;
   readonly zone: string;
   readonly connected: boolean;
+  /** Whether requests go around it, because it has been silent or slow while others answered. */
+  readonly lagging: boolean;
   /** Whether its clock is wrong. Such a node coordinates no writes. */
   readonly quarantined: boolean;
   /** Absent until it was measured. */

@@ -59,7 +59,7 @@ describe('an operation', () => {
     expect(written).not.toHaveProperty('shadowedBy');
   });
 
-  test('shares its deadline among its attempts, so a node that hangs does not use all of it', async () => {
+  test('gives each attempt all the time that is left, and ends at its deadline', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     for (const node of cluster.nodes) node.behaviour = HANG;
@@ -87,7 +87,7 @@ describe('an operation', () => {
       kv.put('k', 'v', { timeoutMs: 999.7 }),
     )) as KvError;
     expect(error.code).toBe('TIMED_OUT');
-    expect(error.message).toMatch(/no success within 1000 ms, after \d attempts: /);
+    expect(error.message).toMatch(/no success within 1000 ms, after \d+ attempts: /);
     expect(error.message).toContain(`${first}: STORE_FAILED, as told`);
     expect(error.message).toMatch(new RegExp(`${second}: no answer in \\d+ ms`));
   });
@@ -96,7 +96,7 @@ describe('an operation', () => {
     const node = { name: 'n1' } as NodeState;
     const message = `needs 2 of 3, ${'because of this '.repeat(50)}`;
     const told = describeAttempts([
-      { node, call: {}, outcome: 'none', code: 'NO_QUORUM', message },
+      { node, call: {}, sentAtMs: 0, outcome: 'none', code: 'NO_QUORUM', message },
     ]);
     expect(told).toMatch(/^n1: NO_QUORUM, needs 2 of 3, (because|of|this| )+ \.\.\.$/);
     expect(told.length).toBeLessThan(130);
@@ -138,7 +138,7 @@ describe('an operation', () => {
     expect(await outcomeUnderTime(cluster, kv.get('k'))).toBe('v');
   });
 
-  test('takes a late success of an attempt that it had given up on', async () => {
+  test('takes the success of its first attempt after a second was sent, and cancels that', async () => {
     const cluster = new FakeCluster();
     cluster.answersOvertakeCancels = true;
     const kv = await cluster.connect();
@@ -149,7 +149,7 @@ describe('an operation', () => {
     await cluster.time.until(() => cluster.sent.length === 2, 3_000);
     for (const link of cluster.node(first).links) link.answerPending(SUCCEEDED);
     expect(await outcomeUnderTime(cluster, put)).toHaveProperty('version');
-    expect(cluster.cancelled).toEqual([first, second]);
+    expect(cluster.cancelled).toEqual([second]);
   });
 });
 
@@ -413,7 +413,7 @@ describe('under load', () => {
     const told = errors.map((error: KvError) => `${error.code} ${error.outcome}`);
     expect(new Set(told.slice(0, 2_048))).toEqual(new Set(['TIMED_OUT unknown']));
     expect(new Set(told.slice(2_048))).toEqual(new Set(['TIMED_OUT none']));
-    expect(cluster.sent).toHaveLength(2_048);
+    expect(cluster.sent).toHaveLength(2_048 + kv.cluster().hedgedRequests);
   });
 
   test('retries stay within the budget, however many requests fail at once', async () => {

@@ -343,7 +343,7 @@ describe('closing', () => {
     expect(await resultUnderTime(cluster, put)).toHaveProperty('version');
     await resultUnderTime(cluster, closed);
     expect(cluster.nodes.every(({ links }) => links.size === 0)).toBe(true);
-    await cluster.time.advance(100);
+    await cluster.time.advance(1_000);
     expect(cluster.time.waiting).toBe(0);
   });
 

@@ -39,6 +39,7 @@ interface Commit {
 
 /** No call takes longer. A slower disk would count as failed. */
 const LONGEST_MS = 5_000;
+const HUNG_LOOK_MS = 50;
 /** What came before is in tables. */
 const LOG_BATCHES = 64;
 const NO_VALUE = new Uint8Array(0);
@@ -51,6 +52,8 @@ const NO_VALUE = new Uint8Array(0);
 export class SimDisk {
   /** How many times slower than usual it is. */
   slowness = 1;
+  /** While it hangs, these calls are not answered. */
+  hangs: 'nothing' | 'writes' | 'everything' = 'nothing';
   /** No commit succeeds, and it cannot be opened. */
   full = false;
   /** The probability that a commit fails. A failed commit may still appear after reopening. */
@@ -211,7 +214,7 @@ export class SimDisk {
     // A read looks at some moment between being asked and being answered.
     const early = this.#stream.chance(0.5) ? this.#look(wanted) : undefined;
     return new Promise((resolve) => {
-      user.post(this.#delayMs(this.#latency.readMs), () => resolve(early ?? this.#look(wanted)));
+      this.#after(user, this.#latency.readMs, 'read', () => resolve(early ?? this.#look(wanted)));
     });
   }
 
@@ -225,7 +228,7 @@ export class SimDisk {
       next: (count) =>
         new Promise((resolve) => {
           const { walkMs, readMs } = this.#latency;
-          user.post(this.#delayMs(at < found.length ? walkMs : readMs), () => {
+          this.#after(user, at < found.length ? walkMs : readMs, 'read', () => {
             const page = found.slice(at, at + count);
             at += page.length;
             resolve(
@@ -277,7 +280,7 @@ export class SimDisk {
     const first = this.#underWay[0];
     if (first === undefined) return;
     const meanMs = first.sync ? this.#latency.syncMs : this.#latency.readMs;
-    user.post(this.#delayMs(meanMs), () => {
+    this.#after(user, meanMs, 'write', () => {
       this.#underWay.shift();
       const error = this.#complete(first);
       if (error === undefined) first.resolve();
@@ -333,6 +336,15 @@ export class SimDisk {
       const value = this.#entries.get(key);
       return value === undefined ? undefined : Uint8Array.from(value);
     });
+  }
+
+  #after(user: DiskUser, meanMs: number, kind: 'read' | 'write', action: () => void): void {
+    const look = (): void => {
+      const isHung = this.hangs === 'everything' || (this.hangs === 'writes' && kind === 'write');
+      if (isHung) user.post(HUNG_LOOK_MS, look);
+      else action();
+    };
+    user.post(this.#delayMs(meanMs), look);
   }
 
   #delayMs(meanMs: number): number {

@@ -46,6 +46,8 @@ export class Network {
   readonly #baseMs: Float64Array;
   /** How many times slower than usual a way is. */
   readonly #slowness: Float64Array;
+  /** The delay that is added to each way. */
+  readonly #addedMs: Float64Array;
   /** When each link was cut; negative if it is not. */
   readonly #cutAtMs: Float64Array;
   readonly #listeners: (Listener | undefined)[] = [];
@@ -61,6 +63,7 @@ export class Network {
       stream.between(tempo.delayMs / 2, tempo.delayMs),
     );
     this.#slowness = new Float64Array(ways).fill(1);
+    this.#addedMs = new Float64Array(ways);
     this.#cutAtMs = new Float64Array(ways).fill(-1);
   }
 
@@ -111,11 +114,16 @@ export class Network {
     this.#slowness[this.#way(from, to)] = slowness;
   }
 
+  delay(from: number, to: number, addedMs: number): void {
+    this.#addedMs[this.#way(from, to)] = addedMs;
+  }
+
   /** Every way is open, quick and faithful again. */
   heal(): void {
     this.dropChance = 0;
     this.duplicateChance = 0;
     this.#slowness.fill(1);
+    this.#addedMs.fill(0);
     this.#cutAtMs.fill(-1);
   }
 
@@ -189,7 +197,8 @@ export class Network {
     const baseMs = this.#baseMs[way] as number;
     const tail = this.stream.chance(this.#tempo.tailChance) ? 10 : 1;
     const delayMs =
-      (baseMs + this.stream.exponential(baseMs / 4) * tail) * (this.#slowness[way] as number);
+      (baseMs + this.stream.exponential(baseMs / 4) * tail) * (this.#slowness[way] as number) +
+      (this.#addedMs[way] as number);
     const { grainMs } = this.#tempo;
     if (grainMs === 0) return delayMs;
     const arrivalMs = Math.ceil((this.kernel.nowMs + delayMs) / grainMs) * grainMs;

@@ -229,6 +229,7 @@ export class World {
     for (const client of dead) this.replaceClient(client);
     for (const node of this.nodes) {
       node.disk.slowness = 1;
+      node.disk.hangs = 'nothing';
       node.disk.full = false;
       node.disk.failureChance = 0;
       node.process?.afterEvents(0, () => {});

@@ -1,5 +1,5 @@
 import { NO_BYTES } from '../../core/bytes.js';
-import { ERROR_CODES, KvError, type ErrorCode } from '../../core/errors.js';
+import { KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
 import {
   decodeRecord,
@@ -9,15 +9,9 @@ import {
   type RecordFields,
 } from '../../core/records/record.js';
 import type { NodePage, NodeScan } from '../../io/messages/link.js';
-import {
-  countAttempts,
-  describeAttempts,
-  FAILURES_OF_THE_NODE,
-  shareOf,
-  type PastAttempt,
-} from '../requests/attempts.js';
+import { retryPage, type PageFailure } from '../requests/page-attempts.js';
 import type { Plan } from '../requests/request-options.js';
-import type { NodeState } from '../routing/node-state.js';
+import { LANE } from '../routing/pace.js';
 import type { Connection } from '../connection.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { OperationTrace } from '../requests/tracing.js';
@@ -48,11 +42,6 @@ export interface ScannedRecord {
 interface Page {
   readonly records: readonly ScannedRecord[];
   readonly token: Uint8Array;
-}
-
-interface Failure {
-  readonly code: ErrorCode;
-  readonly message: string;
 }
 
 /**
@@ -111,60 +100,6 @@ function checkSameCluster(connection: Connection, identity: string): void {
   throw new KvError('WRONG_CLUSTER', 'The cluster was replaced during the scan.', { advice });
 }
 
-/** How the attempts at one page are spread over nodes and time. */
-interface PageRetries {
-  /** `timeoutMs` covers all attempts. The first one is made in any case. */
-  readonly plan: Pick<Plan, 'zone' | 'timeoutMs'>;
-  /** Chooses among equally good nodes. */
-  readonly keyHash: number;
-  readonly signal: AbortSignal | undefined;
-  /** May replace the node that routing has chosen. */
-  readonly choose?: (best: NodeState) => NodeState | undefined;
-  readonly onFirstRetry?: ((error: KvError) => void) | undefined;
-}
-
-/** Requests a page of a scan or snapshot. After a failure asks again, another node if it can. */
-export async function retryPage<T extends { readonly token: Uint8Array }>(
-  connection: Connection,
-  { plan, keyHash, signal, choose = (best) => best, onFirstRetry }: PageRetries,
-  attempt: (node: NodeState, timeoutMs: number) => Promise<T | Failure>,
-): Promise<T> {
-  const deadlineMs = connection.nowMs() + plan.timeoutMs;
-  const tried: PastAttempt[] = [];
-  const route = { kind: 'get', options: plan, keyHash, batchedBytes: 0, tried } as const;
-  connection.budget.deposit(connection.nowMs());
-  for (let waits = 0; ; waits++) {
-    if (signal?.aborted) throw cancelled(signal);
-    connection.checkOpen();
-    const nowMs = connection.nowMs();
-    const remainingMs = waits === 0 ? plan.timeoutMs : deadlineMs - nowMs;
-    if (waits > 0 && remainingMs < 1) throw lastFailure(connection, tried, plan.timeoutMs);
-    if (waits === 1) onFirstRetry?.(lastFailure(connection, tried));
-    const best = connection.map.route(route, nowMs);
-    const node = best && choose(best);
-    if (node !== undefined && (tried.length === 0 || connection.budget.withdraw(nowMs))) {
-      const shareMs = connection.map.hasOther(node, nowMs) ? shareOf(remainingMs) : remainingMs;
-      const page = await attempt(node, Math.ceil(shareMs));
-      if (signal?.aborted) throw cancelled(signal);
-      if ('token' in page) {
-        node.answered();
-        return page;
-      }
-      const { code, message } = page;
-      const ofTheNode = FAILURES_OF_THE_NODE.has(code);
-      if (ofTheNode) node.failed(connection.nowMs());
-      tried.push({ node, call: page, outcome: 'none', code, message });
-      if (!ERROR_CODES[code].retryable && !ofTheNode) {
-        throw new KvError(code, message, { node: node.name });
-      }
-      if (ofTheNode && tried.length === 1) continue;
-    }
-    // At most half of the remaining time, so that the last attempt has time too.
-    const mostMs = (deadlineMs - connection.nowMs()) / 2;
-    await connection.pause(Math.max(Math.min(connection.backoffMs(waits), mostMs), 1), signal);
-  }
-}
-
 async function fetchPage(
   connection: Connection,
   { gte, lt, reverse, keysOnly, pageSize }: ScanRange,
@@ -177,12 +112,12 @@ async function fetchPage(
   const { level, zone } = plan;
   const limit = Math.min(pageSize, left);
   const scan = { kind: 'scan', gte, lt, reverse, keysOnly, limit, token, level, zone } as const;
-  const retries = { plan, keyHash: connection.anyHash(), signal };
-  const page = await retryPage<Page>(connection, retries, async ({ link }, timeoutMs) => {
+  const retries = { plan, lane: LANE.scan, key: gte, keyHash: connection.anyHash(), signal };
+  const page = await retryPage<Page>(connection, retries, async ({ link }, timeoutMs, unwanted) => {
     const request: NodeScan = { ...scan, timeoutMs, traceparent: NO_BYTES };
-    const answer = await link.page(trace?.attempt(link, request) ?? request, signal);
+    const answer = await link.page(trace?.attempt(link, request) ?? request, unwanted);
     const checked = answer.kind === 'page' ? verifiedPage(answer, keysOnly) : answer;
-    if ('code' in checked) trace?.answered(checked.code);
+    if ('code' in checked && !unwanted.aborted) trace?.answered(checked.code);
     return checked;
   });
   // As after a get, later versions of this connection must be above all that it has read.
@@ -192,7 +127,7 @@ async function fetchPage(
 }
 
 /** Checks every record, as a get does. A head has no checksum, so only its shape is checked. */
-export function verifiedPage(page: NodePage, keysOnly: boolean): Page | Failure {
+export function verifiedPage(page: NodePage, keysOnly: boolean): Page | PageFailure {
   const records: ScannedRecord[] = [];
   for (const { key, record } of page.entries) {
     const fields = !keysOnly && isIntact(hash32(key), record) ? decodeRecord(record) : undefined;
@@ -202,27 +137,4 @@ export function verifiedPage(page: NodePage, keysOnly: boolean): Page | Failure 
     records.push({ key, record, fields });
   }
   return { records, token: page.token };
-}
-
-/** With the code of the last answer, which says more than TIMED_OUT. */
-function lastFailure(
-  connection: Connection,
-  tried: readonly PastAttempt[],
-  withinMs?: number,
-): KvError {
-  const last = tried.at(-1);
-  if (last?.code === undefined) {
-    return new KvError(
-      connection.unreachableCode(),
-      `No node is connected: ${connection.unreachable()}`,
-    );
-  }
-  const story = ` (${countAttempts(tried)} at a page within ${withinMs} ms: ${describeAttempts(tried)})`;
-  return new KvError(last.code, last.message + (withinMs ? story : ''), { node: last.node.name });
-}
-
-function cancelled(signal: AbortSignal): KvError {
-  return new KvError('CANCELLED', 'The caller cancelled the scan.', {
-    cause: signal.reason as unknown,
-  });
 }

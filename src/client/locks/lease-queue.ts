@@ -35,12 +35,18 @@ export class QueuePlace {
         return 'no queue';
       }
       const timeoutMs = Math.min(Math.ceil(leftMs), HUNG_MS);
-      const answer = await connection.watchLinks.to(node).page(this.#request(timeoutMs), signal);
+      const answer = await connection.lagging.hold(
+        node,
+        this.storedKey,
+        signal,
+        () => true,
+        (unwanted) => connection.watchLinks.to(node).page(this.#request(timeoutMs), unwanted),
+      );
       if (answer.kind === 'page') {
         const turn = decodeTurn(answer.token);
         if (turn !== undefined) return turn;
       } else if (answer.code === 'TIMED_OUT' && timeoutMs < HUNG_MS) break;
-      else this.#failed.add(node);
+      else if (!node.lagging) this.#failed.add(node);
     }
     return undefined;
   }
@@ -50,7 +56,8 @@ export class QueuePlace {
     const { map } = this.connection;
     for (const id of map.preferenceOf(hash32(this.storedKey))) {
       const node = map.nodes.find(({ name, open }) => open && name === id);
-      if (node !== undefined && !node.silent && !this.#failed.has(node)) return node;
+      if (node !== undefined && !node.silent && !node.lagging && !this.#failed.has(node))
+        return node;
     }
     return undefined;
   }

@@ -4,17 +4,23 @@ import type { NodeAnswer } from '../../io/messages/link.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Consistency } from '../../core/quorums/consistency.js';
 
-/** An attempt that failed or was given up. One that was given up may still be answered. */
+/** An attempt that has failed, or that is still open while a later one is made. */
 export interface PastAttempt {
   readonly node: NodeState;
   /** Identifies the attempt when a late answer comes. */
   readonly call: object;
+  readonly sentAtMs: number;
   /** Also `unknown` while there is no answer: the attempt may have taken effect, or still can. */
   outcome: Outcome;
   /** Undefined while there is no answer. */
   code: ErrorCode | undefined;
   /** The message of the answer, or how long was waited for one. */
   message: string;
+}
+
+/** Whether the attempt may still be answered. */
+export function isOpen({ code }: PastAttempt): boolean {
+  return code === undefined;
 }
 
 /** An error message lists at most this many different answers, and the number of the others. */
@@ -73,16 +79,6 @@ export function describeAttempts(attempts: readonly PastAttempt[], known?: strin
 function shortened(message: string): string {
   if (message.length <= MAX_ANSWER_CHARACTERS) return message;
   return `${message.slice(0, message.lastIndexOf(' ', MAX_ANSWER_CHARACTERS))} ...`;
-}
-
-/**
- * If other nodes can be asked, an attempt gets half of the remaining time, but at least this long.
- */
-const MIN_SHARE_MS = 200;
-
-/** How much of the remaining time one attempt may take before another node is asked. */
-export function shareOf(remainingMs: number): number {
-  return Math.min(remainingMs, Math.max(remainingMs / 2, MIN_SHARE_MS));
 }
 
 /** The message of an operation's error, from its last failure and all its attempts. */

@@ -22,11 +22,12 @@ import {
   adviceOn,
   failureMessage,
   FAILURES_OF_THE_NODE,
+  isOpen,
   outcomeOf,
-  shareOf,
   type PastAttempt,
 } from './attempts.js';
 import type { NodeState } from '../routing/node-state.js';
+import { laneOf, type Lane } from '../routing/pace.js';
 import type { Plan } from './request-options.js';
 import type { Connection } from '../connection.js';
 import { abortWith, releaseFrom } from './signals.js';
@@ -39,6 +40,8 @@ const NO_ATTEMPTS: readonly PastAttempt[] = [];
 const MIN_ATTEMPT_MS = 5;
 /** Shortest wait after CLOCK_DRIFT. Meanwhile the clocks of the nodes are measured again. */
 const MIN_RESYNC_MS = 20;
+/** After a final refusal by one node, an open attempt at another gets this long to succeed. */
+const LAST_CHANCE_MS = 1_000;
 const OWN_DELAY_ADVICE =
   'The time was spent in this process. Start fewer requests at once, do not block the event loop, or raise timeoutMs.';
 
@@ -46,13 +49,14 @@ const OWN_DELAY_ADVICE =
  * One get, put, commit or outcome request, until its promise settles. It is also the call object of
  * its first attempt, so a request that succeeds at once costs one object.
  *
- * A write has one attempt in flight at a time. An attempt that exceeds its share of the time is
- * cancelled, and counts as `unknown` until it is answered after all. A late success is a success.
+ * An attempt that is overdue stays open while another node is asked (`hedging.ts`). It counts as
+ * `unknown` until it is answered. The first success ends the operation, and cancels the others.
  */
 export abstract class ClientOperation implements NodeCall, Queued {
   readonly kind: CallKind;
   readonly key: Uint8Array;
   readonly keyHash: number;
+  readonly lane: Lane;
   options: CallOptions;
   /** The record of a put. It may be replaced only if every attempt so far was answered `none`. */
   record: Uint8Array = NO_BYTES;
@@ -76,11 +80,13 @@ export abstract class ClientOperation implements NodeCall, Queued {
   readonly #signal: AbortSignal | undefined;
   readonly #trace: OperationTrace | undefined;
   #attempts: readonly PastAttempt[] = NO_ATTEMPTS;
-  /** The attempt in flight. */
+  /** The latest attempt, while it is unanswered. */
   #call: NodeCall | undefined = undefined;
   #node: NodeState | undefined = undefined;
   #sentAtMs = 0;
   #waits = 0;
+  /** No further attempt can succeed, and only an open one is waited for. */
+  #isLastChance = false;
   /** How long it waited for a place in the window. */
   #queuedMs = 0;
   /** The last failure, reported if the time runs out between attempts. */
@@ -99,6 +105,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.kind = kind;
     this.key = key;
     this.keyHash = keyHash;
+    this.lane = laneOf(kind, plan.level);
     this.options = plan;
     this.timeoutMs = plan.timeoutMs;
     this.#limitMs = plan.wholeTimeoutMs ?? plan.timeoutMs;
@@ -154,7 +161,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
 
   /** What may have taken effect in the old cluster must not be repeated in the new one. */
   clusterReplaced(): void {
-    if (this.kind === 'get' || outcomeOf(this.#attemptsNow(''), false) === 'none') return;
+    if (this.kind === 'get' || outcomeOf(this.#attemptsNow(), false) === 'none') return;
     this.#interrupt('WRONG_CLUSTER', 'The cluster was replaced while the request was under way.', {
       advice: 'It was not sent to the new cluster. Read what that holds before you write again.',
     });
@@ -162,10 +169,8 @@ export abstract class ClientOperation implements NodeCall, Queued {
 
   #interrupt(code: ErrorCode, message: string, details: KvErrorDetails): void {
     if (this.settled) return;
-    const call = this.#call;
-    const attempts = this.#attemptsNow(message);
+    const attempts = this.#attemptsNow();
     this.#settle(code);
-    if (call !== undefined) this.#node?.link.cancel(call);
     this.fail(new KvError(code, message, { ...this.#outcomeDetails(attempts), ...details }));
   }
 
@@ -183,15 +188,16 @@ export abstract class ClientOperation implements NodeCall, Queued {
     if (node !== undefined) this.#send(node, nowMs, remainingMs);
   }
 
-  /** The node for the next attempt. If none is connected, returns undefined and waits. */
+  /** The node for the next attempt. If there is none, returns undefined and waits. */
   #route(nowMs: number): NodeState | undefined {
     const node = this.connection.map.route(this, nowMs);
-    if (node === undefined) {
+    if (node !== undefined) return node;
+    if (!this.#attempts.some(isOpen)) {
       this.#lastCode = this.connection.unreachableCode();
       this.#lastMessage = `no node is connected: ${this.connection.unreachable()}`;
-      this.#wait(nowMs, 0);
     }
-    return node;
+    this.#wait(nowMs, 0);
+    return undefined;
   }
 
   #send(node: NodeState, nowMs: number, remainingMs: number): void {
@@ -200,11 +206,16 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.#call = call;
     this.#node = node;
     this.#sentAtMs = nowMs;
-    this.connection.window.wakeAt(this, nowMs + shareOf(remainingMs));
+    this.#awaitAnswer(node, nowMs);
     const { batchedBytes } = this;
     if (batchedBytes > 0) this.connection.map.countWrite(node, batchedBytes);
     if (this.#trace !== undefined) this.options = this.#trace.attempt(node.link, this.options);
     node.link.send(call);
+  }
+
+  #awaitAnswer(node: NodeState, nowMs: number): void {
+    const lookAtMs = this.connection.hedging.nextLookMs(this, node, this.#sentAtMs, nowMs);
+    this.connection.window.wakeAt(this, Math.min(lookAtMs, this.#deadlineMs));
   }
 
   /** The answer to the first attempt. */
@@ -212,7 +223,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.answered(this, answer);
   }
 
-  /** Takes the answer to any attempt, also to one that was given up. */
+  /** Takes the answer to any attempt. */
   answered(call: NodeCall, answer: NodeAnswer): void {
     if (this.settled) return;
     if (answer.code !== undefined) {
@@ -229,40 +240,44 @@ export abstract class ClientOperation implements NodeCall, Queued {
 
   /** Called when {@link ClientOperation.wakeAtMs} has passed. */
   wake(nowMs: number): void {
-    const node = this.#node;
-    const call = this.#call;
-    if (nowMs >= this.#deadlineMs) {
-      this.#timeOut();
-      if (call !== undefined) node?.link.cancel(call);
-    } else if (call === undefined || node === undefined) {
-      this.#retry(nowMs);
-    } else if (
-      this.connection.map.hasOther(node, nowMs) &&
-      this.connection.budget.withdraw(nowMs)
-    ) {
-      if (!this.#waitedMostly) node.failed(nowMs);
-      this.#attempts = this.#attemptsNow(`no answer in ${Math.round(nowMs - this.#sentAtMs)} ms`);
-      this.#call = undefined;
-      this.#lastCode = 'TIMED_OUT';
-      this.#lastReceipt = undefined;
-      node.link.cancel(call);
-      // Cancelling may have delivered an answer that settled the operation.
-      if (!this.settled) this.attempt(nowMs);
-    } else {
-      // No other healthy node, or no retry budget left: keep waiting for this answer.
-      this.connection.window.wakeAt(this, nowMs + shareOf(this.#deadlineMs - nowMs));
-    }
+    if (nowMs >= this.#deadlineMs) this.#timeOut();
+    else if (this.#call !== undefined) this.#hedge(this.#node as NodeState, nowMs);
+    else if (this.#isLastChance) this.#giveUp();
+    else this.#retry(nowMs);
   }
 
-  /**
-   * The success of any attempt is the operation's success, even if that attempt had been given up.
-   */
+  /** Asks another node as well, if the answer of `node` is overdue. */
+  #hedge(node: NodeState, nowMs: number): void {
+    const remainingMs = this.#deadlineMs - nowMs;
+    const other =
+      remainingMs < MIN_ATTEMPT_MS
+        ? undefined
+        : this.connection.hedging.second(this, node, this.#sentAtMs, nowMs);
+    if (other === undefined) {
+      this.#awaitAnswer(node, nowMs);
+      return;
+    }
+    this.#attempts = this.#attemptsNow();
+    this.#lastCode = 'TIMED_OUT';
+    this.#lastReceipt = undefined;
+    this.#send(other, nowMs, remainingMs);
+  }
+
   #succeeded(call: NodeCall, answer: NodeAnswer, fields: RecordFields | undefined): void {
-    const current = this.#call;
-    const node = this.#node as NodeState;
-    if (call === current) node.answered();
+    const nowMs = this.connection.nowMs();
+    let node = this.#node as NodeState;
+    let sentAtMs = this.#sentAtMs;
+    if (call !== this.#call) {
+      const won = this.#attempts.find((past) => past.call === call) as PastAttempt;
+      ({ node, sentAtMs } = won);
+      this.#attempts = this.#attemptsNow().filter((past) => past !== won);
+      this.#trace?.answered('CANCELLED');
+    }
+    this.#call = undefined;
+    node.answered();
+    node.paceOf(this.lane).answered(sentAtMs, nowMs);
+    if (this.#attempts.length > 0) this.connection.hedging.succeeded(this, node, sentAtMs, nowMs);
     this.#settle();
-    if (current !== undefined && call !== current) node.link.cancel(current);
     this.succeed(answer, fields);
   }
 
@@ -284,7 +299,10 @@ export abstract class ClientOperation implements NodeCall, Queued {
       return;
     }
     const ofTheNode = FAILURES_OF_THE_NODE.has(code);
-    this.#attempts = [...this.#attempts, { node, call, outcome, code, message }];
+    this.#attempts = [
+      ...this.#attempts,
+      { node, call, sentAtMs: this.#sentAtMs, outcome, code, message },
+    ];
     this.#call = undefined;
     this.#lastCode = code;
     this.#lastMessage = message;
@@ -294,9 +312,21 @@ export abstract class ClientOperation implements NodeCall, Queued {
     else if (code !== 'TIMED_OUT' || !this.#waitedMostly) node.failed(nowMs);
     // The versions of later writes must be above this one.
     if (answer.version !== undefined) this.connection.observe(readVersion(answer.version, 0));
+    this.#goOn(node, nowMs);
+  }
+
+  /** Decides what follows the last refusal, which came from `node`. */
+  #goOn(node: NodeState, nowMs: number): void {
+    const code = this.#lastCode;
+    const ofTheNode = FAILURES_OF_THE_NODE.has(code);
+    this.#isLastChance = false;
     const mayPass = ERROR_CODES[code].retryable || ofTheNode || this.#isStampTooLow(code);
     if (!mayPass || this.#isStampRefusedAgain(code)) {
-      this.#giveUp();
+      // A node may refuse a hedge only because it is one, or because it runs an earlier release.
+      this.#isLastChance = this.#attempts.some(isOpen);
+      const untilMs = Math.min(nowMs + LAST_CHANCE_MS, this.#deadlineMs);
+      if (this.#isLastChance) this.connection.window.wakeAt(this, untilMs);
+      else this.#giveUp();
     } else if (code === 'CLOCK_DRIFT') {
       this.connection.resyncClock();
       this.#wait(nowMs, MIN_RESYNC_MS);
@@ -330,18 +360,15 @@ export abstract class ClientOperation implements NodeCall, Queued {
     return this.#attempts.filter((attempt) => attempt.code === code).length > 1;
   }
 
-  /**
-   * Takes the refusal of an attempt that was given up. It can show that the attempt did not take
-   * effect.
-   */
+  /** Takes the refusal of an attempt that was hedged. It can show that it did not take effect. */
   #refusedLate(call: NodeCall, code: ErrorCode, answer: NodeAnswer): void {
     const attempt = this.#attempts.find((past) => past.call === call);
     if (attempt === undefined) return;
     attempt.outcome = answer.outcome;
-    // We cancelled the attempt ourselves, so this says nothing new.
-    if (code === 'CANCELLED') return;
     attempt.code = code;
     attempt.message = answer.message;
+    if (answer.version !== undefined) this.connection.observe(readVersion(answer.version, 0));
+    if (this.#isLastChance) this.#goOn(attempt.node, this.connection.nowMs());
   }
 
   /** Makes another attempt if the retry budget allows it, else waits again. */
@@ -393,11 +420,9 @@ export abstract class ClientOperation implements NodeCall, Queued {
 
   /** Ends the operation at its deadline. */
   #timeOut(): void {
-    if (this.#call !== undefined || this.#attempts.length === 0 || this.#lastCode === 'TIMED_OUT') {
-      const waitedMs = Math.round(this.connection.nowMs() - this.#sentAtMs);
-      this.#attempts = this.#attemptsNow(`no answer in ${waitedMs} ms`);
-      if (this.#attempts.length > 0) this.#lastCode = 'TIMED_OUT';
-    }
+    // A refusal that concerns the whole cluster says more than the silence of some node.
+    const isUnexplained = FAILURES_OF_THE_NODE.has(this.#lastCode) && this.#attempts.some(isOpen);
+    if (this.#call !== undefined || isUnexplained) this.#lastCode = 'TIMED_OUT';
     this.#giveUp();
   }
 
@@ -407,7 +432,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
   }
 
   #giveUp(): void {
-    const attempts = this.#attempts;
+    const attempts = this.#attemptsNow();
     const code = this.#lastCode;
     const queuedMs = code === 'TIMED_OUT' ? this.#queuedMs : 0;
     const message = failureMessage(attempts, code, this.#lastMessage, this.#limitMs, queuedMs);
@@ -440,17 +465,27 @@ export abstract class ClientOperation implements NodeCall, Queued {
       : { outcome, version };
   }
 
-  /** All attempts. The one in flight counts as unanswered. */
-  #attemptsNow(message: string): readonly PastAttempt[] {
+  /** All attempts. Those without an answer say how long they have waited. */
+  #attemptsNow(): readonly PastAttempt[] {
     const call = this.#call;
-    const node = this.#node;
-    if (call === undefined || node === undefined) return this.#attempts;
-    return [...this.#attempts, { node, call, outcome: 'unknown', code: undefined, message }];
+    const node = this.#node as NodeState;
+    const attempts = [...this.#attempts];
+    if (call !== undefined) {
+      const sentAtMs = this.#sentAtMs;
+      attempts.push({ node, call, sentAtMs, outcome: 'unknown', code: undefined, message: '' });
+    }
+    for (const open of attempts.filter(isOpen))
+      open.message = `no answer in ${Math.round(this.connection.nowMs() - open.sentAtMs)} ms`;
+    return attempts;
   }
 
+  /** Cancels the attempts that are open. */
   #settle(error?: ErrorCode): void {
     this.#trace?.end(error);
     this.settled = true;
+    for (const past of this.#attempts)
+      if (isOpen(past)) past.node.link.cancel(past.call as NodeCall);
+    if (this.#call !== undefined) this.#node?.link.cancel(this.#call);
     this.#call = undefined;
     if (this.#signal !== undefined) releaseFrom(this.#signal, this);
     this.connection.window.remove(this);

@@ -53,6 +53,8 @@ export class RequestWindow {
   #admitting = false;
   /** No request has to be woken before this time. */
   #wakeAtMs = Infinity;
+  /** The same for those that wait. They may be many, and need no look until their deadlines. */
+  #waitingWakeAtMs = Infinity;
   #sweeping = false;
   readonly #sweep = (): void => this.#sweepNow();
   #onIdle: (() => void) | undefined;
@@ -71,6 +73,7 @@ export class RequestWindow {
     this.#last = operation;
     this.#count++;
     if (operation.wakeAtMs < this.#wakeAtMs) this.#wakeAtMs = operation.wakeAtMs;
+    this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, operation.wakeAtMs);
     if (!this.#sweeping) this.#sweepLater();
     this.#nextWaiting ??= operation;
     if (this.#nextWaiting === operation) this.#admit(nowMs);
@@ -186,10 +189,13 @@ export class RequestWindow {
   /** Waking a request changes the list, so first collect all that are due. */
   #wakeDue(nowMs: number): void {
     const due: Queued[] = [];
-    let nextMs = Infinity;
-    for (let operation = this.#first; operation !== undefined; operation = operation.next) {
-      if (operation.wakeAtMs <= nowMs) due.push(operation);
-      else if (operation.wakeAtMs < nextMs) nextMs = operation.wakeAtMs;
+    const end = nowMs < this.#waitingWakeAtMs ? this.#nextWaiting : undefined;
+    if (end === undefined) this.#waitingWakeAtMs = Infinity;
+    let nextMs = this.#waitingWakeAtMs;
+    for (let one = this.#first; one !== undefined && one !== end; one = one.next) {
+      if (one.wakeAtMs <= nowMs) due.push(one);
+      else if (one.wakeAtMs < nextMs) nextMs = one.wakeAtMs;
+      if (!one.admitted) this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, one.wakeAtMs);
     }
     this.#wakeAtMs = nextMs;
     for (const operation of due) if (!operation.settled) operation.wake(nowMs);

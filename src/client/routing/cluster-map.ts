@@ -106,14 +106,14 @@ export class ClusterMap {
   }
 
   /**
-   * The node to send the request to; undefined if no node is connected.
+   * The node to send the request to, other than `except`; undefined if there is none.
    *
    * A replica of the key is best, because another node would have to pass the request on. Of the
    * replicas the first healthy one is chosen. Preference lists differ between partitions, so this
    * spreads the load. If several replicas are equally good for a batched write, it goes where the
    * other writes of this turn go.
    */
-  route(request: RouteRequest, nowMs: number): NodeState | undefined {
+  route(request: RouteRequest, nowMs: number, except?: NodeState): NodeState | undefined {
     let best: NodeState | undefined;
     let bestCost = Infinity;
     const { batchedBytes } = request;
@@ -121,11 +121,14 @@ export class ClusterMap {
     if (preference !== undefined) {
       for (const index of preference) {
         const node = this.#byMember[index];
-        if (node?.open !== true) continue;
+        if (node?.open !== true || node === except) continue;
         const cost = costOf(node, request, nowMs);
         if (cost === 0 && batchedBytes === 0) return node;
         const isSooner =
-          batchedBytes > 0 && cost === bestCost && this.#batching.prefers(node, best as NodeState);
+          batchedBytes > 0 &&
+          cost === bestCost &&
+          best !== undefined &&
+          this.#batching.prefers(node, best);
         if (cost < bestCost || isSooner) {
           best = node;
           bestCost = cost;
@@ -137,7 +140,7 @@ export class ClusterMap {
     const nodes = this.#nodes;
     for (let i = 0; i < nodes.length; i++) {
       const node = nodes[(request.keyHash + i) % nodes.length] as NodeState;
-      if (!node.open) continue;
+      if (!node.open || node === except) continue;
       const cost = NO_REPLICA + costOf(node, request, nowMs);
       if (cost < bestCost) {
         best = node;
@@ -152,7 +155,7 @@ export class ClusterMap {
     this.#batching.add(node, bytes);
   }
 
-  /** Whether another healthy node is connected. If not, giving up on `node` early gains nothing. */
+  /** Whether another healthy node is connected. */
   hasOther(node: NodeState, nowMs: number): boolean {
     for (const other of this.#nodes) {
       if (other !== node && other.open && !other.isAvoided(nowMs)) return true;
@@ -174,7 +177,7 @@ export class ClusterMap {
     this.#markSlowNodes();
   }
 
-  view(clockOffsetMs: number): ClusterView {
+  view(clockOffsetMs: number, hedgedRequests: number): ClusterView {
     const welcome = this.#welcome;
     if (welcome === undefined || this.#placement === undefined) {
       throw new KvError('INTERNAL', 'The cluster is looked at before a node has greeted.');
@@ -192,6 +195,7 @@ export class ClusterMap {
           address: member.address,
           zone: member.zone,
           connected: node?.open === true,
+          lagging: node?.lagging === true,
           quarantined: node?.quarantined === true,
           ...(node?.roundTripMs === undefined ? {} : { roundTripMs: node.roundTripMs }),
         };
@@ -200,6 +204,7 @@ export class ClusterMap {
       limits: { maxKeyBytes: welcome.maxKeyBytes, maxValueBytes: welcome.maxValueBytes },
       maxDriftMs: welcome.maxDriftMs,
       clockOffsetMs,
+      hedgedRequests,
     };
   }
 
@@ -242,11 +247,12 @@ export class ClusterMap {
     this.#listLink = link;
   }
 
-  async close(graceMs: number): Promise<void> {
+  /** Waits for no call: a ping or probe to a frozen node would hold it up. */
+  async close(): Promise<void> {
     this.#closed = true;
     this.#cancelAsking?.();
     void this.#listLink?.close(0);
-    await Promise.all(this.#nodes.map((node) => node.link.close(graceMs)));
+    await Promise.all(this.#nodes.map((node) => node.link.close(0)));
   }
 
   /** `memberId` is the member that is expected at this endpoint. */

@@ -2,6 +2,7 @@ import { backoffMs } from '../../core/load/backoff.js';
 import type { ErrorCode } from '../../core/errors.js';
 import type { Link, Welcome } from '../../io/messages/link.js';
 import { OffsetSamples } from '../clocks/server-clock.js';
+import { LANE, Pace, type Lane } from './pace.js';
 
 /** Why a link is not open. */
 export interface LinkFailure {
@@ -39,6 +40,12 @@ export class NodeState {
   quarantined = false;
   /** Whether its last ping had no answer in time. */
   silent = false;
+  /** Whether another node has outrun it, and it has passed no probe since (`lagging-nodes.ts`). */
+  lagging = false;
+  /** How often it was probed lately, and when last. */
+  probes = 0;
+  probedAtMs = -Infinity;
+  readonly paces = Object.values(LANE).map((lane) => new Pace(lane));
   /** Whether its round trips are much longer than those of the nearest node. */
   slow = false;
   /** The last round trip; undefined until one was measured. */
@@ -109,6 +116,10 @@ export class NodeState {
     this.distanceMs = Math.min(...this.#roundTripsMs);
   }
 
+  paceOf(lane: Lane): Pace {
+    return this.paces[lane] as Pace;
+  }
+
   /** Called for any answer of the node, failures of the request included. */
   answered(): void {
     this.#failures = 0;
@@ -127,6 +138,6 @@ export class NodeState {
   }
 
   isAvoided(nowMs: number): boolean {
-    return this.silent || this.#avoidUntilMs > nowMs;
+    return this.silent || this.lagging || this.#avoidUntilMs > nowMs;
   }
 }

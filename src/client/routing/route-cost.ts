@@ -1,4 +1,5 @@
 import type { CallKind, CallOptions } from '../../io/messages/link.js';
+import { isOpen, type PastAttempt } from '../requests/attempts.js';
 import type { NodeState } from './node-state.js';
 
 /** The cost of each reason to avoid a node. Each one outweighs all those before it together. */
@@ -20,9 +21,10 @@ export interface RouteRequest {
    */
   readonly batchedBytes: number;
   /** The nodes of earlier attempts, one entry for each attempt. */
-  readonly tried: readonly { readonly node: NodeState | undefined }[];
+  readonly tried: readonly PastAttempt[];
 }
 
+/** Infinity if the node has the request already, and may still answer. */
 export function costOf(node: NodeState, request: RouteRequest, nowMs: number): number {
   let cost = 0;
   if (node.slow) cost += SLOW;
@@ -30,6 +32,8 @@ export function costOf(node: NodeState, request: RouteRequest, nowMs: number): n
   if (zone !== '' && node.zone !== zone) cost += OTHER_ZONE;
   if (node.quarantined && request.kind !== 'get') cost += WRONG_CLOCK;
   if (node.isAvoided(nowMs)) cost += AVOIDED;
-  for (const attempt of request.tried) if (attempt.node === node) cost += TRIED;
+  for (const attempt of request.tried) {
+    if (attempt.node === node) cost += isOpen(attempt) ? Infinity : TRIED;
+  }
   return cost;
 }

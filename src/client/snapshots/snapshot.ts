@@ -6,9 +6,10 @@ import { decodeRecord, isIntact } from '../../core/records/record.js';
 import { isAfter, momentMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/moment.js';
 import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
 import { nextTurn, type CancelTimer } from '../../io/ports/timers.js';
-import { retryPage } from '../bulk/scan.js';
 import type { Entry } from '../options.js';
 import { entryOf, keyEntryOf } from '../requests/entry.js';
+import { retryPage } from '../requests/page-attempts.js';
+import { LANE } from '../routing/pace.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Connection } from '../connection.js';
 
@@ -150,9 +151,19 @@ function senderOn(connection: Connection) {
     range: Record<keyof typeof ALL_KEYS, Uint8Array> = ALL_KEYS,
   ): Promise<NodePage> => {
     const plan = { zone: '', timeoutMs: giveUpMs };
-    const retries = { plan, keyHash, signal, choose, onFirstRetry: onTrouble };
-    return retryPage<NodePage>(connection, retries, async ({ link, name }) => {
-      const answer = await link.page({ ...PLAIN, ...range, ...call, timeoutMs, limit }, signal);
+    const isHeld = call.step !== 'page';
+    const retries = {
+      plan,
+      lane: LANE.snapshot,
+      isHeld,
+      key: range.gte,
+      keyHash,
+      signal,
+      choose,
+      onFirstRetry: onTrouble,
+    };
+    return retryPage<NodePage>(connection, retries, async ({ link, name }, _, unwanted) => {
+      const answer = await link.page({ ...PLAIN, ...range, ...call, timeoutMs, limit }, unwanted);
       if (answer.kind === 'page' || answer.code !== 'STALE') return answer;
       throw new KvError(answer.code, answer.message, { node: name });
     }).finally(() => signal?.throwIfAborted());

@@ -16,13 +16,13 @@ import {
   type Cursor,
   type WatchScope,
 } from '../../core/watch/resume-token.js';
-import type { NodeScan, Welcome } from '../../io/messages/link.js';
+import type { NodeScan, NodeWatch, Welcome } from '../../io/messages/link.js';
 import { sleep } from '../../io/ports/timers.js';
 import { verifiedPage, type ScannedRecord } from '../bulk/scan.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Connection } from '../connection.js';
 
-/** A node answers after this time even if nothing has changed. So one that hangs is soon noticed. */
+/** A node answers after this time even if nothing has changed. So a call that is lost is noticed. */
 export const WAIT_MS = 1_000;
 export const HUNG_MS = 2_250;
 /** Before a watch resets, the nodes that could continue it get this long to come back. */
@@ -86,24 +86,26 @@ export async function nextPage(
     const timeoutMs =
       attempt === 0 && cursor.scan === undefined ? HUNG_MS : Math.max(plan.timeoutMs, HUNG_MS);
     const waitMs = part.resolvedMs === 0 && part.feeder === undefined ? 0 : WAIT_MS;
-    const answer = await connection.watchLinks.to(node).page(
-      {
-        kind: 'watch',
-        gte,
-        lt,
-        level,
-        keysOnly,
-        token,
-        timeoutMs,
-        fromNow,
-        waitMs,
-        partitions,
-        limit: PAGE_SIZE,
-        reverse: false,
-        zone: '',
-        traceparent: NO_BYTES,
-      },
-      signal,
+    const request: NodeWatch = {
+      kind: 'watch',
+      gte,
+      lt,
+      level,
+      keysOnly,
+      token,
+      timeoutMs,
+      fromNow,
+      waitMs,
+      partitions,
+      limit: PAGE_SIZE,
+      reverse: false,
+      zone: '',
+      traceparent: NO_BYTES,
+    };
+    const feeder = node;
+    const mayLeave = () => hasSuccessor(connection, feeder, cursor);
+    const answer = await connection.lagging.hold(feeder, gte, signal, mayLeave, (unwanted) =>
+      connection.watchLinks.to(feeder).page(request, unwanted),
     );
     signal.throwIfAborted();
     if (answer.kind === 'page') {
@@ -126,6 +128,18 @@ export async function nextPage(
     if (search.failed(node, answer.kind === 'page' ? 'RECORD_CORRUPT' : answer.code))
       return { kind: 'forgotten' };
   }
+}
+
+/** Whether a healthy node could continue from `cursor`. If not, leaving the feeder means a reset. */
+function hasSuccessor(connection: Connection, feeder: NodeState, { positions }: Cursor): boolean {
+  const nowMs = connection.nowMs();
+  return connection.map.nodes.some(
+    (node) =>
+      node !== feeder &&
+      node.open &&
+      !node.isAvoided(nowMs) &&
+      (positions.size === 0 || positions.has(nodeHashOf(node.name))),
+  );
 }
 
 /** The search for a node that can feed a part. */

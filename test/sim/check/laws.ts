@@ -32,6 +32,7 @@ export const LAWS = {
   'atomic-backup': 'a backup has all of a transaction or nothing',
   'writable-after-skew': 'whatever clocks did, every key takes writes once they are right',
   'safe-finalize': 'nothing is final while a member can go back',
+  'no-pause': 'one silent node of three holds up no request for long',
   'clean-run': 'nothing is thrown or hangs, locks exclude, and additions count once',
   /** No law of the store. The run fails, but that shows no defect. */
   undecided: 'the checker comes to a verdict about linearizability',

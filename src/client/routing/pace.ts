@@ -1,0 +1,111 @@
+import type { Consistency } from '../../core/quorums/consistency.js';
+import type { CallKind } from '../../io/messages/link.js';
+
+/**
+ * A node may answer some requests and not others: with a disk that hangs it still reads from memory,
+ * and without its peers it still answers at ONE. So each class of requests is judged alone.
+ */
+export const LANE = {
+  one: 0,
+  read: 1,
+  write: 2,
+  all: 3,
+  linearRead: 4,
+  linearWrite: 5,
+  commit: 6,
+  scan: 7,
+  snapshot: 8,
+} as const;
+
+export type Lane = (typeof LANE)[keyof typeof LANE];
+
+export function laneOf(kind: CallKind, level: Consistency): Lane {
+  if (kind === 'commit' || kind === 'commit-outcome') return LANE.commit;
+  if (level === 'LINEARIZABLE') return kind === 'get' ? LANE.linearRead : LANE.linearWrite;
+  if (level === 'ONE' || level === 'LOCAL_ONE') return LANE.one;
+  if (level === 'ALL') return LANE.all;
+  return kind === 'get' ? LANE.read : LANE.write;
+}
+
+interface Limits {
+  /** No shorter silence counts, however fast the node usually is. */
+  readonly silenceMs: number;
+  /** No shorter wait counts while the node answers other requests of the lane. */
+  readonly overtakenMs: number;
+  /** How many round trips an answer is expected to take, until one has been measured. */
+  readonly trips: number;
+}
+
+const PLAIN: Limits = { silenceMs: 30, overtakenMs: 50, trips: 2 };
+const PAGE: Limits = { silenceMs: 40, overtakenMs: 1_000, trips: 3 };
+
+/** Rounds wait their turn on a hot key, and a commit waits up to 200 ms for another one. */
+const LIMITS: Readonly<Record<Lane, Limits>> = {
+  [LANE.one]: PLAIN,
+  [LANE.read]: PLAIN,
+  [LANE.write]: PLAIN,
+  [LANE.all]: PLAIN,
+  [LANE.linearRead]: { silenceMs: 40, overtakenMs: 1_000, trips: 3 },
+  [LANE.linearWrite]: { silenceMs: 80, overtakenMs: 1_000, trips: 3 },
+  [LANE.commit]: { silenceMs: 250, overtakenMs: 1_000, trips: 5 },
+  [LANE.scan]: PAGE,
+  [LANE.snapshot]: PAGE,
+};
+
+/** A first request also waits for code to be compiled, on both sides. */
+const FIRST_ANSWER_MS = 30;
+/** A large request gets more time: about 50 ms for each MiB. */
+const BYTES_PER_MS = 20_000;
+/**
+ * A needless hedge multiplies the shortest silence by RAISE, and each answer by LOWER. They cancel
+ * out when one request in 300 is hedged needlessly, whatever the distribution of answer times.
+ */
+const RAISE = 1.5;
+const LOWER = RAISE ** (-1 / 300);
+
+/** How quickly one node answers the requests of one lane, and so when an answer is overdue. */
+export class Pace {
+  /** When the last request of the lane succeeded. */
+  heardAtMs = -Infinity;
+  /** Before this time no further request tests whether another node is quicker. */
+  nextTrialMs = 0;
+  readonly #limits: Limits;
+  /** Smoothed as TCP does for its retransmission timer (RFC 6298). */
+  #meanMs = 0;
+  #deviationMs = 0;
+  #leastMs: number;
+
+  constructor(lane: Lane) {
+    this.#limits = LIMITS[lane];
+    this.#leastMs = this.#limits.silenceMs;
+  }
+
+  answered(sentAtMs: number, nowMs: number): void {
+    const tookMs = nowMs - sentAtMs;
+    if (this.heardAtMs === -Infinity) this.#meanMs = tookMs;
+    this.heardAtMs = nowMs;
+    this.#deviationMs += (Math.abs(tookMs - this.#meanMs) - this.#deviationMs) / 4;
+    this.#meanMs += (tookMs - this.#meanMs) / 8;
+    this.#leastMs = Math.max(this.#leastMs * LOWER, this.#limits.silenceMs);
+  }
+
+  /** The node has answered a hedged request before the other node did. */
+  hedgedNeedlessly(): void {
+    this.#leastMs = Math.min(this.#leastMs * RAISE, 8 * this.#limits.silenceMs);
+  }
+
+  /**
+   * When a request is overdue, unless the node answers others meanwhile. While it does, a long wait
+   * is a queue, and it takes much more to count. `distanceMs` is the round trip of a ping.
+   */
+  overdueAtMs(sentAtMs: number, bytes: number, distanceMs: number): number {
+    const { overtakenMs, trips } = this.#limits;
+    const usualMs =
+      this.heardAtMs === -Infinity ? FIRST_ANSWER_MS + trips * distanceMs : this.#meanMs;
+    const longMs = 2 * usualMs + 4 * this.#deviationMs;
+    const silenceMs = Math.max(longMs, this.#leastMs);
+    const silentAtMs = Math.max(sentAtMs, this.heardAtMs) + silenceMs;
+    const overtakenAtMs = sentAtMs + Math.max(2 * silenceMs, overtakenMs);
+    return Math.min(silentAtMs, overtakenAtMs) + bytes / BYTES_PER_MS;
+  }
+}
