@@ -19,7 +19,7 @@ const command = benchCommand('size', 'Measures a large store by turns with a sma
   .option('--keep <folder>', 'keep the large store there; a later run goes on with what it holds')
   .option('--fill-only', 'measure nothing, so the machine need not be idle')
   .option('--rounds <n>', 'turns of each store, and restarts of each kind', wholeFrom(1), 2)
-  .option('--seconds <n>', 'of a turn of gets; one of puts is 7 times as long', positive, 4)
+  .option('--seconds <n>', 'of a turn of gets; one of puts is 9 times as long', positive, 3)
   .parse();
 const flags = command.opts<{
   folder: string;

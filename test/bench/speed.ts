@@ -39,7 +39,7 @@ const command = benchCommand('speed', 'Measures three nodes by turns with etcd a
   .option('--rows <names>', `only some of ${ROW_NAMES.join(', ')}, with commas between them`)
   .option('--keys <n>', 'how many the stores hold', wholeFrom(1_000), 1_000_000)
   .option('--rounds <n>', 'turns of each store in each row', wholeFrom(1), 3)
-  .option('--seconds <n>', 'of a turn; those of puts are up to 7 times as long', positive, 2)
+  .option('--seconds <n>', 'of a turn; those of puts are up to 9 times as long', positive, 1.5)
   .addOption(new Option('--quick', 'shows whether it works, not how fast it is').implies(QUICK))
   .option('--alone', 'without etcd and Redis')
   .option('--beside <commit>', 'what a change costs: that commit in place of etcd and Redis')
@@ -78,7 +78,7 @@ try {
   process.exitCode = 1;
 }
 if (results.length > 0) {
-  const text = `${machine} Rounds: ${flags.rounds}, of ${flags.seconds} s.\n\n${resultsText(results)}`;
+  const text = `${machine}\n\`npm run bench -- ${process.argv.slice(2).join(' ')}\`\n\n${resultsText(results)}`;
   console.log(text);
   if (flags.page) await putInPage('speed', text, resultsChart(results, 'etcd'));
 }
@@ -102,7 +102,7 @@ async function measure(): Promise<void> {
       profileFolder: flags.profile,
     });
     const entrants = [own, ...(await startOthers(stage))].map((store) => ({ store, data }));
-    for (const entrant of entrants) await fill(entrant);
+    await Promise.all(entrants.map((entrant) => fill(entrant)));
     for (const row of rows) {
       results.push(await byTurns(row, entrants, pace));
       if (flags.json !== undefined) writeFileSync(flags.json, JSON.stringify({ machine, results }));

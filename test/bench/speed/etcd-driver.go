@@ -68,6 +68,9 @@ func main() {
 		switch r.Operation {
 		case "leader":
 			check(output.Encode(leader()))
+		case "shrink":
+			shrink(r)
+			check(output.Encode(true))
 		case "fill":
 			fill(r)
 			check(output.Encode(r.Keys))
@@ -120,6 +123,18 @@ func leader() int {
 		}
 	}
 	return -1
+}
+
+// etcd 3.4 copies its buffer of recent writes for each read and each transaction, and the buffer
+// keeps the size that the last burst of writes gave it. So a turn would pay for the one before.
+// A commit that writes no key drops the buffer. etcd commits every 100 ms.
+func shrink(r request) {
+	// The first lease may share its commit with the last puts.
+	for lease := 0; lease < 2; lease++ {
+		_, err := clientsOf(r.Through...)[0].Grant(context.Background(), 24*60*60)
+		check(err)
+		time.Sleep(150 * time.Millisecond)
+	}
 }
 
 // Runs `work` once for each caller, all at the same time.

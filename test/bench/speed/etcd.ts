@@ -101,6 +101,7 @@ export class EtcdCluster implements Store {
   /** Asks the leader, which saves a hop. Any node answers a serializable read, so all are asked. */
   async run(task: Task, data: Data, durationMs: number): Promise<Seen> {
     const through = task.level === 'ONE' ? NODES : [await this.leader()];
+    await this.#ask({ operation: 'shrink', through });
     return this.#ask({ ...task, ...data, durationMs, through });
   }
 

@@ -55,7 +55,7 @@ function ratios(own: Figures, other: Figures): string[] {
   const ofTurns = own.perSecondOfTurns.map((rate, at) => rate / (other.perSecondOfTurns[at] ?? 0));
   return [
     ratio < 1 ? `**${short(ratio)}**` : short(ratio),
-    `${short(Math.min(...ofTurns))} to ${short(Math.max(...ofTurns))}`,
+    ofTurns.length > 1 ? `${short(Math.min(...ofTurns))} to ${short(Math.max(...ofTurns))}` : '',
   ];
 }
 

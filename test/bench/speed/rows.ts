@@ -22,14 +22,14 @@ function row(name: string, level: Task['level'], operation: Task['operation'], m
   return { name, work, level, operation, inFlight: 256, length: 1, ...more };
 }
 
-export const PUT = row('put-256', 'QUORUM', 'put', { length: 7 });
+export const PUT = row('put-256', 'QUORUM', 'put', { length: 9 });
 export const GET = row('get-256', 'QUORUM', 'get');
 
 export function stagesOf(keys: number): Stage[] {
   const large = (name: string, size: string, valueBytes: number, inFlight: number): Stage => ({
     keys: Math.ceil(Math.min(2 ** 27, keys * VALUE_BYTES) / valueBytes),
     valueBytes,
-    rows: [{ ...PUT, name, work: `${PUT.work}, ${size}`, inFlight, length: 1.5 }],
+    rows: [{ ...PUT, name, work: `${PUT.work}, ${size}`, inFlight, length: 2 }],
   });
   const rows = [
     row('linearizable-get', 'LINEARIZABLE', 'get'),
