@@ -51,8 +51,7 @@ interface Turn extends Seen {
   readonly foreignCores: number;
 }
 
-/** Until its code is compiled, a node does a fraction of what it can. */
-const WARM_UP_LENGTH = 1.5;
+const MOST_WARM_UPS = 6;
 const MOST_BACKLOG = 0.2;
 const FILL_STEP = 100_000;
 
@@ -78,7 +77,7 @@ export async function fill(
 /** The stores take turns, so that a machine that is slow for a while slows all alike. */
 export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Promise<Result> {
   const lanes = all.map((entrant) => ({ entrant, turns: [] as Turn[] }));
-  for (const entrant of all) await takeTurn(row, entrant, all, pace.turnMs * WARM_UP_LENGTH);
+  for (const entrant of all) await warmUp(row, entrant, (pace.turnMs * 2) / 3);
   for (let round = 0; round < pace.rounds; round++) {
     for (const { entrant, turns } of round % 2 === 0 ? lanes : lanes.toReversed()) {
       const take = () => takeTurn(row, entrant, all, pace.turnMs * row.length);
@@ -99,6 +98,16 @@ export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Pr
     tell([`${row.name} on ${store}: ${cost}`, ...doubts, ...foreign].join('; '));
   }
   return { row, figures };
+}
+
+/** Until its code is compiled, a node does a fraction of what it can. Runs while the rate rises. */
+async function warmUp(row: Row, { store, data }: Entrant, stepMs: number): Promise<void> {
+  for (let [step, best] = [0, 0]; step < MOST_WARM_UPS; step++) {
+    const { operations, durationMs } = await store.run(row, data, stepMs);
+    if (operations / durationMs < best * 1.05) break;
+    best = operations / durationMs;
+  }
+  await settle(store.pids);
 }
 
 /**
