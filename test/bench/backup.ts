@@ -20,8 +20,8 @@ import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
 import { anonBytesOf } from './speed/kernel-counts.js';
 
-// Fills a cluster by restoring a generated backup, and then makes backups of it. Values have 256
-// hexadecimal digits. Needs Linux.
+// Fills one cluster with plain puts and another by restoring a generated backup of the same keys,
+// and then makes backups of it. Values have 256 hexadecimal digits. Needs Linux.
 //
 // Usage: npm run bench -- backup [--keys 1000000] [--nodes 3] [--parts again,backups,puts]
 
@@ -42,8 +42,13 @@ for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => 
 const processes = new Processes(tmpdir());
 const backup = ['backup', join(processes.folder, 'backups')];
 await generateBackup(processes.folder);
-const cluster = await QuorateCluster.start(processes, 'nodes', { size: Number(options.nodes) });
-await measure('restore', 'restore', processes.folder);
+const size = Number(options.nodes);
+let cluster = await QuorateCluster.start(processes, 'plain', { size });
+const plainMs = await timed('plain puts of new keys', async () => `${Math.round(await putAll(KEYS, (turn) => turn))} a second`);
+await cluster.stop();
+cluster = await QuorateCluster.start(processes, 'nodes', { size });
+const restoreMs = await measure('restore', 'restore', processes.folder);
+print(`the restore has ${(plainMs / restoreMs).toFixed(2)} of the rate of plain puts`);
 if (options.parts.includes('again')) await measure('restore again', 'restore', processes.folder);
 if (options.parts.includes('backups')) {
   await measure('full, at once', ...backup);
@@ -137,7 +142,7 @@ function kvctl(...command: string[]): ReturnType<typeof startKvctl> {
   return run;
 }
 
-function measure(what: string, ...command: string[]): Promise<void> {
+function measure(what: string, ...command: string[]): Promise<number> {
   return timed(what, async () => {
     const beganMs = performance.now();
     const run = kvctl(...command);
@@ -151,18 +156,20 @@ function measure(what: string, ...command: string[]): Promise<void> {
   });
 }
 
-/** Prints how long `work` takes, what it costs the nodes, and what it returns. */
-async function timed(what: string, work: () => Promise<string | void>): Promise<void> {
+/** Prints how long `work` takes, what it costs the nodes, and what it returns. Returns the ms. */
+async function timed(what: string, work: () => Promise<string | void>): Promise<number> {
   const { pids } = cluster;
   const bytesBefore = await Promise.all(pids.map(anonBytesOf));
   const peaks = pids.map((pid) => new PeakMemory([pid]));
   const [beganMs, cpuBefore] = [performance.now(), await cpuOf(pids)];
   const result = await work();
+  const tookMs = performance.now() - beganMs;
   for (const peak of peaks) peak.stop();
   const cpu = ((await cpuOf(pids)) - cpuBefore).toFixed(1);
   const more = Math.max(...peaks.map(({ bytes }, at) => bytes - (bytesBefore[at] as number)));
   const costs = `CPU of the nodes ${cpu} s, a node ${Math.round(more / 1e6)} MB more`;
   print(`${what}: ${secondsSince(beganMs)} s, ${costs}; ${result ?? 'done'}`);
+  return tookMs;
 }
 
 function secondsSince(beganMs: number): string {
