@@ -44,7 +44,10 @@ const backup = ['backup', join(processes.folder, 'backups')];
 await generateBackup(processes.folder);
 const size = Number(options.nodes);
 let cluster = await QuorateCluster.start(processes, 'plain', { size });
-const plainMs = await timed('plain puts of new keys', async () => `${Math.round(await putAll(KEYS, (turn) => turn))} a second`);
+const plainMs = await timed(
+  'plain puts of new keys',
+  async () => `${Math.round(await putAll(KEYS, (turn) => turn))} a second`,
+);
 await cluster.stop();
 cluster = await QuorateCluster.start(processes, 'nodes', { size });
 const restoreMs = await measure('restore', 'restore', processes.folder);

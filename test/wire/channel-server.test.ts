@@ -14,7 +14,7 @@ import { FrameWriter } from '../../src/wire/channel/frame-writer.js';
 import { helloOfNode } from '../../src/wire/messages/greeting.js';
 import { v1 } from '../../src/wire/messages/messages.js';
 import { RefusalLog } from '../../src/wire/channel/refusal-log.js';
-import { widenReceiveWindow } from '../../src/wire/channel/receive-window.js';
+import { widenReceiveWindow } from '../../src/wire/channel/http2-streams.js';
 import { KV_SERVICE, PEER_SERVICE, type RawMethod } from '../../src/wire/messages/services.js';
 import { codeFromWire } from '../../src/wire/messages/status.js';
 import {
@@ -102,7 +102,12 @@ describe('a channel of a node', () => {
     const channel = new ServerChannel(
       Object.assign(stream, { write }) as unknown as ChannelStream,
       host,
-      { timers, log: silentLog, refusals: new RefusalLog(silentLog, timers) },
+      {
+        timers,
+        log: silentLog,
+        refusals: new RefusalLog(silentLog, timers),
+        maxMessageBytes: 1_024,
+      },
       () => {},
     );
     const frame = new FrameWriter();

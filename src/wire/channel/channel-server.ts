@@ -1,11 +1,13 @@
 import type { ServerDuplexStream } from '@grpc/grpc-js';
 import { NO_BYTES } from '../../core/bytes.js';
-import { invalidArgument, messageOf, type ErrorCode, type KvError } from '../../core/errors.js';
+import { invalidArgument, KvError, messageOf, type ErrorCode } from '../../core/errors.js';
 import type { Incarnations } from '../../io/messages/peer.js';
 import { afterCallback } from '../../io/ports/timers.js';
 import { answerBytes, fillFrame, type WaitingAnswer } from './answer-frames.js';
 import { CallsById } from './calls-by-id.js';
 import { FrameReader } from './frame-reader.js';
+import { FrameStream } from './frame-stream.js';
+import { http2OfServer } from './http2-streams.js';
 import { FrameWriter, type OutgoingAnswer } from './frame-writer.js';
 import { v1 } from '../messages/messages.js';
 import type { RefusalLog } from './refusal-log.js';
@@ -51,6 +53,7 @@ export interface CancellableCall {
 
 export interface ChannelPorts extends Pick<SystemPorts, 'timers' | 'log'> {
   readonly refusals: RefusalLog;
+  readonly maxMessageBytes: number;
 }
 
 interface RunningCall {
@@ -63,6 +66,7 @@ export type ChannelStream = ServerDuplexStream<Buffer, Buffer>;
 
 /** The server's side of one channel: takes calls, and batches their answers into frames. */
 export class ServerChannel {
+  readonly #frames: FrameStream;
   #peerNodeId = '';
   /** The incarnations that the other side was told last. */
   #toldIncarnations: Incarnations | undefined;
@@ -86,7 +90,11 @@ export class ServerChannel {
     private readonly ports: ChannelPorts,
     private readonly onEnd: (channel: ServerChannel) => void,
   ) {
-    stream.on('data', (bytes: Buffer) => this.#onFrame(bytes));
+    this.#frames = new FrameStream(stream, ports.maxMessageBytes, {
+      onFrame: (bytes) => this.#onFrame(bytes),
+      onTooLarge: (problem) => this.#refuse(new KvError('OVERLOADED', problem)),
+    });
+    this.#frames.bypass(http2OfServer(stream));
     // The client sends no more calls, but still waits for answers.
     stream.on('end', () => this.#close());
     stream.on('cancelled', () => this.#abandon());
@@ -171,7 +179,7 @@ export class ServerChannel {
     this.#close();
   }
 
-  #onFrame(bytes: Buffer): void {
+  #onFrame(bytes: Uint8Array): void {
     if (this.#ended) return;
     let frame: v1.CallFrame;
     try {
@@ -321,10 +329,10 @@ export class ServerChannel {
   }
 
   #write(frame: FrameWriter): void {
-    const bytes = frame.finish();
-    this.#unwrittenBytes += bytes.length;
-    this.stream.write(bytes, () => {
-      this.#unwrittenBytes -= bytes.length;
+    const { size } = frame;
+    this.#unwrittenBytes += size;
+    this.#frames.write(frame, () => {
+      this.#unwrittenBytes -= size;
       if (this.#paused) this.#settleFlow();
     });
   }
@@ -345,10 +353,10 @@ export class ServerChannel {
     );
     if (!this.#paused && share >= 1) {
       this.#paused = true;
-      this.stream.pause();
+      this.#frames.pause();
     } else if (this.#paused && share <= 0.5) {
       this.#paused = false;
-      this.stream.resume();
+      this.#frames.resume();
     }
   }
 
@@ -378,7 +386,7 @@ export class ServerChannel {
     this.#ended = true;
     this.#answers = [];
     // Unread data would block the connection.
-    this.stream.resume();
+    this.#frames.resume();
     this.onEnd(this);
   }
 }

@@ -8,14 +8,16 @@ import { KvError, messageOf } from '../../core/errors.js';
 import type { Limits } from '../../core/limits.js';
 import { CuttableCredentials } from './cuttable-credentials.js';
 import { FrameReader } from './frame-reader.js';
+import { FrameStream } from './frame-stream.js';
+import { http2OfClient } from './http2-streams.js';
 import type { FrameWriter } from './frame-writer.js';
-import { clientOptions } from '../client/grpc-options.js';
+import { clientOptions, maxMessageBytes } from '../client/grpc-options.js';
 import { v1 } from '../messages/messages.js';
 import { asIs } from '../messages/services.js';
 import type { DialOptions } from '../tls/dial.js';
 
 /**
- * gRPC buffers what it cannot write yet. Beyond this size the channel keeps calls itself, because
+ * HTTP/2 buffers what it cannot write yet. Beyond this size the channel keeps calls itself, because
  * it can then still report them as not sent.
  */
 const MAX_UNWRITTEN_BYTES = 1024 * 1024;
@@ -48,6 +50,7 @@ export class ClientStream {
   readonly #credentials: CuttableCredentials;
   readonly #client: Client;
   readonly #stream: ClientDuplexStream<Buffer, Buffer>;
+  readonly #frames: FrameStream;
   #unwrittenBytes = 0;
   #pushedBack = false;
   #over = false;
@@ -67,8 +70,12 @@ export class ClientStream {
       if (error === undefined && !this.#over) listener.onConnected();
     });
     this.#stream = this.#client.makeBidiStreamRequest<Buffer, Buffer>(path, asIs, asIs);
-    this.#stream.on('data', (bytes: Buffer) => this.#onData(bytes));
-    this.#stream.on('drain', () => this.#settleFlow());
+    this.#frames = new FrameStream(this.#stream, maxMessageBytes(limits), {
+      onFrame: (bytes) => this.#onData(bytes),
+      onTooLarge: (problem) => this.#end(this.#failure(`sent ${problem}`)),
+    });
+    // Only the greeting is written before the node has answered, so no frame overtakes another.
+    this.#stream.on('metadata', () => this.#frames.bypass(http2OfClient(this.#stream)));
     // Errors also arrive as a status.
     this.#stream.on('error', () => {});
     this.#stream.on('status', (status: StatusObject) => this.#onStatus(status));
@@ -80,13 +87,13 @@ export class ClientStream {
   }
 
   write(frame: FrameWriter): void {
-    const bytes = frame.finish();
-    this.#unwrittenBytes += bytes.length;
-    this.#stream.write(bytes, () => {
-      this.#unwrittenBytes -= bytes.length;
+    const { size } = frame;
+    this.#unwrittenBytes += size;
+    this.#frames.write(frame, () => {
+      this.#unwrittenBytes -= size;
       if (this.#pushedBack) this.#settleFlow();
     });
-    this.#pushedBack = this.#stream.writableNeedDrain || this.#unwrittenBytes > MAX_UNWRITTEN_BYTES;
+    this.#pushedBack = this.#unwrittenBytes > MAX_UNWRITTEN_BYTES;
   }
 
   /** Ends the stream. The listener is not called any more. */
@@ -99,12 +106,12 @@ export class ClientStream {
 
   #settleFlow(): void {
     if (!this.#pushedBack || this.#over) return;
-    if (this.#stream.writableNeedDrain || this.#unwrittenBytes > MAX_UNWRITTEN_BYTES / 2) return;
+    if (this.#unwrittenBytes > MAX_UNWRITTEN_BYTES / 2) return;
     this.#pushedBack = false;
     this.#listener.onWritable();
   }
 
-  #onData(bytes: Buffer): void {
+  #onData(bytes: Uint8Array): void {
     if (this.#over) return;
     let frame: v1.AnswerFrame;
     try {

@@ -1,4 +1,5 @@
 import { NO_BYTES } from '../../core/bytes.js';
+import { writeU32 } from '../../core/records/version.js';
 import type { RareOptions } from '../../io/messages/link.js';
 import type { Incarnations } from '../../io/messages/peer.js';
 import { rareOptionsOf, type Exhaustive } from '../messages/call-options.js';
@@ -38,6 +39,8 @@ export interface OutgoingAnswer extends Omit<v1.Answer.$Properties, 'body'> {
   body?: Uint8Array | Body | null;
 }
 
+/** What gRPC puts before each message: a byte that says whether it is compressed, and its length. */
+export const MESSAGE_PREFIX_BYTES = 5;
 /** Enough for a few answers, or for the greeting of an SDK. */
 const FIRST_ROOM_BYTES = 512;
 /** A tag and a length. */
@@ -61,15 +64,19 @@ const FRESH = Uint8Array.of(0x98, 1, 1);
  */
 export class FrameWriter {
   #bytes: Buffer;
-  #length = 0;
+  #length = MESSAGE_PREFIX_BYTES;
 
   /** `roomBytes` is the expected size of the frame. */
   constructor(roomBytes = FIRST_ROOM_BYTES) {
-    this.#bytes = Buffer.allocUnsafe(roomBytes);
+    this.#bytes = Buffer.allocUnsafe(MESSAGE_PREFIX_BYTES + roomBytes);
   }
 
   get empty(): boolean {
-    return this.#length === 0;
+    return this.size === 0;
+  }
+
+  get size(): number {
+    return this.#length - MESSAGE_PREFIX_BYTES;
   }
 
   hello(hello: v1.Hello.$Properties): this {
@@ -185,6 +192,13 @@ export class FrameWriter {
 
   /** The finished frame. Nothing may be added afterwards. */
   finish(): Buffer {
+    return this.#bytes.subarray(MESSAGE_PREFIX_BYTES, this.#length);
+  }
+
+  /** As {@link finish}, with the prefix of a gRPC message. */
+  asMessage(): Buffer {
+    this.#bytes[0] = 0;
+    writeU32(this.#bytes, 1, this.size);
     return this.#bytes.subarray(0, this.#length);
   }
 

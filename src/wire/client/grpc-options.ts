@@ -5,7 +5,7 @@ import type { Limits } from '../../core/limits.js';
 const MESSAGE_SLACK_BYTES = 64 * 1024;
 /**
  * Bytes that may be sent before the receiver has read any of them: a few frames. For servers
- * `receive-window.ts` sets it.
+ * `channel/http2-streams.ts` sets it.
  */
 export const FLOW_CONTROL_WINDOW_BYTES = 1024 * 1024;
 
@@ -21,8 +21,12 @@ const SESSION_MEMORY_MB = 64;
 /** Our clients open one channel and a few unary calls on a connection. */
 const MAX_CONCURRENT_STREAMS = 1_024;
 
+export function maxMessageBytes(limits: Limits): number {
+  return limits.maxFrameBytes + MESSAGE_SLACK_BYTES;
+}
+
 function messageOptions(limits: Limits): ChannelOptions {
-  const bytes = limits.maxFrameBytes + MESSAGE_SLACK_BYTES;
+  const bytes = maxMessageBytes(limits);
   return {
     'grpc.max_receive_message_length': bytes,
     'grpc.max_send_message_length': bytes,

@@ -20,10 +20,10 @@ import {
   type Rights,
 } from '../access/method-rules.js';
 import { ServerChannel, type ChannelHost, type ChannelStream } from '../channel/channel-server.js';
-import { serverOptions } from '../client/grpc-options.js';
+import { maxMessageBytes, serverOptions } from '../client/grpc-options.js';
 import { bindPlain, listenOn } from './listen.js';
 import { addReflection } from './reflection.js';
-import { widenReceiveWindow } from '../channel/receive-window.js';
+import { widenReceiveWindow } from '../channel/http2-streams.js';
 import { RefusalLog } from '../channel/refusal-log.js';
 import {
   ADMIN_SERVICE,
@@ -94,7 +94,8 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
     new Listener(security, server, (drained) => {
       for (const [channel, from] of channels) if (from === drained) channel.drain();
     });
-  const ports = { timers, log, refusals: new RefusalLog(log, timers) };
+  const refusals = new RefusalLog(log, timers);
+  const ports = { timers, log, refusals, maxMessageBytes: maxMessageBytes(limits) };
   const forget = (channel: ServerChannel): void => void channels.delete(channel);
   const serve =
     (host: ChannelHost): handleBidiStreamingCall<Buffer, Buffer> =>
@@ -157,7 +158,7 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
     setServing,
     async close(graceMs) {
       for (const service of HEALTH_SERVICES) setServing(service, false);
-      ports.refusals.stop();
+      refusals.stop();
       listener?.stop();
       for (const channel of channels.keys()) channel.drain();
       await shutDown(server, timers, graceMs);
