@@ -15,18 +15,22 @@ import { HEADER_BYTES } from '../../src/core/records/record.js';
 import { connect, type Kv } from '../../src/index.js';
 import { measureTraffic } from '../growth/traffic.js';
 import { bytesSentAmong } from './speed/kernel-counts.js';
+import { settle } from './speed/measured.js';
 
 // What clients notice while a cluster of real processes grows. With `--idle`: how fast records are
-// copied without clients. With `--traffic 100`: what so many simulated nodes send.
+// copied without clients. With `--full`: the same while clients overwrite as fast as they can.
+// With `--traffic 100`: what so many simulated nodes send.
 const { values } = parseArgs({
   options: {
     megabytes: { type: 'string', default: '30' },
     idle: { type: 'boolean', default: false },
+    full: { type: 'boolean', default: false },
     traffic: { type: 'string' },
   },
 });
 const RECORDS = Number(values.megabytes) * 1_000;
-const CLIENTS = 16;
+const CLIENTS = values.full ? 256 : 16;
+const PUT_SHARE = values.full ? 1 : 0.1;
 const WARM_UP_MS = 6_000;
 const CALM_MS = 4_000;
 const keyOf = (index: number): string => `key/${String(index).padStart(8, '0')}`;
@@ -71,13 +75,17 @@ async function grow(at: Workplace): Promise<void> {
         },
       );
     });
-  await add('1 node to 3', await startSpares(at, 2));
-  await add('3 nodes to 4', await startSpares(at, 1));
-  await underLoad(kv, async (enter) => {
-    enter('a restart');
-    await down(at, ['n2']);
-    await start(at, ['n2']);
-  });
+  if (values.full) {
+    await add('1 node to 2', await startSpares(at, 1));
+  } else {
+    await add('1 node to 3', await startSpares(at, 2));
+    await add('3 nodes to 4', await startSpares(at, 1));
+    await underLoad(kv, async (enter) => {
+      enter('a restart');
+      await down(at, ['n2']);
+      await start(at, ['n2']);
+    });
+  }
   await kv.close();
 }
 
@@ -94,7 +102,7 @@ async function underLoad(
       const key = keyOf(Math.floor(Math.random() * RECORDS));
       const askedMs = performance.now();
       const request =
-        Math.random() < 0.1
+        Math.random() < PUT_SHARE
           ? kv.put(key, newValue(), { consistency })
           : kv.get(key, { consistency });
       const errors = await request.then(
@@ -129,6 +137,7 @@ async function addToIdle(at: Workplace): Promise<void> {
   const pids = placesOf(state).flatMap(({ id }) => recordOf(state, id).process?.pid ?? []);
   const sent = async (): Promise<number> =>
     [...((await bytesSentAmong(pids))?.values() ?? [])].reduce((sum, bytes) => sum + bytes, 0);
+  await settle(pids);
   const before = await sent();
   const ms = await timed(() =>
     changeClientOf(at).carryOut({ kind: 'add', nodes: [node], absent: [] }),
