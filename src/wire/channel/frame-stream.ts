@@ -20,7 +20,7 @@ export interface FrameListener {
 /**
  * The frames of one gRPC call, in both directions.
  *
- * grpc-js copies every message, and passes it through several promises and a second stream. So
+ * grpc-js copies every message on both sides, and passes it through several promises and a second stream. So
  * frames bypass it, on the HTTP/2 stream below. The connection, its keepalive, the headers and the
  * status stay with grpc-js. Until {@link bypass} is called, it carries the frames too.
  */
