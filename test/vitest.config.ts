@@ -8,6 +8,8 @@ const LONG = ['long/**/*'];
 /** Slow by nature: many seeds, many starts of kvctl, or real nodes that must recover. */
 const SLOW = [
   'sim/{seeds,defects}',
+  'sim/hot-key',
+  'client/overload',
   'growth/defects',
   'released/folders',
   'replica/promise-laws',

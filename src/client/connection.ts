@@ -12,7 +12,8 @@ import { ClusterMap } from './routing/cluster-map.js';
 import { LaggingNodes } from './routing/lagging-nodes.js';
 import { Hedging } from './requests/hedging.js';
 import { KeyQueue } from './atomic/key-queue.js';
-import { LeaseTurns } from './locks/lease-turns.js';
+import { LEASE_WAITERS, LeaseTurns } from './locks/lease-turns.js';
+import { KeyAdmissions } from './requests/admission.js';
 import type { ClusterView } from './options.js';
 import type { NodeState } from './routing/node-state.js';
 import { ServerClock } from './clocks/server-clock.js';
@@ -49,6 +50,7 @@ export class Connection {
   readonly window: RequestWindow;
   readonly keyQueue = new KeyQueue();
   readonly leaseTurns = new LeaseTurns();
+  readonly leaseLines = new KeyAdmissions<string>(LEASE_WAITERS);
   readonly watchLinks: WatchLinks;
   readonly timers: Timers;
   /** For giving up on an answer. Not for the end of a lease, which must never be late. */

@@ -1,3 +1,4 @@
+import { latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../core/limits.js';
 import type { Turn } from '../../core/watch/lock-ticket.js';
@@ -9,6 +10,8 @@ import { LOOK_MS } from './lease-turns.js';
 import { LeaseWatch } from './lease-watch.js';
 import type { Expect } from '../linearizable.js';
 import type { Connection } from '../connection.js';
+import { LocalWaiter } from './local-waiter.js';
+import type { Ending } from '../requests/admission.js';
 import { FirstOf } from '../requests/signals.js';
 
 /** A lease is only used if its answer came within this share of its `ttlMs`. */
@@ -23,7 +26,9 @@ const MIN_LOOK_MS = 50;
 /** The replica with the queue may have missed a release. So a waiter looks itself this often. */
 const TRUST_QUEUE_MS = 10_000;
 
-/** The wait is over, and the cluster has said that others hold the lease. */
+const WAIT_ADVICE = 'Wait for longer, or try again later.';
+
+/** Others hold the lease or wait for it, for longer than the caller wants to wait. */
 export class HeldByOthers extends KvError {}
 
 /**
@@ -36,7 +41,7 @@ export function takeLease(kv: LeaseKv, connection: Connection, terms: LeaseTerms
     const leaving = new FirstOf(connection.leaving, terms.signal);
     const attempt = new Attempt(kv, connection, terms, leaving.signal);
     try {
-      return await attempt.wait();
+      return await attempt.waitInLine();
     } catch (error) {
       connection.window.during(() => attempt.giveBack()).catch(() => undefined);
       connection.checkOpen();
@@ -78,14 +83,44 @@ class Attempt {
     this.#startMs = connection.nowMs();
   }
 
-  async wait(): Promise<Lease> {
+  /**
+   * Each waiter in the cluster's queue keeps a call open, and begins with a round that it loses. A
+   * crowd of them would slow the holder down. So most waiters of one connection wait here.
+   */
+  async waitInLine(): Promise<Lease> {
+    const connection = this.#connection;
+    const { key, what, waitMs } = this.#terms;
+    if (waitMs === 0) return this.#wait();
+    const ticket = new LocalWaiter(this.#startMs, waitMs);
+    const line = latin1Of(this.#kv.storedKey(key));
+    let ending: Ending = 'failed';
+    connection.leaseLines.enter(line, ticket, this.#startMs);
+    try {
+      if (ticket.place !== 'running') {
+        // Its ticket is drawn now, so that waiters of other connections do not overtake it.
+        this.#place = new QueuePlace(connection, this.#kv.storedKey(key));
+        await ticket.called(connection, this.#leaving);
+      }
+      if (ticket.backlogMs !== undefined) {
+        const message = `The ${what} has too many waiters: about ${Math.round(ticket.backlogMs)} ms would pass before this one's turn.`;
+        throw new HeldByOthers('TIMED_OUT', message, { advice: WAIT_ADVICE });
+      }
+      const lease = await this.#wait();
+      ending = 'succeeded';
+      return lease;
+    } finally {
+      connection.leaseLines.leave(line, ticket, ending, connection.nowMs());
+    }
+  }
+
+  async #wait(): Promise<Lease> {
     const { key, turnMs } = this.#terms;
     const { leaseTurns } = this.#connection;
     await this.#pause(leaseTurns.takePauseMs(key, turnMs, this.#startMs));
     // The lease is probably free at first, so try to take it. Later a read is cheaper than a
     // compare-and-set, which the key remembers even if it loses.
     let expect: Expect<LeaseRecord> | undefined = 'absent';
-    if (leaseTurns.mustQueue(key, this.#connection.nowMs()))
+    if (this.#place !== undefined || leaseTurns.mustQueue(key, this.#connection.nowMs()))
       expect = (await this.#queue(0)) ?? expect;
     for (;;) {
       let failure: KvError | undefined;
@@ -203,9 +238,7 @@ class Attempt {
     const waitedMs = Math.round(this.#connection.nowMs() - this.#startMs);
     if (failure === undefined) {
       const held = waitMs === 0 ? 'is held by others' : `was held by others for ${waitedMs} ms`;
-      return new HeldByOthers('TIMED_OUT', `The ${what} ${held}.`, {
-        advice: 'Wait for longer, or try again later.',
-      });
+      return new HeldByOthers('TIMED_OUT', `The ${what} ${held}.`, { advice: WAIT_ADVICE });
     }
     const message = `The ${what} could not be acquired within ${waitedMs} ms: ${failure.message}`;
     return new KvError(failure.code, message, { cause: failure });

@@ -23,6 +23,7 @@ import {
   failureMessage,
   FAILURES_OF_THE_NODE,
   isOpen,
+  notSent,
   outcomeOf,
   type PastAttempt,
 } from './attempts.js';
@@ -31,6 +32,7 @@ import { laneOf, type Lane } from '../routing/pace.js';
 import type { Plan } from './request-options.js';
 import type { Connection } from '../connection.js';
 import { abortWith, releaseFrom } from './signals.js';
+import type { Ticket } from './admission.js';
 import type { Queued } from './request-window.js';
 import type { OperationTrace } from './tracing.js';
 
@@ -42,6 +44,8 @@ const MIN_ATTEMPT_MS = 5;
 const MIN_RESYNC_MS = 20;
 /** After a final refusal by one node, an open attempt at another gets this long to succeed. */
 const LAST_CHANCE_MS = 1_000;
+/** A LINEARIZABLE write that has waited longer for its first attempt is stamped again. */
+const STALE_STAMP_MS = 20;
 const OWN_DELAY_ADVICE =
   'The time was spent in this process. Start fewer requests at once, do not block the event loop, or raise timeoutMs.';
 
@@ -67,11 +71,14 @@ export abstract class ClientOperation implements NodeCall, Queued {
   wakeAtMs: number;
   previous: Queued | undefined = undefined;
   next: Queued | undefined = undefined;
-  admitted = false;
+  place: Ticket['place'] = 'outside';
+  startedAtMs = 0;
+  firstTicket: Ticket | undefined = undefined;
   settled = false;
 
   protected readonly connection: Connection;
-  readonly #deadlineMs: number;
+  readonly deadlineMs: number;
+  readonly wholeMs: number;
   readonly #limitMs: number;
   /** The caller gave the version. So the write was sent before, and may have taken effect. */
   readonly #ownStamp: boolean;
@@ -109,13 +116,23 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.options = plan;
     this.timeoutMs = plan.timeoutMs;
     this.#limitMs = plan.wholeTimeoutMs ?? plan.timeoutMs;
-    this.#deadlineMs = connection.nowMs() + plan.timeoutMs;
+    this.deadlineMs = connection.nowMs() + plan.timeoutMs;
+    this.wholeMs = plan.timeoutMs;
     this.#ownStamp = plan.version !== undefined;
     this.#ttlMs = plan.ttlMs;
     this.#signal = plan.signal;
     this.#trace = connection.tracing?.begin(operationName(kind), plan.level);
-    this.wakeAtMs = this.#deadlineMs;
+    this.wakeAtMs = this.deadlineMs;
     if (plan.signal !== undefined) abortWith(plan.signal, this);
+  }
+
+  /** Does not change when a request gets a new version. */
+  get bytes(): number {
+    return this.key.length + this.record.length;
+  }
+
+  get needsKeyTurn(): boolean {
+    return this.kind === 'put' && this.options.level === 'LINEARIZABLE';
   }
 
   /** Identifies a LINEARIZABLE write for `outcome`. */
@@ -159,6 +176,23 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.#interrupt('CANCELLED', message, { cause });
   }
 
+  start(nowMs: number): void {
+    this.connection.window.started(this);
+    // A key remembers only its latest requests, and refuses an id below those.
+    const hasWaited = nowMs - (this.deadlineMs - this.wholeMs) > STALE_STAMP_MS;
+    if (hasWaited && this.needsKeyTurn && !this.keepsStamp) this.#restamp();
+    this.attempt(nowMs);
+  }
+
+  refuse(backlogMs: number): void {
+    this.connection.window.refuse(this, backlogMs);
+  }
+
+  shed(error: KvError): void {
+    this.#settle(error.code);
+    this.fail(notSent(error, this.#ownStamp && this.kind !== 'get' ? this.version : undefined));
+  }
+
   /** What may have taken effect in the old cluster must not be repeated in the new one. */
   clusterReplaced(): void {
     if (this.kind === 'get' || outcomeOf(this.#attemptsNow(), false) === 'none') return;
@@ -178,7 +212,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
    * Makes an attempt if a node is connected. Called once the operation has a place in the window.
    */
   attempt(nowMs: number): void {
-    const remainingMs = this.#deadlineMs - nowMs;
+    const remainingMs = this.deadlineMs - nowMs;
     if (this.#node === undefined) this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
     if (remainingMs <= 0) {
       this.#timeOut();
@@ -215,7 +249,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
 
   #awaitAnswer(node: NodeState, nowMs: number): void {
     const lookAtMs = this.connection.hedging.nextLookMs(this, node, this.#sentAtMs, nowMs);
-    this.connection.window.wakeAt(this, Math.min(lookAtMs, this.#deadlineMs));
+    this.connection.window.wakeAt(this, Math.min(lookAtMs, this.deadlineMs));
   }
 
   /** The answer to the first attempt. */
@@ -240,7 +274,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
 
   /** Called when {@link ClientOperation.wakeAtMs} has passed. */
   wake(nowMs: number): void {
-    if (nowMs >= this.#deadlineMs) this.#timeOut();
+    if (nowMs >= this.deadlineMs) this.#timeOut();
     else if (this.#call !== undefined) this.#hedge(this.#node as NodeState, nowMs);
     else if (this.#isLastChance) this.#giveUp();
     else this.#retry(nowMs);
@@ -248,7 +282,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
 
   /** Asks another node as well, if the answer of `node` is overdue. */
   #hedge(node: NodeState, nowMs: number): void {
-    const remainingMs = this.#deadlineMs - nowMs;
+    const remainingMs = this.deadlineMs - nowMs;
     const other =
       remainingMs < MIN_ATTEMPT_MS
         ? undefined
@@ -324,7 +358,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
     if (!mayPass || this.#isStampRefusedAgain(code)) {
       // A node may refuse a hedge only because it is one, or because it runs an earlier release.
       this.#isLastChance = this.#attempts.some(isOpen);
-      const untilMs = Math.min(nowMs + LAST_CHANCE_MS, this.#deadlineMs);
+      const untilMs = Math.min(nowMs + LAST_CHANCE_MS, this.deadlineMs);
       if (this.#isLastChance) this.connection.window.wakeAt(this, untilMs);
       else this.#giveUp();
     } else if (code === 'CLOCK_DRIFT') {
@@ -373,7 +407,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
 
   /** Makes another attempt if the retry budget allows it, else waits again. */
   #retry(nowMs: number): void {
-    const remainingMs = this.#deadlineMs - nowMs;
+    const remainingMs = this.deadlineMs - nowMs;
     if (remainingMs < MIN_ATTEMPT_MS) {
       this.#timeOut();
       return;
@@ -408,7 +442,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
   }
 
   #wait(nowMs: number, leastMs: number): void {
-    const remainingMs = this.#deadlineMs - nowMs;
+    const remainingMs = this.deadlineMs - nowMs;
     if (remainingMs < MIN_ATTEMPT_MS) {
       this.#timeOut();
       return;
@@ -488,7 +522,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
     if (this.#call !== undefined) this.#node?.link.cancel(this.#call);
     this.#call = undefined;
     if (this.#signal !== undefined) releaseFrom(this.#signal, this);
-    this.connection.window.remove(this);
+    this.connection.window.remove(this, error);
   }
 }
 

@@ -1,13 +1,18 @@
+import { KvError, type ErrorCode } from '../../core/errors.js';
+import type { CallKind } from '../../io/messages/link.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
+import { Admission, KeyAdmissions, type Ticket } from './admission.js';
 
-/** Requests in flight at a time. Others wait, and are sent in the order in which they came. */
-const WINDOW_OPERATIONS = 2_048;
+/** Requests in flight. The bytes are bounded so that large values do not fill the nodes' memory. */
+const WINDOW = { least: 32, first: 2_048, most: 2_048, bytes: 16 * 1024 * 1024 };
 /**
- * Bytes of keys and records in flight, so that many large values do not fill the memory of the
- * nodes.
+ * LINEARIZABLE writes of one key in flight. A node decides them in turn, so those of a hot key
+ * would fill the window, and requests for all other keys would wait behind them.
  */
-const WINDOW_BYTES = 16 * 1024 * 1024;
+const KEY_WINDOW = { least: 2, first: 32, most: 128, bytes: Infinity };
+/** A commit costs as much as thirty puts. A full window of them would outlast their timeouts. */
+const COMMIT_WINDOW = { least: 4, first: 256, most: 2_048, bytes: Infinity };
 /** Deadlines and retry times are checked this often. */
 const SWEEP_MS = 10;
 
@@ -15,18 +20,20 @@ const SWEEP_MS = 10;
  * A request in the window or waiting for it. Its `previous` and `next` fields form the list, so
  * that a request needs no extra object.
  */
-export interface Queued {
-  readonly key: Uint8Array;
-  readonly record: Uint8Array;
+export interface Queued extends Ticket {
+  readonly keyHash: number;
+  /** Whether nodes decide it in turn with the other requests of its key. */
+  readonly needsKeyTurn: boolean;
+  readonly kind: CallKind;
+  /** Its place among the commits, or among the writes of its key. */
+  firstTicket: Ticket | undefined;
   readonly settled: boolean;
   /** When {@link Queued.wake} is due, on the monotonic clock. */
   wakeAtMs: number;
   previous: Queued | undefined;
   next: Queued | undefined;
-  /** Whether it is in the window. */
-  admitted: boolean;
-  /** Called when it enters the window. */
-  attempt(nowMs: number): void;
+  /** Ends it unsent. */
+  shed(error: KvError): void;
   wake(nowMs: number): void;
   abort(cause: unknown, message: string): void;
   clusterReplaced(): void;
@@ -41,16 +48,16 @@ export interface Queued {
 export class RequestWindow {
   readonly #clock: Clock;
   readonly #timers: Timers;
-  /**
-   * The list of all requests, the oldest first. Those in the window come before those that wait.
-   */
+  readonly #admission = new Admission(WINDOW);
+  readonly #keyAdmissions = new KeyAdmissions<number>(KEY_WINDOW);
+  readonly #commits = new Admission(COMMIT_WINDOW);
+  /** The list of all requests: those in flight, then those that wait, the oldest first. */
   #first: Queued | undefined;
   #last: Queued | undefined;
-  #nextWaiting: Queued | undefined;
+  #lastInFlight: Queued | undefined;
   #count = 0;
-  #admitted = 0;
-  #admittedBytes = 0;
-  #admitting = false;
+  #refused: Queued[] = [];
+  #backlogMs = 0;
   /** No request has to be woken before this time. */
   #wakeAtMs = Infinity;
   /** The same for those that wait. They may be many, and need no look until their deadlines. */
@@ -67,33 +74,47 @@ export class RequestWindow {
   }
 
   add(operation: Queued, nowMs: number): void {
-    operation.previous = this.#last;
-    if (this.#last === undefined) this.#first = operation;
-    else this.#last.next = operation;
-    this.#last = operation;
+    this.#link(operation, this.#last);
     this.#count++;
     if (operation.wakeAtMs < this.#wakeAtMs) this.#wakeAtMs = operation.wakeAtMs;
     this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, operation.wakeAtMs);
     if (!this.#sweeping) this.#sweepLater();
-    this.#nextWaiting ??= operation;
-    if (this.#nextWaiting === operation) this.#admit(nowMs);
+    const isCommit = operation.kind === 'commit';
+    if (!isCommit && !operation.needsKeyTurn) return this.#admission.enter(operation, nowMs);
+    const ticket = (operation.firstTicket = new FirstTicket(operation, this.#admission));
+    if (isCommit) this.#commits.enter(ticket, nowMs);
+    else this.#keyAdmissions.enter(operation.keyHash, ticket, nowMs);
   }
 
-  /** Called when a request has settled. */
-  remove(operation: Queued): void {
-    const { previous, next } = operation;
-    if (previous === undefined) this.#first = next;
-    else previous.next = next;
-    if (next === undefined) this.#last = previous;
-    else next.previous = previous;
-    if (this.#nextWaiting === operation) this.#nextWaiting = next;
-    operation.previous = undefined;
-    operation.next = undefined;
+  /** Called when a request has its place in the window. */
+  started(operation: Queued): void {
+    if (operation.previous !== this.#lastInFlight) {
+      this.#unlink(operation);
+      this.#link(operation, this.#lastInFlight);
+    }
+    this.#lastInFlight = operation;
+  }
+
+  /**
+   * Ends a request at the next sweep. If it ended at once, a caller that retries in a loop would
+   * never let the event loop read the answers that make room.
+   */
+  refuse(operation: Queued, backlogMs: number): void {
+    this.#refused.push(operation);
+    this.#backlogMs = backlogMs;
+  }
+
+  /** Called when a request has settled, with the code of its error. */
+  remove(operation: Queued, code: ErrorCode | undefined): void {
+    this.#unlink(operation);
     this.#count--;
-    if (operation.admitted) {
-      this.#admitted--;
-      this.#admittedBytes -= bytesOf(operation);
-      if (this.#nextWaiting !== undefined) this.#admit(this.#clock.monotonicMs());
+    const nowMs = this.#clock.monotonicMs();
+    const ending = code === undefined ? 'succeeded' : code === 'TIMED_OUT' ? 'timed out' : 'failed';
+    this.#admission.leave(operation, ending, nowMs);
+    const { firstTicket } = operation;
+    if (firstTicket !== undefined) {
+      if (operation.kind === 'commit') this.#commits.leave(firstTicket, ending, nowMs);
+      else this.#keyAdmissions.leave(operation.keyHash, firstTicket, ending, nowMs);
     }
     this.#tellIdle();
   }
@@ -144,6 +165,27 @@ export class RequestWindow {
     return all;
   }
 
+  #link(operation: Queued, previous: Queued | undefined): void {
+    const next = previous === undefined ? this.#first : previous.next;
+    operation.previous = previous;
+    operation.next = next;
+    if (previous === undefined) this.#first = operation;
+    else previous.next = operation;
+    if (next === undefined) this.#last = operation;
+    else next.previous = operation;
+  }
+
+  #unlink(operation: Queued): void {
+    const { previous, next } = operation;
+    if (previous === undefined) this.#first = next;
+    else previous.next = next;
+    if (next === undefined) this.#last = previous;
+    else next.previous = previous;
+    if (this.#lastInFlight === operation) this.#lastInFlight = previous;
+    operation.previous = undefined;
+    operation.next = undefined;
+  }
+
   get #isIdle(): boolean {
     return this.#count + this.#tasks === 0;
   }
@@ -152,26 +194,20 @@ export class RequestWindow {
     if (this.#isIdle) this.#onIdle?.();
   }
 
-  /** Lets waiting requests enter the window, in order. */
-  #admit(nowMs: number): void {
-    // An attempt may settle its request at once, which calls this again. The outer loop then goes
-    // on.
-    if (this.#admitting) return;
-    this.#admitting = true;
-    let operation = this.#nextWaiting;
-    while (
-      operation !== undefined &&
-      this.#admitted < WINDOW_OPERATIONS &&
-      (this.#admittedBytes < WINDOW_BYTES || this.#admitted === 0)
-    ) {
-      this.#nextWaiting = operation.next;
-      this.#admitted++;
-      this.#admittedBytes += bytesOf(operation);
-      operation.admitted = true;
-      operation.attempt(nowMs);
-      operation = this.#nextWaiting;
-    }
-    this.#admitting = false;
+  /** They share one error: to take a stack for each would cost more than to serve them. */
+  #shedRefused(): void {
+    const backlog = `about ${Math.round(this.#backlogMs)} ms of work`;
+    const error = new KvError(
+      'OVERLOADED',
+      `not sent: this connection is given more than the cluster can do, and has ${backlog} ahead`,
+      {
+        advice:
+          'Start fewer requests at once, or retry after a pause. See `kvctl top` for hot keys.',
+      },
+    );
+    const refused = this.#refused;
+    this.#refused = [];
+    for (const operation of refused) if (!operation.settled) operation.shed(error);
   }
 
   #sweepLater(): void {
@@ -181,6 +217,7 @@ export class RequestWindow {
 
   #sweepNow(): void {
     this.#sweeping = false;
+    if (this.#refused.length > 0) this.#shedRefused();
     const nowMs = this.#clock.monotonicMs();
     if (nowMs >= this.#wakeAtMs) this.#wakeDue(nowMs);
     if (this.#count > 0 && !this.#sweeping) this.#sweepLater();
@@ -189,20 +226,41 @@ export class RequestWindow {
   /** Waking a request changes the list, so first collect all that are due. */
   #wakeDue(nowMs: number): void {
     const due: Queued[] = [];
-    const end = nowMs < this.#waitingWakeAtMs ? this.#nextWaiting : undefined;
+    const end = nowMs < this.#waitingWakeAtMs ? this.#lastInFlight?.next : undefined;
     if (end === undefined) this.#waitingWakeAtMs = Infinity;
     let nextMs = this.#waitingWakeAtMs;
     for (let one = this.#first; one !== undefined && one !== end; one = one.next) {
       if (one.wakeAtMs <= nowMs) due.push(one);
       else if (one.wakeAtMs < nextMs) nextMs = one.wakeAtMs;
-      if (!one.admitted) this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, one.wakeAtMs);
+      if (one.place !== 'running')
+        this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, one.wakeAtMs);
     }
     this.#wakeAtMs = nextMs;
     for (const operation of due) if (!operation.settled) operation.wake(nowMs);
   }
 }
 
-/** Does not change when a request gets a new version. */
-function bytesOf(operation: Queued): number {
-  return operation.key.length + operation.record.length;
+/** The place of a request in a queue before the window. When its turn comes, it enters the window. */
+class FirstTicket implements Ticket {
+  place: Ticket['place'] = 'outside';
+  startedAtMs = 0;
+  readonly deadlineMs: number;
+  readonly wholeMs: number;
+  readonly bytes = 0;
+
+  constructor(
+    private readonly operation: Queued,
+    private readonly window: Admission,
+  ) {
+    this.deadlineMs = operation.deadlineMs;
+    this.wholeMs = operation.wholeMs;
+  }
+
+  start(nowMs: number): void {
+    this.window.enter(this.operation, nowMs);
+  }
+
+  refuse(backlogMs: number): void {
+    this.operation.refuse(backlogMs);
+  }
 }

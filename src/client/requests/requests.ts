@@ -56,7 +56,8 @@ export class PromisedResult<R> implements Outlet<R> {
   }
 
   failed(_index: number, error: KvError, isLate = false): void {
-    if (isLate)
+    // Refused requests share their error (request-window.ts).
+    if (isLate && error.code !== 'OVERLOADED')
       Promise.reject(error).catch(rethrowWithCallerStack).then(this.#resolve, this.#reject);
     else this.#reject(error);
   }

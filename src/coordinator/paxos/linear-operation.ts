@@ -53,6 +53,12 @@ import { answerWith, INTENT_WAIT_MS, type Context } from '../context.js';
 /** Ask one more replica if no majority has promised after this time and the usual p99. */
 const MIN_HEDGE_MS = 15;
 
+/**
+ * In a long queue each request would get its turn just before its deadline, and waste it. So a
+ * request that has waited begins a round only with this share of its time left.
+ */
+const ROUND_SHARE = 0.1;
+
 /** Maximum number of requests that one ballot decides: half of what a key remembers. */
 const MAX_BATCH = 64;
 
@@ -125,6 +131,8 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   #preemptedBy: Uint8Array;
   #resolved: ResolvedAttempts | undefined;
   #blockedMs: number | undefined;
+  /** If it has to wait for its turn, the latest time at which it takes it. */
+  #lastTurnMs = Infinity;
   #retries = 0;
   #cancelPause: CancelTimer = () => {};
   #preparedMs = 0;
@@ -163,6 +171,9 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   start(): void {
     this.shared.context.inFlight.add(this);
     this.shared.turns.take(this);
+    if (this.#hasTurn) return;
+    const leftMs = this.deadlineMs - this.shared.context.clock.monotonicMs();
+    this.#lastTurnMs = this.deadlineMs - leftMs * ROUND_SHARE;
   }
 
   onTurn(): void {
@@ -256,6 +267,10 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     if (!this.isInFlight) return;
     this.#noteOutcome();
     const { context, chosen } = this.shared;
+    if (this.#retries === 0 && context.clock.monotonicMs() > this.#lastTurnMs) {
+      context.counters.shed++;
+      return this.#fail('OVERLOADED', 'it waited too long for other requests of the key');
+    }
     const first = this.#retries === 0 ? this.task.transaction?.firstBallot : undefined;
     const ballot = first ?? ballotFrom(stamp, this.#above, context);
     const { target } = this.task;
