@@ -1,6 +1,7 @@
 import type { Revocations } from '../core/access/revocations.js';
 import type { Member } from '../core/cluster/placement.js';
 import type { Layout } from '../core/members/layout.js';
+import type { MemoryPlan } from '../core/memory-plan.js';
 import type { Tempo } from '../core/tempo.js';
 import type { DiskMeter } from '../io/observations.js';
 import type { Peer, PeerEvents } from '../io/messages/peer.js';
@@ -27,6 +28,8 @@ export interface NodeSettings {
   readonly needsSeeds?: boolean;
   readonly maxDriftMs: number;
   readonly maxValueBytes: number;
+  /** Default: that of 256 MiB. */
+  readonly memory?: MemoryPlan | undefined;
   /** Default: {@link DEFAULT_TEMPO}. */
   readonly tempo?: Tempo;
   /**

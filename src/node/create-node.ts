@@ -229,6 +229,7 @@ function openReplica(context: Context): Promise<LocalReplica> {
     horizonLagMs: tempo.horizonLagMs,
     longestRequestMs: tempo.longestRequestMs,
     gossip: (request) => parts.connections.gossip.exchange(request),
+    memory: settings.memory,
     trustFolder,
     knows,
     hasCopies: Math.min(members.length, replication) > 1,

@@ -1,5 +1,6 @@
 import { hexOf } from '../core/bytes.js';
 import { HybridClock, lastVersionOf, reachMs } from '../core/clocks/hlc.js';
+import { SMALL_MEMORY } from '../core/memory-plan.js';
 import { DEFAULT_TEMPO } from '../core/tempo.js';
 import { readU32, type Version } from '../core/records/version.js';
 import {
@@ -15,6 +16,7 @@ import {
 import type { RpcKind } from '../io/messages/peer-rpcs.js';
 import { RpcDispatcher, type RpcHandlers } from './membership/rpc-dispatcher.js';
 import { DEFAULT_QUEUE_BOUNDS } from './commit/apply-queue.js';
+import type { KeyIndex } from './cache/key-index.js';
 import { ClusterIdentity } from './membership/cluster-identity.js';
 import { ClockBound } from './store/clock-bound.js';
 import { closeDataFolder, type DataFolder } from './store/data-folder.js';
@@ -103,7 +105,7 @@ export class LocalReplica extends ForwardingPeer {
 
   constructor(options: LocalReplicaOptions, folder: DataFolder, trees: Trees) {
     super();
-    const { clock, timers, log, maxDriftMs } = options;
+    const { clock, timers, log, maxDriftMs, memory = SMALL_MEMORY } = options;
     const { longestRequestMs, horizonLagMs } = { ...DEFAULT_TEMPO, ...options };
     this.nodeId = options.identity.nodeId;
     this.#options = options;
@@ -129,7 +131,7 @@ export class LocalReplica extends ForwardingPeer {
       isSound: () => this.connected && this.problem === undefined,
       settled: () => this.#commit.alone(async () => undefined),
     });
-    this.#known = new KnownRecords(folder.store, log, trees, corrupt, clock, this.changes);
+    this.#known = new KnownRecords(folder.store, options, memory, trees, corrupt, this.changes);
     this.promises = new PromisedBallots(folder.promises, (...ballot) =>
       this.#validator.checkBallot(...ballot),
     );
@@ -233,6 +235,11 @@ export class LocalReplica extends ForwardingPeer {
   /** The hash trees: what is on disk, in digests. */
   get trees(): Trees {
     return this.#known.trees;
+  }
+
+  /** The headers of the records on disk, as far as memory has them. */
+  get index(): KeyIndex {
+    return this.#known.index;
   }
 
   /** Intents and decisions that their transactions have yet to replace. */

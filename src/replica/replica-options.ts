@@ -1,5 +1,6 @@
 import type { Rumour } from '../core/cluster/membership.js';
 import type { MemberList } from '../core/members/member-list.js';
+import type { MemoryPlan } from '../core/memory-plan.js';
 import type { StoreOpener } from '../io/ports/store.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import type { PingRequest } from '../io/messages/peer.js';
@@ -24,6 +25,8 @@ export interface LocalReplicaOptions extends SystemPorts {
   readonly knows?: readonly string[];
   /** Whether other nodes have copies of everything that this node stores. Default: false. */
   readonly hasCopies?: boolean;
+  /** Default: that of 256 MiB. */
+  readonly memory?: MemoryPlan | undefined;
   readonly queueBounds?: QueueBounds;
   /** How far tombstone GC horizons stay behind the clock. Default: as in core/tempo.ts. */
   readonly horizonLagMs?: number;

@@ -3,6 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { levelStoreOpener } from '../../src/io/level/level-store.js';
+import { SMALL_MEMORY } from '../../src/core/memory-plan.js';
 import { silentLog } from '../../src/io/ports/log.js';
 import { memoryStoreOpener } from '../../src/io/memory-store.js';
 import { StoreError, type StoreOpener } from '../../src/io/ports/store.js';
@@ -201,10 +202,10 @@ describe('a data folder in LevelDB', () => {
     const { clock, timers } = createVirtualTime();
     const known = new KnownRecords(
       damaged.store,
-      silentLog,
+      { clock: clock, log: silentLog, random: seededRandom(1) },
+      SMALL_MEMORY,
       new Trees(),
       new CorruptKeys(clock, 0),
-      clock,
     );
     const scans = new RangeScans(damaged.store, known, new HorizonTable(), clock, timers);
     const scan = (limit: number) => scans.page(scanOf({ limit }), Infinity);

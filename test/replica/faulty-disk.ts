@@ -5,9 +5,7 @@ import {
   type StoreBatch,
   type StoreCursor,
   type StoreOpener,
-  type StoreRange,
 } from '../../src/io/ports/store.js';
-import { ALL_RECORDS } from '../../src/replica/store/layout.js';
 
 /** A disk in memory that fails when the test says so. */
 export interface FaultyDisk extends StoreOpener {
@@ -95,21 +93,25 @@ export function createFaultyDisk(): FaultyDisk {
       return records;
     },
     batch: () => faultyBatch(store.batch()),
-    cursor(range: StoreRange): StoreCursor {
-      const cursor = store.cursor(range);
-      const isWalk = range.gte[0] === ALL_RECORDS.gte[0] && range.reverse === undefined;
+    cursor: (range) => gated(store.cursor(range), 'lateRead'),
+    sizeBytes: () => store.sizeBytes(),
+    view() {
+      const view = store.view();
       return {
-        async next(count) {
-          await (isWalk ? disk.walkGate : disk.lateRead);
-          return cursor.next(count);
-        },
-        close: () => cursor.close(),
+        cursor: (range) => gated(view.cursor(range), 'walkGate'),
+        close: () => view.close(),
       };
     },
-    sizeBytes: () => store.sizeBytes(),
-    view: () => store.view(),
     compact: (from) => store.compact(from),
     close: () => store.close(),
+  });
+
+  const gated = (cursor: StoreCursor, gate: 'lateRead' | 'walkGate'): StoreCursor => ({
+    async next(count) {
+      await disk[gate];
+      return cursor.next(count);
+    },
+    close: () => cursor.close(),
   });
 
   const faultyBatch = (batch: StoreBatch): StoreBatch => ({

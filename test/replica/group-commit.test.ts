@@ -96,7 +96,7 @@ describe('the group commit', () => {
     expect(disk.commits).toBe(commits);
   });
 
-  test('neither new keys nor recently written ones are read from disk', async () => {
+  test('neither new keys nor stored ones are read from disk, also after a restart', async () => {
     const disk = createFaultyDisk();
     const first = await openTestReplica(disk);
     const before = disk.keysRead;
@@ -107,13 +107,12 @@ describe('the group commit', () => {
     const second = await openTestReplica(disk);
     const opened = disk.keysRead;
     expect(say(await applyOne(second, KEY, recordOf(KEY, 2)))).toBe('kept 3');
-    expect(disk.keysRead).toBe(opened + 1);
     expect(say(await applyOne(second, KEY, recordOf(KEY, 4)))).toBe('applied');
     expect(say(await applyOne(second, bytes('new'), recordOf(bytes('new'), 1)))).toBe('applied');
-    expect(disk.keysRead).toBe(opened + 1);
+    expect(disk.keysRead).toBe(opened);
   });
 
-  test('a key that is too long for the cache is looked up the second time', async () => {
+  test('the longest key is not read from disk either', async () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     const long = Buffer.alloc(4_096, 'k');
@@ -121,7 +120,7 @@ describe('the group commit', () => {
     expect(say(await applyOne(node, long, recordOf(long, 2)))).toBe('applied');
     expect(disk.keysRead).toBe(before);
     expect(say(await applyOne(node, long, recordOf(long, 1)))).toBe('kept 2');
-    expect(disk.keysRead).toBe(before + 1);
+    expect(disk.keysRead).toBe(before);
   });
 
   test('every key is looked up until the walk over the disk has ended, and none is missed later', async () => {
@@ -143,9 +142,9 @@ describe('the group commit', () => {
     await node.time.settle();
     expect((await node.replica.status()).filterComplete).toBe(true);
     expect(say(await applyOne(node, long, recordOf(long, 3)))).toBe('kept 5');
-    expect(disk.keysRead).toBe(opened + 3);
+    expect(disk.keysRead).toBe(opened + 2);
     await applyOne(node, bytes('new'), recordOf(bytes('new'), 1));
-    expect(disk.keysRead).toBe(opened + 3);
+    expect(disk.keysRead).toBe(opened + 2);
   });
 
   test('a call past its deadline is refused and never applied', async () => {
@@ -213,7 +212,7 @@ describe('a stored record that fails its checksum', () => {
     await node.time.settle();
     expect(said(calls)).toEqual(['refused RECORD_CORRUPT', 'applied', 'refused RECORD_CORRUPT']);
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'refused', code: 'RECORD_CORRUPT' });
-    expect((await node.replica.status()).corrupt).toBe(1);
+    expect((await node.replica.status()).corruptKeys).toBe(1);
   });
 
   test('is no longer answered from the cache once the damage has been seen', async () => {
@@ -241,6 +240,8 @@ describe('a stored record that fails its checksum', () => {
     const first = await openTestReplica(disk);
     for (const key of ['a', 'b', 'c']) await applyOne(first, bytes(key), recordOf(bytes(key), 1));
     await closeReplica(first);
+    // Until the index is filled, writes read the disk.
+    const openWalk = closeGate(disk, 'walkGate');
     const node = await openTestReplica(disk);
     disk.damagedKey = recordKey(bytes('b'));
     const calls = ['a', 'b', 'c'].map((key) => applyCall(bytes(key), recordOf(bytes(key), 2)));
@@ -249,6 +250,7 @@ describe('a stored record that fails its checksum', () => {
     expect(said(calls)).toEqual(['applied', 'refused STORE_FAILED', 'applied']);
     expect(await readOne(node, bytes('b'))).toMatchObject({ code: 'STORE_FAILED' });
     expect(await readOne(node, bytes('c'))).toMatchObject({ kind: 'found' });
+    openWalk();
   });
 });
 

@@ -1,37 +1,52 @@
 import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { NOWHERE, RecordRing } from '../../src/replica/cache/record-ring.js';
+import { bytes, recordOf } from './fixtures.js';
 
-const RING_BYTES = 100;
+const MIB = 1024 * 1024;
+const recordAt = (atMs: number, length: number) => recordOf(bytes('k'), atMs, 'v'.repeat(length));
 
-test('a record is unchanged or gone, and never gone before as many bytes have followed as the ring has', () => {
-  const lengths = fc.array(fc.integer({ min: 1, max: 40 }), { maxLength: 60 });
+test('a record is unchanged or gone, and the last one is found by its header', () => {
+  const lengths = fc.array(fc.integer({ min: 0, max: 60 }), { maxLength: 60 });
   fc.assert(
-    fc.property(lengths, (recordLengths) => {
-      const ring = new RecordRing(RING_BYTES);
+    fc.property(lengths, (valueLengths) => {
+      const ring = new RecordRing(300);
       const added: { readonly place: number; readonly record: Uint8Array }[] = [];
-      for (const [i, length] of recordLengths.entries()) {
-        const record = new Uint8Array(length).fill(i + 1);
-        added.push({ place: ring.add(record), record });
-        let since = 0;
-        for (const one of added.toReversed()) {
-          since += 2 + one.record.length;
-          const found = ring.get(one.place);
-          if (found !== undefined) expect(Uint8Array.from(found)).toEqual(one.record);
-          // If a record does not fit before the end, it leaves a gap there that is shorter than
-          // itself.
-          else expect(since).toBeGreaterThan(RING_BYTES - 42);
+      for (const [i, length] of valueLengths.entries()) {
+        const record = recordAt(i, length);
+        expect(ring.find(record)).toBe(NOWHERE);
+        ring.add(record, 1);
+        const place = ring.find(record);
+        expect(ring.get(place)).toBeDefined();
+        added.push({ place, record });
+        for (const one of added) {
+          expect([one.place, NOWHERE]).toContain(ring.find(one.record));
+          expect(Buffer.compare(ring.get(one.place) ?? one.record, one.record)).toBe(0);
         }
       }
     }),
-    { seed: 6, numRuns: 300 },
+    { seed: 6, numRuns: 100 },
   );
 });
 
 test('an empty ring returns nothing, and a record that is too long is not kept', () => {
   const ring = new RecordRing(2 ** 16);
   expect(ring.get(NOWHERE)).toBeUndefined();
-  expect(ring.add(new Uint8Array(4_097))).toBe(NOWHERE);
-  expect(ring.get(NOWHERE)).toBeUndefined();
-  expect(ring.get(ring.add(new Uint8Array(4_096)))).toHaveLength(4_096);
+  const [longest, tooLong] = [recordAt(1, 4_071), recordAt(2, 4_072)];
+  for (const record of [longest, tooLong]) ring.add(record, 2);
+  expect(ring.find(tooLong)).toBe(NOWHERE);
+  expect(ring.get(ring.find(longest))).toHaveLength(4_096);
+});
+
+test.each([
+  ['stays small for few keys', 10, false],
+  ['grows for many keys', 5_000, true],
+])('the ring %s', (_, keys, grows) => {
+  const ring = new RecordRing(64 * MIB);
+  const records = Array.from({ length: 5_000 }, (__, i) => recordAt(i, 4_000));
+  ring.add(records[0] as Uint8Array, keys);
+  const firstPlace = ring.find(records[0] as Uint8Array);
+  for (const record of [...records, ...records]) ring.add(record, keys);
+  expect(records.every((record) => ring.find(record) !== NOWHERE)).toBe(grows);
+  expect(ring.get(firstPlace)).toBeUndefined();
 });

@@ -1,5 +1,6 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
+import { SMALL_MEMORY } from '../../src/core/memory-plan.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { addPartition, emptyPartitionSet } from '../../src/core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../src/core/cluster/placement.js';
@@ -10,11 +11,14 @@ import { openMemoryStore } from '../../src/io/memory-store.js';
 import type { ReplicaFailure, ReplicaPage, ReplicaScan } from '../../src/io/messages/peer.js';
 import { CorruptKeys } from '../../src/replica/store/corrupt-keys.js';
 import { HorizonTable } from '../../src/replica/tombstones/horizon-table.js';
+import { recordKey } from '../../src/replica/store/layout.js';
+import { INDEX_BYTES_A_KEY } from '../../src/replica/cache/key-index.js';
 import { KeyList, KeyLists } from '../../src/replica/cache/key-lists.js';
 import { KnownRecords } from '../../src/replica/commit/known-records.js';
 import { NewKeys } from '../../src/replica/commit/new-keys.js';
 import { RangeScans } from '../../src/replica/reads/range-scan.js';
 import { Trees } from '../../src/replica/merkle/trees.js';
+import { seededRandom } from '../seeded-random.js';
 import { createVirtualTime } from '../virtual-time.js';
 import { closeGate, createFaultyDisk, type FaultyDisk } from './faulty-disk.js';
 import {
@@ -67,10 +71,10 @@ async function recordRead(node: TestReplica, key: Uint8Array): Promise<unknown> 
 const { clock } = createVirtualTime();
 const FORGETFUL = new KnownRecords(
   openMemoryStore(),
-  silentLog,
+  { clock, log: silentLog, random: seededRandom(1) },
+  SMALL_MEMORY,
   new Trees(),
   new CorruptKeys(clock, 0),
-  clock,
 );
 
 /**
@@ -295,50 +299,57 @@ describe('after any writes, reads, horizons and losses', () => {
     { weight: 3, arbitrary: fc.constant({ does: 'wait' as const }) },
   );
 
-  test('a replica answers with what is on its disk', async () => {
-    const requests = fc.array(request, { minLength: 3, maxLength: 3 });
-    const steps = fc.array(step, { maxLength: 60 });
-    await fc.assert(
-      fc.asyncProperty(requests, steps, async (ranges, history) => {
-        const disk = createFaultyDisk();
-        const node = await openTestReplica(disk);
-        const { replica, time } = node;
-        const scans: Promise<unknown>[] = [];
-        for (const [i, one] of history.entries()) {
-          const atMs = 2 * i + 1;
-          if (one.does === 'write') {
-            replica.apply(applyCall(one.key, recordFor({ ...one, atMs })), 0);
-          } else if (one.does === 'read') replica.read(readCall(one.key), 0, 'record');
-          else if (one.does === 'scan') {
-            scans.push(replica.scan(scanOf(ranges[one.request]), Infinity));
-          } else if (one.does === 'horizon') {
-            const horizon = horizonAt(atMs);
-            const state = { promised: horizon, sealed: horizon, committed: horizon };
-            scans.push(replica.horizons.adopt(one.partition, state).catch(() => undefined));
-          } else if (one.does === 'fail') disk.failNextCommit = i % 2 === 0 ? 'written' : 'lost';
-          else await time.advance(1_100);
-        }
-        disk.failNextCommit = undefined;
-        await time.advance(5_000);
-        await Promise.all(scans);
-        // The last pages are cached ones, except for what has changed.
-        for (const [round, written] of [...KEYS.slice(0, 7), ...KEYS.slice(0, 2)].entries()) {
-          for (const range of ranges) {
-            expect(await pageOf(node, range)).toEqual(await pageOnDisk(disk, node, range));
+  test.each([2, 100])(
+    'a replica whose index has room for %i keys answers with what is on its disk',
+    async (room) => {
+      const memory = { ...SMALL_MEMORY, indexBytes: room * INDEX_BYTES_A_KEY };
+      const requests = fc.array(request, { minLength: 3, maxLength: 3 });
+      const steps = fc.array(step, { maxLength: 60 });
+      await fc.assert(
+        fc.asyncProperty(requests, steps, async (ranges, history) => {
+          const disk = createFaultyDisk();
+          const node = await openTestReplica(disk, { memory });
+          const { replica, time } = node;
+          const scans: Promise<unknown>[] = [];
+          for (const [i, one] of history.entries()) {
+            const atMs = 2 * i + 1;
+            if (one.does === 'write') {
+              replica.apply(applyCall(one.key, recordFor({ ...one, atMs })), 0);
+            } else if (one.does === 'read') replica.read(readCall(one.key), 0, 'record');
+            else if (one.does === 'scan') {
+              scans.push(replica.scan(scanOf(ranges[one.request]), Infinity));
+            } else if (one.does === 'horizon') {
+              const horizon = horizonAt(atMs);
+              const state = { promised: horizon, sealed: horizon, committed: horizon };
+              scans.push(replica.horizons.adopt(one.partition, state).catch(() => undefined));
+            } else if (one.does === 'fail') disk.failNextCommit = i % 2 === 0 ? 'written' : 'lost';
+            else await time.advance(1_100);
           }
-          if (round % 5 !== 4) continue;
-          await applyOne(
-            node,
-            written,
-            recordFor({ key: written, atMs: 500 + round, kind: 'put' }),
-          );
-        }
-        for (const one of KEYS) {
-          const first = await recordRead(node, one);
-          expect(await recordRead(node, one)).toEqual(first);
-        }
-      }),
-      { seed: 8, numRuns: 60 },
-    );
-  });
+          disk.failNextCommit = undefined;
+          await time.advance(5_000);
+          await Promise.all(scans);
+          // The last pages are cached ones, except for what has changed.
+          for (const [round, written] of [...KEYS.slice(0, 7), ...KEYS.slice(0, 2)].entries()) {
+            for (const range of ranges) {
+              expect(await pageOf(node, range)).toEqual(await pageOnDisk(disk, node, range));
+            }
+            if (round % 5 !== 4) continue;
+            await applyOne(
+              node,
+              written,
+              recordFor({ key: written, atMs: 500 + round, kind: 'put' }),
+            );
+          }
+          for (const one of KEYS) {
+            const [header, stored] = [replica.index.get(one), await disk.store.get(recordKey(one))];
+            if (header !== undefined) expect(hexOf(header)).toBe(stored && hexOf(headerOf(stored)));
+            if (stored !== undefined) expect(replica.index.mayHave(one)).toBe(true);
+            const first = await recordRead(node, one);
+            expect(await recordRead(node, one)).toEqual(first);
+          }
+        }),
+        { seed: 8, numRuns: 60 },
+      );
+    },
+  );
 });

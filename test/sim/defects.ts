@@ -1,3 +1,4 @@
+import { SMALL_MEMORY } from '../../src/core/memory-plan.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import {
   compareRecords,
@@ -72,6 +73,26 @@ export const DEFECTS: readonly KnownDefect[] = [
           return wrapBatch(batch, { commit: () => batch.commit({ sync: false }) });
         },
       })),
+  },
+  {
+    name: 'a key that the index has displaced counts as new',
+    laws: ['true-hash-trees', 'no-lost-writes', 'fresh-reads'],
+    shape: { memory: { ...SMALL_MEMORY, indexBytes: 100, recordBytes: 256 } },
+    node({ replica: { index } }) {
+      index.mayHave = (key) => index.get(key) !== undefined;
+    },
+  },
+  {
+    name: 'the walk at a start replaces newer headers in the index',
+    laws: ['true-hash-trees', 'no-lost-writes', 'fresh-reads'],
+    faults: ['crash'],
+    shape: {
+      memory: SMALL_MEMORY,
+      disk: { syncMs: 0.5, readMs: 0.05, walkMs: 500, openMs: 20 },
+    },
+    node({ replica: { index } }) {
+      index.offer = (key, record) => index.set(key, record);
+    },
   },
   {
     name: 'a write is acknowledged before it is on disk',

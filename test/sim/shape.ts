@@ -1,3 +1,5 @@
+import { SMALL_MEMORY, type MemoryPlan } from '../../src/core/memory-plan.js';
+import { INDEX_BYTES_A_KEY } from '../../src/replica/cache/key-index.js';
 import type { Member } from '../../src/core/cluster/placement.js';
 import type { Tempo } from '../../src/core/tempo.js';
 import type { DiskLatency } from './disk.js';
@@ -25,6 +27,8 @@ export interface Shape {
   /** How often background work runs: much more often than in production, so short runs cover it. */
   readonly upkeep: Tempo;
   readonly disk: DiskLatency;
+  /** Mostly so little that keys and records displace each other. */
+  readonly memory: MemoryPlan;
   /** The skew of the machines' clocks, and their drift in seconds per second. */
   readonly skewMs: number;
   readonly driftRate: number;
@@ -104,5 +108,10 @@ export function drawShape(wish: ShapeWish): Shape {
     faultsAtOnce: stream.pick([1, 2, 3, 5]),
     upgrades: wish.seed % 7 === 0,
     spares: 0,
+    memory: {
+      ...SMALL_MEMORY,
+      indexBytes: stream.pick([1, 4, 16, 4_096]) * INDEX_BYTES_A_KEY,
+      recordBytes: stream.pick([256, 65_536]),
+    },
   };
 }

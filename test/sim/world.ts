@@ -471,6 +471,7 @@ export class World {
         maxDriftMs: DEFAULT_MAX_DRIFT_MS,
         maxValueBytes: DEFAULT_LIMITS.maxValueBytes,
         tempo: this.shape.upkeep,
+        memory: this.shape.memory,
       },
       hostOf: (at) => this.strangers.wrongHostOf(id, at) ?? this.hostOf(at),
       hasAccess: this.shape.hasAccess,

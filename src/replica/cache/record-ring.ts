@@ -1,54 +1,105 @@
-import { readU16, writeU16 } from '../../core/records/version.js';
+import { HEADER_BYTES } from '../../core/records/record.js';
+import { compareBytesAt, readI32, readU16, writeU16 } from '../../core/records/version.js';
 
 /** Longer records are not kept, because a few of them would displace thousands. */
 export const MAX_RECORD_BYTES = 4_096;
 /** The length of each record is stored before it. */
 const LENGTH_BYTES = 2;
+const FIRST_BYTES = 8 * 1024 * 1024;
+
+/** The table of places has a set of four for so many bytes of the ring. */
+const WAYS = 4;
+const BYTES_A_SET = 256;
+const SET_BYTES = WAYS * Float64Array.BYTES_PER_ELEMENT;
 
 /** The place of a record that was not kept. */
 export const NOWHERE = 0;
 
 /**
- * A ring buffer of records. Whoever adds a record is told its place, and finds it there until
- * newer records have overwritten it. So nothing has to be searched, removed or garbage-collected
- * for a record.
+ * A ring buffer of records. A record stays at its place until newer ones have overwritten it, so
+ * nothing has to be removed or garbage-collected. It is found by its header, which no other record
+ * has. So whoever knows the current header of a key cannot get an outdated record.
  */
 export class RecordRing {
-  readonly #slab: Uint8Array;
-  /**
-   * Places keep growing from round to round. They begin with the third round, so that
-   * {@link NOWHERE} is always a place that has been overwritten.
-   */
-  #end: number;
+  readonly #maxBytes: number;
+  #slab = new Uint8Array(0);
+  /** By the digest of the record. */
+  #places = new Float64Array(0);
+  /** Places keep growing from round to round. Those below `#end - #slab.length` are gone. */
+  #end = NOWHERE + 1;
+  #addedInRound = 0;
 
+  /** `bytes`: the most that the ring and its table take. */
   constructor(bytes: number) {
-    this.#slab = new Uint8Array(bytes);
-    this.#end = 2 * bytes;
-  }
-
-  /** Copies the record, and returns its place. */
-  add(record: Uint8Array): number {
-    const { length } = this.#slab;
-    const bytes = LENGTH_BYTES + record.length;
-    if (record.length > MAX_RECORD_BYTES || bytes > length) return NOWHERE;
-    let place = this.#end;
-    const left = length - (place % length);
-    // A record does not wrap around the end.
-    if (bytes > left) place += left;
-    writeU16(this.#slab, place % length, record.length);
-    this.#slab.set(record, (place % length) + LENGTH_BYTES);
-    this.#end = place + bytes;
-    return place;
+    this.#maxBytes = Math.floor((bytes * BYTES_A_SET) / (BYTES_A_SET + SET_BYTES));
+    this.#resize(FIRST_BYTES);
   }
 
   /**
-   * The record that was added at `place`, unless it has been overwritten. A view, valid until the
-   * next record is added.
+   * Copies the record. `keys` is how many there are: the ring grows only if a round has no room for
+   * a record of each. So a small store takes little memory, however often its records change.
+   */
+  add(record: Uint8Array, keys: number): void {
+    const bytes = LENGTH_BYTES + record.length;
+    if (record.length > MAX_RECORD_BYTES || bytes > this.#slab.length) return;
+    const left = this.#slab.length - (this.#end % this.#slab.length);
+    // A record does not wrap around the end.
+    if (bytes >= left) this.#endRound(left, keys);
+    const at = this.#end % this.#slab.length;
+    writeU16(this.#slab, at, record.length);
+    this.#slab.set(record, at + LENGTH_BYTES);
+    const places = this.#places;
+    const first = this.#setOf(record);
+    let oldest = first;
+    for (let way = first + 1; way < first + WAYS; way++) {
+      if ((places[way] as number) < (places[oldest] as number)) oldest = way;
+    }
+    places[oldest] = this.#end;
+    this.#end += bytes;
+    this.#addedInRound += 1;
+  }
+
+  /** The place of the record with this header, or {@link NOWHERE}. */
+  find(header: Uint8Array): number {
+    const slab = this.#slab;
+    const first = this.#setOf(header);
+    for (let way = first; way < first + WAYS; way++) {
+      const place = this.#places[way] as number;
+      if (place < this.#end - slab.length) continue;
+      const at = (place % slab.length) + LENGTH_BYTES;
+      if (compareBytesAt(slab, at, header, 0, HEADER_BYTES) === 0) return place;
+    }
+    return NOWHERE;
+  }
+
+  /**
+   * The record at `place`, unless it has been overwritten. A view, valid until the next record is
+   * added.
    */
   get(place: number): Uint8Array | undefined {
     const slab = this.#slab;
-    if (place === NOWHERE || place < this.#end - slab.length) return undefined;
+    if (place < this.#end - slab.length) return undefined;
     const at = place % slab.length;
     return new Uint8Array(slab.buffer, at + LENGTH_BYTES, readU16(slab, at));
+  }
+
+  #setOf(header: Uint8Array): number {
+    return ((readI32(header, 0) >>> 2) % (this.#places.length / WAYS)) * WAYS;
+  }
+
+  #endRound(left: number, keys: number): void {
+    const { length } = this.#slab;
+    const rounds = keys / Math.max(this.#addedInRound, 1);
+    if (rounds > 1 && length < this.#maxBytes) this.#resize(length * Math.ceil(rounds));
+    else this.#end += left;
+    this.#addedInRound = 0;
+  }
+
+  /** Drops all records: it skips a whole round, so that no earlier place is valid. */
+  #resize(wanted: number): void {
+    const bytes = Math.min(wanted, this.#maxBytes);
+    this.#slab = new Uint8Array(bytes);
+    this.#places = new Float64Array(Math.ceil(bytes / BYTES_A_SET) * WAYS);
+    this.#end = (Math.ceil(this.#end / bytes) + 1) * bytes;
   }
 }

@@ -32,9 +32,8 @@ export interface GroupCommitOptions extends CommitParts, Omit<SystemPorts, 'rand
  * in memory which records win, writes one synced batch, and answers. Calls that come meanwhile
  * form the next group.
  *
- * A key is not looked up if the group or the cache has its header, or if the filter says that it
- * is new. Both match the disk, because nothing else writes to it, and one batch is written at a
- * time.
+ * A key is not looked up if the index has its header, or knows that it is new. The index matches
+ * the disk, because nothing else writes to it, and one batch is written at a time.
  */
 export class GroupCommit {
   /** How many batches have been committed on this folder, over all starts. */
@@ -237,7 +236,7 @@ export class GroupCommit {
       const failure = await this.#write(winners, changes);
       meter?.ended(failure === undefined);
       if (failure !== undefined) {
-        this.#known.lost();
+        this.#known.lost(winners);
         writes.answerFailure(failure);
         prepares?.answerFailure(failure);
         rejectAll(changes, failure);

@@ -1,22 +1,20 @@
+import type { MemoryPlan } from '../../core/memory-plan.js';
 import { hasExpiry, haveSameHeader, HEADER_BYTES } from '../../core/records/record.js';
-import type { Clock } from '../../io/ports/clock.js';
-import type { Log } from '../../io/ports/log.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { Store } from '../../io/ports/store.js';
 import type { HeldKey } from './held-key.js';
 import { ChangeTimes } from './change-times.js';
 import type { CorruptKeys } from '../store/corrupt-keys.js';
-import { HeaderCache } from '../cache/header-cache.js';
+import { FINGERPRINT_SEED_BYTES } from '../cache/fingerprint.js';
+import { KeyIndex } from '../cache/key-index.js';
 import { LockAges } from '../paxos/lock-ages.js';
 import { NewKeys } from './new-keys.js';
-import { NOWHERE } from '../cache/record-ring.js';
+import { NOWHERE, RecordRing } from '../cache/record-ring.js';
 import { StoredKeys } from '../store/stored-keys.js';
 import type { Trees } from '../merkle/trees.js';
 import type { ChangeBuffer } from './change-buffer.js';
 import type { Snapshots } from '../snapshots/snapshots.js';
 import { OpenRecords } from '../paxos/open-records.js';
-
-const CACHED_HEADERS = 65_536;
-const CACHED_RECORD_BYTES = 8 * 1024 * 1024;
 
 /** The keys of a group that is being committed. */
 export interface CommittingKeys {
@@ -25,21 +23,23 @@ export interface CommittingKeys {
 }
 
 /**
- * What memory knows of the records on disk: which keys there may be, the headers of recently used
- * records and some of the records themselves, the hash trees, and which records are damaged.
+ * What memory knows of the records on disk: their headers, some of the records themselves, the hash
+ * trees, and which records are damaged.
  *
  * All of it must match the disk exactly, because writes are decided by it. That holds because the
  * group commit, the only writer of the store, reports each batch here after its sync. What a read
  * has found is remembered only if no batch has changed the key since the read began.
+ * ../README.md has the whole argument.
  */
 export class KnownRecords {
   /** The records of earlier moments, for backups. */
   snapshots: Snapshots | undefined;
 
   readonly newKeys = new NewKeys();
+  readonly index: KeyIndex;
   readonly lockAges: LockAges;
   readonly open: OpenRecords;
-  readonly #headers = new HeaderCache(CACHED_HEADERS, CACHED_RECORD_BYTES);
+  readonly #records: RecordRing;
   readonly #changes = new ChangeTimes();
   readonly #storedKeys: StoredKeys;
   /** The group that is being committed. A read may see its keys before or after the change. */
@@ -47,38 +47,40 @@ export class KnownRecords {
 
   constructor(
     store: Store,
-    log: Log,
+    { clock, log, random }: Omit<SystemPorts, 'timers'>,
+    memory: MemoryPlan,
     readonly trees: Trees,
     readonly corrupt: CorruptKeys,
-    clock: Clock,
     readonly changeBuffer?: ChangeBuffer,
   ) {
     this.lockAges = new LockAges(clock);
     this.open = new OpenRecords(clock);
-    this.#storedKeys = new StoredKeys(store, log, trees, this.open, (key, keyHash) =>
+    this.index = new KeyIndex(memory.indexBytes, random.bytes(FINGERPRINT_SEED_BYTES));
+    this.#records = new RecordRing(memory.recordBytes);
+    this.#storedKeys = new StoredKeys(store, log, this.index, trees, this.open, (key, keyHash) =>
       this.foundCorrupt(key, keyHash),
     );
   }
 
-  /** False while every key must be looked up, because the filter is not filled yet. */
+  /** False while new keys must be looked up too, because the index is not filled yet. */
   get filterComplete(): boolean {
     return this.#storedKeys.complete;
   }
 
-  /** The last walk could not read all records, so filter and trees are not complete. */
+  /** The last walk could not read all records, so index and trees are not complete. */
   get walkFailed(): boolean {
     return this.#storedKeys.walkFailed;
   }
 
   /** Whether memory knows what is on disk for the key. If so, `held.stored` is set to it. */
   recall(held: HeldKey): boolean {
-    held.stored = this.#headers.get(held.key, held.keyHash);
-    return held.stored !== undefined || !this.#storedKeys.mayHave(held.keyHash);
+    held.stored = this.index.get(held.key);
+    return held.stored !== undefined || !this.mayHave(held.key);
   }
 
-  /** False: the key is not on disk. */
-  mayHave(keyHash: number): boolean {
-    return this.#storedKeys.mayHave(keyHash);
+  /** False: the key is not on disk. No batch may be in progress. */
+  mayHave(key: Uint8Array): boolean {
+    return !this.#storedKeys.complete || this.index.mayHave(key);
   }
 
   /**
@@ -88,7 +90,7 @@ export class KnownRecords {
    */
   header(key: Uint8Array, keyHash: number): Uint8Array | undefined {
     if (this.#committing?.mentions(keyHash) === true) return undefined;
-    return this.#headers.get(key, keyHash);
+    return this.index.get(key);
   }
 
   /** As {@link header}, for the whole record. It is a view: copy it before the cache changes. */
@@ -101,14 +103,13 @@ export class KnownRecords {
    * {@link isUnchanged}; {@link NOWHERE} if memory does not have the record.
    */
   placeOf(key: Uint8Array, keyHash: number): number {
-    return this.#committing?.mentions(keyHash) === true
-      ? NOWHERE
-      : this.#headers.placeOf(key, keyHash);
+    const header = this.header(key, keyHash);
+    return header === undefined ? NOWHERE : this.#records.find(header);
   }
 
   /** The record at that place, as a view; undefined if it has been overwritten. */
   recordAt(place: number): Uint8Array | undefined {
-    return this.#headers.recordAt(place);
+    return this.#records.get(place);
   }
 
   /** Take this before reading the disk, and pass it to {@link learn} with the record. */
@@ -125,13 +126,13 @@ export class KnownRecords {
 
   /**
    * Remembers an intact record that was read, unless it may have been replaced since the read
-   * began. It does not displace keys that are used often.
+   * began.
    */
   learn(key: Uint8Array, keyHash: number, record: Uint8Array, moment: number): void {
     if (!this.#changes.isUnchanged(keyHash, moment)) return;
     // If a batch is being written, its record of the key is remembered after it.
-    if (this.#headers.recordAt(this.#headers.placeOf(key, keyHash)) !== undefined) return;
-    this.#headers.setRecord(key, keyHash, record);
+    if (this.index.get(key) === undefined) this.index.set(key, record);
+    if (this.#records.find(record) === NOWHERE) this.#records.add(record, this.index.size);
   }
 
   /**
@@ -139,15 +140,14 @@ export class KnownRecords {
    * that expire: a horizon may hide them, and the header does not tell. No batch may be in
    * progress.
    */
-  isOnDisk(key: Uint8Array, keyHash: number, header: Uint8Array): boolean {
+  isOnDisk(key: Uint8Array, header: Uint8Array): boolean {
     if (header.length !== HEADER_BYTES || hasExpiry(header)) return false;
-    const held = this.#headers.get(key, keyHash);
+    const held = this.index.get(key);
     return held !== undefined && haveSameHeader(held, header);
   }
 
   /** Call this before the batch that stores a record of the key is written. */
   willWrite(key: Uint8Array, keyHash: number): void {
-    this.#storedKeys.add(keyHash);
     this.#forget(key, keyHash);
   }
 
@@ -157,19 +157,15 @@ export class KnownRecords {
    */
   willCommit(group: CommittingKeys, winners: readonly HeldKey[]): void {
     this.#committing = group;
-    for (const held of winners) {
-      // A key that is on disk is in the filter, or the walk that fills it will come to it.
-      if (held.stored !== undefined) continue;
-      this.#storedKeys.add(held.keyHash);
-      this.newKeys.add(held.key);
-    }
+    for (const held of winners) if (held.stored === undefined) this.newKeys.add(held.key);
   }
 
   /** The batch failed, and may be on disk or not. */
-  lost(): void {
+  lost(winners: readonly HeldKey[]): void {
     this.snapshots?.letGoAll('a write to its disk failed');
     this.#committing = undefined;
-    this.#forgetAll();
+    for (const { key } of winners) this.index.leaveOut(key);
+    this.#anyMayHaveChanged();
   }
 
   /** The new records are on disk. Call this before any answer, and before {@link remember}. */
@@ -185,11 +181,11 @@ export class KnownRecords {
 
   /** Remembers the records that the group has read or written. */
   remember(lookedUp: readonly HeldKey[], winners: readonly HeldKey[]): void {
-    for (const { key, keyHash, stored, winner } of lookedUp) {
-      if (stored !== undefined && winner === undefined) this.#headers.set(key, keyHash, stored);
+    for (const { key, stored, winner } of lookedUp) {
+      if (stored !== undefined && winner === undefined) this.index.set(key, stored);
     }
     for (const { key, keyHash, winner } of winners) {
-      this.#headers.set(key, keyHash, winner as Uint8Array);
+      this.index.set(key, winner as Uint8Array);
       this.#changes.changed(keyHash);
     }
     this.newKeys.settle();
@@ -198,12 +194,15 @@ export class KnownRecords {
 
   /** The record of the key, which had this header, has been deleted from the disk. */
   removed(key: Uint8Array, keyHash: number, header: Uint8Array): void {
-    this.#forget(key, keyHash);
+    // A walk in progress may still bring the record. It skips keys that are left out.
+    if (this.#storedKeys.complete) this.index.remove(key);
+    else this.index.leaveOut(key);
+    this.#changes.changed(keyHash);
     this.trees.replace(keyHash, header, undefined);
     this.open.stored(key, undefined);
   }
 
-  /** The index names a record that is not on disk. If the trees count it, their rebuild fixes that. */
+  /** A segment names a record that is not on disk. If the trees count it, their rebuild fixes that. */
   foundMissing(key: Uint8Array, keyHash: number): void {
     this.#forget(key, keyHash);
   }
@@ -226,14 +225,14 @@ export class KnownRecords {
   /** Forgets everything, because the disk may have changed. */
   clear(): void {
     this.changeBuffer?.end();
-    this.#forgetAll();
+    this.#anyMayHaveChanged();
     this.#changes.willChange();
     this.#storedKeys.clear();
     this.trees.clear();
     this.corrupt.clear();
   }
 
-  /** Starts a walk over the disk to learn which keys exist. No batch may be in progress. */
+  /** Empties the index, and starts a walk that fills it. No batch may be in progress. */
   walk(): void {
     this.#changes.anyChanged();
     this.newKeys.forget();
@@ -242,7 +241,7 @@ export class KnownRecords {
 
   /** As {@link walk}, but forgets everything, also the trees. No batch may be in progress. */
   rebuild(): void {
-    this.#forgetAll();
+    this.#anyMayHaveChanged();
     this.trees.clear();
     this.walk();
   }
@@ -254,12 +253,11 @@ export class KnownRecords {
 
   /** Forgets the record, and keeps reads in progress from remembering an older one. */
   #forget(key: Uint8Array, keyHash: number): void {
-    this.#headers.forget(key, keyHash);
+    this.index.leaveOut(key);
     this.#changes.changed(keyHash);
   }
 
-  #forgetAll(): void {
-    this.#headers.clear();
+  #anyMayHaveChanged(): void {
     this.lockAges.forget();
     this.#changes.anyChanged();
     this.newKeys.forget();

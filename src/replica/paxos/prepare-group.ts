@@ -39,8 +39,8 @@ export class PrepareGroup {
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as PrepareCall;
       this.#found.push(undefined);
-      if (!known.mayHave(call.keyHash)) continue;
-      if (known.isOnDisk(call.key, call.keyHash, call.known)) this.#found[i] = call.known;
+      if (!known.mayHave(call.key)) continue;
+      if (known.isOnDisk(call.key, call.known)) this.#found[i] = call.known;
       else {
         keys.push(recordKey(call.key));
         indexes.push(i);

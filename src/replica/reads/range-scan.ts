@@ -36,6 +36,7 @@ const KEYS_FOR_A_READ = 4;
 /** What a walk has found. */
 interface Walked {
   readonly keys: Uint8Array[];
+  readonly records: [key: Uint8Array, keyHash: number, record: Uint8Array][];
   /**
    * False if the walk did not begin at the start of the range, or if a record is too long to be
    * remembered and would be read again each time.
@@ -129,10 +130,13 @@ export class RangeScans {
     const isRepeated = this.#recent[start % PAGES] === start;
     this.#recent[start % PAGES] = start;
     if (!isRepeated) return this.#walk(page, deadlineMs);
-    const walked: Walked = { keys: [], isForMemory: !page.isBegun };
+    const walked: Walked = { keys: [], records: [], isForMemory: !page.isBegun };
     const { moment } = this.known.newKeys;
+    const readAt = this.known.moment;
     const end = await this.#walk(page, deadlineMs, walked);
-    const { keys, isForMemory } = walked;
+    const { keys, records, isForMemory } = walked;
+    // Only now is it sure that the cursor has skipped no damaged block with newer records.
+    for (const found of records) this.known.learn(...found, readAt);
     if (isForMemory && end !== 'late' && keys.length <= ENTRIES_AT_ONCE) {
       this.#lists.keep(start, new KeyList(range, keys, end === 'end', moment));
     }
@@ -140,11 +144,10 @@ export class RangeScans {
   }
 
   /**
-   * Continues the page over a snapshot of the store. If `walked` is given, the keys are added to
-   * it, and memory learns the records.
+   * Continues the page over a snapshot of the store. If `walked` is given, keys and records are
+   * added to it.
    */
   async #walk(page: PageFiller, deadlineMs: number, walked?: Walked): Promise<End> {
-    const { moment } = this.known;
     const cursor = this.store.cursor(page.rest);
     try {
       let count = Math.min(page.limit + 1, ENTRIES_AT_ONCE);
@@ -163,7 +166,7 @@ export class RangeScans {
           else if (!page.add(key, keyHash, record)) return 'full';
           else if (walked !== undefined) {
             if (record.length > MAX_RECORD_BYTES) walked.isForMemory = false;
-            this.known.learn(key, keyHash, record, moment);
+            walked.records.push([key, keyHash, record]);
           }
         }
         if (page.looksLeft === 0) return 'full';

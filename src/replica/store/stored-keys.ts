@@ -1,24 +1,22 @@
 import { hash32 } from '../../core/records/hash.js';
 import { isIntact } from '../../core/records/record.js';
 import type { Log } from '../../io/ports/log.js';
-import type { Store, StoreCursor, StoreEntry } from '../../io/ports/store.js';
-import { KeyFilter } from '../cache/key-filter.js';
+import type { Store, StoreEntry } from '../../io/ports/store.js';
+import type { KeyIndex } from '../cache/key-index.js';
 import { ALL_RECORDS, userKeyOf } from './layout.js';
 import type { Trees } from '../merkle/trees.js';
 import type { OpenRecords } from '../paxos/open-records.js';
 
-/** Keys hashed in one turn of the event loop: about a millisecond. */
-const KEYS_PER_TURN = 1_000;
-/** Fewer when whole records are read and checked. */
-const RECORDS_PER_TURN = 250;
+/** Records read and checked in one turn of the event loop: about a millisecond. */
+const RECORDS_PER_TURN = 500;
 
 /**
- * Tells which keys the store cannot have, so that new keys are written without a read. For this,
- * a walk over the store in the background fills a filter; until it has ended, every key may be
- * there. The same walk rebuilds the hash trees if they are not ready.
+ * Fills the index of keys by a walk over the store in the background. Until it has ended, a key that
+ * the index lacks may be on disk. The same walk rebuilds the hash trees if they are not ready.
  */
 export class StoredKeys {
-  #filter = new KeyFilter();
+  /** Counts the calls of {@link clear}. A walk ends when this changes. */
+  #generation = 0;
   #complete = false;
   #walkFailed = false;
   #walk: Promise<unknown> = Promise.resolve();
@@ -27,12 +25,13 @@ export class StoredKeys {
   constructor(
     private readonly store: Store,
     private readonly log: Log,
+    private readonly index: KeyIndex,
     private readonly trees: Trees,
     private readonly open: OpenRecords,
     private readonly onCorrupt: (key: Uint8Array, keyHash: number) => void,
   ) {}
 
-  /** False until the filter is filled. */
+  /** Whether the index has been told of all keys. */
   get complete(): boolean {
     return this.#complete;
   }
@@ -42,38 +41,25 @@ export class StoredKeys {
     return this.#walkFailed;
   }
 
-  /** False: the key is not on disk. */
-  mayHave(keyHash: number): boolean {
-    return !this.#complete || this.#filter.mayHave(keyHash);
-  }
-
-  /**
-   * Call this before the batch with the key is written. A key that the filter lacks would be
-   * taken for new, and overwritten without a look at its record.
-   */
-  add(keyHash: number): void {
-    this.#filter.add(keyHash);
-  }
-
-  /** Empties the filter, and stops a walk in progress. */
+  /** Empties the index, and stops a walk in progress. */
   clear(): void {
-    this.#filter = new KeyFilter();
+    this.index.clear();
+    this.#generation += 1;
     this.#complete = false;
     this.#walkFailed = false;
   }
 
   /**
    * Starts a walk over a snapshot, which is taken within this call. No batch may be in progress.
-   * So the snapshot has everything that was written before, and writers add everything that comes
-   * later.
+   * So the snapshot has everything that was written before, and writers tell the index of
+   * everything that comes later.
    */
   walk(): void {
     this.clear();
     const rebuildTrees = !this.trees.ready;
     if (rebuildTrees) this.trees.clear();
-    const walk = this.#addStored(this.#filter, rebuildTrees);
-    // A walk that was stopped still uses its cursor for a moment.
-    this.#walk = Promise.all([this.#walk, walk]);
+    // A walk that was stopped still uses its view for a moment.
+    this.#walk = Promise.all([this.#walk, this.#addStored(this.#generation, rebuildTrees)]);
   }
 
   /** Resolves when nothing here uses the store any more. */
@@ -82,19 +68,27 @@ export class StoredKeys {
     await this.#walk;
   }
 
-  async #addStored(filter: KeyFilter, rebuildTrees: boolean): Promise<void> {
+  async #addStored(generation: number, rebuildTrees: boolean): Promise<void> {
     try {
-      const cursor = this.store.cursor({ ...ALL_RECORDS, values: rebuildTrees });
+      // A plain cursor skips a block that it cannot read, shows the older records below it, and
+      // fails only at its end. A view fails before it returns them.
+      const view = this.store.view();
       try {
-        await this.#addAll(cursor, filter, rebuildTrees);
-      } finally {
+        const cursor = view.cursor(ALL_RECORDS);
+        for (;;) {
+          const entries = await cursor.next(RECORDS_PER_TURN);
+          if (entries.length === 0 || this.#generation !== generation) break;
+          for (const entry of entries) this.#add(entry, rebuildTrees);
+        }
         await cursor.close();
+      } finally {
+        await view.close();
       }
-      if (this.#filter !== filter) return;
+      if (this.#generation !== generation) return;
       this.#complete = true;
       if (rebuildTrees) this.trees.complete();
     } catch (error) {
-      if (this.#filter === filter) {
+      if (this.#generation === generation) {
         this.#walkFailed = true;
         this.log.warn(
           { event: 'disk.unreadable', err: error },
@@ -104,24 +98,16 @@ export class StoredKeys {
     }
   }
 
-  /** Ends early if the filter has been replaced. */
-  async #addAll(cursor: StoreCursor, filter: KeyFilter, rebuildTrees: boolean): Promise<void> {
-    for (;;) {
-      const entries = await cursor.next(rebuildTrees ? RECORDS_PER_TURN : KEYS_PER_TURN);
-      if (entries.length === 0 || this.#filter !== filter) return;
-      for (const entry of entries) {
-        const keyHash = hash32(userKeyOf(entry[0]));
-        filter.add(keyHash);
-        if (rebuildTrees) this.#addToTrees(entry, keyHash);
-      }
+  #add([storeKey, record]: StoreEntry, rebuildTrees: boolean): void {
+    const key = userKeyOf(storeKey);
+    const keyHash = hash32(key);
+    if (!isIntact(keyHash, record)) {
+      this.onCorrupt(key, keyHash);
+      return;
     }
-  }
-
-  /** Damaged records are not added. */
-  #addToTrees([storeKey, record]: StoreEntry, keyHash: number): void {
-    if (isIntact(keyHash, record)) {
-      this.trees.replace(keyHash, undefined, record);
-      this.open.found(userKeyOf(storeKey), record);
-    } else this.onCorrupt(userKeyOf(storeKey), keyHash);
+    this.index.offer(key, record);
+    if (!rebuildTrees) return;
+    this.trees.replace(keyHash, undefined, record);
+    this.open.found(key, record);
   }
 }

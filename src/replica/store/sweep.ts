@@ -154,7 +154,7 @@ export class Sweeper {
   }
 
   /**
-   * Starts another walk over all records, which fills the filter of keys, and the trees if they
+   * Starts another walk over all records, which fills the index of keys, and the trees if they
    * are not ready.
    */
   walkAgain(): Promise<void> {

@@ -1,0 +1,44 @@
+const MIB = 1024 * 1024;
+
+export const MIN_MEMORY_BYTES = 192 * MIB;
+export const MAX_MEMORY_BYTES = 64 * 1024 * MIB;
+const MAX_DEFAULT_BYTES = 1024 * MIB;
+
+/** What a busy node takes besides the parts of the plan: code, heap, connections, hash trees. */
+const BASE_BYTES = 144 * MIB;
+/** A start after a crash replays up to two write buffers, so larger ones would delay it. */
+const MAX_WRITE_BUFFER_BYTES = 64 * MIB;
+/** Well below the largest typed array. */
+const MAX_RECORD_BYTES = 2048 * MIB;
+
+/** How a node divides its memory. Each part is a bound: the memory is taken as keys come. */
+export interface MemoryPlan {
+  readonly totalBytes: number;
+  /** LevelDB's write buffer. There are two while a full one is written to a table. */
+  readonly writeBufferBytes: number;
+  /** Records that were read lately. */
+  readonly recordBytes: number;
+  /** The headers of records, by key. */
+  readonly indexBytes: number;
+}
+
+export function planMemory(totalBytes: number): MemoryPlan {
+  const spare = totalBytes - BASE_BYTES;
+  const eighth = Math.floor(spare / 8);
+  const writeBufferBytes = Math.min(eighth, MAX_WRITE_BUFFER_BYTES);
+  const recordBytes = Math.min(eighth, MAX_RECORD_BYTES);
+  const indexBytes = spare - 2 * writeBufferBytes - recordBytes;
+  return { totalBytes, writeBufferBytes, recordBytes, indexBytes };
+}
+
+/**
+ * The memory of a node that was told nothing: half of the limit of its container or machine, and
+ * at most 1 GiB. The system caches the files of the store in the rest.
+ */
+export function defaultMemoryBytes(limitBytes: number): number {
+  const half = Math.floor(limitBytes / 2 / MIB) * MIB;
+  return Math.max(MIN_MEMORY_BYTES, Math.min(half, MAX_DEFAULT_BYTES));
+}
+
+/** For a replica or a store that is made without a plan, as in tests. */
+export const SMALL_MEMORY = planMemory(256 * MIB);

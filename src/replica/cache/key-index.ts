@@ -1,0 +1,243 @@
+import { HEADER_BYTES } from '../../core/records/record.js';
+import { Fingerprint, MAX_KEY_BYTES } from './fingerprint.js';
+import { KeyFilter } from './key-filter.js';
+
+// Slot n has the start of bucket n, and one entry, which may be in any bucket.
+const BUCKET_AT = 0;
+const NEXT_AT = 4;
+/** The three parts of the fingerprint. The last takes the upper 23 bits of its three bytes. */
+const FIRST_AT = 8;
+const SECOND_AT = 12;
+const THIRD_AT = 16;
+const THIRD_SHIFT = 9;
+/** The lowest bit of this byte: the entry has been used since the clock hand passed it. */
+const USED_AT = 18;
+const HEADER_AT = 19;
+const SLOT_BYTES = HEADER_AT + HEADER_BYTES;
+
+/** The share of the filter, for each slot: enough for five times as many keys as there are slots. */
+const FILTER_BYTES = 5;
+export const INDEX_BYTES_A_KEY = SLOT_BYTES + FILTER_BYTES;
+
+const PAGE_BITS = 12;
+const PAGE_SLOTS = 1 << PAGE_BITS;
+const NONE = -1;
+
+/**
+ * The header of each key's record, for as many keys as there is room for. A key for which the index
+ * has no header is *left out*, and is noted in a Bloom filter. So of a key that it was told of, the
+ * index has the last header, or {@link mayHave} is true. It never has an earlier header.
+ *
+ * It is a hash table with chains, by {@link Fingerprint}. It grows by one slot and one bucket at a
+ * time (linear hashing, Litwin 1980), in pages that never move. So it takes memory only as keys
+ * come, never pauses to grow, and makes no garbage. When it is full, a new key replaces one that
+ * was not used lately (the clock algorithm, Corbató 1968).
+ */
+export class KeyIndex {
+  readonly capacity: number;
+  readonly #fingerprint: Fingerprint;
+  readonly #leftOut: KeyFilter;
+  readonly #pages: DataView[] = [];
+  /** How many slots, and so buckets, are in use or free. */
+  #slots = 0;
+  #size = 0;
+  /** The first of the slots whose entries were removed. They form a chain too. */
+  #free = NONE;
+  #hand = 0;
+
+  /** `seed` must be random and secret. */
+  constructor(bytes: number, seed: Uint8Array) {
+    this.capacity = Math.max(1, Math.floor(bytes / INDEX_BYTES_A_KEY));
+    this.#fingerprint = new Fingerprint(seed);
+    this.#leftOut = new KeyFilter(this.capacity * FILTER_BYTES);
+  }
+
+  /** How many keys have a header here. */
+  get size(): number {
+    return this.#size;
+  }
+
+  /** A copy of the header. */
+  get(key: Uint8Array): Uint8Array | undefined {
+    const slot = this.#find(key);
+    if (slot === NONE) return undefined;
+    this.#setUsed(slot, 1);
+    const page = this.#pageOf(slot);
+    const at = offsetOf(slot) + HEADER_AT;
+    const header = new Uint8Array(HEADER_BYTES);
+    for (let i = 0; i < HEADER_BYTES; i++) header[i] = page.getUint8(at + i);
+    return header;
+  }
+
+  /** False if the index was never told of the key, or has removed it. */
+  mayHave(key: Uint8Array): boolean {
+    return this.#find(key) !== NONE || this.#mayBeLeftOut();
+  }
+
+  /** Keeps the header, which is the first 25 bytes of `record`. */
+  set(key: Uint8Array, record: Uint8Array): void {
+    const slot = this.#find(key);
+    if (key.length > MAX_KEY_BYTES) this.#noteLeftOut();
+    else this.#write(slot === NONE ? this.#insert() : slot, record);
+  }
+
+  /**
+   * As {@link set}, for a record that may be outdated: does nothing if the index may have been told
+   * of the key. Displaces no other key.
+   */
+  offer(key: Uint8Array, record: Uint8Array): void {
+    if (this.mayHave(key)) return;
+    if (this.#size === this.capacity || key.length > MAX_KEY_BYTES) this.#noteLeftOut();
+    else this.#write(this.#insert(), record);
+  }
+
+  /** The key may have any record, or none. */
+  leaveOut(key: Uint8Array): void {
+    this.remove(key);
+    this.#noteLeftOut();
+  }
+
+  /** The key has no record. */
+  remove(key: Uint8Array): void {
+    const slot = this.#find(key);
+    if (slot !== NONE) this.#release(slot);
+  }
+
+  /** Keeps the pages, which will be filled again. */
+  clear(): void {
+    this.#slots = this.#size = this.#hand = 0;
+    this.#free = NONE;
+    this.#leftOut.clear();
+  }
+
+  /** The slot of the key, or NONE. Methods that take no key go on with this one. */
+  #find(key: Uint8Array): number {
+    this.#fingerprint.take(key);
+    if (this.#size === 0) return NONE;
+    const { parts } = this.#fingerprint;
+    let slot = this.#read(this.#bucketOf(parts[0] as number), BUCKET_AT);
+    while (
+      slot !== NONE &&
+      (this.#read(slot, FIRST_AT) !== parts[0] ||
+        this.#read(slot, SECOND_AT) !== parts[1] ||
+        this.#read(slot, THIRD_AT) >>> THIRD_SHIFT !== parts[2])
+    ) {
+      slot = this.#read(slot, NEXT_AT);
+    }
+    return slot;
+  }
+
+  #mayBeLeftOut(): boolean {
+    const { parts } = this.#fingerprint;
+    return this.#leftOut.mayHave(parts[0] as number, parts[1] as number);
+  }
+
+  #noteLeftOut(): void {
+    const { parts } = this.#fingerprint;
+    this.#leftOut.add(parts[0] as number, parts[1] as number);
+  }
+
+  /** A new entry counts as unused, so keys that come once displace each other. */
+  #insert(): number {
+    if (this.#size === this.capacity) this.#evict();
+    let slot = this.#free;
+    if (slot === NONE) slot = this.#grow();
+    else this.#free = this.#read(slot, NEXT_AT);
+    const { parts } = this.#fingerprint;
+    this.#store(slot, FIRST_AT, parts[0] as number);
+    this.#store(slot, SECOND_AT, parts[1] as number);
+    this.#store(slot, THIRD_AT, (parts[2] as number) << THIRD_SHIFT);
+    this.#link(slot);
+    this.#size += 1;
+    return slot;
+  }
+
+  #write(slot: number, record: Uint8Array): void {
+    const page = this.#pageOf(slot);
+    const at = offsetOf(slot) + HEADER_AT;
+    for (let i = 0; i < HEADER_BYTES; i++) page.setUint8(at + i, record[i] as number);
+  }
+
+  /** All slots must have entries. The hand passes few, so that no call takes long. */
+  #evict(): void {
+    let slot = this.#hand;
+    for (let passed = 0; passed < PAGE_SLOTS && this.#setUsed(slot, 0) === 1; passed++) {
+      slot = (slot + 1) % this.capacity;
+    }
+    this.#hand = (slot + 1) % this.capacity;
+    this.#leftOut.add(this.#read(slot, FIRST_AT), this.#read(slot, SECOND_AT));
+    this.#release(slot);
+  }
+
+  /** Returns what the bit was. */
+  #setUsed(slot: number, bit: 0 | 1): number {
+    const page = this.#pageOf(slot);
+    const at = offsetOf(slot) + USED_AT;
+    const byte = page.getUint8(at);
+    page.setUint8(at, (byte & ~1) | bit);
+    return byte & 1;
+  }
+
+  #release(slot: number): void {
+    let before = this.#bucketOf(this.#read(slot, FIRST_AT));
+    let field = BUCKET_AT;
+    for (; this.#read(before, field) !== slot; field = NEXT_AT) before = this.#read(before, field);
+    this.#store(before, field, this.#read(slot, NEXT_AT));
+    this.#store(slot, NEXT_AT, this.#free);
+    this.#free = slot;
+    this.#size -= 1;
+  }
+
+  /** Adds a slot. Its bucket takes its entries from the one whose number lacks the highest bit. */
+  #grow(): number {
+    const added = this.#slots++;
+    if (added === this.#pages.length * PAGE_SLOTS) {
+      this.#pages.push(new DataView(new ArrayBuffer(PAGE_SLOTS * SLOT_BYTES)));
+    }
+    this.#store(added, BUCKET_AT, NONE);
+    if (added === 0) return added;
+    const split = added & (maskOf(added) >>> 1);
+    let slot = this.#read(split, BUCKET_AT);
+    this.#store(split, BUCKET_AT, NONE);
+    while (slot !== NONE) {
+      const next = this.#read(slot, NEXT_AT);
+      this.#link(slot);
+      slot = next;
+    }
+    return added;
+  }
+
+  #link(slot: number): void {
+    const bucket = this.#bucketOf(this.#read(slot, FIRST_AT));
+    this.#store(slot, NEXT_AT, this.#read(bucket, BUCKET_AT));
+    this.#store(bucket, BUCKET_AT, slot);
+  }
+
+  /** The lowest bits of the hash; one bit fewer if that bucket does not exist yet. */
+  #bucketOf(hash: number): number {
+    const mask = maskOf(this.#slots);
+    const bucket = hash & mask;
+    return bucket < this.#slots ? bucket : bucket & (mask >>> 1);
+  }
+
+  #read(slot: number, field: number): number {
+    return this.#pageOf(slot).getInt32(offsetOf(slot) + field);
+  }
+
+  #store(slot: number, field: number, value: number): void {
+    this.#pageOf(slot).setInt32(offsetOf(slot) + field, value);
+  }
+
+  #pageOf(slot: number): DataView {
+    return this.#pages[slot >>> PAGE_BITS] as DataView;
+  }
+}
+
+function offsetOf(slot: number): number {
+  return (slot & (PAGE_SLOTS - 1)) * SLOT_BYTES;
+}
+
+/** All bits up to the highest one of a positive number. */
+function maskOf(number: number): number {
+  return -1 >>> Math.clz32(number);
+}
