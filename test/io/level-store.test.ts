@@ -4,6 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { storeErrorOf } from '../../src/io/level/level-error.js';
+import { newestLog } from '../../src/io/level/level-log.js';
 import { levelStoreOpener, openLevelStore } from '../../src/io/level/level-store.js';
 import { StoreError, type Store } from '../../src/io/ports/store.js';
 
@@ -33,8 +34,19 @@ describe('the folder of a LevelDB store', () => {
     await again.close();
   });
 
+  test('that is small does not fill a large write buffer', async () => {
+    const store = await openLevelStore(folder, { writeBufferBytes: 64 * MB });
+    const first = await newestLog(folder);
+    for (let i = 0; i < 20; i++) {
+      await store.batch().put(KEY, Buffer.alloc(MB, i)).commit({ sync: false });
+    }
+    expect(await newestLog(folder)).toBeGreaterThan(first);
+    expect((await store.get(KEY))?.[0]).toBe(19);
+    await store.close();
+  });
+
   test('gives back the room of what is deleted, part by part', async () => {
-    const store = await openLevelStore(folder, { writeBufferBytes: 4 * MB });
+    const store = await openLevelStore(folder, { writeBufferBytes: 4 * MB, fileBytes: 8 * MB });
     for (let i = 0; i < 80; i++) {
       await store.batch().put(keyOf(i), randomBytes(MB)).commit({ sync: false });
     }

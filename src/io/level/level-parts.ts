@@ -33,6 +33,12 @@ export function nextPart(tables: string, from: Uint8Array): Uint8Array | undefin
   })?.key;
 }
 
+/** The size of the tables below level 0, which have few overwritten entries. */
+export function compactedBytes(tables: string): number {
+  const below = tables.slice(tables.indexOf('\n--- level 1 ---'));
+  return [...below.matchAll(TABLE)].reduce((sum, [, bytes]) => sum + Number(bytes), 0);
+}
+
 function keyOf(escaped: string): Uint8Array {
   const text = escaped.replace(ESCAPED, (_, hex: string) => String.fromCharCode(parseInt(hex, 16)));
   return Buffer.from(text, 'latin1');

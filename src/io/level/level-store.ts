@@ -5,7 +5,7 @@ import { LevelCursor, LevelView } from './level-cursor.js';
 import { findCutTable, hasLostCurrent } from './level-damage.js';
 import { LevelDB, type Database } from './level-database.js';
 import { storeErrorOf } from './level-error.js';
-import { FIRST_KEY, LAST_KEY, nextPart } from './level-parts.js';
+import { compactedBytes, FIRST_KEY, LAST_KEY, nextPart } from './level-parts.js';
 import { inspectLogs, newestLog } from './level-log.js';
 import { isMarkedDamaged, levelBytes, markDamaged, moveAside, unmarkDamaged } from './set-aside.js';
 import { SnapshotGate } from './snapshot-gate.js';
@@ -23,21 +23,28 @@ import {
 } from '../ports/store.js';
 
 export interface LevelStoreOptions {
-  /** How many bytes LevelDB collects in memory before it writes a sorted file. */
-  readonly writeBufferBytes?: number;
+  /** The most bytes that LevelDB collects in memory before it writes a sorted file. */
+  readonly writeBufferBytes?: number | undefined;
   /** The size of a sorted file; at least 1 MiB. */
   readonly fileBytes?: number;
   readonly log?: Log;
 }
 
-const DEFAULT_WRITE_BUFFER_BYTES = 16 * 1024 * 1024;
+/**
+ * The larger the write buffer, the less often a large store is rewritten by compactions. A small
+ * store gains nothing by it. So a buffer is ended at this size, or at this share of the store.
+ */
+const SMALL_BUFFER_BYTES = 16 * 1024 * 1024;
+const BUFFER_SHARE = 1 / 4;
+/** What an entry takes in the write buffer besides its key and value. */
+const ENTRY_BYTES = 32;
 const BLOCK_CACHE_BYTES = 8 * 1024 * 1024;
 /**
  * The size of a sorted file. LevelDB's default of 2 MiB gives a large store very many files. Each
  * is synced separately, and up to a thousand are open at once. After a hundred reads that searched
  * a file in vain, LevelDB also merges it with the next level.
  */
-const FILE_BYTES = 8 * 1024 * 1024;
+const FILE_BYTES = 32 * 1024 * 1024;
 
 /**
  * When LevelDB opens a store, it writes the log again as a sorted file. It needs space for that,
@@ -61,12 +68,13 @@ export async function openLevelStore(
   });
   const isLost = hasLostCurrent(names);
   const isOrdered = !names.includes('CURRENT') || (await isMarkedOrdered(folder));
+  const { writeBufferBytes = SMALL_BUFFER_BYTES } = options;
   // The encoding 'view' passes bytes through unchanged. 'buffer' would wrap every Uint8Array that
   // is not a Buffer.
   const database: Database = new LevelDB(folder, {
     keyEncoding: 'view',
     valueEncoding: 'view',
-    writeBufferSize: options.writeBufferBytes ?? DEFAULT_WRITE_BUFFER_BYTES,
+    writeBufferSize: writeBufferBytes,
     cacheSize: BLOCK_CACHE_BYTES,
     maxFileSize: options.fileBytes ?? FILE_BYTES,
     createIfMissing: !isLost,
@@ -83,7 +91,7 @@ export async function openLevelStore(
     if (cut !== undefined) throw new StoreError('corrupt', cut);
     if (!isOrdered) await orderVersions(folder, database, options.log ?? silentLog);
     await markOrdered(folder);
-    return new LevelStore(folder, database);
+    return new LevelStore(folder, database, writeBufferBytes);
   } catch (error) {
     await database.close();
     throw storeErrorOf(error, `cannot open ${folder}`);
@@ -190,9 +198,15 @@ class LevelStore implements Store {
   readonly #database: Database;
   readonly #gate = new SnapshotGate();
 
-  constructor(folder: string, database: Database) {
+  readonly #writeBufferBytes: number;
+  /** How many bytes may be written until the write buffer is ended early. */
+  #bufferLeft: number;
+
+  constructor(folder: string, database: Database, writeBufferBytes: number) {
     this.#folder = folder;
     this.#database = database;
+    this.#writeBufferBytes = writeBufferBytes;
+    this.#bufferLeft = this.#bufferBytes();
   }
 
   async get(key: Uint8Array): Promise<Uint8Array | undefined> {
@@ -213,7 +227,7 @@ class LevelStore implements Store {
 
   batch(): StoreBatch {
     try {
-      return new LevelBatch(this.#database.batch(), this.#gate);
+      return new LevelBatch(this.#database.batch(), this.#gate, this.#wrote);
     } catch (error) {
       throw storeErrorOf(error, 'cannot prepare a write');
     }
@@ -264,6 +278,26 @@ class LevelStore implements Store {
     return { done };
   }
 
+  #bufferBytes(): number {
+    const share = BUFFER_SHARE * compactedBytes(this.#database.getProperty('leveldb.sstables'));
+    const bytes = Math.max(SMALL_BUFFER_BYTES, share);
+    return bytes < this.#writeBufferBytes ? bytes : Infinity;
+  }
+
+  /** LevelDB cannot resize its buffer while it is open. A compaction of no keys begins a new one. */
+  readonly #wrote = (bytes: number): void => {
+    this.#bufferLeft -= bytes;
+    if (this.#bufferLeft > 0) return;
+    this.#bufferLeft = Infinity;
+    const ending = async (): Promise<void> => {
+      const { done } = await this.#gate.write(() => this.#beginCompaction(LAST_KEY, LAST_KEY));
+      await done;
+      this.#bufferLeft = this.#bufferBytes();
+    };
+    // If it fails, the store has been closed, or the next write reports the error.
+    ending().catch(() => {});
+  };
+
   close(): Promise<void> {
     return attempt('cannot close the store', () => this.#gate.write(() => this.#database.close()));
   }
@@ -278,8 +312,11 @@ type LevelChainedBatch = ReturnType<Database['batch']>;
 class LevelBatch implements StoreBatch {
   readonly #batch: LevelChainedBatch;
   readonly #gate: SnapshotGate;
+  readonly #onWritten: (bytes: number) => void;
+  #bytes = 0;
 
-  constructor(batch: LevelChainedBatch, gate: SnapshotGate) {
+  constructor(batch: LevelChainedBatch, gate: SnapshotGate, onWritten: (bytes: number) => void) {
+    this.#onWritten = onWritten;
     this.#batch = batch;
     this.#gate = gate;
   }
@@ -291,6 +328,7 @@ class LevelBatch implements StoreBatch {
   put(key: Uint8Array, value: Uint8Array): this {
     try {
       this.#batch.put(key, value);
+      this.#bytes += ENTRY_BYTES + key.length + value.length;
     } catch (error) {
       throw storeErrorOf(error, 'cannot prepare a write');
     }
@@ -300,6 +338,7 @@ class LevelBatch implements StoreBatch {
   del(key: Uint8Array): this {
     try {
       this.#batch.del(key);
+      this.#bytes += ENTRY_BYTES + key.length;
     } catch (error) {
       throw storeErrorOf(error, 'cannot prepare a write');
     }
@@ -312,6 +351,7 @@ class LevelBatch implements StoreBatch {
     } catch (error) {
       throw storeErrorOf(error, 'a write failed');
     }
+    this.#onWritten(this.#bytes);
   }
 
   discard(): Promise<void> {
