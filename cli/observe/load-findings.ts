@@ -1,7 +1,8 @@
+import { memoryForIndex, planMemory } from '../../src/core/memory-plan.js';
 import type { LoadStatus } from '../../src/io/observations.js';
 import { meanMs, sum } from '../../src/observe/histogram.js';
 import { bytesToDisplay } from '../output/byte-text.js';
-import { formatBytes, formatDuration, formatItems } from '../output/durations.js';
+import { formatBytes, formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { lagMs, lately, running, type Look, type Running } from './look.js';
 import { diskHangs, type Finding } from './verdict.js';
 
@@ -10,6 +11,8 @@ const LONG_COMMIT_MS = 1_000;
 /** Replicas settle an intent within seconds, unless they cannot reach its decision. */
 const OLD_INTENT_MS = 10_000;
 const BLOCKED_MS = 500;
+/** With fewer reads of the disk between two looks, more memory would change little. */
+const BUSY_READS = 100;
 /** The first key of an ordinary Zipf distribution stays below this share of all requests. */
 const HOT_SHARE = 0.15;
 /** With fewer samples, the key has too few requests to matter. */
@@ -24,6 +27,7 @@ export function* loadFindings(look: Look): Iterable<Finding> {
     if (load === undefined) continue;
     yield* delays(node, load);
     yield* shortages(node, load);
+    yield* memorySetting(node, load);
   }
   yield* hotKeys(look);
 }
@@ -110,6 +114,31 @@ function* shortages({ id, report }: Running, { resources: has }: LoadStatus): It
     const sentence = `${id} uses ${formatBytes(used)} of its ${formatBytes(limit)} of ${what}.`;
     yield { trouble: 'memory-low', node: id, sentence, advice };
   }
+}
+
+function* memorySetting(node: Running, { resources: has }: LoadStatus): Iterable<Finding> {
+  const { id, report, before = report } = node;
+  const setting = formatBytes(has.memorySettingBytes);
+  if (has.memorySettingBytes > has.memoryLimitBytes) {
+    yield {
+      trouble: 'memory-low',
+      node: id,
+      sentence: `${id} may take ${setting} of memory, but its container or machine has ${formatBytes(has.memoryLimitBytes)}.`,
+      advice: 'Lower --memory, or give it more.',
+    };
+  }
+  const records = (report.contents?.keys ?? 0) + (report.contents?.tombstones ?? 0);
+  const isFull = has.indexCapacity > 0 && records > has.indexCapacity;
+  if (!isFull || report.storeReads - before.storeReads < BUSY_READS) return;
+  // With room for a quarter more keys.
+  const { indexBytes } = planMemory(has.memorySettingBytes);
+  const needed = memoryForIndex((1.25 * indexBytes * records) / has.indexCapacity);
+  yield {
+    trouble: 'memory-small',
+    node: id,
+    sentence: `${id} has ${formatItems(records, 'record')}, and its ${setting} of memory index ${formatCount(has.indexCapacity)}. Writes of the others must read the disk first.`,
+    advice: `Start it with --memory ${needed / 2 ** 20}MiB.`,
+  };
 }
 
 /**

@@ -31,6 +31,13 @@ export function planMemory(totalBytes: number): MemoryPlan {
   return { totalBytes, writeBufferBytes, recordBytes, indexBytes };
 }
 
+/** The least memory, in steps of 128 MiB, whose plan has an index of this size. */
+export function memoryForIndex(indexBytes: number): number {
+  let bytes = 256 * MIB;
+  while (bytes < MAX_MEMORY_BYTES && planMemory(bytes).indexBytes < indexBytes) bytes += 128 * MIB;
+  return bytes;
+}
+
 /**
  * The memory of a node that was told nothing: half of the limit of its container or machine, and
  * at most 1 GiB. The system caches the files of the store in the rest.

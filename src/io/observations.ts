@@ -44,6 +44,9 @@ export interface Resources {
   readonly heapLimitBytes: number;
   readonly residentBytes: number;
   readonly memoryLimitBytes: number;
+  /** The setting `memory`, and for how many keys its index has room. */
+  readonly memorySettingBytes: number;
+  readonly indexCapacity: number;
   readonly openFiles: number;
   readonly maxFiles: number;
   readonly cpuMs: number;

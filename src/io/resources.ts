@@ -5,7 +5,9 @@ import { getHeapStatistics } from 'node:v8';
 import type { Resources } from './observations.js';
 
 /** What this process uses, and its limits. Never rejects. Open files are known only on Linux. */
-export async function readResources(dataFolder: string): Promise<Resources> {
+export async function readResources(
+  dataFolder: string,
+): Promise<Omit<Resources, 'memorySettingBytes' | 'indexCapacity'>> {
   const [disk, files, limits] = await Promise.all([
     statfs(dataFolder).catch(() => ({ bavail: 0, blocks: 0, bsize: 0 })),
     readdir('/proc/self/fd').catch(() => []),
@@ -19,13 +21,18 @@ export async function readResources(dataFolder: string): Promise<Resources> {
     heapBytes: heap.used_heap_size,
     heapLimitBytes: heap.heap_size_limit,
     residentBytes: residentBytes(),
-    memoryLimitBytes: Math.min(process.constrainedMemory() || Infinity, totalmem()),
+    memoryLimitBytes: memoryLimitBytes(),
     openFiles: files.length,
     maxFiles: Number(/^Max open files\s+(\d+)/m.exec(limits)?.[1] ?? 0),
     cpuMs: (user + system) / 1_000,
     loopBusyMs: performance.eventLoopUtilization().active,
     startedAtMs: performance.timeOrigin,
   };
+}
+
+/** The memory of the container, or else of the machine. */
+export function memoryLimitBytes(): number {
+  return Math.min(process.constrainedMemory() || Infinity, totalmem());
 }
 
 function residentBytes(): number {

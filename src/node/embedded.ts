@@ -32,6 +32,8 @@ export interface EmbeddedNodeOptions {
   readonly seeds?: string | readonly string[] | undefined;
   /** Replicas of each key, 1 to 5. Default: 3. */
   readonly replication?: number | undefined;
+  /** Bytes, or a size such as `256MB`. The program's own memory comes on top. */
+  readonly memory?: number | string | undefined;
   readonly maxDriftMs?: number | undefined;
   readonly maxValueBytes?: number | undefined;
   readonly antiEntropyMs?: number | undefined;

@@ -101,6 +101,7 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
   const system = { clock, timers: systemTimers, random: systemRandom };
   const shared = { ...system, selfId: options.node, facts, limits, faults };
   const links = createPeerLinks(shared, security, log);
+  const writeBufferBytes = options.memory?.writeBufferBytes;
   const folder = new FolderGuard(options.data);
   const limited = new Map<string, { calls: number; atMs: number }>();
   let isMember = false;
@@ -110,7 +111,9 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
     {
       ...system,
       log,
-      opener: options.replaced?.opener ?? folder.guard(levelStoreOpener(options.data, { log })),
+      opener:
+        options.replaced?.opener ??
+        folder.guard(levelStoreOpener(options.data, { log, writeBufferBytes })),
       revocations: security && revocations,
       observer,
       ...links.ports,

@@ -1,8 +1,16 @@
 import * as v from 'valibot';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS } from '../core/limits.js';
+import {
+  defaultMemoryBytes,
+  MAX_MEMORY_BYTES,
+  MIN_MEMORY_BYTES,
+  planMemory,
+  type MemoryPlan,
+} from '../core/memory-plan.js';
 import type { Member } from '../core/cluster/placement.js';
 import { DEFAULT_TEMPO, type Tempo } from '../core/tempo.js';
+import { memoryLimitBytes } from '../io/resources.js';
 import { NODE_ROLE } from '../wire/tls/certificate.js';
 import type { IdentitySource } from '../wire/tls/identity-source.js';
 
@@ -21,6 +29,7 @@ export interface NodeConfig {
   readonly seeds: readonly string[];
   readonly replication: number;
   readonly data: string;
+  readonly memory: MemoryPlan;
   readonly maxDriftMs: number;
   readonly maxValueBytes: number;
   readonly tempo: Tempo;
@@ -79,6 +88,11 @@ export const SETTINGS: readonly Setting[] = [
   { name: 'replication', placeholder: 'N', help: 'replicas of each key, 1 to 5 (default: 3)' },
   { name: 'data', placeholder: 'FOLDER', help: 'data folder, created if it does not exist' },
   {
+    name: 'memory',
+    placeholder: 'SIZE',
+    help: 'the most memory for the node, such as 256MB or 2GiB; it is taken as keys come (default: half of the container or machine, from 192MiB to 1GiB)',
+  },
+  {
     name: 'max-drift-ms',
     placeholder: 'MS',
     help: `tolerated clock drift, 10 to 60000 (default: ${DEFAULT_MAX_DRIFT_MS})`,
@@ -129,6 +143,9 @@ export const SETTINGS: readonly Setting[] = [
 const NAME = /^[a-zA-Z0-9._-]{1,64}$/;
 const NAME_RULE = 'must be 1 to 64 characters of a-z A-Z 0-9 . _ -';
 
+const SIZE = /^(\d+(?:\.\d+)?) ?(?:([kmg])(i?))?b?$/i;
+const MEMORY_RULE = 'must be a size from 192MiB to 64GiB, such as 256MB, 512Mi or 2GiB';
+
 const name = v.pipe(v.string(), v.regex(NAME, NAME_RULE));
 const address = v.pipe(
   v.string(),
@@ -176,6 +193,11 @@ const schemas = {
   ),
   replication: wholeNumber(1, 5),
   data: v.pipe(v.string(), v.minLength(1, 'must not be empty')),
+  memory: v.pipe(
+    v.union([v.number(), v.string()], MEMORY_RULE),
+    v.transform((size) => parseSize(String(size))),
+    v.check((bytes) => bytes >= MIN_MEMORY_BYTES && bytes <= MAX_MEMORY_BYTES, MEMORY_RULE),
+  ),
   'max-drift-ms': wholeNumber(10, 60_000),
   'max-value-bytes': wholeNumber(1, 2_097_152),
   'anti-entropy-ms': wholeNumber(100, 86_400_000),
@@ -284,6 +306,7 @@ function complete(values: Values, source: SettingSource): NodeConfig {
     seeds: values.seeds ?? others.map((member) => member.address),
     replication: values.replication ?? 3,
     data: values.data ?? missing('data'),
+    memory: planMemory(values.memory ?? defaultMemoryBytes(memoryLimitBytes())),
     maxDriftMs: values['max-drift-ms'] ?? DEFAULT_MAX_DRIFT_MS,
     maxValueBytes: values['max-value-bytes'] ?? DEFAULT_LIMITS.maxValueBytes,
     tempo: {
@@ -321,6 +344,12 @@ function wholeNumber(min: number, max: number) {
     v.minValue(min, rule),
     v.maxValue(max, rule),
   );
+}
+
+/** In bytes; NaN if it is no size. As in Kubernetes, M is 1000², and Mi is 1024². */
+function parseSize(text: string): number {
+  const [, amount, unit = ' ', binary] = SIZE.exec(text) ?? [];
+  return Math.round(Number(amount) * (binary ? 1024 : 1000) ** ' kmg'.indexOf(unit.toLowerCase()));
 }
 
 function parseMember(text: string): Member | undefined {

@@ -60,7 +60,11 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     wallMs: clock.wallMs(),
     load: {
       ...sources.observer.load(links.map((link) => link.nodeId)),
-      resources,
+      resources: {
+        ...resources,
+        memorySettingBytes: node.replica.memoryBytes,
+        indexCapacity: node.replica.index.capacity,
+      },
       hedges: counters.hedges,
       commitRecords: replica.applied,
       commitWaiting: replica.waiting,

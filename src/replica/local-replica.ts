@@ -237,6 +237,11 @@ export class LocalReplica extends ForwardingPeer {
     return this.#known.trees;
   }
 
+  /** The most memory that the node is to take. */
+  get memoryBytes(): number {
+    return (this.#options.memory ?? SMALL_MEMORY).totalBytes;
+  }
+
   /** The headers of the records on disk, as far as memory has them. */
   get index(): KeyIndex {
     return this.#known.index;

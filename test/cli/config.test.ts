@@ -9,6 +9,8 @@ import {
   type ConfigSources,
 } from '../../cli/serve/config.js';
 import { KvError } from '../../src/core/errors.js';
+import { defaultMemoryBytes, planMemory } from '../../src/core/memory-plan.js';
+import { memoryLimitBytes } from '../../src/io/resources.js';
 import { DEFAULT_TEMPO } from '../../src/core/tempo.js';
 import { TestCa } from '../tls/identities.js';
 
@@ -55,6 +57,29 @@ describe('the configuration of a node', () => {
     expect(message).toBe('--seeds: "node-2" is not HOST:PORT with a port of 1 to 65535');
   });
 
+  test.each([
+    ['256MB', 256e6],
+    ['256m', 256e6],
+    ['512Mi', 2 ** 29],
+    ['1GiB', 2 ** 30],
+    ['1.5 gb', 1.5e9],
+    ['300000000', 3e8],
+  ])('takes %s as a size of memory', (memory, bytes) => {
+    expect(load({ flags: { ...COMPLETE, memory } }).memory.totalBytes).toBe(bytes);
+  });
+
+  test.each(['512', '100MB', '65GiB', 'much', '-1GB', '1iB', '1e9'])(
+    'refuses %s as memory',
+    (memory) => {
+      expect(refusal({ flags: { ...COMPLETE, memory } })).toMatch(/^--memory: must be a size from/);
+    },
+  );
+
+  test('takes by default half of the memory that there is, within bounds', () => {
+    const defaults = [256, 1_024, 65_536].map((mib) => defaultMemoryBytes(mib * 2 ** 20) / 2 ** 20);
+    expect(defaults).toEqual([192, 512, 1_024]);
+  });
+
   test('needs only the node id, the member list and a data folder', () => {
     expect(load({ flags: COMPLETE })).toEqual({
       cluster: 'quorate',
@@ -67,6 +92,7 @@ describe('the configuration of a node', () => {
       seeds: [],
       replication: 3,
       data: 'data',
+      memory: planMemory(defaultMemoryBytes(memoryLimitBytes())),
       maxDriftMs: 500,
       maxValueBytes: 1_048_576,
       tempo: DEFAULT_TEMPO,
@@ -102,6 +128,7 @@ describe('the configuration of a node', () => {
       seeds: '10.0.0.1:7101,10.0.0.2:7101',
       replication: '2',
       data: '/d',
+      memory: '300MB',
       'max-drift-ms': '11',
       'max-value-bytes': '12',
       'anti-entropy-ms': '1000',

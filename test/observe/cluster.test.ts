@@ -145,6 +145,7 @@ const having =
 test.each<[string, Change]>([
   ['n1 runs 0.0.9', () => ({ release: '0.0.9' })],
   ['of its 1.0 KiB of memory', having({ memoryLimitBytes: 1_024 })],
+  ['may take 2.0 TiB of memory', having({ memorySettingBytes: 2 ** 41 })],
   ['has only 9 B of 100 B free', having({ diskFreeBytes: 9, diskSizeBytes: 100 })],
   ['81 of 100 files', having({ openFiles: 81, maxFiles: 100 })],
   [
@@ -162,6 +163,23 @@ test.each<[string, Change]>([
   });
   expect(JSON.stringify(findingsOf(look))).not.toContain(sentence);
   expect(JSON.stringify(findingsOf({ ...look, nodes }))).toContain(sentence);
+});
+
+test('doctor names the memory that would index all keys, if the node reads its disk', async () => {
+  const look = await reportNodes(stage.settings);
+  const adviceAt = (records: number, reads: number) => {
+    const nodes = look.nodes.slice(0, 1).map((node) => {
+      const before = node.report as NodeStatusReport;
+      const more = {
+        contents: { keys: records, tombstones: 0 },
+        storeReads: before.storeReads + reads,
+      };
+      return { ...node, before, report: { ...before, ...more } };
+    });
+    return findingsOf({ ...look, nodes }).find(({ trouble }) => trouble === 'memory-small')?.advice;
+  };
+  expect(adviceAt(10_000_000, 1_000)).toBe('Start it with --memory 1024MiB.');
+  expect([adviceAt(10_000_000, 0), adviceAt(100_000, 1_000)]).toEqual([undefined, undefined]);
 });
 
 test('a node among 100 has fewer than 2,000 series', async () => {
