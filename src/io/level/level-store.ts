@@ -1,6 +1,7 @@
 import { mkdir, readdir, rm, statfs, writeFile } from 'node:fs/promises';
 import { dirname, join, resolve } from 'node:path';
 import { sumOfSizes, sizeOf } from './file-sizes.js';
+import { LevelBatches } from './level-batch.js';
 import { LevelCursor, LevelView } from './level-cursor.js';
 import { findCutTable, hasLostCurrent } from './level-damage.js';
 import { LevelDB, type Database } from './level-database.js';
@@ -36,8 +37,6 @@ export interface LevelStoreOptions {
  */
 const SMALL_BUFFER_BYTES = 16 * 1024 * 1024;
 const BUFFER_SHARE = 1 / 4;
-/** What an entry takes in the write buffer besides its key and value. */
-const ENTRY_BYTES = 32;
 const BLOCK_CACHE_BYTES = 8 * 1024 * 1024;
 /**
  * The size of a sorted file. LevelDB's default of 2 MiB gives a large store very many files. Each
@@ -197,6 +196,7 @@ class LevelStore implements Store {
   readonly #folder: string;
   readonly #database: Database;
   readonly #gate = new SnapshotGate();
+  readonly #batches: LevelBatches;
 
   readonly #writeBufferBytes: number;
   /** How many bytes may be written until the write buffer is ended early. */
@@ -207,6 +207,7 @@ class LevelStore implements Store {
     this.#database = database;
     this.#writeBufferBytes = writeBufferBytes;
     this.#bufferLeft = this.#bufferBytes();
+    this.#batches = new LevelBatches(database, this.#gate, this.#wrote);
   }
 
   async get(key: Uint8Array): Promise<Uint8Array | undefined> {
@@ -227,7 +228,7 @@ class LevelStore implements Store {
 
   batch(): StoreBatch {
     try {
-      return new LevelBatch(this.#database.batch(), this.#gate, this.#wrote);
+      return this.#batches.begin();
     } catch (error) {
       throw storeErrorOf(error, 'cannot prepare a write');
     }
@@ -300,61 +301,5 @@ class LevelStore implements Store {
 
   close(): Promise<void> {
     return attempt('cannot close the store', () => this.#gate.write(() => this.#database.close()));
-  }
-}
-
-type LevelChainedBatch = ReturnType<Database['batch']>;
-
-/**
- * A chained batch. abstract-level would clone an array of operations entry by entry, at three
- * times the cost.
- */
-class LevelBatch implements StoreBatch {
-  readonly #batch: LevelChainedBatch;
-  readonly #gate: SnapshotGate;
-  readonly #onWritten: (bytes: number) => void;
-  #bytes = 0;
-
-  constructor(batch: LevelChainedBatch, gate: SnapshotGate, onWritten: (bytes: number) => void) {
-    this.#onWritten = onWritten;
-    this.#batch = batch;
-    this.#gate = gate;
-  }
-
-  get length(): number {
-    return this.#batch.length;
-  }
-
-  put(key: Uint8Array, value: Uint8Array): this {
-    try {
-      this.#batch.put(key, value);
-      this.#bytes += ENTRY_BYTES + key.length + value.length;
-    } catch (error) {
-      throw storeErrorOf(error, 'cannot prepare a write');
-    }
-    return this;
-  }
-
-  del(key: Uint8Array): this {
-    try {
-      this.#batch.del(key);
-      this.#bytes += ENTRY_BYTES + key.length;
-    } catch (error) {
-      throw storeErrorOf(error, 'cannot prepare a write');
-    }
-    return this;
-  }
-
-  async commit(options: { readonly sync: boolean }): Promise<void> {
-    try {
-      await this.#gate.write(() => this.#batch.write({ sync: options.sync }));
-    } catch (error) {
-      throw storeErrorOf(error, 'a write failed');
-    }
-    this.#onWritten(this.#bytes);
-  }
-
-  discard(): Promise<void> {
-    return this.#batch.close();
   }
 }
