@@ -78,7 +78,7 @@ try {
   process.exitCode = 1;
 }
 if (results.length > 0) {
-  const text = `${machine}\n\`npm run bench -- ${process.argv.slice(2).join(' ')}\`\n\n${resultsText(results)}`;
+  const text = `${machine} \`--rounds ${flags.rounds} --seconds ${flags.seconds}\`.\n\n${resultsText(results)}`;
   console.log(text);
   if (flags.page) await putInPage('speed', text, resultsChart(results, 'etcd'));
 }

@@ -50,7 +50,7 @@ export class QuorateCluster {
     options: QuorateOptions,
   ): Promise<QuorateCluster> {
     const folder = options.keptIn ?? join(processes.folder, name);
-    const endpoints = await endpointsFor(folder, options.size);
+    const endpoints = await endpointsFor(options);
     const cluster = new QuorateCluster(processes, options, endpoints, folder);
     if (options.secure === true)
       await CaFolder.init(
@@ -164,11 +164,11 @@ export class QuorateCluster {
 }
 
 /** Nodes that start on a folder again get the addresses that they had. */
-async function endpointsFor(folder: string, size: number): Promise<string[]> {
-  const file = `${folder}/endpoints`;
-  if (!existsSync(file)) {
-    mkdirSync(folder, { recursive: true });
-    writeFileSync(file, (await freePorts(size)).map((port) => `127.0.0.1:${port}`).join());
-  }
+async function endpointsFor({ size, keptIn }: QuorateOptions): Promise<string[]> {
+  const free = (await freePorts(size)).map((port) => `127.0.0.1:${port}`);
+  if (keptIn === undefined) return free;
+  const file = join(keptIn, 'endpoints');
+  mkdirSync(keptIn, { recursive: true });
+  if (!existsSync(file)) writeFileSync(file, free.join());
   return readFileSync(file, 'utf8').split(',');
 }

@@ -27,7 +27,7 @@ export const GET = row('get-256', 'QUORUM', 'get');
 
 export function stagesOf(keys: number): Stage[] {
   const large = (name: string, size: string, valueBytes: number, inFlight: number): Stage => ({
-    keys: Math.ceil(Math.min(2 ** 27, keys * VALUE_BYTES) / valueBytes),
+    keys: Math.max(inFlight, Math.ceil(Math.min(2 ** 27, keys * VALUE_BYTES) / valueBytes)),
     valueBytes,
     rows: [{ ...PUT, name, work: `${PUT.work}, ${size}`, inFlight, length: 2 }],
   });
