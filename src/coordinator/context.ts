@@ -1,6 +1,5 @@
 import type { Placement } from '../core/cluster/placement.js';
 import type { Limits } from '../core/limits.js';
-import type { HedgeBudget } from '../core/load/hedge-budget.js';
 import type { Outcome } from '../core/errors.js';
 import { hasIntent } from '../core/records/record.js';
 import type { Version } from '../core/records/version.js';
@@ -10,6 +9,7 @@ import type { ChangeBuffer } from '../replica/commit/change-buffer.js';
 import type { NodeFeatures } from '../replica/membership/node-features.js';
 import type { InFlight, InFlightBounds } from './in-flight.js';
 import type { IncarnationChanges } from './incarnations.js';
+import type { Patience } from './patience.js';
 import type { PeerStateOptions } from './peer-state.js';
 import type { CoordinatorCounters, Operation } from './request.js';
 import type { Decision } from '../core/transactions/decision.js';
@@ -45,6 +45,8 @@ export interface CoordinatorOptions extends PeerStateOptions {
   readonly horizonOf?: (partition: number) => Uint8Array;
   /** The change buffer of the node's own replica. Without it, watches are refused. */
   readonly changes?: ChangeBuffer;
+  /** Whether a write to the node's own disk has taken longer than usual, and than `leastMs`. */
+  readonly isDiskStalled?: (leastMs: number) => boolean;
   readonly inFlight?: InFlightBounds;
 }
 
@@ -52,7 +54,7 @@ export interface CoordinatorOptions extends PeerStateOptions {
 export interface Context extends Omit<CoordinatorOptions, 'inFlight'> {
   readonly incarnations: IncarnationChanges;
   readonly inFlight: InFlight;
-  readonly hedges: HedgeBudget;
+  readonly patience: Patience;
   readonly counters: CoordinatorCounters;
   /** The routes of the placement in force. */
   readonly routes: () => RouteTable;

@@ -2,7 +2,6 @@ import { NO_BYTES } from '../core/bytes.js';
 import type { CallSignal } from '../core/cancellation.js';
 import { KvError } from '../core/errors.js';
 import { hash32 } from '../core/records/hash.js';
-import { HedgeBudget } from '../core/load/hedge-budget.js';
 import { checkKey } from '../core/limits.js';
 import type { MemberStatus } from '../core/cluster/membership.js';
 import { readVersion } from '../core/records/version.js';
@@ -22,6 +21,7 @@ import { checkGet, checkOutcome, checkPut, checkScan, checkStamp, targetOf } fro
 import { Explanation } from './explain.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from './in-flight.js';
 import type { Coordinator, CoordinatorCounters, Operation, ReplicaCopy } from './request.js';
+import { Patience } from './patience.js';
 import { LinearRounds } from './paxos/linear-rounds.js';
 import { routeOf, Router } from './routes.js';
 import { failureOf, ScanOperation } from './scan-operation.js';
@@ -104,7 +104,7 @@ class Dispatcher {
       ...options,
       incarnations: options.incarnations ?? { version: 0, changedAt: () => 0 },
       inFlight,
-      hedges: new HedgeBudget(),
+      patience: new Patience(),
       counters: countersOf(inFlight),
       routes: () => router.routes(),
       // A stamp from a wrong clock would keep all later versions of the node too high.

@@ -38,14 +38,15 @@ export class Explanation extends InFlightRequest implements ReadCall {
     this.inFlight.add(this);
     for (const [slot, peer] of this.route.peers.entries()) {
       if (this.#answers[slot] !== undefined) continue;
-      peer.sent(this.startedMs, this.bytes);
+      peer.sent(peer.reads, this.startedMs, this.bytes);
       peer.peer.read(this, slot, 'record');
     }
     this.#finishIfComplete();
   }
 
   onRead(slot: number, answer: ReadAnswer): void {
-    this.route.peers[slot]?.answered(answer, this.bytes, this.startedMs);
+    const peer = this.route.peers[slot];
+    peer?.answered(peer.reads, answer, this.bytes, this.startedMs);
     this.#answers[slot] = answer;
     this.#finishIfComplete();
   }

@@ -1,17 +1,20 @@
 import type { ErrorCode } from '../core/errors.js';
 import { CircuitBreaker } from '../core/load/circuit-breaker.js';
-import { LatencyEstimate } from '../core/load/latency.js';
+import { AnswerTimes } from '../core/load/answer-times.js';
+import { NO_BYTES } from '../core/bytes.js';
+import { hash32 } from '../core/records/hash.js';
 import type { MemberStatus } from '../core/cluster/membership.js';
 import type { Member } from '../core/cluster/placement.js';
 import type { Clock } from '../io/ports/clock.js';
 import type { Log } from '../io/ports/log.js';
-import type {
-  ApplyAnswer,
-  Peer,
-  PrepareAnswer,
-  ReadAnswer,
-  ReplicaFailure,
-  ReplicaPage,
+import {
+  isReplicaFailure,
+  type ApplyAnswer,
+  type Peer,
+  type PrepareAnswer,
+  type ReadAnswer,
+  type ReplicaFailure,
+  type ReplicaPage,
 } from '../io/messages/peer.js';
 
 type CallAnswer = ApplyAnswer | PrepareAnswer | ReadAnswer | ReplicaPage | ReplicaFailure;
@@ -22,6 +25,18 @@ const MAX_OUTSTANDING_BYTES = 64 * 1024 * 1024;
 
 /** A timeout counts against a peer only if the peer had at least this long to answer. */
 const FAIR_WAIT_MS = 250;
+
+/** How long it is kept which peers lag behind the others. */
+const COMPARE_MS = 50;
+const PROBE_TIMEOUT_MS = 1_000;
+const PROBE_KEY = Buffer.from('probe');
+const PROBE = { key: PROBE_KEY, keyHash: hash32(PROBE_KEY), traceparent: NO_BYTES };
+
+/** Requests prefer peers of a lower standing. */
+export const PROMPT = 0;
+/** It answers, but usually takes longer than the patience with most others. */
+const LAGGING = 1;
+export const SILENT = 2;
 
 const NOT_CONNECTED = unreachable('not connected');
 const DEAD = unreachable('it is considered dead: no node can reach it');
@@ -43,6 +58,30 @@ export interface PeerStateOptions {
   readonly log?: Log;
 }
 
+/** Compares the members of one placement. If all of them are slow, none lags. */
+export class Pace {
+  readonly peers: PeerState[] = [];
+  readonly #lagging = new Set<PeerState>();
+  #comparedAtMs = -Infinity;
+
+  lags(peer: PeerState, nowMs: number): boolean {
+    if (nowMs - this.#comparedAtMs >= COMPARE_MS) this.#compare(nowMs);
+    return this.#lagging.size > 0 && this.#lagging.has(peer);
+  }
+
+  #compare(nowMs: number): void {
+    const { peers } = this;
+    this.#comparedAtMs = nowMs;
+    this.#lagging.clear();
+    for (const kind of ['reads', 'writes', 'scans'] as const) {
+      const sorted = peers.map((peer) => peer[kind].patienceMs).sort((a, b) => a - b);
+      const medianMs = sorted[peers.length >> 1] as number;
+      for (const peer of peers)
+        if (peer[kind].isSlowerThan(medianMs, nowMs)) this.#lagging.add(peer);
+    }
+  }
+}
+
 /** What the coordinator knows of one node that stores data. This includes its own node. */
 export class PeerState {
   readonly nodeId: string;
@@ -51,8 +90,11 @@ export class PeerState {
   /** The coordinator's own node. It is always asked, and refuses by itself if it must. */
   readonly local: boolean;
   readonly breaker = new CircuitBreaker();
-  /** Of reads and pings only. Writes wait for the disk, and go to all replicas anyway. */
-  readonly latency = new LatencyEstimate();
+  /** Reads and pings. The kinds are kept apart: a node whose disk hangs still reads from memory. */
+  readonly reads = new AnswerTimes();
+  /** Writes and prepares, which wait for a sync. */
+  readonly writes = new AnswerTimes();
+  readonly scans = new AnswerTimes();
   /** What gossip believes of the node; 'alive' once it answers. */
   believed: MemberStatus = 'alive';
   #calls = 0;
@@ -61,7 +103,9 @@ export class PeerState {
   constructor(
     member: Member,
     private readonly options: PeerStateOptions,
+    private readonly pace: Pace,
   ) {
+    pace.peers.push(this);
     this.nodeId = member.id;
     this.zone = member.zone;
     this.peer = options.peerOf(member.id);
@@ -69,11 +113,35 @@ export class PeerState {
   }
 
   get typicalMs(): number {
-    return this.latency.typicalMs;
+    return this.reads.typicalMs;
   }
 
   get suspect(): boolean {
     return this.believed !== 'alive';
+  }
+
+  /** {@link PROMPT}, {@link LAGGING} or {@link SILENT}. */
+  standing(nowMs: number): number {
+    const { suspect, reads, writes, scans } = this;
+    if (suspect || reads.isSilent(nowMs) || writes.isSilent(nowMs) || scans.isSilent(nowMs))
+      return SILENT;
+    return this.pace.lags(this, nowMs) ? LAGGING : PROMPT;
+  }
+
+  /** Reads a header and ignores it. Silence shows only while a call waits. */
+  probe(placementVersion: number): void {
+    const { clock } = this.options;
+    const sentAtMs = clock.monotonicMs();
+    if (this.local || this.obstacle(sentAtMs) !== undefined) return;
+    const onRead = (_: number, answer: ReadAnswer): void => {
+      // A node that does not hold the key refuses, which is an answer too.
+      if (answer.kind === 'failed' || answer.kind === 'unreachable') this.reads.ended();
+      else this.reads.answered(sentAtMs, clock.monotonicMs());
+    };
+    const deadlineMs = sentAtMs + PROBE_TIMEOUT_MS;
+    const call = { ...PROBE, deadlineMs, placementVersion, onRead };
+    this.reads.sent(sentAtMs);
+    this.peer.read(call, 0, 'header');
   }
 
   /** Why the node can't be sent a call now; undefined if it can. */
@@ -87,14 +155,19 @@ export class PeerState {
     return undefined;
   }
 
-  sent(nowMs: number, bytes: number): void {
+  /** `kind` is `reads`, `writes` or `scans`. */
+  sent(kind: AnswerTimes, nowMs: number, bytes: number): void {
+    kind.sent(nowMs);
     this.#calls++;
     this.#bytes += bytes;
     this.breaker.sent(nowMs);
   }
 
   /** Records the answer to a call of `bytes` that was sent at `sentAtMs`. */
-  answered(answer: CallAnswer, bytes: number, sentAtMs: number): void {
+  answered(kind: AnswerTimes, answer: CallAnswer, bytes: number, sentAtMs: number): void {
+    const nowMs = this.options.clock.monotonicMs();
+    if (isReplicaFailure(answer)) kind.ended();
+    else kind.answered(sentAtMs, nowMs);
     this.#calls--;
     this.#bytes -= bytes;
     if (answer.kind === 'unreachable') return;
@@ -102,20 +175,20 @@ export class PeerState {
       this.alive();
       return;
     }
-    const nowMs = this.options.clock.monotonicMs();
     if (answer.code !== 'TIMED_OUT' || nowMs - sentAtMs >= FAIR_WAIT_MS) this.failing(nowMs);
   }
 
   /** `roundTripMs` is undefined if no answer came. */
   pinged(roundTripMs: number | undefined): void {
-    if (roundTripMs === undefined) return this.failing(this.options.clock.monotonicMs());
-    this.latency.observe(roundTripMs);
+    const nowMs = this.options.clock.monotonicMs();
+    if (roundTripMs === undefined) return this.failing(nowMs);
+    this.reads.measured(roundTripMs, nowMs);
     this.alive();
   }
 
   /** The node has answered something. */
   alive(): void {
-    this.peer.onAnswered?.(this.latency);
+    this.peer.onAnswered?.(this.reads);
     const wasClosed = this.breaker.closed;
     this.breaker.succeeded();
     if (!wasClosed) {

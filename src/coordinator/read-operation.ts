@@ -22,12 +22,10 @@ import {
 } from './answers.js';
 import { answerWith, type Context } from './context.js';
 import { discardEarlierIncarnations } from './incarnations.js';
+import { PROMPT, type PeerState } from './peer-state.js';
 import { PlainOperation } from './plain-operation.js';
 import type { Operation } from './request.js';
 import { targetOf, type Target } from './validation.js';
-
-/** No read is hedged sooner than this, however fast its replicas usually are. */
-const MIN_HEDGE_MS = 5;
 
 /** How often a read restarts because rounds replaced what it found. Then it runs a round itself. */
 const MAX_REREADS = 3;
@@ -37,11 +35,12 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   readonly source = 'copy';
   isHedging = false;
   readonly #tally: ReadTally;
-  /** Slots that were asked after the start. Their answers are not used to estimate latency. */
+  /** Slots that were asked after the start. */
   #askedLater: Slots = 0;
   /** When a further read or a repair was last sent. Its latency is counted from then. */
   #askedAgainMs: number;
-  #hedgeAtMs: number;
+  /** When the last call was sent, by the clock of {@link Context.patience}. */
+  #waitsSinceMs: number;
   /** Whether a replica refused a repair, or did not answer, because of a promised ballot. */
   #metPromise = false;
 
@@ -56,7 +55,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const { level, minVersion } = target.operation.options;
     const needsAgreement = level === 'LINEARIZABLE';
     this.#tally = new ReadTally(target.needed, this.#reachable(), minVersion, needsAgreement);
-    this.#hedgeAtMs = startedMs + MIN_HEDGE_MS;
+    this.#waitsSinceMs = context.patience.runningMs(startedMs);
     this.#askedAgainMs = startedMs;
   }
 
@@ -84,24 +83,18 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       return;
     }
     this.context.inFlight.add(this);
-    this.context.hedges.earn();
+    this.context.patience.earn();
     this.#tally.start();
     for (let i = 0; i < this.target.needed; i++) {
-      const slot = order[i] as number;
-      const p99Ms = this.peers[slot]?.latency.p99Ms ?? 0;
-      this.#hedgeAtMs = Math.max(this.#hedgeAtMs, this.startedMs + p99Ms);
-      this.#ask(slot, i === 0 ? 'record' : 'header', this.startedMs);
+      this.#ask(order[i] as number, i === 0 ? 'record' : 'header', this.startedMs);
     }
   }
 
   onRead(slot: number, received: ReadAnswer): void {
-    const peer = this.peers[slot];
-    const wasAskedLater = hasSlot(this.#askedLater, slot);
-    peer?.answered(received, this.key.length, wasAskedLater ? this.#askedAgainMs : this.startedMs);
-    const answer = peer?.local === true || this.#isUndamaged(received) ? received : CORRUPT;
-    if (!wasAskedLater && (answer.kind === 'found' || answer.kind === 'absent')) {
-      peer?.latency.observe(this.context.clock.monotonicMs() - this.startedMs);
-    }
+    const peer = this.peers[slot] as PeerState;
+    const sentAtMs = hasSlot(this.#askedLater, slot) ? this.#askedAgainMs : this.startedMs;
+    peer.answered(peer.reads, received, this.key.length, sentAtMs);
+    const answer = peer.local || this.#isUndamaged(received) ? received : CORRUPT;
     if (!this.isInFlight) return;
     this.answers[slot] = answer;
     this.#metPromise ||= isPromised(answer);
@@ -113,7 +106,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   }
 
   onApplied(slot: number, answer: ApplyAnswer): void {
-    this.peers[slot]?.answered(answer, this.#repairBytes, this.#askedAgainMs);
+    const peer = this.peers[slot] as PeerState;
+    peer.answered(peer.writes, answer, this.#repairBytes, this.#askedAgainMs);
     const wasStored = isStored(answer);
     if (wasStored) this.context.counters.repairs++;
     if (!this.isInFlight) return;
@@ -129,31 +123,20 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   }
 
   override onTick(nowMs: number): void {
-    if (nowMs < this.#hedgeAtMs) return;
-    this.#hedgeAtMs = Infinity;
-    this.#noteSilence(nowMs);
-    if (!this.context.hedges.spend()) return;
-    const step = this.#tally.hedge();
-    if (step.kind === 'differ') this.#continueAsRound();
-    if (step.kind !== 'ask') return;
-    this.context.counters.hedges++;
-    this.isHedging = true;
-    this.#take(step);
-    this.isHedging = false;
+    const tally = this.#tally;
+    const { expected, isRepairing } = tally;
+    for (let slot = 0; slot < this.peers.length; slot++) {
+      if (!hasSlot(expected, slot)) continue;
+      const { reads, writes } = this.peers[slot] as PeerState;
+      if (this.context.patience.isOverdue(isRepairing ? writes : reads, this.#waitsSinceMs, nowMs))
+        tally.overdue(slot);
+    }
+    if (tally.expected !== expected) this.#proceed(true);
   }
 
   cancel(): void {
     this.context.inFlight.remove(this);
     this.operation.onAnswer(failure('CANCELLED', 'none', 'the caller cancelled the read'));
-  }
-
-  /** Counts the wait so far as the latency of silent peers, so that later reads prefer others. */
-  #noteSilence(nowMs: number): void {
-    for (const [slot, answer] of this.answers.entries()) {
-      if (answer === 'pending' && !hasSlot(this.#askedLater, slot)) {
-        this.peers[slot]?.latency.observe(nowMs - this.startedMs);
-      }
-    }
   }
 
   /** Replicas verify what they read from disk. This verifies what came over the network. */
@@ -184,7 +167,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     );
   }
 
-  #proceed(): void {
+  #proceed(isHedging = false): void {
     const { context, incarnationsVersion, peers, answers } = this;
     const tally = this.#tally;
     discardEarlierIncarnations(
@@ -195,32 +178,47 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       tally,
       wasAsked,
     );
+    this.isHedging = isHedging;
     let step = tally.next();
     for (; step.kind === 'ask' || step.kind === 'repair'; step = tally.next()) this.#take(step);
+    this.isHedging = false;
     if (step.kind === 'answer') this.#answer();
     else if (step.kind === 'missed') this.#missed();
     else if (step.kind === 'stale') this.#stale();
     else if (step.kind === 'differ') this.#continueAsRound();
+    else if (tally.expected === 0) this.#onlyOverdueLeft();
+  }
+
+  /** The read would have to wait for replicas that may never answer. */
+  #onlyOverdueLeft(): void {
+    if (this.#metPromise) return this.#continueAsRound();
+    if (this.operation.prefersStale !== true || !this.#tally.lacksMinVersion) return;
+    // A watch must not pass over what its own replica holds.
+    const own = this.answers[this.peers.findIndex(({ local }) => local)];
+    if (own !== 'pending') this.#stale();
   }
 
   #take(step: ReadStep & { readonly slot: number }): void {
     const nowMs = this.context.clock.monotonicMs();
+    const peer = this.peers[step.slot] as PeerState;
     this.#askedAgainMs = nowMs;
+    this.#waitsSinceMs = this.context.patience.runningMs(nowMs);
+    if (this.isHedging) this.context.counters.hedges++;
+    if (peer.standing(nowMs) !== PROMPT) this.#tally.overdue(step.slot);
     if (step.kind === 'ask') {
       this.#askedLater |= slotBit(step.slot);
       this.#ask(step.slot, step.part, nowMs);
       return;
     }
     this.answers[step.slot] = 'pending';
-    const peer = this.peers[step.slot];
-    peer?.sent(nowMs, this.#repairBytes);
-    peer?.peer.apply(this, step.slot);
+    peer.sent(peer.writes, nowMs, this.#repairBytes);
+    peer.peer.apply(this, step.slot);
   }
 
   #ask(slot: number, part: 'record' | 'header', nowMs: number): void {
-    if (this.answers[slot] === 'not-asked') this.answers[slot] = 'pending';
+    this.answers[slot] = 'pending';
     const peer = this.peers[slot];
-    peer?.sent(nowMs, this.key.length);
+    peer?.sent(peer.reads, nowMs, this.key.length);
     peer?.peer.read(this, slot, part);
   }
 
@@ -339,6 +337,7 @@ export function readKey(
       record: NO_BYTES,
       options,
       fresh: false,
+      prefersStale: true,
       deadlineMs,
       onAnswer,
     };

@@ -23,6 +23,8 @@ export interface Operation {
   readonly fresh: boolean;
   /** For the node's own reads: the record is answered as it is, even with an intent. */
   readonly keepsIntent?: boolean;
+  /** For the node's own reads: STALE is better than a wait for a silent node's `minVersion`. */
+  readonly prefersStale?: boolean;
   onAnswer(answer: NodeAnswer): void;
 }
 

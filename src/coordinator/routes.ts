@@ -3,7 +3,7 @@ import { invariant } from '../core/invariant.js';
 import { orderPeers } from '../core/load/peer-order.js';
 import { mapShared, partitionOf, type Placement } from '../core/cluster/placement.js';
 import { firstSlots, MAX_SLOTS, NO_SLOTS, slotBit, type Slots } from '../core/quorums/slots.js';
-import { PeerState, type PeerStateOptions } from './peer-state.js';
+import { Pace, PeerState, type PeerStateOptions } from './peer-state.js';
 
 /** How long an order of peers by latency is used before it is computed again. */
 const ORDER_MS = 250;
@@ -24,13 +24,27 @@ export class Route {
     this.all = firstSlots(peers.length);
   }
 
-  /** The slots in the order in which reads ask them. */
+  /** The slots in the order in which reads and prepares ask them. */
   readOrder(nowMs: number): readonly number[] {
     if (nowMs - this.#orderedAtMs >= ORDER_MS) {
       this.#order = orderPeers(this.peers);
       this.#orderedAtMs = nowMs;
     }
+    let highest = 0;
+    for (const slot of this.#order) {
+      const standing = this.#standingOf(slot, nowMs);
+      if (standing < highest) return this.#byStanding(nowMs);
+      highest = standing;
+    }
     return this.#order;
+  }
+
+  #byStanding(nowMs: number): readonly number[] {
+    return this.#order.toSorted((a, b) => this.#standingOf(a, nowMs) - this.#standingOf(b, nowMs));
+  }
+
+  #standingOf(slot: number, nowMs: number): number {
+    return (this.peers[slot] as PeerState).standing(nowMs);
   }
 
   inZone(zone: string): Slots {
@@ -83,8 +97,9 @@ export class Router {
   routes(): RouteTable {
     const placement = this.options.placement();
     if (this.#table?.placement !== placement) {
+      const pace = new Pace();
       const members = placement.members.map((member) => {
-        const state = new PeerState(member, this.options);
+        const state = new PeerState(member, this.options, pace);
         state.believed = this.#peers.get(member.id)?.believed ?? 'alive';
         this.#peers.set(member.id, state);
         return state;

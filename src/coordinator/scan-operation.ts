@@ -30,6 +30,7 @@ import { nextTurn } from '../io/ports/timers.js';
 import type { Context } from './context.js';
 import { InFlightRequest } from './in-flight.js';
 import { EARLIER_INCARNATION, hasLostData } from './incarnations.js';
+import { PageRace } from './page-race.js';
 import type { PeerState } from './peer-state.js';
 import { readKey } from './read-operation.js';
 import type { ScanPlans } from './scan-plan.js';
@@ -48,6 +49,7 @@ const SHARE_MARGIN = 1.1;
 const SHARE_EXTRA = 8;
 
 type Range = Pick<RangeCall, 'gte' | 'lt'>;
+type Race = PageRace<MergedRange | ReplicaPage>;
 
 /**
  * Reads one page of a scan.
@@ -61,6 +63,7 @@ export class ScanOperation extends InFlightRequest {
   readonly bytes = CHARGE_BYTES;
   readonly answer: Promise<NodePage | NodeFailure>;
   readonly #scope: TokenScope;
+  #race: Race | undefined;
   #resolve: (answer: NodePage | NodeFailure) => void = () => {};
 
   constructor(
@@ -91,6 +94,10 @@ export class ScanOperation extends InFlightRequest {
     );
   }
 
+  override onTick(nowMs: number): void {
+    this.#race?.onTick(nowMs);
+  }
+
   expire(): void {
     this.#finish(scanFailure('TIMED_OUT', LATE));
   }
@@ -108,7 +115,9 @@ export class ScanOperation extends InFlightRequest {
   async #page(): Promise<NodePage> {
     const range = this.#remainingRange();
     if (range.lt.length > 0 && compareKeys(range.gte, range.lt) >= 0) return NOTHING_LEFT;
-    const found = await this.#gather(range);
+    this.#race = new PageRace(this.context, (race, without) => this.#gather(race, range, without));
+    const found = await this.#race.result;
+    this.#race = undefined;
     return 'keys' in found ? this.#build(found) : this.#liveEntriesOf(found);
   }
 
@@ -131,8 +140,12 @@ export class ScanOperation extends InFlightRequest {
    * it. Equal digests confirm the page. Otherwise the others are asked again, this time for
    * headers.
    */
-  async #gather(range: Range): Promise<MergedRange | ReplicaPage> {
-    const without = new Set<PeerState>();
+  async #gather(
+    race: Race,
+    range: Range,
+    overdue: ReadonlySet<PeerState>,
+  ): Promise<MergedRange | ReplicaPage> {
+    const without = new Set(overdue);
     const earlier: EarlierPage[] = [];
     const { incarnations } = this.context;
     const incarnationsVersion = incarnations.version;
@@ -143,7 +156,7 @@ export class ScanOperation extends InFlightRequest {
       // A cancelled scan has been answered already, so its caller never sees this error.
       if (!this.isInFlight || nowMs >= this.deadlineMs) throw new KvError('TIMED_OUT', LATE);
       const cover = this.plans.planFor(level, zone, without, nowMs);
-      const pages = await this.#askAll(cover, range, byDigest && cover.isMirrored, earlier);
+      const pages = await this.#askAll(race, cover, range, byDigest && cover.isMirrored, earlier);
       const failures: { readonly peer: PeerState; readonly failure: ReplicaFailure }[] = [];
       const answered: (MergePage & ReplicaPage)[] = [];
       for (const [index, page] of pages.entries()) {
@@ -192,6 +205,7 @@ export class ScanOperation extends InFlightRequest {
 
   /** Asks in reverse order: the first part may be this node's, which reads while others work. */
   #askAll(
+    race: Race,
     cover: ScanCover,
     range: Range,
     byDigest: boolean,
@@ -201,12 +215,15 @@ export class ScanOperation extends InFlightRequest {
     for (let index = cover.parts.length - 1; index >= 0; index--) {
       const known = pageFrom(earlier, cover.parts[index] as CoverPart);
       pages[index] =
-        known === undefined ? this.#ask(cover, index, range, byDigest) : Promise.resolve(known);
+        known === undefined
+          ? this.#ask(race, cover, index, range, byDigest)
+          : Promise.resolve(known);
     }
     return Promise.all(pages);
   }
 
   async #ask(
+    race: Race,
     { parts }: ScanCover,
     index: number,
     range: Range,
@@ -221,9 +238,8 @@ export class ScanOperation extends InFlightRequest {
     const peer = this.#peerOf(part);
     // Calls to other nodes leave at the end of this turn, so the local read starts in the next.
     if (peer.local && parts.length > 1) await nextTurn(this.context.timers);
-    const sentAtMs = this.context.clock.monotonicMs();
-    peer.sent(sentAtMs, 0);
-    const page = await peer.peer.scan(
+    return race.ask(
+      peer,
       {
         ...range,
         reverse,
@@ -237,12 +253,6 @@ export class ScanOperation extends InFlightRequest {
       },
       this.deadlineMs,
     );
-    peer.answered(page, 0, sentAtMs);
-    // A node that hangs gets a high latency, so the next plan prefers others.
-    if (page.kind === 'failed') {
-      peer.latency.observe(this.context.clock.monotonicMs() - sentAtMs);
-    }
-    return page;
   }
 
   /** Answers a page on which all replicas agree, without deleted, expired and reserved keys. */

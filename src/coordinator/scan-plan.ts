@@ -2,7 +2,7 @@ import { isLocal, neededReplicas, type Consistency } from '../core/quorums/consi
 import { invalidArgument, KvError } from '../core/errors.js';
 import { orderPeers } from '../core/load/peer-order.js';
 import { coverPartitions, type ScanCover } from '../core/scans/scan-cover.js';
-import type { PeerState } from './peer-state.js';
+import { PROMPT, type PeerState } from './peer-state.js';
 import type { RouteTable } from './routes.js';
 import { hasPartition, type PartitionSet } from '../core/cluster/partition-set.js';
 
@@ -55,7 +55,10 @@ export class ScanPlans {
       (peer) =>
         !without.has(peer) && peer.obstacle(nowMs) === undefined && !this.#sheds(peer, nowMs),
     );
-    const name = `${level} ${usable.map(Number).join('')} ${zone}`;
+    const standings = this.table.members.map((peer, at) =>
+      usable[at] ? peer.standing(nowMs) : -1,
+    );
+    const name = `${level} ${standings.join('')} ${zone}`;
     const known = this.#plans.get(name);
     if (known !== undefined && nowMs - known.madeAtMs < PLAN_MS) return known.cover;
     const cover = this.#make(level, zone, usable, without, nowMs);
@@ -80,6 +83,16 @@ export class ScanPlans {
       return (local && this.watched !== undefined) || !placement.isJoining?.(partition, nodeId);
     });
     return filled.length >= needed ? filled : replicas;
+  }
+
+  /** Leaves out silent and lagging replicas, as far as the others suffice. */
+  #promptOf(replicas: number[], needed: number, nowMs: number): number[] {
+    const standingOf = (member: number): number => {
+      const peer = this.table.members[member] as PeerState;
+      return peer.local && this.watched !== undefined ? PROMPT : peer.standing(nowMs);
+    };
+    const worst = replicas.map(standingOf).sort()[needed - 1] ?? Infinity;
+    return replicas.filter((member) => standingOf(member) <= worst);
   }
 
   #make(
@@ -110,13 +123,8 @@ export class ScanPlans {
       }
       needed.push(this.watched === undefined || hasPartition(this.watched, partition) ? asked : 0);
       candidates.push(counted);
-      reachable.push(
-        this.#filledOf(
-          counted.filter((member) => usable[member]),
-          partition,
-          asked,
-        ),
-      );
+      const live = counted.filter((member) => usable[member]);
+      reachable.push(this.#promptOf(this.#filledOf(live, partition, asked), asked, nowMs));
     }
     const self = members.findIndex((peer) => peer.local);
     if (this.watched !== undefined && usable[self] !== true) {

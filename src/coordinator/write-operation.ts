@@ -1,6 +1,7 @@
 import type { ErrorCode } from '../core/errors.js';
 import { compareHorizons, NO_HORIZON } from '../core/records/horizon.js';
 import { reachMs } from '../core/clocks/hlc.js';
+import { MIN_PATIENCE_MS } from '../core/load/answer-times.js';
 import type { Receipt } from '../core/quorums/receipt.js';
 import { compareRecords, countsAs, VERSION_AT, versionOf } from '../core/records/record.js';
 import { readWallMs, VERSION_BYTES } from '../core/records/version.js';
@@ -11,6 +12,7 @@ import { failure, isPromised, missCode, replicaOutcome, type SlotAnswer } from '
 import type { Context } from './context.js';
 import { discardEarlierIncarnations } from './incarnations.js';
 import { keepHints } from './keep-hints.js';
+import { PROMPT, type PeerState } from './peer-state.js';
 import { PlainOperation } from './plain-operation.js';
 import type { Target } from './validation.js';
 
@@ -63,7 +65,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     for (let slot = 0; slot < peers.length; slot++) {
       if (this.answers[slot] !== 'pending') continue;
       const peer = peers[slot];
-      peer?.sent(this.startedMs, this.bytes);
+      peer?.sent(peer.writes, this.startedMs, this.bytes);
       peer?.peer.apply(this, slot);
     }
   }
@@ -71,7 +73,8 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   onApplied(slot: number, answer: ApplyAnswer): void {
     const tally = this.#tally;
     this.answers[slot] = answer;
-    this.peers[slot]?.answered(answer, this.bytes, this.startedMs);
+    const peer = this.peers[slot] as PeerState;
+    peer.answered(peer.writes, answer, this.bytes, this.startedMs);
     switch (answer.kind) {
       case 'applied':
         tally.stored(slot);
@@ -101,6 +104,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
         break;
     }
     if (this.isInFlight) this.#decide();
+    if (this.isInFlight && this.#needsRound(answer)) this.#roundIfStalled();
     if (tally.complete) keepHints(this.context, this.key, this.peers, this.answers);
   }
 
@@ -127,6 +131,21 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     else if (verdict === 'met' || answers.some((answer) => this.#needsRound(answer)))
       this.#continueAsRound();
     else this.fail(missCode(answers));
+  }
+
+  /**
+   * A replica needs a round, and the write could still do without it. But if the replicas that it
+   * waits for are silent, only a round can finish it. This is rare, so it has a timer of its own.
+   */
+  #roundIfStalled(): void {
+    this.context.timers.after(MIN_PATIENCE_MS, () => {
+      if (!this.isInFlight) return;
+      const nowMs = this.context.clock.monotonicMs();
+      const isExpected = (peer: PeerState, slot: number): boolean =>
+        this.answers[slot] === 'pending' && peer.standing(nowMs) === PROMPT;
+      if (this.peers.some(isExpected) || this.isLate) this.#roundIfStalled();
+      else this.#continueAsRound();
+    });
   }
 
   #succeed(): void {

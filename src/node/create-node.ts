@@ -278,6 +278,7 @@ function coordinatorOf(context: Context): NodeCoordinator {
     limits,
     maxDriftMs,
     stamp: () => replica.stamp(),
+    isDiskStalled: (leastMs) => replica.isDiskStalled(leastMs),
     observe: (version) => void replica.hlc.observe(version),
     quarantined,
     onAlive: (id) => parts.connections.gossip.heard(id),

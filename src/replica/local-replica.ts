@@ -271,6 +271,11 @@ export class LocalReplica extends ForwardingPeer {
     return this.#commit.commitCounter;
   }
 
+  /** Whether the present group commit has taken longer than usual, and than `leastMs`. */
+  isDiskStalled(leastMs: number): boolean {
+    return this.#commit.times.isSilent(this.#options.clock.monotonicMs(), leastMs);
+  }
+
   /** A new version for a request that came without one. Rejects with a KvError of outcome none. */
   stamp(): Promise<Version> {
     return this.#bound.stamp();

@@ -225,19 +225,11 @@ test('pings open and close a circuit breaker too', () => {
 test('a peer that was asked late is not blamed for the time before', async () => {
   const stage = createStage();
   const [n1, n2, n3] = stage.peers;
-  const read = () => {
+  for (let i = 0; i < 6; i++) {
+    // So slow that no read is hedged.
+    for (const id of ['n2', 'n3']) stage.coordinator.pinged(id, 1_000);
     stage.run(getOf('k', { deadlineMs: Infinity }));
     n1.answer({ kind: 'absent' });
-  };
-  // Until the hedge budget is used up.
-  for (let i = 0; i < 10; i++) {
-    read();
-    await stage.time.advance(50);
-    n2.answer({ kind: 'absent' });
-    n3.answer({ kind: 'absent' });
-  }
-  for (let i = 0; i < 6; i++) {
-    read();
     await stage.time.advance(1_000);
     const [first, second] = n2.waiting.length > 0 ? [n2, n3] : [n3, n2];
     first.answer({ kind: 'refused', code: 'OVERLOADED', message: 'busy' });
@@ -247,25 +239,24 @@ test('a peer that was asked late is not blamed for the time before', async () =>
   expect(stage.coordinator.tripped('n3')).toBe(false);
 });
 
-test('reads avoid a peer as soon as it is seen to hang, with or without hedging', async () => {
+test('all reads that wait for a silent peer are hedged, and later ones avoid it', async () => {
   const stage = createStage();
   const [n1, n2, n3] = stage.peers;
   stage.coordinator.pinged('n2', 1);
   stage.coordinator.pinged('n3', 2);
-  // More reads than may be hedged.
+  // More than the budget for a peer that is only busy.
   for (let i = 0; i < 30; i++) {
     stage.run(getOf('k', { deadlineMs: Infinity }));
     n1.answer({ kind: 'absent' });
   }
   expect(n2.waiting).toHaveLength(30);
   await stage.time.advance(300);
-  const hedged = n3.waiting.length;
-  expect(hedged).toBeLessThan(30);
+  expect(n3.waiting).toHaveLength(30);
+  for (let i = 0; i < 30; i++) n3.answer({ kind: 'absent' });
   const next = stage.run(getOf('k', { deadlineMs: Infinity }));
   n1.answer({ kind: 'absent' });
   expect(n2.waiting).toHaveLength(30);
-  expect(n3.waiting).toHaveLength(hedged + 1);
-  for (let i = 0; i <= hedged; i++) n3.answer({ kind: 'absent' });
+  n3.answer({ kind: 'absent' });
   expect(next.answers).toMatchObject([{ code: undefined }]);
 });
 

@@ -169,6 +169,8 @@ test('replicas that agree send a digest, and are asked again only if one differs
     KEYS.toReversed(),
   );
   expect([digestsAsked(n1), digestsAsked(n2)]).toEqual([[false], [true]]);
+  // So that keys are read again from n2, which repairs it.
+  cluster.coordinator.pinged('n3', 5);
   for (const differ of [
     () => hold(cluster, 'key-07', [1, 2]),
     () => n2.records.delete('key-39'),
@@ -396,16 +398,18 @@ test('a scan ends at its deadline, and when its caller cancels', async () => {
   expect(cluster.coordinator.counters.inFlight).toBe(0);
 });
 
-test('a node that hangs delays one scan, but not the following ones', async () => {
+test('a scan does without a node that hangs, and the following ones do not ask it', async () => {
   const cluster = createCluster(3, 3);
   for (const key of KEYS) hold(cluster, key, [1, 1, 1]);
   await cluster.scan();
   const hangs = cluster.peers.find(({ nodeId, scans }) => nodeId !== 'n1' && scans.length > 0);
   if (hangs === undefined) throw new Error('no other node was asked');
   hangs.delayMs = () => 60_000;
-  expect(await cluster.scan()).toMatchObject({ code: 'TIMED_OUT' });
-  await cluster.time.advance(1_000);
   expect(names(await cluster.scanAll())).toEqual(KEYS);
+  await cluster.time.advance(20);
+  const asked = hangs.scans.length;
+  expect(names(await cluster.scanAll())).toEqual(KEYS);
+  expect(hangs.scans).toHaveLength(asked);
 });
 
 test('in a larger cluster each node scans its share, and every key is returned once', async () => {

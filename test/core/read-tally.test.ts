@@ -76,7 +76,13 @@ function run({ held, needed, minVersion, failures, turns, hedgeAt }: Case): Ran 
     waiting.push({ slot, what: i === 0 ? 'record' : 'header' });
   }
   for (;;) {
-    if (answers === hedgeAt) take(tally.hedge());
+    if (answers === hedgeAt) {
+      tally.overdue((waiting[0] as (typeof waiting)[number]).slot);
+      let step = tally.next();
+      while (take(step)) step = tally.next();
+      if (step.kind === 'answer')
+        return { end: step.kind, record: tally.record, held: disks, failed };
+    }
     expect(waiting.length, 'a read that is not decided waits for somebody').toBeGreaterThan(0);
     const turn = (turns[answers] ?? 0) % waiting.length;
     const { slot, what } = waiting.splice(turn, 1)[0] as (typeof waiting)[number];

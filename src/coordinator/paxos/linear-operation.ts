@@ -2,6 +2,7 @@ import { latin1Of, NO_BYTES } from '../../core/bytes.js';
 import { backoffMs } from '../../core/load/backoff.js';
 import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import { reachMs } from '../../core/clocks/hlc.js';
+import type { AnswerTimes } from '../../core/load/answer-times.js';
 import type { LatencyEstimate } from '../../core/load/latency.js';
 import { ANSWERED } from '../../core/paxos/dedup-table.js';
 import { WriteTally } from '../../core/quorums/write-tally.js';
@@ -20,6 +21,7 @@ import {
   encodeVersion,
   higherVersion,
   readVersion,
+  ZERO_VERSION,
   type Version,
 } from '../../core/records/version.js';
 import type { NodeAnswer } from '../../io/messages/link.js';
@@ -49,9 +51,6 @@ import {
 import { decideWithIntents, type Step } from '../../core/transactions/proposals.js';
 import { backoffOf, ballotFrom } from './ballots.js';
 import { answerWith, INTENT_WAIT_MS, type Context } from '../context.js';
-
-/** Ask one more replica if no majority has promised after this time and the usual p99. */
-const MIN_HEDGE_MS = 15;
 
 /**
  * In a long queue each request would get its turn just before its deadline, and waste it. So a
@@ -95,6 +94,8 @@ export interface RoundState {
   readonly chosen: ChosenRecords;
   /** The time until a majority has promised. */
   readonly prepareLatency: LatencyEstimate;
+  /** The calls for stamps. Now and then they wait for this node's disk. */
+  readonly stamps: AnswerTimes;
 }
 
 /**
@@ -136,7 +137,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   #retries = 0;
   #cancelPause: CancelTimer = () => {};
   #preparedMs = 0;
-  #hedgeAtMs = Infinity;
+  #awaitsStamp = false;
 
   constructor(
     private readonly shared: RoundState,
@@ -178,9 +179,24 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
 
   onTurn(): void {
     this.#hasTurn = true;
-    this.shared.context.stamp().then(
-      (stamp) => this.#begin(stamp),
-      (error: unknown) => this.#failWith(error),
+    this.#awaitsStamp = true;
+    const { context, stamps } = this.shared;
+    const askedMs = context.clock.monotonicMs();
+    // A ballot with a random writer id needs no stamp, so a hung disk does not stop rounds.
+    if (stamps.isSilent(askedMs) && !context.quarantined()) {
+      queueMicrotask(() => this.#begin(ZERO_VERSION));
+      return;
+    }
+    stamps.sent(askedMs);
+    context.stamp().then(
+      (stamp) => {
+        stamps.answered(askedMs, context.clock.monotonicMs());
+        this.#begin(stamp);
+      },
+      (error: unknown) => {
+        stamps.ended();
+        if (this.#awaitsStamp) this.#failWith(error);
+      },
     );
   }
 
@@ -189,7 +205,6 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     const { ballot, prepared } = this.#round as Round;
     const { context, prepareLatency } = this.shared;
     prepareLatency.observe(context.clock.monotonicMs() - this.#preparedMs);
-    this.#hedgeAtMs = Infinity;
     const record = withCoveredIntent(this.#request.key, prepared.record, prepared.records);
     this.#propose(readVersion(ballot, 0), record, horizonVersion(prepared.horizon));
   }
@@ -243,9 +258,9 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   }
 
   override onTick(nowMs: number): void {
-    if (nowMs < this.#hedgeAtMs) return;
-    this.#hedgeAtMs = Infinity;
-    this.#round?.hedge();
+    if (!this.#hasTurn) return;
+    if (!this.#awaitsStamp) this.#round?.onTick(nowMs);
+    else if (this.shared.stamps.isSilent(nowMs)) this.#begin(ZERO_VERSION);
   }
 
   expire(): void {
@@ -264,7 +279,8 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   }
 
   #begin(stamp: Version): void {
-    if (!this.isInFlight) return;
+    if (!this.isInFlight || !this.#awaitsStamp) return;
+    this.#awaitsStamp = false;
     this.#noteOutcome();
     const { context, chosen } = this.shared;
     if (this.#retries === 0 && context.clock.monotonicMs() > this.#lastTurnMs) {
@@ -287,7 +303,6 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
       return;
     }
     this.#preparedMs = context.clock.monotonicMs();
-    this.#hedgeAtMs = this.#preparedMs + Math.max(MIN_HEDGE_MS, this.shared.prepareLatency.p99Ms);
     round.prepare();
   }
 

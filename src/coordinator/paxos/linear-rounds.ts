@@ -1,6 +1,7 @@
 import type { Outcome } from '../../core/errors.js';
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import type { Change, NextValue } from '../../core/paxos/linear-decision.js';
+import { AnswerTimes } from '../../core/load/answer-times.js';
 import { LatencyEstimate } from '../../core/load/latency.js';
 import { decodeRecord, versionOf, type RecordFields } from '../../core/records/record.js';
 import { encodeVersion, ZERO_VERSION, type Version } from '../../core/records/version.js';
@@ -26,6 +27,7 @@ export class LinearRounds implements Rounds {
       turns: new KeyTurns(),
       chosen: new ChosenRecords(),
       prepareLatency: new LatencyEstimate(),
+      stamps: new AnswerTimes(),
     };
   }
 

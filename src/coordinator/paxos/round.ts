@@ -22,7 +22,7 @@ import { CORRUPT, type SlotAnswer } from '../answers.js';
 import type { Context } from '../context.js';
 import { discardEarlierIncarnations } from '../incarnations.js';
 import { keepHints } from '../keep-hints.js';
-import type { PeerState } from '../peer-state.js';
+import { PROMPT, type PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
 import type { Target } from '../validation.js';
 
@@ -61,6 +61,10 @@ export class Round implements PrepareCall, ApplyCall {
   readonly answers: SlotAnswer[];
   #phase: 'prepare' | 'accept' | 'left' = 'prepare';
   #asked: Slots = NO_SLOTS;
+  /** The slots that the present phase no longer counts on. Their answers count if they come. */
+  #overdue: Slots = NO_SLOTS;
+  /** When the last call was sent, by the clock of {@link Context.patience}. */
+  #waitsSinceMs = 0;
   #wasChosen = false;
   #preparedMs = 0;
   #proposedMs = 0;
@@ -95,14 +99,29 @@ export class Round implements PrepareCall, ApplyCall {
   /** Asks the nearest majority, and one more replica for each that does not promise. */
   prepare(): void {
     this.#preparedMs = this.context.clock.monotonicMs();
+    this.context.patience.earn();
     for (let i = 0; i < this.prepared.needed; i++) this.#askAnother();
     // If too few replicas can be asked, no answer will come to trigger this.
     this.#checkPrepared();
   }
 
-  /** Asks one more replica, because the others are slow. */
-  hedge(): void {
-    if (this.#phase === 'prepare') this.#askAnother();
+  /** Asks one more replica for each whose promise is overdue. */
+  onTick(nowMs: number): void {
+    const isPreparing = this.#phase === 'prepare';
+    // An accept has gone to all replicas, so only a preempted one has an alternative.
+    if (!isPreparing && (this.#phase === 'left' || this.accepted.preemptedBy === undefined)) return;
+    const { patience, counters } = this.context;
+    const sinceMs = this.#waitsSinceMs;
+    const { peers } = this.#route;
+    for (let slot = 0; slot < peers.length; slot++) {
+      if (this.answers[slot] !== 'pending' || hasSlot(this.#overdue, slot)) continue;
+      if (!patience.isOverdue((peers[slot] as PeerState).writes, sinceMs, nowMs)) continue;
+      this.#overdue |= slotBit(slot);
+      if (!isPreparing || !this.#askAnother()) continue;
+      counters.hedges++;
+      break;
+    }
+    this.#giveUpIfStalled();
   }
 
   /** Sends the record to all replicas. */
@@ -117,6 +136,8 @@ export class Round implements PrepareCall, ApplyCall {
     this.record = record;
     const nowMs = this.context.clock.monotonicMs();
     this.#proposedMs = nowMs;
+    this.#waitsSinceMs = this.context.patience.runningMs(nowMs);
+    this.#overdue = NO_SLOTS;
     const { peers } = this.#route;
     for (let slot = 0; slot < peers.length; slot++) {
       const obstacle = peers[slot]?.obstacle(nowMs);
@@ -131,8 +152,9 @@ export class Round implements PrepareCall, ApplyCall {
         this.accepted.refused(slot);
         continue;
       }
-      peers[slot]?.sent(nowMs, this.#recordBytes);
-      peers[slot]?.peer.apply(this, slot);
+      const peer = peers[slot] as PeerState;
+      peer.sent(peer.writes, nowMs, this.#recordBytes);
+      peer.peer.apply(this, slot);
     }
     if (isOutOfReach) this.#checkAccepted();
   }
@@ -144,7 +166,7 @@ export class Round implements PrepareCall, ApplyCall {
 
   onPrepared(slot: number, received: PrepareAnswer): void {
     const peer = this.#route.peers[slot] as PeerState;
-    peer.answered(received, this.key.length, this.#preparedMs);
+    peer.answered(peer.writes, received, this.key.length, this.#preparedMs);
     if (this.#phase !== 'prepare') return;
     const answer = peer.local || this.#isUndamaged(received) ? received : CORRUPT;
     if (answer.kind === 'promised') {
@@ -164,7 +186,7 @@ export class Round implements PrepareCall, ApplyCall {
 
   onApplied(slot: number, answer: ApplyAnswer): void {
     const peer = this.#route.peers[slot] as PeerState;
-    peer.answered(answer, this.#recordBytes, this.#proposedMs);
+    peer.answered(peer.writes, answer, this.#recordBytes, this.#proposedMs);
     this.answers[slot] = answer;
     const tally = this.accepted;
     switch (answer.kind) {
@@ -201,7 +223,7 @@ export class Round implements PrepareCall, ApplyCall {
   #checkPrepared(): void {
     if (this.#phase !== 'prepare') return;
     while (this.prepared.verdict === 'missed' && this.#askAnother());
-    if (this.prepared.verdict === 'pending') return;
+    if (this.prepared.verdict === 'pending') return this.#giveUpIfStalled();
     const isPromised = this.prepared.verdict === 'promised';
     this.#phase = 'left';
     if (isPromised) this.events.onPromised();
@@ -211,12 +233,30 @@ export class Round implements PrepareCall, ApplyCall {
   #checkAccepted(): void {
     const { verdict, preemptedBy } = this.accepted;
     if (verdict === 'met') this.#wasChosen = true;
-    if (this.#phase !== 'accept' || verdict === 'pending') return;
-    if (verdict === 'met') this.events.onChosen();
+    if (this.#phase !== 'accept') return;
+    if (verdict === 'pending') this.#giveUpIfStalled();
+    else if (verdict === 'met') this.events.onChosen();
     else {
       this.#phase = 'left';
       this.events.onQuorumMissed(preemptedBy);
     }
+  }
+
+  /**
+   * A preempted ballot can still win with the replicas that have not answered. But if those may
+   * never answer, a higher ballot is the only way on. To the request this is as if they had failed.
+   */
+  #giveUpIfStalled(): void {
+    const { preemptedBy } = this.#phase === 'prepare' ? this.prepared : this.accepted;
+    if (preemptedBy === undefined || this.#phase === 'left') return;
+    const nowMs = this.context.clock.monotonicMs();
+    const isExpected = (peer: PeerState, slot: number): boolean =>
+      this.answers[slot] === 'pending' &&
+      !hasSlot(this.#overdue, slot) &&
+      peer.standing(nowMs) === PROMPT;
+    if (this.#route.peers.some(isExpected)) return;
+    this.#phase = 'left';
+    this.events.onQuorumMissed(preemptedBy);
   }
 
   /** False if no replica is left that can be asked. */
@@ -230,7 +270,8 @@ export class Round implements PrepareCall, ApplyCall {
       this.answers[slot] = obstacle ?? 'pending';
       if (obstacle !== undefined) continue;
       this.prepared.asked(slot);
-      peer.sent(nowMs, this.key.length);
+      this.#waitsSinceMs = this.context.patience.runningMs(nowMs);
+      peer.sent(peer.writes, nowMs, this.key.length);
       peer.peer.prepare(this, slot);
       return true;
     }

@@ -16,6 +16,7 @@ import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import { refused } from '../../replica/failure.js';
 import type { Context } from '../context.js';
+import { PageRace } from '../page-race.js';
 import type { PeerState } from '../peer-state.js';
 import type { RouteTable } from '../routes.js';
 import { lastKeyOf, PAGE_BYTES } from '../scan-operation.js';
@@ -24,6 +25,9 @@ import { plansOf } from '../scan-plan.js';
 const TOO_OLD = refused('STALE', 'runs a release without snapshots');
 /** No repair reaches a snapshot. A later snapshot has the repaired record. */
 const DAMAGED = refused('STALE', 'has a damaged record in the snapshot, or has missed a change');
+
+/** How often a page looks for overdue nodes. */
+const TICK_MS = 5;
 
 export interface PageCall {
   readonly context: Context;
@@ -59,29 +63,35 @@ export async function readSnapshotPage(call: PageCall): Promise<NodePage> {
 }
 
 /** Asks covers until one answers. `wholeOf` names the partitions that come with whole records. */
-async function gather(
+function gather(
   call: PageCall,
   gte: Uint8Array,
   wholeOf: 'whole' | 'partitions',
   failures: Failures,
 ): Promise<MergedRange> {
-  for (;;) {
-    const { parts, assigned } = coverOf(call, failures);
-    const pages = await Promise.all(
-      parts.map((part) => ask(call, gte, { ...part, whole: part[wholeOf] }, failures)),
-    );
-    if (pages.every((page) => page !== undefined)) return mergePages(pages, assigned, false, true);
-  }
+  const { clock, timers } = call.context;
+  const pageRace = new PageRace<MergedRange>(call.context, async (race, overdue) => {
+    const without = [...overdue];
+    for (;;) {
+      const { parts, assigned } = coverOf(call, failures, without);
+      const pages = await Promise.all(
+        parts.map((part) => ask(race, call, gte, { ...part, whole: part[wholeOf] }, failures)),
+      );
+      if (pages.every((page) => page !== undefined))
+        return mergePages(pages, assigned, false, true);
+    }
+  });
+  return pageRace.result.finally(timers.every(TICK_MS, () => pageRace.onTick(clock.monotonicMs())));
 }
 
-function coverOf({ table, context }: PageCall, failures: Failures): ScanCover {
+function coverOf(
+  { table, context }: PageCall,
+  failures: Failures,
+  overdue: readonly PeerState[],
+): ScanCover {
   try {
-    return plansOf(table).planFor(
-      'QUORUM',
-      '',
-      new Set(failures.keys()),
-      context.clock.monotonicMs(),
-    );
+    const without = new Set([...failures.keys(), ...overdue]);
+    return plansOf(table).planFor('QUORUM', '', without, context.clock.monotonicMs());
   } catch (error) {
     if (failures.size === 0) throw error;
     const each = [...failures].map(([{ nodeId }, { message }]) => `${nodeId}: ${message}`);
@@ -95,7 +105,8 @@ function coverOf({ table, context }: PageCall, failures: Failures): ScanCover {
 
 /** The page of one node; undefined if the node was added to `failures`. */
 async function ask(
-  { context, table, request, deadlineMs }: PageCall,
+  race: PageRace<MergedRange>,
+  { table, request, deadlineMs }: PageCall,
   gte: Uint8Array,
   { member, partitions, whole }: CoverPart,
   failures: Failures,
@@ -103,9 +114,8 @@ async function ask(
   const { momentMs } = request;
   const node = table.members[member] as PeerState;
   const share = countPartitions(partitions) / PARTITIONS;
-  const sentAtMs = context.clock.monotonicMs();
-  node.sent(sentAtMs, 0);
-  const page = await node.peer.scan(
+  const page = await race.ask(
+    node,
     {
       gte,
       lt: request.lt,
@@ -118,10 +128,8 @@ async function ask(
       placementVersion: table.placement.version,
       momentMs,
     },
-    // A node that hangs must leave time to ask another one.
-    (sentAtMs + deadlineMs) / 2,
+    deadlineMs,
   );
-  node.answered(page, 0, sentAtMs);
   if (page.kind !== 'page') failures.set(node, page);
   // An earlier release ignores the moment, and sends what it has now.
   else if (page.momentMs !== momentMs) failures.set(node, TOO_OLD);

@@ -138,8 +138,8 @@ export class Commits {
 
   /** Needs no prepare: the tombstone repeats a decision that is chosen, as any round would. */
   async delete(key: Uint8Array, version: Version): Promise<void> {
-    const stamp = await this.context.stamp();
-    const firstBallot = versionAbove(version, stamp.wallMs, this.context.random.bytes(8));
+    const { clock, random } = this.context;
+    const firstBallot = versionAbove(version, clock.wallMs(), random.bytes(8));
     const proposed = { kind: 'applied', version, keys: [] } as const;
     await this.decisions.decide(key, { proposed, firstBallot }, this.#cleanupScope());
   }

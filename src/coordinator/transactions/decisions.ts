@@ -9,10 +9,16 @@ import {
 } from '../../core/transactions/decision.js';
 import { sleep } from '../../io/ports/timers.js';
 import type { Context, Scope } from '../context.js';
+import { SILENT } from '../peer-state.js';
 import type { KeyCalls } from './key-calls.js';
 
 /** Between two polls. A transaction that is alive is decided within a few milliseconds. */
 const PAUSE: Backoff = { baseMs: 1, maxMs: 20 };
+
+/** After this many polls the members are probed: one of them coordinates the transaction. */
+const POLLS_BEFORE_PROBE = 3;
+/** All waiters together probe at most this often. */
+const PROBE_MS = 50;
 
 interface DecideOptions extends Omit<Decide, 'kind'> {
   readonly above?: Version | undefined;
@@ -21,6 +27,8 @@ interface DecideOptions extends Omit<Decide, 'kind'> {
 
 /** Reads and writes decisions, each under its `key`. All methods reject with a KvError. */
 export class Decisions {
+  #probedAtMs = -Infinity;
+
   constructor(
     private readonly context: Context,
     private readonly calls: KeyCalls,
@@ -47,15 +55,37 @@ export class Decisions {
     return decisionIn(key, await this.calls.round(key, options, scope)) as Decision;
   }
 
-  /** Waits for the decision until `untilMs` on the monotonic clock. Then aborts the transaction. */
-  async waitFor(key: Uint8Array, untilMs: number, scope: Scope): Promise<Decision> {
+  /**
+   * Waits for the decision until `untilMs` on the monotonic clock. Then aborts the transaction.
+   * While a member is silent, it waits only until `soonMs`: that may be the coordinator.
+   */
+  async waitFor(key: Uint8Array, untilMs: number, soonMs: number, scope: Scope): Promise<Decision> {
     const { clock, timers } = this.context;
     for (let polls = 0; clock.monotonicMs() < untilMs; polls++) {
       const decision = await this.look(key, scope);
       if (decision !== undefined) return decision;
+      if (polls >= POLLS_BEFORE_PROBE) this.#probe();
+      if (clock.monotonicMs() >= soonMs && this.#isMemberAway()) break;
       const leftMs = Math.max(untilMs - clock.monotonicMs(), 1);
       await sleep(timers, Math.min(backoffMs(PAUSE, polls, 1), leftMs));
     }
     return this.decide(key, { proposed: ABORTED }, scope);
+  }
+
+  #probe(): void {
+    const nowMs = this.context.clock.monotonicMs();
+    if (nowMs - this.#probedAtMs < PROBE_MS) return;
+    this.#probedAtMs = nowMs;
+    const { members, placement } = this.context.routes();
+    for (const peer of members) peer.probe(placement.version);
+  }
+
+  #isMemberAway(): boolean {
+    const nowMs = this.context.clock.monotonicMs();
+    const { members } = this.context.routes();
+    return members.some(
+      (peer) =>
+        !peer.local && (peer.standing(nowMs) === SILENT || peer.obstacle(nowMs) !== undefined),
+    );
   }
 }

@@ -29,6 +29,8 @@ import { asKvError, StepwiseRequest } from './stepwise-request.js';
 
 /** A transaction waits for an older one at least as long as this many slow round trips take. */
 const WAIT_ROUND_TRIPS = 4;
+/** While a member is silent, requests wait only for those round trips, or for this long. */
+const SHORT_WAIT_MS = 30;
 
 /** The transactions of one coordinator, and what its other requests do when they meet one. */
 export class Transactions implements Intents {
@@ -119,16 +121,19 @@ export class Transactions implements Intents {
    * aborts the other at once (wound-wait, Rosenkrantz et al. 1978).
    */
   waitFor(intent: Intent, waiter: Waiter, scope: Scope): Promise<Decision> {
-    const { own, sinceMs, roundTripMs = 0 } = waiter;
+    const { own, sinceMs, roundTripMs } = waiter;
+    const nowMs = this.context.clock.monotonicMs();
+    const tripsMs = WAIT_ROUND_TRIPS * (roundTripMs ?? 0);
+    const soonMs =
+      nowMs + Math.max(roundTripMs === undefined ? INTENT_WAIT_MS : SHORT_WAIT_MS, tripsMs);
     let untilMs = sinceMs + INTENT_WAIT_MS;
     if (own !== undefined) {
       const order =
         own.sinceMs - intent.sinceMs || Buffer.compare(own.decisionKey, intent.decisionKey);
-      const waitMs = order <= 0 ? 0 : Math.max(INTENT_WAIT_MS, WAIT_ROUND_TRIPS * roundTripMs);
-      untilMs = this.context.clock.monotonicMs() + waitMs;
+      untilMs = nowMs + (order <= 0 ? 0 : Math.max(INTENT_WAIT_MS, tripsMs));
     }
     return this.decisions
-      .waitFor(intent.decisionKey, untilMs, scope)
+      .waitFor(intent.decisionKey, untilMs, soonMs, scope)
       .catch(this.#rethrowUnreachable);
   }
 

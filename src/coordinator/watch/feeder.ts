@@ -30,6 +30,7 @@ import { cursorOf } from './changes-request.js';
 import { KeyReads } from './key-reads.js';
 import { LockQueues } from './lock-queues.js';
 import { PAGE_MS, PageReads, type Call } from './page-reads.js';
+import { StallCheck } from './stall-check.js';
 import { WaitingCalls, type Woken } from './waiting-calls.js';
 
 const MAX_CALLS = 10_000;
@@ -56,6 +57,7 @@ export class Feeder {
   private readonly reads: KeyReads;
   readonly #locks: LockQueues | undefined;
   readonly #pages: PageReads;
+  readonly #stalls: StallCheck;
   #known: Layout | undefined;
   #waiting: WaitingCalls | undefined;
   #calls = 0;
@@ -64,6 +66,7 @@ export class Feeder {
   constructor(private readonly context: Context) {
     this.reads = new KeyReads(context);
     this.#pages = new PageReads(this.reads, context.clock);
+    this.#stalls = new StallCheck(context, (error) => this.#waiting?.failAll(error));
     const { changes } = context;
     if (changes === undefined) return;
     this.#locks = new LockQueues(context, changes);
@@ -263,7 +266,9 @@ export class Feeder {
     for (let from = position; ;) {
       this.#waiting ??= new WaitingCalls(epoch, clock, timers);
       const leftMs = Math.floor(untilMs - clock.monotonicMs());
-      const woken = await this.#waiting.wait(call, from, Math.min(leftMs, CHECK_MS), call.signal);
+      const woken = await this.#stalls.during(
+        this.#waiting.wait(call, from, Math.min(leftMs, CHECK_MS), call.signal),
+      );
       this.#checkHealth(call.groups);
       this.#checkPosition(epoch, woken.from);
       if (leftMs <= CHECK_MS) return woken;

@@ -7,7 +7,7 @@ export class HedgeBudget {
   #left: number;
 
   constructor(
-    readonly share = 0.05,
+    readonly share = 0.005,
     readonly burst = 10,
   ) {
     this.#left = burst;

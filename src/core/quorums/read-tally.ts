@@ -58,6 +58,8 @@ export class ReadTally {
   #askedWhole: Slots = 0;
   #answered: Slots = 0;
   #lost: Slots = 0;
+  /** The slots whose answers are overdue. They still count if they come. */
+  #overdue: Slots = 0;
   /** The slot that was asked again for the whole newest record; -1 when there is none. */
   #fetching = -1;
   /** True once the answer is chosen. After that the read only stores it on enough replicas. */
@@ -106,6 +108,27 @@ export class ReadTally {
   /** How many replicas have answered. Once the answer is chosen: how many have it on disk. */
   get answered(): number {
     return countSlots(this.#chosen ? this.#held : this.#answered);
+  }
+
+  /** The slots that are to answer a read or repair, and are not overdue. */
+  get expected(): Slots {
+    if (this.#chosen) return this.#repairing & ~this.#overdue;
+    const fetching = this.#fetching === -1 ? 0 : slotBit(this.#fetching);
+    return (this.#awaited | fetching) & ~this.#overdue;
+  }
+
+  /** Whether the answer is chosen, so that only repairs are waited for. */
+  get isRepairing(): boolean {
+    return this.#chosen;
+  }
+
+  /** Whether enough replicas have answered, but none with `minVersion`. */
+  get lacksMinVersion(): boolean {
+    return !this.#chosen && this.answered >= this.needed && this.#isStale(this.newest);
+  }
+
+  get #awaited(): Slots {
+    return this.#asked & ~this.#answered & ~this.#lost;
   }
 
   /** The best `needed` slots are asked: the first for its record, the others for headers. */
@@ -180,22 +203,27 @@ export class ReadTally {
     this.#repaired &= ~slotBit(slot);
   }
 
-  /** Asks one more replica, because others are slow. Returns `wait` if none is left. */
-  hedge(): ReadStep {
-    if (this.#chosen) return WAIT;
-    if (countSlots(this.#answered) >= this.needed) return this.needsAgreement ? DIFFER : WAIT;
-    return this.#askAnother(this.#record === undefined) ?? WAIT;
+  /** The replica may never answer. The next steps do without it as far as they can. */
+  overdue(slot: number): void {
+    this.#overdue |= slotBit(slot);
+    if (this.#chosen || slot !== this.#fetching) return;
+    // Its header counts again when its record comes. Until then, enough others may settle the read.
+    this.#fetching = -1;
+    this.#answered &= ~slotBit(slot);
+    this.#findHorizon();
   }
 
   /** The next step. Call it after every answer, and again after every `ask` and `repair`. */
   next(): ReadStep {
     if (this.#chosen) return this.#settle();
     const answered = countSlots(this.#answered);
-    const awaited = this.#asked & ~this.#answered & ~this.#lost;
-    const lacksWhole = this.#record === undefined && (awaited & this.#askedWhole) === 0;
+    const awaited = this.#awaited;
+    const expected = awaited & ~this.#overdue;
+    const lacksWhole = this.#record === undefined && (expected & this.#askedWhole) === 0;
     if (answered < this.needed) {
-      if (answered + countSlots(awaited) >= this.needed) return WAIT;
-      return this.#askAnother(lacksWhole) ?? MISSED;
+      if (answered + countSlots(expected) >= this.needed) return WAIT;
+      const isInReach = answered + countSlots(awaited) >= this.needed;
+      return this.#askAnother(lacksWhole) ?? (isInReach ? WAIT : MISSED);
     }
     const holder = this.#newestSlot();
     const newest = holder === -1 ? undefined : this.#headers[holder];
@@ -210,7 +238,7 @@ export class ReadTally {
       return { kind: 'ask', slot: holder, part: 'record' };
     }
     if (this.needsAgreement && !this.#isAgreed()) {
-      return this.#askAnother(lacksWhole) ?? (awaited === 0 ? DIFFER : WAIT);
+      return this.#askAnother(lacksWhole) ?? (expected === 0 ? DIFFER : WAIT);
     }
     if (this.#record === undefined) return ANSWER;
     this.#choose(this.#record);
@@ -229,6 +257,7 @@ export class ReadTally {
   #note(slot: number, header: Uint8Array | undefined, horizon: Uint8Array | undefined): void {
     if (slot === this.#fetching) this.#fetching = -1;
     this.#answered |= slotBit(slot);
+    this.#overdue &= ~slotBit(slot);
     this.#headers[slot] = header;
     if (horizon !== undefined) this.#horizons ??= [];
     if (this.#horizons !== undefined) this.#horizons[slot] = horizon;
@@ -296,9 +325,10 @@ export class ReadTally {
     if (behind !== -1) return this.#repair(behind);
     const held = countSlots(this.#held);
     if (held >= this.needed) return ANSWER;
-    if (held + countSlots(this.#repairing) >= this.needed) return WAIT;
+    if (held + countSlots(this.expected) >= this.needed) return WAIT;
     const another = this.#firstOf(~handled);
-    return another === -1 ? MISSED : this.#repair(another);
+    if (another !== -1) return this.#repair(another);
+    return held + countSlots(this.#repairing) >= this.needed ? WAIT : MISSED;
   }
 
   #repair(slot: number): ReadStep {

@@ -1,3 +1,4 @@
+import { AnswerTimes } from '../../core/load/answer-times.js';
 import { KvError } from '../../core/errors.js';
 import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { Store, StoreBatch } from '../../io/ports/store.js';
@@ -57,6 +58,8 @@ export class GroupCommit {
   #stopping = false;
   /** Refuses all calls from a failed commit until the store has been reopened. */
   #failure: ReplicaFailure | undefined;
+  /** How long a group usually takes, and whether the present one hangs. */
+  readonly times = new AnswerTimes();
 
   constructor(private readonly options: GroupCommitOptions) {
     this.#store = options.store;
@@ -168,6 +171,8 @@ export class GroupCommit {
 
   async #run(): Promise<void> {
     while (this.#hasWork) {
+      const beganMs = this.options.clock.monotonicMs();
+      this.times.sent(beganMs);
       const task = this.#tasks.shift();
       if (task !== undefined) await this.#runAlone(task);
       const changes = this.#changes;
@@ -175,6 +180,7 @@ export class GroupCommit {
       if (this.#failure === undefined) {
         await this.#commit(this.#queue.take(), this.#takePrepares(), changes);
       } else rejectAll(changes, this.#failure);
+      this.times.answered(beganMs, this.options.clock.monotonicMs());
       if (this.#failure !== undefined) await this.#recover(this.#failure);
       // Let the answers leave first. Calls that arrive meanwhile join the next group, which saves
       // syncs.

@@ -1,0 +1,57 @@
+import { KvError } from '../../core/errors.js';
+import { majority } from '../../core/quorums/consistency.js';
+import type { CancelTimer } from '../../io/ports/timers.js';
+import type { Context } from '../context.js';
+
+const CHECK_MS = 40;
+/** Moving a watch costs more than hedging a read, so a feeder is more patient. */
+const STALL_MS = 100;
+
+/**
+ * A feeder whose disk hangs, or that is cut off in silence, sees no changes. Its watches would take
+ * that for a quiet cluster. So while calls wait, it looks for both, and reports them.
+ */
+export class StallCheck {
+  #calls = 0;
+  #cancel: CancelTimer | undefined;
+  #wasStalled = false;
+
+  constructor(
+    private readonly context: Context,
+    private readonly onStalled: (error: KvError) => void,
+  ) {}
+
+  async during<T>(wait: Promise<T>): Promise<T> {
+    if (this.#calls++ === 0) this.#cancel = this.context.timers.every(CHECK_MS, this.#check);
+    try {
+      return await wait;
+    } finally {
+      if (--this.#calls === 0) {
+        this.#cancel?.();
+        this.#wasStalled = false;
+      }
+    }
+  }
+
+  /** It takes two checks in a row: after a blocked event loop, the first one precedes the answers. */
+  readonly #check = (): void => {
+    const problem = this.#problem();
+    if (problem !== undefined && this.#wasStalled) {
+      this.onStalled(new KvError('UNAVAILABLE', `${this.context.nodeId} ${problem}`));
+    }
+    this.#wasStalled = problem !== undefined;
+  };
+
+  /** Probes the replicas of one partition only, so that the cost does not grow with the cluster. */
+  #problem(): string | undefined {
+    const { clock, isDiskStalled } = this.context;
+    if (isDiskStalled?.(STALL_MS) === true) return 'waits for its disk';
+    const { routes, placement } = this.context.routes();
+    const peers = routes.find((route) => route.peers.some(({ local }) => local))?.peers ?? [];
+    const nowMs = clock.monotonicMs();
+    const silent = peers.filter(({ reads }) => reads.isSilent(nowMs, STALL_MS));
+    for (const peer of peers) peer.probe(placement.version);
+    if (peers.length - silent.length >= majority(peers.length)) return undefined;
+    return `gets no answer from ${silent.map(({ nodeId }) => nodeId).join(', ')}`;
+  }
+}
