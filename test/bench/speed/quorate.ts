@@ -20,6 +20,8 @@ export interface QuorateOptions {
   readonly checkout?: string;
   /** A folder for the data that outlives the benchmark. The nodes go on with what it holds. */
   readonly keptIn?: string | undefined;
+  /** Further environment variables of the nodes. */
+  readonly env?: NodeJS.ProcessEnv;
   /** Whether nodes and client have identities. */
   readonly secure?: boolean;
   /**
@@ -96,6 +98,10 @@ export class QuorateCluster {
     return performance.now() - startedMs;
   }
 
+  kill(at: number): Promise<void> {
+    return this.processes.stop(this.#nodes[at] as Launched, 'SIGKILL');
+  }
+
   async stop(): Promise<void> {
     await this.#kv?.close();
     await Promise.all(this.#nodes.map((node) => this.processes.stop(node, 'SIGKILL')));
@@ -128,7 +134,11 @@ export class QuorateCluster {
     const args = [...(isProfiled ? ['--import', PROFILER] : []), kvctl, 'serve', ...flags];
     this.#nodes[at] = this.processes.launch(id, process.execPath, args, {
       stdio: ['ignore', 'ignore', 'pipe'],
-      env: isProfiled ? { ...process.env, QUORATE_PROFILE_FOLDER: profileFolder } : process.env,
+      env: {
+        ...process.env,
+        ...this.options.env,
+        ...(isProfiled && { QUORATE_PROFILE_FOLDER: profileFolder }),
+      },
     });
   }
 

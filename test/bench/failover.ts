@@ -1,0 +1,107 @@
+// What callers notice when one of three nodes fails. README.md has the method.
+// Progress goes to standard error, the tables to standard output.
+
+import { writeFileSync } from 'node:fs';
+import { renderTable } from '../../cli/output/output.js';
+import { measureEtcd, measurePauses, PAUSE_ROWS, type Pause } from './failover/pauses.js';
+import { FAULTS, Stage, type Fault } from './failover/stage.js';
+import { measureStorm, STORM_ROWS, type Storm } from './failover/storms.js';
+import { etcdVersion, HOW_TO_GET_ETCD } from './speed/etcd.js';
+import { benchCommand, positive } from './speed/flags.js';
+import { Processes } from './speed/processes.js';
+import { tell } from './speed/turns.js';
+
+interface Flags {
+  readonly folder: string;
+  readonly rows?: string;
+  readonly faults?: string;
+  readonly seconds: number;
+  readonly json?: string;
+}
+
+const ROWS = [...PAUSE_ROWS, 'etcd', ...STORM_ROWS];
+
+const command = benchCommand('failover', 'Measures pauses when a node fails, beside etcd.')
+  .option('--rows <names>', `only some of ${ROWS.join(', ')}, with commas between them`)
+  .option('--faults <names>', `only some of ${FAULTS.join(', ')}`)
+  .option('--seconds <n>', 'of each fault and each load', positive, 2)
+  .option('--json <file>', 'write the figures there')
+  .parse();
+const flags = command.opts<Flags>();
+
+function chosen<T extends string>(all: readonly T[], list: string | undefined): T[] {
+  const names = list?.split(',') ?? all;
+  for (const name of names) {
+    if (!all.includes(name as T)) command.error(`"${name}" is none of ${all.join(', ')}.`);
+  }
+  return all.filter((name) => names.includes(name));
+}
+
+const rows = chosen(ROWS, flags.rows);
+const faults = chosen(FAULTS, flags.faults);
+const pauseRows = PAUSE_ROWS.filter((row) => rows.includes(row));
+const durationMs = flags.seconds * 1_000;
+const processes = new Processes(flags.folder);
+
+async function measure() {
+  const stage = await Stage.start(processes);
+  const pauses =
+    pauseRows.length > 0 ? await measurePauses(stage, pauseRows, faults, durationMs) : [];
+  const storms: Storm[] = [];
+  for (const row of rows) {
+    if (STORM_ROWS.includes(row)) storms.push(await measureStorm(stage, row, durationMs));
+  }
+  await stage.stop();
+  const hasEtcd = rows.includes('etcd') && etcdVersion() !== undefined;
+  if (rows.includes('etcd') && !hasEtcd) tell(HOW_TO_GET_ETCD);
+  return { pauses, storms, etcd: hasEtcd ? await measureEtcd(processes) : [] };
+}
+
+const results = await Promise.race([measure(), processes.broken]);
+if (flags.json !== undefined)
+  writeFileSync(flags.json, `${JSON.stringify(results, undefined, 2)}\n`);
+
+type Line = readonly string[];
+
+function print(titles: Line, lines: readonly Line[]): void {
+  const columns = titles.map((title, at) => ({
+    title,
+    ...(at > 0 && { align: 'right' as const }),
+    cell: (line: Line) => line[at] ?? '',
+  }));
+  if (lines.length > 0) console.log(renderTable(columns, lines));
+}
+
+const lineOf = (name: string, cell: (fault: Fault) => number | undefined, digits = 0): Line => [
+  name,
+  ...faults.map((fault) => cell(fault)?.toFixed(digits) ?? ''),
+];
+const pauseOf = (row: string, fault: Fault): Pause | undefined =>
+  results.pauses.find((pause) => pause.row === row && pause.fault === fault);
+const failedOf = (fault: Fault): number =>
+  pauseRows.reduce((sum, row) => sum + (pauseOf(row, fault)?.failed ?? 0), 0);
+const etcdOf = (fault: Fault) => results.etcd.find((pause) => pause.fault === fault)?.longestMs;
+const share = (count: number, of: number): string => `${((100 * count) / of).toFixed(2)} %`;
+
+print(
+  ['longest wait, ms', ...faults],
+  [
+    ...pauseRows.map((row) => lineOf(row, (fault) => pauseOf(row, fault)?.longestMs)),
+    ...(pauseRows.length > 0 ? [lineOf('failed requests', failedOf)] : []),
+    ...(results.etcd.length > 0 ? [lineOf('put of etcd, if its leader', etcdOf)] : []),
+  ],
+);
+print(
+  ['p99 after 1 s, ms', ...faults],
+  pauseRows.map((row) => lineOf(row, (fault) => pauseOf(row, fault)?.p99Ms, 1)),
+);
+print(
+  ['no fault of one node', 'requests', 'failed', 'sent twice by the SDK', 'by nodes'],
+  results.storms.map(({ row, requests, failed, hedgedBySdk, hedgedByNodes }) => [
+    row,
+    `${requests}`,
+    `${failed}`,
+    share(hedgedBySdk, requests),
+    share(hedgedByNodes, requests),
+  ]),
+);

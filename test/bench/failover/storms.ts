@@ -1,0 +1,74 @@
+import { randomBytes } from 'node:crypto';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { tell } from '../speed/turns.js';
+import { NODES, SLOWED_BY_MS, type Stage } from './stage.js';
+
+const WARM_UP_MS = 1_000;
+const BLOCKED_MS = 300;
+
+interface Load {
+  readonly callers: number;
+  readonly valueBytes: number;
+  /** Added to every message of a node, from the start. */
+  readonly delayMs?: number;
+  /** Happens after the warm-up. */
+  readonly event?: (stage: Stage) => unknown;
+}
+
+/** None of these is a reason to send a request twice. Half of the requests are puts, half gets. */
+const LOADS: Readonly<Record<string, Load>> = {
+  'full-load': { callers: 1_000, valueBytes: 256 },
+  'far-apart': { callers: 200, valueBytes: 256, delayMs: 50 },
+  'large-values': { callers: 8, valueBytes: 1024 * 1024 },
+  'blocked-loop': {
+    callers: 200,
+    valueBytes: 256,
+    event: () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, BLOCKED_MS),
+  },
+  'all-slow': {
+    callers: 200,
+    valueBytes: 256,
+    event: (stage) => stage.inject(NODES, { delayMs: SLOWED_BY_MS }),
+  },
+};
+
+export const STORM_ROWS = Object.keys(LOADS);
+
+export interface Storm {
+  readonly row: string;
+  readonly requests: number;
+  readonly failed: number;
+  /** Requests that the SDK sent to a second node. */
+  readonly hedgedBySdk: number;
+  /** Calls that coordinators sent to one more replica. */
+  readonly hedgedByNodes: number;
+}
+
+export async function measureStorm(stage: Stage, row: string, durationMs: number): Promise<Storm> {
+  tell(row);
+  const { callers, valueBytes, delayMs = 0, event } = LOADS[row] as Load;
+  const end = await stage.inject(NODES, { delayMs });
+  const kv = await stage.cluster.connect();
+  const value = randomBytes(valueBytes);
+  const counts = { requests: 0, failed: 0 };
+  const ending = new AbortController();
+  const calling = Array.from({ length: callers }, async (_, caller) => {
+    const key = `${row}/${caller}`;
+    for (let i = caller; !ending.signal.aborted; i++) {
+      await (i % 2 === 0 ? kv.put(key, value) : kv.get(key)).catch(() => counts.failed++);
+      counts.requests++;
+    }
+  });
+  await sleep(WARM_UP_MS);
+  const byNodes = await stage.hedges();
+  const bySdk = kv.cluster().hedgedRequests;
+  counts.requests = 0;
+  await event?.(stage);
+  await sleep(durationMs);
+  ending.abort();
+  await Promise.all(calling);
+  const hedgedBySdk = kv.cluster().hedgedRequests - bySdk;
+  await end();
+  await kv.close();
+  return { row, ...counts, hedgedBySdk, hedgedByNodes: (await stage.hedges()) - byNodes };
+}
