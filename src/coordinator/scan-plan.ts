@@ -91,7 +91,7 @@ export class ScanPlans {
       const peer = this.table.members[member] as PeerState;
       return peer.local && this.watched !== undefined ? PROMPT : peer.standing(nowMs);
     };
-    const worst = replicas.map(standingOf).sort()[needed - 1] ?? Infinity;
+    const worst = replicas.map(standingOf).sort((a, b) => a - b)[needed - 1] ?? Infinity;
     return replicas.filter((member) => standingOf(member) <= worst);
   }
 

@@ -191,7 +191,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     context.stamp().then(
       (stamp) => {
         stamps.answered(askedMs, context.clock.monotonicMs());
-        this.#begin(stamp);
+        return this.#begin(stamp);
       },
       (error: unknown) => {
         stamps.ended();

@@ -58,7 +58,7 @@ export class Stage {
   /** Resolves with the function that ends the faults. */
   async inject(nodes: readonly number[], faults: Partial<FaultSettings>): Promise<() => unknown> {
     const set = (to: FaultSettings) =>
-      Promise.all(nodes.map((at) => this.#admins[at]?.setFaults(to)));
+      Promise.all(nodes.map((at) => (this.#admins[at] as UnaryClient).setFaults(to)));
     await set({ ...NO_FAULT_SETTINGS, ...faults });
     return () => set(NO_FAULT_SETTINGS);
   }
