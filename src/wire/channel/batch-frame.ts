@@ -1,6 +1,6 @@
 import { invalidArgument } from '../../core/errors.js';
 import { FrameReader } from './frame-reader.js';
-import type { Body } from './frame-writer.js';
+import { LARGE_RECORD_BYTES, type Body } from './frame-writer.js';
 import { v1 } from '../messages/messages.js';
 import type { KeyedWrite, OutgoingCall } from './outgoing-call.js';
 import { elementSize, putElement } from '../messages/protobuf-fields.js';
@@ -71,7 +71,7 @@ export function takeRest(
   for (let i = first + 1; i < end; i++) {
     const next = queue[i] as OutgoingCall;
     const { deadlineMs } = next;
-    if (next.id !== call.id + i - first) break;
+    if (next.id !== call.id + i - first || next.frameBytes >= LARGE_RECORD_BYTES) break;
     if (deadlineMs < call.deadlineMs || deadlineMs > latestMs) break;
     const write = call.batchedWith(next);
     if (write === undefined || (rest?.frameBytes ?? 0) + next.frameBytes > roomBytes) break;

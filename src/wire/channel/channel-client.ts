@@ -8,7 +8,7 @@ import { incarnationsFromWire } from '../messages/rpc-fields.js';
 import { CallTable, DEFAULT_CHANNEL_BOUNDS, type ChannelBounds } from './call-table.js';
 import { ClientStream, type ClientStreamListener } from './client-stream.js';
 import { welcomeFromWire } from '../messages/codec.js';
-import { FrameWriter, type OutgoingMessage } from './frame-writer.js';
+import { FrameWriter, LARGE_RECORD_BYTES, type OutgoingMessage } from './frame-writer.js';
 import { checkWelcome } from '../messages/greeting.js';
 import type { v1 } from '../messages/messages.js';
 import type { OutgoingCall } from './outgoing-call.js';
@@ -366,13 +366,15 @@ export class ChannelClient implements ClientStreamListener {
 }
 
 /**
- * An estimate of the size of the frame that begins with the call at `from`. Only a single large
- * call makes a frame exceed `FRAME_CUT_BYTES`.
+ * An estimate of the size of the frame that begins with the call at `from`. It ends at the first large
+ * call, whose record takes no room in the writer.
  */
 function roomFor(queue: readonly OutgoingCall[], from: number): number {
   let bytes = 0;
   for (let i = from; i < queue.length && bytes < FRAME_CUT_BYTES; i++) {
-    bytes += (queue[i] as OutgoingCall).frameBytes;
+    const { frameBytes } = queue[i] as OutgoingCall;
+    if (frameBytes >= LARGE_RECORD_BYTES) break;
+    bytes += frameBytes;
   }
   return bytes;
 }

@@ -51,9 +51,17 @@ export class FrameStream {
   write(frame: FrameWriter, onWritten: () => void): void {
     const http2 = this.#http2;
     // grpc-js sends the headers with the first message.
-    if (http2?.sentHeaders === undefined) this.call.write(frame.finish(), onWritten);
-    // Node.js may crash if a stream is used within a write callback (nodejs/node issue 49147).
-    else if (http2.writable) http2.write(frame.asMessage(), () => process.nextTick(onWritten));
+    if (http2?.sentHeaders === undefined) {
+      this.call.write(frame.finish(), onWritten);
+    } else if (http2.writable) {
+      const pieces = frame.asMessage();
+      const last = pieces.pop();
+      http2.cork();
+      for (const piece of pieces) http2.write(piece);
+      // Node.js may crash if a stream is used within a write callback (nodejs/node issue 49147).
+      http2.write(last, () => process.nextTick(onWritten));
+      http2.uncork();
+    }
   }
 
   /** The frames of the current chunk, of 16 KiB at most, are still delivered. */

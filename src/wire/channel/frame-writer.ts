@@ -43,6 +43,11 @@ export interface OutgoingAnswer extends Omit<v1.Answer.$Properties, 'body'> {
 export const MESSAGE_PREFIX_BYTES = 5;
 /** Enough for a few answers, or for the greeting of an SDK. */
 const FIRST_ROOM_BYTES = 512;
+/**
+ * A record of this size is not copied into its frame, but sent from where it lies. Large buffers
+ * count against the limit of the heap, so each copy brings the next full garbage collection nearer.
+ */
+export const LARGE_RECORD_BYTES = 32 * 1024;
 /** A tag and a length. */
 const PREFIX_BYTES = 6;
 const COUNTER_BYTES = 11;
@@ -65,8 +70,11 @@ const FRESH = Uint8Array.of(0x98, 1, 1);
 export class FrameWriter {
   #bytes: Buffer;
   #length = MESSAGE_PREFIX_BYTES;
+  /** The large records, each with the offset in `#bytes` at which it belongs. */
+  #large: { readonly at: number; readonly record: Uint8Array }[] | undefined;
+  #largeBytes = 0;
 
-  /** `roomBytes` is the expected size of the frame. */
+  /** `roomBytes` is the expected size of the frame, without its large records. */
   constructor(roomBytes = FIRST_ROOM_BYTES) {
     this.#bytes = Buffer.allocUnsafe(MESSAGE_PREFIX_BYTES + roomBytes);
   }
@@ -76,7 +84,7 @@ export class FrameWriter {
   }
 
   get size(): number {
-    return this.#length - MESSAGE_PREFIX_BYTES;
+    return this.#length - MESSAGE_PREFIX_BYTES + this.#largeBytes;
   }
 
   hello(hello: v1.Hello.$Properties): this {
@@ -109,7 +117,7 @@ export class FrameWriter {
       bytesSize(call.expect) +
       bytesSize(call.above) +
       rest.length;
-    const out = this.#roomFor(PREFIX_BYTES + size);
+    const out = this.#roomFor(PREFIX_BYTES + size - largeBytesOf(call.record));
     let at = this.#length;
     out[at++] = CALLS_TAG;
     at = putVarint(out, at, size);
@@ -117,7 +125,7 @@ export class FrameWriter {
     at = putNumber(out, at, 16, call.kind);
     at = putNumber(out, at, 24, call.timeoutMs);
     at = putBytes(out, at, 34, call.key);
-    at = putBytes(out, at, 42, call.record);
+    at = this.#putRecord(out, at, 42, call.record);
     at = putBytes(out, at, 50, call.version);
     at = putNumber(out, at, 56, call.consistency);
     at = putNumber(out, at, 64, call.receipt === true ? 1 : 0);
@@ -154,14 +162,14 @@ export class FrameWriter {
       numberSize(answer.result) +
       numberSize(answer.more) +
       numberSize(answer.lockAgeMs);
-    const out = this.#roomFor(PREFIX_BYTES + size);
+    const out = this.#roomFor(PREFIX_BYTES + size - largeBytesOf(answer.record));
     let at = this.#length;
     out[at++] = ANSWERS_TAG;
     at = putVarint(out, at, size);
     at = putNumber(out, at, 8, answer.id);
     at = putNumber(out, at, 16, answer.code);
     at = putNumber(out, at, 24, answer.outcome);
-    at = putBytes(out, at, 34, answer.record);
+    at = this.#putRecord(out, at, 34, answer.record);
     at = putBytes(out, at, 42, answer.header);
     at = putBytes(out, at, 50, message);
     at = putBody(out, at, 58, answer.body);
@@ -192,14 +200,31 @@ export class FrameWriter {
 
   /** The finished frame. Nothing may be added afterwards. */
   finish(): Buffer {
-    return this.#bytes.subarray(MESSAGE_PREFIX_BYTES, this.#length);
+    return Buffer.concat(this.asMessage()).subarray(MESSAGE_PREFIX_BYTES);
   }
 
-  /** As {@link finish}, with the prefix of a gRPC message. */
-  asMessage(): Buffer {
+  /** As {@link finish}, with the prefix of a gRPC message, and in pieces that are no copies. */
+  asMessage(): Uint8Array[] {
     this.#bytes[0] = 0;
     writeU32(this.#bytes, 1, this.size);
-    return this.#bytes.subarray(0, this.#length);
+    if (this.#large === undefined) return [this.#bytes.subarray(0, this.#length)];
+    const pieces: Uint8Array[] = [];
+    let from = 0;
+    for (const { at, record } of this.#large) {
+      pieces.push(this.#bytes.subarray(from, at), record);
+      from = at;
+    }
+    if (from < this.#length) pieces.push(this.#bytes.subarray(from, this.#length));
+    return pieces;
+  }
+
+  #putRecord(out: Uint8Array, at: number, tag: number, record?: Uint8Array | null): number {
+    if (!record || record.length < LARGE_RECORD_BYTES) return putBytes(out, at, tag, record);
+    out[at] = tag;
+    const end = putVarint(out, at + 1, record.length);
+    (this.#large ??= []).push({ at: end, record });
+    this.#largeBytes += record.length;
+    return end;
   }
 
   #append(bytes: Uint8Array): this {
@@ -218,6 +243,10 @@ export class FrameWriter {
     }
     return this.#bytes;
   }
+}
+
+function largeBytesOf(record: Uint8Array | null | undefined): number {
+  return record && record.length >= LARGE_RECORD_BYTES ? record.length : 0;
 }
 
 function putBody(out: Uint8Array, at: number, tag: number, body: OutgoingAnswer['body']): number {
