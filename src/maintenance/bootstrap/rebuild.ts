@@ -31,7 +31,7 @@ import {
 } from '../../io/messages/peer.js';
 import type { RpcReply } from '../../io/messages/peer-rpcs.js';
 import { StoreError } from '../../io/ports/store.js';
-import { sleep } from '../../io/ports/timers.js';
+import { nextTurn, sleep } from '../../io/ports/timers.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import type { Blocked } from '../blocked.js';
 import type { Pace } from '../pace.js';
@@ -381,6 +381,8 @@ export class Rebuild {
       if (rest !== undefined) await rest;
       const next: Uint8Array = scannedTo === undefined ? copying.next : keyAfter(scannedTo);
       coming = scannedTo === undefined || this.signal.aborted ? undefined : ask(next);
+      // Lets the request leave first, so that the source reads while this page is checked.
+      await nextTurn(this.ports.timers);
       underWay.push({ applied: this.#applyAll(page.entries), next });
       const failure = underWay.length < PAGES_AT_ONCE ? undefined : await settleFirst();
       if (failure !== undefined) return failure;
