@@ -34,12 +34,19 @@ describe('the folder of a LevelDB store', () => {
     await again.close();
   });
 
-  test('that is small does not fill a large write buffer', async () => {
+  test('that is small fills a large write buffer only with large values', async () => {
     const store = await openLevelStore(folder, { writeBufferBytes: 64 * MB });
     const first = await newestLog(folder);
-    for (let i = 0; i < 20; i++) {
-      await store.batch().put(KEY, Buffer.alloc(MB, i)).commit({ sync: false });
-    }
+    const write20MB = async (valueBytes: number): Promise<void> => {
+      for (let i = 0; i < 20; i++) {
+        const batch = store.batch();
+        for (let at = 0; at < MB; at += valueBytes) batch.put(KEY, Buffer.alloc(valueBytes, i));
+        await batch.commit({ sync: false });
+      }
+    };
+    await write20MB(MB);
+    expect(await newestLog(folder)).toBe(first);
+    await write20MB(2_048);
     expect(await newestLog(folder)).toBeGreaterThan(first);
     expect((await store.get(KEY))?.[0]).toBe(19);
     await store.close();

@@ -30,7 +30,7 @@ export class LevelBatches {
   constructor(
     private readonly database: Database,
     private readonly gate: SnapshotGate,
-    private readonly onWritten: (bytes: number) => void,
+    private readonly onWritten: (bytes: number, entries: number) => void,
   ) {}
 
   begin(): StoreBatch {
@@ -40,7 +40,7 @@ export class LevelBatches {
     return new LevelBatch(native, this);
   }
 
-  async write(native: NativeBatch, bytes: number, sync: boolean): Promise<void> {
+  async write(native: NativeBatch, bytes: number, entries: number, sync: boolean): Promise<void> {
     try {
       await this.gate.write(() => {
         this.#checkOpen();
@@ -51,7 +51,7 @@ export class LevelBatches {
     } finally {
       this.release(native, bytes);
     }
-    this.onWritten(bytes);
+    this.onWritten(bytes, entries);
   }
 
   release(native: NativeBatch, bytes: number): void {
@@ -92,7 +92,7 @@ class LevelBatch implements StoreBatch {
   async commit({ sync }: { readonly sync: boolean }): Promise<void> {
     const native = this.#open();
     this.#native = undefined;
-    await this.batches.write(native, this.#bytes, sync);
+    await this.batches.write(native, this.#bytes, this.length, sync);
   }
 
   async discard(): Promise<void> {

@@ -37,6 +37,11 @@ export interface LevelStoreOptions {
  */
 const SMALL_BUFFER_BYTES = 16 * 1024 * 1024;
 const BUFFER_SHARE = 1 / 4;
+/**
+ * Large values would fill a small buffer within a few dozen writes, and keep even a small store
+ * compacting. So entries count only up to this size, and large ones get the whole buffer.
+ */
+const COUNTED_ENTRY_BYTES = 4 * 1024;
 const BLOCK_CACHE_BYTES = 8 * 1024 * 1024;
 /**
  * The size of a sorted file. LevelDB's default of 2 MiB gives a large store very many files. Each
@@ -286,8 +291,8 @@ class LevelStore implements Store {
   }
 
   /** LevelDB cannot resize its buffer while it is open. A compaction of no keys begins a new one. */
-  readonly #wrote = (bytes: number): void => {
-    this.#bufferLeft -= bytes;
+  readonly #wrote = (bytes: number, entries: number): void => {
+    this.#bufferLeft -= Math.min(bytes, entries * COUNTED_ENTRY_BYTES);
     if (this.#bufferLeft > 0) return;
     this.#bufferLeft = Infinity;
     const ending = async (): Promise<void> => {
