@@ -8,6 +8,7 @@ import { partitionOf } from '../../src/core/cluster/placement.js';
 import { ANSWERED, encodeDedupTable } from '../../src/core/paxos/dedup-table.js';
 import { decodeRecord, encodeRecord, versionOf } from '../../src/core/records/record.js';
 import { encodeVersion, readVersion, type Version } from '../../src/core/records/version.js';
+import type { NodeAnswer } from '../../src/io/messages/link.js';
 import type { LocalReplica } from '../../src/replica/local-replica.js';
 import { applyCall, applyOne } from '../replica/fixtures.js';
 import { type VirtualClock } from '../virtual-time.js';
@@ -173,6 +174,39 @@ describe('LINEARIZABLE requests', () => {
     });
     await Promise.all(increments);
     expect(await cluster.get(0)).toBe('12');
+  });
+
+  test('share a round, each with its own version and with what it found', async () => {
+    const cluster = await Cluster.start();
+    await cluster.put(0, 'start');
+    await cluster.time.advance(100);
+    // The first round has begun when the others arrive. They wait together for the second.
+    let others: Promise<NodeAnswer[]> | undefined;
+    cluster.beforeApply = () => {
+      (cluster.clocks[0] as VirtualClock).skewMs = 50;
+      others = Promise.all([
+        cluster.put(0, 'a'),
+        cluster.put(0, 'lost', expectValue('b')),
+        cluster.put(0, 'b'),
+        cluster.put(0, 'c', expectValue('b')),
+      ]);
+    };
+    cluster.accepts = 0;
+    await cluster.put(0, 'first');
+    const [a, lost, b, c] = (await others) as [NodeAnswer, NodeAnswer, NodeAnswer, NodeAnswer];
+    expect(cluster.accepts).toBe(2 * NODES.length);
+    expect([lost.result, valueOf(lost.record), lost.version]).toEqual([
+      ANSWERED.lost,
+      'a',
+      a.version,
+    ]);
+    const [first, second, third] = [a, b, c].map(({ version }) =>
+      Buffer.from(version ?? []).toString('hex'),
+    ) as [string, string, string];
+    expect(first < second && second < third).toBe(true);
+    const version = readVersion(c.version as Uint8Array, 0);
+    const next = await cluster.put(1, 'd', encodeExpectation({ kind: 'version', version }));
+    expect(next.result).toBe(ANSWERED.applied);
   });
 
   test('do not transfer a record that the coordinator chose itself, but notice when another node has changed it', async () => {

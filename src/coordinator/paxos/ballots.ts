@@ -2,6 +2,7 @@ import { nextVersion, reachMs } from '../../core/clocks/hlc.js';
 import { compareVersions, readU32, type Version } from '../../core/records/version.js';
 import type { Context } from '../context.js';
 import type { Backoff } from '../../core/load/backoff.js';
+import type { LatencyEstimate } from '../../core/load/latency.js';
 
 /**
  * Chooses a ballot above everything that the key has promised or holds.
@@ -27,11 +28,10 @@ export function ballotFrom(
  * Among transactions it stays within a few round trips. New transactions keep arriving from all
  * nodes, and would starve a request whose pauses keep growing.
  */
-export function backoffOf(isAmongTransactions: boolean, slowTripMs: number): Backoff {
-  return {
-    baseMs: 4,
-    maxMs: isAmongTransactions ? Math.min(Math.max(4 * slowTripMs, 8), 250) : 250,
-  };
+export function backoffOf(isAmongTransactions: boolean, trips: LatencyEstimate): Backoff {
+  const baseMs = Math.max(4, 2 * trips.typicalMs);
+  const maxMs = isAmongTransactions ? Math.min(4 * trips.p99Ms, 250) : 250;
+  return { baseMs, maxMs: Math.max(maxMs, 2 * baseMs) };
 }
 
 export function versionAbove(above: Version, nowMs: number, writer: Uint8Array): Version {

@@ -10,7 +10,6 @@ import { compareHorizons, horizonVersion } from '../../core/records/horizon.js';
 import type {
   Change,
   LinearRequest,
-  LinearResult,
   Prepared,
   Proposal,
 } from '../../core/paxos/linear-decision.js';
@@ -49,6 +48,7 @@ import {
   type Intent,
 } from '../../core/transactions/intent.js';
 import { decideWithIntents, type Step } from '../../core/transactions/proposals.js';
+import { BatchVersions, type RequestMemory } from './batch-versions.js';
 import { backoffOf, ballotFrom } from './ballots.js';
 import { answerWith, INTENT_WAIT_MS, type Context } from '../context.js';
 
@@ -92,6 +92,7 @@ export interface RoundState {
   readonly context: Context;
   readonly turns: KeyTurns<LinearOperation>;
   readonly chosen: ChosenRecords;
+  readonly memory: RequestMemory;
   /** The time until a majority has promised. */
   readonly prepareLatency: LatencyEstimate;
   /** The calls for stamps. Now and then they wait for this node's disk. */
@@ -104,9 +105,8 @@ export interface RoundState {
  * answered only after a majority has accepted the record that the answer is based on.
  *
  * A round costs every replica a sync, however many requests it decides. So one round also decides
- * the requests that wait behind this one, each on the result of the one before. Additions are
- * answered with their sums. A put is answered with the version of the chosen record, so no later
- * request of the same round may change the value.
+ * the requests that wait behind this one, each on the result of the one before. Each is answered
+ * from the record as it left it, and each write gets a version of its own (batch-versions.ts).
  */
 export class LinearOperation extends InFlightRequest implements TurnTaker, RoundEvents {
   override readonly operation: Operation;
@@ -121,9 +121,10 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   /** The other requests that the present round decides. */
   #batched: readonly LinearOperation[] = [];
   #hasTurn = false;
-  #result: LinearResult | undefined;
-  /** {@link Proposal.floorAhead} of its last proposal. */
-  #previousFloor: Version | undefined;
+  /** Its last proposal. Later requests of the round may have built on it. */
+  #proposal: Proposal | undefined;
+  /** Stamps for the writes of its round. */
+  #stamps: readonly Version[] = [];
   /** 'unknown' if a proposed record may be on some replica without having been chosen. */
   #outcome: Outcome;
   /** The next ballot must be above this version. */
@@ -188,7 +189,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
       return;
     }
     stamps.sent(askedMs);
-    context.stamp().then(
+    this.#takeStamps().then(
       (stamp) => {
         stamps.answered(askedMs, context.clock.monotonicMs());
         return this.#begin(stamp);
@@ -198,6 +199,18 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
         if (this.#awaitsStamp) this.#failWith(error);
       },
     );
+  }
+
+  /** Takes a stamp for each write that waits behind this request, and resolves with one more. */
+  #takeStamps(): Promise<Version> {
+    const { context, turns } = this.shared;
+    const behind = this.#canBatch ? turns.behind(this, MAX_BATCH) : [];
+    const writes = behind.filter(({ task }) => task.change.kind === 'write');
+    if (writes.length === 0) return context.stamp();
+    return Promise.all([this, ...writes].map(() => context.stamp())).then((stamps) => {
+      this.#stamps = stamps;
+      return stamps.at(-1) as Version;
+    });
   }
 
   onPromised(): void {
@@ -232,8 +245,8 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     if (change.kind === 'read' && isOlder(round.record, minVersion)) {
       return this.#end(staleAnswer(round.record, minVersion, this.#receipt()));
     }
-    const result = this.#result as LinearResult;
-    const answer = answerOfChosen(change.kind, round.record, result, this.#request.id);
+    const { record, result } = this.#proposal as Proposal;
+    const answer = answerOfChosen(change.kind, record, result, this.#request.id);
     const receipt = operation.options.receipt ? { receipt: this.#receipt() } : {};
     const { lockAgeMs } = round;
     const age = answer.record !== undefined && lockAgeMs > 0 ? { lockAgeMs } : {};
@@ -249,7 +262,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     }
     this.#round = undefined;
     this.#goAbove(readVersion(by, 0));
-    const backoff = backoffOf(this.#resolved !== undefined, this.shared.prepareLatency.p99Ms);
+    const backoff = backoffOf(this.#resolved !== undefined, this.shared.prepareLatency);
     const pauseMs = backoffMs(backoff, this.#retries, this.shared.context.random.fraction());
     this.#retries += 1;
     this.#cancelPause = this.shared.context.timers.after(pauseMs, () => {
@@ -350,9 +363,8 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     const reach = reachMs(nowMs, maxDriftMs);
     const prepared: Prepared = { record, horizon, ballot, nowMs, reachMs: reach };
     try {
-      const proposal = this.#decide(round, prepared, true);
-      if (proposal === undefined) return;
-      const combined = this.#decideBatch(round, prepared, proposal);
+      const combined = this.#decideBatch(round, prepared);
+      if (combined === undefined) return;
       // Answering a batched request above may have made its caller cancel this one.
       if (this.isInFlight) round.propose(combined);
     } catch (error) {
@@ -360,46 +372,77 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     }
   }
 
-  /** Applies the waiting requests to `first`, one after the other. Returns the last record. */
-  #decideBatch(round: Round, prepared: Prepared, first: Proposal): Uint8Array {
-    const batched: LinearOperation[] = [];
-    let { record } = first;
-    let mayChange = this.task.change.kind !== 'write';
-    for (const other of this.#canBatch ? this.shared.turns.behind(this, MAX_BATCH) : []) {
-      if (other.task.target.route !== this.task.target.route) break;
-      // A ballot must be above the ids of the requests that it decides.
-      if (!other.#canBatch || compareVersions(prepared.ballot, other.task.id) <= 0) break;
-      const proposal = other.#decide(round, { ...prepared, record }, mayChange);
+  /**
+   * Decides this request and those that wait, one after the other. Returns the last record;
+   * undefined if this request proposes nothing.
+   */
+  #decideBatch(round: Round, prepared: Prepared): Uint8Array | undefined {
+    const { context, turns, memory } = this.shared;
+    const { ballot, horizon, record: found } = prepared;
+    const base = found === undefined ? horizon : higherVersion(horizon, versionOf(found));
+    const stamps = this.#stamps.filter((stamp) => compareVersions(stamp, this.#above) > 0);
+    this.#stamps = [];
+    const versions = new BatchVersions(
+      stamps,
+      ballot,
+      base,
+      memory.at(context.clock.monotonicMs()),
+    );
+    const decided: LinearOperation[] = [];
+    let record: Uint8Array | undefined;
+    let mayChange = true;
+    for (const one of [this, ...(this.#canBatch ? turns.behind(this, MAX_BATCH) : [])]) {
+      if (one !== this && !one.#canShare(this, ballot)) break;
+      const isWrite = one.task.change.kind === 'write';
+      const writeAt = isWrite ? versions.next(one.#above) : undefined;
+      const proposal = one.#decide(
+        round,
+        { ...prepared, record: record ?? found, writeAt },
+        mayChange,
+      );
       if (proposal === undefined) break;
-      batched.push(other);
+      if (one !== this) decided.push(one);
       ({ record } = proposal);
-      mayChange &&= other.task.change.kind !== 'write';
+      if (!proposal.isChange) continue;
+      versions.use(writeAt);
+      // No version is left above the ballot. Additions all have it, with their sums.
+      if (isWrite && writeAt === undefined) mayChange = false;
     }
-    this.#batched = batched;
+    this.#batched = decided;
     return record;
+  }
+
+  /** A ballot must be above the ids of the requests that it decides. */
+  #canShare(first: LinearOperation, ballot: Version): boolean {
+    const { target, id } = this.task;
+    return (
+      this.#canBatch && target.route === first.task.target.route && compareVersions(ballot, id) > 0
+    );
   }
 
   /** Undefined if the request was refused as forgotten, is blocked, or may not make its change. */
   #decide(round: Round, prepared: Prepared, mayChange: boolean): Proposal | undefined {
     // The request may have been part of another round before.
     this.#noteOutcome();
+    const previousFloor = this.#proposal?.floorAhead;
     const isFresh =
-      this.operation.fresh && (this.#result === undefined || this.#previousFloor !== undefined);
-    const request = { ...this.#request, isFresh, previousFloor: this.#previousFloor };
+      this.operation.fresh && (this.#proposal === undefined || previousFloor !== undefined);
+    const request = { ...this.#request, isFresh, previousFloor };
     const decision = decideWithIntents(request, prepared, this.#step, this.#resolved);
     if (decision.kind === 'blocked') {
       if (this.#hasTurn) this.#waitFor(decision.intent).catch((error) => this.#failWith(error));
       return undefined;
     }
     if (decision.kind === 'forgotten') {
+      const { context, memory } = this.shared;
+      memory.cameTooLate(prepared.nowMs - this.task.id.wallMs, context.clock.monotonicMs());
       const version = encodeVersion(decision.floor);
       this.#end({ ...failure('REFUSED', this.#outcome, FORGOTTEN), version });
       return undefined;
     }
     if (decision.isChange && !mayChange) return undefined;
     this.#round = round;
-    this.#result = decision.result;
-    this.#previousFloor = decision.floorAhead;
+    this.#proposal = decision;
     return decision;
   }
 
@@ -429,7 +472,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   }
 
   #noteOutcome(): void {
-    if (this.#result !== undefined && this.#round?.accepted.outcome === 'unknown') {
+    if (this.#proposal !== undefined && this.#round?.accepted.outcome === 'unknown') {
       this.#outcome = 'unknown';
     }
   }
@@ -456,7 +499,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   #receipt(): Receipt {
     const { target, change } = this.task;
     const { peers } = target.route;
-    const [round, result] = [this.#round, this.#result];
+    const [round, result] = [this.#round, this.#proposal?.result];
     const isShadowed = change.kind === 'plain' && result?.code !== ANSWERED.applied;
     return {
       coordinator: this.shared.context.nodeId,

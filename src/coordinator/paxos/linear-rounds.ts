@@ -6,6 +6,7 @@ import { LatencyEstimate } from '../../core/load/latency.js';
 import { decodeRecord, versionOf, type RecordFields } from '../../core/records/record.js';
 import { encodeVersion, ZERO_VERSION, type Version } from '../../core/records/version.js';
 import type { Target } from '../validation.js';
+import { RequestMemory } from './batch-versions.js';
 import { ChosenRecords } from './chosen-records.js';
 import type { Context, Rounds } from '../context.js';
 import { KeyTurns } from './key-turns.js';
@@ -25,6 +26,7 @@ export class LinearRounds implements Rounds {
     this.#shared = {
       context,
       turns: new KeyTurns(),
+      memory: new RequestMemory(),
       chosen: new ChosenRecords(),
       prepareLatency: new LatencyEstimate(),
       stamps: new AnswerTimes(),

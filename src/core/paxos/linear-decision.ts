@@ -72,6 +72,8 @@ export interface Prepared {
   /** The version of absence: the highest horizon that any of these replicas has committed. */
   readonly horizon: Version;
   readonly ballot: Version;
+  /** The version of a put or delete that shares its round with later ones. Default: the ballot. */
+  readonly writeAt?: Version | undefined;
   /** The wall clock of the coordinator. It decides what has expired. */
   readonly nowMs: number;
   /** Versions with a higher wall time were stamped by a wrong clock (core/clocks/hlc.ts). */
@@ -141,7 +143,8 @@ export function decide(
   if (known.kind !== 'new') return decideRetry(register, known);
   if (change.kind === 'add') return decideAddition(register, change.delta);
   const isMet = !change.expect || meets(register.present, changedOf(held), change.expect);
-  return isMet ? register.write(change.next) : register.lose();
+  const { writeAt } = prepared;
+  return isMet ? register.write(change.next, ANSWERED.applied, writeAt, writeAt) : register.lose();
 }
 
 /** A write or addition that is not new gets its first answer again, if the key still has it. */
@@ -283,7 +286,7 @@ class Register {
         ballot.wallMs <= nowMs,
       value: value ?? NO_BYTES,
     });
-    const isChange = changedAt === undefined;
+    const isChange = changedAt === undefined || changedAt === this.prepared.writeAt;
     return { kind: 'propose', record, result, isChange, floorAhead: this.#ahead?.highest };
   }
 }
