@@ -15,6 +15,7 @@ const SLOW = [
   'replica/promise-laws',
   'integration/{bad-input,chaos,cluster,examples,kvctl,linearizable,package,repair}',
   'backup/commands',
+  'storms/rates',
   'observe/{cluster,doctor}',
   'tls/{matrix,renewal,rotation}',
   'watch/processes',

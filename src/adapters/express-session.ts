@@ -1,6 +1,9 @@
+import { isDeepStrictEqual } from 'node:util';
 import { json } from '../client/json.js';
 import type { Kv } from '../client/kv.js';
 import { checkInteger } from '../client/requests/request-options.js';
+import { copyOfJson } from '../client/requests/entry.js';
+import { transactorOf } from '../client/transactions/inserts.js';
 import { invalidArgument } from '../core/errors.js';
 import { MAX_TTL_MS } from '../core/limits.js';
 import { callGuarded } from '../client/reason.js';
@@ -18,6 +21,12 @@ interface SessionData {
   /** `maxAge` is the time that is left. Only the cookie of a request has it, not its JSON. */
   readonly cookie?: { readonly maxAge?: number | null; readonly originalMaxAge?: number | null };
 }
+
+/**
+ * A session is stored for a little longer than its cookie lives: by this share of its life, and by at
+ * most this time. Until that margin is used up, a request that only reads need not renew it.
+ */
+const [MARGIN_SHARE, MAX_MARGIN_MS] = [0.02, 60_000];
 
 type Done = (error: unknown, result?: unknown) => void;
 
@@ -38,15 +47,25 @@ export function quorateStore<Store extends object>(
     .withCodec(json<SessionData>())
     .namespace(prefix)
     .with({ consistency: 'LINEARIZABLE' });
-  // Both are `false` after `cookie.expires = false`.
-  const lifeOf = ({ cookie }: SessionData) =>
-    lifetime(
-      [cookie?.maxAge, cookie?.originalMaxAge].find((ms) => typeof ms === 'number') ?? ttlMs,
-    );
-  // The stored cookie must be renewed too: the next `save` takes the session's life from it.
+  const { connection } = transactorOf(sessions).parts;
+  const lifeOf = ({ cookie }: SessionData) => {
+    // Both are `false` after `cookie.expires = false`.
+    const ages = [cookie?.maxAge, cookie?.originalMaxAge].filter((ms) => typeof ms === 'number');
+    const [leftMs = ttlMs, wholeMs = leftMs] = ages;
+    const marginMs = Math.min(Math.max(MARGIN_SHARE * wholeMs, 0), MAX_MARGIN_MS);
+    return { leftMs, marginMs, stored: lifetime(leftMs + marginMs) };
+  };
   const touch = async (id: string, data: SessionData): Promise<void> => {
-    const renewed = data.cookie && { cookie: data.cookie };
-    await sessions.atomic(id, (held) => held && { ...held, ...renewed }, lifeOf(data));
+    const { leftMs, marginMs, stored } = lifeOf(data);
+    const dueAtMs = connection.wallMs() + leftMs;
+    const renewed = copyOfJson(data.cookie ? { cookie: data.cookie } : {});
+    const found = await sessions.getEntry(id);
+    if (found === undefined) return;
+    const spareMs = (found.expiresAtMs ?? Infinity) - dueAtMs;
+    // Another request may have renewed it since this one began, so there may be more than the margin.
+    if (spareMs >= 0 && spareMs <= 2 * marginMs && hasCookie(found.value, renewed)) return;
+    // The stored cookie must be renewed too: the next `save` takes the session's life from it.
+    await sessions.atomic(id, (held) => held && { ...held, ...renewed }, stored);
   };
   const all = async (): Promise<Record<string, SessionData>> => {
     const entries: [string, SessionData][] = [];
@@ -57,13 +76,19 @@ export function quorateStore<Store extends object>(
   return Object.assign(new (library.Store as new () => Store)(), {
     get: (id: string, done: Done) => answer(sessions.get(id), done),
     set: (id: string, data: SessionData, done?: Done) =>
-      answer(sessions.put(id, data, lifeOf(data)), done),
+      answer(sessions.put(id, data, lifeOf(data).stored), done),
     touch: (id: string, data: SessionData, done?: Done) => answer(touch(id, data), done),
     destroy: (id: string, done?: Done) => answer(sessions.delete(id), done),
     all: (done: Done) => answer(all(), done),
     length: (done: Done) => answer(sessions.count(''), done),
     clear: (done?: Done) => answer(sessions.deletePrefix(''), done),
   });
+}
+
+/** Whether the cookies differ in nothing but the time that is left. */
+function hasCookie(held: SessionData, { cookie = held.cookie }: SessionData): boolean {
+  const timeless = { expires: undefined, maxAge: undefined };
+  return isDeepStrictEqual({ ...held.cookie, ...timeless }, { ...cookie, ...timeless });
 }
 
 function answer(request: Promise<unknown>, tell: Done | undefined): void {

@@ -11,9 +11,9 @@ import { deadlineTimers, type CancelTimer, type Timers } from '../io/ports/timer
 import { ClusterMap } from './routing/cluster-map.js';
 import { LaggingNodes } from './routing/lagging-nodes.js';
 import { Hedging } from './requests/hedging.js';
-import { KeyQueue } from './atomic/key-queue.js';
 import { LEASE_WAITERS, LeaseTurns } from './locks/lease-turns.js';
 import { KeyAdmissions } from './requests/admission.js';
+import { LeaseTurns } from './locks/lease-turns.js';
 import type { ClusterView } from './options.js';
 import type { NodeState } from './routing/node-state.js';
 import { ServerClock } from './clocks/server-clock.js';
@@ -48,7 +48,6 @@ export class Connection {
   readonly hedging: Hedging;
   readonly lagging = new LaggingNodes(this);
   readonly window: RequestWindow;
-  readonly keyQueue = new KeyQueue();
   readonly leaseTurns = new LeaseTurns();
   readonly leaseLines = new KeyAdmissions<string>(LEASE_WAITERS);
   readonly watchLinks: WatchLinks;

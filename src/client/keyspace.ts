@@ -116,7 +116,7 @@ export class Keyspace<V> implements Kv<V> {
   readonly #values: Reader<V>;
   readonly #entries: Reader<Entry<V>>;
   /**
-   * Its requests are parts of a longer call such as `atomic`, which may finish while the connection
+   * Its requests are parts of a longer call such as `lock`, which may finish while the connection
    * closes.
    */
   readonly #isPart: boolean;
@@ -364,11 +364,12 @@ export class Keyspace<V> implements Kv<V> {
     options: AtomicOptions = {},
   ): Promise<Updated<V>> {
     checkOptions(this.#connection, 'atomic', KNOWN.atomic, options);
-    const { timeoutMs } = this.#plan(this.#linear, options);
+    checkObject('options', options);
+    const { timeoutMs, signal, ttlMs } = options;
+    const plan = this.#plan(this.#linear, { timeoutMs, signal, ttlMs });
     const stored = this.storedKey(key);
-    const bytes = this.#partsWith(bytesCodec);
     return this.#connection.window.during(() =>
-      updateAtomically(bytes, this.#transactor.parts, stored, update, options, timeoutMs),
+      updateAtomically(this.#transactor.parts, stored, update, options, plan),
     );
   }
 

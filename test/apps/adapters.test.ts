@@ -74,6 +74,7 @@ test('express-session: touch stores the cookie, and a cookie without an end gets
   const call = (method: string, ...args: unknown[]) =>
     promisify(Reflect.get(store, method) as Function)(...args) as Promise<unknown>;
   await call('set', 'id', { user: 'u', cookie: { maxAge: HOUR_MS, expires: 'first' } });
+  await at.store.advance(HOUR_MS / 2);
   await call('touch', 'id', { cookie: { maxAge: HOUR_MS, expires: 'later' } });
   expect(await call('get', 'id')).toMatchObject({ user: 'u', cookie: { expires: 'later' } });
   await call('set', 'id', { user: 'u', cookie: { maxAge: false, originalMaxAge: false } });

@@ -3,7 +3,6 @@ import { expect, test } from 'vitest';
 import type { JobRecord, QueueKeys } from '../../src/client/patterns/job-record.js';
 import { sortable } from '../../src/client/patterns/pattern-context.js';
 import { startWorker } from '../../src/client/patterns/worker.js';
-import { KeyQueue } from '../../src/client/atomic/key-queue.js';
 import { KvError } from '../../src/core/errors.js';
 import { ZERO_VERSION, type Version } from '../../src/core/records/version.js';
 import { sleep } from '../../src/io/ports/timers.js';
@@ -63,7 +62,6 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
     timers: time.timers,
     leaving: new AbortController().signal,
     pause,
-    keyQueue: new KeyQueue(),
     checkOpen() {},
     nowMs: () => time.clock.monotonicMs(),
     stamp: () => ({ wallMs: 1e12 + time.clock.monotonicMs() }),

@@ -115,12 +115,12 @@ describe.each([
     });
     expect(await resultUnderTime(cluster, kv.get('n'))).toBe('twelve');
     const most = kv.counter('most');
-    const deltas = [Number.MAX_SAFE_INTEGER - 1, 1, 1, -1];
+    const deltas = [Number.MAX_SAFE_INTEGER - 1, 1, 1];
     const ended = deltas.map((delta) => outcomeUnderTime(cluster, most.add(delta)));
     const [, , beyond] = await Promise.all(ended);
     expect(beyond).toMatchObject({ code: 'INVALID_ARGUMENT', outcome: 'none' });
     expect((beyond as KvError).message).toMatch(/^delta: 9007199254740991 plus 1 is beyond/);
-    expect(await resultUnderTime(cluster, most.get())).toBe(Number.MAX_SAFE_INTEGER - 1);
+    expect(await resultUnderTime(cluster, most.add(-1))).toBe(Number.MAX_SAFE_INTEGER - 1);
   });
 
   test('stays absent when 0 is added', async () => {

@@ -53,11 +53,13 @@ describe('atomic', () => {
   });
 
   test.each<[string, (kv: Kv<string>, value: string) => Promise<unknown>]>([
-    ['one key', (kv, value) => kv.atomic('k', () => value, { timeoutMs: 30 })],
-    ['several keys', (kv, value) => kv.atomic(['k', 'l'], () => [value, value], { timeoutMs: 30 })],
+    ['one key', (kv, value) => kv.atomic('k', () => value, { timeoutMs: 1 })],
+    ['several keys', (kv, value) => kv.atomic(['k', 'l'], () => [value, value], { timeoutMs: 1 })],
   ])('of %s does not blame other clients if its time ran out without any', (_name, update) =>
     onStage(1, {}, async (stage) => {
       const kv = await stage.connect();
+      void kv.atomic('k', () => 'ahead');
+      await stage.sleep(0.1);
       const calls = Array.from({ length: 40 }, (_, n) => update(kv, `${n}`).catch(String));
       const messages = (await Promise.all(calls)).filter((end) => typeof end === 'string').join();
       expect(messages).toContain('behind other calls of this connection');

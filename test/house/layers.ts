@@ -34,7 +34,10 @@ const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
   ],
   [
     'src/client/',
-    { imports: ['src/core/', 'src/io/', 'src/wire/', 'src/client/'], packages: PURE },
+    {
+      imports: ['src/core/', 'src/io/', 'src/wire/', 'src/client/'],
+      packages: /^node:(async_hooks|buffer|crypto|util)$/,
+    },
   ],
   [
     'src/observe/',

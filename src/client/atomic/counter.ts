@@ -1,12 +1,14 @@
 import { latin1Of } from '../../core/bytes.js';
 import { decodeCount, encodeCount } from '../../core/paxos/addition.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
-import { additionsOf } from './additions.js';
-import { addJoined } from './expiring-additions.js';
 import type { Codec } from '../codec.js';
 import type { Kv } from '../kv.js';
 import type { AtomicOptions, Counter } from '../linearizable.js';
 import { checkInteger, type Plan } from '../requests/request-options.js';
+import { Add } from '../requests/requests.js';
+import type { Kind } from '../turns/group.js';
+import { RetryContext } from '../turns/retry-context.js';
+import { inTurn } from '../turns/turns.js';
 import type { Connection } from '../connection.js';
 import { checkOptions, KNOWN, reportUnknown } from '../requests/known-options.js';
 
@@ -44,24 +46,44 @@ export function counterOf(
       checkInteger('delta', delta, MIN_SAFE_INTEGER, MAX_SAFE_INTEGER);
       checkOptions(connection, 'counter.add', KNOWN.counterAdd, options);
       const plan = planOf(options);
-      const deadlineMs = connection.nowMs() + plan.timeoutMs;
+      const retry = new RetryContext(connection, plan);
       if (delta !== 0 && plan.ttlMs === undefined && connection.map.knows('add')) {
-        const adding = () => additionsOf(connection).add(stored, delta, plan);
+        const adding = () => inTurn(retry, [latin1Of(stored)], ADDITIONS, { key: stored, delta });
         const sum = await connection.window.during(adding);
         if (sum !== undefined) return sum;
       }
-      const timeoutMs = Math.max(deadlineMs - connection.nowMs(), 1);
+      const timeoutMs = Math.max(retry.leftMs, 1);
       const keeping = { ttlMs: plan.ttlMs, signal: plan.signal, timeoutMs, keepTtl: true };
-      const send = async (total: () => number) =>
-        (await kv.atomic(key, (sum) => addTo(sum, total()), keeping)).value ?? 0;
-      // A signal must not cancel the additions of other callers.
-      if (delta === 0 || plan.ttlMs === undefined || plan.signal !== undefined)
-        return send(() => delta);
-      const kind = `${delta > 0} ${plan.ttlMs} ${plan.timeoutMs} ${latin1Of(stored)}`;
-      return addJoined(connection, kind, delta, send);
+      return (await kv.atomic(key, (sum) => addTo(sum, delta), keeping)).value ?? 0;
     },
   };
 }
+
+/**
+ * One request with the total, and each caller gets its partial sum. The result is undefined if the
+ * key holds no counter that can take the total: then nothing was added.
+ */
+const ADDITIONS: Kind<{ readonly key: Uint8Array; readonly delta: number }, number | undefined> = {
+  // With one sign, all partial sums lie between the old and the new value, so none can overflow.
+  room:
+    ({ delta: total }) =>
+    ({ delta }) =>
+      delta > 0 === total > 0 && Number.isSafeInteger((total += delta)),
+  async run(group) {
+    const { calls, first, retry } = group;
+    const total = calls.reduce((sum, { task }) => sum + task.delta, 0);
+    const added = await group.write<{ readonly sum: number | undefined }>(
+      calls,
+      (plan, outlet) => new Add(retry.connection, first.task.key, total, plan, outlet),
+    );
+    if (added === undefined) return;
+    let reached = (added.sum ?? 0) - total;
+    for (const call of calls) {
+      reached += call.task.delta;
+      call.done(added.sum === undefined ? undefined : reached);
+    }
+  },
+};
 
 function addTo(sum: number | undefined, delta: number): number | undefined {
   // Adding 0 to an absent counter does not create it.

@@ -7,15 +7,9 @@ import type { Part } from '../../core/transactions/transaction.js';
 import { bytesCodec, encodeText, jsonCodec, objectIn, textCodec } from '../codec.js';
 import { encodeValue } from '../requests/entry.js';
 import { checkInteger } from '../requests/request-options.js';
-import {
-  ABSENT,
-  commitWithInserts,
-  INSERT,
-  storedKeyIn,
-  transactorOf,
-  partFor,
-  type Insert,
-} from '../transactions/inserts.js';
+import { commitInTurn } from '../transactions/commit-in-turn.js';
+import type { Insert } from '../transactions/commit.js';
+import { ABSENT, INSERT, storedKeyIn, transactorOf, partFor } from '../transactions/inserts.js';
 import type { TransactionOptions } from '../transactions/transaction-types.js';
 import {
   BOOKKEEPING_BYTES,
@@ -52,7 +46,7 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
   const { jobs, dead, ids, unreadable } = keys;
   const letters = dead.withCodec(bytesCodec);
   const commit = (parts: readonly Part[], insert: Insert) =>
-    transactor.call({}, (retry) => commitWithInserts(retry, parts, [insert]));
+    transactor.call({}, (retry) => commitInTurn(retry, parts, [insert]));
   const queue: Queue<T> = {
     async add(data, options = {}, extra?: unknown) {
       reportExtra(keys.connection, 'queue.add', extra);

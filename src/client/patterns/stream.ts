@@ -1,12 +1,17 @@
 import { invalidArgument, KvError } from '../../core/errors.js';
+import { checkValue } from '../../core/limits.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
 import { compareVersions } from '../../core/records/version.js';
+import { swap } from '../atomic/swap.js';
 import { encodeText, jsonCodec } from '../codec.js';
 import type { Kv } from '../kv.js';
 import type { Entry } from '../options.js';
-import { copyOfJson, encodeValue } from '../requests/entry.js';
+import { copyOfJson, decodeValue, encodeValue } from '../requests/entry.js';
 import { checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
-import { ABSENT, INSERT, storedKeyIn, partFor, type Insert } from '../transactions/inserts.js';
+import type { Insert } from '../transactions/commit.js';
+import { ABSENT, INSERT, storedKeyIn, partFor, transactorOf } from '../transactions/inserts.js';
+import type { Kind } from '../turns/group.js';
+import { inTurn } from '../turns/turns.js';
 import type { Change } from '../watch/change.js';
 import { partOf, sortable, type PatternContext } from './pattern-context.js';
 import type {
@@ -19,12 +24,20 @@ import type {
 } from './stream-types.js';
 import { checkOptions, KNOWN, reportExtra, reportUnknown } from '../requests/known-options.js';
 
-/** The events of one append. Its key is the position of the first. */
+/** The events of one append, or of several that waited together. Its key is the position of the first. */
 interface Commit<E> {
   readonly events: readonly E[];
   readonly id: string | undefined;
 }
 
+interface Append {
+  readonly stream: EventStream<unknown, unknown>;
+  readonly events: readonly unknown[];
+  readonly bytes: number;
+}
+
+/** Each append reads the last commit, so commits should stay small. */
+const SHARED_COMMIT_BYTES = 262_144;
 const RETRY_MS = 500;
 const CHECK_MS = 250;
 /** A check that always fails: no key of a stream holds this value. */
@@ -51,7 +64,7 @@ export class EventStream<E, S> implements Stream<E, S> {
     checkAppend(events, options);
     const { expected, id, signal } = options;
     const commit = { events: copyOfJson(events), id };
-    if (expected === undefined) return this.#appendAtEnd(commit, signal);
+    if (expected === undefined) return this.#appendAtEnd(commit.events, signal);
     // Only where a commit ends may the next begin. Keys within it and beyond it are absent too.
     if ((await this.#lastBefore(expected, signal)).end === expected) {
       const result = await this.#commits.cas(
@@ -149,24 +162,41 @@ export class EventStream<E, S> implements Stream<E, S> {
     return this.#snapshots.get('last');
   }
 
-  /** Appends of one connection take turns, since they would only make each other lose. */
-  #appendAtEnd(commit: Commit<E>, signal: AbortSignal | undefined): Promise<Appended> {
-    const { connection, id, timeoutMs } = this.#context;
-    const deadlineMs = connection.nowMs() + timeoutMs;
-    const untilDeadline = (begun: AbortSignal) => connection.pause(timeoutMs, begun, signal);
-    return connection.keyQueue.inTurn(id, untilDeadline, async () => {
-      let { end } = await this.#lastBefore(undefined, signal);
-      while (connection.nowMs() < deadlineMs) {
-        const result = await this.#commits.cas(sortable(end), { expect: 'absent', signal }, commit);
-        if (result.swapped) return { appended: true, length: end + commit.events.length };
-        end += result.found?.value.events.length ?? 0;
-      }
-      throw new KvError(
-        'TIMED_OUT',
-        `others appended first for ${timeoutMs} ms; nothing was written`,
-      );
-    });
+  #appendAtEnd(events: readonly E[], signal: AbortSignal | undefined): Promise<Appended> {
+    const { connection, id } = this.#context;
+    const { length: bytes } = encodeValue(jsonCodec, { events });
+    const problem = checkValue(bytes, connection.limits);
+    if (problem !== undefined) throw problem;
+    const task = { stream: this as EventStream<unknown, unknown>, events, bytes };
+    return transactorOf(this.#commits).call({ signal }, (retry) =>
+      inTurn(retry, [id], EventStream.#appends, task),
+    );
   }
+
+  /** Appends of one connection would only make each other lose. So those that wait share a commit. */
+  static readonly #appends: Kind<Append, Appended> = {
+    room({ stream, bytes }) {
+      const most = Math.min(SHARED_COMMIT_BYTES, stream.#context.connection.limits.maxValueBytes);
+      return (next) => (bytes += next.bytes) <= most;
+    },
+    async run(group) {
+      const { stream } = group.first.task;
+      const { signal, timeoutMs } = group.retry.next();
+      let { end } = await stream.#lastBefore(undefined, signal, timeoutMs);
+      while (group.open > 0) {
+        const { calls } = group;
+        const value = encodeValue(jsonCodec, { events: calls.flatMap(({ task }) => task.events) });
+        const key = storedKeyIn(stream.#commits, sortable(end));
+        const result = await swap(group, calls, key, undefined, { value });
+        if (result?.swapped) {
+          for (const call of calls)
+            call.done({ appended: true, length: (end += call.task.events.length) });
+        } else if (result?.found) {
+          end += (decodeValue(jsonCodec, result.found.value, key) as Commit<unknown>).events.length;
+        }
+      }
+    },
+  };
 
   /** The positions of the last commit that starts before `position`, or of the very last. */
   async #lastBefore(position?: number, signal?: AbortSignal, timeoutMs?: number) {

@@ -28,8 +28,8 @@ const ABORT_GRACE_MS = 1_000;
  */
 const DRAIN_MS = 60_000;
 const OTHER_WORKER_MS = 5_000;
-/** The name under which those workers take turns. No key is empty. */
-const ALONE = '';
+/** By connection: resolves when all its workers have ended the jobs that they run alone. */
+const aloneUntil = new WeakMap<object, Promise<unknown>>();
 
 export function startWorker<T>(
   keys: QueueKeys<T>,
@@ -138,12 +138,21 @@ class Worker<T> implements QueueWorker {
     const { connection, stopping } = this.#work;
     const isOld = ({ startedAtMs }: Attempt<T>) => connection.nowMs() - startedAtMs >= DRAIN_MS;
     await this.#until(() => [...this.#running].every(isOld));
-    const waitForOthers = (begun: AbortSignal) =>
-      connection.pause(OTHER_WORKER_MS, begun, stopping);
-    await connection.keyQueue.inTurn(ALONE, waitForOthers, () => {
+    const before = aloneUntil.get(connection);
+    const begun = new AbortController();
+    const own = Promise.race([
+      before,
+      connection.pause(OTHER_WORKER_MS, begun.signal, stopping),
+    ]).then(() => {
+      begun.abort();
       const attempt = this.#start(found);
       return this.#until(() => attempt === undefined || !this.#running.has(attempt));
     });
+    aloneUntil.set(
+      connection,
+      Promise.allSettled([before, own]).then(() => undefined),
+    );
+    await own;
   }
 
   #start(found: FoundJob<JobRecord<T>>): Attempt<T> | undefined {

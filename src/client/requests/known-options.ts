@@ -133,7 +133,7 @@ export const KNOWN = {
   stop: namesOf<StopOptions>()(['timeoutMs']),
   work: namesOf<WorkOptions>()(['concurrency', 'retries', 'backoffMs', 'leaseMs', 'onError']),
 
-  saga: namesOf<SagaOptions>()(['retries', 'leaseMs', 'keepMs', 'onError']),
+  saga: namesOf<SagaOptions>()(['retries', 'concurrency', 'leaseMs', 'keepMs', 'onError']),
   sagaStep: namesOf<SagaStep<unknown, unknown>>()(['name', 'run', 'undo', 'undoOnFailure']),
   sagaRun: namesOf<Parameters<Saga<unknown>['run']>[2]>()(['signal']),
 };

@@ -75,6 +75,8 @@ export abstract class ClientOperation implements NodeCall, Queued {
   startedAtMs = 0;
   firstTicket: Ticket | undefined = undefined;
   settled = false;
+  /** A caller that has stopped waiting was told its version, so that must stay. */
+  isPinned = false;
 
   protected readonly connection: Connection;
   readonly deadlineMs: number;
@@ -156,7 +158,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
 
   /** Whether a refused version ends the operation instead of being replaced. */
   protected get keepsStamp(): boolean {
-    return this.#ownStamp;
+    return this.#ownStamp || this.isPinned;
   }
 
   /** Earlier attempts. Routing prefers other nodes. */

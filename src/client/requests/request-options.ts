@@ -41,11 +41,6 @@ export interface Profile {
   readonly write: Plan;
 }
 
-/** Set on a compare-and-set if this connection has no other one of this key in flight. */
-interface TurnOption {
-  readonly isInTurn?: boolean;
-}
-
 const BASE_PLAN: Plan = {
   ...PLAIN,
   level: DEFAULT_CONSISTENCY,
@@ -97,7 +92,7 @@ export function planRequest(
     return expect.length === 0 ? base : { ...base, expect };
   }
   checkObject('options', options);
-  const asked = options as ReadOptions & PutOptions & LockAgeOption & TurnOption;
+  const asked = options as ReadOptions & PutOptions & LockAgeOption;
   const { consistency, zone, timeoutMs, signal, receipt, minVersion, version } = asked;
   const { ttlMs, expiresAtMs } = lifetimeOf(asked);
   const plan: Plan = {
@@ -108,7 +103,7 @@ export function planRequest(
     receipt: receipt === undefined ? base.receipt : checkFlag('receipt', receipt),
     lockAge: asked.lockAge === true,
     requestId: NO_BYTES,
-    inTurn: asked.isInTurn === true,
+    inTurn: false,
     minVersion:
       minVersion === undefined ? NO_BYTES : encodeVersion(checkVersion('minVersion', minVersion)),
     expect,

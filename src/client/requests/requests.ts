@@ -276,23 +276,16 @@ export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
  */
 const NEVER = encodeExpectation({ kind: 'version', version: ZERO_VERSION });
 
-/**
- * Adds to a counter. The result is the sum, undefined if the key holds no counter that can take it.
- * Keeps its version, because callers that stopped waiting may ask for the outcome by it.
- */
-export class Add extends StampedWrite<number | undefined> {
+/** Adds to a counter. `sum` is undefined if the key holds no counter that can take it. */
+export class Add extends StampedWrite<{ readonly sum: number | undefined }> {
   constructor(
     connection: Connection,
     key: Uint8Array,
     add: number,
     plan: Plan,
-    outlet: Outlet<number | undefined>,
+    outlet: Outlet<{ readonly sum: number | undefined }>,
   ) {
     super(connection, key, undefined, { ...plan, add, inTurn: true, expect: NEVER }, outlet, 0);
-  }
-
-  protected override get keepsStamp(): boolean {
-    return true;
   }
 
   protected override succeed(answer: NodeAnswer): void {
@@ -300,12 +293,12 @@ export class Add extends StampedWrite<number | undefined> {
     if (result === ANSWERED.added && version !== undefined) {
       const told = readVersion(version, 0);
       this.connection.observe(told);
-      this.outlet.done(0, sumIn(told));
+      this.outlet.done(0, { sum: sumIn(told) });
       return;
     }
     const error = this.tookEffectAt(answer);
     if (error instanceof KvError) this.fail(error);
-    else this.outlet.done(0, undefined);
+    else this.outlet.done(0, { sum: undefined });
   }
 }
 

@@ -9,10 +9,10 @@ import { guardedController, reasonOf } from '../reason.js';
 import { encodeValue } from '../requests/entry.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { Connection } from '../connection.js';
-import type { RetryContext } from '../transactions/commit.js';
-import { commitWithInserts } from '../transactions/inserts.js';
-import { updateKeys, type Records } from '../transactions/multi-key.js';
+import { updateKeys } from '../transactions/multi-key.js';
 import type { Transactor } from '../transactions/transactor.js';
+import type { Held } from '../turns/draft.js';
+import { exclusively } from '../turns/turns.js';
 import {
   leaseIn,
   logIn,
@@ -86,7 +86,7 @@ export class Run<I, V> {
     const log: RunLog = { input, startedAtMs, revision: 0, done: [], failures: 0, isOver: false };
     const writes = [{ value: toBytes(log) }, { value: this.#lease }];
     const beganMs = this.saga.connection.nowMs();
-    const version = await this.saga.kv.call({ signal }, (retry) =>
+    const { version } = await this.saga.kv.call({ signal }, (retry) =>
       updateKeys(retry, [this.#logKey, this.#leaseKey], ([held]) => (held ? [] : writes)),
     );
     if (version !== undefined) this.#createdAtMs = beganMs;
@@ -143,12 +143,11 @@ export class Run<I, V> {
 
   /** A run without a lease has ended, unless somebody has deleted the lease by hand. */
   async #takeWithoutLease(): Promise<boolean> {
-    const writesOn = ([log, lease]: Records) =>
+    const writesOn = ([log, lease]: Held) =>
       !lease && logIn(log?.value)?.isOver === false ? [undefined, { value: this.#lease }] : [];
     const keys = [this.#logKey, this.#leaseKey];
-    return (
-      (await this.saga.kv.call({}, (retry) => updateKeys(retry, keys, writesOn))) !== undefined
-    );
+    const { version } = await this.saga.kv.call({}, (retry) => updateKeys(retry, keys, writesOn));
+    return version !== undefined;
   }
 
   /**
@@ -171,7 +170,7 @@ export class Run<I, V> {
       await connection.pause(Math.max(0.3 * leaseMs - tookMs, 0.05 * leaseMs), holding.signal);
       if (holding.signal.aborted) return;
       sentMs = connection.nowMs();
-      await kv.call({}, (retry) => retry.exclusively([this.#holder], renew)).catch(report);
+      await kv.call({}, (retry) => exclusively(retry, [this.#holder], renew)).catch(report);
     }
   }
 
@@ -255,26 +254,23 @@ export class Run<I, V> {
     };
     let seen = log;
     let isLost = false;
-    const writesOn = ([stored, ...held]: Records) => {
+    const writesOn = ([stored, ...held]: Held) => {
       seen = this.#logIn(stored?.value) ?? log;
       if (isLost || stored === undefined) holding.abort();
       else if (seen.revision === log.revision)
         return [next.isOver ? { value, ttlMs: keepMs } : { value }, ...tx.writesOn(held)];
       return [];
     };
-    const update = (retry: RetryContext) =>
-      updateKeys(retry, [this.#logKey, ...keys], writesOn, async (parts) => {
-        const committed = await commitWithInserts(retry, [...parts, lease], inserts, this.#holder);
-        isLost = committed.failed?.part === lease;
-        return committed;
-      });
+    const guard = { part: lease, name: this.#holder, onFailed: () => void (isLost = true) };
     for (let failures = 0; ; failures++) {
       try {
-        const version = await kv.call({}, update);
+        const { version } = await kv.call({}, (retry) =>
+          updateKeys(retry, [this.#logKey, ...keys], writesOn, { inserts, guard }),
+        );
         return version ? (logIn(value) as RunLog) : seen;
       } catch (error) {
         if (!isTransient(error)) throw error;
-        if (holding.signal.aborted) return seen;
+        if (holding.signal.aborted) return log;
         report(error);
         await connection.pause(connection.backoffMs(failures), holding.signal);
       }

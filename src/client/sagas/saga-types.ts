@@ -53,6 +53,11 @@ export interface SagaStep<I, V> {
 export interface SagaOptions {
   /** How often a step that throws is tried again. Default: 5. */
   readonly retries?: number | undefined;
+  /**
+   * How many calls of `run` this object works on at once, and how many runs each `resume` takes over.
+   * Further calls wait for up to the `timeoutMs` of the Kv, or reject with OVERLOADED. Default: 64.
+   */
+  readonly concurrency?: number | undefined;
   /** After how much silence of its process a run is taken over. Default: 10,000. */
   readonly leaseMs?: number | undefined;
   /** How long a run is remembered after its end. Default: 7 days. */

@@ -9,6 +9,7 @@ import { checkFlag, checkInteger, checkObject, checkSignal } from '../requests/r
 import { FirstOf } from '../requests/signals.js';
 import type { Connection } from '../connection.js';
 import type { Transactor } from '../transactions/transactor.js';
+import { Places } from './places.js';
 import { endOf, leaseIn, statusOf, UnreadableRun } from './run-log.js';
 import { Run, type Definition } from './run.js';
 import type { Saga, SagaOptions, SagaResult, SagaStep } from './saga-types.js';
@@ -16,8 +17,6 @@ import { copyOfJson } from '../requests/entry.js';
 import { checkOptions, KNOWN, reportExtra, reportUnknown } from '../requests/known-options.js';
 
 const DAY_MS = 86_400_000;
-/** So many runs are taken over at a time. Others wait for their end, or for another process. */
-const MAX_RESUMED = 1_024;
 const IDENTITY_PAUSES_MS = [20, 100, 500];
 const GOES_ON = 'The run may still be open. Call run again with its id, or leave it to resume().';
 
@@ -32,6 +31,7 @@ export function sagaOn<I, V>(
   checkOptions(kv.parts.connection, 'saga', KNOWN.saga, options);
   const {
     retries = 5,
+    concurrency = 64,
     leaseMs = 10_000,
     keepMs = 7 * DAY_MS,
     onError = warnIfUnreadable,
@@ -50,6 +50,10 @@ export function sagaOn<I, V>(
     connection: kv.parts.connection,
   };
   const { leaving } = saga.connection;
+  const places = new Places(
+    saga.connection,
+    checkInteger('concurrency', concurrency, 1, 1_000_000),
+  );
   for (const step of steps)
     reportUnknown(saga.connection, 'a step of a saga', KNOWN.sagaStep, step);
   return {
@@ -59,7 +63,10 @@ export function sagaOn<I, V>(
       checkId(id);
       const signals = signal === undefined ? [leaving] : [leaving, checkSignal(signal)];
       const copy = copyOfJson({ input });
-      return untilAny(signals, (any) => runToEnd(saga, id, copy.input, any));
+      return untilAny(signals, async (any) => {
+        const giveBack = await places.take(kv.parts.profile.write.timeoutMs, any);
+        return runToEnd(saga, id, copy.input, any).finally(giveBack);
+      });
     },
     async status(id, extra?: unknown) {
       reportExtra(saga.connection, 'saga.status', extra);
@@ -72,7 +79,9 @@ export function sagaOn<I, V>(
       reportExtra(saga.connection, 'saga.resume', extra);
       const stopping = new AbortController();
       const tasks = new Tasks(saga.connection);
-      tasks.start(() => untilAny([leaving, stopping.signal], (any) => resumeAll(saga, tasks, any)));
+      tasks.start(() =>
+        untilAny([leaving, stopping.signal], (any) => resumeAll(saga, concurrency, tasks, any)),
+      );
       const stop = (): Promise<void> => {
         stopping.abort();
         return tasks.ended();
@@ -121,12 +130,14 @@ async function runToEnd<I, V>(
 
 async function resumeAll<I, V>(
   saga: Definition<I, V>,
+  concurrency: number,
   tasks: Tasks,
   signal: AbortSignal,
 ): Promise<void> {
   const { connection, leases, leaseMs } = saga;
   const report = (error: unknown): void => (signal.aborted ? undefined : saga.report(error));
   const working = new Set<string>();
+  const places = new Places(connection, concurrency);
   const look = async (): Promise<void> => {
     await learnIdentity(connection, signal);
     const { identity } = connection.view();
@@ -137,11 +148,13 @@ async function resumeAll<I, V>(
       const isFresh = Math.abs(connection.wallMs() - version.wallMs) < ttlMs / 2;
       const isRestored = cluster !== '' && cluster !== identity;
       if (isFresh || isRestored || working.has(id)) continue;
-      if (working.size === MAX_RESUMED) return;
+      const giveBack = await places.take(leaseMs, signal).catch(() => undefined);
+      if (giveBack === undefined) return;
       working.add(id);
       tasks.start(async () => {
         await new Run(saga, id).advance(signal).catch(report);
         working.delete(id);
+        giveBack();
       });
     }
   };

@@ -4,8 +4,10 @@ import { checkSynchronous } from '../codec.js';
 import type { Key } from '../options.js';
 import type { AddOptions, Queue } from '../patterns/queue-types.js';
 import type { Stream } from '../patterns/stream-types.js';
-import { insertInto, type Insert } from '../transactions/inserts.js';
-import { nameOf, type Records } from '../transactions/multi-key.js';
+import type { Insert } from '../transactions/commit.js';
+import { insertInto } from '../transactions/inserts.js';
+import { nameOf } from '../transactions/multi-key.js';
+import type { Held } from '../turns/draft.js';
 import type { KvOf, Lifetime } from '../transactions/transaction-types.js';
 import type { Transactor } from '../transactions/transactor.js';
 import type { SagaChanges } from './saga-types.js';
@@ -75,7 +77,7 @@ export class StepChanges<V> implements SagaChanges<V> {
     return { keys: Array.from(changes.values(), ({ key }) => key), inserts };
   }
 
-  writesOn(held: Records): Write[] {
+  writesOn(held: Held): Write[] {
     return Array.from(this.#draft.changes.values(), ({ change }, at) => change(held[at]));
   }
 

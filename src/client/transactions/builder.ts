@@ -9,7 +9,9 @@ import type { AddOptions, Queue } from '../patterns/queue-types.js';
 import type { AppendOptions, Stream } from '../patterns/stream-types.js';
 import { expectationBytes } from '../requests/expect.js';
 import { isObject } from '../requests/request-options.js';
-import { commitWithInserts, insertInto, type Insert } from './inserts.js';
+import { commitInTurn } from './commit-in-turn.js';
+import type { Insert } from './commit.js';
+import { insertInto } from './inserts.js';
 import { nameOf, presentIn } from './multi-key.js';
 import type {
   CommitResult,
@@ -91,7 +93,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     const parts = [...this.#draft.parts.values()];
     const inserts = [...this.#draft.inserts];
     const { version, requestId, failed } = await this.#kv.call(options, (retry) =>
-      commitWithInserts(retry, parts, inserts),
+      commitInTurn(retry, parts, inserts),
     );
     if (failed === undefined) return { committed: true, version: version as Version, requestId };
     const stored = failed.part.key;

@@ -1,5 +1,4 @@
 import { KvError } from '../../core/errors.js';
-import type { Backoff } from '../../core/load/backoff.js';
 import { ANSWERED } from '../../core/paxos/dedup-table.js';
 import { hash32 } from '../../core/records/hash.js';
 import { decodeRecord, type RecordFields } from '../../core/records/record.js';
@@ -9,72 +8,27 @@ import {
   decodeFound,
   encodeTransaction,
   type Part,
-  type Transaction,
 } from '../../core/transactions/transaction.js';
 import type { NodeAnswer } from '../../io/messages/link.js';
 import { ClientOperation } from '../requests/operation.js';
 import type { Plan } from '../requests/request-options.js';
-import { PromisedResult } from '../requests/requests.js';
+import { PromisedResult, type Outlet } from '../requests/requests.js';
 import type { Connection } from '../connection.js';
+import type { RetryContext } from '../turns/retry-context.js';
+import type { TransactionOptions } from './transaction-types.js';
 
-const PAUSE: Backoff = { baseMs: 8, maxMs: 250 };
-
-/** One call of the user, which may take many requests. They share its deadline and its age. */
-export class RetryContext {
-  readonly sinceMs: number;
-  readonly #deadlineMs: number;
-  #conflicts = 0;
-
-  constructor(
-    readonly connection: Connection,
-    readonly plan: Plan,
-  ) {
-    this.sinceMs = Math.floor(connection.wallMs());
-    this.#deadlineMs = connection.nowMs() + plan.timeoutMs;
-  }
-
-  get leftMs(): number {
-    return this.#deadlineMs - this.connection.nowMs();
-  }
-
-  /** The plan of the next request. Throws if there may be none. */
-  next(): Plan {
-    const { leftMs, plan } = this;
-    this.connection.checkOpen(true);
-    if (plan.signal?.aborted === true) {
-      throw new KvError('CANCELLED', 'The caller cancelled the operation.', {
-        cause: plan.signal.reason,
-      });
-    }
-    if (leftMs > 0)
-      return { ...plan, timeoutMs: Math.max(leftMs, 1), wholeTimeoutMs: plan.timeoutMs };
-    const why =
-      this.#conflicts > 0
-        ? `other requests kept using its keys for ${plan.timeoutMs} ms`
-        : `${plan.timeoutMs} ms passed in reading its keys, or behind other calls of this connection for them`;
-    throw new KvError('TIMED_OUT', `${why}; nothing was written`);
-  }
-
-  /** Pauses after a conflict, so that the same transactions do not meet again. */
-  backOff(): Promise<void> {
-    const { connection, plan, leftMs } = this;
-    return connection.pause(
-      Math.min(connection.backoffMs(this.#conflicts++, PAUSE), leftMs),
-      plan.signal,
-    );
-  }
-
-  /**
-   * Runs `work` when no other call of this connection uses one of the names: such calls would only
-   * make each other fail. All take their names in the same order, so none waits in a circle.
-   */
-  exclusively<T>(names: readonly string[], work: () => Promise<T>): Promise<T> {
-    const [name, ...rest] = [...new Set(names)].sort();
-    if (name === undefined) return work();
-    const { connection, plan } = this;
-    const deadline = (begun: AbortSignal) => connection.pause(this.leftMs, begun, plan.signal);
-    return connection.keyQueue.inTurn(name, deadline, () => this.exclusively(rest, work));
-  }
+/**
+ * A job or an append in a transaction. Its keys depend on what the store holds, such as the length
+ * of a stream. So they are worked out anew for each attempt to commit.
+ */
+export interface Insert {
+  readonly connection: Connection;
+  /** Inserts with the same name would make each other fail, so they run one after the other. */
+  readonly conflictsOn: string | undefined;
+  /** The user has asked for its check. If that fails, the transaction does, and is not retried. */
+  readonly isConditional: boolean;
+  /** `earlier` is the rest of the transaction, which may use the same queue or stream. */
+  parts(earlier: readonly Part[], options: TransactionOptions): Promise<Part[]>;
 }
 
 export interface Committed {
@@ -87,64 +41,65 @@ export interface Committed {
   readonly failed: { readonly part: Part; readonly found: RecordFields | undefined } | undefined;
 }
 
-/**
- * Commits. If another transaction aborts this one, it begins anew, with another id and the same
- * age. No request is in flight while other work of the connection holds the name `exclusiveWith`.
- */
-export async function commitParts(
-  retry: RetryContext,
-  parts: readonly Part[],
-  exclusiveWith?: string,
-): Promise<Committed> {
-  const { connection, sinceMs } = retry;
-  const bad = checkParts(parts, sinceMs, connection.limits);
-  if (bad !== undefined) throw bad;
-  // Asking for the outcome takes the right to write the first key, so a written one goes first.
-  const sent = parts.toSorted((a, b) => Number(!a.write) - Number(!b.write));
+/** Commits. If another transaction aborts this one, it begins anew, with another id and the same age. */
+export async function commitParts(retry: RetryContext, parts: readonly Part[]): Promise<Committed> {
   for (;;) {
-    const { answer, requestId } = await retry.exclusively(
-      exclusiveWith ? [exclusiveWith] : [],
-      async () => {
-        const commit = new Commit(connection, { sinceMs, parts: sent }, retry.next());
-        connection.start(commit);
-        return { answer: await commit.result.promise, requestId: commit.requestId };
-      },
-    );
-    if (answer.result !== ANSWERED.never) {
-      const version = answer.version && readVersion(answer.version, 0);
-      const records = decodeFound(answer.record).map((record) => record && decodeRecord(record));
-      for (const seen of [version, ...records.map((fields) => fields?.version)])
-        if (seen) connection.observe(seen);
-      const found = parts.map((part) => records[sent.indexOf(part)]);
-      const at = found.findIndex((fields) => fields !== undefined);
-      const failed = version ? undefined : { part: parts[at] as Part, found: found[at] };
-      return { version, requestId, found, failed };
-    }
+    const result = new PromisedResult<Committed | undefined>();
+    retry.connection.start(new Commit(retry, parts, retry.next(), result));
+    const committed = await result.promise;
+    if (committed !== undefined) return committed;
     await retry.backOff();
   }
 }
 
-/** A transaction under one id. It is retried as a write is. */
-class Commit extends ClientOperation {
-  readonly result = new PromisedResult<NodeAnswer>();
+/** A transaction under one id. It is retried as a write is. The result is undefined if it was aborted. */
+export class Commit extends ClientOperation {
+  readonly #parts: readonly Part[];
+  readonly #sent: readonly Part[];
+  readonly #outlet: Outlet<Committed | undefined>;
 
-  constructor(connection: Connection, transaction: Transaction, plan: Plan) {
-    const { key } = transaction.parts[0] as Part;
+  /** Throws INVALID_ARGUMENT if the parts are beyond the limits. */
+  constructor(
+    { connection, sinceMs }: RetryContext,
+    parts: readonly Part[],
+    plan: Plan,
+    outlet: Outlet<Committed | undefined>,
+  ) {
+    const bad = checkParts(parts, sinceMs, connection.limits);
+    if (bad !== undefined) throw bad;
+    // Asking for the outcome takes the right to write the first key, so a written one goes first.
+    const sent = parts.toSorted((a, b) => Number(!a.write) - Number(!b.write));
+    const { key } = sent[0] as Part;
     const id = connection.stamp();
     super(connection, 'commit', key, hash32(key), plan);
+    this.#parts = parts;
+    this.#sent = sent;
+    this.#outlet = outlet;
     this.version = id;
-    this.record = encodeTransaction(id, transaction);
+    this.record = encodeTransaction(id, { sinceMs, parts: sent });
   }
 
   protected override succeed(answer: NodeAnswer): void {
-    this.result.done(0, answer);
+    this.#outlet.done(0, answer.result === ANSWERED.never ? undefined : this.#committed(answer));
+  }
+
+  #committed(answer: NodeAnswer): Committed {
+    const parts = this.#parts;
+    const version = answer.version && readVersion(answer.version, 0);
+    const records = decodeFound(answer.record).map((record) => record && decodeRecord(record));
+    for (const seen of [version, ...records.map((fields) => fields?.version)])
+      if (seen) this.connection.observe(seen);
+    const found = parts.map((part) => records[this.#sent.indexOf(part)]);
+    const at = found.findIndex((fields) => fields !== undefined);
+    const failed = version ? undefined : { part: parts[at] as Part, found: found[at] };
+    return { version, requestId: this.requestId, found, failed };
   }
 
   protected override fail(error: KvError): void {
     const isTooOld =
       error.outcome === 'none' &&
       (error.code === 'NOT_SUPPORTED' || error.message.startsWith('kind: '));
-    this.result.failed(0, isTooOld ? tooOld(error) : error);
+    this.#outlet.failed(0, isTooOld ? tooOld(error) : error);
   }
 }
 

@@ -1,18 +1,26 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
 import type { RecordFields } from '../../core/records/record.js';
-import { formatVersion, type Version } from '../../core/records/version.js';
-import type { Part, Write } from '../../core/transactions/transaction.js';
+import { formatVersion } from '../../core/records/version.js';
+import {
+  MAX_TRANSACTION_BYTES,
+  MAX_TRANSACTION_KEYS,
+  type Part,
+} from '../../core/transactions/transaction.js';
 import type { Plan } from '../requests/request-options.js';
 import { Get, PromisedResult } from '../requests/requests.js';
 import type { Connection } from '../connection.js';
-import { commitParts, type Committed, type RetryContext } from './commit.js';
+import { Draft, type Applied, type Read, type Update } from '../turns/draft.js';
+import type { Call, Group, Kind } from '../turns/group.js';
+import type { RetryContext } from '../turns/retry-context.js';
+import { exclusively, inTurn } from '../turns/turns.js';
+import { Commit, commitParts, type Committed, type Insert } from './commit.js';
 
 /** After so many readings that differ, a snapshot stops the writers of its keys for a moment. */
 const MOST_READINGS = 5;
 
 /** What keys hold, in their order; undefined where one is absent. */
-export type Records = readonly (RecordFields | undefined)[];
+type Records = readonly (RecordFields | undefined)[];
 
 /**
  * What different keys held at one moment. If two readings in a row find the same versions, no key
@@ -37,31 +45,93 @@ export async function readSnapshot(
   }
 }
 
+/** What else an update commits, if it writes. */
+interface Extras {
+  readonly inserts?: readonly Insert[];
+  /** A check of a key that is not read. No commit is in flight during another turn of `name`. */
+  readonly guard?: { readonly part: Part; readonly name: string; readonly onFailed: () => void };
+}
+
+interface KeysUpdate extends Update, Extras {
+  readonly keys: readonly Uint8Array[];
+}
+
 /**
  * Reads different keys, and commits the writes that `change` makes of them. If a key has changed
- * meanwhile, it begins again. Resolves with the new version; undefined if there was no write.
+ * meanwhile, it begins again.
  */
 export function updateKeys(
   retry: RetryContext,
   keys: readonly Uint8Array[],
-  change: (held: Records) => readonly (Write | undefined)[],
-  commit: (parts: Part[]) => Promise<Committed> = (parts) => commitParts(retry, parts),
-): Promise<Version | undefined> {
-  return retry.exclusively(keys.map(nameOf), async () => {
-    for (;;) {
-      const held = await readSnapshot(retry, keys);
-      const writes = change(held);
-      if (writes.every((write) => write === undefined)) return undefined;
-      const parts = keys.map((key, at) => ({
-        key,
-        expect: expecting(held[at]),
-        write: writes[at],
-      }));
-      const { version } = await commit(parts);
-      if (version !== undefined) return version;
-      await retry.backOff();
-    }
-  });
+  change: Update['change'],
+  extras: Extras = {},
+): Promise<Applied> {
+  const names = keys.map(nameOf);
+  const streams = extras.inserts?.flatMap(({ conflictsOn }) => conflictsOn ?? []) ?? [];
+  return inTurn(retry, [...names, ...streams], COMMITS, { keys, names, change, ...extras });
+}
+
+/** Updates that share a key become one transaction, as far as its limits allow. */
+const COMMITS: Kind<KeysUpdate, Applied> = {
+  room(first) {
+    const all = new Set<string>();
+    let others = 0;
+    const fits = ({ names, inserts = [], guard }: KeysUpdate): boolean => {
+      for (const name of names) all.add(name);
+      // A job with an id takes two keys.
+      others += 2 * inserts.length + (guard ? 1 : 0);
+      return all.size + others <= MAX_TRANSACTION_KEYS;
+    };
+    fits(first);
+    return fits;
+  },
+  async run(group) {
+    const keys = new Map<string, Uint8Array>();
+    for (const { task } of group.calls) for (const key of task.keys) keys.set(nameOf(key), key);
+    const records = await readSnapshot(group.retry, [...keys.values()]);
+    const read = new Map([...keys.keys()].map((name, at) => [name, readOf(records[at])]));
+    const draft = new Draft(group, group.calls, read, MAX_TRANSACTION_BYTES);
+    if (draft.writers.length === 0) return;
+    const parts = Array.from(draft.names, (name) => ({
+      key: keys.get(name) as Uint8Array,
+      expect: expecting(read.get(name)),
+      write: draft.writeOf(name),
+    }));
+    const committed = await commitWithExtras(group, draft.writers, parts);
+    if (committed?.version === undefined) await group.backOff();
+    else draft.stored(committed.version);
+  },
+};
+
+async function commitWithExtras(
+  group: Group<KeysUpdate, Applied>,
+  writers: readonly Call<KeysUpdate, Applied>[],
+  own: readonly Part[],
+): Promise<Committed | undefined> {
+  const { retry } = group;
+  const guards = writers.flatMap(({ task }) => task.guard ?? []);
+  const parts = [...own, ...guards.map(({ part }) => part)];
+  for (const insert of writers.flatMap(({ task }) => task.inserts ?? [])) {
+    const { timeoutMs, signal } = retry.next();
+    parts.push(...(await insert.parts(parts, { timeoutMs, signal })));
+  }
+  const committed = await exclusively(
+    retry,
+    guards.map(({ name }) => name),
+    () =>
+      group.write<Committed | undefined>(
+        writers,
+        (plan, outlet) => new Commit(retry, parts, plan, outlet),
+      ),
+  );
+  guards.find(({ part }) => part === committed?.failed?.part)?.onFailed();
+  return committed;
+}
+
+export function readOf(fields: RecordFields | undefined): Read | undefined {
+  if (fields === undefined) return undefined;
+  const { value, changed, version, expiresAtMs } = fields;
+  return { value, version: changed ?? version, ...(expiresAtMs !== undefined && { expiresAtMs }) };
 }
 
 export function nameOf(key: Uint8Array): string {
@@ -73,7 +143,7 @@ export function presentIn(fields: RecordFields | undefined): RecordFields | unde
 }
 
 /** With tombstones: a key that is absent twice may have been written and deleted in between. */
-async function readRecord(
+export async function readRecord(
   connection: Connection,
   key: Uint8Array,
   plan: Plan,
@@ -93,8 +163,6 @@ function stateOf(fields: RecordFields | undefined): string {
     : 'absent';
 }
 
-function expecting(held: RecordFields | undefined): Uint8Array {
-  return encodeExpectation(
-    held ? { kind: 'version', version: held.changed ?? held.version } : { kind: 'absent' },
-  );
+function expecting(held: Read | undefined): Uint8Array {
+  return encodeExpectation(held ? { kind: 'version', version: held.version } : { kind: 'absent' });
 }

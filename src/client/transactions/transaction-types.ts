@@ -66,7 +66,9 @@ export type CommitResult<V> =
 export interface UpdatedTogether<V> {
   /** What the keys hold now, in their order. */
   readonly values: (V | undefined)[];
-  /** The new version of the keys that were changed; undefined if none was. */
+  /** The version of each of these values, for checks; undefined if a key was absent and still is. */
+  readonly versions: (Version | undefined)[];
+  /** The lowest of them among the keys that were changed; undefined if none was. */
   readonly version: Version | undefined;
   readonly changed: boolean;
 }

@@ -9,7 +9,8 @@ import type { KeyspaceParts } from '../patterns/session-kv.js';
 import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
 import { named } from '../requests/items.js';
 import { checkFlag, checkFunction, checkObject, planRequest } from '../requests/request-options.js';
-import { RetryContext } from './commit.js';
+import { expires, lifetimeAfter } from '../turns/draft.js';
+import { RetryContext } from '../turns/retry-context.js';
 import { updateKeys, nameOf, readSnapshot } from './multi-key.js';
 import type { KvOf, Lifetime, TransactionOptions, UpdatedTogether } from './transaction-types.js';
 import { checkOptions, KNOWN } from '../requests/known-options.js';
@@ -55,27 +56,24 @@ export class Transactor<V> {
     const { ttlMs, keepTtl = false } = options;
     checkFlag('keepTtl', keepTtl);
     let values: (V | undefined)[] = [];
-    const version = await this.call(options, (retry) =>
+    const { version, versions } = await this.call(options, (retry) =>
       updateKeys(retry, stored, (held) => {
         values = checkedValues(
           update(stored.map((key, at) => this.valueIn(held[at], key))),
           stored.length,
         );
         return held.map((fields, at) => {
-          const expiresAtMs = keepTtl ? fields?.expiresAtMs : undefined;
           const value = values[at];
           if (value === undefined) return fields && {};
-          const write = this.writeOf(
-            value,
-            expiresAtMs === undefined ? { ttlMs } : { expiresAtMs },
-          );
+          const write = this.writeOf(value, lifetimeAfter(fields, ttlMs, keepTtl));
+          const setsExpiry = ttlMs !== undefined && !(keepTtl && expires(fields));
           // By bytes, because `update` may have changed the object that it was given.
-          const isSame = fields && Buffer.compare(write.value, fields.value) === 0;
-          return isSame === true && write.ttlMs === undefined ? undefined : write;
+          const isSame = fields?.value && Buffer.compare(write.value, fields.value) === 0;
+          return isSame === true && !setsExpiry ? undefined : write;
         });
       }),
     );
-    return { values, version, changed: version !== undefined };
+    return { values, version, versions, changed: version !== undefined };
   }
 
   /** That of another Kv. Throws unless it belongs to the same connection. */

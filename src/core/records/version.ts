@@ -44,6 +44,17 @@ export function successorOf(version: Version): Version {
   return readVersion(bytes.fill(0, at + 1), 0);
 }
 
+/** The version `steps` below this one, as a number of 16 bytes. */
+export function versionBelow(version: Version, steps: number): Version {
+  const bytes = encodeVersion(version);
+  for (let at = VERSION_BYTES - 1, owed = steps; owed > 0 && at >= 0; at--) {
+    const rest = (bytes[at] as number) - owed;
+    bytes[at] = rest & 0xff;
+    owed = -(rest >> 8);
+  }
+  return readVersion(bytes, 0);
+}
+
 /** Writes 16 bytes, big-endian, so that the bytes sort as the versions do. */
 export function writeVersion(version: Version, out: Uint8Array, at: number): void {
   const wallHi = Math.floor(version.wallMs / 0x1_0000_0000);

@@ -1,0 +1,60 @@
+import { KvError } from '../../core/errors.js';
+import type { Connection } from '../connection.js';
+
+/** A run that finds others waiting is refused if it would wait for more than this share of its time. */
+const WAITING_SHARE = 0.1;
+/** A refusal takes so long, or a caller that tries again at once would block the event loop. */
+const REFUSAL_MS = 10;
+
+/** Bounds how many runs of a saga are worked on at once. Others wait, first come, first served. */
+export class Places {
+  #taken = 0;
+  /** Aborting one hands it a place. */
+  readonly #waiting = new Set<AbortController>();
+  /** The moving mean of how long a place is kept. Known only while runs wait. */
+  #keptMs: number | undefined;
+
+  constructor(
+    private readonly connection: Connection,
+    private readonly count: number,
+  ) {}
+
+  /**
+   * Resolves with a function that gives the place back. Rejects with OVERLOADED if there is none
+   * within `timeoutMs`, and with CANCELLED if the signal fires first.
+   */
+  async take(timeoutMs: number, signal: AbortSignal): Promise<() => void> {
+    const { connection } = this;
+    if (this.#taken < this.count) this.#taken++;
+    else if (!(await this.#wait(timeoutMs, signal))) throw this.#refusal(signal);
+    const takenMs = connection.nowMs();
+    return () => this.#giveBack(connection.nowMs() - takenMs);
+  }
+
+  async #wait(timeoutMs: number, signal: AbortSignal): Promise<boolean> {
+    if (this.#waiting.size === 0) this.#keptMs = undefined;
+    const waitMs = (this.#waiting.size / this.count) * (this.#keptMs ?? 0);
+    const isRefused = waitMs > WAITING_SHARE * timeoutMs;
+    const handed = new AbortController();
+    if (!isRefused) this.#waiting.add(handed);
+    await this.connection.pause(isRefused ? REFUSAL_MS : timeoutMs, handed.signal, signal);
+    this.#waiting.delete(handed);
+    return handed.signal.aborted;
+  }
+
+  #giveBack(keptMs: number): void {
+    this.#keptMs = 0.9 * (this.#keptMs ?? keptMs) + 0.1 * keptMs;
+    const [next] = this.#waiting;
+    if (next === undefined) this.#taken--;
+    else if (this.#waiting.delete(next)) next.abort();
+  }
+
+  #refusal({ aborted, reason }: AbortSignal): KvError {
+    if (aborted) return new KvError('CANCELLED', 'The run has not begun.', { cause: reason });
+    return new KvError(
+      'OVERLOADED',
+      `${this.count} runs of this saga are under way, and ${this.#waiting.size} more wait; this call has begun none`,
+      { advice: 'Try again after a pause, or raise the option concurrency of the saga.' },
+    );
+  }
+}

@@ -1,0 +1,85 @@
+import { decodeExpectation } from '../../core/paxos/expectation.js';
+import { meets } from '../../core/paxos/linear-decision.js';
+import { formatRequestId } from '../../core/paxos/request-id.js';
+import type { RecordFields } from '../../core/records/record.js';
+import { checkParts, type Part } from '../../core/transactions/transaction.js';
+import type { Group, Kind } from '../turns/group.js';
+import type { RetryContext } from '../turns/retry-context.js';
+import { inTurn } from '../turns/turns.js';
+import { Commit, type Committed, type Insert } from './commit.js';
+import { partFor } from './inserts.js';
+import { nameOf, presentIn } from './multi-key.js';
+
+interface Built {
+  readonly parts: readonly Part[];
+  readonly inserts: readonly Insert[];
+}
+
+/** Commits what a builder has collected, when no other call of the connection uses its keys. */
+export function commitInTurn(
+  retry: RetryContext,
+  parts: readonly Part[],
+  inserts: readonly Insert[],
+): Promise<Committed> {
+  const { connection, sinceMs } = retry;
+  const hasParts = parts.length > 0 || inserts.length === 0;
+  const bad = hasParts ? checkParts(parts, sinceMs, connection.limits) : undefined;
+  if (bad !== undefined) throw bad;
+  const names = [
+    ...parts.map(({ key }) => nameOf(key)),
+    ...inserts.flatMap(({ conflictsOn }) => conflictsOn ?? []),
+  ];
+  return inTurn(retry, names.length > 0 ? names : [connection.randomId()], BUILT, {
+    parts,
+    inserts,
+  });
+}
+
+/**
+ * Each transaction promises one version for all its keys, so none shares a commit. But checks go
+ * stale while they wait, and failing them one by one would take all turns of the key. So those behind
+ * the first share what it finds.
+ */
+const BUILT: Kind<Built, Committed> = {
+  room: (first) => (next) =>
+    next.parts.some((part) => {
+      const own = part.expect.length > 0 ? partFor(part.key, first.parts) : undefined;
+      return own?.write !== undefined && own.expect.length > 0;
+    }),
+  async run(group) {
+    const { first, retry } = group;
+    const all = [...first.task.parts];
+    /** If one of these fails, another client has outdated an insert. */
+    const retried: Part[] = [];
+    for (const insert of first.task.inserts) {
+      const { timeoutMs, signal } = retry.next();
+      const more = await insert.parts(all, { timeoutMs, signal });
+      all.push(...more);
+      if (!insert.isConditional) retried.push(...more);
+    }
+    const committed = await group.write<Committed | undefined>(
+      [first],
+      (plan, outlet) => new Commit(retry, all, plan, outlet),
+    );
+    const failed = committed?.failed;
+    if (committed === undefined || (failed && retried.includes(failed.part)))
+      return group.backOff();
+    first.done(committed);
+    if (failed?.found !== undefined) failStale(group, failed.part.key, failed.found);
+  },
+};
+
+/** Ends the calls whose check of `key` fails on what it held during this turn. */
+function failStale(group: Group<Built, Committed>, key: Uint8Array, found: RecordFields): void {
+  for (const call of group.calls) {
+    const part = partFor(key, call.task.parts);
+    const expect = part && decodeExpectation(part.expect);
+    if (!expect || meets(presentIn(found), found.changed ?? found.version, expect)) continue;
+    const requestId = formatRequestId({
+      key,
+      version: group.retry.connection.stamp(),
+      isCommit: true,
+    });
+    call.done({ version: undefined, requestId, found: [], failed: { part, found } });
+  }
+}

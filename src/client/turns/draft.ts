@@ -1,0 +1,138 @@
+import { compareVersions, versionBelow, type Version } from '../../core/records/version.js';
+import type { Write } from '../../core/transactions/transaction.js';
+import type { Call, Group } from './group.js';
+
+/** After so long in the functions of callers, the rest of a group waits for the next turn. */
+const LONGEST_MS = 50;
+
+/** What keys hold, in their order; undefined where one is absent. */
+export type Held = readonly (Write | undefined)[];
+
+/** A change of keys by what they hold. */
+export interface Update {
+  readonly names: readonly string[];
+  /** A write for each key; undefined leaves it alone. May run many times, and must not change `held`. */
+  change(held: Held): readonly (Write | undefined)[];
+}
+
+export interface Applied {
+  /** The lowest version of the keys that it has changed; undefined if there are none. */
+  readonly version: Version | undefined;
+  /** By key, after the update; undefined if it was absent and still is. */
+  readonly versions: (Version | undefined)[];
+}
+
+/** What a key held when it was read. */
+export type Read = Write & { readonly version: Version };
+
+/** A change of a key, by the writer at this index. */
+interface Step {
+  readonly write: Write;
+  readonly writer: number;
+}
+
+/**
+ * The updates of a group, applied one after another to one read, and not yet stored. Once there is a
+ * change, later calls have seen what may never be stored. So even if they throw or change nothing,
+ * they end only with {@link Draft.stored}.
+ */
+export class Draft<T extends Update> {
+  /** The calls that change something. */
+  readonly writers: Call<T, Applied>[] = [];
+  /** The names on which the results depend. */
+  readonly names = new Set<string>();
+  readonly #read: ReadonlyMap<string, Read | undefined>;
+  readonly #last = new Map<string, Step>();
+  readonly #endings: ((version: Version | undefined) => void)[] = [];
+
+  /** Takes calls until their new values would exceed `maxBytes`. */
+  constructor(
+    { retry: { connection } }: Group<T, Applied>,
+    calls: readonly Call<T, Applied>[],
+    read: ReadonlyMap<string, Read | undefined>,
+    maxBytes = Infinity,
+  ) {
+    this.#read = read;
+    const untilMs = connection.nowMs() + LONGEST_MS;
+    for (const call of calls) {
+      if (call.isOver) continue;
+      if (!this.#apply(call, maxBytes)) break;
+      if (this.writers.length === 0) this.stored(undefined);
+      else for (const name of call.task.names) this.names.add(name);
+      if (connection.nowMs() > untilMs) break;
+    }
+  }
+
+  writeOf(name: string): Write | undefined {
+    return this.#last.get(name)?.write;
+  }
+
+  /** Ends the calls: the changes were stored under this version. */
+  stored(version: Version | undefined): void {
+    for (const end of this.#endings.splice(0)) end(version);
+  }
+
+  #apply(call: Call<T, Applied>, maxBytes: number): boolean {
+    const { task, scope } = call;
+    const { names } = task;
+    const held = names.map((name) => this.writeOf(name) ?? this.#read.get(name));
+    let writes: readonly (Write | undefined)[];
+    try {
+      writes = scope.runInAsyncScope(() => task.change(held.map((one) => one?.value && one)));
+    } catch (error) {
+      this.#endings.push(() => call.fail(error));
+      return true;
+    }
+    const writer = this.writers.length;
+    if (writer > 0 && this.#bytesWith(names, writes) > maxBytes) return false;
+    if (writes.some((write) => write !== undefined)) this.writers.push(call);
+    const steps = names.map((name, at) => {
+      const write = writes[at];
+      if (write !== undefined) this.#last.set(name, { write, writer });
+      return this.#last.get(name);
+    });
+    this.#endings.push((stored) => {
+      const versions = names.map((name, at) => {
+        const step = steps[at];
+        if (step === undefined) return this.#read.get(name)?.version;
+        if (step.write.value === undefined && writes[at] === undefined) return undefined;
+        return this.#versionOf(name, step, stored as Version);
+      });
+      const changed = versions.filter((_, at) => writes[at] !== undefined) as Version[];
+      call.done({ version: changed.sort(compareVersions)[0], versions });
+    });
+    return true;
+  }
+
+  /**
+   * A value that a later call has replaced must not get the stored version: a compare-and-set that
+   * expects it would undo the later change. It gets one just below, which the key never holds.
+   */
+  #versionOf(name: string, step: Step, stored: Version): Version {
+    if (step === this.#last.get(name)) return stored;
+    return versionBelow(stored, this.writers.length - 1 - step.writer);
+  }
+
+  #bytesWith(names: readonly string[], writes: readonly (Write | undefined)[]): number {
+    let bytes = writes.reduce((sum, write) => sum + (write?.value?.length ?? 0), 0);
+    for (const [name, { write }] of this.#last)
+      if (writes[names.indexOf(name)] === undefined) bytes += write.value?.length ?? 0;
+    return bytes;
+  }
+}
+
+/** When a value expires that replaces `held`. */
+export function lifetimeAfter(
+  held: Write | undefined,
+  ttlMs: number | undefined,
+  keepTtl: boolean,
+): Omit<Write, 'value'> {
+  if (!keepTtl || !expires(held)) return { ttlMs };
+  return held?.expiresAtMs === undefined
+    ? { ttlMs: held?.ttlMs }
+    : { expiresAtMs: held.expiresAtMs };
+}
+
+export function expires(write: Write | undefined): boolean {
+  return (write?.expiresAtMs ?? write?.ttlMs) !== undefined;
+}

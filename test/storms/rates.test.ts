@@ -1,0 +1,158 @@
+import { EventEmitter } from 'node:events';
+import { promisify } from 'node:util';
+import { describe, expect, test } from 'vitest';
+import { quorateStore } from '../../src/adapters/express-session.js';
+import type { Kv, KvError } from '../../src/index.js';
+import { all, upTo } from '../apps/shared-store.js';
+import { onStage, type Stage } from '../watch/stage.js';
+import { CALLS, moveClientsAway, storm, successesPerSecond } from './storm.js';
+
+/** Clients are 40 ms away. All times are virtual. */
+function afar<T>(connections: number, play: (kvs: Kv<string>[], stage: Stage) => Promise<T>) {
+  return onStage(3, {}, async (stage) => {
+    moveClientsAway(stage);
+    return play(await Promise.all(upTo(connections).map(() => stage.connect())), stage);
+  });
+}
+
+const alone = (play: (kv: Kv<string>, stage: Stage) => Promise<void>) => () =>
+  afar(1, ([kv], stage) => play(kv as Kv<string>, stage));
+
+test.each(['orders', 'sagas'] as const)('20 %s a second for one item all succeed', (kind) =>
+  afar(1, async (kvs, stage) => {
+    const ends = await storm(stage, kvs, 20, 6, CALLS[kind]);
+    expect(
+      ends.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 1_000),
+    ).toEqual([]);
+    expect(await kvs[0]?.get('stock')).toBe('-120');
+  }),
+);
+
+test.each([
+  { kind: 'orders', connections: 1, capacity: 190 },
+  { kind: 'orders', connections: 3, capacity: 190 },
+  { kind: 'transactions', connections: 1, capacity: 20 },
+  { kind: 'transactions', connections: 3, capacity: 60 },
+  { kind: 'gauges', connections: 1, capacity: 80 },
+  { kind: 'sagas', connections: 1, capacity: 85 },
+] as const)(
+  '$kind of $connections connections keep their rate at ten times the capacity, and recover',
+  ({ kind, connections, capacity }) =>
+    afar(connections, async (kvs, stage) => {
+      const storming = storm(stage, kvs, 10 * capacity, 4, CALLS[kind]);
+      await stage.sleep(4_000 + 2_000);
+      const after = await storm(stage, kvs, 5, 1, (kv, n) => CALLS[kind](kv, 1e6 + n));
+      expect(
+        after.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 1_000),
+      ).toEqual([]);
+      const ends = await storming;
+      expect(successesPerSecond(ends, 1_000, 4_000)).toBeGreaterThan(0.9 * capacity);
+      const failed = ends.filter(({ error }) => error);
+      expect(failed.filter(({ error }) => error?.outcome !== 'none')).toEqual([]);
+      const early = failed.filter(({ beganMs, endedMs }) => endedMs - beganMs < 1_000);
+      expect(early.length).toBeGreaterThan(0.9 * failed.length);
+      if (kind === 'orders' || kind === 'sagas')
+        expect(await kvs[0]?.get('stock')).toBe(`${failed.length - ends.length - after.length}`);
+    }),
+);
+
+test(
+  'transactions whose checks have gone stale do not take the turns of those that can commit',
+  alone(async (kv, stage) => {
+    const ends = await storm(stage, [kv], 100, 3, CALLS.checks);
+    expect(successesPerSecond(ends, 1_000, 3_000)).toBeGreaterThanOrEqual(9);
+  }),
+);
+
+describe('3,000 concurrent', () => {
+  test(
+    'appends all succeed, in the order of their calls',
+    alone(async (kv) => {
+      const stream = kv.stream<number>('s');
+      const appended = await Promise.all(upTo(3_000).map((n) => stream.append([n, n])));
+      expect(appended.map(({ length }) => length)).toEqual(upTo(3_000).map((n) => 2 * n + 2));
+      const events = await all(stream.read({ from: 101 }));
+      expect(events).toEqual(
+        upTo(6_000)
+          .map((position) => ({ position, event: position >> 1 }))
+          .slice(101),
+      );
+      expect(await stream.append([0], { expected: 2 })).toEqual({ appended: false, length: 6_000 });
+    }),
+  );
+
+  test.each([1, 6])('calls of atomic from %i connections all succeed', (connections) =>
+    afar(connections, async (kvs) => {
+      const calls = upTo(3_000).map((n) => CALLS.atomic(kvs[n % connections] as Kv<string>));
+      const values = (await Promise.all(calls)).map(({ value }) => -Number(value) - 1);
+      expect(values.sort((a, b) => a - b)).toEqual(upTo(3_000));
+    }),
+  );
+});
+
+test(
+  'a burst may use all its time, and the rest of it is refused long before that',
+  alone(async (kv, stage) => {
+    const beganMs = stage.wallMs;
+    const refusals: [KvError, number][] = [];
+    const commit = (n: number) =>
+      CALLS.transactions(kv, n).catch((error: KvError) =>
+        refusals.push([error, stage.wallMs - beganMs]),
+      );
+    await Promise.all(upTo(300).map(commit));
+    expect(300 - refusals.length).toBeGreaterThan(90);
+    expect(refusals.filter(([, ms]) => ms < 500).length).toBeGreaterThan(180);
+    expect(refusals[0]?.[0]).toMatchObject({
+      message: expect.stringContaining('more calls for "stock"') as string,
+      advice: expect.stringContaining('raise timeoutMs') as string,
+    });
+  }),
+);
+
+test(
+  'a saga works on no more runs than its concurrency, and a refused run leaves nothing',
+  alone(async (kv, stage) => {
+    let [running, most] = [0, 0];
+    const run = async (): Promise<void> => {
+      most = Math.max(most, ++running);
+      await stage.sleep(3_000);
+      running--;
+    };
+    const saga = kv.saga('s', [{ name: 'slow', run }], { concurrency: 2 });
+    const ends = await Promise.all(
+      upTo(5).map((n) => saga.run(`${n}`, {}).catch((error: unknown) => error)),
+    );
+    expect(ends).toMatchObject([
+      ...upTo(4).map(() => ({ state: 'done' })),
+      { code: 'OVERLOADED', outcome: 'none' },
+    ]);
+    expect([most, await saga.status('4')]).toEqual([2, undefined]);
+    expect(() => kv.saga('s', [{ name: 'slow', run }], { concurrency: 0 })).toThrow('concurrency');
+  }),
+);
+
+test(
+  'express-session: 200 parallel requests renew a session only when it would end before its cookie',
+  alone(async (kv, stage) => {
+    const store = quorateStore({ Store: EventEmitter }, kv);
+    const call = (method: string, ...args: unknown[]) =>
+      promisify(Reflect.get(store, method) as Function)('id', ...args) as Promise<unknown>;
+    const data = { user: 'u', cookie: { maxAge: 100_000, originalMaxAge: 100_000 } };
+    const request = () => call('get').then(() => call('touch', data));
+    await Promise.all(upTo(200).map(() => call('set', data)));
+    const ends = new Set<number | undefined>();
+    for (let second = 0; second < 6; second++) {
+      const beganMs = stage.wallMs;
+      await Promise.all(upTo(200).map(request));
+      const entry = await kv.getEntry('sess/id');
+      expect(entry?.expiresAtMs).toBeGreaterThan(beganMs + 100_000);
+      ends.add(entry?.expiresAtMs);
+      await stage.sleep(600);
+    }
+    expect(ends.size).toBeLessThanOrEqual(3);
+    await call('touch', { cookie: { maxAge: 1_000, originalMaxAge: 1_000 } });
+    expect((await kv.getEntry('sess/id'))?.expiresAtMs).toBeLessThan(stage.wallMs + 1_100);
+    await Promise.all([...upTo(200).map(request), stage.sleep(100).then(() => call('destroy'))]);
+    expect(await call('get')).toBeUndefined();
+  }),
+);
