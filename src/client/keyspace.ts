@@ -81,6 +81,7 @@ import { sagaOn } from './sagas/saga.js';
 import type { Saga, SagaOptions, SagaStep } from './sagas/saga-types.js';
 import { TransactionBuilder } from './transactions/builder.js';
 import type {
+  AtomicTogetherOptions,
   Transaction,
   TransactionOptions,
   UpdatedTogether,
@@ -325,7 +326,7 @@ export class Keyspace<V> implements Kv<V> {
   atomic(
     keys: readonly Key[],
     update: UpdateAll<V>,
-    options?: AtomicOptions,
+    options?: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<V>>;
   atomic(key: Key, update: UpdateOne<V>, options?: AtomicOptions): Promise<Updated<V>>;
   atomic(

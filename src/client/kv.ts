@@ -29,6 +29,7 @@ import type { Patterns } from './patterns/patterns.js';
 import type { Cached, CachedOptions, Change, WatchOptions } from './watch/change.js';
 import type { Saga, SagaOptions, SagaStep } from './sagas/saga-types.js';
 import type {
+  AtomicTogetherOptions,
   Transaction,
   TransactionOptions,
   UpdatedTogether,
@@ -88,7 +89,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
   atomic(
     keys: readonly Key[],
     update: (current: (V | undefined)[]) => readonly (V | undefined)[],
-    options?: AtomicOptions,
+    options?: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<V>>;
   /**
    * Replaces the value by what `update` returns for it. Reads the value, calls `update`, and writes
@@ -100,8 +101,8 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * the key**. If the bytes stay the same, nothing is written, unless the expiry changes:
    * `ttlMs` sets a new one, and a new object drops it unless `keepTtl` is set.
    *
-   * Rejects with TIMED_OUT if other clients were faster until the timeout, and with whatever
-   * `update` throws.
+   * Rejects with TIMED_OUT if other clients were faster until the timeout, with OVERLOADED if too
+   * many calls wait for the key, and with whatever `update` throws. Concurrent calls share a write.
    */
   atomic(
     key: Key,
@@ -217,7 +218,7 @@ export interface JsonKv extends Kv<unknown> {
   atomic(
     keys: readonly Key[],
     update: (current: unknown[]) => readonly unknown[],
-    options?: AtomicOptions,
+    options?: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<unknown>>;
   atomic<T>(
     key: Key,

@@ -8,6 +8,7 @@ import { onStage, type Stage } from '../watch/stage.js';
 import { moveClientsAway } from './storm.js';
 
 const KEYS = ['a', 'b', 'c'];
+const SHARED = { shareCommit: true };
 const HOUR_MS = 3_600_000;
 type List = number[] | undefined;
 
@@ -23,16 +24,21 @@ const settled = <T>(call: Promise<T>) => call.catch((error: unknown) => error as
 const anyKeys = {
   keys: fc.shuffledSubarray(KEYS, { minLength: 1 }),
   isTransaction: fc.boolean(),
+  shareCommit: fc.constantFrom(true, true, true, false),
 };
 
 async function atomic(
   kv: Kv<number[]>,
-  { keys, isTransaction }: { keys: string[]; isTransaction: boolean },
+  {
+    keys,
+    isTransaction,
+    shareCommit,
+  }: { keys: string[]; isTransaction: boolean; shareCommit: boolean },
   update: (list: List) => List,
   options: Parameters<Kv<unknown>['atomic']>[2],
 ) {
   if (isTransaction || keys.length > 1)
-    return kv.atomic(keys, (lists) => lists.map(update), options);
+    return kv.atomic(keys, (lists) => lists.map(update), { ...options, shareCommit });
   const { value, version, changed } = await kv.atomic(keys[0] as string, update, options);
   return { values: [value], versions: [version], changed };
 }
@@ -178,6 +184,20 @@ describe('calls that share a write', () => {
   );
 
   test(
+    'have one version for all their keys, unless they have given that up',
+    scene(async (kv) => {
+      const calls = upTo(3).map((n) => kv.atomic(['stock', `order/${n}`], () => [`${n}`, '']));
+      for (const [n, { version }] of (await Promise.all(calls)).entries())
+        expect((await kv.getEntry(`order/${n}`))?.version).toEqual(version);
+      const [both] = await Promise.all([
+        kv.atomic(['a', 'b'], () => ['1', '1']),
+        kv.atomic(['a', 'b'], ([, b]) => ['2', b]),
+      ]);
+      expect((await kv.getEntry('b'))?.version).toEqual(both.version);
+    }),
+  );
+
+  test(
     'keep their own async context, and may call the store or cancel each other in their functions',
     scene(async (kv) => {
       const user = new AsyncLocalStorage<string>();
@@ -211,7 +231,11 @@ describe('calls that share a write', () => {
       const sizes = [400_000, 400_000, 400_000, 2_000_000, 1, 1];
       const orders = sizes.map((size, n) =>
         settled(
-          kv.atomic(['count', `order/${n}`], ([count = '']) => [`${count}${n}`, 'x'.repeat(size)]),
+          kv.atomic(
+            ['count', `order/${n}`],
+            ([count = '']) => [`${count}${n}`, 'x'.repeat(size)],
+            SHARED,
+          ),
         ),
       );
       const puts = [1, 2_000_000, 2].map((size) => settled(kv.atomic('k', () => 'x'.repeat(size))));
@@ -232,7 +256,9 @@ describe('calls that share a write', () => {
     scene(async (kv) => {
       const keys = ['a', Uint8Array.of(0xff, ...Buffer.from('quorate/x')), 'b'];
       const ends = await Promise.all(
-        keys.map((key) => settled(kv.atomic(['count', key], ([count = '']) => [`${count}+`, '']))),
+        keys.map((key) =>
+          settled(kv.atomic(['count', key], ([count = '']) => [`${count}+`, ''], SHARED)),
+        ),
       );
       expect(ends).toMatchObject([
         { values: ['+', ''] },

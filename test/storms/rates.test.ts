@@ -18,7 +18,7 @@ function afar<T>(connections: number, play: (kvs: Kv<string>[], stage: Stage) =>
 const alone = (play: (kv: Kv<string>, stage: Stage) => Promise<void>) => () =>
   afar(1, ([kv], stage) => play(kv as Kv<string>, stage));
 
-test.each(['orders', 'sagas'] as const)('20 %s a second for one item all succeed', (kind) =>
+test.each(['sharedOrders', 'sagas'] as const)('20 %s a second for one item all succeed', (kind) =>
   afar(1, async (kvs, stage) => {
     const ends = await storm(stage, kvs, 20, 6, CALLS[kind]);
     expect(
@@ -29,8 +29,10 @@ test.each(['orders', 'sagas'] as const)('20 %s a second for one item all succeed
 );
 
 test.each([
-  { kind: 'orders', connections: 1, capacity: 190 },
-  { kind: 'orders', connections: 3, capacity: 190 },
+  { kind: 'orders', connections: 1, capacity: 7 },
+  { kind: 'orders', connections: 3, capacity: 7 },
+  { kind: 'sharedOrders', connections: 1, capacity: 190 },
+  { kind: 'sharedOrders', connections: 2, capacity: 190 },
   { kind: 'transactions', connections: 1, capacity: 20 },
   { kind: 'transactions', connections: 3, capacity: 60 },
   { kind: 'gauges', connections: 1, capacity: 80 },
@@ -51,7 +53,7 @@ test.each([
       expect(failed.filter(({ error }) => error?.outcome !== 'none')).toEqual([]);
       const early = failed.filter(({ beganMs, endedMs }) => endedMs - beganMs < 1_000);
       expect(early.length).toBeGreaterThan(0.9 * failed.length);
-      if (kind === 'orders' || kind === 'sagas')
+      if (kind !== 'transactions' && kind !== 'gauges')
         expect(await kvs[0]?.get('stock')).toBe(`${failed.length - ends.length - after.length}`);
     }),
 );
@@ -113,20 +115,20 @@ test(
   'a saga works on no more runs than its concurrency, and a refused run leaves nothing',
   alone(async (kv, stage) => {
     let [running, most] = [0, 0];
-    const run = async (): Promise<void> => {
+    const run = async ({ runId }: { runId: string }): Promise<void> => {
       most = Math.max(most, ++running);
-      await stage.sleep(3_000);
+      await stage.sleep(runId === '0' ? 100 : 20_000);
       running--;
     };
     const saga = kv.saga('s', [{ name: 'slow', run }], { concurrency: 2 });
     const ends = await Promise.all(
-      upTo(5).map((n) => saga.run(`${n}`, {}).catch((error: unknown) => error)),
+      upTo(4).map((n) => saga.run(`${n}`, {}).catch((error: unknown) => error)),
     );
     expect(ends).toMatchObject([
-      ...upTo(4).map(() => ({ state: 'done' })),
+      ...upTo(3).map(() => ({ state: 'done' })),
       { code: 'OVERLOADED', outcome: 'none' },
     ]);
-    expect([most, await saga.status('4')]).toEqual([2, undefined]);
+    expect([most, await saga.status('3')]).toEqual([2, undefined]);
     expect(() => kv.saga('s', [{ name: 'slow', run }], { concurrency: 0 })).toThrow('concurrency');
   }),
 );

@@ -44,12 +44,14 @@ export function successesPerSecond(ends: readonly Ended[], fromMs: number, toMs:
 }
 
 const less = (left = '0') => `${Number(left) - 1}`;
+const order = ([left]: (string | undefined)[]) => [less(left), 'placed'];
 const sagas = new WeakMap<Kv<string>, ReturnType<Kv<string>['saga']>>();
 
 /** Ways to change one key. */
 export const CALLS = {
   atomic: (kv) => kv.atomic('stock', less),
-  orders: (kv, n) => kv.atomic(['stock', `order/${n}`], ([left]) => [less(left), 'placed']),
+  orders: (kv, n) => kv.atomic(['stock', `order/${n}`], order),
+  sharedOrders: (kv, n) => kv.atomic(['stock', `order/${n}`], order, { shareCommit: true }),
   transactions: (kv, n) => kv.transaction().put('stock', `${n}`).put(`order/${n}`, '').commit(),
   async checks(kv, n) {
     const found = await kv.getEntry('stock');

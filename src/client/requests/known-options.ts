@@ -23,6 +23,7 @@ import type { AddOptions, StopOptions, WorkOptions } from '../patterns/queue-typ
 import type { AppendOptions, StreamReadOptions, StreamSnapshot } from '../patterns/stream-types.js';
 import type { Saga, SagaOptions, SagaStep } from '../sagas/saga-types.js';
 import type {
+  AtomicTogetherOptions,
   Lifetime,
   Transaction,
   TransactionOptions,
@@ -112,6 +113,13 @@ export const KNOWN = {
     'lockAge',
   ),
   atomic: namesOf<AtomicOptions>()(['ttlMs', 'keepTtl', ...DEADLINE]),
+  atomicTogether: namesOf<AtomicTogetherOptions>()([
+    'timeoutMs',
+    'signal',
+    'ttlMs',
+    'keepTtl',
+    'shareCommit',
+  ]),
   touch: namesOf<TouchOptions>()(['ttlMs', ...DEADLINE]),
   counterAdd: namesOf<Parameters<Counter['add']>[1]>()(['ttlMs', ...DEADLINE]),
 

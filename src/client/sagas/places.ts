@@ -9,6 +9,7 @@ const REFUSAL_MS = 10;
 /** Bounds how many runs of a saga are worked on at once. Others wait, first come, first served. */
 export class Places {
   #taken = 0;
+  #freed = 0;
   /** Aborting one hands it a place. */
   readonly #waiting = new Set<AbortController>();
   /** The moving mean of how long a place is kept. Known only while runs wait. */
@@ -20,8 +21,8 @@ export class Places {
   ) {}
 
   /**
-   * Resolves with a function that gives the place back. Rejects with OVERLOADED if there is none
-   * within `timeoutMs`, and with CANCELLED if the signal fires first.
+   * Resolves with a function that gives the place back. Rejects with OVERLOADED if the wait would be
+   * long or no place is given back for `timeoutMs`, and with CANCELLED if the signal fires first.
    */
   async take(timeoutMs: number, signal: AbortSignal): Promise<() => void> {
     const { connection } = this;
@@ -37,13 +38,18 @@ export class Places {
     const isRefused = waitMs > WAITING_SHARE * timeoutMs;
     const handed = new AbortController();
     if (!isRefused) this.#waiting.add(handed);
-    await this.connection.pause(isRefused ? REFUSAL_MS : timeoutMs, handed.signal, signal);
+    let freed;
+    do {
+      freed = this.#freed;
+      await this.connection.pause(isRefused ? REFUSAL_MS : timeoutMs, handed.signal, signal);
+    } while (this.#waiting.has(handed) && this.#freed > freed && !signal.aborted);
     this.#waiting.delete(handed);
     return handed.signal.aborted;
   }
 
   #giveBack(keptMs: number): void {
     this.#keptMs = 0.9 * (this.#keptMs ?? keptMs) + 0.1 * keptMs;
+    this.#freed++;
     const [next] = this.#waiting;
     if (next === undefined) this.#taken--;
     else if (this.#waiting.delete(next)) next.abort();

@@ -55,7 +55,7 @@ export interface SagaOptions {
   readonly retries?: number | undefined;
   /**
    * How many calls of `run` this object works on at once, and how many runs each `resume` takes over.
-   * Further calls wait for up to the `timeoutMs` of the Kv, or reject with OVERLOADED. Default: 64.
+   * Further calls wait, or reject with OVERLOADED if more keep coming than end. Default: 64.
    */
   readonly concurrency?: number | undefined;
   /** After how much silence of its process a run is taken over. Default: 10,000. */

@@ -45,8 +45,8 @@ export async function readSnapshot(
   }
 }
 
-/** What else an update commits, if it writes. */
-interface Extras {
+interface Extras extends Pick<Update, 'needsOneVersion'> {
+  /** Committed too, if the update writes. */
   readonly inserts?: readonly Insert[];
   /** A check of a key that is not read. No commit is in flight during another turn of `name`. */
   readonly guard?: { readonly part: Part; readonly name: string; readonly onFailed: () => void };
@@ -76,7 +76,9 @@ const COMMITS: Kind<KeysUpdate, Applied> = {
   room(first) {
     const all = new Set<string>();
     let others = 0;
-    const fits = ({ names, inserts = [], guard }: KeysUpdate): boolean => {
+    const fits = ({ names, inserts = [], guard, needsOneVersion = false }: KeysUpdate): boolean => {
+      if (needsOneVersion !== (first.needsOneVersion ?? false)) return false;
+      if (needsOneVersion && !names.every((name) => first.names.includes(name))) return false;
       for (const name of names) all.add(name);
       // A job with an id takes two keys.
       others += 2 * inserts.length + (guard ? 1 : 0);

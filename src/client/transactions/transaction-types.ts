@@ -1,5 +1,5 @@
 import type { Version } from '../../core/records/version.js';
-import type { Expect } from '../linearizable.js';
+import type { AtomicOptions, Expect } from '../linearizable.js';
 import type { Entry, Key, PutOptions } from '../options.js';
 import type { AddOptions, Queue } from '../patterns/queue-types.js';
 import type { AppendOptions, Stream } from '../patterns/stream-types.js';
@@ -62,13 +62,21 @@ export type CommitResult<V> =
       readonly requestId: string;
     };
 
+export interface AtomicTogetherOptions extends AtomicOptions {
+  /**
+   * Lets calls that have only some keys in common share a transaction, such as orders of one item.
+   * The keys of one call may then get different versions: use `versions`. Default: false.
+   */
+  readonly shareCommit?: boolean | undefined;
+}
+
 /** The result of `kv.atomic` over several keys. */
 export interface UpdatedTogether<V> {
   /** What the keys hold now, in their order. */
   readonly values: (V | undefined)[];
   /** The version of each of these values, for checks; undefined if a key was absent and still is. */
   readonly versions: (Version | undefined)[];
-  /** The lowest of them among the keys that were changed; undefined if none was. */
+  /** The new version of the keys that were changed, with `shareCommit` their lowest; undefined if none was. */
   readonly version: Version | undefined;
   readonly changed: boolean;
 }

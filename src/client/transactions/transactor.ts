@@ -3,7 +3,6 @@ import type { RecordFields } from '../../core/records/record.js';
 import { checkKeyCount, type Write } from '../../core/transactions/transaction.js';
 import { checkSynchronous, typeOf } from '../codec.js';
 import { ownKey, storedKey } from '../keys.js';
-import type { AtomicOptions } from '../linearizable.js';
 import type { Entry, Key } from '../options.js';
 import type { KeyspaceParts } from '../patterns/session-kv.js';
 import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
@@ -12,7 +11,13 @@ import { checkFlag, checkFunction, checkObject, planRequest } from '../requests/
 import { expires, lifetimeAfter } from '../turns/draft.js';
 import { RetryContext } from '../turns/retry-context.js';
 import { updateKeys, nameOf, readSnapshot } from './multi-key.js';
-import type { KvOf, Lifetime, TransactionOptions, UpdatedTogether } from './transaction-types.js';
+import type {
+  AtomicTogetherOptions,
+  KvOf,
+  Lifetime,
+  TransactionOptions,
+  UpdatedTogether,
+} from './transaction-types.js';
 import { checkOptions, KNOWN } from '../requests/known-options.js';
 
 /** The property of a Kv that holds its {@link Transactor}. */
@@ -48,30 +53,36 @@ export class Transactor<V> {
   async atomic(
     keys: readonly Key[],
     update: (current: (V | undefined)[]) => readonly (V | undefined)[],
-    options: AtomicOptions,
+    options: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<V>> {
     const stored = this.#storedKeys(keys);
     checkFunction('update', update);
-    checkOptions(this.parts.connection, 'atomic', KNOWN.atomic, options);
-    const { ttlMs, keepTtl = false } = options;
+    checkOptions(this.parts.connection, 'atomic', KNOWN.atomicTogether, options);
+    const { ttlMs, keepTtl = false, shareCommit = false } = options;
+    checkFlag('shareCommit', shareCommit);
     checkFlag('keepTtl', keepTtl);
     let values: (V | undefined)[] = [];
     const { version, versions } = await this.call(options, (retry) =>
-      updateKeys(retry, stored, (held) => {
-        values = checkedValues(
-          update(stored.map((key, at) => this.valueIn(held[at], key))),
-          stored.length,
-        );
-        return held.map((fields, at) => {
-          const value = values[at];
-          if (value === undefined) return fields && {};
-          const write = this.writeOf(value, lifetimeAfter(fields, ttlMs, keepTtl));
-          const setsExpiry = ttlMs !== undefined && !(keepTtl && expires(fields));
-          // By bytes, because `update` may have changed the object that it was given.
-          const isSame = fields?.value && Buffer.compare(write.value, fields.value) === 0;
-          return isSame === true && !setsExpiry ? undefined : write;
-        });
-      }),
+      updateKeys(
+        retry,
+        stored,
+        (held) => {
+          values = checkedValues(
+            update(stored.map((key, at) => this.valueIn(held[at], key))),
+            stored.length,
+          );
+          return held.map((fields, at) => {
+            const value = values[at];
+            if (value === undefined) return fields && {};
+            const write = this.writeOf(value, lifetimeAfter(fields, ttlMs, keepTtl));
+            const setsExpiry = ttlMs !== undefined && !(keepTtl && expires(fields));
+            // By bytes, because `update` may have changed the object that it was given.
+            const isSame = fields?.value && Buffer.compare(write.value, fields.value) === 0;
+            return isSame === true && !setsExpiry ? undefined : write;
+          });
+        },
+        { needsOneVersion: !shareCommit },
+      ),
     );
     return { values, version, versions, changed: version !== undefined };
   }

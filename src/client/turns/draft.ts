@@ -11,6 +11,11 @@ export type Held = readonly (Write | undefined)[];
 /** A change of keys by what they hold. */
 export interface Update {
   readonly names: readonly string[];
+  /**
+   * Its caller was promised one version for all keys that it changes. So no later call may replace
+   * only some of them.
+   */
+  readonly needsOneVersion?: boolean;
   /** A write for each key; undefined leaves it alone. May run many times, and must not change `held`. */
   change(held: Held): readonly (Write | undefined)[];
 }
@@ -84,8 +89,14 @@ export class Draft<T extends Update> {
       return true;
     }
     const writer = this.writers.length;
-    if (writer > 0 && this.#bytesWith(names, writes) > maxBytes) return false;
-    if (writes.some((write) => write !== undefined)) this.writers.push(call);
+    const written = names.filter((_, at) => writes[at] !== undefined);
+    if (writer > 0 && written.length > 0) {
+      const replacesAll =
+        written.length === this.#last.size && written.every((name) => this.#last.has(name));
+      if (task.needsOneVersion === true && !replacesAll) return false;
+      if (this.#bytesWith(names, writes) > maxBytes) return false;
+    }
+    if (written.length > 0) this.writers.push(call);
     const steps = names.map((name, at) => {
       const write = writes[at];
       if (write !== undefined) this.#last.set(name, { write, writer });

@@ -225,6 +225,9 @@ function overloaded(name: string, waitMs: number, timeoutMs: number): KvError {
     'OVERLOADED',
     `this connection has more calls for ${key} than that can take: this one would wait about ` +
       `${Math.ceil(waitMs)} ms, with a timeout of ${timeoutMs} ms; nothing was written`,
-    { advice: 'Try again after a pause, raise timeoutMs, or spread the work over more keys.' },
+    {
+      advice:
+        'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.',
+    },
   );
 }
