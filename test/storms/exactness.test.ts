@@ -20,6 +20,11 @@ const scene = (play: (kv: Kv<string>, stage: Stage) => Promise<void>) => () =>
 
 const settled = <T>(call: Promise<T>) => call.catch((error: unknown) => error as KvError);
 
+const failed = async (calls: Promise<unknown>[]) =>
+  (await Promise.all(calls)).flatMap((end, n) =>
+    end instanceof Error ? [n, (end as KvError).code] : [],
+  );
+
 /** One key is changed by a compare-and-set, unless `isTransaction`. */
 const anyKeys = {
   keys: fc.shuffledSubarray(KEYS, { minLength: 1 }),
@@ -240,10 +245,6 @@ describe('calls that share a write', () => {
       );
       const puts = [1, 2_000_000, 2].map((size) => settled(kv.atomic('k', () => 'x'.repeat(size))));
       const appends = sizes.map((size) => settled(kv.stream('s').append(['x'.repeat(size)])));
-      const failed = async (calls: Promise<unknown>[]) =>
-        (await Promise.all(calls)).flatMap((end, n) =>
-          end instanceof Error ? [n, (end as KvError).code] : [],
-        );
       expect(await failed(orders)).toEqual([3, 'INVALID_ARGUMENT']);
       expect(await failed(puts)).toEqual([1, 'INVALID_ARGUMENT']);
       expect(await failed(appends)).toEqual([3, 'INVALID_ARGUMENT']);

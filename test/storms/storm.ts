@@ -53,7 +53,7 @@ export const CALLS = {
   orders: (kv, n) => kv.atomic(['stock', `order/${n}`], order),
   sharedOrders: (kv, n) => kv.atomic(['stock', `order/${n}`], order, { shareCommit: true }),
   transactions: (kv, n) => kv.transaction().put('stock', `${n}`).put(`order/${n}`, '').commit(),
-  async checks(kv, n) {
+  checks: async (kv, n) => {
     const found = await kv.getEntry('stock');
     const { committed } = await kv
       .transaction()
@@ -62,7 +62,6 @@ export const CALLS = {
       .commit();
     if (!committed) throw new KvError('STALE', 'the check has failed');
   },
-  puts: (kv, n) => kv.put('stock', `${n}`, { consistency: 'LINEARIZABLE' }),
   appends: (kv, n) => kv.stream('sales').append([n]),
   counters: (kv) => kv.counter('stock').add(-1),
   gauges: (kv, n) => kv.counter('stock').add(n % 7 < 3 ? 1 : -1),

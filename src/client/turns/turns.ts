@@ -201,10 +201,10 @@ class Queue {
   #refuseLate(nowMs: number, turnMs: number): void {
     const sinceMs = this.#backlogSinceMs ?? nowMs;
     let turnsAhead = -1;
-    let inTurn = 0;
+    let sharing = 0;
     let fits: ((call: Call) => boolean) | undefined;
     for (const call of this.calls) {
-      const isNextTurn = inTurn >= this.#mostInTurn || fits?.(call) !== true;
+      const isNextTurn = sharing >= this.#mostInTurn || fits?.(call) !== true;
       const waitMs = (turnsAhead + Number(isNextTurn)) * turnMs;
       const { deadlineMs, plan } = call.retry;
       const isOfBurst = deadlineMs - plan.timeoutMs <= sinceMs;
@@ -212,8 +212,8 @@ class Queue {
         nowMs + waitMs + 2 * turnMs > deadlineMs ||
         (!isOfBurst && waitMs > WAITING_SHARE * plan.timeoutMs);
       if (waitMs > 0 && isLate) call.fail(overloaded(this.name, waitMs, plan.timeoutMs));
-      else if (isNextTurn) [turnsAhead, inTurn, fits] = [turnsAhead + 1, 1, roomOf(call)];
-      else inTurn++;
+      else if (isNextTurn) [turnsAhead, sharing, fits] = [turnsAhead + 1, 1, roomOf(call)];
+      else sharing++;
     }
     this.#backlogSinceMs = turnsAhead > 0 ? sinceMs : undefined;
   }
