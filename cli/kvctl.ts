@@ -6,7 +6,7 @@ import { runBundle } from './run-bundle.js';
  * installed now, and with V8 tuned for steady load. Every command works that way, so it does no
  * harm if one of these words is only a key.
  */
-const LONG = new Set(['serve', 'dev', 'cert', 'bench', 'echo-server', 'import', 'export']);
+const LONG = new Set(['serve', 'dev', 'cert', 'bench', 'echo-server', 'import', 'export', 'ui']);
 
 // The kernel does not end process 1, as in a container, by a signal that has no handler.
 if (process.pid === 1) {

@@ -41,6 +41,7 @@ import { topCommand } from './observe/top.js';
 import { slowCommand } from './observe/slow.js';
 import { eventsCommand } from './observe/events.js';
 import { traceCommand } from './observe/trace.js';
+import { uiCommand } from './ui/ui-command.js';
 
 /** The commands, under their titles in the help. */
 const GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
@@ -73,7 +74,14 @@ const GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
     roleCommand,
     revokeCommand,
   ],
-  'Finding trouble:': [doctorCommand, topCommand, slowCommand, eventsCommand, traceCommand],
+  'Finding trouble:': [
+    doctorCommand,
+    uiCommand,
+    topCommand,
+    slowCommand,
+    eventsCommand,
+    traceCommand,
+  ],
 };
 
 /** Defines all commands, and runs none. Parsing a wrong command line throws a CommanderError. */
@@ -127,6 +135,7 @@ const NOT_FOR_KEYS: Readonly<Record<string, readonly string[]>> = {
   repair: TO_NODES,
   doctor: TO_NODES,
   top: TO_NODES,
+  ui: ['--endpoints', '--identity', '--timeout'],
   slow: TO_NODES,
   events: TO_NODES,
   role: TO_NODES,

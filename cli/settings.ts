@@ -8,11 +8,12 @@ import { usageError } from './failure.js';
 import { note, OUTPUT_FORMATS, type OutputFormat } from './output/output.js';
 import { encodingName } from './import/text-encoding.js';
 import type { IdentitySource } from '../src/wire/tls/identity-source.js';
+import type { UnaryClient } from '../src/wire/client/unary-client.js';
 import { endpointsOf } from '../src/wire/tls/identity.js';
 import { openIdentity } from './cert/identity-option.js';
 import type { TraceApi } from '../src/client/options.js';
 
-const STATUS_TIMEOUT_MS = 1_500;
+export const STATUS_TIMEOUT_MS = 1_500;
 const DEFAULT_ENDPOINTS = '127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103';
 
 /** The global options, which may stand before or after the command. */
@@ -31,6 +32,10 @@ export interface Settings {
   /** Undefined: the command's own default. */
   readonly output: OutputFormat | undefined;
   readonly zone: string | undefined;
+  /** Set by `kvctl ui`, which asks all the time: returns a connection that stays open. */
+  readonly kept?: (endpoint: string, timeoutMs: number) => UnaryClient;
+  /** Is told of each member whose answer is left out. Default: a warning on stderr. */
+  readonly onLeftOut?: (id: string, reason: string) => void;
   /** Set by `kvctl trace`. `show` is called when the requests have ended. */
   readonly tracing?: { readonly api: TraceApi; show(settings: Settings): Promise<void> };
 }

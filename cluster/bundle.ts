@@ -1,8 +1,17 @@
 // The last step of the build. Loading hundreds of modules would be most of a start of kvctl, so it
 // is joined twice: with its libraries into the one file that cli/run-bundle.ts runs, and without
 // them for long commands. In both, a `//#region` comment names the module that a line comes from.
+// The page of the console is joined with its libraries too.
 
-import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  copyFileSync,
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { dirname, isAbsolute, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { build, type Plugin } from 'rolldown';
@@ -10,6 +19,7 @@ import { build, type Plugin } from 'rolldown';
 const DIST = fileURLToPath(new URL('..', import.meta.url));
 const FOLDER = join(DIST, 'bundle');
 const LONG = join(FOLDER, 'long');
+const PAGE = join(DIST, '..', 'cli', 'ui', 'page');
 const input = join(DIST, 'cli', 'command-line.js');
 
 /**
@@ -17,7 +27,7 @@ const input = join(DIST, 'cli', 'command-line.js');
  * late: a static import of something left out would run at every start. grpc-js loads proto-loader
  * only for channelz and load reports, which no command uses.
  */
-const LEFT_OUT = [/\/(run-node|node-log|ca-folder)\.js$/, '@grpc/proto-loader'];
+const LEFT_OUT = [/\/(run-node|node-log|ca-folder|start-console)\.js$/, '@grpc/proto-loader'];
 
 /** Lets each module find its files as if it still stood in its own folder. */
 function ownUrls(folder: string, base: string): Plugin {
@@ -71,8 +81,29 @@ await build({
     sourcemapExcludeSources: true,
   },
 });
-writeFileSync(join(FOLDER, 'LICENSES'), licencesOf(moduleIds));
+writeFileSync(join(FOLDER, 'LICENSES'), licencesOf([...moduleIds, ...(await bundlePage())]));
 writeFileSync(join(FOLDER, 'kvctl.js'), `(function (require, bundleUrl) {${asAscii(code)}\n})`);
+
+/** Writes the files that cli/ui/server.ts serves, and returns the modules in them. */
+async function bundlePage(): Promise<string[]> {
+  const dir = join(FOLDER, 'ui');
+  const page = await build({
+    input: join(PAGE, 'main.tsx'),
+    tsconfig: join(PAGE, 'tsconfig.json'),
+    output: {
+      dir,
+      minify: true,
+      postBanner: '/*! With Preact and uPlot (MIT): see ../LICENSES */',
+    },
+  });
+  const styles = [
+    new URL(import.meta.resolve('uplot/dist/uPlot.min.css')),
+    join(PAGE, 'style.css'),
+  ];
+  writeFileSync(join(dir, 'style.css'), styles.map((file) => readFileSync(file)).join('\n'));
+  for (const name of ['index.html', 'icon.svg']) copyFileSync(join(PAGE, name), join(dir, name));
+  return page.output[0].moduleIds;
+}
 
 /** ASCII is read without decoding, and takes half the memory. */
 function asAscii(text: string): string {

@@ -4,6 +4,8 @@ import { Command, Option } from 'commander';
 import { refuseUrlsAsPaths } from '../cli/path-arguments.js';
 import { writeData } from '../cli/output/output.js';
 import { countArgument } from '../cli/settings.js';
+import type { ConsoleFlags } from '../cli/ui/start-console.js';
+import { withConsoleOptions } from '../cli/ui/ui-command.js';
 import { demo } from './demo/demo.js';
 import { parseDelayMs, parseSkewMs } from './faults.js';
 import { growthDemo } from './demo/growth-demo.js';
@@ -30,6 +32,7 @@ const DEFAULT_STATE_FOLDER = '.quorate';
 const EXAMPLES = `
 Without a command: up. Examples:
   ${SCRIPT} up                       three nodes on 127.0.0.1:7101 to 7103
+  ${SCRIPT} ui                       watch it in a browser, and make it fail
   ${SCRIPT} demo                     see what happens in a network partition
   ${SCRIPT} kill n2                  end n2 as a crash would
   ${SCRIPT} partition n1 --one-way   n1 receives nothing from the others
@@ -163,6 +166,12 @@ function addViews(program: Command): void {
       const follow = options.follow === true;
       await showLogs(workplaceOf(self), ids, { lines: options.lines, follow });
     });
+  withConsoleOptions(program.command('ui'))
+    .description('serve a console for the browser: watch the cluster, and make it fail')
+    .action(async (flags: ConsoleFlags, self: Command) => {
+      const { serveLocalConsole } = await import('./ui.js');
+      await serveLocalConsole(workplaceOf(self), flags);
+    });
   program
     .command('demo')
     .description('cut a node off while keys are written, and watch it catch up again')
@@ -295,6 +304,8 @@ function summary({ shownFolder, script }: Workplace, state: ClusterState): strin
     '  npx kvctl put greeting hello',
     `  ${script} ${state.nodeCount > 2 ? 'kill n2' : 'restart'}`,
     '  npx kvctl get greeting',
+    '',
+    `To watch it in a browser: ${script} ui`,
   ].join('\n');
 }
 

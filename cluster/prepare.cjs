@@ -25,6 +25,7 @@ process.chdir(path.dirname(__dirname));
 const INSTALLED = 'node_modules/.package-lock.json';
 const PROTO = 'proto/quorate.proto';
 const SHIPPED_PROTO = `dist/${PROTO}`;
+const BUNDLE = 'dist/bundle/kvctl.js';
 
 const { npm_lifecycle_event: script, npm_command: npmCommand } = process.env;
 /** An install may have left out development dependencies on purpose. */
@@ -48,7 +49,10 @@ for (const folder of ['src', 'cli', 'cluster', 'test']) removeOrphans(folder);
 // `cluster status` must be quick, and --build needs only the times of the files. It can miss one
 // that was saved during a build, so all other scripts let tsc compare contents.
 runTool('typescript', 'tsc', script === 'precluster' ? '--build' : '--project', '.');
-if (isOlder('dist/bundle/kvctl.js', 'dist/.tsbuildinfo', SHIPPED_PROTO)) {
+// The console's page has the types of a browser, and none of Node.js, so it is checked apart.
+const consoleFiles = filesIn('cli/ui');
+if (isOlder(BUNDLE, ...consoleFiles)) runTool('typescript', 'tsc', '--project', 'cli/ui/page');
+if (isOlder(BUNDLE, 'dist/.tsbuildinfo', SHIPPED_PROTO, ...consoleFiles)) {
   fs.chmodSync('dist/cli/kvctl.js', 0o755);
   run('the bundler', process.execPath, ['dist/cluster/bundle.js']);
 }
@@ -60,6 +64,11 @@ function isOlder(output, ...inputs) {
 
 function timeOf(file) {
   return fs.existsSync(file) ? fs.statSync(file).mtimeMs : 0;
+}
+
+function filesIn(folder) {
+  if (!fs.existsSync(folder)) return [];
+  return fs.readdirSync(folder, { recursive: true }).map((name) => path.join(folder, name));
 }
 
 function install() {

@@ -20,6 +20,8 @@ const SLOW = [
   'tls/{matrix,renewal,rotation}',
   'watch/processes',
 ];
+/** They need Chromium on the PATH. */
+const BROWSER = ['browser/**/*'];
 const PROCESSES = ['lint', 'integration/**/*'];
 const FAST = ['{core,coordinator,client,replica,cli,cluster,house,sim}/**/*'];
 
@@ -56,9 +58,10 @@ export default defineConfig({
     projects: [
       project('fast', [FAST, SLOW], { isolate: false }),
       project('processes', [PROCESSES, SLOW], {}),
-      project('rest', [['**/*'], FAST, PROCESSES, SLOW, LONG], { isolate: false }),
+      project('rest', [['**/*'], FAST, PROCESSES, SLOW, LONG, BROWSER], { isolate: false }),
       project('slow', [SLOW], { ...MINUTES, sequence: { groupOrder: 1 } }),
       project('long', [LONG], { ...MINUTES, maxWorkers: 1, sequence: { groupOrder: 2 } }),
+      project('browser', [BROWSER], { maxWorkers: 1, sequence: { groupOrder: 3 } }),
     ],
   },
 });

@@ -31,6 +31,7 @@ interface BenchFlags {
   readonly seed: number;
   readonly load: boolean;
   readonly echo?: true;
+  readonly staleness?: true;
 }
 
 const DEFAULT_SECONDS = 10;
@@ -70,6 +71,24 @@ export function benchCommand(): Command {
     .addOption(count('--seed <n>', 'seed of the random choices', 0, 0xffff_ffff).default(1))
     .option('--no-load', 'use the records of an earlier run')
     .option('--echo', 'also measure a bare gRPC echo server, and compare')
+    .addOption(
+      new Option(
+        '--staleness',
+        'instead: how often reads are stale, for each pair of levels',
+      ).conflicts([
+        'workload',
+        'records',
+        'operations',
+        'warmup',
+        'inFlight',
+        'rate',
+        'valueBytes',
+        'distribution',
+        'seed',
+        'load',
+        'echo',
+      ]),
+    )
     .addHelpText(
       'after',
       `
@@ -86,6 +105,9 @@ an operation was due. At most --in-flight are under way, and the others wait.
 
 The records stay in the cluster afterwards.
 
+--staleness writes a key through one replica, and reads it through one chosen at random: at once,
+and 1, 10 and 100 ms later. It takes only --seconds and --prefix, and deletes its 16 keys.
+
 Examples:
   kvctl bench --workload put --seconds 20 --echo
   kvctl bench --workload B --rate 5000 --consistency ONE -o json`,
@@ -93,6 +115,11 @@ Examples:
     .action(async (flags: BenchFlags, command: Command) => {
       const settings = settingsOf(command);
       if (flags.prefix === '') throw usageError('--prefix: must not be empty');
+      if (flags.staleness) {
+        const { reportStaleness } = await import('../bench/staleness-report.js');
+        await reportStaleness(settings, flags.prefix, flags.seconds ?? DEFAULT_SECONDS);
+        return;
+      }
       if (flags.workload === 'cas') {
         await measureCas(flags, settings);
         return;

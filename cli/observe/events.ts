@@ -30,7 +30,7 @@ export function eventsCommand(): Command {
 }
 
 export async function readEvents(settings: Settings, look: Look): Promise<NodeEvent[]> {
-  return inOrder(look, answersOf(await askEach(settings, look, (client) => client.events())));
+  return inOrder(look, await answersOf(settings, look, (client) => client.events()));
 }
 
 /** Sorts by time, corrected for clock offsets. Each event keeps the time of its node's log. */

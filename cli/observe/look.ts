@@ -96,11 +96,17 @@ export async function askEach<T>(
   return found;
 }
 
-/** Warns of members that did not answer. Throws if none did. */
-export function answersOf<T>({ answers, failures }: Answers<T>): Map<string, T> {
+/** As {@link askEach}, but warns of members that did not answer. Throws if none did. */
+export async function answersOf<T>(
+  settings: Settings,
+  look: Look,
+  ask: (client: UnaryClient) => Promise<T>,
+): Promise<Map<string, T>> {
+  const { answers, failures } = await askEach(settings, look, ask);
   const errors = [...failures.values()];
   if (answers.size === 0) throw errors.find(({ retryable }) => !retryable) ?? errors[0];
-  for (const [id, { message }] of failures) note(`warning: ${id} is left out: ${message}`);
+  const { onLeftOut = (id, why) => note(`warning: ${id} is left out: ${why}`) } = settings;
+  for (const [id, { message }] of failures) onLeftOut(id, message);
   return answers;
 }
 

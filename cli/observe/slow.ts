@@ -9,7 +9,7 @@ import { note, printRows, renderTable, writeData, type Column } from '../output/
 import { settingsOf, type Settings } from '../settings.js';
 import { eventLine, type NodeEvent } from './events.js';
 import { hotKeys } from './load-findings.js';
-import { answersOf, askEach, clusterTime, type Look } from './look.js';
+import { answersOf, clusterTime, type Look } from './look.js';
 
 /** How well the clocks of two nodes can be compared. */
 const CLOCK_SLACK_MS = 5;
@@ -70,12 +70,10 @@ export async function readSlow(
   if (only !== undefined && !ids.includes(only)) {
     throw usageError(`there is no node "${only}"`, `The cluster has ${ids.join(', ')}.`);
   }
-  const answers = answersOf(
-    await askEach(settings, look, async (client) => ({
-      ...(await client.slow()),
-      ...(await client.events()),
-    })),
-  );
+  const answers = await answersOf(settings, look, async (client) => ({
+    ...(await client.slow()),
+    ...(await client.events()),
+  }));
   const explain = (request: LoggedRequest & { through: string }): Row => {
     const { through, waitedFor, tookMs } = request;
     const beganMs = clusterTime(look, through, request.atMs);
@@ -125,7 +123,7 @@ export function slowText(rows: readonly Row[]): string {
   return text;
 }
 
-function details({ code, replicas, commit, traceId }: Row): string {
+export function details({ code, replicas, commit, traceId }: Row): string {
   const parts = code === 'OK' ? [] : [code, ...replicas];
   if (commit !== undefined) {
     const { tookMs, lookupMs, syncMs, writes } = commit;

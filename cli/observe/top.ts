@@ -103,7 +103,8 @@ function nodesText(look: Look): string {
   return `${verdictOf(look)}\n${renderTable(COLUMNS, look.nodes.map(rowOf))}`;
 }
 
-function rowOf(node: Seen) {
+/** The figures of a node between two looks. */
+export function rowOf(node: Seen) {
   const { id, report } = node;
   const p99Of = (name: string) => {
     const pick = ({ durations }: LoadStatus) =>

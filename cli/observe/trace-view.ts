@@ -13,10 +13,10 @@ interface Row {
 }
 
 /**
- * Draws spans as a tree with bars. Clocks of nodes differ, so a span is placed in the middle of a
- * parent on another node. Unless `all` is set, short phases are left out.
+ * Orders spans as a tree on one time axis. Clocks of nodes differ, so a span is placed in the middle
+ * of a parent on another node.
  */
-export function traceText(spans: readonly Span[], all: boolean): string {
+export function placeSpans(spans: readonly Span[]): { rows: Row[]; wholeMs: number } {
   const unplaced = new Set(spans.toSorted((a, b) => a.atMs - b.atMs));
   const ids = new Set(spans.map(({ spanId }) => spanId));
   const roots = [...unplaced].filter(({ parentId }) => !ids.has(parentId));
@@ -33,6 +33,12 @@ export function traceText(spans: readonly Span[], all: boolean): string {
   };
   for (const root of roots) place(root, 0, root.atMs - (roots[0] as Span).atMs);
   const wholeMs = rows.reduce((most, { span, fromMs }) => Math.max(most, fromMs + span.tookMs), 0);
+  return { rows, wholeMs };
+}
+
+/** Draws spans as a tree with bars. Unless `all` is set, short phases are left out. */
+export function traceText(spans: readonly Span[], all: boolean): string {
+  const { rows, wholeMs } = placeSpans(spans);
   const cells = (ms: number): number => Math.round((ms / wholeMs) * BAR_WIDTH) || 0;
   return renderTable(
     [
@@ -52,7 +58,7 @@ export function traceText(spans: readonly Span[], all: boolean): string {
   );
 }
 
-function labelOf({ name, texts }: Span): string {
+export function labelOf({ name, texts }: Span): string {
   const { 'server.address': host, 'server.port': port } = texts;
   const called = texts['quorate.peer'] ?? (host && `${host}:${port}`);
   const label = called ? `call ${called}` : (name.split('/')[1]?.toLowerCase() ?? name);

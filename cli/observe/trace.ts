@@ -11,7 +11,7 @@ import { CommandFailure, usageError } from '../failure.js';
 import { reportNodes } from '../output/node-reports.js';
 import { jsonText, note, printRows, writeData } from '../output/output.js';
 import { settingsOf, type Settings } from '../settings.js';
-import { answersOf, askEach } from './look.js';
+import { answersOf, type Look } from './look.js';
 import { traceText } from './trace-view.js';
 
 export function traceCommand(): Command {
@@ -75,8 +75,12 @@ async function tracingWith(draw: (spans: readonly Span[]) => string): Promise<Se
   return { api, show };
 }
 
-async function readSpans(settings: Settings, traceId: string): Promise<Span[]> {
-  const look = await reportNodes(settings);
-  const answers = answersOf(await askEach(settings, look, (client) => client.trace(traceId)));
+export async function readSpans(
+  settings: Settings,
+  traceId: string,
+  known?: Look,
+): Promise<Span[]> {
+  const look = known ?? (await reportNodes(settings));
+  const answers = await answersOf(settings, look, (client) => client.trace(traceId));
   return [...answers.values()].flatMap(({ spans }) => spans);
 }

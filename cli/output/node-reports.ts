@@ -27,14 +27,18 @@ export interface NodeReport {
   readonly failure?: KvError | 'other-node' | undefined;
 }
 
+/** What was heard at one address. */
+export type StatusAnswer = Omit<NodeReport, 'id' | 'zone' | 'endpoint'>;
+
 type Between = (node: UnaryClient, first: NodeStatusReport) => Promise<unknown>;
 
 /** Runs `use` on the plain gRPC services of one node, and closes the connection. */
 export async function withNode<T>(
   endpoint: string,
-  settings: Pick<Settings, 'timeoutMs' | 'identity'>,
+  settings: Pick<Settings, 'timeoutMs' | 'identity' | 'kept'>,
   use: (node: UnaryClient) => Promise<T>,
 ): Promise<T> {
+  if (settings.kept) return use(settings.kept(endpoint, settings.timeoutMs));
   const { openUnaryClient } = await import('../../src/wire/client/unary-client.js');
   const node = openUnaryClient(endpoint, settings);
   try {
@@ -131,7 +135,12 @@ export async function reportNodes(
   const answers = await Promise.all(
     [...addresses].map((address) => askStatus(address, settings, cluster, between)),
   );
-  const nodes = cluster.members.map(({ id, address, zone }): NodeReport => {
+  return { cluster, nodes: membersAmong(answers, cluster) };
+}
+
+/** Finds the status of each member among the answers. */
+export function membersAmong(answers: readonly StatusAnswer[], cluster: Welcome): NodeReport[] {
+  return cluster.members.map(({ id, address, zone }): NodeReport => {
     const found = answers.find(
       ({ report }) => report?.nodeId === id && isOfCluster(report, cluster),
     );
@@ -152,7 +161,6 @@ export async function reportNodes(
       failure: own?.report === undefined ? own?.failure : 'other-node',
     };
   });
-  return { cluster, nodes };
 }
 
 /**
@@ -191,7 +199,7 @@ async function askStatus(
   { statusTimeoutMs, identity }: Settings,
   cluster: Welcome,
   between?: Between,
-): Promise<Omit<NodeReport, 'id' | 'zone' | 'endpoint'>> {
+): Promise<StatusAnswer> {
   const beganMs = performance.now();
   try {
     return await withNode(address, { timeoutMs: statusTimeoutMs, identity }, async (node) => {

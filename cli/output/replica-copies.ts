@@ -1,4 +1,5 @@
 import { formatVersion } from '../../src/core/records/version.js';
+import { orderOf } from '../../src/wire/messages/explanation.js';
 import type { DifferenceReport, ExplainedReplica } from '../../src/wire/messages/reports.js';
 import { bytesToDisplay } from './byte-text.js';
 import { isoTime, writtenAt } from './entry-view.js';
@@ -26,12 +27,12 @@ export const COPY_COLUMNS: readonly Column<CopyRow>[] = [
 ];
 
 export function copyRows({ key, partition, replicas }: DifferenceReport): CopyRow[] {
-  const newest = newestOf(replicas);
+  const newest = replicas.map(orderOf).sort().at(-1);
   return replicas.map((replica, at) => ({
     key: at === 0 ? bytesToDisplay(key) : '',
     partition: at === 0 ? String(partition) : '',
     replica,
-    isNewest: newest !== undefined && orderOf(replica) === newest,
+    isNewest: orderOf(replica) === newest,
   }));
 }
 
@@ -60,16 +61,4 @@ function holds({ replica, isNewest }: CopyRow): string {
   if (result === 'absent') return 'nothing';
   if (result !== 'found') return `${result}: ${reason}`;
   return `${isNewest ? 'newest' : 'older'} ${tombstone ? 'tombstone' : 'value'}`;
-}
-
-function newestOf(replicas: readonly ExplainedReplica[]): string | undefined {
-  const held = replicas.map(orderOf).filter((order) => order !== undefined);
-  return held.sort().at(-1);
-}
-
-/**
- * Text that sorts in the order of records: by version, then tombstones after values, then digest.
- */
-function orderOf({ version, tombstone, digest }: ExplainedReplica): string | undefined {
-  return version && `${formatVersion(version)} ${tombstone ? 1 : 0} ${digest}`;
 }

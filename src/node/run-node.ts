@@ -139,8 +139,9 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
 
   const startedAtMs = clock.monotonicMs();
   let stopping: Promise<void> | undefined;
-  const status = () =>
+  const status = (withDigests = false) =>
     reportStatus({
+      withDigests,
       observer,
       node,
       links: links.all,

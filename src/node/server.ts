@@ -44,7 +44,7 @@ export interface ServerOptions extends Omit<SystemPorts, 'random'> {
   readonly welcome: () => Welcome;
   /** The version of the package. */
   readonly release: string;
-  readonly status: () => NodeStatusReport | Promise<NodeStatusReport>;
+  readonly status: (withDigests: boolean) => NodeStatusReport | Promise<NodeStatusReport>;
   readonly repairs: NodeRepairs;
   /** The features that other nodes must know by now. */
   readonly needs: () => readonly string[];

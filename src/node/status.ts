@@ -1,5 +1,6 @@
 import { ACCESS_KEY } from '../core/access/access-record.js';
 import { hexOf } from '../core/bytes.js';
+import { allPartitions } from '../core/cluster/partition-set.js';
 import { partitionOf } from '../core/cluster/placement.js';
 import { hash32 } from '../core/records/hash.js';
 import type { Clock } from '../io/ports/clock.js';
@@ -22,6 +23,8 @@ import { needsOperator } from '../replica/membership/introduced-peer.js';
 import type { Observer } from '../observe/observer.js';
 
 export interface StatusSources {
+  /** Whether to report the digest of each partition. */
+  readonly withDigests: boolean;
   readonly node: Node;
   readonly observer: Observer;
   readonly links: readonly PeerLink[];
@@ -46,6 +49,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
   const { counters } = node.coordinator;
   const replica = await node.replica.status();
   const resources = await readResources(sources.dataFolder);
+  const { trees } = node.replica;
   const features = node.replica.features.own;
   return {
     nodeId,
@@ -78,6 +82,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     storeBytes: replica.storeBytes ?? 0,
     storeReads: replica.storeReads,
     digest: hexOf(replica.digest),
+    ...(sources.withDigests && trees.ready && { partitionDigests: trees.digests(allPartitions()) }),
     inFlight: counters.inFlight,
     memoryBytes: await anonymousMemoryBytes(),
     peers: links.map((link) => peerReport(link, node)),

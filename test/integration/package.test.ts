@@ -27,7 +27,7 @@ describe('the package that npm pack makes', () => {
     const superfluous = files.filter(
       (file) =>
         !/^dist\/(?:src|cli|cluster|bundle)\/.*\.(?:js|js\.map|d\.ts)$|\.md$/.test(file) &&
-        !file.startsWith('cluster/deploy/') &&
+        !/^(?:cluster\/deploy\/|dist\/bundle\/ui\/|cli\/ui\/console\.png$)/.test(file) &&
         !['dist/proto/quorate.proto', 'dist/bundle/LICENSES', 'LICENSE', 'package.json'].includes(
           file,
         ),
@@ -37,6 +37,7 @@ describe('the package that npm pack makes', () => {
       'dist/src/index.js',
       'dist/cli/kvctl.js',
       'dist/bundle/kvctl.js',
+      'dist/bundle/ui/index.html',
       'dist/proto/quorate.proto',
       'LICENSE',
       ...ENTRIES,

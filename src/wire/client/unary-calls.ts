@@ -1,4 +1,5 @@
 import {
+  Metadata,
   status as grpcStatus,
   type Client,
   type ServiceError,
@@ -18,6 +19,7 @@ export interface Caller extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly credentials: CuttableCredentials;
   readonly endpoint: string;
   readonly timeoutMs: number;
+  readonly traceparent: string | undefined;
 }
 
 export interface Encoded {
@@ -103,7 +105,9 @@ export function eachMessage<T>(
 }
 
 function unary(caller: Caller, path: string, bytes: Buffer, outcome: Outcome): Promise<Buffer> {
-  const { client, credentials, clock, timeoutMs } = caller;
+  const { client, credentials, clock, timeoutMs, traceparent } = caller;
+  const metadata = new Metadata();
+  if (traceparent !== undefined) metadata.set('traceparent', traceparent);
   // gRPC expects the deadline as a time of the wall clock.
   const deadline = clock.wallMs() + timeoutMs;
   return new Promise((resolve, reject) => {
@@ -113,7 +117,7 @@ function unary(caller: Caller, path: string, bytes: Buffer, outcome: Outcome): P
       if (error !== null) fail(error);
       else resolve(answer ?? Buffer.alloc(0));
     };
-    client.makeUnaryRequest(path, asIs, asIs, bytes, { deadline }, settle);
+    client.makeUnaryRequest(path, asIs, asIs, bytes, metadata, { deadline }, settle);
   });
 }
 

@@ -94,16 +94,18 @@ export interface UnaryClientOptions {
   readonly timeoutMs: number;
   /** Without it, the connection has no TLS. */
   readonly identity?: IdentitySource | undefined;
+  /** A W3C trace context, sent with each unary call. */
+  readonly traceparent?: string;
   readonly clock?: Clock;
   readonly timers?: Timers;
 }
 
 /** Returns at once. The first call connects. */
 export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
-  const { timeoutMs, identity, clock = systemClock, timers = systemTimers } = options;
+  const { timeoutMs, identity, traceparent, clock = systemClock, timers = systemTimers } = options;
   const credentials = new CuttableCredentials(endpoint, identity && { identity });
   const client = new Client(endpoint, credentials, clientOptions(DEFAULT_LIMITS));
-  const caller: Caller = { client, credentials, endpoint, timeoutMs, clock, timers };
+  const caller: Caller = { client, credentials, endpoint, timeoutMs, traceparent, clock, timers };
   const plain = async <T>(
     method: RawMethod,
     request: Encoded,
@@ -117,10 +119,9 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
         await call(caller, CLUSTER_SERVICE.describe, v1.DescribeRequest.encode({}), v1.Welcome),
       );
     },
-    async status(): Promise<NodeStatusReport> {
-      return statusFromWire(
-        await call(caller, CLUSTER_SERVICE.status, v1.StatusRequest.encode({}), v1.NodeStatus),
-      );
+    async status(asked: { readonly partitionDigests?: boolean } = {}): Promise<NodeStatusReport> {
+      const request = v1.StatusRequest.encode(asked);
+      return statusFromWire(await call(caller, CLUSTER_SERVICE.status, request, v1.NodeStatus));
     },
     async explain(key: Uint8Array): Promise<ExplainReport> {
       const request = v1.ExplainRequest.encode({ key });

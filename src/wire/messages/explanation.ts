@@ -1,3 +1,4 @@
+import { NO_BYTES } from '../../core/bytes.js';
 import { isExpired } from '../../core/records/expiry.js';
 import { isHidden, NO_HORIZON } from '../../core/records/horizon.js';
 import {
@@ -25,31 +26,39 @@ export interface Copy {
  * time that decides what has expired.
  */
 export function explain(keyHash: number, copies: readonly Copy[], nowMs: number): ExplainReport {
-  const held = copies.flatMap(({ node, answer }) => {
-    const record = answer.kind === 'found' ? (answer.record ?? answer.header) : undefined;
-    return record === undefined ? [] : [{ node, record }];
-  });
-  const winning = held.reduce<Uint8Array | undefined>(
-    (best, { record }) => (best === undefined || compareRecords(record, best) > 0 ? record : best),
-    undefined,
-  );
-  const winners = held.filter(
-    ({ record }) => winning !== undefined && compareRecords(record, winning) === 0,
-  );
   const horizons = copies.flatMap(({ answer }) =>
     answer.kind === 'absent' ? [answer.horizon ?? NO_HORIZON] : [],
   );
-  return {
-    partition: partitionOf(keyHash),
-    replicas: copies.map((copy) => explainCopy(copy, horizons, nowMs)),
-    winner: winners.map(({ node }) => node).join(','),
-    why: why(
-      winning,
-      held.map(({ record }) => record),
-      copies.length,
-      nowMs,
-    ),
+  const replicas = copies.map((copy) => explainCopy(copy, horizons, nowMs));
+  const recordAt = ({ node }: ExplainedReplica): Uint8Array => {
+    const answer = copies.find((copy) => copy.node === node)?.answer;
+    return answer?.kind === 'found' ? (answer.record ?? answer.header) : NO_BYTES;
   };
+  const compare: Order = (a, b) => compareRecords(recordAt(a), recordAt(b));
+  return { partition: partitionOf(keyHash), replicas, ...winnerOf(replicas, compare) };
+}
+
+type Order = (a: ExplainedReplica, b: ExplainedReplica) => number;
+
+/** Which of these copies wins, and why. They may come from the reports of several nodes. */
+export function winnerOf(
+  replicas: readonly ExplainedReplica[],
+  compare: Order = (a, b) => Number(orderOf(a) > orderOf(b)) - Number(orderOf(a) < orderOf(b)),
+): Pick<ExplainReport, 'winner' | 'why'> {
+  const held = replicas.filter(({ version }) => version !== undefined);
+  const winners = held.filter((copy) => held.every((other) => compare(copy, other) >= 0));
+  const losers = held.filter((copy) => !winners.includes(copy));
+  return {
+    winner: winners.map(({ node }) => node).join(','),
+    why: why(winners, losers, replicas.length),
+  };
+}
+
+/**
+ * Text that sorts in the order of records: by version, then tombstones after values, then digest.
+ */
+export function orderOf({ version, tombstone, digest }: ExplainedReplica): string {
+  return version ? `${formatVersion(version)} ${tombstone ? 1 : 0} ${digest}` : '';
 }
 
 /** Sentences about the transaction that has an intent on one of the copies; empty if none has. */
@@ -123,34 +132,27 @@ function explainCopy(
 }
 
 function why(
-  winning: Uint8Array | undefined,
-  records: readonly Uint8Array[],
+  winners: readonly ExplainedReplica[],
+  losers: readonly ExplainedReplica[],
   replicas: number,
-  nowMs: number,
 ): string {
+  const [winning] = winners;
   if (winning === undefined) return 'No replica that answered holds a record of this key.';
-  const what = isTombstone(winning)
+  const what = winning.tombstone
     ? 'a tombstone, so the key is deleted'
-    : isExpired(winning, nowMs)
+    : winning.expired
       ? 'a value that has expired, so the key is absent'
       : 'the value';
-  const losing = records.filter((record) => compareRecords(record, winning) !== 0);
-  if (losing.length === 0) {
-    return records.length === replicas
+  if (losers.length === 0) {
+    return winners.length === replicas
       ? `All replicas hold the same record: ${what}.`
-      : `${records.length} of ${replicas} replicas hold ${what}, and no replica another record.`;
+      : `${winners.length} of ${replicas} replicas hold ${what}, and no replica another record.`;
   }
-  const winningVersion = decodeRecord(winning)?.version;
-  const tied = losing.some((record) => {
-    const version = decodeRecord(record)?.version;
-    return (
-      version !== undefined &&
-      winningVersion !== undefined &&
-      compareVersions(version, winningVersion) === 0
-    );
-  });
+  const tied = losers.some(
+    ({ version }) => version && winning.version && compareVersions(version, winning.version) === 0,
+  );
   if (!tied) return `The highest version wins: ${what}.`;
-  return isTombstone(winning)
+  return winning.tombstone
     ? 'Of equal versions with different bytes the tombstone wins, so the key is deleted.'
     : 'Of equal versions with different bytes the greater digest wins.';
 }

@@ -44,6 +44,7 @@ export type NodeStatusReport = Plain<
     load?: LoadStatus;
     access?: Plain<v1.AccessStatus>;
     conditions?: Conditions;
+    partitionDigests?: Uint8Array;
   }
 >;
 export type PeerStatusReport = Plain<
@@ -147,6 +148,7 @@ export function statusFromWire(decoded: v1.NodeStatus): NodeStatusReport {
     ...(status.identity && { identity: status.identity }),
     contents: status.contents,
     ...(status.conditions && { conditions: status.conditions }),
+    ...(decoded.partitionDigests.length > 0 && { partitionDigests: decoded.partitionDigests }),
   };
 }
 

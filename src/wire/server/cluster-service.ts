@@ -51,7 +51,7 @@ export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'time
   readonly welcome: () => Welcome;
   readonly release: string;
   readonly limits: Limits;
-  readonly status: () => NodeStatusReport | Promise<NodeStatusReport>;
+  readonly status: (withDigests: boolean) => NodeStatusReport | Promise<NodeStatusReport>;
   /** What every replica of a key holds. */
   readonly copies: (key: Uint8Array, deadlineMs: number) => Promise<readonly Copy[]>;
   readonly repairs: NodeRepairs;
@@ -97,8 +97,8 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
     describe: unaryHandler(ports, v1.DescribeRequest, v1.Welcome, () =>
       welcomeToWire(welcome(), release),
     ),
-    status: unaryHandler(ports, v1.StatusRequest, v1.NodeStatus, async () =>
-      statusToWire(await status()),
+    status: unaryHandler(ports, v1.StatusRequest, v1.NodeStatus, async ({ partitionDigests }) =>
+      statusToWire(await status(partitionDigests)),
     ),
     explain: unaryHandler(
       ports,

@@ -1,0 +1,154 @@
+import { setTimeout as sleep } from 'node:timers/promises';
+import { KvError } from '../../src/core/errors.js';
+import type { Welcome } from '../../src/io/messages/link.js';
+import { running, type Look, type Seen } from '../observe/look.js';
+import {
+  describeCluster,
+  membersAmong,
+  withNode,
+  type StatusAnswer,
+} from '../output/node-reports.js';
+import type { Settings } from '../settings.js';
+import type { Partition, Sample } from './api.js';
+import { sampleOf } from './history.js';
+import { comparePartitions } from './partition-map.js';
+
+/** A node that has not answered by then is shown as before, so that it holds up no other. */
+const WAIT_MS = 200;
+/** How often a node is asked for what seldom changes: its limits, and its hot keys. */
+const SELDOM_MS = 10_000;
+const HISTORY_MS = 180_000;
+
+/** One look at the cluster, with what follows from the looks before it. */
+export interface Watched extends Look {
+  /** On the monotonic clock. */
+  readonly atMs: number;
+  readonly everyMs: number;
+  readonly partitions: readonly Partition[];
+  readonly history: readonly Sample[];
+}
+
+type Heard = StatusAnswer & Pick<Seen, 'welcome' | 'slow'> & { readonly describedAtMs?: number };
+
+/** Looks at all members when a page asks. However many pages ask, they share the looks. */
+export class ClusterWatch {
+  #last: Watched | undefined;
+  #looking: Promise<Watched> | undefined;
+  #isExpired = false;
+  /** By address. */
+  readonly #heard = new Map<string, Heard>();
+  readonly #asking = new Map<string, Promise<void>>();
+
+  constructor(readonly settings: Settings) {}
+
+  /** The same, for calls that a node answers from memory. */
+  get quick(): Settings {
+    return { ...this.settings, timeoutMs: this.settings.statusTimeoutMs };
+  }
+
+  /** The last look, unless no page has asked for some time. */
+  get current(): Watched | undefined {
+    const last = this.#last;
+    return last && performance.now() - last.atMs < 4 * last.everyMs ? last : undefined;
+  }
+
+  /** A look that is good enough to choose nodes by. */
+  async recent(): Promise<Watched> {
+    return this.current ?? this.look();
+  }
+
+  /** Rejects if no node has ever answered, or if all refuse the identity. */
+  async look(): Promise<Watched> {
+    const last = this.#last;
+    if (last && !this.#isExpired && performance.now() - last.atMs < 0.8 * last.everyMs) return last;
+    return (this.#looking ??= this.#lookAgain().finally(() => (this.#looking = undefined)));
+  }
+
+  /** Something was changed, so the next page that asks gets a new look. */
+  expire(): void {
+    this.#isExpired = true;
+  }
+
+  async #lookAgain(): Promise<Watched> {
+    this.#isExpired = false;
+    const atMs = performance.now();
+    const earlier = this.current;
+    if (earlier === undefined) this.#heard.clear();
+    const known = this.#newestList() ?? (await describeCluster(this.quick));
+    const addresses = new Set([...known.members.map((m) => m.address), ...this.settings.endpoints]);
+    for (const address of this.#heard.keys())
+      if (!addresses.has(address)) this.#heard.delete(address);
+    const asked = [...addresses].map((address) => ({ address, answered: this.#ask(address) }));
+    const unheard = asked.filter(({ address }) => !this.#heard.has(address));
+    await Promise.race([Promise.all(asked.map(({ answered }) => answered)), sleep(WAIT_MS)]);
+    await Promise.all(unheard.map(({ answered }) => answered));
+    const cluster = { ...(this.#newestList() ?? known), wallMs: Date.now() };
+    const look = { cluster, nodes: membersAmong([...this.#heard.values()], cluster) };
+    if (running(look).length === 0) {
+      const refused = look.nodes.find(
+        ({ failure }) => failure instanceof KvError && !failure.retryable,
+      );
+      if (refused) throw refused.failure;
+    }
+    const partitions = comparePartitions(look, earlier);
+    const sample = sampleOf(look, partitions);
+    const kept = this.#last?.history.filter((old) => old.atMs > sample.atMs - HISTORY_MS) ?? [];
+    // Each node reports on all others, so the work grows with the square of their number.
+    const everyMs = Math.max(800, 20 * look.nodes.length);
+    return (this.#last = { ...look, atMs, everyMs, partitions, history: [...kept, sample] });
+  }
+
+  /** The newest member list. A node of another cluster counts only if none of this one answers. */
+  #newestList(): Welcome | undefined {
+    const last = this.#last?.cluster;
+    const lists = [...this.#heard.values()].flatMap(({ welcome }) => welcome ?? []);
+    const own = lists.filter(({ clusterId }) => clusterId === last?.clusterId);
+    const newestFirst = (own.length > 0 ? own : last ? lists : []).sort(
+      (a, b) => b.placementVersion - a.placementVersion,
+    );
+    return newestFirst[0] ?? last;
+  }
+
+  #ask(address: string): Promise<void> {
+    const asking =
+      this.#asking.get(address) ??
+      this.#hear(address)
+        .then((heard) => void this.#heard.set(address, heard))
+        .finally(() => this.#asking.delete(address));
+    this.#asking.set(address, asking);
+    return asking;
+  }
+
+  async #hear(address: string): Promise<Heard> {
+    const old = this.#heard.get(address);
+    const nowMs = performance.now();
+    try {
+      return await withNode(address, this.quick, async (node) => {
+        const report = await node.status({ partitionDigests: true });
+        const before = old?.report?.writer === report.writer ? old.report : undefined;
+        const heard = { ...old, address, report, before, roundTripMs: performance.now() - nowMs };
+        const isSame =
+          before?.clusterIdentity === report.clusterIdentity &&
+          before.memberChange?.listVersion === report.memberChange?.listVersion;
+        if (isSame && nowMs - (old?.describedAtMs ?? 0) < SELDOM_MS) return heard;
+        // Only an admin is told of hot keys. The findings do without them.
+        const [welcome, slow] = await Promise.all([
+          node.describe(),
+          old?.report?.load && node.slow().catch(() => undefined),
+        ]);
+        return {
+          ...heard,
+          welcome,
+          slow,
+          describedAtMs: nowMs,
+          reason: undefined,
+          failure: undefined,
+        };
+      });
+    } catch (error) {
+      if (!(error instanceof KvError)) throw error;
+      const failed = { reason: error.message, failure: error };
+      return { address, report: undefined, roundTripMs: undefined, ...failed };
+    }
+  }
+}

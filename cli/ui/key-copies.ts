@@ -1,0 +1,92 @@
+import { bufferOf } from '../../src/core/bytes.js';
+import { KvError } from '../../src/core/errors.js';
+import { formatVersion } from '../../src/core/records/version.js';
+import type { UnaryClient } from '../../src/wire/client/unary-client.js';
+import { winnerOf } from '../../src/wire/messages/explanation.js';
+import type { ExplainedReplica } from '../../src/wire/messages/reports.js';
+import { verdictOnCopies } from '../commands/explain.js';
+import type { Seen } from '../observe/look.js';
+import { replicasOf } from '../observe/replicas.js';
+import { bytesToDisplay } from '../output/byte-text.js';
+import { withNode } from '../output/node-reports.js';
+import type { Copies, Copy, Held, Input } from './api.js';
+import type { ClusterWatch } from './cluster-watch.js';
+import { chooseNode, versionParts } from './key-parts.js';
+import { keyBytes } from './key-text.js';
+
+/**
+ * What each replica holds. In a network partition no node sees all copies, but the console may
+ * reach both sides. So copies that one node cannot get are asked for where they are.
+ */
+export async function copiesOf(watch: ClusterWatch, input: Input<'copies'>): Promise<Copies> {
+  const key = keyBytes(input.key);
+  const look = await watch.recent();
+  const replicas = replicasOf(look, key);
+  const explain = (node: UnaryClient) => node.explain(key);
+  const nearest = chooseNode(look, '', replicas);
+  const first = await withNode(nearest.endpoint, watch.settings, explain);
+  const missing = new Set(first.replicas.filter((copy) => !isKnown(copy)).map(({ node }) => node));
+  const others = replicas.filter(({ id }) => missing.has(id) && id !== nearest.id);
+  const more = (await askReplicas(watch, others, explain).catch(() => [])).flatMap((report) =>
+    report.replicas.filter(isKnown),
+  );
+  const copies = first.replicas
+    .map((copy) => (isKnown(copy) ? copy : (more.find(({ node }) => node === copy.node) ?? copy)))
+    .sort((a, b) => a.node.localeCompare(b.node));
+  const report = { ...first, replicas: copies, ...(more.length > 0 && winnerOf(copies)) };
+  return {
+    label: bytesToDisplay(key),
+    partition: report.partition,
+    why: report.why,
+    differ: verdictOnCopies(report)?.code === 'DIFFERS',
+    copies: copies.map((copy) => ({
+      node: copy.node,
+      holds: holdsOf(copy),
+      reason: copy.reason,
+      wins: report.winner.split(',').includes(copy.node),
+      version: copy.version && versionParts(copy.version),
+      expiresAtMs: copy.expiresAtMs,
+      bytes: copy.valueBytes,
+    })),
+  };
+}
+
+/** A node that is a replica answers a get at ONE from its own copy, unless that is slow or damaged. */
+export async function valueOn(watch: ClusterWatch, input: Input<'value'>): Promise<Held> {
+  const { id, endpoint } = chooseNode(await watch.recent(), input.node);
+  const { found, value, version, receipt } = await withNode(endpoint, watch.settings, (node) =>
+    node.get(keyBytes(input.key), { consistency: 'ONE', receipt: true }),
+  );
+  if (!receipt?.replicas.some(({ node, result }) => node === id && result === 'ok')) {
+    throw new KvError('UNAVAILABLE', `another replica answered for ${id}`);
+  }
+  return {
+    base64: found ? bufferOf(value.subarray(0, input.maxBytes)).toString('base64') : undefined,
+    version: version && formatVersion(version),
+  };
+}
+
+/** The answers of those replicas that give one. Throws if none does. */
+export async function askReplicas<T>(
+  watch: ClusterWatch,
+  replicas: readonly Seen[],
+  ask: (node: UnaryClient) => Promise<T>,
+): Promise<T[]> {
+  const asked = replicas
+    .filter(({ report }) => report !== undefined)
+    .map(({ endpoint }) => withNode(endpoint, watch.quick, ask));
+  const results = await Promise.allSettled(asked);
+  const answers = results.flatMap((each) => (each.status === 'fulfilled' ? [each.value] : []));
+  if (answers.length > 0) return answers;
+  const failed = results.find((each) => each.status === 'rejected');
+  throw failed?.reason ?? new KvError('UNAVAILABLE', 'no replica of this key answers');
+}
+
+function isKnown({ result }: ExplainedReplica): boolean {
+  return result === 'found' || result === 'absent';
+}
+
+function holdsOf({ result, tombstone, expired }: ExplainedReplica): Copy['holds'] {
+  if (result !== 'found') return result === 'absent' ? 'nothing' : 'unknown';
+  return tombstone ? 'tombstone' : expired ? 'expired' : 'value';
+}

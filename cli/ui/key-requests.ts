@@ -1,0 +1,154 @@
+import { randomBytes } from 'node:crypto';
+import { KvError } from '../../src/core/errors.js';
+import { checkKey, checkValue, DEFAULT_LIMITS } from '../../src/core/limits.js';
+import { isLocal } from '../../src/core/quorums/consistency.js';
+import type { Receipt } from '../../src/core/quorums/receipt.js';
+import { compareVersions, parseVersion } from '../../src/core/records/version.js';
+import type { Span } from '../../src/io/observations.js';
+import { sum } from '../../src/observe/histogram.js';
+import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
+import type { UnaryWriteOptions, UnaryWritten } from '../../src/wire/messages/unary-messages.js';
+import { errorView, usageError } from '../failure.js';
+import { replicasOf } from '../observe/replicas.js';
+import { bytesToDisplay } from '../output/byte-text.js';
+import { parseTtlMs, TTL_RULE } from '../settings.js';
+import type { Input, Outcome, ReceiptRows, Seen, Target } from './api.js';
+import type { ClusterWatch } from './cluster-watch.js';
+import { askReplicas } from './key-copies.js';
+import { chooseNode, versionParts } from './key-parts.js';
+import { keyBytes } from './key-text.js';
+import { refusal } from './server.js';
+
+const PREVIEW_CHARACTERS = 200;
+
+type Result = Pick<Outcome, 'version' | 'preview' | 'isShadowed' | 'failure'> & {
+  readonly receipt?: Receipt | undefined;
+};
+type Send<T> = (node: UnaryClient, key: Uint8Array, options: UnaryWriteOptions) => Promise<T>;
+
+export function getKey(watch: ClusterWatch, target: Target): Promise<Outcome> {
+  return request(watch, 'get', target, async (node, key, options) => {
+    const { found, value, version, receipt } = await node.get(key, options);
+    const preview = found ? bytesToDisplay(value).slice(0, PREVIEW_CHARACTERS) : undefined;
+    return { version: version && versionParts(version), preview, receipt };
+  });
+}
+
+export async function putKey(watch: ClusterWatch, input: Input<'put'>): Promise<Outcome> {
+  const ttlMs = input.ttl === '' ? 0 : parseTtlMs(input.ttl);
+  if (ttlMs === undefined) throw usageError(`expiry: must be ${TTL_RULE}`, '');
+  const value = Buffer.from(input.base64, 'base64');
+  const { maxValueBytes } = (await watch.recent()).cluster;
+  const problem = checkValue(value.length, { ...DEFAULT_LIMITS, maxValueBytes });
+  if (problem !== undefined) throw problem;
+  return write(watch, 'put', input, (node, key, how) => node.put(key, value, { ...how, ttlMs }));
+}
+
+export function deleteKey(watch: ClusterWatch, input: Input<'delete'>): Promise<Outcome> {
+  return write(watch, 'delete', input, (node, key, options) => node.delete(key, options));
+}
+
+/**
+ * Writes unless the key has changed since the person saw it. Only LINEARIZABLE can compare and write
+ * in one step. At the other levels every replica in reach is asked just before.
+ */
+async function write(
+  watch: ClusterWatch,
+  operation: 'put' | 'delete',
+  input: Target & { seen: Seen },
+  send: Send<UnaryWritten>,
+): Promise<Outcome> {
+  const key = keyBytes(input.key);
+  const problem = checkKey(key, DEFAULT_LIMITS);
+  if (problem !== undefined) throw problem;
+  const seen = parseVersion(input.seen.version ?? '');
+  const held = await askReplicas(watch, replicasOf(await watch.recent(), key), (node) =>
+    node.get(key, { consistency: 'ONE' }),
+  );
+  const isUnseen = held.some(({ found, version }) =>
+    seen && version ? compareVersions(version, seen) > 0 : found,
+  );
+  const conflict = refusal(
+    'CONFLICT',
+    seen ? 'the key has changed since you saw it' : 'the key exists already',
+    'Nothing was written. Look at what it holds now.',
+  );
+  if (isUnseen) throw conflict;
+  const expect: UnaryWriteOptions['expect'] =
+    seen && input.seen.found ? { kind: 'version', version: seen } : { kind: 'absent' };
+  return request(watch, operation, input, async (node, _key, options) => {
+    const how = input.level === 'LINEARIZABLE' ? { ...options, expect } : options;
+    const { version, shadowedBy, receipt } = await send(node, key, how);
+    if (version === undefined) throw conflict;
+    return { version: versionParts(version), isShadowed: shadowedBy !== undefined, receipt };
+  });
+}
+
+/** Sends one traced request through one node, without retries. A failure is an outcome too. */
+async function request(
+  watch: ClusterWatch,
+  operation: Outcome['operation'],
+  { level, ...target }: Target,
+  send: Send<Result>,
+): Promise<Outcome> {
+  const key = keyBytes(target.key);
+  const look = await watch.recent();
+  const { id: via, endpoint, zone } = chooseNode(look, target.via, replicasOf(look, key));
+  const traceId = randomBytes(16).toString('hex');
+  const traceparent = `00-${traceId}-${randomBytes(8).toString('hex')}-01`;
+  const node = openUnaryClient(endpoint, { ...watch.settings, traceparent });
+  let beganMs = performance.now();
+  try {
+    const { receipt, ...result } = await node
+      // Connects first, so that the handshake is not measured.
+      .describe()
+      .then(() => {
+        beganMs = performance.now();
+        return send(node, key, {
+          consistency: level,
+          receipt: true,
+          ...(isLocal(level) && { zone }),
+        });
+      })
+      .catch((error: unknown): Result => {
+        if (!(error instanceof KvError)) throw error;
+        return { failure: errorView(error), receipt: error.receipt };
+      });
+    const tookMs = performance.now() - beganMs;
+    // Only an admin may read traces, and older nodes have none. The receipt then lacks the times.
+    const spans = receipt
+      ? await node.trace(traceId).then(
+          (all) => all.spans,
+          () => [],
+        )
+      : [];
+    return {
+      ...result,
+      operation,
+      level,
+      via,
+      tookMs,
+      receipt: receipt && receiptRows(receipt, spans),
+      traceId: spans.length > 0 ? traceId : undefined,
+    };
+  } finally {
+    node.close();
+  }
+}
+
+/** `spans` are those of the coordinator. It has one for each call to a replica that has ended. */
+function receiptRows({ needed, answered, replicas }: Receipt, spans: Span[]): ReceiptRows {
+  const calls = spans.filter(({ name }) => name.startsWith('quorate.v1.Peer/'));
+  return {
+    needed,
+    answered,
+    replicas: replicas
+      .map(({ node, result, reason }) => {
+        const own = calls.filter((span) => (span.texts['quorate.peer'] ?? span.node) === node);
+        const isTimed = own.length > 0 && own.every(({ error }) => error === '');
+        const tookMs = isTimed ? sum(own.map((span) => span.tookMs)) : undefined;
+        return { node, result, tookMs, ...(reason && { reason }) };
+      })
+      .sort((a, b) => a.node.localeCompare(b.node)),
+  };
+}

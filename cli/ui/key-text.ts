@@ -1,0 +1,23 @@
+// Keys are bytes, and addresses are text. Percent-encoding maps each key to one text, also if it
+// is not UTF-8, and leaves most keys readable.
+
+import type { KeyText } from './api.js';
+
+export const KEY_TEXT = /^(?:[\w.~/:-]|%[\dA-Fa-f]{2})*$/;
+
+export function keyText(bytes: Uint8Array): KeyText {
+  return Array.from(bytes, (byte) => {
+    const character = String.fromCharCode(byte);
+    return KEY_TEXT.test(character) ? character : `%${byte.toString(16).padStart(2, '0')}`;
+  }).join('');
+}
+
+/** Characters that are not encoded, as in an address that was typed, count as UTF-8. */
+export function keyBytes(text: KeyText): Uint8Array {
+  const parts = text
+    .split(/%([\da-f]{2})/i)
+    .map((part, at) =>
+      at % 2 ? [Number.parseInt(part, 16)] : [...new TextEncoder().encode(part)],
+    );
+  return Uint8Array.from(parts.flat());
+}

@@ -1,0 +1,43 @@
+import { randomInt } from 'node:crypto';
+import { running } from '../observe/look.js';
+import { withNode } from '../output/node-reports.js';
+import type { ClusterWatch } from './cluster-watch.js';
+
+const EVERY_MS = 20;
+const MAX_IN_FLIGHT = 100;
+const KEYS = 200;
+const TTL_MS = 600_000;
+
+/** Something to watch: 50 gets and puts a second at QUORUM, while a page is looking. */
+export class LightLoad {
+  #timer: NodeJS.Timeout | undefined;
+  #inFlight = 0;
+  #sent = 0;
+
+  constructor(private readonly watch: ClusterWatch) {}
+
+  get isOn(): boolean {
+    return this.#timer !== undefined;
+  }
+
+  set(on: boolean): void {
+    clearInterval(this.#timer);
+    this.#timer = on ? setInterval(() => this.#send(), EVERY_MS) : undefined;
+  }
+
+  #send(): void {
+    const { current, quick } = this.watch;
+    const nodes = current ? running(current) : [];
+    const node = nodes[++this.#sent % nodes.length];
+    if (node === undefined || this.#inFlight >= MAX_IN_FLIGHT) return;
+    const key = Buffer.from(`demo/load/${String(randomInt(KEYS)).padStart(3, '0')}`);
+    const value = Buffer.from(JSON.stringify({ request: this.#sent, through: node.id }));
+    this.#inFlight++;
+    withNode<unknown>(node.endpoint, quick, (client) =>
+      randomInt(2) === 0 ? client.get(key) : client.put(key, value, { ttlMs: TTL_MS }),
+    )
+      // The nodes count failures, and the page shows them.
+      .catch(() => {})
+      .finally(() => this.#inFlight--);
+  }
+}

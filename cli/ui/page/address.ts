@@ -1,0 +1,60 @@
+// The part of the address after `#` says what is shown: `#/keys?prefix=user/&key=user/1`.
+
+import { useEffect, useState } from 'preact/hooks';
+import type { KeyText } from '../api.js';
+import { keyBytes, keyText } from '../key-text.js';
+
+/** Values stay percent-encoded, because keys need not be UTF-8. An empty one counts as absent. */
+export type Params = Partial<
+  Record<
+    'token' | 'node' | 'prefix' | 'from' | 'key' | 'via' | 'level' | 'draft' | 'new' | 'tab' | 'id',
+    KeyText | undefined
+  >
+>;
+
+export interface Place {
+  readonly view: string;
+  readonly params: Params;
+}
+
+export function here(): Place {
+  const [, view = '', query = ''] = /^#\/?([^?]*)\??(.*)$/.exec(location.hash) ?? [];
+  const params = Array.from(query.matchAll(/(\w+)=([^&]+)/g), ([, name, value = '']) => [
+    name,
+    keyText(keyBytes(value)),
+  ]);
+  return { view: view || 'cluster', params: Object.fromEntries(params) as Params };
+}
+
+export function addressOf(view: string, params: Params = {}): string {
+  const pairs = Object.entries(params).flatMap(([name, value]) =>
+    value ? `${name}=${value}` : [],
+  );
+  return `#/${view}${pairs.length > 0 ? '?' : ''}${pairs.join('&')}`;
+}
+
+/** This address with some parameters changed. */
+export function addressWith(changes: Params): string {
+  const { view, params } = here();
+  return addressOf(view, { ...params, ...changes });
+}
+
+/** Changes parameters without a new entry in the browser's history. */
+export function amend(changes: Params): void {
+  history.replaceState(null, '', addressWith(changes));
+  dispatchEvent(new Event('hashchange'));
+}
+
+export function usePlace(): Place {
+  const [place, setPlace] = useState(here);
+  useEffect(() => {
+    const follow = () => setPlace(here());
+    addEventListener('hashchange', follow);
+    follow();
+    return () => removeEventListener('hashchange', follow);
+  }, []);
+  return place;
+}
+
+export const encodeText = (text: string): KeyText => keyText(new TextEncoder().encode(text));
+export const decodeText = (text: KeyText = ''): string => new TextDecoder().decode(keyBytes(text));

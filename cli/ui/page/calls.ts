@@ -1,0 +1,110 @@
+import { useEffect, useRef, useState } from 'preact/hooks';
+import type { Failure, Input, Name, Output } from '../api.js';
+import { amend, here } from './address.js';
+
+const RETRY_MS = 1_000;
+
+export type Answer<N extends Name> =
+  | { readonly data: Output<N>; readonly failure?: undefined }
+  | { readonly data?: undefined; readonly failure: Failure };
+
+/** What a person did, and what came of it. */
+export type Act = { [N in Name]: { name: N; input: Input<N> } & Answer<N> }[Name];
+
+/** Are told of each act when it has ended. */
+export const actListeners = new Set<(act: Act) => void>();
+
+/** Moves the token out of the address, so that addresses can be shown. Other tabs then have it. */
+export function keepToken(): void {
+  const { token } = here().params;
+  if (token === undefined) return;
+  localStorage.setItem('token', token);
+  amend({ token: undefined });
+}
+
+async function call<N extends Name>(name: N, input: Input<N>): Promise<Answer<N>> {
+  try {
+    const response = await fetch(`api/${name}`, {
+      method: 'POST',
+      headers: { authorization: `Bearer ${localStorage.getItem('token')}` },
+      body: JSON.stringify(input),
+    });
+    const body: unknown = await response.json();
+    return response.ok ? { data: body as Output<N> } : { failure: body as Failure };
+  } catch {
+    const message = 'the command that serves this page does not answer';
+    const advice = 'If it has ended, start it again, and open the address that it prints.';
+    return { failure: { code: 'NO_CONSOLE', message, advice, outcome: 'unknown' } };
+  }
+}
+
+/** For what a person does: it is sent once, and everything on the page is read again after it. */
+export function useAct() {
+  const [isBusy, setBusy] = useState(false);
+  const act = async <N extends Name>(name: N, input: Input<N>): Promise<Answer<N>> => {
+    setBusy(true);
+    const answer = await call(name, input);
+    setBusy(false);
+    for (const listener of actListeners) listener({ name, input, ...answer } as Act);
+    return answer;
+  };
+  return { act, isBusy };
+}
+
+export interface Live<N extends Name> {
+  /** The last success. After a change of the input it is the old one, while `isLoading` is set. */
+  readonly data: Output<N> | undefined;
+  readonly failure: Failure | undefined;
+  readonly isLoading: boolean;
+}
+
+interface Refresh<N extends Name> {
+  /** When to ask again. Undefined: only after an act, or when `stamp` changes. */
+  readonly everyMs?: (data: Output<N>) => number | undefined;
+  readonly stamp?: string | undefined;
+}
+
+/**
+ * Keeps the answer to a call up to date, also through failures. One call is under way at a time,
+ * and none while the page is hidden.
+ */
+export function useLive<N extends Name>(name: N, input: Input<N>, refresh: Refresh<N>): Live<N> {
+  const asked = JSON.stringify(input);
+  const [last, setLast] = useState<Partial<Omit<Live<N>, 'isLoading'>> & { asked?: string }>({});
+  const askAgain = useRef(() => {});
+  useEffect(() => askAgain.current(), [refresh.stamp]);
+  useEffect(() => {
+    let timer: number | undefined;
+    let isAsking = false;
+    let isOutdated = false;
+    let isEnded = false;
+    const ask = async (): Promise<void> => {
+      isOutdated = isAsking;
+      if (isAsking || isEnded || document.hidden) return;
+      clearTimeout(timer);
+      isAsking = true;
+      const beganMs = performance.now();
+      const { data, failure } = await call(name, input);
+      isAsking = false;
+      if (isEnded) return;
+      setLast((old) => ({ asked, failure, data: data ?? old.data }));
+      const tookMs = performance.now() - beganMs;
+      const everyMs = isOutdated ? 0 : data ? refresh.everyMs?.(data) : RETRY_MS;
+      // What is slow to answer is asked for less often.
+      if (everyMs !== undefined) timer = setTimeout(again, Math.max(everyMs - tookMs, tookMs));
+    };
+    const again = () => void ask();
+    askAgain.current = again;
+    actListeners.add(again);
+    document.addEventListener('visibilitychange', again);
+    again();
+    return () => {
+      isEnded = true;
+      clearTimeout(timer);
+      actListeners.delete(again);
+      document.removeEventListener('visibilitychange', again);
+    };
+  }, [name, asked]);
+  const isLoading = last.asked !== asked;
+  return { data: last.data, failure: isLoading ? undefined : last.failure, isLoading };
+}

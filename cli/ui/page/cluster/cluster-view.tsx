@@ -1,0 +1,104 @@
+import { formatBytes, formatItems } from '../../../output/durations.js';
+import type { ClusterState, NodeRow } from '../../api.js';
+import { count, ms, NONE, offset } from '../format.js';
+import { Card, Mark, Notice, Status, Table, type Column } from '../parts.js';
+import type { ViewProps } from '../view.js';
+import { Charts } from './charts.js';
+import { ClusterFaults, NodeFaults } from './faults.js';
+import { countOf, healthOf, nodeHealth } from './health.js';
+import { PartitionMap } from './partition-map.js';
+import { Topology } from './topology.js';
+
+const MAX_FINDINGS = 20;
+
+export function ClusterView({ cluster, params }: ViewProps) {
+  const { nodes, findings, local, readOnly } = cluster;
+  const chosen = nodes.find(({ id }) => id === params.node) ?? nodes.at(-1);
+  const hasFaults = local !== undefined && !readOnly;
+  const zones = new Set(nodes.map(({ zone }) => zone)).size;
+  const shape = `${formatItems(nodes.length, 'node')} in ${formatItems(zones, 'zone')}, ${formatItems(cluster.replication, 'replica')} of each key`;
+  return (
+    <>
+      <div class="headline">
+        <Mark tone={healthOf(cluster).tone} />
+        <div>
+          <h1 aria-live="polite">{cluster.verdict}</h1>
+          <p>{summaryOf(cluster)}</p>
+        </div>
+        {hasFaults && <ClusterFaults cluster={cluster} />}
+      </div>
+      {cluster.underWay.map((line) => (
+        <Notice key={line} tone="warn">
+          {line}
+        </Notice>
+      ))}
+      <div class="overview">
+        <Card title="Nodes" aside={<span class="muted">{shape}</span>}>
+          <Topology nodes={nodes} chosen={chosen} />
+          {chosen && (
+            <footer>
+              {hasFaults ? <NodeFaults key={chosen.id} node={chosen} /> : <About node={chosen} />}
+            </footer>
+          )}
+        </Card>
+        <PartitionMap cluster={cluster} />
+      </div>
+      <Charts history={cluster.history} everyMs={cluster.everyMs} />
+      {findings.length > 0 && (
+        <Card title="Findings" aside={<span class="muted">as kvctl doctor reports them</span>}>
+          <ul class="findings">
+            {findings.slice(0, MAX_FINDINGS).map(({ fails, sentence, advice }, at) => (
+              <li key={at}>
+                <Status tone={fails ? 'bad' : 'warn'}>{fails ? 'Fails' : 'Warning'}</Status>
+                <div>
+                  {sentence} <span class="muted">{advice}</span>
+                </div>
+              </li>
+            ))}
+            {findings.length > MAX_FINDINGS && <li>and {findings.length - MAX_FINDINGS} more</li>}
+          </ul>
+        </Card>
+      )}
+      <Card title="Load by node" class="flush">
+        <Table columns={columnsOf(nodes)} rows={nodes} />
+      </Card>
+    </>
+  );
+}
+
+function summaryOf(cluster: ClusterState): string {
+  const [first, ...more] = cluster.findings;
+  if (first) return `${first.sentence}${more.length > 0 ? ` ${more.length} more below.` : ''}`;
+  const differing = countOf(cluster, 'differs');
+  if (differing === 0) return 'Nothing needs your attention.';
+  return `Replicas differ in ${formatItems(differing, 'partition')}. The nodes repair that by themselves.`;
+}
+
+function About({ node: { id, address, release, reason, faults } }: { node: NodeRow }) {
+  const facts = [address, release && `release ${release}`, reason, ...faults].filter(Boolean);
+  return (
+    <p>
+      <strong>{id}</strong> <span class="muted">{facts.join(' · ')}</span>
+    </p>
+  );
+}
+
+function columnsOf(nodes: readonly NodeRow[]): Column<NodeRow>[] {
+  const state = (node: NodeRow) => {
+    const { tone, word } = nodeHealth(node, nodes);
+    return <Status tone={tone}>{word}</Status>;
+  };
+  return [
+    ['Node', ({ id }) => <strong>{id}</strong>],
+    ['State', state],
+    ['Address', ({ address }) => address, 'muted'],
+    ['Clock', ({ offsetMs }) => offset(offsetMs), 'figure'],
+    ['Keys', ({ keys }) => count(keys), 'figure'],
+    ['Requests/s', ({ requestsPerSecond }) => count(requestsPerSecond), 'figure'],
+    ['Errors/s', ({ errorsPerSecond }) => count(errorsPerSecond), 'figure'],
+    ['Get p99', ({ getP99Ms }) => ms(getP99Ms), 'figure'],
+    ['Put p99', ({ putP99Ms }) => ms(putP99Ms), 'figure'],
+    ['Hints', ({ hints }) => count(hints), 'figure'],
+    ['Memory', ({ memoryBytes }) => (memoryBytes ? formatBytes(memoryBytes) : NONE), 'figure'],
+  ];
+}

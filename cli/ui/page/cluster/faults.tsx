@@ -1,0 +1,94 @@
+import { useState } from 'preact/hooks';
+import { formatItems } from '../../../output/durations.js';
+import type { ClusterState, Failure, Fault, NodeRow } from '../../api.js';
+import { useAct } from '../calls.js';
+import { FailureNotice } from '../parts.js';
+
+const DELAYS_MS = [0, 10, 50, 200, 1_000];
+const SKEWS_MS = [-2_000, -300, 0, 300, 2_000];
+
+const hasEnded = ({ state }: NodeRow) => ['killed', 'died', 'stopped'].includes(state);
+
+function useFaults() {
+  const { act, isBusy } = useAct();
+  const [failure, setFailure] = useState<Failure>();
+  const inject = (fault: Fault) =>
+    void act('fault', fault).then((done) => setFailure(done.failure));
+  const button = (label: string, fault: Fault, isPossible = true) => (
+    <button disabled={!isPossible} aria-busy={isBusy} onClick={() => inject(fault)}>
+      {label}
+    </button>
+  );
+  const problem = failure && (
+    <div class="toast">
+      <FailureNotice failure={failure}>
+        <button onClick={() => setFailure(undefined)}>Dismiss</button>
+      </FailureNotice>
+    </div>
+  );
+  return { act, inject, button, problem };
+}
+
+export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterState }) {
+  const { act, button, problem } = useFaults();
+  const isLoaded = local?.isLoaded === true;
+  return (
+    <div class="row">
+      <label class="check" title="50 gets and puts a second, on keys under demo/load/">
+        <input
+          type="checkbox"
+          checked={isLoaded}
+          onChange={() => void act('load', { on: !isLoaded })}
+        />
+        Light load
+      </label>
+      {nodes.filter(hasEnded).length > 1 && button('Start all', { kind: 'up' })}
+      {button('Heal', { kind: 'heal' })}
+      {problem}
+    </div>
+  );
+}
+
+export function NodeFaults({ node: { id: node, state, answers, faults } }: { node: NodeRow }) {
+  const { inject, button, problem } = useFaults();
+  const isPaused = state === 'paused';
+  const isThere = answers || isPaused || state === 'unreachable';
+  const menu = (label: string, kind: 'delay' | 'skew', amounts: readonly number[]) => (
+    <select
+      aria-label={label}
+      disabled={!answers}
+      value=""
+      onChange={({ currentTarget: select }) => {
+        inject({ kind, node, ms: Number(select.value) });
+        select.value = '';
+      }}
+    >
+      <option value="" hidden>
+        {label}
+      </option>
+      {amounts.map((ms) => (
+        <option key={ms} value={ms}>
+          {ms === 0 ? 'None' : `${ms > 0 ? '+' : '−'}${Math.abs(ms)} ms`}
+        </option>
+      ))}
+    </select>
+  );
+  return (
+    <div class="row" role="group" aria-label={`Faults of ${node}`}>
+      <p class="grow clipped" title={faults.join(', ')}>
+        <strong>{node}</strong>{' '}
+        <span class="muted">{answers ? formatItems(faults.length, 'fault') : state}</span>
+      </p>
+      {button('Cut off', { kind: 'cut', node }, answers)}
+      {button(
+        isPaused ? 'Resume' : 'Pause',
+        { kind: isPaused ? 'resume' : 'pause', node },
+        isThere,
+      )}
+      {button(isThere ? 'Kill' : 'Start', { kind: isThere ? 'kill' : 'start', node })}
+      {menu('Delay', 'delay', DELAYS_MS)}
+      {menu('Skew', 'skew', SKEWS_MS)}
+      {problem}
+    </div>
+  );
+}

@@ -1,0 +1,80 @@
+import { useState } from 'preact/hooks';
+import type { ClusterState, Partition } from '../../api.js';
+import { Card } from '../parts.js';
+import { countOf } from './health.js';
+
+const SIDE = 16;
+const STEPS: Readonly<Record<string, number>> = {
+  ArrowLeft: -1,
+  ArrowRight: 1,
+  ArrowUp: -SIDE,
+  ArrowDown: SIDE,
+};
+const LEGEND = [
+  ['equal', 'equal'],
+  ['differs', 'differ'],
+  ['changing', 'changing'],
+  ['unknown', 'unknown'],
+] as const;
+
+export function PartitionMap({ cluster }: { cluster: ClusterState }) {
+  const { partitions } = cluster;
+  const [pointed, setPointed] = useState<number>();
+  const partition = partitions[pointed ?? -1];
+  const silent = new Set(partitions.flatMap((each) => each.silent));
+  const move = (event: KeyboardEvent) => {
+    const step = STEPS[event.key];
+    if (step === undefined) return;
+    event.preventDefault();
+    setPointed(((pointed ?? 0) + step + partitions.length) % partitions.length);
+  };
+  return (
+    <Card
+      title="Partitions"
+      aside={
+        <span class="muted clipped">
+          {silent.size > 0
+            ? `not compared: ${[...silent].join(', ')}`
+            : 'do their replicas hold the same?'}
+        </span>
+      }
+    >
+      <div
+        class="map"
+        role="group"
+        tabIndex={0}
+        aria-label="Map of the partitions. Arrow keys choose one."
+        onKeyDown={move}
+        onFocus={() => setPointed(pointed ?? 0)}
+        onBlur={() => setPointed(undefined)}
+        onMouseLeave={() => setPointed(undefined)}
+      >
+        {partitions.map(({ state }, at) => (
+          <i
+            class={`cell ${state} ${at === pointed ? 'pointed' : ''}`}
+            onMouseEnter={() => setPointed(at)}
+          />
+        ))}
+      </div>
+      <footer>
+        <p class="legend" aria-live={partition ? 'polite' : 'off'}>
+          {partition
+            ? `Partition ${pointed}: ${describe(partition)}`
+            : LEGEND.map(([state, word]) => (
+                <span key={state}>
+                  <i class={`cell ${state}`} />
+                  {countOf(cluster, state)} {word}
+                </span>
+              ))}
+        </p>
+      </footer>
+    </Card>
+  );
+}
+
+function describe({ groups, silent }: Partition): string {
+  const compared = groups.map((ids) => ids.join(' = ')).join(' ≠ ');
+  return [compared, silent.length > 0 && `not compared: ${silent.join(', ')}`]
+    .filter(Boolean)
+    .join('; ');
+}

@@ -1,0 +1,160 @@
+import { useState } from 'preact/hooks';
+import { formatItems } from '../../output/durations.js';
+import type { Failure, Latency, LevelPair } from '../api.js';
+import { useAct, useLive } from './calls.js';
+import { count, ms, NONE, time } from './format.js';
+import {
+  Await,
+  Blank,
+  Card,
+  Choice,
+  FailureNotice,
+  Notice,
+  Status,
+  Table,
+  Trouble,
+  type Column,
+} from './parts.js';
+import type { ViewProps } from './view.js';
+
+const DURATIONS = ['5 s', '10 s', '30 s', '60 s'];
+const DELAYS = ['Stale at once', 'after 1 ms', '10 ms', '100 ms'];
+
+const COLUMNS: readonly Column<LevelPair>[] = [
+  ['Write', ({ write, read }) => <strong class={read === 'ONE' ? '' : 'ditto'}>{write}</strong>],
+  ['Read', ({ read }) => read],
+  [
+    'Promise',
+    ({ overlaps }) => (
+      <Status tone={overlaps ? 'good' : 'idle'}>{overlaps ? 'never stale' : 'may be stale'}</Status>
+    ),
+  ],
+  ['Write p50 / p99', ({ writeLatency }) => <Took {...writeLatency} />, 'figure'],
+  ['Read p50 / p99', ({ readLatency }) => <Took {...readLatency} />, 'figure'],
+  ...DELAYS.map((title, at): Column<LevelPair> => [
+    title,
+    ({ after }) => <Share {...after[at]} />,
+    'figure',
+  ]),
+  ['Reads', ({ readLatency }) => count(readLatency.count), 'figure muted'],
+  ['Failed', ({ errors }) => <Errors errors={errors} />, 'figure'],
+];
+
+export function ConsistencyView({ cluster }: ViewProps) {
+  const live = useLive('probe', {}, { everyMs: ({ isRunning }) => (isRunning ? 400 : 1_000) });
+  const { act, isBusy } = useAct();
+  const [duration, setDuration] = useState('10 s');
+  const [refusal, setRefusal] = useState<Failure>();
+  const isRunning = live.data?.isRunning === true;
+  const press = async () => {
+    const seconds = Number.parseInt(duration, 10);
+    setRefusal((await (isRunning ? act('stopProbe', {}) : act('startProbe', { seconds }))).failure);
+  };
+  return (
+    <>
+      <div class="headline">
+        <div>
+          <h1>How often does a read miss the last write?</h1>
+          <p>
+            A probe writes and reads through replicas chosen at random. It deletes its 16 keys
+            afterwards.
+          </p>
+        </div>
+        {!cluster.readOnly && (
+          <div class="row">
+            <Choice label="For" value={duration} options={DURATIONS} onChange={setDuration} />
+            <button class="primary" aria-busy={isBusy} onClick={() => void press()}>
+              {isRunning ? 'Stop' : 'Measure'}
+            </button>
+          </div>
+        )}
+      </div>
+      {refusal && <FailureNotice failure={refusal} />}
+      <Card
+        title="Pairs of levels"
+        class="flush pairs"
+        aside={
+          isRunning ? (
+            <progress aria-label="Measuring" value={live.data?.progress} />
+          ) : (
+            live.data?.run && (
+              <span class="muted">Measured at {time(live.data.startedAtMs).slice(0, -4)}</span>
+            )
+          )
+        }
+      >
+        <Await live={live}>
+          {({ run, failure }) => {
+            if (failure) return <Trouble failure={failure} />;
+            if (run === undefined) return <NotMeasured cluster={cluster} />;
+            return (
+              <>
+                <Table columns={COLUMNS} rows={run.pairs} />
+                {run.keysLeft > 0 && (
+                  <Notice tone="warn">
+                    {formatItems(run.keysLeft, 'key')} could not be deleted, and will expire in a
+                    minute.
+                  </Notice>
+                )}
+              </>
+            );
+          }}
+        </Await>
+      </Card>
+      <p class="muted">
+        A read is never stale if it must meet a replica that has acknowledged the write. For the
+        other pairs, 0 % says only that none was stale in this run. In a terminal:{' '}
+        <span class="mono">kvctl bench --staleness</span>
+      </p>
+    </>
+  );
+}
+
+function NotMeasured({ cluster }: Pick<ViewProps, 'cluster'>) {
+  if (cluster.readOnly) {
+    return (
+      <Blank title="This console is read-only">
+        <p>The probe must write keys. Start the console without --read-only to run it.</p>
+      </Blank>
+    );
+  }
+  return (
+    <Blank title="Nothing measured yet">
+      <p>Press Measure to see what each level costs on this cluster, and what it buys.</p>
+      {cluster.local && <p>Then cut a node off in the view Cluster, and measure again.</p>}
+    </Blank>
+  );
+}
+
+function Took({ count: samples, p50Ms, p99Ms }: Latency) {
+  if (samples === 0) return <>{NONE}</>;
+  return (
+    <>
+      {ms(p50Ms).replace(' ms', '')} <span class="muted">/ {ms(p99Ms)}</span>
+    </>
+  );
+}
+
+function Share({ reads = 0, stale = 0 }: { reads?: number; stale?: number }) {
+  if (reads === 0) return <span class="muted">{NONE}</span>;
+  const percent = (100 * stale) / reads;
+  return (
+    <span
+      class={stale > 0 ? 'share' : 'muted'}
+      style={{ '--share': `${percent}%` }}
+      title={`${stale} of ${reads} reads`}
+    >
+      {stale > 0 ? percent.toFixed(1) : 0} %
+    </span>
+  );
+}
+
+function Errors({ errors }: Pick<LevelPair, 'errors'>) {
+  const all = Object.entries(errors);
+  if (all.length === 0) return <span class="muted">0</span>;
+  return (
+    <span class="failed" title={all.map(([code, times]) => `${times} × ${code}`).join(', ')}>
+      {count(all.reduce((total, [, times]) => total + times, 0))}
+    </span>
+  );
+}

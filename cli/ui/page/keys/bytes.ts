@@ -1,0 +1,66 @@
+// Values as people read and type them.
+
+const HEX_LINE_BYTES = 16;
+/** Deeper levels are not indented further. The text would grow with the square of the depth. */
+const MAX_INDENT = 16;
+
+export function fromBase64(base64: string): Uint8Array {
+  return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+}
+
+export function toBase64(bytes: Uint8Array): string {
+  return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
+}
+
+/** Undefined unless the bytes are UTF-8. With `isCut`, the last character may be incomplete. */
+export function textOf(bytes: Uint8Array, isCut = false): string | undefined {
+  try {
+    return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(bytes, {
+      stream: isCut,
+    });
+  } catch {
+    return undefined;
+  }
+}
+
+export function hexOf(bytes: Uint8Array): string {
+  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join(' ');
+}
+
+/** Undefined unless the text is pairs of hexadecimal digits. White space does not count. */
+export function fromHex(text: string): Uint8Array | undefined {
+  const digits = text.replaceAll(/\s/g, '');
+  if (digits.length % 2 === 1 || /[^\da-f]/i.test(digits)) return undefined;
+  return Uint8Array.from(digits.match(/../g) ?? [], (pair) => Number.parseInt(pair, 16));
+}
+
+/** As `hexdump -C`. */
+export function hexDump(bytes: Uint8Array): string {
+  return Array.from({ length: Math.ceil(bytes.length / HEX_LINE_BYTES) }, (_, line) => {
+    const at = line * HEX_LINE_BYTES;
+    const part = bytes.subarray(at, at + HEX_LINE_BYTES);
+    const letters = String.fromCharCode(...part).replaceAll(/[^ -~]/g, '.');
+    return `${at.toString(16).padStart(6, '0')}  ${hexOf(part).padEnd(3 * HEX_LINE_BYTES)} ${letters}`;
+  }).join('\n');
+}
+
+export function isJson(text: string): boolean {
+  try {
+    JSON.parse(text);
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+/** Changes only white space. Parsing and printing would round large numbers, and drop double keys. */
+export function indentJson(json: string): string {
+  let depth = 0;
+  const line = (deeper: number) => `\n${'  '.repeat(Math.min((depth += deeper), MAX_INDENT))}`;
+  return json.replaceAll(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+    if (token === '{' || token === '[') return token + line(1);
+    if (token === '}' || token === ']') return line(-1) + token;
+    if (token === ',') return token + line(0);
+    return token === ':' ? ': ' : token.trim();
+  });
+}

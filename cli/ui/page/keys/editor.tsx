@@ -1,0 +1,120 @@
+import type { ComponentChildren } from 'preact';
+import { useLayoutEffect, useRef, useState } from 'preact/hooks';
+import type { Failure, Outcome, Seen, Target } from '../../api.js';
+import { useAct } from '../calls.js';
+import { FailureNotice, Segments, submitting } from '../parts.js';
+import { fromHex, hexOf, textOf, toBase64 } from './bytes.js';
+
+/** What the key held when the editing began. */
+export interface Start {
+  readonly seen: Seen;
+  readonly bytes: Uint8Array;
+  readonly ttl: string;
+}
+
+interface Props {
+  readonly target: Target;
+  readonly start: Start;
+  /** What is on the screen now. After a conflict, the person may choose to replace that. */
+  readonly newest?: Seen | undefined;
+  readonly onOutcome: (outcome: Outcome) => void;
+  readonly onCancel: () => void;
+  readonly children?: ComponentChildren;
+}
+
+interface Draft {
+  readonly format: 'Text' | 'Bytes';
+  readonly typed: string;
+}
+
+/** A text area would turn each carriage return into a line feed, so such text is edited as bytes. */
+function draftOf(bytes: Uint8Array, wanted: Draft['format'] = 'Text'): Draft {
+  const text = wanted === 'Text' ? textOf(bytes) : undefined;
+  return text === undefined || text.includes('\r')
+    ? { format: 'Bytes', typed: hexOf(bytes) }
+    : { format: 'Text', typed: text };
+}
+
+export function Editor({ target, start, newest, onOutcome, onCancel, children }: Props) {
+  const { act, isBusy } = useAct();
+  const form = useRef<HTMLFormElement>(null);
+  const [draft, setDraft] = useState(() => draftOf(start.bytes));
+  const [ttl, setTtl] = useState(start.ttl);
+  const [failure, setFailure] = useState<Failure>();
+  useLayoutEffect(() => {
+    setDraft(draftOf(start.bytes));
+    form.current?.querySelector<HTMLElement>('input, textarea')?.focus();
+  }, [start.seen.version, start.bytes.length > 0 && start.bytes]);
+  const refuse = (message: string) =>
+    setFailure({ code: 'USAGE', message, advice: '', outcome: 'none' });
+  const typedBytes = () => {
+    const bytes =
+      draft.format === 'Text' ? new TextEncoder().encode(draft.typed) : fromHex(draft.typed);
+    if (bytes === undefined) refuse('bytes must be pairs of hexadecimal digits');
+    else setFailure(undefined);
+    return bytes;
+  };
+  const convert = (format: Draft['format']) => {
+    const bytes = typedBytes();
+    if (bytes === undefined) return;
+    const converted = draftOf(bytes, format);
+    if (converted.format !== format) refuse('these bytes cannot be edited as text');
+    setDraft(converted);
+  };
+  const save = async (seen: Seen) => {
+    const bytes = typedBytes();
+    if (bytes === undefined || isBusy) return;
+    const answer = await act('put', { ...target, seen, base64: toBase64(bytes), ttl: ttl.trim() });
+    if (answer.data) onOutcome(answer.data);
+    else setFailure(answer.failure);
+  };
+  return (
+    <form class="editor" ref={form} onSubmit={submitting(() => save(start.seen))}>
+      {children}
+      <label class="field above">
+        <span>Value</span>
+        <textarea
+          class="mono"
+          aria-label="Value to save"
+          rows={start.bytes.length > 200 ? 10 : 3}
+          spellcheck={false}
+          value={draft.typed}
+          onInput={(event) => setDraft({ ...draft, typed: event.currentTarget.value })}
+        />
+      </label>
+      {failure && (
+        <FailureNotice failure={failure}>
+          {failure.code === 'CONFLICT' && newest && (
+            <button type="button" onClick={() => void save(newest)}>
+              Replace what is shown below
+            </button>
+          )}
+        </FailureNotice>
+      )}
+      <div class="row">
+        <Segments
+          label="Format"
+          value={draft.format}
+          options={['Text', 'Bytes']}
+          onChange={convert}
+        />
+        <label class="field grow">
+          <span>Expires in</span>
+          <input
+            size={9}
+            placeholder="never"
+            title="For example 30s, 12h or 7d"
+            value={ttl}
+            onInput={(event) => setTtl(event.currentTarget.value)}
+          />
+        </label>
+        <button type="button" class="quiet" onClick={onCancel}>
+          Cancel
+        </button>
+        <button class="primary" aria-busy={isBusy}>
+          Save at {target.level}
+        </button>
+      </div>
+    </form>
+  );
+}

@@ -1,0 +1,106 @@
+import { useEffect, useState } from 'preact/hooks';
+import type { KeyPage, KeyRow, KeyText } from '../../api.js';
+import { addressWith, amend, decodeText, encodeText } from '../address.js';
+import { useLive } from '../calls.js';
+import { time } from '../format.js';
+import { Await, Blank, Card, submitting } from '../parts.js';
+import type { ViewProps } from '../view.js';
+
+const FRESH_MS = 2_000;
+
+export function KeyList({ cluster, params }: ViewProps) {
+  const { prefix = '', from = '', via = '' } = params;
+  const live = useLive(
+    'keys',
+    { prefix, from, via },
+    { stamp: cluster.stamp, everyMs: untilExpiry },
+  );
+  /** The `from` of each page that led here. */
+  const [earlier, setEarlier] = useState<readonly KeyText[]>([]);
+  useEffect(() => setEarlier([]), [prefix]);
+  const turn = (to: KeyText | undefined, trail: readonly KeyText[]) => {
+    setEarlier(trail);
+    amend({ from: to });
+  };
+  const row = ({ key, label, version }: KeyRow) => (
+    <li key={`${key} ${key === params.key || version?.text}`}>
+      <a
+        class={version && Date.now() - version.wallMs < FRESH_MS ? 'fresh' : ''}
+        href={addressWith(version ? { key, new: '', draft: '' } : { prefix: key, from: '' })}
+        aria-current={version && key === params.key}
+        title={label}
+      >
+        <bdi class="mono grow clipped">{label || '(the prefix itself)'}</bdi>
+        <span class="muted">{version ? time(version.wallMs).replace(/,.*|\.\d+$/, '') : '›'}</span>
+      </a>
+    </li>
+  );
+  const next = live.failure ? undefined : live.data?.next;
+  return (
+    <Card
+      title="Keys"
+      class="key-list"
+      aside={
+        !cluster.readOnly && (
+          <a class="button" href={addressWith({ new: '1', draft: '' })}>
+            New key
+          </a>
+        )
+      }
+    >
+      <form role="search" onSubmit={submitting(() => prefix && amend({ key: prefix, new: '' }))}>
+        <input
+          class="mono"
+          aria-label="Prefix"
+          placeholder="Prefix, or a key and Enter"
+          spellcheck={false}
+          value={decodeText(prefix)}
+          onInput={(event) => amend({ prefix: encodeText(event.currentTarget.value), from: '' })}
+        />
+      </form>
+      <Crumbs prefix={prefix} />
+      <Await live={live}>
+        {({ rows }) =>
+          rows.length > 0 ? (
+            <ul aria-busy={live.isLoading}>{rows.map(row)}</ul>
+          ) : (
+            <Blank title={prefix || from ? 'No keys here' : 'No keys yet'}>
+              <p>Keys appear as soon as they are written.</p>
+            </Blank>
+          )
+        }
+      </Await>
+      <footer class="row">
+        <span class="grow muted">{live.data && `As ${live.data.via} sees them`}</span>
+        <button disabled={from === ''} onClick={() => turn(earlier.at(-1), earlier.slice(0, -1))}>
+          {from !== '' && earlier.length === 0 ? 'First' : 'Previous'}
+        </button>
+        <button
+          disabled={next === undefined}
+          onClick={() => live.isLoading || turn(next, [...earlier, from])}
+        >
+          Next
+        </button>
+      </footer>
+    </Card>
+  );
+}
+
+/** Expiring changes no digest, so the page must look again by itself. */
+function untilExpiry({ rows }: KeyPage): number | undefined {
+  const soonestMs = Math.min(...rows.map(({ expiresAtMs = Infinity }) => expiresAtMs)) - Date.now();
+  return soonestMs === Infinity ? undefined : Math.min(Math.max(soonestMs, 500), 60_000);
+}
+
+function Crumbs({ prefix }: { prefix: KeyText }) {
+  const folders = prefix.match(/[^/]*\//g) ?? [];
+  return (
+    <nav class="crumbs" aria-label="Folders">
+      {['', ...folders].map((folder, at) => (
+        <a key={at} href={addressWith({ prefix: folders.slice(0, at).join(''), from: '' })}>
+          <bdi>{at === 0 ? 'All keys' : decodeText(folder)}</bdi>
+        </a>
+      ))}
+    </nav>
+  );
+}

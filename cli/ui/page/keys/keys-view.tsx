@@ -1,0 +1,85 @@
+import { useState } from 'preact/hooks';
+import type { KeyText, Outcome } from '../../api.js';
+import { addressWith, decodeText, encodeText } from '../address.js';
+import { Blank } from '../parts.js';
+import type { ViewProps } from '../view.js';
+import { Editor } from './editor.js';
+import { KeyDetail } from './key-detail.js';
+import { KeyList } from './key-list.js';
+import { Receipt } from './receipt.js';
+import { RouteChoice, routeOf } from './route.js';
+
+export function KeysView({ cluster, params }: ViewProps) {
+  const [last, setLast] = useState<{ key: KeyText; outcome: Outcome | undefined }>();
+  const { key } = params;
+  const detail = () => {
+    if (params.new && !cluster.readOnly) {
+      const created = (made: KeyText, outcome: Outcome) => {
+        setLast({ key: made, outcome });
+        location.hash = addressWith({ new: undefined, key: made });
+      };
+      return <NewKey cluster={cluster} params={params} onCreated={created} />;
+    }
+    if (key === undefined) {
+      return (
+        <div class="card">
+          <Blank title="Choose a key">
+            <p>You will see its value, its version, and what each replica holds.</p>
+          </Blank>
+        </div>
+      );
+    }
+    return (
+      <KeyDetail
+        key={key}
+        name={key}
+        cluster={cluster}
+        params={params}
+        outcome={last?.key === key ? last.outcome : undefined}
+        onOutcome={(outcome) => setLast({ key, outcome })}
+      />
+    );
+  };
+  return (
+    <div class="keys">
+      <KeyList cluster={cluster} params={params} />
+      <div class="stack">{detail()}</div>
+    </div>
+  );
+}
+
+function NewKey(props: ViewProps & { onCreated: (key: KeyText, outcome: Outcome) => void }) {
+  const { cluster, params } = props;
+  const [name, setName] = useState(decodeText(params.prefix));
+  const [failed, setFailed] = useState<Outcome>();
+  const key = encodeText(name);
+  return (
+    <>
+      <section class="card" aria-label="New key">
+        <div class="row">
+          <h1 class="grow">New key</h1>
+          <RouteChoice cluster={cluster} params={params} />
+        </div>
+        <Editor
+          target={{ key, ...routeOf(params) }}
+          start={{ seen: { found: false }, bytes: new Uint8Array(), ttl: '' }}
+          onOutcome={(outcome) =>
+            outcome.failure ? setFailed(outcome) : props.onCreated(key, outcome)
+          }
+          onCancel={() => (location.hash = addressWith({ new: undefined }))}
+        >
+          <label class="field above">
+            <span>Key</span>
+            <input
+              class="mono"
+              required
+              value={name}
+              onInput={(event) => setName(event.currentTarget.value)}
+            />
+          </label>
+        </Editor>
+      </section>
+      {failed && <Receipt outcome={failed} />}
+    </>
+  );
+}

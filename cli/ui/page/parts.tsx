@@ -1,0 +1,211 @@
+// The parts that all views are made of.
+
+import type { ComponentChildren } from 'preact';
+import type { Failure, Name, Output } from '../api.js';
+import type { Live } from './calls.js';
+import { sentence } from './format.js';
+
+export type Tone = 'good' | 'warn' | 'bad' | 'idle';
+
+type Children = { children?: ComponentChildren };
+
+/** Each tone has a shape of its own, so that colour is never the only sign. */
+const SHAPES: Record<Tone, string> = {
+  good: 'M8 1.5a6.5 6.5 0 1 0 0 13a6.5 6.5 0 0 0 0-13M5.2 8.2l2 2 3.6-4',
+  warn: 'M8 2l6.5 11.5h-13zM8 6.5v3M8 11.4v.1',
+  bad: 'M5.3 1.5h5.4l3.8 3.8v5.4l-3.8 3.8H5.3l-3.8-3.8V5.3zM5.8 5.8l4.4 4.4M10.2 5.8l-4.4 4.4',
+  idle: 'M8 1.5a6.5 6.5 0 1 0 0 13a6.5 6.5 0 0 0 0-13M5.5 8h5',
+};
+
+export function Mark({ tone }: { tone: Tone }) {
+  return (
+    <svg class={`mark ${tone}`} viewBox="0 0 16 16" aria-hidden="true">
+      <path d={SHAPES[tone]} />
+    </svg>
+  );
+}
+
+export function Status({ tone, children }: { tone: Tone } & Children) {
+  return (
+    <span class={`status ${tone}`}>
+      <Mark tone={tone} />
+      {children}
+    </span>
+  );
+}
+
+export function Card(
+  props: { title: string; aside?: ComponentChildren; class?: string } & Children,
+) {
+  return (
+    <section class={`card ${props.class ?? ''}`} aria-label={props.title}>
+      <header>
+        <h2>{props.title}</h2>
+        {props.aside}
+      </header>
+      {props.children}
+    </section>
+  );
+}
+
+export function Notice({ tone, children }: { tone: Tone } & Children) {
+  return (
+    <div class={`notice ${tone}`} role={tone === 'bad' ? 'alert' : 'status'}>
+      <Mark tone={tone} />
+      <div>{children}</div>
+    </div>
+  );
+}
+
+export function FailureNotice({ failure, children }: { failure: Failure } & Children) {
+  return (
+    <Notice tone="bad">
+      <strong>{sentence(failure.message)}</strong> {failure.advice} {children}
+    </Notice>
+  );
+}
+
+/** Fills the place of content that is not there. */
+export function Blank({
+  tone = 'idle',
+  title,
+  children,
+}: { tone?: Tone; title: string } & Children) {
+  return (
+    <div class="blank" role="status">
+      <Mark tone={tone} />
+      <h3>{title}</h3>
+      {children}
+    </div>
+  );
+}
+
+export function Loading() {
+  return (
+    <div class="blank loading" role="status">
+      <span class="spinner" />
+      <p>Asking the nodes…</p>
+    </div>
+  );
+}
+
+const TROUBLES: Readonly<Record<string, readonly [Tone, string]>> = {
+  FORBIDDEN: ['idle', 'Your role does not allow this'],
+  UNAUTHENTICATED: ['bad', 'The nodes do not accept this identity'],
+  NO_TOKEN: ['idle', 'This page needs its token'],
+  NO_CONSOLE: ['bad', 'The console has stopped'],
+  NOT_SUPPORTED: ['idle', 'These nodes are too old for this'],
+  USAGE: ['warn', 'This cannot be shown'],
+  INVALID_ARGUMENT: ['warn', 'This cannot be shown'],
+  INTERNAL: ['bad', 'Something went wrong'],
+};
+
+export function Trouble({ failure, children }: { failure: Failure } & Children) {
+  const [tone, title] = TROUBLES[failure.code] ?? ['bad', 'No answer from the cluster'];
+  return (
+    <Blank tone={tone} title={title}>
+      <p class="lines">{sentence(failure.message)}</p>
+      <p>{failure.code in TROUBLES ? failure.advice : 'This page keeps trying.'}</p>
+      {children}
+    </Blank>
+  );
+}
+
+/** The content of a call, or why there is none. */
+export function Await<N extends Name>(props: {
+  live: Live<N>;
+  children: (data: Output<N>) => ComponentChildren;
+}) {
+  const { data, failure } = props.live;
+  if (failure) return <Trouble failure={failure} />;
+  return data ? <>{props.children(data)}</> : <Loading />;
+}
+
+export function Choice<T extends string>(props: {
+  label: string;
+  value: T;
+  options: readonly T[];
+  /** What the empty option is called. */
+  none?: string;
+  onChange: (value: T) => void;
+}) {
+  return (
+    <label class="field">
+      <span>{props.label}</span>
+      <select
+        aria-label={props.label}
+        value={props.value}
+        onChange={(event) => props.onChange(event.currentTarget.value as T)}
+      >
+        {props.options.map((option) => (
+          <option key={option} value={option}>
+            {option || props.none}
+          </option>
+        ))}
+      </select>
+    </label>
+  );
+}
+
+export function Segments<T extends string>(props: {
+  label: string;
+  value: T;
+  options: readonly T[];
+  onChange: (value: T) => void;
+}) {
+  return (
+    <div class="segments" role="group" aria-label={props.label}>
+      {props.options.map((option) => (
+        <button
+          key={option}
+          type="button"
+          aria-pressed={option === props.value}
+          onClick={() => props.onChange(option)}
+        >
+          {option}
+        </button>
+      ))}
+    </div>
+  );
+}
+
+export type Column<Row> = readonly [
+  title: string,
+  cell: (row: Row) => ComponentChildren,
+  style?: string,
+];
+
+export function Table<Row>(props: { columns: readonly Column<Row>[]; rows: readonly Row[] }) {
+  return (
+    <table>
+      <thead>
+        <tr>
+          {props.columns.map(([title, , style]) => (
+            <th key={title} scope="col" class={style}>
+              {title}
+            </th>
+          ))}
+        </tr>
+      </thead>
+      <tbody>
+        {props.rows.map((row, at) => (
+          <tr key={at}>
+            {props.columns.map(([title, cell, style]) => (
+              <td key={title} class={style}>
+                {cell(row)}
+              </td>
+            ))}
+          </tr>
+        ))}
+      </tbody>
+    </table>
+  );
+}
+
+/** For `onSubmit`: the page handles the form itself. */
+export function submitting(handle: () => unknown) {
+  return (event: Event) => {
+    event.preventDefault();
+    handle();
+  };
+}

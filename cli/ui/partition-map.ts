@@ -1,0 +1,49 @@
+import { hexOf } from '../../src/core/bytes.js';
+import { TREE_DIGEST_BYTES } from '../../src/core/hash-tree.js';
+import { running, type Look } from '../observe/look.js';
+import { replicaSets } from '../observe/verdict.js';
+import type { Partition } from './api.js';
+
+/**
+ * Compares the replicas of each partition by the roots of their hash trees.
+ *
+ * Nodes answer at slightly different times, so a write under way looks like a difference. A
+ * partition therefore `differs` only if it was unequal at the look before too, and one of its
+ * replicas has stood still since.
+ */
+export function comparePartitions(
+  look: Look,
+  earlier?: Look & { readonly partitions: readonly Partition[] },
+): Partition[] {
+  const now = digestsIn(look);
+  const before = earlier && digestsIn(earlier);
+  const wholes = new Set(look.nodes.map(({ report }) => report?.digest ?? ''));
+  // Nodes of release 0.2.0 tell only one digest of all their data.
+  const isAllEqual = wholes.size === 1 && !wholes.has('');
+  return replicaSets(look).map((ids, partition): Partition => {
+    if (isAllEqual) return { state: 'equal', groups: [ids.toSorted()], silent: [] };
+    const byDigest = new Map<string | undefined, string[]>();
+    for (const id of ids.toSorted()) {
+      const digest = now(id, partition);
+      byDigest.set(digest, [...(byDigest.get(digest) ?? []), id]);
+    }
+    const silent = byDigest.get(undefined) ?? [];
+    byDigest.delete(undefined);
+    const groups = [...byDigest.values()];
+    if (groups.length < 2)
+      return { state: silent.length > 0 ? 'unknown' : 'equal', groups, silent };
+    const lasts =
+      (earlier?.partitions[partition]?.groups.length ?? 0) > 1 &&
+      groups.flat().some((id) => now(id, partition) === before?.(id, partition));
+    return { state: lasts ? 'differs' : 'changing', groups, silent };
+  });
+}
+
+function digestsIn(look: Look): (id: string, partition: number) => string | undefined {
+  const all = new Map(running(look).map(({ id, report }) => [id, report.partitionDigests]));
+  return (id, partition) => {
+    const at = partition * TREE_DIGEST_BYTES;
+    const digest = all.get(id)?.subarray(at, at + TREE_DIGEST_BYTES);
+    return digest && hexOf(digest);
+  };
+}

@@ -1,0 +1,137 @@
+import { randomBytes, timingSafeEqual } from 'node:crypto';
+import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
+import { createServer, type IncomingMessage, type ServerResponse } from 'node:http';
+import type { AddressInfo } from 'node:net';
+import { EXIT } from '../exit-code.js';
+import { CommandFailure, errorView, usageError } from '../failure.js';
+
+/** Answers a call of api.ts. `input` is JSON that nobody has checked yet. */
+export type Dispatch = (name: string, input: unknown) => Promise<unknown>;
+
+const HOST = '127.0.0.1';
+/** Above the largest value that a cluster can be set to take, in base64. */
+const MAX_BODY_BYTES = 24 * 1024 * 1024;
+
+/** What the build makes of cli/ui/page. They hold no secret, so they need no token. */
+const FILES = [
+  ['/', 'index.html', 'text/html; charset=utf-8'],
+  ['/main.js', 'main.js', 'text/javascript; charset=utf-8'],
+  ['/style.css', 'style.css', 'text/css; charset=utf-8'],
+  ['/icon.svg', 'icon.svg', 'image/svg+xml'],
+] as const;
+
+const HEADERS = {
+  'content-security-policy': [
+    "default-src 'none'",
+    ...['script', 'style', 'img', 'connect'].map((kind) => `${kind}-src 'self'`),
+    ...['base-uri', 'form-action', 'frame-ancestors'].map((what) => `${what} 'none'`),
+    // The browser then refuses to make markup of any string.
+    "require-trusted-types-for 'script'",
+  ].join('; '),
+  'cross-origin-opener-policy': 'same-origin',
+  'cross-origin-resource-policy': 'same-origin',
+  'x-content-type-options': 'nosniff',
+  'referrer-policy': 'no-referrer',
+  'cache-control': 'no-store',
+};
+
+const STATUS_OF: Readonly<Record<string, number>> = {
+  USAGE: 400,
+  INVALID_ARGUMENT: 400,
+  NO_TOKEN: 401,
+  FORBIDDEN: 403,
+  OTHER_SITE: 403,
+  READ_ONLY: 403,
+  NOT_FOUND: 404,
+  NOT_POST: 405,
+  CONFLICT: 409,
+  INTERNAL: 500,
+};
+
+/**
+ * Serves the page and its calls on 127.0.0.1.
+ *
+ * Other users of the machine can reach the port, so each call needs a random token. A cookie would
+ * also go to their ports, so the page sends it in a header. Other sites can make a browser send
+ * requests here, even under a name of their own, so Host and Origin must be ours.
+ */
+export async function startServer(port: number, dispatch: Dispatch) {
+  const token = randomBytes(24).toString('base64url');
+  const files = new Map<string, { body: Buffer; type: string }>(
+    FILES.map(([path, name, type]) => {
+      const body = readFileSync(new URL(`../../bundle/ui/${name}`, import.meta.url));
+      return [path, { body, type }];
+    }),
+  );
+  const answer = async (request: IncomingMessage, response: ServerResponse): Promise<void> => {
+    checkSite(request);
+    const [path = ''] = (request.url ?? '').split('?');
+    const file = request.method === 'GET' ? files.get(path) : undefined;
+    if (file !== undefined) return send(response, 200, file.type, file.body);
+    if (!path.startsWith('/api/')) throw refusal('NOT_FOUND', 'there is no such page');
+    if (request.method !== 'POST') throw refusal('NOT_POST', 'calls must use POST');
+    checkToken(request, token);
+    sendJson(response, 200, await dispatch(path.slice('/api/'.length), await readJson(request)));
+  };
+  const server = createServer((request, response) => {
+    answer(request, response).catch((error: unknown) => {
+      const view = errorView(error);
+      sendJson(response, STATUS_OF[view.code] ?? 503, view);
+    });
+  });
+  await once(server.listen(port, HOST), 'listening').catch((cause: NodeJS.ErrnoException) => {
+    const message = `cannot listen on ${HOST}:${port}`;
+    const advice = 'Choose another --port, or leave it out.';
+    throw new CommandFailure(EXIT.error, cause.code ?? 'INTERNAL', message, advice, { cause });
+  });
+  return {
+    // Browsers send no part after the `#`, so the token gets into no log.
+    address: `http://${HOST}:${(server.address() as AddressInfo).port}/#/cluster?token=${token}`,
+    close: () => server.close().closeAllConnections(),
+  };
+}
+
+export function refusal(code: string, message: string, advice = ''): CommandFailure {
+  return new CommandFailure(EXIT.error, code, message, advice);
+}
+
+/** Any port is accepted, because an SSH tunnel may end at another one. */
+function checkSite({ headers: { host = '', origin } }: IncomingMessage): void {
+  const isLocal = /^(?:127\.0\.0\.1|localhost)(?::\d+)?$/.test(host);
+  if (isLocal && (origin === undefined || origin === `http://${host}`)) return;
+  throw refusal('OTHER_SITE', 'the console answers only its own page, at 127.0.0.1');
+}
+
+function checkToken({ headers }: IncomingMessage, token: string): void {
+  const given = Buffer.from(headers.authorization ?? '');
+  const wanted = Buffer.from(`Bearer ${token}`);
+  if (given.length === wanted.length && timingSafeEqual(given, wanted)) return;
+  const advice = 'Open the whole address that the command has printed. Each start has a new one.';
+  throw refusal('NO_TOKEN', 'the token is missing, or is not that of this console', advice);
+}
+
+async function readJson(request: IncomingMessage): Promise<unknown> {
+  const parts: Buffer[] = [];
+  let bytes = 0;
+  // Reads to the end, because a sender that is cut off would not get the error.
+  for await (const part of request as AsyncIterable<Buffer>) {
+    bytes += part.length;
+    if (bytes <= MAX_BODY_BYTES) parts.push(part);
+  }
+  if (bytes > MAX_BODY_BYTES)
+    throw usageError(`body: ${bytes} bytes, the limit is ${MAX_BODY_BYTES}`, '');
+  try {
+    return JSON.parse(Buffer.concat(parts).toString());
+  } catch {
+    throw usageError('body: is not JSON', '');
+  }
+}
+
+function sendJson(response: ServerResponse, status: number, body: unknown): void {
+  send(response, status, 'application/json', JSON.stringify(body));
+}
+
+function send(response: ServerResponse, status: number, type: string, body: Buffer | string): void {
+  response.writeHead(status, { ...HEADERS, 'content-type': type }).end(body);
+}

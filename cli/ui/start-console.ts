@@ -1,0 +1,57 @@
+import { note, writeData } from '../output/output.js';
+import type { Settings } from '../settings.js';
+import { consoleCalls } from './calls.js';
+import { ClusterWatch } from './cluster-watch.js';
+import { KeptConnections } from './kept-connections.js';
+import { LightLoad } from './light-load.js';
+import type { LocalCluster } from './local-cluster.js';
+import { ProbeRunner } from './probe-runner.js';
+import { startServer } from './server.js';
+
+export interface ConsoleFlags {
+  readonly port?: number;
+  readonly readOnly?: true;
+}
+
+export interface RunningConsole extends AsyncDisposable {
+  /** With the token. */
+  readonly address: string;
+}
+
+/** Resolves when it listens. It asks no node before a page asks. */
+export async function startConsole(
+  given: Settings,
+  { port = 0, readOnly }: ConsoleFlags,
+  local?: LocalCluster,
+): Promise<RunningConsole> {
+  const connections = new KeptConnections(given.identity);
+  const watch = new ClusterWatch({ ...given, kept: connections.get });
+  const load = new LightLoad(watch);
+  const probe = new ProbeRunner(watch);
+  const calls = consoleCalls({ watch, load, probe, local, readOnly: readOnly === true });
+  const server = await startServer(port, calls);
+  return {
+    address: server.address,
+    async [Symbol.asyncDispose]() {
+      server.close();
+      load.set(false);
+      await probe.stop();
+      connections.close();
+    },
+  };
+}
+
+/** Prints the address, and serves until a signal comes. */
+export async function serveConsole(
+  settings: Settings,
+  flags: ConsoleFlags,
+  local?: LocalCluster,
+): Promise<void> {
+  await using running = await startConsole(settings, flags, local);
+  const ended = new Promise((resolve) => {
+    for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, resolve);
+  });
+  note('Open this address in a browser. Keep it to yourself: it holds the token. Ctrl-C ends it.');
+  await writeData(`${running.address}\n`);
+  await ended;
+}

@@ -1,0 +1,83 @@
+import { STATUS_TIMEOUT_MS, type Settings } from '../cli/settings.js';
+import type { Fault } from '../cli/ui/api.js';
+import type { LocalCluster } from '../cli/ui/local-cluster.js';
+import { refusal } from '../cli/ui/server.js';
+import { serveConsole, type ConsoleFlags } from '../cli/ui/start-console.js';
+import { DEFAULT_TIMEOUT_MS } from '../src/core/limits.js';
+import { IdentitySource } from '../src/wire/tls/identity-source.js';
+import { kill, pause, resume, start } from './lifecycle.js';
+import { delay, heal, partition, skew } from './network.js';
+import { processOf } from './node-view.js';
+import { Problem } from './problem.js';
+import { identityFile, placesOf } from './state/layout.js';
+import { withStateLock } from './state/state-lock.js';
+import { readState } from './state/state.js';
+import { existingState, type Workplace } from './state/workplace.js';
+
+/** `kvctl ui` for the local cluster, with the faults of this script. */
+export function serveLocalConsole(at: Workplace, flags: ConsoleFlags): Promise<void> {
+  const state = existingState(at);
+  const admin = identityFile(state, 'admin');
+  const settings: Settings = {
+    endpoints: placesOf(state).map(({ endpoint }) => endpoint),
+    identity: admin === undefined ? undefined : new IdentitySource(admin),
+    timeoutMs: DEFAULT_TIMEOUT_MS,
+    statusTimeoutMs: STATUS_TIMEOUT_MS,
+    consistency: undefined,
+    output: undefined,
+    zone: undefined,
+  };
+  return serveConsole(settings, flags, localCluster(at));
+}
+
+function localCluster(at: Workplace): LocalCluster {
+  // The lock keeps other processes out. Faults of this one wait for each other here.
+  let turn: Promise<unknown> = Promise.resolve();
+  const injectAlone = async (fault: Fault): Promise<string> => {
+    const said: string[] = [];
+    const quiet = { ...at, say: (line: string) => void said.push(line) };
+    try {
+      existingState(at);
+      await withStateLock(at.stateFolder, async () => inject(quiet, fault));
+    } catch (error) {
+      throw error instanceof Problem ? refusal('CONFLICT', error.message) : error;
+    }
+    // What follows the first line of a cut is advice for the terminal.
+    return (fault.kind === 'cut' ? said.slice(0, -1) : said).join(' ');
+  };
+  return {
+    inject(fault) {
+      const done = turn.then(() => injectAlone(fault));
+      turn = done.catch(() => {});
+      return done;
+    },
+    halted() {
+      const state = readState(at.stateFolder);
+      const all = state ? placesOf(state).map(({ id }) => [id, processOf(state, id)] as const) : [];
+      return new Map(all.filter(([, process]) => process !== 'running'));
+    },
+  };
+}
+
+function inject(at: Workplace, fault: Fault): Promise<void> | void {
+  switch (fault.kind) {
+    case 'kill':
+      return kill(at, [fault.node]);
+    case 'start':
+      return start(at, [fault.node], { wait: false });
+    case 'up':
+      return start(at, [], { wait: false });
+    case 'pause':
+      return pause(at, [fault.node]);
+    case 'resume':
+      return resume(at, [fault.node]);
+    case 'cut':
+      return partition(at, [fault.node], { from: [], oneWay: false });
+    case 'delay':
+      return delay(at, fault.node, fault.ms);
+    case 'skew':
+      return skew(at, fault.node, fault.ms);
+    case 'heal':
+      return heal(at);
+  }
+}
