@@ -5,7 +5,9 @@ export const MAX_MEMORY_BYTES = 64 * 1024 * MIB;
 const MAX_DEFAULT_BYTES = 1024 * MIB;
 
 /** What a busy node takes besides the parts of the plan: code, heap, connections, hash trees. */
-const BASE_BYTES = 144 * MIB;
+const BASE_BYTES = 120 * MIB;
+/** With less, compactions take most of the time of a large store. */
+const MIN_WRITE_BUFFER_BYTES = 16 * MIB;
 /** A start after a crash replays up to two write buffers, so larger ones would delay it. */
 const MAX_WRITE_BUFFER_BYTES = 64 * MIB;
 /** Well below the largest typed array. */
@@ -25,7 +27,10 @@ export interface MemoryPlan {
 export function planMemory(totalBytes: number): MemoryPlan {
   const spare = totalBytes - BASE_BYTES;
   const eighth = Math.floor(spare / 8);
-  const writeBufferBytes = Math.min(eighth, MAX_WRITE_BUFFER_BYTES);
+  const writeBufferBytes = Math.max(
+    MIN_WRITE_BUFFER_BYTES,
+    Math.min(eighth, MAX_WRITE_BUFFER_BYTES),
+  );
   const recordBytes = Math.min(eighth, MAX_RECORD_BYTES);
   const indexBytes = spare - 2 * writeBufferBytes - recordBytes;
   return { totalBytes, writeBufferBytes, recordBytes, indexBytes };

@@ -44,11 +44,11 @@ const BUFFER_SHARE = 1 / 4;
 const COUNTED_ENTRY_BYTES = 4 * 1024;
 const BLOCK_CACHE_BYTES = 8 * 1024 * 1024;
 /**
- * The size of a sorted file. LevelDB's default of 2 MiB gives a large store very many files. Each
- * is synced separately, and up to a thousand are open at once. After a hundred reads that searched
- * a file in vain, LevelDB also merges it with the next level.
+ * The size of a sorted file, as a share of the write buffer. LevelDB's default of 2 MiB gives a
+ * large store very many files. Each is synced separately, and up to a thousand are open at once.
+ * After a hundred reads that searched a file in vain, LevelDB also merges it with the next level.
  */
-const FILE_BYTES = 32 * 1024 * 1024;
+const FILE_SHARE = 1 / 2;
 
 /**
  * When LevelDB opens a store, it writes the log again as a sorted file. It needs space for that,
@@ -80,7 +80,7 @@ export async function openLevelStore(
     valueEncoding: 'view',
     writeBufferSize: writeBufferBytes,
     cacheSize: BLOCK_CACHE_BYTES,
-    maxFileSize: options.fileBytes ?? FILE_BYTES,
+    maxFileSize: options.fileBytes ?? Math.floor(FILE_SHARE * writeBufferBytes),
     createIfMissing: !isLost,
   });
   try {

@@ -8,7 +8,7 @@ import type { Trees } from '../merkle/trees.js';
 import type { OpenRecords } from '../paxos/open-records.js';
 
 /** Records read and checked in one turn of the event loop: about a millisecond. */
-const RECORDS_PER_TURN = 500;
+const RECORDS_PER_TURN = 250;
 
 /**
  * Fills the index of keys by a walk over the store in the background. Until it has ended, a key that
