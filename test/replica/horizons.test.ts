@@ -376,6 +376,8 @@ describe('a committed horizon', () => {
     const node = await open(disk);
     const damaged = byPartition.get(Math.min(...byPartition.keys())) as Buffer;
     disk.damagedKey = recordKey(damaged);
+    // Otherwise the sweep would not read it.
+    node.replica.index.leaveOut(damaged);
     const dropped = node.replica.horizons.dropHidden();
     await node.time.settle();
     await dropped;

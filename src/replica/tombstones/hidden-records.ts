@@ -70,6 +70,7 @@ export class HiddenRecords {
       try {
         const swept = await sweeper.sweep(partition, {
           drop: (record) => isHidden(record, committed),
+          trustsMemory: true,
         });
         this.#dropped += swept?.dropped ?? 0;
         this.#unreadable.delete(partition);
