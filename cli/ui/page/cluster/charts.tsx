@@ -83,7 +83,7 @@ function optionsFor(
   return {
     width: element.clientWidth,
     height: HEIGHT,
-    padding: [3, 0, 1, 0],
+    padding: [3, 2, 1, 0],
     legend: { show: false },
     axes: [{ show: false }, { show: false }],
     cursor: { y: false, points: { show: false }, drag: { x: false }, sync: { key: 'time' } },

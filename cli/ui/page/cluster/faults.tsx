@@ -77,7 +77,9 @@ export function NodeFaults({ node: { id: node, state, answers, faults } }: { nod
     <div class="row" role="group" aria-label={`Faults of ${node}`}>
       <p class="grow clipped" title={faults.join(', ')}>
         <strong>{node}</strong>{' '}
-        <span class="muted">{answers ? formatItems(faults.length, 'fault') : state}</span>
+        <span class="muted">
+          {answers ? `has ${formatItems(faults.length, 'fault').replace(/^0/, 'no')}` : state}
+        </span>
       </p>
       {button('Cut off', { kind: 'cut', node }, answers)}
       {button(

@@ -1,0 +1,82 @@
+import type { Browser } from 'playwright-core';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { setAccess } from '../access/set-access.js';
+import { KVCTL } from '../integration/processes.js';
+import { SecureNodes } from '../tls/secure-nodes.js';
+import { launchBrowser, openPage, runConsole, shows } from './browser.js';
+
+let browser: Browser;
+let nodes: SecureNodes;
+
+beforeAll(async () => {
+  browser = await launchBrowser();
+  nodes = await SecureNodes.start(1);
+  await setAccess(nodes, { roles: { orders: { write: ['orders/'] } } });
+});
+
+afterAll(async () => {
+  await browser.close();
+  await nodes[Symbol.asyncDispose]();
+});
+
+async function consoleAs(role: string, ...flags: string[]) {
+  const identity = nodes.write(role, await nodes.ca.identity(role, `a-${role}`));
+  return runConsole(
+    KVCTL,
+    'ui',
+    '--endpoints',
+    nodes.endpoints.join(),
+    '--identity',
+    identity,
+    ...flags,
+  );
+}
+
+test('a role sees what it may, and is told what it may not', async () => {
+  await using served = await consoleAs('orders');
+  await using tab = await openPage(browser, served.address);
+  await shows(tab.page, 'Partitions', '256 equal');
+  for (const place of ['requests', 'requests?tab=log', 'keys']) {
+    await tab.go(place);
+    await tab.page.getByText('Your role does not allow this').waitFor();
+  }
+  await tab.page.getByLabel('Prefix').fill('orders/');
+  await shows(tab.page, 'Keys', 'No keys here');
+  expect(tab.problems).toEqual([]);
+});
+
+test('a read-only page offers no change', async () => {
+  await using served = await consoleAs('admin', '--read-only');
+  await using tab = await openPage(browser, served.address);
+  await tab.go('keys?key=any');
+  await tab.page.getByText('This key does not exist').waitFor();
+  expect(await tab.page.getByText(/^(New key|Edit|Delete)$/).count()).toBe(0);
+  await tab.go('consistency');
+  await tab.page.getByText('This console is read-only').waitFor();
+});
+
+test('a page needs the token, drops it from the address, and says when the console ends', async () => {
+  await using served = await consoleAs('admin');
+  await using tab = await openPage(browser, new URL(served.address).origin);
+  await tab.page.getByText('This page needs its token').waitFor();
+  await tab.page.goto(served.address);
+  await shows(tab.page, 'Nodes', 'serving');
+  expect(tab.page.url()).not.toContain('token');
+  await served[Symbol.asyncDispose]();
+  await tab.page.getByText('What you see below is out of date').waitFor();
+});
+
+test('a page recovers by itself when nodes come, go and come again', async () => {
+  await nodes.node().stop();
+  await using served = await consoleAs('admin');
+  await using tab = await openPage(browser, served.address);
+  await tab.page.getByText('No answer from the cluster').waitFor();
+  await nodes.restart('n1');
+  await shows(tab.page, 'Nodes', 'serving');
+  await tab.go('keys');
+  await nodes.node().stop();
+  await shows(tab.page, 'Keys', 'No answer from the cluster');
+  await nodes.restart('n1');
+  await shows(tab.page, 'Keys', 'No keys yet');
+  expect(tab.problems).toEqual([]);
+});
