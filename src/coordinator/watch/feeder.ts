@@ -91,7 +91,7 @@ export class Feeder {
         );
       }
       if (request.kind === 'lock-wait') return await this.#turn(request, signal);
-      return await this.#page(request, deadlineMs, signal);
+      return await this.#stalls.during(this.#page(request, deadlineMs, signal));
     } catch (error) {
       return failureOf(error);
     } finally {
@@ -266,9 +266,7 @@ export class Feeder {
     for (let from = position; ;) {
       this.#waiting ??= new WaitingCalls(epoch, clock, timers);
       const leftMs = Math.floor(untilMs - clock.monotonicMs());
-      const woken = await this.#stalls.during(
-        this.#waiting.wait(call, from, Math.min(leftMs, CHECK_MS), call.signal),
-      );
+      const woken = await this.#waiting.wait(call, from, Math.min(leftMs, CHECK_MS), call.signal);
       this.#checkHealth(call.groups);
       this.#checkPosition(epoch, woken.from);
       if (leftMs <= CHECK_MS) return woken;

@@ -12,7 +12,8 @@ const STALL_MS = 100;
  * that for a quiet cluster. So while calls wait, it looks for both, and reports them.
  */
 export class StallCheck {
-  #calls = 0;
+  /** Each rejects one page that is under way. */
+  readonly #calls = new Set<(error: KvError) => void>();
   #cancel: CancelTimer | undefined;
   #wasStalled = false;
 
@@ -21,23 +22,28 @@ export class StallCheck {
     private readonly onStalled: (error: KvError) => void,
   ) {}
 
-  async during<T>(wait: Promise<T>): Promise<T> {
-    if (this.#calls++ === 0) this.#cancel = this.context.timers.every(CHECK_MS, this.#check);
-    try {
-      return await wait;
-    } finally {
-      if (--this.#calls === 0) {
-        this.#cancel?.();
-        this.#wasStalled = false;
-      }
-    }
+  /** Settles as `page` does, unless the feeder stalls first. */
+  during<T>(page: Promise<T>): Promise<T> {
+    if (this.#calls.size === 0) this.#cancel = this.context.timers.every(CHECK_MS, this.#check);
+    return new Promise((resolve, reject) => {
+      this.#calls.add(reject);
+      page.finally(() => this.#end(reject)).then(resolve, reject);
+    });
+  }
+
+  #end(call: (error: KvError) => void): void {
+    if (!this.#calls.delete(call) || this.#calls.size > 0) return;
+    this.#cancel?.();
+    this.#wasStalled = false;
   }
 
   /** It takes two checks in a row: after a blocked event loop, the first one precedes the answers. */
   readonly #check = (): void => {
     const problem = this.#problem();
     if (problem !== undefined && this.#wasStalled) {
-      this.onStalled(new KvError('UNAVAILABLE', `${this.context.nodeId} ${problem}`));
+      const error = new KvError('UNAVAILABLE', `${this.context.nodeId} ${problem}`);
+      for (const reject of this.#calls) reject(error);
+      this.onStalled(error);
     }
     this.#wasStalled = problem !== undefined;
   };
