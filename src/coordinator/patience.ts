@@ -1,14 +1,22 @@
 import type { AnswerTimes } from '../core/load/answer-times.js';
 import { HedgeBudget } from '../core/load/hedge-budget.js';
+import { majority } from '../core/quorums/consistency.js';
+import { SILENT, type PeerState } from './peer-state.js';
 
 /** Requests are looked at every 5 ms. A longer gap than this means that the process stood still. */
 const MAX_STEP_MS = 10;
+/** If most members are silent, the cluster is slow. Then only a silence this long is a fault. */
+const COMMON_SILENCE_MS = 1_000;
 
 /** Decides, for all kinds of requests, when to stop counting on a replica and ask another too. */
 export class Patience {
   readonly #budget = new HedgeBudget();
   #runningMs = 0;
   #lastMs = 0;
+  #countedAtMs = -Infinity;
+  #areMostSilent = false;
+
+  constructor(private readonly members: () => readonly PeerState[]) {}
 
   /**
    * A clock for waits, which leaves out the time in which this process stood still. After a blocked
@@ -33,7 +41,18 @@ export class Patience {
   isOverdue(times: AnswerTimes, sinceMs: number, nowMs: number): boolean {
     return (
       this.runningMs(nowMs) - sinceMs >= times.patienceMs &&
-      (times.isSilent(nowMs) || this.#budget.spend())
+      (this.#hasFailed(times, nowMs) || this.#budget.spend())
     );
+  }
+
+  #hasFailed(times: AnswerTimes, nowMs: number): boolean {
+    if (!times.isSilent(nowMs)) return false;
+    if (nowMs !== this.#countedAtMs) {
+      const members = this.members();
+      const silent = members.filter((peer) => peer.standing(nowMs) === SILENT);
+      this.#areMostSilent = silent.length >= majority(members.length);
+      this.#countedAtMs = nowMs;
+    }
+    return !this.#areMostSilent || times.isSilent(nowMs, COMMON_SILENCE_MS);
   }
 }

@@ -213,6 +213,19 @@ test('a backup reads its snapshot without a node that freezes', async () => {
   });
 });
 
+test('when all nodes become slow at once, the reads that wait are not all hedged', async () => {
+  await onStage(async (stage) => {
+    const kv = await stage.clientOf(0);
+    const call = (i: number) => (i % 2 === 0 ? kv.put(`k${i}`, 'v') : kv.get(`k${i}`));
+    await stage.times(100, 10, call);
+    const before = stage.hedges;
+    for (const at of [0, 1]) stage.slowDown(at, 200);
+    await Promise.all(Array.from({ length: 400 }, (_, i) => call(i)));
+    // Of 200 reads: the burst of the budget, and those that still wait when one peer answers again.
+    expect(stage.hedges - before).toBeLessThan(50);
+  });
+});
+
 test('hardly anything is asked twice when all nodes are slow, or the coordinator stood still', async () => {
   await onStage(async (stage) => {
     const kv = await stage.clientOf(0);
