@@ -7,7 +7,7 @@ import { CountReporter } from './count-reporter.js';
 const LONG = ['long/**/*'];
 /** Slow by nature: many seeds, many starts of kvctl, or real nodes that must recover. */
 const SLOW = [
-  'sim/{around,seeds,defects}',
+  'sim/{around,pauses,seeds,defects}',
   'sim/hot-key',
   'client/overload',
   'growth/defects',

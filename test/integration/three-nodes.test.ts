@@ -101,16 +101,41 @@ describe('three nodes, each a process of its own', () => {
     expect(new Set(await kv.getMany(keys))).toEqual(new Set(['v']));
   });
 
-  test('a frozen node costs its clients only a retry', async () => {
-    cluster.node('n3').signal('SIGSTOP');
+  test('requests of every kind end while a node is frozen, whatever their timeout', async () => {
+    const patient = kv.with({ timeoutMs: 60_000 });
+    const keys = Array.from({ length: 30 }, (_, i) => `pause/${i}`);
+    const { hedgedRequests } = kv.cluster();
+    const n3 = cluster.node('n3');
+    await eventually('n3 is in use', () =>
+      kv.cluster().members.every(({ connected, lagging }) => connected && !lagging),
+    );
+    n3.signal('SIGSTOP');
     try {
-      const keys = Array.from({ length: 50 }, (_, i) => `pause/${i}`);
-      await kv.putMany(keys.map((key) => [key, 'v'] as const));
-      expect(new Set(await kv.getMany(keys))).toEqual(new Set(['v']));
+      await Promise.all(
+        keys.flatMap((key) => [
+          patient.put(key, 'v'),
+          patient.get(key),
+          patient.delete(`gone/${key}`),
+          patient.cas(`cas/${key}`, { expect: 'absent' }, 'v'),
+          patient.counter(`sum/${key}`).add(),
+          patient.atomic([`a/${key}`, `b/${key}`], (values) => values.map((was = '') => `${was}v`)),
+          patient.lock(`lock/${key}`).then((lock) => lock.release()),
+          patient.scan({ prefix: 'shared' })[Symbol.asyncIterator]().next(),
+        ]),
+      );
+      expect(kv.cluster().hedgedRequests).toBeGreaterThan(hedgedRequests);
+      await using late = await connect([n3.endpoint, ...cluster.endpoints]);
+      expect(new Set(await late.getMany(keys))).toEqual(new Set(['v']));
     } finally {
-      cluster.node('n3').signal('SIGCONT');
+      n3.signal('SIGCONT');
     }
     await cluster.connected();
+    // The node has woken up with the first attempts in its socket.
+    const once = await kv.getMany(
+      keys.flatMap((key) => [`sum/${key}`, `a/${key}`]),
+      { consistency: 'LINEARIZABLE' },
+    );
+    expect(once).toEqual(keys.flatMap(() => ['1', 'v']));
   });
 
   test('a node with a wrong clock coordinates only reads until its clock is right', async () => {

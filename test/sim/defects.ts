@@ -20,6 +20,7 @@ import { userKeyOf } from '../../src/replica/store/layout.js';
 import type { Defect } from './defect.js';
 import type { FaultName } from './faults.js';
 import { EARLIER_INCARNATION_DEFECTS } from './earlier-incarnation-defects.js';
+import { HEDGE_DEFECTS } from './hedge-defects.js';
 import { IDENTITY_DEFECTS } from './identity-defects.js';
 import type { SimProcess } from './process.js';
 import { REPAIR_DEFECTS } from './repair-defects.js';
@@ -439,6 +440,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   ...IDENTITY_DEFECTS,
   ...UPGRADE_DEFECTS,
   ...ROUND_DEFECTS,
+  ...HEDGE_DEFECTS,
 ];
 
 /** A record that can be read, and whatever is no record. */

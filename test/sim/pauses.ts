@@ -63,6 +63,7 @@ type Caller = (
 export const KINDS = {
   put: { boundMs: 100, caller: async (kv) => (key) => kv.put(key, 'v') },
   get: { boundMs: 100, caller: async (kv) => (key) => kv.get(key) },
+  batch: { boundMs: 100, caller: async (kv) => () => kv.putMany(KEYS.map((key) => [key, 'v'])) },
   'scan page': {
     boundMs: 100,
     caller: async (kv) => () => kv.scan({ prefix: 'key/' })[Symbol.asyncIterator]().next(),
@@ -80,6 +81,7 @@ export const KINDS = {
     boundMs: 500,
     caller: async (kv) => (key, turn) => kv.atomic([key, 'other'], () => [`${turn}`, `${turn}`]),
   },
+  snapshot: { boundMs: 500, caller: async (kv) => (key) => kv.snapshot([key, 'other']) },
   lock: {
     boundMs: 500,
     caller: async (kv) => async (key) => (await kv.lock(`lock/${key}`)).release(),
@@ -114,7 +116,8 @@ export type Kind = keyof typeof KINDS;
 /** Three nodes in one data centre, with the background work of production. */
 export class Scene {
   readonly world: World;
-  #connections = 0;
+  /** Those of the connections, in order. */
+  readonly processes: SimProcess[] = [];
 
   constructor(seed: number, defect?: Defect) {
     const shape = {
@@ -147,9 +150,10 @@ export class Scene {
 
   connect(host: number): Promise<Kv<string>> {
     const { world } = this;
-    const name = `c${++this.#connections}`;
+    const name = `c${this.processes.length + 1}`;
     const stream = createStream(world.shape.seed, name);
     const process = new SimProcess(world.kernel, name, host, world.clockOf(host), stream);
+    this.processes.push(process);
     const witness = { sent() {}, answered() {} };
     const sound = createSimLinker(world.network, process, (at) => world.hostOf(at), witness);
     const linker = world.defect?.linker?.(sound, process) ?? sound;

@@ -1,0 +1,118 @@
+import { describe, expect, test } from 'vitest';
+import type { Kv } from '../../src/client/kv.js';
+import { versionOf } from '../../src/core/records/record.js';
+import { SUCCEEDED } from '../../src/io/messages/link.js';
+import { FakeCluster, SERVE, type Behaviour } from './fake-cluster.js';
+import { refusal } from './fake-register.js';
+import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+
+const HANG: Behaviour = { kind: 'hang', stores: false };
+const KEYS = Array.from({ length: 300 }, (_, i) => `key ${i}`);
+const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
+
+/** A connection that knows how fast the nodes usually are. */
+async function warm(cluster = new FakeCluster()) {
+  const kv = await cluster.connect({ timeoutMs: 60_000 });
+  const getAll = () => resultUnderTime(cluster, Promise.all(KEYS.map((key) => kv.get(key))));
+  await getAll();
+  cluster.sent.length = 0;
+  return { cluster, kv, getAll };
+}
+
+function lagging(kv: Kv<string>): string[] {
+  return kv.cluster().members.flatMap((member) => (member.lagging ? [member.id] : []));
+}
+
+describe('a node that falls silent', () => {
+  test('loses its requests to other nodes, and gets only probes until it answers them quickly', async () => {
+    const { cluster, kv, getAll } = await warm();
+    const keysAtN1 = () =>
+      cluster.sent.splice(0).filter(({ node, key }) => node === 'n1' && KEYS.includes(key));
+    cluster.node('n1').behaviour = HANG;
+    const gets = Promise.all(KEYS.map((key) => kv.get(key)));
+    await cluster.time.advance(70);
+    expect(await Promise.race([gets, Promise.resolve('waiting')])).toHaveLength(KEYS.length);
+    expect(kv.cluster().hedgedRequests).toBe(keysAtN1().length);
+    for (const behaviour of [HANG, { kind: 'serve', delayMs: 200 } as const]) {
+      cluster.node('n1').behaviour = behaviour;
+      for (const link of cluster.node('n1').links)
+        link.answerPending(refusal('TIMED_OUT', 'none', 'no answer'));
+      await cluster.time.advance(10_000);
+      await getAll();
+      expect([lagging(kv), keysAtN1()]).toEqual([['n1'], []]);
+    }
+    cluster.node('n1').behaviour = SERVE;
+    await cluster.time.advance(3_000);
+    await getAll();
+    expect(lagging(kv)).toEqual([]);
+    expect(keysAtN1().length).toBeGreaterThan(50);
+  });
+
+  test('is passed over even if the next replica is silent too', async () => {
+    const { cluster, kv } = await warm(new FakeCluster(5, 5));
+    const silent = kv.preferenceOf('k').slice(0, 2);
+    for (const id of silent) cluster.node(id).behaviour = HANG;
+    await resultUnderTime(cluster, kv.get('k'));
+    expect(lagging(kv)).toEqual(silent.toSorted());
+  });
+
+  test('loses the page of a scan to another node', async () => {
+    const { cluster, kv } = await warm();
+    await resultUnderTime(cluster, kv.put('k', 'v'));
+    cluster.node('n1').behaviour = HANG;
+    const startMs = cluster.time.clock.monotonicMs();
+    while (lagging(kv).length === 0) {
+      const first = await resultUnderTime(cluster, kv.scan()[Symbol.asyncIterator]().next());
+      expect(first.value).toMatchObject({ value: 'v' });
+    }
+    expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(500);
+    expect([lagging(kv), kv.cluster().hedgedRequests]).toEqual([['n1'], 1]);
+  });
+});
+
+test('when all nodes are slow, only a few trials are sent twice, and no node is left out', async () => {
+  const { cluster, kv, getAll } = await warm();
+  for (const node of cluster.nodes) node.behaviour = { kind: 'serve', delayMs: 200 };
+  await getAll();
+  const { hedgedRequests } = kv.cluster();
+  expect(hedgedRequests).toBeLessThan(10);
+  for (let i = 0; i < 5; i++) await getAll();
+  expect([kv.cluster().hedgedRequests, lagging(kv)]).toEqual([hedgedRequests, []]);
+});
+
+async function refused() {
+  const { cluster, kv } = await warm();
+  cluster.script = [HANG, { kind: 'refuse', code: 'REFUSED', outcome: 'none' }];
+  const put = kv.put('k', 'v', LINEARIZABLE);
+  put.catch(() => {});
+  await cluster.time.advance(300);
+  expect(cluster.sent).toHaveLength(2);
+  const [link] = cluster.node(cluster.route[0] as string).links;
+  return { cluster, put, link: link as NonNullable<typeof link> };
+}
+
+describe('a write whose hedge is refused for good', () => {
+  test('succeeds if the first attempt does', async () => {
+    const { cluster, put, link } = await refused();
+    link.answerPending({ ...SUCCEEDED, result: 1, version: new Uint8Array(16) });
+    expect(await outcomeUnderTime(cluster, put)).toHaveProperty('version');
+  });
+
+  test('keeps its request id and ends as unknown while the first attempt is open', async () => {
+    const { cluster, put } = await refused();
+    expect(await outcomeUnderTime(cluster, put)).toMatchObject({
+      code: 'REFUSED',
+      outcome: 'unknown',
+    });
+    expect(cluster.sent).toHaveLength(2);
+  });
+
+  test('gets a new request id once the first attempt is refused too', async () => {
+    const { cluster, put, link } = await refused();
+    link.answerPending(refusal('REFUSED', 'none', 'as told'));
+    await resultUnderTime(cluster, put);
+    const [first, second, third] = cluster.sent.map(({ record }) => versionOf(record));
+    expect(second).toEqual(first);
+    expect(third).not.toEqual(first);
+  });
+});

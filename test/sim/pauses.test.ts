@@ -1,0 +1,149 @@
+import { describe, expect, test } from 'vitest';
+import type { Kv } from '../../src/client/kv.js';
+import type { Link, NodeCall } from '../../src/io/messages/link.js';
+import { lawsOf } from './check/laws.js';
+import type { Defect } from './defect.js';
+import {
+  checkPauses,
+  KINDS,
+  p99sOf,
+  Scene,
+  SILENCES,
+  SLOWDOWNS,
+  timeRequests,
+  type Fault,
+  type Kind,
+} from './pauses.js';
+import { wrapLinker } from './wrap.js';
+
+const ALL_KINDS = Object.keys(KINDS) as Kind[];
+
+describe.each(Object.keys(SILENCES) as Fault[])('while one node is %s', (fault) => {
+  test.each(ALL_KINDS)('no %s fails or waits long', async (kind) => {
+    // Requests go to all nodes, but a watch has one feeder.
+    for (const node of kind === 'watch' ? [0, 1, 2] : [0]) {
+      const timed = await timeRequests({ kind, fault, node, faultMs: 1_000 });
+      expect(checkPauses(kind, timed)).toEqual([]);
+    }
+  });
+});
+
+describe.each(Object.keys(SLOWDOWNS) as Fault[])('a second after one node is %s', (fault) => {
+  const kinds: Kind[] = ['put', 'get', 'scan page', 'LINEARIZABLE put', 'transaction'];
+  test.each(kinds)('the p99 of a %s is at most twice the healthy one', async (kind) => {
+    const timed = await timeRequests({ kind, fault, node: 0, faultMs: 4_000 });
+    const { healthyMs, faultyMs } = p99sOf(timed);
+    expect(faultyMs).toBeLessThanOrEqual(2 * healthyMs);
+  });
+});
+
+test('the law of pauses sees an SDK whose hedges go to the silent node again', async () => {
+  const firstLinks = new WeakMap<NodeCall['record'], Link>();
+  const defect: Defect = {
+    name: 'a hedge goes where the first attempt went',
+    linker: (linker) =>
+      wrapLinker(linker, (call, link) => {
+        if (call.kind === 'put' && !firstLinks.has(call.record)) firstLinks.set(call.record, link);
+        (firstLinks.get(call.record) ?? link).send(call);
+      }),
+  };
+  const timed = await timeRequests({ kind: 'put', fault: 'frozen', node: 0, defect });
+  expect(lawsOf(checkPauses('put', timed))).toEqual(['no-pause']);
+});
+
+type Request = (kv: Kv<string>, turn: number) => Promise<unknown>;
+const plain: Request = (kv, turn) =>
+  turn % 2 === 0 ? kv.put(`key/${turn % 100}`, 'v') : kv.get(`key/${turn % 100}`);
+
+const hot: Request = (kv) => kv.put('hot', 'v', { consistency: 'LINEARIZABLE' });
+
+describe('under 1 % of requests are sent twice', () => {
+  const REQUESTS = 1_600;
+
+  /** Makes the requests from 16 callers, and calls `midway` after a quarter of them. */
+  function hedgedOf(request: Request, midway: (scene: Scene) => void, connections = 1) {
+    const scene = new Scene(1);
+    return scene.play(async (first) => {
+      const kvs = [first];
+      while (kvs.length < connections) kvs.push(await scene.connect(3));
+      let turn = 0;
+      const callers = Array.from({ length: 16 }, async (_, i) => {
+        while (turn < REQUESTS) {
+          if (turn === REQUESTS / 4) midway(scene);
+          await request(kvs[i % connections] as Kv<string>, turn++);
+        }
+      });
+      await Promise.all(callers);
+      return kvs.reduce((sum, kv) => sum + kv.cluster().hedgedRequests, 0);
+    });
+  }
+
+  test.each<[string, (scene: Scene) => void]>([
+    ['without a fault', () => {}],
+    [
+      'when 50 ms come between all machines',
+      ({ world }) => {
+        for (const from of world.hosts())
+          for (const to of world.hosts()) world.network.delay(from, to, 50);
+      },
+    ],
+    [
+      'when all disks become slow',
+      ({ world }) => world.nodes.forEach(({ disk }) => (disk.slowness = 200)),
+    ],
+    [
+      'when all nodes freeze for a while',
+      ({ world }) => {
+        for (const node of world.nodes) node.pause();
+        world.kernel.schedule(300, undefined, () => world.nodes.forEach((node) => node.resume()));
+      },
+    ],
+    [
+      'when the client is blocked for a while',
+      ({ world, processes: [client] }) => {
+        client?.pause();
+        world.kernel.schedule(500, undefined, () => client?.resume());
+      },
+    ],
+  ])('%s', async (_, midway) => {
+    expect(await hedgedOf(plain, midway)).toBeLessThan(REQUESTS / 100);
+  });
+
+  test('when many connections change one key', async () => {
+    expect(await hedgedOf(hot, () => {}, 16)).toBeLessThan(REQUESTS / 100);
+  });
+});
+
+test('a long wait for a lock is no silence', async () => {
+  const scene = new Scene(1);
+  await scene.play(async (kv) => {
+    const lock = await (await scene.connect(4)).lock('job');
+    const waiting = kv.lock('job');
+    await scene.world.kernel.sleep(5_000);
+    await lock.release();
+    await waiting;
+    expect(kv.cluster().hedgedRequests).toBe(0);
+    expect(kv.cluster().members.filter(({ lagging }) => lagging)).toEqual([]);
+  });
+});
+
+test.each([0, 1, 2])(
+  'a waiter gets a lock at once, and a connection closes at once, with node %i frozen',
+  async (node) => {
+    const scene = new Scene(1);
+    const { kernel, nodes } = scene.world;
+    await scene.play(async (kv) => {
+      const lock = await (await scene.connect(4)).lock('job');
+      const waiting = kv.lock('job');
+      // Shortly before a round of pings, which the frozen node leaves unanswered.
+      await kernel.sleep(1_850);
+      nodes[node]?.pause();
+      const frozenMs = kernel.nowMs;
+      await lock.release();
+      await (await waiting).release();
+      await kernel.sleep(150);
+      await kv.close();
+      expect(kernel.nowMs - frozenMs).toBeLessThan(600);
+    });
+  },
+);
