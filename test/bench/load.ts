@@ -1,0 +1,218 @@
+// Usage: npm run bench -- load [--help]
+//
+// Successes a second against offered load. Requests arrive at a fixed rate, whether or not earlier
+// ones have ended, as they do at a web server. A load of 1 is what waiting callers achieve.
+
+import { execFileSync } from 'node:child_process';
+import { availableParallelism } from 'node:os';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { Option } from 'commander';
+import { connect, json, KvError, type Kv } from '../../src/index.js';
+import { lineChart, type Series } from './speed/chart.js';
+import { benchCommand, positive, wholeFrom } from './speed/flags.js';
+import { markdownTable, putInPage } from './speed/page.js';
+import { Processes } from './speed/processes.js';
+import { QuorateCluster } from './speed/quorate.js';
+
+/** One call. `run` names the keys of this run, and `n` counts its calls. */
+type Work = (kv: Kv<number>, run: string, n: number) => Promise<unknown>;
+
+interface Storm {
+  /** Calls and successes a second. */
+  readonly offered: number;
+  readonly successes: number;
+  /** Failures by their outcome. */
+  readonly refused: number;
+  readonly unknown: number;
+  /** From the last call until all had ended. */
+  readonly drainMs: number;
+}
+
+const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
+const WORKS: Record<string, Work> = {
+  put: (kv, _, n) => kv.put(`key/${n % 10_000}`, n),
+  transaction: (kv, run, n) =>
+    kv.transaction().put(`${run}/a${n}`, n).put(`${run}/b${n}`, n).put(`${run}/c${n}`, n).commit(),
+  'hot-put': (kv, run, n) => kv.put(run, n, LINEARIZABLE),
+  'hot-atomic': (kv, run) => kv.atomic(run, (count = 0) => count + 1),
+  'hot-order': (kv, run, n) => kv.atomic([run, `${run}/${n}`], ([sold = 0]) => [sold + 1, n]),
+  'hot-transaction': (kv, run, n) => kv.transaction().put(run, n).put(`${run}/${n}`, n).commit(),
+  'hot-append': (kv, run, n) => kv.stream<number>(run).append([n]),
+  'hot-counter': (kv, run) => kv.counter(run).add(1),
+  'hot-saga': (kv, run, n) =>
+    kv
+      .saga<number>(run, [
+        { name: 'sell', run: ({ tx }) => tx.update(run, (sold = 0) => sold + 1) },
+      ])
+      .run(`${n}`, n),
+  'hot-lock': async (kv, run) => (await kv.lock(run, { waitMs: 5_000 })).release(),
+};
+
+const ON_PAGE = [
+  'put',
+  'transaction',
+  'hot-put',
+  'hot-order',
+  'hot-append',
+  'hot-saga',
+  'hot-lock',
+];
+const CALLERS = 256;
+const CAPACITY_MS = 2_000;
+
+const options = benchCommand('load', 'Successes a second against offered load.')
+  .addOption(new Option('--works <names...>').choices(Object.keys(WORKS)).default(ON_PAGE))
+  .option(
+    '--loads <list>',
+    'multiples of the capacity',
+    (list) => list.split(',').map(positive),
+    [0.5, 1, 2, 5, 10],
+  )
+  .option(
+    '--seconds <n>',
+    'how long each load above 1 lasts; the others last half as long',
+    positive,
+    8,
+  )
+  .option('--connections <n>', 'how many connections share the calls', wholeFrom(1), 1)
+  .option('--page', 'write the table and the chart into test/bench/README.md')
+  .parse()
+  .opts<{
+    works: string[];
+    loads: number[];
+    seconds: number;
+    connections: number;
+    page?: true;
+    folder: string;
+  }>();
+
+for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1));
+const cluster = await QuorateCluster.start(new Processes(options.folder), 'nodes', { size: 3 });
+keepCoreForClient();
+const kvs = await Promise.all(
+  Array.from({ length: options.connections }, () =>
+    connect({ endpoints: cluster.endpoints, codec: json<number>() }),
+  ),
+);
+let runs = 0;
+
+const lines: string[][] = [];
+const series: Series[] = [];
+for (const name of options.works) {
+  const work = WORKS[name] as Work;
+  const capacity = await capacityOf(work);
+  const storms: Storm[] = [];
+  for (const load of options.loads) {
+    const storm = await offer(
+      callOf(work),
+      load * capacity,
+      options.seconds * (load > 1 ? 1_000 : 500),
+    );
+    console.error(name, load, ...Object.entries(storm).map(([what, n]) => `${what} ${whole(n)}`));
+    storms.push(storm);
+  }
+  lines.push([
+    name,
+    ...storms.map(({ successes }) => whole(successes)),
+    whole(Math.max(...storms.map(({ offered }) => offered))),
+    whole(storms.reduce((sum, { unknown }) => sum + unknown, 0)),
+    (Math.max(...storms.map(({ drainMs }) => drainMs)) / 1_000).toFixed(1),
+  ]);
+  const points = storms.map(
+    ({ offered, successes }) => [offered / capacity, successes / capacity] as const,
+  );
+  series.push({ label: name, points });
+}
+const titles = [
+  'work',
+  ...options.loads.map((load) => `at ${load}`),
+  'most offered',
+  'unknown',
+  'backlog, s',
+];
+const table = markdownTable(titles, lines);
+console.log(table);
+if (options.page) {
+  const axes = { x: 'offered load ÷ capacity', y: 'successes ÷ capacity' };
+  const chart = lineChart('Successes against offered load', axes, series);
+  await putInPage('load', `![Successes against offered load](load.svg)\n\n${table}`, chart);
+}
+await Promise.all(kvs.map((kv) => kv.close()));
+await cluster.stop();
+
+function whole(n: number): string {
+  return Math.round(n).toLocaleString('en');
+}
+
+/** Making ten times the requests costs CPU, which must not be taken from the nodes. */
+function keepCoreForClient(): void {
+  const last = availableParallelism() - 1;
+  if (last === 0) return;
+  for (const pid of cluster.pids) execFileSync('taskset', ['-acp', `0-${last - 1}`, `${pid}`]);
+  execFileSync('taskset', ['-acp', `${last}`, `${process.pid}`]);
+}
+
+/** The calls of a new run, spread over the connections. */
+function callOf(work: Work): () => Promise<unknown> {
+  const run = `run${runs++}`;
+  let n = 0;
+  return () => work(kvs[++n % kvs.length] as Kv<number>, run, n);
+}
+
+/** Code is slow until it is compiled. So this measures until the rate stops rising. */
+async function capacityOf(work: Work): Promise<number> {
+  let best = 0;
+  for (;;) {
+    const rate = await rateOf(callOf(work));
+    if (rate <= best * 1.05) return Math.max(best, rate);
+    best = rate;
+  }
+}
+
+async function rateOf(call: () => Promise<unknown>): Promise<number> {
+  const untilMs = performance.now() + CAPACITY_MS;
+  let successes = 0;
+  const count = (): number => (successes += Number(performance.now() < untilMs));
+  const caller = async (): Promise<void> => {
+    while (performance.now() < untilMs) await call().then(count, () => undefined);
+  };
+  await Promise.all(Array.from({ length: CALLERS }, caller));
+  return (successes * 1_000) / CAPACITY_MS;
+}
+
+/** Successes count in the last third, since a collapse begins when the first timeouts pass. */
+async function offer(
+  call: () => Promise<unknown>,
+  perSecond: number,
+  stormMs: number,
+): Promise<Storm> {
+  const startMs = performance.now();
+  const [fromMs, untilMs] = [startMs + (stormMs * 2) / 3, startMs + stormMs];
+  let [begun, ended, successes, refused, unknown] = [0, 0, 0, 0, 0];
+  const succeeded = (): void => {
+    ended++;
+    const nowMs = performance.now();
+    if (nowMs >= fromMs && nowMs < untilMs) successes++;
+  };
+  const failed = (error: unknown): void => {
+    if (!(error instanceof KvError)) throw error;
+    ended++;
+    if (error.outcome === 'none') refused++;
+    else unknown++;
+  };
+  for (let nowMs = startMs; nowMs < untilMs; nowMs = performance.now()) {
+    // Sockets deliver requests in portions, between which answers are read. So does this loop.
+    const due = Math.min(((nowMs - startMs) * perSecond) / 1_000, begun + 2_000);
+    for (; begun < due; begun++) call().then(succeeded, failed);
+    await sleep(1);
+  }
+  const isOver = (): boolean => ended === begun;
+  while (!isOver()) await sleep(10);
+  return {
+    offered: (begun * 1_000) / stormMs,
+    successes: (successes * 1_000) / (untilMs - fromMs),
+    refused,
+    unknown,
+    drainMs: performance.now() - untilMs,
+  };
+}
