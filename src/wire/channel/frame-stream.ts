@@ -1,6 +1,7 @@
 import type { Http2Stream } from 'node:http2';
 import { NO_BYTES } from '../../core/bytes.js';
 import { readU32 } from '../../core/records/version.js';
+import { afterCallback } from '../../io/ports/timers.js';
 import { MESSAGE_PREFIX_BYTES, type FrameWriter } from './frame-writer.js';
 
 /** What the duplex calls of clients and servers share. */
@@ -59,7 +60,7 @@ export class FrameStream {
       http2.cork();
       for (const piece of pieces) http2.write(piece);
       // Node.js may crash if a stream is used within a write callback (nodejs/node issue 49147).
-      http2.write(last, () => process.nextTick(onWritten));
+      http2.write(last, () => afterCallback(onWritten));
       http2.uncork();
     }
   }
