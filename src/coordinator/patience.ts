@@ -5,8 +5,8 @@ import { SILENT, type PeerState } from './peer-state.js';
 
 /** Requests are looked at every 5 ms. A longer gap than this means that the process stood still. */
 const MAX_STEP_MS = 10;
-/** If most members are silent, the cluster is slow. Then only a silence this long is a fault. */
-const COMMON_SILENCE_MS = 1_000;
+/** A call that is overdue, and has waited this long, is hedged in any case. */
+const LONGEST_WAIT_MS = 1_000;
 
 /** Decides, for all kinds of requests, when to stop counting on a replica and ask another too. */
 export class Patience {
@@ -39,12 +39,12 @@ export class Patience {
    * Few of its calls are hedged, because that adds load.
    */
   isOverdue(times: AnswerTimes, sinceMs: number, nowMs: number): boolean {
-    return (
-      this.runningMs(nowMs) - sinceMs >= times.patienceMs &&
-      (this.#hasFailed(times, nowMs) || this.#budget.spend())
-    );
+    const waitedMs = this.runningMs(nowMs) - sinceMs;
+    if (waitedMs < times.patienceMs) return false;
+    return waitedMs >= LONGEST_WAIT_MS || this.#hasFailed(times, nowMs) || this.#budget.spend();
   }
 
+  /** If most members are silent, it is the cluster that is slow. */
   #hasFailed(times: AnswerTimes, nowMs: number): boolean {
     if (!times.isSilent(nowMs)) return false;
     if (nowMs !== this.#countedAtMs) {
@@ -53,6 +53,6 @@ export class Patience {
       this.#areMostSilent = silent.length >= majority(members.length);
       this.#countedAtMs = nowMs;
     }
-    return !this.#areMostSilent || times.isSilent(nowMs, COMMON_SILENCE_MS);
+    return !this.#areMostSilent;
   }
 }

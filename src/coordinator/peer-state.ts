@@ -123,7 +123,7 @@ export class PeerState {
   /** {@link PROMPT}, {@link LAGGING} or {@link SILENT}. */
   standing(nowMs: number): number {
     const { suspect, reads, writes, scans } = this;
-    if (suspect || reads.isSilent(nowMs) || writes.isSilent(nowMs) || scans.isSilent(nowMs))
+    if (suspect || reads.isAvoided(nowMs) || writes.isAvoided(nowMs) || scans.isAvoided(nowMs))
       return SILENT;
     return this.pace.lags(this, nowMs) ? LAGGING : PROMPT;
   }

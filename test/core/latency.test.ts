@@ -1,5 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
+import { AnswerTimes } from '../../src/core/load/answer-times.js';
 import { HedgeBudget } from '../../src/core/load/hedge-budget.js';
 import { LatencyEstimate } from '../../src/core/load/latency.js';
 import { orderPeers } from '../../src/core/load/peer-order.js';
@@ -51,4 +52,21 @@ test('the node itself is asked first, then the fastest, then by preference, and 
     { local: false, typicalMs: 1, suspect: false },
   ];
   expect(orderPeers(peers)).toEqual([2, 1, 4, 0, 3]);
+});
+
+test('a lost call makes a peer silent only until a later call is answered', () => {
+  const times = new AnswerTimes();
+  times.sent(0);
+  expect(times.isSilent(100)).toBe(true);
+  times.sent(100);
+  times.answered(100, 101);
+  expect(times.isSilent(500)).toBe(false);
+  times.sent(500);
+  expect([times.isSilent(505), times.isSilent(600)]).toEqual([false, true]);
+});
+
+test('a silent peer that is no longer asked gets another chance', () => {
+  const times = new AnswerTimes();
+  times.sent(0);
+  expect([times.isAvoided(100), times.isAvoided(1_500)]).toEqual([true, false]);
 });

@@ -213,6 +213,25 @@ test('a backup reads its snapshot without a node that freezes', async () => {
   });
 });
 
+test('no request waits when one node after the other is cut off', async () => {
+  await onStage(async (stage) => {
+    const { network } = stage.world;
+    const kv = await stage.clientOf(0);
+    const longestMs = async (durationMs: number): Promise<number> => {
+      const all = Object.values(CALLS).map(([, call]) =>
+        stage.times(durationMs, 4, (i) => call(kv, i)),
+      );
+      return Math.max(...(await Promise.all(all)).flat());
+    };
+    for (const victim of [1, 2, 1]) {
+      FAULTS['is cut off'](stage, victim);
+      expect(await longestMs(500)).toBeLessThan(100);
+      stage.links(victim, (from, to) => network.uncut(from, to));
+      await longestMs(2_000);
+    }
+  });
+});
+
 test('when all nodes become slow at once, the reads that wait are not all hedged', async () => {
   await onStage(async (stage) => {
     const kv = await stage.clientOf(0);

@@ -6,6 +6,8 @@ export const MIN_PATIENCE_MS = 10;
 const MIN_SILENCE_MS = 20;
 /** A peer that was slow is asked less, so its estimate may be out of date after this time. */
 const FRESH_MS = 2_000;
+/** A peer that is not asked cannot end its silence, so it gets another chance after this time. */
+const AVOID_MS = 1_000;
 
 /**
  * How long a peer usually takes for one kind of call, and whether it has fallen silent. A frozen
@@ -16,6 +18,7 @@ export class AnswerTimes extends LatencyEstimate {
   #waiting = 0;
   /** Since when calls have waited without any answer. */
   #sinceMs = Infinity;
+  #sentMs = -Infinity;
   #answeredMs = -Infinity;
 
   /**
@@ -28,13 +31,15 @@ export class AnswerTimes extends LatencyEstimate {
   }
 
   sent(nowMs: number): void {
-    if (this.#waiting++ === 0) this.#sinceMs = nowMs;
+    this.#waiting++;
+    this.#sentMs = nowMs;
+    if (this.#sinceMs === Infinity) this.#sinceMs = nowMs;
   }
 
-  /** A call was carried out. */
+  /** A call was carried out. If it was the last one sent, those that still wait may be lost. */
   answered(sentAtMs: number, nowMs: number): void {
     this.measured(nowMs - sentAtMs, nowMs);
-    this.#sinceMs = nowMs;
+    this.#sinceMs = sentAtMs >= this.#sentMs ? Infinity : nowMs;
     this.ended();
   }
 
@@ -52,6 +57,11 @@ export class AnswerTimes extends LatencyEstimate {
   isSilent(nowMs: number, leastMs = MIN_SILENCE_MS): boolean {
     const silentMs = nowMs - this.#sinceMs;
     return silentMs >= leastMs && silentMs >= this.patienceMs;
+  }
+
+  /** Whether it is silent, and has been asked lately. */
+  isAvoided(nowMs: number): boolean {
+    return this.isSilent(nowMs) && nowMs - this.#sentMs < AVOID_MS;
   }
 
   /** Whether recent answers have usually taken longer than `limitMs`. */
