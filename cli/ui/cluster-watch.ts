@@ -94,7 +94,7 @@ export class ClusterWatch {
     const sample = sampleOf(look, partitions);
     const kept = this.#last?.history.filter((old) => old.atMs > sample.atMs - HISTORY_MS) ?? [];
     // Each node reports on all others, so the work grows with the square of their number.
-    const everyMs = Math.max(800, 20 * look.nodes.length);
+    const everyMs = Math.max(900, 20 * look.nodes.length);
     return (this.#last = { ...look, atMs, everyMs, partitions, history: [...kept, sample] });
   }
 

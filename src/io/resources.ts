@@ -1,4 +1,5 @@
-import { readdir, readFile, statfs } from 'node:fs/promises';
+import { readFileSync } from 'node:fs';
+import { readdir, statfs } from 'node:fs/promises';
 import { totalmem } from 'node:os';
 import { performance } from 'node:perf_hooks';
 import { getHeapStatistics } from 'node:v8';
@@ -8,10 +9,9 @@ import type { Resources } from './observations.js';
 export async function readResources(
   dataFolder: string,
 ): Promise<Omit<Resources, 'memorySettingBytes' | 'indexCapacity'>> {
-  const [disk, files, limits] = await Promise.all([
+  const [disk, files] = await Promise.all([
     statfs(dataFolder).catch(() => ({ bavail: 0, blocks: 0, bsize: 0 })),
     readdir('/proc/self/fd').catch(() => []),
-    readFile('/proc/self/limits', 'utf8').catch(() => ''),
   ]);
   const heap = getHeapStatistics();
   const { user, system } = process.cpuUsage();
@@ -23,7 +23,7 @@ export async function readResources(
     residentBytes: residentBytes(),
     memoryLimitBytes: memoryLimitBytes(),
     openFiles: files.length,
-    maxFiles: Number(/^Max open files\s+(\d+)/m.exec(limits)?.[1] ?? 0),
+    maxFiles: Number(/^Max open files\s+(\d+)/m.exec(procText('limits'))?.[1] ?? 0),
     cpuMs: (user + system) / 1_000,
     loopBusyMs: performance.eventLoopUtilization().active,
     startedAtMs: performance.timeOrigin,
@@ -49,12 +49,17 @@ function residentBytes(): number {
  * system can drop those pages at any time, so they are not counted. Where the system does not tell
  * them apart, this is all resident memory.
  */
-export async function anonymousMemoryBytes(): Promise<number> {
+export function anonymousMemoryBytes(): number {
+  const match = /^RssAnon:\s+(\d+) kB$/m.exec(procText('status'));
+  return match === null ? residentBytes() : Number(match[1]) * 1024;
+}
+
+/** These files wait for no disk, and the thread pool would cost more than the read. */
+function procText(name: string): string {
   try {
-    const match = /^RssAnon:\s+(\d+) kB$/m.exec(await readFile('/proc/self/status', 'utf8'));
-    if (match !== null) return Number(match[1]) * 1024;
+    return readFileSync(`/proc/self/${name}`, 'utf8');
   } catch {
-    // This is not Linux.
+    // This is not Linux, or the process has no handle left.
+    return '';
   }
-  return process.memoryUsage.rss();
 }

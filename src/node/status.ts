@@ -84,7 +84,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     digest: hexOf(replica.digest),
     ...(sources.withDigests && trees.ready && { partitionDigests: trees.digests(allPartitions()) }),
     inFlight: counters.inFlight,
-    memoryBytes: await anonymousMemoryBytes(),
+    memoryBytes: anonymousMemoryBytes(),
     peers: links.map((link) => peerReport(link, node)),
     faults: faults.describe(),
     writes: counters.writes,

@@ -23,7 +23,7 @@ export function ClusterView({ cluster, params }: ViewProps) {
         <Mark tone={healthOf(cluster).tone} />
         <div>
           <h1 aria-live="polite">{cluster.verdict}</h1>
-          <p>{summaryOf(cluster)}</p>
+          <p class="clipped">{summaryOf(cluster)}</p>
         </div>
         {hasFaults && <ClusterFaults cluster={cluster} />}
       </div>
