@@ -83,6 +83,9 @@ export class ClusterWatch {
     await Promise.race([Promise.all(asked.map(({ answered }) => answered)), sleep(WAIT_MS)]);
     await Promise.all(unheard.map(({ answered }) => answered));
     const cluster = { ...(this.#newestList() ?? known), wallMs: Date.now() };
+    // The answers may have named a new member.
+    const added = cluster.members.filter(({ address }) => !this.#heard.has(address));
+    await Promise.all(added.map(({ address }) => this.#ask(address)));
     const look = { cluster, nodes: membersAmong([...this.#heard.values()], cluster) };
     if (running(look).length === 0) {
       const refused = look.nodes.find(
