@@ -17,8 +17,8 @@ export async function clientOn(
   { world }: Stage,
   name: string,
   send: (call: NodeCall, link: Link) => void = (call, link) => link.send(call),
+  host = world.shape.nodes,
 ): Promise<Client> {
-  const host = world.shape.nodes;
   const process = new SimProcess(
     world.kernel,
     name,

@@ -21,6 +21,7 @@ import {
   halfApplied,
   losingAnswer,
   refusals,
+  withoutHedging,
   withoutSettling,
 } from './interference.js';
 import { RecordedTransactions } from './recorded-transactions.js';
@@ -334,10 +335,16 @@ function brokenLaws(one: Case, isPlanted: boolean): Promise<string[]> {
 
 describe.each(CASES)('the scene for "$defect"', (one) => {
   test('keeps all laws', async () => {
+    withoutHedging();
+    expect(await brokenLaws(one, false)).toEqual([]);
+  });
+
+  test('keeps all laws when a hedge overtakes what was stopped', async () => {
     expect(await brokenLaws(one, false)).toEqual([]);
   });
 
   test(`breaks the law ${one.law} once that defect is planted`, async () => {
+    withoutHedging();
     expect(await brokenLaws(one, true)).toContain(one.law);
   });
 });

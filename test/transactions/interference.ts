@@ -1,4 +1,5 @@
 import { onTestFinished, vi } from 'vitest';
+import { Hedging } from '../../src/client/requests/hedging.js';
 import { Commits } from '../../src/coordinator/transactions/commits.js';
 import { Decisions } from '../../src/coordinator/transactions/decisions.js';
 import { KvError } from '../../src/core/errors.js';
@@ -70,6 +71,11 @@ export function losingAnswer(code: KvError['code'] = 'UNAVAILABLE'): Gate {
     throw new KvError(code, 'the answer was lost');
   });
   return gate;
+}
+
+/** A gate stops one attempt only. A hedge would pass it, and finish the stopped transaction. */
+export function withoutHedging(): void {
+  around(Hedging, 'second', () => undefined);
 }
 
 export function withoutSettling(): void {

@@ -164,14 +164,18 @@ describe('a saga', () => {
   test.each([100, 200])(
     'over a link of %i ms each way commits each step at the first try, and keeps its lease',
     (delayMs) =>
-      scene(async (kv, stage) => {
+      scene(async (_, stage) => {
         let commits = 0;
-        const later = (act: () => void) => void stage.sleep(delayMs).then(act);
+        const { network, nodes, shape } = stage.world;
+        for (const { host } of nodes) {
+          network.delay(shape.nodes, host, delayMs);
+          network.delay(host, shape.nodes, delayMs);
+        }
+        // The rival for the lease runs on the machine of a node, so its link stays quick.
+        const { kv } = await clientOn(stage, 'near', undefined, stage.machine('n1').host);
         const far = await clientOn(stage, 'far', (call, link) => {
           if (call.kind === 'commit') commits++;
-          later(() =>
-            link.send(callLike(call, { onAnswer: (answer) => later(() => call.onAnswer(answer)) })),
-          );
+          link.send(call);
         });
         const run = vi.fn((context: SagaContext<unknown, string>) =>
           stage.sleep(700).then(() => COUNT.run(context)),
