@@ -48,6 +48,19 @@ describe('requests that wait for the same key on one node', () => {
     expect(sumOf(next)).toBe(5);
   });
 
+  test('never show a sum under the version of a later one, which could then be overwritten unseen', async () => {
+    const cluster = await Cluster.start();
+    const [, between] = await Promise.all([
+      add(cluster, 4),
+      cluster.put(0, 'x', expectValue('9')),
+      add(cluster, 1),
+    ]);
+    expect(valueOf(between.record)).toBe('4');
+    const version = readVersion(between.version as Uint8Array, 0);
+    const swap = await cluster.put(1, '40', encodeExpectation({ kind: 'version', version }));
+    expect([swap.result, await cluster.get(2)]).toEqual([ANSWERED.lost, '5']);
+  });
+
   test('write one value in each ballot, so that no version has two values', async () => {
     const cluster = await Cluster.start();
     const puts = await Promise.all(['a', 'b', 'c', 'd'].map((value) => cluster.put(0, value)));

@@ -391,6 +391,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     const decided: LinearOperation[] = [];
     let record: Uint8Array | undefined;
     let mayChange = true;
+    let isAtBallot = false;
     for (const one of [this, ...(this.#canBatch ? turns.behind(this, MAX_BATCH) : [])]) {
       if (one !== this && !one.#canShare(this, ballot)) break;
       const isWrite = one.task.change.kind === 'write';
@@ -403,10 +404,13 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
       if (proposal === undefined) break;
       if (one !== this) decided.push(one);
       ({ record } = proposal);
-      if (!proposal.isChange) continue;
-      versions.use(writeAt);
-      // No version is left above the ballot. Additions all have it, with their sums.
-      if (isWrite && writeAt === undefined) mayChange = false;
+      if (proposal.isChange) {
+        versions.use(writeAt);
+        isAtBallot = writeAt === undefined;
+      }
+      // No version is left above the ballot. Additions can share it, since they learn only their sums.
+      // Any other request may learn it with a value, and a compare-and-set would miss a later change.
+      if (isAtBallot && (isWrite || !proposal.isChange)) mayChange = false;
     }
     this.#batched = decided;
     return record;
