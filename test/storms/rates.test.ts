@@ -134,6 +134,22 @@ test(
 );
 
 test(
+  'by default, runs whose steps wait for long or keep failing hold up no others',
+  alone(async (kv, stage) => {
+    const saga = kv.saga<{ fails: boolean }>('s', [
+      {
+        name: 'slow',
+        run: ({ input }) => (input.fails ? Promise.reject(new Error('down')) : stage.sleep(8_000)),
+      },
+    ]);
+    const beganMs = stage.wallMs;
+    const ends = await Promise.all(upTo(140).map((n) => saga.run(`${n}`, { fails: n < 64 })));
+    expect(ends.filter(({ state }) => state === 'done')).toHaveLength(140 - 64);
+    expect(stage.wallMs - beganMs).toBeLessThan(2 * 8_000);
+  }),
+);
+
+test(
   'express-session: 200 parallel requests renew a session only when it would end before its cookie',
   alone(async (kv, stage) => {
     const store = quorateStore({ Store: EventEmitter }, kv);

@@ -5,6 +5,14 @@ import type { Connection } from '../connection.js';
 const WAITING_SHARE = 0.1;
 /** A refusal takes so long, or a caller that tries again at once would block the event loop. */
 const REFUSAL_MS = 10;
+/** A wait that takes longer is spent outside the cluster, as far as a saga can tell. */
+const LEND_AFTER_MS = 20;
+
+export interface Place {
+  /** Calls `wait`, which does not burden the cluster. If that takes long, others may use the place. */
+  lendDuring<T>(wait: () => T): Promise<Awaited<T>>;
+  giveBack(): void;
+}
 
 /** Bounds how many runs of a saga are worked on at once. Others wait, first come, first served. */
 export class Places {
@@ -18,18 +26,39 @@ export class Places {
   constructor(
     private readonly connection: Connection,
     private readonly count: number,
+    private readonly lends: boolean,
   ) {}
 
   /**
-   * Resolves with a function that gives the place back. Rejects with OVERLOADED if the wait would be
-   * long or no place is given back for `timeoutMs`, and with CANCELLED if the signal fires first.
+   * Rejects with OVERLOADED if the wait would be long or no place becomes free for `timeoutMs`, and
+   * with CANCELLED if the signal fires first.
    */
-  async take(timeoutMs: number, signal: AbortSignal): Promise<() => void> {
+  async take(timeoutMs: number, signal: AbortSignal): Promise<Place> {
     const { connection } = this;
     if (this.#taken < this.count) this.#taken++;
     else if (!(await this.#wait(timeoutMs, signal))) throw this.#refusal(signal);
-    const takenMs = connection.nowMs();
-    return () => this.#giveBack(connection.nowMs() - takenMs);
+    let takenMs = connection.nowMs();
+    return {
+      giveBack: () => this.#giveBack(connection.nowMs() - takenMs),
+      lendDuring: async <T>(wait: () => T): Promise<Awaited<T>> => {
+        if (!this.lends) return await wait();
+        let lentMs: number | undefined;
+        const cancel = connection.timers.after(LEND_AFTER_MS, () => {
+          lentMs = connection.nowMs();
+          this.#free();
+        });
+        try {
+          return await wait();
+        } finally {
+          cancel();
+          // A run that has begun never waits. New runs do, until few enough are left.
+          if (lentMs !== undefined) {
+            this.#taken++;
+            takenMs += connection.nowMs() - lentMs;
+          }
+        }
+      },
+    };
   }
 
   async #wait(timeoutMs: number, signal: AbortSignal): Promise<boolean> {
@@ -49,9 +78,13 @@ export class Places {
 
   #giveBack(keptMs: number): void {
     this.#keptMs = 0.9 * (this.#keptMs ?? keptMs) + 0.1 * keptMs;
+    this.#free();
+  }
+
+  #free(): void {
     this.#freed++;
     const [next] = this.#waiting;
-    if (next === undefined) this.#taken--;
+    if (next === undefined || this.#taken > this.count) this.#taken--;
     else if (this.#waiting.delete(next)) next.abort();
   }
 

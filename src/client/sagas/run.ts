@@ -13,6 +13,7 @@ import { updateKeys } from '../transactions/multi-key.js';
 import type { Transactor } from '../transactions/transactor.js';
 import type { Held } from '../turns/draft.js';
 import { exclusively } from '../turns/turns.js';
+import type { Place } from './places.js';
 import {
   leaseIn,
   logIn,
@@ -93,7 +94,7 @@ export class Run<I, V> {
   }
 
   /** Works on the run. Resolves with the log as it was last seen; undefined if another process has it. */
-  async advance(signal: AbortSignal): Promise<RunLog | undefined> {
+  async advance(signal: AbortSignal, place: Place): Promise<RunLog | undefined> {
     const { leases, connection } = this.saga;
     const takenAtMs = this.#createdAtMs ?? connection.nowMs();
     const isHeld = this.#createdAtMs !== undefined || (await this.#take());
@@ -108,12 +109,10 @@ export class Run<I, V> {
       let log = await this.readLog();
       if (log?.isOver !== false) await replaceLease(undefined);
       while (log?.isOver === false && !holding.signal.aborted) {
-        log = await this.#step(log, holding);
+        log = await this.#step(log, holding, place);
         if (log.failures === 0) continue;
-        await connection.pause(
-          Math.min(FIRST_PAUSE_MS * 2 ** (log.failures - 1), LONGEST_PAUSE_MS),
-          holding.signal,
-        );
+        const pauseMs = Math.min(FIRST_PAUSE_MS * 2 ** (log.failures - 1), LONGEST_PAUSE_MS);
+        await place.lendDuring(() => connection.pause(pauseMs, holding.signal));
       }
       return log;
     } catch (error) {
@@ -175,7 +174,7 @@ export class Run<I, V> {
   }
 
   /** Tries the next step or undo once, and logs what came of it. */
-  async #step(log: RunLog, holding: AbortController): Promise<RunLog> {
+  async #step(log: RunLog, holding: AbortController, place: Place): Promise<RunLog> {
     const { kv, steps, retries, report } = this.saga;
     const { done, failed } = log;
     const { name } = (failed ? done.at(-1) : this.#nextStep(log)) ?? {};
@@ -195,7 +194,9 @@ export class Run<I, V> {
     const step = steps.find((one) => one.name === name);
     try {
       if (step === undefined) throw new Error(`the saga has no step "${name}" any more`);
-      const result: unknown = await (failed ? step.undo?.(context) : step.run(context));
+      const result: unknown = await place.lendDuring(() =>
+        failed ? step.undo?.(context) : step.run(context),
+      );
       return await this.#commit(
         log,
         { done: failed ? done.slice(0, -1) : [...done, this.#doneWith(name, result)] },

@@ -54,8 +54,9 @@ export interface SagaOptions {
   /** How often a step that throws is tried again. Default: 5. */
   readonly retries?: number | undefined;
   /**
-   * How many calls of `run` this object works on at once, and how many runs each `resume` takes over.
-   * Further calls wait, or reject with OVERLOADED if more keep coming than end. Default: 64.
+   * How many calls of `run` this object works on at once, and how many runs each `resume` takes over
+   * (1,024 at most). Further calls wait, or reject with OVERLOADED if more keep coming than end.
+   * Default: 64, not counting runs that wait for a slow step, a retry or another process.
    */
   readonly concurrency?: number | undefined;
   /** After how much silence of its process a run is taken over. Default: 10,000. */

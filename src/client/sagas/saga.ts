@@ -9,7 +9,7 @@ import { checkFlag, checkInteger, checkObject, checkSignal } from '../requests/r
 import { FirstOf } from '../requests/signals.js';
 import type { Connection } from '../connection.js';
 import type { Transactor } from '../transactions/transactor.js';
-import { Places } from './places.js';
+import { Places, type Place } from './places.js';
 import { endOf, leaseIn, statusOf, UnreadableRun } from './run-log.js';
 import { Run, type Definition } from './run.js';
 import type { Saga, SagaOptions, SagaResult, SagaStep } from './saga-types.js';
@@ -17,6 +17,8 @@ import { copyOfJson } from '../requests/entry.js';
 import { checkOptions, KNOWN, reportExtra, reportUnknown } from '../requests/known-options.js';
 
 const DAY_MS = 86_400_000;
+/** So many runs are taken over at a time, also if they lend their places. */
+const MAX_RESUMED = 1_024;
 const IDENTITY_PAUSES_MS = [20, 100, 500];
 const GOES_ON = 'The run may still be open. Call run again with its id, or leave it to resume().';
 
@@ -31,7 +33,7 @@ export function sagaOn<I, V>(
   checkOptions(kv.parts.connection, 'saga', KNOWN.saga, options);
   const {
     retries = 5,
-    concurrency = 64,
+    concurrency,
     leaseMs = 10_000,
     keepMs = 7 * DAY_MS,
     onError = warnIfUnreadable,
@@ -50,10 +52,10 @@ export function sagaOn<I, V>(
     connection: kv.parts.connection,
   };
   const { leaving } = saga.connection;
-  const places = new Places(
-    saga.connection,
-    checkInteger('concurrency', concurrency, 1, 1_000_000),
-  );
+  const count =
+    concurrency === undefined ? 64 : checkInteger('concurrency', concurrency, 1, 1_000_000);
+  const newPlaces = () => new Places(saga.connection, count, concurrency === undefined);
+  const places = newPlaces();
   for (const step of steps)
     reportUnknown(saga.connection, 'a step of a saga', KNOWN.sagaStep, step);
   return {
@@ -64,8 +66,8 @@ export function sagaOn<I, V>(
       const signals = signal === undefined ? [leaving] : [leaving, checkSignal(signal)];
       const copy = copyOfJson({ input });
       return untilAny(signals, async (any) => {
-        const giveBack = await places.take(kv.parts.profile.write.timeoutMs, any);
-        return runToEnd(saga, id, copy.input, any).finally(giveBack);
+        const place = await places.take(kv.parts.profile.write.timeoutMs, any);
+        return runToEnd(saga, id, copy.input, any, place).finally(() => place.giveBack());
       });
     },
     async status(id, extra?: unknown) {
@@ -80,7 +82,7 @@ export function sagaOn<I, V>(
       const stopping = new AbortController();
       const tasks = new Tasks(saga.connection);
       tasks.start(() =>
-        untilAny([leaving, stopping.signal], (any) => resumeAll(saga, concurrency, tasks, any)),
+        untilAny([leaving, stopping.signal], (any) => resumeAll(saga, newPlaces(), tasks, any)),
       );
       const stop = (): Promise<void> => {
         stopping.abort();
@@ -100,6 +102,7 @@ async function runToEnd<I, V>(
   id: string,
   input: I,
   signal: AbortSignal,
+  place: Place,
 ): Promise<SagaResult> {
   const { connection } = saga;
   await learnIdentity(connection, signal);
@@ -110,17 +113,19 @@ async function runToEnd<I, V>(
       : error;
   });
   for (let looks = 0; !signal.aborted; looks++) {
+    const pause = () => connection.pause(connection.backoffMs(looks), signal);
     try {
-      const log = (await run.advance(signal)) ?? (await run.readLog());
+      const log = (await run.advance(signal, place)) ?? (await run.readLog());
       if (log === undefined)
         throw invalidArgument('id', `the log of the run ${id} has been deleted`);
       if (log.isOver) return endOf(log);
+      await place.lendDuring(pause);
     } catch (error) {
       if (error instanceof UnreadableRun) throw partlyDone(error, error.advice);
       if (!isTransient(error)) throw partlyDone(error, GOES_ON);
       saga.report(error);
+      await pause();
     }
-    await connection.pause(connection.backoffMs(looks), signal);
   }
   throw partlyDone(
     new KvError('CANCELLED', `This process has stopped working on the run ${id}.`),
@@ -130,14 +135,13 @@ async function runToEnd<I, V>(
 
 async function resumeAll<I, V>(
   saga: Definition<I, V>,
-  concurrency: number,
+  places: Places,
   tasks: Tasks,
   signal: AbortSignal,
 ): Promise<void> {
   const { connection, leases, leaseMs } = saga;
   const report = (error: unknown): void => (signal.aborted ? undefined : saga.report(error));
   const working = new Set<string>();
-  const places = new Places(connection, concurrency);
   const look = async (): Promise<void> => {
     await learnIdentity(connection, signal);
     const { identity } = connection.view();
@@ -148,13 +152,14 @@ async function resumeAll<I, V>(
       const isFresh = Math.abs(connection.wallMs() - version.wallMs) < ttlMs / 2;
       const isRestored = cluster !== '' && cluster !== identity;
       if (isFresh || isRestored || working.has(id)) continue;
-      const giveBack = await places.take(leaseMs, signal).catch(() => undefined);
-      if (giveBack === undefined) return;
+      if (working.size === MAX_RESUMED) return;
+      const place = await places.take(leaseMs, signal).catch(() => undefined);
+      if (place === undefined) return;
       working.add(id);
       tasks.start(async () => {
-        await new Run(saga, id).advance(signal).catch(report);
+        await new Run(saga, id).advance(signal, place).catch(report);
         working.delete(id);
-        giveBack();
+        place.giveBack();
       });
     }
   };
