@@ -164,6 +164,7 @@ export interface Held {
   /** Undefined if the key is absent. */
   readonly base64: string | undefined;
   readonly version: string | undefined;
+  readonly expiresAtMs: number | undefined;
 }
 
 /** What the person had before their eyes. A write is refused if a replica holds something newer. */

@@ -121,7 +121,7 @@ export function consoleCalls({ watch, load, probe, local, readOnly }: Parts): Di
     if (readOnly && effect === 'changes') {
       throw refusal('READ_ONLY', 'this console is read-only', 'Start it without --read-only.');
     }
-    const { success, output, issues } = v.safeParse(schema, input);
+    const { success, output, issues } = v.safeParse(schema, input, { abortEarly: true });
     if (!success)
       throw usageError(`${v.getDotPath(issues[0]) ?? 'body'}: ${issues[0].message}`, '');
     try {

@@ -54,8 +54,10 @@ export async function copiesOf(watch: ClusterWatch, input: Input<'copies'>): Pro
 /** A node that is a replica answers a get at ONE from its own copy, unless that is slow or damaged. */
 export async function valueOn(watch: ClusterWatch, input: Input<'value'>): Promise<Held> {
   const { id, endpoint } = chooseNode(await watch.recent(), input.node);
-  const { found, value, version, receipt } = await withNode(endpoint, watch.settings, (node) =>
-    node.get(keyBytes(input.key), { consistency: 'ONE', receipt: true }),
+  const { found, value, version, expiresAtMs, receipt } = await withNode(
+    endpoint,
+    watch.settings,
+    (node) => node.get(keyBytes(input.key), { consistency: 'ONE', receipt: true }),
   );
   if (!receipt?.replicas.some(({ node, result }) => node === id && result === 'ok')) {
     throw new KvError('UNAVAILABLE', `another replica answered for ${id}`);
@@ -63,6 +65,7 @@ export async function valueOn(watch: ClusterWatch, input: Input<'value'>): Promi
   return {
     base64: found ? bufferOf(value.subarray(0, input.maxBytes)).toString('base64') : undefined,
     version: version && formatVersion(version),
+    expiresAtMs: found ? expiresAtMs : undefined,
   };
 }
 

@@ -1,5 +1,6 @@
 import { bufferOf, NO_BYTES } from '../../src/core/bytes.js';
-import { compareKeys, prefixEnd } from '../../src/core/scans/key-range.js';
+import { compareKeys, keyAfter, prefixEnd } from '../../src/core/scans/key-range.js';
+import { decodeScanToken } from '../../src/core/scans/scan-token.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { withNode } from '../output/node-reports.js';
 import type { Input, KeyPage, KeyRow } from './api.js';
@@ -8,24 +9,32 @@ import { chooseNode, versionParts } from './key-parts.js';
 import { keyBytes, keyText } from './key-text.js';
 
 const PAGE_ROWS = 50;
-/** Bounds the work for a page. Each large folder, and each long run of deleted keys, takes one. */
+/** Bounds the work for a page. Each large folder takes one, a long run of deleted keys several. */
 const MAX_SCANS = 16;
+/** Deleted keys count towards the limit of a scan, so a run of them is crossed in longer steps. */
+const LONG_STEP = 1_000;
 
 /**
  * A page of the keys with a prefix. Keys that are alike up to their next `/` make one row, a
  * folder, and the scan jumps over them. It reads at ONE, because a higher level would repair the
  * differences that the page is there to show.
  */
-export async function listKeys(watch: ClusterWatch, input: Input<'keys'>): Promise<KeyPage> {
-  const { id: via, endpoint } = chooseNode(await watch.recent(), input.via);
+export async function listKeys(
+  watch: ClusterWatch,
+  input: Input<'keys'>,
+  maxScans = MAX_SCANS,
+): Promise<KeyPage> {
+  const look = await watch.recent();
+  const { id: via, endpoint } = chooseNode(look, input.via);
   const prefix = keyBytes(input.prefix);
   const lt = prefixEnd(prefix) ?? NO_BYTES;
   const rows: KeyRow[] = [];
   let from = higherOf(keyBytes(input.from), prefix);
-  let range: { gte: Uint8Array; token?: Uint8Array } = { gte: from };
-  for (let scans = 0; scans < MAX_SCANS; scans++) {
+  let limit = PAGE_ROWS + 1;
+  for (let scans = 0; scans < maxScans; scans++) {
+    const range = { gte: from, lt, reverse: false };
     const { entries, token } = await withNode(endpoint, watch.settings, (node) =>
-      node.scan({ ...range, lt, limit: PAGE_ROWS + 1, keysOnly: true, consistency: 'ONE' }),
+      node.scan({ ...range, limit, keysOnly: true, consistency: 'ONE' }),
     );
     for (const { key, version, expiresAtMs } of entries) {
       if (compareKeys(key, from) < 0) continue;
@@ -38,11 +47,13 @@ export async function listKeys(watch: ClusterWatch, input: Input<'keys'>): Promi
         version: slash < 0 ? versionParts(version) : undefined,
         expiresAtMs: slash < 0 ? expiresAtMs : undefined,
       });
-      from = slash < 0 ? key : (prefixEnd(shown) as Uint8Array);
+      from = slash < 0 ? keyAfter(key) : (prefixEnd(shown) as Uint8Array);
     }
     if (token.length === 0) return { via, rows, next: undefined };
-    const endsInFolder = entries.length > 0 && rows.at(-1)?.version === undefined;
-    range = endsInFolder ? { gte: from } : { ...range, token };
+    // Only the token tells how far the scan has come among deleted keys.
+    const scannedTo = decodeScanToken({ ...range, clusterId: look.cluster.clusterId }, token);
+    if (scannedTo !== undefined) from = higherOf(from, keyAfter(scannedTo));
+    limit = entries.length === 0 ? LONG_STEP : PAGE_ROWS + 1;
   }
   return { via, rows, next: keyText(from) };
 }

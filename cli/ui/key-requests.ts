@@ -7,7 +7,11 @@ import { compareVersions, parseVersion } from '../../src/core/records/version.js
 import type { Span } from '../../src/io/observations.js';
 import { sum } from '../../src/observe/histogram.js';
 import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
-import type { UnaryWriteOptions, UnaryWritten } from '../../src/wire/messages/unary-messages.js';
+import type {
+  UnaryEntry,
+  UnaryWriteOptions,
+  UnaryWritten,
+} from '../../src/wire/messages/unary-messages.js';
 import { errorView, usageError } from '../failure.js';
 import { replicasOf } from '../observe/replicas.js';
 import { bytesToDisplay } from '../output/byte-text.js';
@@ -50,7 +54,8 @@ export function deleteKey(watch: ClusterWatch, input: Input<'delete'>): Promise<
 
 /**
  * Writes unless the key has changed since the person saw it. Only LINEARIZABLE can compare and write
- * in one step. At the other levels every replica in reach is asked just before.
+ * in one step. At the other levels every replica in reach is asked just before. If those are no
+ * majority, they may all have missed a write, so the key is also read at the level of the request.
  */
 async function write(
   watch: ClusterWatch,
@@ -62,22 +67,23 @@ async function write(
   const problem = checkKey(key, DEFAULT_LIMITS);
   if (problem !== undefined) throw problem;
   const seen = parseVersion(input.seen.version ?? '');
-  const held = await askReplicas(watch, replicasOf(await watch.recent(), key), (node) =>
-    node.get(key, { consistency: 'ONE' }),
-  );
-  const isUnseen = held.some(({ found, version }) =>
-    seen && version ? compareVersions(version, seen) > 0 : found,
-  );
+  const replicas = replicasOf(await watch.recent(), key);
+  const held = await askReplicas(watch, replicas, (node) => node.get(key, { consistency: 'ONE' }));
+  const isUnseen = ({ found, version }: UnaryEntry) =>
+    seen && version ? compareVersions(version, seen) > 0 : found;
   const conflict = refusal(
     'CONFLICT',
     seen ? 'the key has changed since you saw it' : 'the key exists already',
     'Nothing was written. Look at what it holds now.',
   );
-  if (isUnseen) throw conflict;
+  if (held.some(isUnseen)) throw conflict;
   const expect: UnaryWriteOptions['expect'] =
     seen && input.seen.found ? { kind: 'version', version: seen } : { kind: 'absent' };
   return request(watch, operation, input, async (node, _key, options) => {
-    const how = input.level === 'LINEARIZABLE' ? { ...options, expect } : options;
+    const isAtomic = input.level === 'LINEARIZABLE';
+    const needsRead = !isAtomic && 2 * held.length <= replicas.length;
+    if (needsRead && isUnseen(await node.get(key, options))) throw conflict;
+    const how = isAtomic ? { ...options, expect } : options;
     const { version, shadowedBy, receipt } = await send(node, key, how);
     if (version === undefined) throw conflict;
     return { version: versionParts(version), isShadowed: shadowedBy !== undefined, receipt };

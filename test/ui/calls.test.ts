@@ -3,6 +3,9 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { StalenessProbe } from '../../cli/bench/staleness.js';
 import { reportNodes } from '../../cli/output/node-reports.js';
 import type { KeyPage, Seen, Staleness } from '../../cli/ui/api.js';
+import { ClusterWatch } from '../../cli/ui/cluster-watch.js';
+import { listKeys } from '../../cli/ui/key-list.js';
+import { putKey } from '../../cli/ui/key-requests.js';
 import { KEY_TEXT, keyBytes, keyText } from '../../cli/ui/key-text.js';
 import { partitionOf } from '../../src/core/cluster/placement.js';
 import type { Consistency } from '../../src/core/quorums/consistency.js';
@@ -62,6 +65,27 @@ test('the pages of a prefix show each key and each folder once, in order', async
     [...names, ...folders.map((name) => `${name}/`)].sort(),
   );
   expect(Math.max(...pages.map(({ rows }) => rows.length))).toBe(50);
+});
+
+test('the pages lead past a long run of deleted keys', async () => {
+  const gone = Array.from({ length: 1_000 }, (_, at) => `gone/b${at}`);
+  await kv.putMany([
+    ['gone/a', ''],
+    ['gone/c', ''],
+  ]);
+  await Promise.all(gone.map((key) => kv.delete(key)));
+  const watch = new ClusterWatch(stage.settings);
+  const page = (from = '') => listKeys(watch, { prefix: 'gone/', from, via: '' }, 1);
+  const pages = [await page()];
+  for (let next; pages.length < 50 && (next = pages.at(-1)?.next);) pages.push(await page(next));
+  expect(pages.length).toBeGreaterThan(1);
+  expect(pages.flatMap(({ rows }) => rows.map(({ label }) => label))).toEqual(['a', 'c']);
+});
+
+test('a value comes with its own expiry, which the editor keeps', async () => {
+  await kv.put('brief', 'x', { ttlMs: 3_600_000 });
+  const { expiresAtMs } = await ui.call('value', { key: 'brief', node: 'n1' });
+  expect(expiresAtMs).toBeGreaterThan(Date.now());
 });
 
 describe.each(['ONE', 'ALL', 'LINEARIZABLE'] as const)('at %s', (level) => {
@@ -136,6 +160,18 @@ describe('while n3 is cut off', () => {
     await expect
       .poll(async () => (await ui.call('cluster', {})).partitions[partition], PATIENT)
       .toEqual({ state: 'differs', groups: [['n1', 'n2'], ['n3']], silent: [] });
+  });
+
+  test('a write is refused also if only a replica that is behind answers the console', async () => {
+    await put('hidden', 'theirs', { found: false }, 'QUORUM', 'n1');
+    const watch = new ClusterWatch(stage.settings);
+    const look = await watch.look();
+    const nodes = look.nodes.map((node) =>
+      node.id === 'n3' ? node : { ...node, report: undefined },
+    );
+    watch.recent = () => Promise.resolve({ ...look, nodes });
+    const blind = { key: 'hidden', seen: { found: false }, base64: '', ttl: '' };
+    await expect(putKey(watch, { ...blind, level: 'QUORUM', via: 'n1' })).rejects.toThrow('exists');
   });
 
   test('the probe finds stale reads at ONE, and counts what fails', async () => {

@@ -6,6 +6,7 @@ import { Await, Blank, Card, FailureNotice, Loading, Trouble } from '../parts.js
 import type { ViewProps } from '../view.js';
 import { fromBase64 } from './bytes.js';
 import { Editor, type Start } from './editor.js';
+import { untilExpiry } from './key-list.js';
 import { Receipt } from './receipt.js';
 import { Replicas } from './replicas.js';
 import { RouteChoice, routeOf } from './route.js';
@@ -21,10 +22,19 @@ interface Props extends ViewProps {
 interface Shown {
   readonly seen: Seen;
   readonly bytes: Uint8Array;
+  /** Of the same version as `bytes`, which the list of copies may not show yet. */
+  readonly expiresAtMs?: number | undefined;
 }
 
 export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Props) {
-  const live = useLive('copies', { key }, { stamp: cluster.stamp });
+  const live = useLive(
+    'copies',
+    { key },
+    {
+      stamp: cluster.stamp,
+      everyMs: ({ copies }) => untilExpiry(copies.filter(({ holds }) => holds === 'value')),
+    },
+  );
   const { act, isBusy } = useAct();
   const [loaded, setLoaded] = useState<Shown>();
   const [editing, setEditing] = useState<Start>();
@@ -44,7 +54,7 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
     onOutcome(answer.data);
   };
   const edit = (from: Shown) => {
-    const leftMs = hasValue && winner.expiresAtMs ? winner.expiresAtMs - Date.now() : undefined;
+    const leftMs = from.expiresAtMs ? from.expiresAtMs - Date.now() : undefined;
     setEditing({
       ...from,
       ttl: leftMs === undefined ? '' : `${Math.max(Math.ceil(leftMs / 1_000), 1)}s`,
@@ -135,7 +145,13 @@ function WinningValue(props: { name: KeyText; copy: Copy; onLoaded: (shown?: Sho
   );
   const bytes = useMemo(() => fromBase64(data?.base64 ?? ''), [data?.base64]);
   useEffect(() => {
-    onLoaded(data && { seen: { found: data.base64 !== undefined, version: data.version }, bytes });
+    onLoaded(
+      data && {
+        seen: { found: data.base64 !== undefined, version: data.version },
+        bytes,
+        expiresAtMs: data.expiresAtMs,
+      },
+    );
     return onLoaded;
   }, [data]);
   if (data && !failure) return <Value bytes={bytes} copy={copy} />;

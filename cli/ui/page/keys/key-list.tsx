@@ -1,5 +1,5 @@
 import { useEffect, useState } from 'preact/hooks';
-import type { KeyPage, KeyRow, KeyText } from '../../api.js';
+import type { KeyRow, KeyText } from '../../api.js';
 import { addressWith, amend, decodeText, encodeText } from '../address.js';
 import { useLive } from '../calls.js';
 import { time } from '../format.js';
@@ -13,7 +13,7 @@ export function KeyList({ cluster, params }: ViewProps) {
   const live = useLive(
     'keys',
     { prefix, from, via },
-    { stamp: cluster.stamp, everyMs: untilExpiry },
+    { stamp: cluster.stamp, everyMs: ({ rows }) => untilExpiry(rows) },
   );
   /** The `from` of each page that led here. */
   const [earlier, setEarlier] = useState<readonly KeyText[]>([]);
@@ -63,6 +63,10 @@ export function KeyList({ cluster, params }: ViewProps) {
         {({ rows }) =>
           rows.length > 0 ? (
             <ul aria-busy={live.isLoading}>{rows.map(row)}</ul>
+          ) : next !== undefined ? (
+            <Blank title="Only deleted keys so far">
+              <p>Press Next to look further.</p>
+            </Blank>
           ) : (
             <Blank title={prefix || from ? 'No keys here' : 'No keys yet'}>
               <p>Keys appear as soon as they are written.</p>
@@ -87,7 +91,7 @@ export function KeyList({ cluster, params }: ViewProps) {
 }
 
 /** Expiring changes no digest, so the page must look again by itself. */
-function untilExpiry({ rows }: KeyPage): number | undefined {
+export function untilExpiry(rows: readonly Pick<KeyRow, 'expiresAtMs'>[]): number | undefined {
   const soonestMs = Math.min(...rows.map(({ expiresAtMs = Infinity }) => expiresAtMs)) - Date.now();
   return soonestMs === Infinity ? undefined : Math.min(Math.max(soonestMs, 500), 60_000);
 }
