@@ -151,13 +151,20 @@ test.each([1, 2])(
   (count) => {
     const entry = [recordKey(Buffer.from('k100')), Buffer.alloc(30)] as const;
     const cursor = (_: unknown, left = [entry]) => ({ next: async () => left.splice(0), close });
+    // The damage comes after the start, at which a node reads all its records through a view too.
+    let isDamaged = false;
     const defect: Defect = {
       name: 'damage',
       store: (opener, { host }) =>
-        host < count ? wrapStore(opener, () => ({ view: () => ({ cursor, close }) })) : opener,
+        host < count
+          ? wrapStore(opener, (store) => ({
+              view: () => (isDamaged ? { cursor, close } : store.view()),
+            }))
+          : opener,
     };
     return onQuietCluster({ defect }, async (_, kv) => {
       await fill(kv, 1);
+      isDamaged = true;
       const found = await read(await holdOn(kv)).then(String, String);
       expect(found).toMatch(count === 1 ? /^k100=old$/ : /has a damaged record/);
     });
