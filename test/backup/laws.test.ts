@@ -141,7 +141,8 @@ function viewing(view: (early: StoreView, open: () => Store) => StoreView): Wrap
       wrapStore(opener, (store) => {
         stores.set(process, store);
         return {
-          view: () => view(early.get(process) as StoreView, () => stores.get(process) as Store),
+          // A replica also walks a view at its start, before any hold.
+          view: () => view(early.get(process) ?? store.view(), () => stores.get(process) as Store),
         };
       }),
   };
