@@ -103,7 +103,7 @@ test(
       );
     await Promise.all(upTo(300).map(commit));
     expect(300 - refusals.length).toBeGreaterThan(90);
-    expect(refusals.filter(([, ms]) => ms < 500).length).toBeGreaterThan(180);
+    expect(refusals.filter(([, ms]) => ms < 1_500).length).toBeGreaterThan(180);
     expect(refusals[0]?.[0]).toMatchObject({
       message: expect.stringContaining('more calls for "stock"') as string,
       advice: expect.stringContaining('raise timeoutMs') as string,

@@ -5,6 +5,8 @@ import type { RetryContext } from './retry-context.js';
 
 /** A call that finds a backlog is refused if it would wait for more than this share of its timeout. */
 const WAITING_SHARE = 0.25;
+/** The first turns may be small and slow. So a burst is judged by its pace only after this time. */
+const BURST_MS = 1_000;
 /** So many turns of a key tell how long the next ones will take. */
 const TURNS_TIMED = 8;
 /** The calls that wait for a key are counted at most this often. */
@@ -209,7 +211,7 @@ class Queue {
       const { deadlineMs, plan } = call.retry;
       const isOfBurst = deadlineMs - plan.timeoutMs <= sinceMs;
       const isLate =
-        nowMs + waitMs + 2 * turnMs > deadlineMs ||
+        nowMs + (isOfBurst && nowMs - sinceMs < BURST_MS ? 0 : waitMs) + 2 * turnMs > deadlineMs ||
         (!isOfBurst && waitMs > WAITING_SHARE * plan.timeoutMs);
       if (waitMs > 0 && isLate) call.fail(overloaded(this.name, waitMs, plan.timeoutMs));
       else if (isNextTurn) [turnsAhead, sharing, fits] = [turnsAhead + 1, 1, roomOf(call)];
@@ -224,7 +226,7 @@ function overloaded(name: string, waitMs: number, timeoutMs: number): KvError {
   return new KvError(
     'OVERLOADED',
     `this connection has more calls for ${key} than that can take: this one would wait about ` +
-      `${Math.ceil(waitMs)} ms, with a timeout of ${timeoutMs} ms; nothing was written`,
+      `${Math.ceil(waitMs)} ms, too much of its timeout of ${timeoutMs} ms; nothing was written`,
     {
       advice:
         'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.',

@@ -273,7 +273,8 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   override onTick(nowMs: number): void {
     if (!this.#hasTurn) return;
     if (!this.#awaitsStamp) this.#round?.onTick(nowMs);
-    else if (this.shared.stamps.isSilent(nowMs)) this.#begin(ZERO_VERSION);
+    else if (this.shared.stamps.isSilent(nowMs) && !this.shared.context.quarantined())
+      this.#begin(ZERO_VERSION);
   }
 
   expire(): void {
