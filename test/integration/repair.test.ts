@@ -236,8 +236,9 @@ describe('a network partition', () => {
     });
     for (const id of ['n1', 'n2', 'n3']) {
       await eventually(`${id} owes nothing`, async () => {
-        const { hints, reads } = await bench.status(id);
-        expect(reads).toBe(0);
+        const { hints, repairs } = await bench.status(id);
+        // The SDK probes a silent node with reads, but of an absent key.
+        expect(repairs).toBe(0);
         return hints.owed.length === 0;
       });
     }
