@@ -141,8 +141,12 @@ function viewing(view: (early: StoreView, open: () => Store) => StoreView): Wrap
       wrapStore(opener, (store) => {
         stores.set(process, store);
         return {
-          // A replica also walks a view at its start, before any hold.
-          view: () => view(early.get(process) ?? store.view(), () => stores.get(process) as Store),
+          view() {
+            // A replica also walks a view whenever it opens its store, and no hold precedes that.
+            const taken = early.get(process) ?? store.view();
+            early.delete(process);
+            return view(taken, () => stores.get(process) as Store);
+          },
         };
       }),
   };
