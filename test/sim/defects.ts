@@ -61,6 +61,17 @@ export interface KnownDefect extends Defect {
 
 const APPLIED: ApplyAnswer = { kind: 'applied' };
 
+/** Three replicas under many faults, so that most seeds show a defect that needs a coincidence. */
+const BUSY: Partial<Shape> = {
+  replication: 3,
+  keys: Array.from({ length: 12 }, (_, i) => `key/${i + 10}`),
+  thinkMs: 40,
+  faultGapMs: 150,
+  faultsAtOnce: 3,
+  faultLastsMs: [200, 1_000],
+  upgrades: false,
+};
+
 export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'writes are not synced',
@@ -162,7 +173,10 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'reads skip the repair of replicas that lag',
     laws: ['fresh-reads'],
-    shownBy: 22,
+    nodes: 3,
+    faults: ['isolate', 'halves', 'drop', 'pause'],
+    workloads: ['quorum', 'quorum', 'ones'],
+    shape: { ...BUSY, faultsAtOnce: 1, faultGapMs: 50, faultLastsMs: [400], thinkMs: 20 },
     peer: (peer) =>
       wrapPeer(peer, {
         apply: (call, slot) => {
@@ -174,9 +188,10 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a read is answered over a repair that failed',
     laws: ['fresh-reads'],
-    shownBy: 2,
-    faults: ['disk-full', 'disk-fail', 'drop', 'pause', 'isolate'],
-    workloads: ['levels', 'hot', 'late'],
+    nodes: 3,
+    shape: { ...BUSY, thinkMs: 20, faultGapMs: 50 },
+    faults: ['disk-full', 'disk-full', 'disk-full', 'pause', 'drop'],
+    workloads: ['quorum'],
     peer: (peer) =>
       retold(peer, (call, answer) =>
         call.source === 'copy' && isReplicaFailure(answer) ? APPLIED : answer,
@@ -280,7 +295,8 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'the bound of the clock is lost in a restart',
     laws: ['unique-versions'],
-    shownBy: 6,
+    nodes: 3,
+    shape: { ...BUSY, thinkMs: 10, faultGapMs: 50, faultLastsMs: [50], skewMs: 200 },
     faults: ['crash', 'power', 'jump', 'skew'],
     workloads: ['unstamped'],
     store: withoutClockBound,
@@ -288,7 +304,10 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'ties are broken differently on each node',
     laws: ['equal-replicas'],
-    shownBy: 24,
+    nodes: 3,
+    faults: ['delay'],
+    workloads: ['quorum'],
+    shape: { ...BUSY, thinkMs: 20 },
     linker: cloneWriters,
     store: (opener, { name }) =>
       wrapStore(opener, (store) => {
@@ -354,7 +373,9 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'an unreadable record is taken for absent, and overwritten',
     laws: ['no-lost-writes', 'fresh-reads', 'genuine-reads', 'equal-replicas'],
-    shownBy: 57,
+    nodes: 3,
+    workloads: ['late', 'levels'],
+    shape: { ...BUSY, faultGapMs: 50 },
     faults: ['bit-flip'],
     store: (opener) =>
       wrapStore(opener, (store) => ({
@@ -381,8 +402,11 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a replica refuses as late what it then applies',
     laws: ['failures-have-no-effect'],
-    shownBy: 8,
-    faults: ['disk-full', 'disk-fail', 'drop', 'isolate'],
+    // The outcome is `none` only once all replicas have refused, and a write at ONE waits for that.
+    nodes: 2,
+    shape: { ...BUSY, replication: 2 },
+    workloads: ['ones', 'ones', 'quorum'],
+    faults: ['disk-full'],
     replica: (replica) => {
       let calls = 0;
       return retold(replica, (_, answer) => {

@@ -40,6 +40,7 @@ export const HEDGE_DEFECTS: readonly KnownDefect[] = [
   },
   {
     name: 'the hedge of a LINEARIZABLE write gets a request id of its own',
+    shownBy: 2,
     laws: ['linearizable'],
     nodes: 3,
     faults: ['pause'],

@@ -156,7 +156,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a horizon is committed before replicas were found equal',
     laws: ['fresh-reads', 'safe-tombstone-gc'],
-    shownBy: 101,
+    shownBy: 104,
     faults: ['cut', 'isolate', 'halves', 'disk-fail', 'crash', 'drop'],
     workloads: ['deletes'],
     shape: QUICK_HORIZONS,
@@ -222,7 +222,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a node that forgot is rebuilt from one replica',
     laws: ['no-lost-writes', 'fresh-reads'],
-    shownBy: 102,
+    shownBy: 114,
     faults: ['empty-disk', 'cut', 'halves'],
     workloads: ['quorum'],
     nodes: 3,

@@ -93,7 +93,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a promise is not on disk',
     laws: ['linearizable'],
-    shownBy: 146,
+    shownBy: 151,
     nodes: 3,
     // A node must restart between the prepare and the accept of one round, so it must be quick.
     faults: ['quick-crash'],
@@ -162,7 +162,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a LINEARIZABLE read does not write back what it answers',
     laws: ['linearizable'],
-    shownBy: 7,
+    shownBy: 8,
     workloads: ['linear'],
     ...LOSSY,
     peer: (peer) => withoutApplying(peer, ({ source }) => source === 'copy'),
@@ -174,7 +174,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a read takes a newer record of a round for what it has found',
     laws: ['monotonic-reads'],
-    shownBy: 32,
+    shownBy: 34,
     workloads: ['linear', 'mixed', 'observers'],
     ...LOSSY,
     peer: (peer) =>
@@ -201,7 +201,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'ballots are used again',
     laws: ['linearizable'],
-    shownBy: 138,
+    shownBy: 145,
     workloads: ['linear'],
     shape: CROWDED,
     node({ replica }) {
@@ -215,7 +215,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     // needs no prepare, and is still promised to that writer.
     name: 'ballots are used again after a restart',
     laws: ['linearizable'],
-    shownBy: 16,
+    shownBy: 26,
     nodes: 3,
     faults: ['quick-crash'],
     workloads: ['linear'],
