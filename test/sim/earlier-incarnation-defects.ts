@@ -52,7 +52,7 @@ export const EARLIER_INCARNATION_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'an answer of an earlier incarnation is counted',
     laws: ['no-lost-writes', 'fresh-reads'],
-    shownBy: 10,
+    shownBy: 15,
     ...FORGETFUL,
     ...countedTooLong(),
   },
