@@ -66,7 +66,7 @@ test('trace and slow lead to the replica whose sync a put waited for', async () 
   const id = /trace (\w{32})/.exec(stderr)?.[1];
   const [slow, shown] = await Promise.all([run('slow'), run(`trace show ${id}`)]);
   expect(slow.stdout).toMatch(new RegExp(`put +ALL +k +n\\d +n\\d .*trace ${id}`));
-  expect(shown.stdout.match(/apply +n\d/g)).toHaveLength(3);
+  expect(new Set(shown.stdout.match(/(?<=apply +)n\d/g))).toEqual(new Set(['n1', 'n2', 'n3']));
 });
 
 test("requests join the application's trace, whose spans have neither keys nor values", async () => {

@@ -44,7 +44,8 @@ const LIMITS: Readonly<Record<Lane, Limits>> = {
   [LANE.one]: PLAIN,
   [LANE.read]: PLAIN,
   [LANE.write]: PLAIN,
-  [LANE.all]: PLAIN,
+  // Every coordinator waits for the slowest replica, so a second one seldom helps.
+  [LANE.all]: { silenceMs: 1_000, overtakenMs: 1_000, trips: 2 },
   [LANE.linearRead]: { silenceMs: 40, overtakenMs: 1_000, trips: 3 },
   [LANE.linearWrite]: { silenceMs: 80, overtakenMs: 1_000, trips: 3 },
   [LANE.commit]: { silenceMs: 250, overtakenMs: 1_000, trips: 5 },
