@@ -27,7 +27,8 @@ describe('the package that npm pack makes', () => {
     const superfluous = files.filter(
       (file) =>
         !/^dist\/(?:src|cli|cluster|bundle)\/.*\.(?:js|js\.map|d\.ts)$|\.md$/.test(file) &&
-        !/^(?:cluster\/deploy\/|dist\/bundle\/ui\/|cli\/ui\/console\.png$)/.test(file) &&
+        !/^(?:cluster\/deploy\/|dist\/bundle\/ui\/)/.test(file) &&
+        !/^(?:cli\/ui\/console\.png|test\/bench\/\w+\.svg)$/.test(file) &&
         !['dist/proto/quorate.proto', 'dist/bundle/LICENSES', 'LICENSE', 'package.json'].includes(
           file,
         ),
@@ -56,6 +57,7 @@ describe('the package that npm pack makes', () => {
     const follow = (page: string): void => {
       if (reached.has(page)) return;
       reached.add(page);
+      if (!page.endsWith('.md')) return;
       const text = readFileSync(join(ROOT, page), 'utf8');
       for (const [, target = ''] of text.matchAll(/\]\(([^)#:]+)(?:#[^)]*)?\)/g)) {
         follow(normalize(join(dirname(page), target)));
