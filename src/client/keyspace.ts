@@ -28,7 +28,7 @@ import type {
   WriteOptions,
   Written,
 } from './options.js';
-import { leaseCodec, noteLockAge } from './locks/lease-record.js';
+import { leaseCodec, noteLockAge, type LeaseRecord } from './locks/lease-record.js';
 import type {
   AtomicOptions,
   CasOptions,
@@ -392,17 +392,17 @@ export class Keyspace<V> implements Kv<V> {
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
     checkOptions(this.#connection, 'lock', KNOWN.lock, options);
     this.#connection.checkOpen();
-    return lockNamed(this.#partsWith(leaseCodec), this.#connection, name, options);
+    return lockNamed(this.#leases(), this.#connection, name, options);
   }
 
   async tryLock(name: string, options: LockOptions = {}): Promise<Lock | undefined> {
     checkOptions(this.#connection, 'tryLock', KNOWN.tryLock, options);
-    return lockIfFree(this.#partsWith(leaseCodec), this.#connection, name, options);
+    return lockIfFree(this.#leases(), this.#connection, name, options);
   }
 
   election(name: string, options: Pick<LockOptions, 'ttlMs'> = {}): Election {
     checkOptions(this.#connection, 'election', KNOWN.election, options);
-    return electionNamed(this.#partsWith(leaseCodec), this.#connection, name, options);
+    return electionNamed(this.#leases(), this.#connection, name, options);
   }
 
   counter(key: Key, extra?: unknown): Counter {
@@ -520,8 +520,10 @@ export class Keyspace<V> implements Kv<V> {
     return { kv, id, timeoutMs, connection: this.#connection };
   }
 
-  #partsWith<T>(codec: Codec<T>): Keyspace<T> {
-    return new Keyspace(this.#connection, this.#prefix, codec, this.#profile, true);
+  #leases(): Keyspace<LeaseRecord> {
+    const { read, write } = this.#profile;
+    const profile = { read: { ...read, isOfLock: true }, write: { ...write, isOfLock: true } };
+    return new Keyspace(this.#connection, this.#prefix, leaseCodec, profile, true);
   }
 
   #get<R>(

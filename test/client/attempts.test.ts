@@ -13,7 +13,6 @@ import { SUCCEEDED } from '../../src/io/messages/link.js';
 import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
 
 const SEED = 20_260_105;
-const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const HANG: Behaviour = { kind: 'hang', stores: false };
 const STORE_AND_HANG: Behaviour = { kind: 'hang', stores: true };
 
@@ -25,7 +24,6 @@ describe('an operation', () => {
   test.each([
     ['a get', (kv: Kv<string>, key: string) => kv.get(key)],
     ['a put at ONE', (kv: Kv<string>, key: string) => kv.put(key, 'value', { consistency: 'ONE' })],
-    ['a LINEARIZABLE put', (kv: Kv<string>, key: string) => kv.put(key, 'value', LINEARIZABLE)],
   ])('%s goes to the first replica of its key, and costs one call', async (_, operate) => {
     const cluster = new FakeCluster(9, 3);
     const kv = await cluster.connect();
@@ -122,10 +120,9 @@ describe('an operation', () => {
   test('fails at once when trying again cannot help', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const [first = ''] = kv.preferenceOf('k');
-    cluster.node(first).script = [refuse('NOT_SUPPORTED', 'none')];
+    cluster.script = [refuse('NOT_SUPPORTED', 'none')];
     const error = await outcomeUnderTime(cluster, kv.get('k', { consistency: 'LINEARIZABLE' }));
-    expect(error).toMatchObject({ code: 'NOT_SUPPORTED', outcome: 'none', node: first });
+    expect(error).toMatchObject({ code: 'NOT_SUPPORTED', outcome: 'none', node: cluster.route[0] });
     expect(cluster.sent).toHaveLength(1);
   });
 

@@ -76,7 +76,7 @@ describe('writes that are made in one turn', () => {
     },
   );
 
-  test.each(['ONE', 'LOCAL_ONE', 'LINEARIZABLE'] as const)(
+  test.each(['ONE', 'LOCAL_ONE'] as const)(
     'at %s go to the first replica of their key',
     async (consistency) => {
       const cluster = new FakeCluster(9, 9);

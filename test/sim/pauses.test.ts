@@ -17,11 +17,17 @@ import {
 import { wrapLinker } from './wrap.js';
 
 const ALL_KINDS = Object.keys(KINDS) as Kind[];
+/** Plain requests go to all nodes. A watch has one feeder, and rounds have one coordinator. */
+const VICTIMS: Partial<Record<Kind, number[]>> = {
+  watch: [0, 1, 2],
+  'LINEARIZABLE get': [0, 1],
+  'LINEARIZABLE put': [0, 1],
+  transaction: [0, 1],
+};
 
 describe.each(Object.keys(SILENCES) as Fault[])('while one node is %s', (fault) => {
   test.each(ALL_KINDS)('no %s fails or waits long', async (kind) => {
-    // Requests go to all nodes, but a watch has one feeder.
-    for (const node of kind === 'watch' ? [0, 1, 2] : [0]) {
+    for (const node of VICTIMS[kind] ?? [0]) {
       const timed = await timeRequests({ kind, fault, node, faultMs: 1_000 });
       expect(checkPauses(kind, timed)).toEqual([]);
     }

@@ -1,5 +1,7 @@
 import { connectThrough } from '../../src/client/connect-through.js';
 import type { Kv } from '../../src/client/kv.js';
+import { coordinatorsOf } from '../../src/client/routing/coordinators.js';
+import { createPlacement } from '../../src/core/cluster/placement.js';
 import { DEFAULT_TEMPO } from '../../src/core/tempo.js';
 import type { Violation } from './check/evidence.js';
 import type { Defect } from './defect.js';
@@ -166,7 +168,7 @@ export class Scene {
 export interface PauseWish {
   readonly kind: Kind;
   readonly fault: Fault;
-  /** The index of the node that has the fault. */
+  /** The node that has the fault: 0 is the preferred coordinator, 1 and 2 are those that follow. */
   readonly node: number;
   readonly seed?: number;
   readonly faultMs?: number;
@@ -191,7 +193,9 @@ export function timeRequests(wish: PauseWish): Promise<Timed[]> {
     const stream = createStream(seed, 'caller');
     const healthyMs = (kind === 'watch' ? HEALTHY_MS : 500) + stream.between(0, THINK_MS);
     const faultAtMs = kernel.nowMs + healthyMs;
-    kernel.schedule(healthyMs, undefined, () => FAULTS[fault](world, world.nodes[node] as SimNode));
+    const [order] = coordinatorsOf(createPlacement(world.shape.members, 3));
+    const victim = world.nodes[order?.[node] as number] as SimNode;
+    kernel.schedule(healthyMs, undefined, () => FAULTS[fault](world, victim));
     const timed: Timed[] = [];
     for (let turn = 0; kernel.nowMs < faultAtMs + faultMs; turn++) {
       const beganMs = kernel.nowMs;

@@ -1,9 +1,11 @@
 import { describe, expect, test, vi } from 'vitest';
 import type { Kv } from '../../src/client/kv.js';
+import { coordinatorsOf } from '../../src/client/routing/coordinators.js';
 import { Round } from '../../src/coordinator/paxos/round.js';
 import { Commits } from '../../src/coordinator/transactions/commits.js';
 import { Decisions } from '../../src/coordinator/transactions/decisions.js';
 import { Transactions } from '../../src/coordinator/transactions/transactions.js';
+import { createPlacement } from '../../src/core/cluster/placement.js';
 import { PrepareTally } from '../../src/core/paxos/round-tally.js';
 import { hasIntent, isPlainRecord } from '../../src/core/records/record.js';
 import { ABORTED, decisionIn, idIn } from '../../src/core/transactions/decision.js';
@@ -306,7 +308,8 @@ const CASES: readonly Case[] = [
       const gate = new Gate();
       around(Commits, 'finish', (finish, given) => gate.pass().then(() => finish(...given)));
       play.refusing.all.add('n3 b');
-      const [kept, lost] = kv.preferenceOf('a')[0] === 'n1' ? ['n1', 'n2'] : ['n2', 'n1'];
+      const [order] = coordinatorsOf(createPlacement(kv.cluster().members, 3));
+      const [kept, lost] = order?.[0] === 0 ? ['n1', 'n2'] : ['n2', 'n1'];
       await play.stopped(gate, async () => {
         await play.cover('b');
         const machine = stage.machine(lost);

@@ -61,6 +61,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
   readonly key: Uint8Array;
   readonly keyHash: number;
   readonly lane: Lane;
+  readonly sharesCoordinator: boolean;
   options: CallOptions;
   /** The record of a put. It may be replaced only if every attempt so far was answered `none`. */
   record: Uint8Array = NO_BYTES;
@@ -115,6 +116,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.key = key;
     this.keyHash = keyHash;
     this.lane = laneOf(kind, plan.level);
+    this.sharesCoordinator = plan.level === 'LINEARIZABLE' && !plan.isOfLock;
     this.options = plan;
     this.timeoutMs = plan.timeoutMs;
     this.#limitMs = plan.wholeTimeoutMs ?? plan.timeoutMs;
@@ -144,9 +146,9 @@ export abstract class ClientOperation implements NodeCall, Queued {
   }
 
   /**
-   * Size of a write that may be batched with others, in bytes; else 0. LINEARIZABLE writes are not
-   * batched: the node that led a key's last round leads the next one fastest. Nor are writes at
-   * ONE: reads at ONE find them only on the first replica of the key.
+   * Size of a write that may be batched with others, in bytes; else 0. A LINEARIZABLE write
+   * stays with the node that led its key's last round, which leads the next one fastest. A write at
+   * ONE stays with the first replica of its key, where reads at ONE look for it.
    */
   get batchedBytes(): number {
     const { kind } = this;

@@ -60,6 +60,7 @@ class PageAttempts<T extends Paged> implements HedgedRequest {
   readonly kind = 'get';
   readonly record = NO_BYTES;
   readonly batchedBytes = 0;
+  readonly sharesCoordinator = false;
   readonly options: HedgedRequest['options'];
   readonly key: Uint8Array;
   readonly keyHash: number;

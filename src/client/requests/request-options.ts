@@ -31,6 +31,8 @@ export interface Plan extends CallOptions {
   readonly ttlMs: number | undefined;
   /** For a put: when it expires, if that was given instead. */
   readonly expiresAtMs: number | undefined;
+  /** Such a request goes to the first replica of its key, where the waiters of all releases queue. */
+  readonly isOfLock: boolean;
 }
 
 /**
@@ -49,6 +51,7 @@ const BASE_PLAN: Plan = {
   version: undefined,
   ttlMs: undefined,
   expiresAtMs: undefined,
+  isOfLock: false,
 };
 
 export const BASE_PROFILE: Profile = { read: BASE_PLAN, write: BASE_PLAN };
@@ -112,6 +115,7 @@ export function planRequest(
     version: version === undefined ? undefined : checkVersion('version', version),
     ttlMs,
     expiresAtMs,
+    isOfLock: base.isOfLock,
   };
   if (isLocal(plan.level) && plan.zone === '') throw zoneMissing(plan.level);
   return plan;

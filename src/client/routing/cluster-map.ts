@@ -5,6 +5,7 @@ import type { Link, Linker, LinkState, NodePong, Welcome } from '../../io/messag
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
 import { WriteBatching } from './write-batching.js';
 import type { ClusterView, MemberView, RefusedEndpoint } from '../options.js';
+import { coordinatorsOf } from './coordinators.js';
 import { NodeState } from './node-state.js';
 import { foreignness, replacementAt } from './foreign-nodes.js';
 import { costOf, NO_REPLICA, type RouteRequest } from './route-cost.js';
@@ -54,6 +55,7 @@ export class ClusterMap {
    */
   #identity = '';
   #placement: Placement | undefined;
+  #coordinators: Placement['preference'] | undefined;
   /** For each member of the placement its node; undefined if its link has not greeted. */
   #byMember: (NodeState | undefined)[] = [];
   #closed = false;
@@ -110,14 +112,15 @@ export class ClusterMap {
    *
    * A replica of the key is best, because another node would have to pass the request on. Of the
    * replicas the first healthy one is chosen. Preference lists differ between partitions, so this
-   * spreads the load. If several replicas are equally good for a batched write, it goes where the
-   * other writes of this turn go.
+   * spreads the load. Rounds have an order of their own (`coordinators.ts`). If several replicas are
+   * equally good for a batched write, it goes where the other writes of this turn go.
    */
   route(request: RouteRequest, nowMs: number, except?: NodeState): NodeState | undefined {
     let best: NodeState | undefined;
     let bestCost = Infinity;
     const { batchedBytes } = request;
-    const preference = this.#placement?.preference[partitionOf(request.keyHash)];
+    const lists = request.sharesCoordinator ? this.#coordinators : this.#placement?.preference;
+    const preference = lists?.[partitionOf(request.keyHash)];
     if (preference !== undefined) {
       for (const index of preference) {
         const node = this.#byMember[index];
@@ -380,6 +383,7 @@ export class ClusterMap {
       welcome.replicationFactor,
       welcome.placementVersion,
     );
+    this.#coordinators = coordinatorsOf(this.#placement);
     const ids = new Set(welcome.members.map((member) => member.id));
     const hasOpenMember = this.#nodes.some((node) => node.open && ids.has(node.name));
     for (const node of this.#nodes) {

@@ -15,11 +15,10 @@ export interface RouteRequest {
   readonly kind: CallKind;
   readonly options: Pick<CallOptions, 'zone'>;
   readonly keyHash: number;
-  /**
-   * Size of a write that may be batched with others, in bytes. 0 if the request must go to the
-   * first healthy replica of its key.
-   */
+  /** Size of a write that may go wherever other writes go, in bytes; else 0. */
   readonly batchedBytes: number;
+  /** Whether it goes to the preferred coordinator of its replicas (`coordinators.ts`). */
+  readonly sharesCoordinator: boolean;
   /** The nodes of earlier attempts, one entry for each attempt. */
   readonly tried: readonly PastAttempt[];
 }

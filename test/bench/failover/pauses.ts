@@ -13,7 +13,7 @@ import { NODES, type Fault, type Stage } from './stage.js';
 /** Long, to show that no pause depends on it. */
 const TIMEOUT_MS = 30_000;
 const BETWEEN_CALLS_MS = 10;
-/** The SDK chooses the node by the key. So the victim coordinates some calls, and is a replica for all. */
+/** Plain reads go to a node by their key. With so many keys, each victim coordinates some. */
 const KEYS = 30;
 /** The p99 counts from this time after a fault began. */
 const SETTLED_MS = 1_000;

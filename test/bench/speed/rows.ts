@@ -24,6 +24,7 @@ function row(name: string, level: Task['level'], operation: Task['operation'], m
 
 export const PUT = row('put-256', 'QUORUM', 'put', { length: 9 });
 export const GET = row('get-256', 'QUORUM', 'get');
+const ONE_KEY = row('one-key', 'LINEARIZABLE', 'put', { inFlight: 64 });
 
 export function stagesOf(keys: number): Stage[] {
   const large = (name: string, size: string, valueBytes: number, inFlight: number): Stage => ({
@@ -51,6 +52,7 @@ export function stagesOf(keys: number): Stage[] {
   return [
     { keys, valueBytes: VALUE_BYTES, rows },
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: few, hasRedis: true },
+    { keys: 1, valueBytes: VALUE_BYTES, rows: [ONE_KEY] },
     large('put-64k', '64 KiB', 2 ** 16, 64),
     large('put-1m', '1 MiB', 2 ** 20, 16),
   ];
