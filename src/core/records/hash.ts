@@ -14,24 +14,10 @@ const PRIME_5 = 0x165667b1;
  * It is written in JavaScript, because keys are short: passing one to WebAssembly takes longer
  * than hashing it here.
  */
-export function hash32(bytes: Uint8Array, seed = 0): number {
+export function hash32(bytes: Uint8Array, seed = 0, stripes = hashStripes(bytes, seed)): number {
   const { length } = bytes;
-  let at = 0;
-  let hash = seed + PRIME_5;
-  if (length >= 16) {
-    let a = (seed + PRIME_1 + PRIME_2) | 0;
-    let b = (seed + PRIME_2) | 0;
-    let c = seed | 0;
-    let d = (seed - PRIME_1) | 0;
-    for (; at <= length - 16; at += 16) {
-      a = mixLane(a, bytes, at);
-      b = mixLane(b, bytes, at + 4);
-      c = mixLane(c, bytes, at + 8);
-      d = mixLane(d, bytes, at + 12);
-    }
-    hash = rotateLeft(a, 1) + rotateLeft(b, 7) + rotateLeft(c, 12) + rotateLeft(d, 18);
-  }
-  hash = (hash + length) | 0;
+  let at = length - (length % 16);
+  let hash = (stripes + length) | 0;
   for (; at <= length - 4; at += 4) {
     hash = Math.imul(rotateLeft((hash + Math.imul(readWord(bytes, at), PRIME_3)) | 0, 17), PRIME_4);
   }
@@ -41,6 +27,22 @@ export function hash32(bytes: Uint8Array, seed = 0): number {
   hash = Math.imul(hash ^ (hash >>> 15), PRIME_2);
   hash = Math.imul(hash ^ (hash >>> 13), PRIME_3);
   return (hash ^ (hash >>> 16)) >>> 0;
+}
+
+/** The first step of {@link hash32}: all whole stripes of 16 bytes. Keys that share those share it. */
+export function hashStripes(bytes: Uint8Array, seed = 0): number {
+  if (bytes.length < 16) return (seed + PRIME_5) | 0;
+  let a = (seed + PRIME_1 + PRIME_2) | 0;
+  let b = (seed + PRIME_2) | 0;
+  let c = seed | 0;
+  let d = (seed - PRIME_1) | 0;
+  for (let at = 0; at <= bytes.length - 16; at += 16) {
+    a = mixLane(a, bytes, at);
+    b = mixLane(b, bytes, at + 4);
+    c = mixLane(c, bytes, at + 8);
+    d = mixLane(d, bytes, at + 12);
+  }
+  return (rotateLeft(a, 1) + rotateLeft(b, 7) + rotateLeft(c, 12) + rotateLeft(d, 18)) | 0;
 }
 
 function mixLane(lane: number, bytes: Uint8Array, at: number): number {

@@ -2,7 +2,7 @@ import { partitionOf } from '../cluster/placement.js';
 import { recall } from '../paxos/answered-requests.js';
 import { ANSWERED, encodeDedupTable, floorOf, NOT_KNOWN } from '../paxos/dedup-table.js';
 import type { Prepared } from '../paxos/linear-decision.js';
-import { hash32 } from '../records/hash.js';
+import { hash32, hashStripes } from '../records/hash.js';
 import { decodeRecord, encodeRecord } from '../records/record.js';
 import {
   compareBytesAt,
@@ -56,7 +56,9 @@ export function decisionKey(first: Uint8Array, id: Version): Uint8Array {
   key.set(PREFIX);
   writeVersion(id, key, PREFIX.length);
   writeU32(key, HASH_AT, firstHash);
-  for (let number = 1; partitionOf(hash32(key)) !== partitionOf(firstHash); number++) {
+  // It takes 256 tries on average. The number comes after two whole stripes, so they are hashed once.
+  const stripes = hashStripes(key);
+  for (let number = 1; partitionOf(hash32(key, 0, stripes)) !== partitionOf(firstHash); number++) {
     writeU32(key, NUMBER_AT, number);
   }
   return key;
