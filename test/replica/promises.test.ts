@@ -243,7 +243,7 @@ describe('a leased record', () => {
     const next = at(within + 1, 2);
     expect(await prepareOne(await holding(true), KEY, encodeVersion(next))).toMatchObject({
       kind: 'promised',
-      record: Uint8Array.from(proposal(leasedAt, true)),
+      record: proposal(leasedAt, true),
     });
     expect(await applyOne(await holding(true), KEY, proposal(next))).toEqual({ kind: 'applied' });
     const free = await holding(false);

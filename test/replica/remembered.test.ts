@@ -1,11 +1,12 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { SMALL_MEMORY } from '../../src/core/memory-plan.js';
+import { encodeDedupTable } from '../../src/core/paxos/dedup-table.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { addPartition, emptyPartitionSet } from '../../src/core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../src/core/cluster/placement.js';
-import { headerOf } from '../../src/core/records/record.js';
-import { encodeVersion } from '../../src/core/records/version.js';
+import { encodeRecord, headerOf } from '../../src/core/records/record.js';
+import { encodeVersion, readVersion } from '../../src/core/records/version.js';
 import { silentLog } from '../../src/io/ports/log.js';
 import { openMemoryStore } from '../../src/io/memory-store.js';
 import type { ReplicaFailure, ReplicaPage, ReplicaScan } from '../../src/io/messages/peer.js';
@@ -27,6 +28,7 @@ import {
   bytes,
   closeReplica,
   openTestReplica,
+  prepareOne,
   readCall,
   readOne,
   recordOf,
@@ -98,6 +100,20 @@ async function pageOnDisk(
   );
   return say(await scans.page(scanOf(choices), Infinity));
 }
+
+test('the record of a round is not read from the disk for the next round', async () => {
+  const disk = createFaultyDisk();
+  const node = await openTestReplica(disk);
+  for (const atMs of [1, 3]) {
+    const version = readVersion(horizonAt(atMs), 0);
+    const fields = { version, tombstone: false, value: bytes(`${atMs}`) };
+    const record = encodeRecord(KEY, { ...fields, dedupTable: encodeDedupTable(version) });
+    await applyOne(node, KEY, record);
+    const before = disk.keysRead;
+    expect(await prepareOne(node, KEY, horizonAt(atMs + 1))).toEqual({ kind: 'promised', record });
+    expect(disk.keysRead).toBe(before);
+  }
+});
 
 describe('a record that has been read', () => {
   test('is read again without the disk, until it is replaced', async () => {

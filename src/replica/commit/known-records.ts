@@ -1,5 +1,12 @@
 import type { MemoryPlan } from '../../core/memory-plan.js';
-import { hasExpiry, haveSameHeader, HEADER_BYTES } from '../../core/records/record.js';
+import {
+  hasExpiry,
+  hasIntent,
+  haveSameHeader,
+  HEADER_BYTES,
+  isPlainRecord,
+} from '../../core/records/record.js';
+import { isDecisionKey } from '../../core/transactions/decision.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { Store } from '../../io/ports/store.js';
 import type { HeldKey } from './held-key.js';
@@ -185,7 +192,9 @@ export class KnownRecords {
       if (stored !== undefined && winner === undefined) this.index.set(key, stored);
     }
     for (const { key, keyHash, winner } of winners) {
-      this.index.set(key, winner as Uint8Array);
+      const record = winner as Uint8Array;
+      this.index.set(key, record);
+      if (isReadByNextRound(key, record)) this.#records.add(record, this.index.size);
       this.#changes.changed(keyHash);
     }
     this.newKeys.settle();
@@ -262,4 +271,12 @@ export class KnownRecords {
     this.#changes.anyChanged();
     this.newKeys.forget();
   }
+}
+
+/**
+ * A key that has had a round is likely to have another, whose prepare reads the whole record.
+ * Intents and decisions are usually replaced without a prepare.
+ */
+function isReadByNextRound(key: Uint8Array, record: Uint8Array): boolean {
+  return !isPlainRecord(record) && !hasIntent(record) && !isDecisionKey(key);
 }

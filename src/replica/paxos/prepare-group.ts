@@ -40,7 +40,12 @@ export class PrepareGroup {
       const call = this.#calls[i] as PrepareCall;
       this.#found.push(undefined);
       if (!known.mayHave(call.key)) continue;
-      if (known.isOnDisk(call.key, call.known)) this.#found[i] = call.known;
+      if (known.isOnDisk(call.key, call.known)) {
+        this.#found[i] = call.known;
+        continue;
+      }
+      const cached = known.record(call.key, call.keyHash);
+      if (cached !== undefined) this.#found[i] = Buffer.from(cached);
       else {
         keys.push(recordKey(call.key));
         indexes.push(i);
