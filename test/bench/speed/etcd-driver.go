@@ -253,6 +253,8 @@ func operation(r request, caller int, kv clientv3.KV, dice *rand.Rand) func(cont
 			_, err := kv.Txn(ctx).Then(puts...).Commit()
 			return err
 		}
+	case "checked-transaction":
+		return checkingThree(kv, 3*caller, func() string { return value(dice, r.ValueBytes) })
 	}
 	panic("no operation is called " + r.Operation)
 }
@@ -261,6 +263,35 @@ func threeOf(count int, dice *rand.Rand) [3]int {
 	for {
 		if a, b, c := dice.Intn(count), dice.Intn(count), dice.Intn(count); a != b && b != c && a != c {
 			return [3]int{a, b, c}
+		}
+	}
+}
+
+// Checks and puts three keys, from number `first` on. A transaction that fails reads them for the next one.
+func checkingThree(kv clientv3.KV, first int, next func() string) func(context.Context) error {
+	var revisions [3]int64
+	return func(ctx context.Context) error {
+		for {
+			var checks []clientv3.Cmp
+			var puts, gets []clientv3.Op
+			for at, revision := range revisions {
+				name := key(first + at)
+				checks = append(checks, clientv3.Compare(clientv3.ModRevision(name), "=", revision))
+				puts = append(puts, clientv3.OpPut(name, next()))
+				gets = append(gets, clientv3.OpGet(name))
+			}
+			answer, err := kv.Txn(ctx).If(checks...).Then(puts...).Else(gets...).Commit()
+			if err != nil {
+				return err
+			}
+			if answer.Succeeded {
+				revision := answer.Header.Revision
+				revisions = [3]int64{revision, revision, revision}
+				return nil
+			}
+			for at, response := range answer.Responses {
+				revisions[at] = response.GetResponseRange().Kvs[0].ModRevision
+			}
 		}
 	}
 }

@@ -43,6 +43,7 @@ function operationOf(
         .commit();
     };
   }
+  if (operation === 'checked-transaction') return checkingThree(kv, valueBytes);
   const versions: (Version | undefined)[] = [];
   return async (caller) => {
     for (;;) {
@@ -51,6 +52,35 @@ function operationOf(
       const result = await kv.cas(keyOf(caller), { expect }, someValue(valueBytes));
       versions[caller] = result.swapped ? result.version : result.found?.version;
       if (result.swapped) return;
+    }
+  };
+}
+
+/** A caller reads its keys before its first transaction, and after one that has failed. */
+function checkingThree(kv: Kv<Uint8Array>, valueBytes: number): (caller: number) => Promise<void> {
+  const versions = new Map<number, (Version | undefined)[]>();
+  return async (caller) => {
+    const keys = [0, 1, 2].map((at) => keyOf(3 * caller + at));
+    for (;;) {
+      if (!versions.has(caller))
+        versions.set(
+          caller,
+          (await kv.snapshot(keys)).map((entry) => entry?.version),
+        );
+      const expected = versions.get(caller) ?? [];
+      const result = await keys
+        .reduce(
+          (all, key, at) =>
+            all.check(key, expected[at] ?? 'absent').put(key, someValue(valueBytes)),
+          kv.transaction(),
+        )
+        .commit();
+      if (result.committed)
+        return void versions.set(
+          caller,
+          keys.map(() => result.version),
+        );
+      versions.delete(caller);
     }
   };
 }

@@ -44,6 +44,13 @@ export function stagesOf(keys: number): Stage[] {
     row('cas', 'LINEARIZABLE', 'cas', { work: 'compare-and-set' }),
     row('hot', 'LINEARIZABLE', 'increment', { work: 'read and change one key', inFlight: 16 }),
     row('transaction', 'LINEARIZABLE', 'transaction', { work: 'transaction of 3 puts' }),
+    row('transaction-checks', 'LINEARIZABLE', 'checked-transaction', {
+      work: 'transaction of 3 checks and puts',
+    }),
+    row('transaction-1', 'LINEARIZABLE', 'transaction', {
+      work: 'transaction of 3 puts',
+      inFlight: 1,
+    }),
   ];
   const few = [
     { ...GET, name: 'get-few' },
