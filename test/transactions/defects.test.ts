@@ -4,6 +4,7 @@ import { coordinatorsOf } from '../../src/client/routing/coordinators.js';
 import { Round } from '../../src/coordinator/paxos/round.js';
 import { Commits } from '../../src/coordinator/transactions/commits.js';
 import { Decisions } from '../../src/coordinator/transactions/decisions.js';
+import { KeyCalls } from '../../src/coordinator/transactions/key-calls.js';
 import { Transactions } from '../../src/coordinator/transactions/transactions.js';
 import { createPlacement } from '../../src/core/cluster/placement.js';
 import { PrepareTally } from '../../src/core/paxos/round-tally.js';
@@ -73,7 +74,7 @@ class Play {
     for (const key of ['a', 'b']) await this.log.get(this.kv.with({ timeoutMs: 600 }), key);
   }
 
-  /** Writes `a` once the ballot lease of its intent is over. */
+  /** Writes `a` with a later stamp than that of its intent. */
   async intrude(): Promise<void> {
     await this.stage.sleep(150);
     await this.log.put(this.kv, 'a', 'QUORUM');
@@ -283,6 +284,20 @@ const CASES: readonly Case[] = [
     },
   },
   {
+    defect: 'values get a new ballot without a prepare',
+    law: 'serializable',
+    plant: (stage) =>
+      around(KeyCalls, 'round', (round, [key, options, scope]) => {
+        const firstBallot = options.base && { ...options.above, wallMs: stage.wallMs };
+        return round(key, firstBallot ? { ...options, firstBallot } : options, scope);
+      }),
+    scene: (play) =>
+      play.stopped(halfApplied(), async () => {
+        await play.log.put(play.kv, 'b', 'LINEARIZABLE');
+        await play.stage.sleep(300);
+      }),
+  },
+  {
     defect: 'a ballot may be below the transaction that it builds on',
     law: 'serializable',
     plant: () =>
@@ -295,7 +310,9 @@ const CASES: readonly Case[] = [
       withFastClock();
       const gate = new Gate();
       around(Commits, 'finish', (finish, given) => gate.pass().then(() => finish(...given)));
-      await play.stopped(gate, () => play.log.put(play.kv, 'b', 'LINEARIZABLE'));
+      await play.stopped(gate, () =>
+        play.log.put(play.kv, 'b', 'LINEARIZABLE').then(() => play.readBoth()),
+      );
     },
   },
   {

@@ -53,10 +53,10 @@ export function beforeDecision(): Gate {
 /** Stops the next commit when only its first key has the new value. */
 export function halfApplied(): Gate {
   const gate = new Gate();
-  around(Commits, 'resolve', async (resolve, [keys, ...rest]) => {
-    await resolve(keys.slice(0, 1), ...rest);
+  around(Commits, 'resolve', async (resolve, [keys, attempt, committedAt, scope, placed]) => {
+    await resolve(keys.slice(0, 1), attempt, committedAt, scope, placed);
     await gate.pass();
-    await resolve(keys.slice(1), ...rest);
+    await resolve(keys.slice(1), attempt, committedAt, scope, placed?.slice(1));
   });
   return gate;
 }

@@ -7,7 +7,14 @@ import { ReadOperation } from '../../src/coordinator/read-operation.js';
 import type { KvError } from '../../src/core/errors.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
 import { onStage, type Stage } from '../watch/stage.js';
-import { around, beforeDecision, halfApplied, withoutSettling, type Gate } from './interference.js';
+import {
+  around,
+  beforeDecision,
+  halfApplied,
+  withoutHedging,
+  withoutSettling,
+  type Gate,
+} from './interference.js';
 import { openRecordsOf } from './transfers.js';
 import { Commits } from '../../src/coordinator/transactions/commits.js';
 
@@ -29,6 +36,16 @@ async function abandoned(kv: Kv<string>, gate: Gate): Promise<KvError> {
     .catch((thrown: unknown) => thrown);
   expect(gate.isReached).toBe(true);
   return error as KvError;
+}
+
+/** Collects the key of each prepare from now on. */
+function preparedKeys(): string[] {
+  const prepared: string[] = [];
+  around(Round, 'prepare', (prepare, _, { key }) => {
+    prepared.push(Buffer.from(key).toString());
+    prepare();
+  });
+  return prepared;
 }
 
 describe('a transaction', () => {
@@ -121,20 +138,34 @@ describe('a transaction', () => {
     }),
   );
 
-  test(
-    'prepares each key once, and its decision never',
+  test.each([0, 500])('prepares each key once, and its decision never, if it takes %i ms', (ms) =>
     scene(async (kv, stage) => {
-      await stage.sleep(128 - (stage.wallMs % 128));
-      const prepared: string[] = [];
-      around(
-        Round,
-        'prepare',
-        (prepare, _, { key }) => (prepared.push(Buffer.from(key).toString()), prepare()),
-      );
-      await kv.transaction().put('a', '1').put('b', '1').check('c', 'absent').commit();
+      withoutHedging();
+      const [prepared, gate] = [preparedKeys(), beforeDecision()];
+      const committing = kv.transaction().put('a', '1').put('b', '1').check('c', 'absent').commit();
+      await stage.until(() => gate.isReached);
+      await stage.sleep(ms);
+      gate.open();
+      await committing;
       await stage.until(() => openRecordsOf(stage.world).length === 0);
       expect(prepared).toEqual(['a', 'b', 'c']);
-    }),
+    })(),
+  );
+
+  test(
+    'is not preempted by a write that waits for it on the same node',
+    scene(async (kv, stage) => {
+      const [prepared, gate] = [preparedKeys(), beforeDecision()];
+      const committing = kv.transaction().put('a', 'first').commit();
+      await stage.until(() => gate.isReached);
+      const putting = (await stage.connect()).put('a', 'second', { consistency: 'LINEARIZABLE' });
+      await stage.sleep(20);
+      expect(prepared).toEqual(['a']);
+      gate.open();
+      expect(await committing).toMatchObject({ committed: true });
+      await putting;
+      expect(await contentsOf(kv)).toEqual({ a: 'second' });
+    }, 1),
   );
 
   test(

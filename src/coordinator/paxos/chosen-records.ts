@@ -47,6 +47,10 @@ export class ChosenRecords {
     }
   }
 
+  peek(turnKey: string): Uint8Array | undefined {
+    return this.#records.get(turnKey)?.record;
+  }
+
   /** Returns the record of a key and forgets it, until the next round has chosen another. */
   take(turnKey: string): Chosen | undefined {
     const chosen = this.#records.get(turnKey);

@@ -43,11 +43,12 @@ import { Round, type RoundEvents } from './round.js';
 import { majority } from '../../core/quorums/consistency.js';
 import {
   commitVersionOf,
+  intentIn,
   withCoveredIntent,
   type ResolvedAttempts,
   type Intent,
 } from '../../core/transactions/intent.js';
-import { decideWithIntents, type Step } from '../../core/transactions/proposals.js';
+import { decideWithIntents, onlyReads, type Step } from '../../core/transactions/proposals.js';
 import { BatchVersions, type RequestMemory } from './batch-versions.js';
 import { backoffOf, ballotFrom } from './ballots.js';
 import { answerWith, INTENT_WAIT_MS, type Context } from '../context.js';
@@ -85,6 +86,8 @@ export interface StepOptions {
    * can have chosen a different value.
    */
   readonly firstBallot?: Version | undefined;
+  /** The chosen record on which `firstBallot` builds. Default: none. */
+  readonly base?: Uint8Array | undefined;
 }
 
 /** What all rounds of a coordinator share. */
@@ -301,23 +304,36 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
       context.counters.shed++;
       return this.#fail('OVERLOADED', 'it waited too long for other requests of the key');
     }
-    const first = this.#retries === 0 ? this.task.transaction?.firstBallot : undefined;
+    const { target, transaction } = this.task;
+    const intent = this.#intentInTheWay();
+    if (intent) return void this.#waitFor(intent).catch((error) => this.#failWith(error));
+    const first = this.#retries === 0 ? transaction?.firstBallot : undefined;
     const ballot = first ?? ballotFrom(stamp, this.#above, context);
-    const { target } = this.task;
-    const { route } = target;
     const last = chosen.take(this.turnKey);
     const round = new Round(context, this, target, ballot, this.#preemptedBy, last?.record);
     this.#round = round;
     context.counters.rounds++;
-    if (first || (last && canSkipPrepare(last, ballot, context.incarnations.version, route))) {
-      this.#propose(ballot, last?.record, horizonVersion(round.prepared.horizon));
-      // If an intent was in the way, nothing was sent, and its transaction can still use the lease.
-      if (last && this.#round !== round)
-        chosen.keep(this.turnKey, last.record, last.incarnationsVersion, last.placementVersion);
-      return;
+    if (
+      first ||
+      (last && canSkipPrepare(last, ballot, context.incarnations.version, target.route))
+    ) {
+      const base = first ? transaction?.base : last?.record;
+      return this.#propose(ballot, base, horizonVersion(round.prepared.horizon));
     }
     this.#preparedMs = context.clock.monotonicMs();
     round.prepare();
+  }
+
+  /**
+   * The intent that this node's last round of the key has just left. A prepare would find it too,
+   * but could preempt the round that resolves it. An older one may be gone with its decision.
+   */
+  #intentInTheWay(): Intent | undefined {
+    if (onlyReads(this.#request, this.#step)) return undefined;
+    const intent = intentIn(this.shared.chosen.peek(this.turnKey));
+    if (intent === undefined || this.#resolved?.has(intent.attempt)) return undefined;
+    const ageMs = this.shared.context.clock.wallMs() - intent.placedAt.wallMs;
+    return Math.abs(ageMs) < INTENT_WAIT_MS ? intent : undefined;
   }
 
   /**
@@ -327,7 +343,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   async #waitFor(intent: Intent): Promise<void> {
     const { context, turns, prepareLatency } = this.shared;
     const step = this.#step;
-    const scope = this.#round as Round;
+    const scope = { deadlineMs: this.deadlineMs, traceparent: this.operation.options.traceparent };
     this.#round = undefined;
     this.#blockedMs ??= context.clock.monotonicMs();
     const own = step?.kind === 'place' ? step.intent : undefined;

@@ -111,29 +111,43 @@ export class Commits {
   }
 
   /** Answers a chosen decision. Plain reads ignore decisions, so all keys get their values first. */
-  async finish(key: Uint8Array, decision: Decision, scope: Scope): Promise<NodeAnswer> {
+  async finish(
+    key: Uint8Array,
+    decision: Decision,
+    scope: Scope,
+    placed?: readonly Uint8Array[],
+  ): Promise<NodeAnswer> {
     const result = resultOf(decision);
     if (result === 0) throw new KvError('REFUSED', FORGOTTEN);
     if (decision.kind !== 'applied') return { ...SUCCEEDED, result };
     const { keys, version } = decision;
-    await this.resolve(keys, attemptOf(version), version, scope);
+    await this.resolve(keys, attemptOf(version), version, scope, placed);
     if (keys.length > 0) void this.delete(key, version).catch(asKvError);
     return { ...SUCCEEDED, result, version: encodeVersion(version) };
   }
 
-  /** Resolves when a majority of each key has a record without the intent of this attempt. */
+  /**
+   * Resolves when a majority of each key has a record without the intent of this attempt.
+   *
+   * Only the attempt that has committed passes `placed`, the chosen records with its intents. It
+   * uses `committedAt` as its ballot, and needs no prepare: lower ballots can only have repeated them.
+   */
   async resolve(
     keys: readonly Uint8Array[],
     attempt: string,
     committedAt: Version | undefined,
     scope: Scope,
+    placed?: readonly Uint8Array[],
   ): Promise<void> {
-    const options = {
-      step: { kind: 'resolve' },
-      resolved: new Map([[attempt, committedAt]]),
-      above: committedAt ?? ZERO_VERSION,
-    } as const;
-    await Promise.all(keys.map((key) => this.calls.round(key, options, scope)));
+    const step = { kind: 'resolve' } as const;
+    const resolved = new Map([[attempt, committedAt]]);
+    const above = committedAt ?? ZERO_VERSION;
+    const firstBallot = placed && committedAt;
+    await Promise.all(
+      keys.map((key, at) =>
+        this.calls.round(key, { step, resolved, above, firstBallot, base: placed?.[at] }, scope),
+      ),
+    );
   }
 
   /** Needs no prepare: the tombstone repeats a decision that is chosen, as any round would. */
@@ -166,7 +180,7 @@ export class Commits {
     const read = parts.map(({ key: own, expect, write }, at) =>
       write || expect.length > 0 ? undefined : withoutIntent(own, placed[at] as Uint8Array),
     );
-    return withFound(await this.finish(key, decision, request), attempt, read);
+    return withFound(await this.finish(key, decision, request, placed), attempt, read);
   }
 
   /** Only the decision can tell the outcome, because another attempt may have committed. */

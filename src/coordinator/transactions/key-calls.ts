@@ -29,7 +29,7 @@ export class KeyCalls {
 
   /** Resolves with the record that a majority has accepted; undefined if the key is absent. */
   async round(key: Uint8Array, step: StepOptions, scope: Scope): Promise<Uint8Array | undefined> {
-    // The node's stamps are then high enough to serve as ballots, which a ballot lease requires.
+    // The node's stamps are then high enough to serve as ballots.
     this.context.observe(step.above);
     const start = (target: Target): void => this.rounds.read(target, step);
     return (await this.#call(key, scope, undefined, start)).record;

@@ -38,8 +38,6 @@ const WRITER_BYTES = VERSION_BYTES - WRITER_AT;
  * Ballots must not run ahead of the clocks. So a record is leased only if the same writer proposed
  * the one before, and only if its ballot is not ahead of the writer's clock. Tombstones and
  * expiring records are never leased, because a horizon may drop them together with the promise.
- * A record with a new intent is leased whenever its ballot is not ahead of the clock. Its writer
- * will need another round to finish the transaction, and no horizon drops an intent.
  *
  * "Paxos Made Simple" (Lamport 2001) calls such a writer a distinguished proposer. CASPaxos
  * (Rystsov, arXiv 1802.07000, 2.2.1) piggybacks the next prepare on an accept. That needs to know

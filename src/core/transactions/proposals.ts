@@ -64,15 +64,14 @@ export function decideWithIntents(
   let held = record && decodeRecord(record);
   if (record !== undefined && intent !== undefined) {
     const committedAt = resolved?.get(intent.attempt);
-    // A record that builds on a transaction must get a higher version than the transaction.
+    // No ballot below the version of a transaction may build on it. `Commits.resolve` relies on that.
     const isKnown = committedAt
-      ? compareVersions(ballot, committedAt) > 0
+      ? compareVersions(ballot, committedAt) >= 0
       : resolved?.has(intent.attempt) === true;
-    const onlyReads = step ? step.kind === 'resolve' : change.kind === 'read';
     if (isKnown)
       held = withAnswer(resolveIntent(record, committedAt), intent, committedAt, prepared);
     // Choosing a plain write or an expiry would change what the transaction has checked.
-    else if (!onlyReads || isPlainRecord(record) || isExpired(record, nowMs))
+    else if (!onlyReads(request, step) || isPlainRecord(record) || isExpired(record, nowMs))
       return { kind: 'blocked', intent };
   }
   if (change.kind !== 'read') return decide(request, prepared, held);
@@ -88,10 +87,13 @@ export function decideWithIntents(
     value: present?.value ?? NO_BYTES,
     dedupTable: dedupTableOf(held, prepared.horizon),
     intent: isPlaced ? encodeIntent(step.intent, ballot) : held?.intent,
-    // With a lease, resolving needs no prepare. No horizon drops a record with an intent.
-    leased: isPlaced && ballot.wallMs <= nowMs,
   });
   return proposalOf(proposed, changed);
+}
+
+/** Whether a round may pass an intent whose outcome it does not know. */
+export function onlyReads({ change }: LinearRequest, step: Step | undefined): boolean {
+  return step ? step.kind === 'resolve' : change.kind === 'read';
 }
 
 /**
