@@ -1,6 +1,6 @@
 import { STATUS_TIMEOUT_MS, type Settings } from '../cli/settings.js';
 import type { Fault } from '../cli/ui/api.js';
-import type { LocalCluster } from '../cli/ui/local-cluster.js';
+import type { LocalCluster } from '../cli/ui/calls.js';
 import { refusal } from '../cli/ui/server.js';
 import { serveConsole, type ConsoleFlags } from '../cli/ui/start-console.js';
 import { DEFAULT_TIMEOUT_MS } from '../src/core/limits.js';
@@ -33,17 +33,14 @@ export function serveLocalConsole(at: Workplace, flags: ConsoleFlags): Promise<v
 function localCluster(at: Workplace): LocalCluster {
   // The lock keeps other processes out. Faults of this one wait for each other here.
   let turn: Promise<unknown> = Promise.resolve();
-  const injectAlone = async (fault: Fault): Promise<string> => {
-    const said: string[] = [];
-    const quiet = { ...at, say: (line: string) => void said.push(line) };
+  const quiet = { ...at, say: () => {} };
+  const injectAlone = async (fault: Fault): Promise<void> => {
     try {
       existingState(at);
       await withStateLock(at.stateFolder, async () => inject(quiet, fault));
     } catch (error) {
       throw error instanceof Problem ? refusal('CONFLICT', error.message) : error;
     }
-    // What follows the first line of a cut is advice for the terminal.
-    return (fault.kind === 'cut' ? said.slice(0, -1) : said).join(' ');
   };
   return {
     inject(fault) {

@@ -1,28 +1,29 @@
 import { majority } from '../../src/core/quorums/consistency.js';
-import { formatCount, formatDuration, formatItems } from '../output/durations.js';
+import { formatCount, formatDuration, formatItems, formatNames } from '../output/durations.js';
+import { linkFindings } from './link-findings.js';
 import { loadFindings } from './load-findings.js';
 import { settingFindings } from './setting-findings.js';
-import { busyShare, lagMs, running, type Look, type Running, type Seen } from './look.js';
-import { heardAgoMs, reaches, replicaSets, witnessesOf, type Finding } from './verdict.js';
+import { running, type Look, type Running, type Seen } from './look.js';
+import { reaches, replicaSets, witnessesOf, type Finding } from './verdict.js';
 
 const CLOCK_OFF_MS = 100;
-const SLOW_NETWORK_MS = 50;
-const SILENT_MS = 3_000;
 const NOT_REPAIRED_MS = 10 * 60_000;
 const MIXED_MS = 60 * 60_000;
 
 /** All that is wrong: first what fails, each followed by its consequences, then the warnings. */
 export function findingsOf(look: Look): Finding[] {
-  const rules = [state, clock, links, hints, differences, certificates];
+  const rules = [state, clock, hints, differences, certificates];
+  const links = [...linkFindings(look)];
   const all = [
     ...look.nodes.filter(({ report }) => !report).map((node) => silence(node, look)),
-    ...running(look).flatMap((node) => rules.flatMap((rule) => Array.from(rule(node, look)))),
+    ...links,
+    ...running(look).flatMap((node) => rules.flatMap((rule) => [...rule(node, look, links)])),
     ...releases(look),
     ...memberChange(look),
     ...settingFindings(look),
     ...loadFindings(look),
   ];
-  // Both ends of a link, and all who see a certificate, report the same.
+  // All who see a certificate, and both of two replicas, report the same.
   const unique = [...new Map(all.map((each) => [each.sentence, each])).values()];
   const causes = unique.filter(({ because }) => because === undefined);
   const ordered = causes
@@ -57,7 +58,7 @@ function silence({ id, address, reason, failure }: Seen, look: Look): Finding {
   if (witnesses.length > 0) {
     return found(
       'no-connections',
-      `${id} takes no new connections, but still works with ${witnesses.join(' and ')} (${reason}).`,
+      `${id} takes no new connections, but still works with ${formatNames(witnesses)} (${reason}).`,
       'If its log says that too many files are open, raise LimitNOFILE. Else check its disk, and the way to it.',
     );
   }
@@ -148,75 +149,24 @@ function* clock({ id, report }: Running): Iterable<Finding> {
   };
 }
 
-function* links(node: Running, look: Look): Iterable<Finding> {
-  for (const link of node.report.peers) {
-    const peer = running(look).find(({ id }) => id === link.nodeId);
-    if (peer === undefined) continue;
-    if (link.state === 'refused') {
-      yield {
-        trouble: 'link-refused',
-        node: node.id,
-        fails: true,
-        sentence: `${node.id} does not work with ${peer.id}: ${link.reason}.`,
-        advice: 'Compare their settings, releases and identities.',
-      };
-    } else if (link.state === 'connecting' && link.address !== peer.endpoint) {
-      yield {
-        trouble: 'wrong-address',
-        node: node.id,
-        fails: true,
-        sentence: `${node.id} looks for ${peer.id} at ${link.address}, but ${peer.id} answers at ${peer.endpoint}.`,
-        advice: `If ${peer.id} has moved, start ${node.id} with that address in --members or --seeds.`,
-      };
-    } else if (!reaches(node, peer.id)) {
-      if ([node, peer].every(({ report }) => report.state === 'serving')) yield cut(node, peer);
-    } else if (
-      node.id < peer.id &&
-      link.roundTripMs > SLOW_NETWORK_MS + lagMs(node) + lagMs(peer)
-    ) {
-      if ([node, peer].some((each) => (busyShare(each) ?? 0) > 0.8)) continue;
-      yield {
-        trouble: 'network-slow',
-        node: node.id,
-        sentence: `Calls between ${node.id} and ${peer.id} take ${formatDuration(link.roundTripMs)}, though neither is busy.`,
-        advice: 'Check the network between them.',
-      };
-    }
-  }
-}
-
-function isDeaf(node: Running, to: Running): boolean {
-  return (heardAgoMs(node, to.id) ?? 0) > SILENT_MS;
-}
-
-function cut(a: Running, b: Running): Finding {
-  const isOneWay = isDeaf(a, b) !== isDeaf(b, a);
-  const [from, to] = (isOneWay ? isDeaf(b, a) : a.id < b.id) ? [a.id, b.id] : [b.id, a.id];
-  return {
-    trouble: 'link-cut',
-    node: from,
-    fails: true,
-    sentence: isOneWay
-      ? `${to} hears nothing from ${from}. ${from} hears ${to}.`
-      : `${from} and ${to} run, but calls between them fail.`,
-    advice: `Check firewall and routes from ${from} to ${to}${isOneWay ? '' : ' and back'}.`,
-  };
-}
-
-function* hints({ id, report, before }: Running, look: Look): Iterable<Finding> {
+function* hints(node: Running, look: Look, links: readonly Finding[]): Iterable<Finding> {
+  const { id, report, before } = node;
   // Replicas that a member change is filling have hints waiting, and cannot be compared.
   if (before === undefined || report.memberChange?.change) return;
   for (const { target, keys } of report.hints.owed) {
     const more = keys - (before.hints.owed.find((one) => one.target === target)?.keys ?? 0);
     if (more <= 0) continue;
-    const because = ifSilent(look, target);
+    const cut = links.find(
+      (link) => link.trouble === 'link-cut' && [id, target].includes(link.node),
+    );
+    const because = ifSilent(look, target) ?? (reaches(node, target) ? undefined : cut?.node);
     yield {
       trouble: 'hints-growing',
       node: id,
       because,
       sentence: `${id} owes ${target} ${formatItems(keys, 'write')}, ${formatCount(more)} more than a moment ago.`,
       advice: because
-        ? 'They are delivered when it is back.'
+        ? 'They are delivered when it can be reached again.'
         : `Look at the link and the disk of ${target}.`,
     };
   }
@@ -287,7 +237,7 @@ function* memberChange(look: Look): Iterable<Finding> {
   const node = running(look).find(({ report }) => report.memberChange?.change);
   if (node === undefined) return;
   const awaited = look.nodes.filter(({ report }) => !report || report.memberChange?.obstacle);
-  const names = awaited.map(({ id }) => id).join(', ') || 'the nodes that join or leave';
+  const names = formatNames(awaited.map(({ id }) => id)) || 'the nodes that join or leave';
   yield {
     trouble: 'member-change',
     node: node.id,

@@ -100,7 +100,7 @@ export async function askEach<T>(
 export async function answersOf<T>(
   settings: Settings,
   look: Look,
-  ask: (client: UnaryClient) => Promise<T>,
+  ask: (client: UnaryClient, id: string) => Promise<T>,
 ): Promise<Map<string, T>> {
   const { answers, failures } = await askEach(settings, look, ask);
   const errors = [...failures.values()];

@@ -19,6 +19,8 @@ interface SlowOptions {
   readonly failed?: true;
   readonly node?: string;
   readonly limit: number;
+  /** The log is most of what the nodes send. */
+  readonly withoutLog?: true;
 }
 
 interface Row extends LoggedRequest {
@@ -64,7 +66,7 @@ function limitArgument(text: string): number {
 export async function readSlow(
   settings: Settings,
   look: Look,
-  { failed, node: only, limit }: SlowOptions,
+  { failed, node: only, limit, withoutLog }: SlowOptions,
 ): Promise<{ rows: Row[]; notes: string[] }> {
   const ids = look.nodes.map(({ id }) => id);
   if (only !== undefined && !ids.includes(only)) {
@@ -72,7 +74,7 @@ export async function readSlow(
   }
   const answers = await answersOf(settings, look, async (client) => ({
     ...(await client.slow()),
-    ...(await client.events()),
+    ...(withoutLog ? { events: [] } : await client.events()),
   }));
   const explain = (request: LoggedRequest & { through: string }): Row => {
     const { through, waitedFor, tookMs } = request;

@@ -24,8 +24,15 @@ export function heardAgoMs({ report }: Running, peerId: string): number | undefi
   return report.load?.peers.find(({ nodeId }) => nodeId === peerId)?.heardAgoMs;
 }
 
-export function reaches({ report }: Running, peerId: string): boolean {
-  return report.peers.some(({ nodeId, state }) => nodeId === peerId && state === 'connected');
+/** Whether a fault that was injected into `node` drops its messages to or from a peer. */
+export function drops({ report }: Running, way: 'dropTo' | 'dropFrom', peerId: string): boolean {
+  return report.conditions?.injected[way].includes(peerId) === true;
+}
+
+/** A node takes seconds to notice a cut. One that was injected is known at once. */
+export function reaches(node: Running, peerId: string): boolean {
+  if (drops(node, 'dropTo', peerId) || drops(node, 'dropFrom', peerId)) return false;
+  return node.report.peers.some(({ nodeId, state }) => nodeId === peerId && state === 'connected');
 }
 
 /** Whether a commit hangs, not counting pauses of the process. The node still says `serving`. */
@@ -58,11 +65,12 @@ export function verdictOf(look: Look): string {
       .map(({ id }) => id),
   );
   const groups = replicaSets(look);
-  const usableBy = (node: Running, ids: string[]): number =>
-    ids.filter((id) => serving.has(id) && (id === node.id || reaches(node, id))).length;
-  const fewest = Math.min(
-    ...groups.map((ids) => Math.max(0, ...running(look).map((node) => usableBy(node, ids)))),
+  const usable = running(look).map(
+    (node) => new Set([...serving].filter((id) => id === node.id || reaches(node, id))),
   );
+  const mostOf = (ids: string[]): number =>
+    Math.max(0, ...usable.map((each) => ids.filter((id) => each.has(id)).length));
+  const fewest = Math.min(...groups.map(mostOf));
   const replicas = groups[0]?.length ?? 0;
   const count = `${fewest} of ${replicas} replicas ${fewest === 1 ? 'serves' : 'serve'}`;
   if (fewest < majority(replicas)) return `Requests at QUORUM fail: ${count}.`;

@@ -48,6 +48,12 @@ export function formatCount(count: number): string {
   return String(Math.round(count)).replaceAll(/\B(?=(?:\d{3})+$)/g, ',');
 }
 
+/** For people: `n1`, `n1 and n2`, `n1, n2, n3 and 96 more`. */
+export function formatNames(names: readonly string[]): string {
+  const shown = names.length > 4 ? [...names.slice(0, 3), `${names.length - 3} more`] : names;
+  return shown.length < 2 ? shown.join() : `${shown.slice(0, -1).join(', ')} and ${shown.at(-1)}`;
+}
+
 /** For people: `1 record`, `2,000 records`. */
 export function formatItems(count: number, item: string): string {
   return `${formatCount(count)} ${item}${count === 1 ? '' : 's'}`;

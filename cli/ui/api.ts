@@ -5,21 +5,29 @@
 
 import type { Consistency } from '../../src/core/quorums/consistency.js';
 
+/** How often a visible page asks. With the time for the answer, a change shows within a second. */
+export const EVERY_MS = 800;
+
 export interface Calls {
   cluster: (input: object) => ClusterState;
-  fault: (input: Fault) => { said: string };
-  load: (input: { on: boolean }) => object;
+  fault: (input: { fault: Fault }) => void;
+  load: (input: { on: boolean }) => void;
   keys: (input: { prefix: KeyText; from: KeyText; via: string }) => KeyPage;
   copies: (input: { key: KeyText }) => Copies;
   /** What one replica holds. Repairs nothing. */
-  value: (input: { key: KeyText; node: string; maxBytes?: number | undefined }) => Held;
+  value: (input: {
+    key: KeyText;
+    node: string;
+    maxBytes?: number | undefined;
+  }) => Seen & { base64: string };
   get: (input: Target) => Outcome;
+  /** `ttl` is a duration, or `never`. If it is empty, the expiry stays as it was seen. */
   put: (input: Target & { seen: Seen; base64: string; ttl: string }) => Outcome;
   delete: (input: Target & { seen: Seen }) => Outcome;
   probe: (input: object) => ProbeState;
   startProbe: (input: { seconds: number }) => ProbeState;
   stopProbe: (input: object) => ProbeState;
-  requests: (input: { failed: boolean }) => Gathered<RequestRow> & { notes: string[] };
+  requests: (input: { failed: boolean }) => Gathered<RequestRow>;
   log: (input: { node: string; text: string; warningsOnly: boolean }) => Gathered<LogRow>;
   trace: (input: { id: string }) => Gathered<SpanRow> & { wholeMs: number };
 }
@@ -43,8 +51,8 @@ export interface Failure {
 /** Rows from all nodes. */
 export interface Gathered<Row> {
   readonly rows: readonly Row[];
-  /** Members that did not answer, with the reason. */
-  readonly leftOut: readonly string[];
+  /** Such as members that did not answer. */
+  readonly warnings: readonly string[];
 }
 
 export interface ClusterState {
@@ -53,23 +61,13 @@ export interface ClusterState {
   readonly readOnly: boolean;
   /** Set for the local cluster, which can be made to fail. */
   readonly local: { readonly isLoaded: boolean } | undefined;
-  /** When to ask again. */
-  readonly everyMs: number;
-  /** Changes when data or the members' reach does. Until then, keys need not be read again. */
-  readonly stamp: string;
   readonly verdict: string;
-  readonly findings: readonly FindingRow[];
+  readonly findings: readonly { fails?: boolean; sentence: string; advice: string }[];
   /** A member change or an upgrade under way, in sentences. */
   readonly underWay: readonly string[];
   readonly nodes: readonly NodeRow[];
   readonly partitions: readonly Partition[];
   readonly history: readonly Sample[];
-}
-
-export interface FindingRow {
-  readonly fails: boolean;
-  readonly sentence: string;
-  readonly advice: string;
 }
 
 export interface NodeRow {
@@ -89,6 +87,7 @@ export interface NodeRow {
   readonly putP99Ms: number | undefined;
   readonly hints: number | undefined;
   readonly memoryBytes: number | undefined;
+  /** What was injected, such as `cut off from n1 and n2`. */
   readonly faults: readonly string[];
   /** The round trip in ms to each member that it reaches, by id. */
   readonly links: Readonly<Record<string, number>>;
@@ -100,6 +99,8 @@ export interface Partition {
   /** The replicas that were compared, in groups that hold the same. */
   readonly groups: readonly (readonly string[])[];
   readonly silent: readonly string[];
+  /** Changes when the data or the reach of a replica does. Until then, no key is read again. */
+  readonly stamp: number;
 }
 
 /** The whole cluster at one time. Null: not known. */
@@ -117,7 +118,12 @@ export type Fault =
   | { kind: 'delay' | 'skew'; node: string; ms: number }
   | { kind: 'heal' | 'up' };
 
-export interface KeyPage {
+/** What is costly to read is not read again for `restMs`, however fast the keys change. */
+export interface Paced {
+  readonly restMs: number;
+}
+
+export interface KeyPage extends Paced {
   /** The node whose view this is. */
   readonly via: string;
   readonly rows: readonly KeyRow[];
@@ -127,8 +133,6 @@ export interface KeyPage {
 
 export interface KeyRow {
   readonly key: KeyText;
-  /** What follows the prefix, for people. */
-  readonly label: string;
   /** Undefined if the row stands for all keys that begin with `key`. */
   readonly version: VersionParts | undefined;
   readonly expiresAtMs?: number | undefined;
@@ -142,8 +146,7 @@ export interface VersionParts {
   readonly writer: string;
 }
 
-export interface Copies {
-  readonly label: string;
+export interface Copies extends Paced {
   readonly partition: number;
   readonly why: string;
   readonly differ: boolean;
@@ -160,17 +163,11 @@ export interface Copy {
   readonly bytes: number;
 }
 
-export interface Held {
-  /** Undefined if the key is absent. */
-  readonly base64: string | undefined;
-  readonly version: string | undefined;
-  readonly expiresAtMs: number | undefined;
-}
-
 /** What the person had before their eyes. A write is refused if a replica holds something newer. */
 export interface Seen {
   readonly found: boolean;
   readonly version?: string | undefined;
+  readonly expiresAtMs?: number | undefined;
 }
 
 export interface Target {
@@ -248,7 +245,7 @@ export interface RequestRow {
   readonly tookMs: number;
   readonly operation: string;
   readonly level: string;
-  readonly label: string;
+  readonly key: KeyText;
   readonly through: string;
   readonly waitedFor: readonly string[];
   readonly details: string;

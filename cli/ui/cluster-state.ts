@@ -1,61 +1,71 @@
-import { createHash } from 'node:crypto';
+import { deltaOf, quantileMs, sum } from '../../src/observe/histogram.js';
 import { findingsOf } from '../observe/findings.js';
-import { running, type Look, type Seen } from '../observe/look.js';
+import { lately, running, type Look, type Running, type Seen } from '../observe/look.js';
 import { rowOf } from '../observe/top.js';
-import { verdictOf } from '../observe/verdict.js';
-import { formatItems } from '../output/durations.js';
+import { reaches, verdictOf } from '../observe/verdict.js';
+import { formatItems, formatNames } from '../output/durations.js';
 import { upgradeLines } from '../output/upgrade-view.js';
-import type { ClusterState, NodeRow } from './api.js';
-import type { Watched } from './cluster-watch.js';
-import { rounded } from './history.js';
+import type { ClusterState, NodeRow, Partition, Sample } from './api.js';
 
 /** What `doctor`, `top` and `cluster status` say about this look. */
 export function clusterState(
-  look: Watched,
-  halted: ReadonlyMap<string, string> | undefined,
+  watched: Look & Pick<ClusterState, 'partitions' | 'history'>,
+  halted: ReadonlyMap<string, string>,
 ): Omit<ClusterState, 'readOnly' | 'local'> {
-  const { cluster, everyMs, partitions, history } = look;
-  const nodes = look.nodes.map((node) => nodeRow(node, halted?.get(node.id)));
-  const facts = look.nodes.map(({ report }) => [
-    report?.digest,
-    report?.state,
-    report?.peers.map(({ state }) => state),
-  ]);
+  const { cluster, partitions, history } = watched;
+  const look = { cluster, nodes: watched.nodes.map((node) => without(halted, node)) };
+  // What doctor can only guess from outside is known of a local process.
+  const stopped = Array.from(halted, ([id, state]) => ({
+    fails: true,
+    sentence: `${id} ${state === 'died' ? 'has' : state === 'paused' ? 'is' : 'was'} ${state}.`,
+    advice: `Choose it above, and press ${state === 'paused' ? 'Resume' : 'Start'}.`,
+  }));
   return {
     name: cluster.clusterName,
     replication: cluster.replicationFactor,
-    everyMs,
-    stamp: createHash('sha256').update(JSON.stringify(facts)).digest('base64url'),
     verdict: verdictOf(look),
-    findings: findingsOf(look).map(({ fails = false, sentence, advice }) => ({
-      fails,
-      sentence,
-      advice,
-    })),
+    findings: [...stopped, ...findingsOf(look).filter(({ node }) => !halted.has(node))],
     underWay: [...memberChangeLines(look), ...upgradeLines(look.nodes).slice(1)],
-    nodes,
+    nodes: look.nodes.map((node) => nodeRow(node, halted.get(node.id))),
     partitions,
     history,
   };
 }
 
+/** The node as it will be seen once everybody has noticed that these processes are halted. */
+function without(halted: ReadonlyMap<string, string>, node: Seen): Seen {
+  if (node.report === undefined || halted.has(node.id)) return { ...node, report: undefined };
+  const peers = node.report.peers.filter(({ nodeId }) => !halted.has(nodeId));
+  return { ...node, report: { ...node.report, peers } };
+}
+
 function nodeRow(node: Seen, halted: string | undefined): NodeRow {
   const { zone, address, report } = node;
-  const row = rowOf(node);
-  const reached = report?.peers.filter(({ state }) => state === 'connected') ?? [];
+  const reached = report?.peers.filter(({ nodeId }) => reaches(node as Running, nodeId)) ?? [];
   return {
-    ...row,
+    ...rowOf(node),
+    ...(halted && { state: halted }),
     zone,
     address,
-    state: halted ?? row.state,
     reason: report?.reason ?? node.reason ?? '',
-    answers: report !== undefined && halted === undefined,
+    answers: report !== undefined,
     release: report?.release,
     offsetMs: report?.offsetMs,
     keys: report?.contents?.keys,
-    faults: report?.faults ?? [],
+    faults: faultsOf(node),
     links: Object.fromEntries(reached.map((peer) => [peer.nodeId, rounded(peer.roundTripMs)])),
   };
+}
+
+function faultsOf({ report }: Seen): readonly string[] {
+  if (report?.conditions === undefined) return report?.faults ?? [];
+  const { dropTo, dropFrom, delayMs, skewMs } = report.conditions.injected;
+  const cut = [...new Set([...dropTo, ...dropFrom])].sort();
+  return [
+    cut.length > 0 && `cut off from ${formatNames(cut)}`,
+    delayMs > 0 && `delayed by ${delayMs} ms`,
+    skewMs !== 0 && `${Math.abs(skewMs)} ms ${skewMs > 0 ? 'ahead' : 'behind'}`,
+  ].filter((fault) => fault !== false);
 }
 
 function memberChangeLines(look: Look): string[] {
@@ -70,4 +80,33 @@ function memberChangeLines(look: Look): string[] {
       : [];
   });
   return [[`Members are changing: ${changing[0].change}.`, ...waits.slice(0, 3)].join(' ')];
+}
+
+/** The figures of `kvctl top`, for the whole cluster. */
+export function sampleOf({ nodes }: Look, partitions: readonly Partition[]): Sample {
+  const rows = nodes.map(rowOf);
+  const total = (field: 'requestsPerSecond' | 'errorsPerSecond' | 'hints') => {
+    const known = rows.flatMap((row) => row[field] ?? []);
+    return known.length === 0 ? null : rounded(sum(known));
+  };
+  const took = nodes.map((node) =>
+    lately(node, ({ durations }) =>
+      durations.flatMap((each) => (['get', 'put'].includes(each.operation) ? each.took : [])),
+    ),
+  );
+  const p99Ms = quantileMs(deltaOf([], took), 0.99);
+  const isKnown = partitions.some(({ state }) => state !== 'unknown');
+  return {
+    atMs: Date.now(),
+    requests: total('requestsPerSecond'),
+    errors: total('errorsPerSecond'),
+    p99Ms: p99Ms === undefined ? null : rounded(p99Ms),
+    hints: total('hints'),
+    differing: isKnown ? partitions.filter(({ state }) => state === 'differs').length : null,
+  };
+}
+
+/** The whole history travels with each answer, so its numbers are kept short. */
+function rounded(figure: number): number {
+  return Math.round(figure * 100) / 100;
 }

@@ -1,7 +1,9 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../src/core/errors.js';
 import type { Welcome } from '../../src/io/messages/link.js';
+import { usageError } from '../failure.js';
 import { running, type Look, type Seen } from '../observe/look.js';
+import { servingAmong } from '../observe/replicas.js';
 import {
   describeCluster,
   membersAmong,
@@ -9,9 +11,9 @@ import {
   type StatusAnswer,
 } from '../output/node-reports.js';
 import type { Settings } from '../settings.js';
-import type { Partition, Sample } from './api.js';
-import { sampleOf } from './history.js';
-import { comparePartitions } from './partition-map.js';
+import { EVERY_MS, type Partition, type Sample } from './api.js';
+import { sampleOf } from './cluster-state.js';
+import { comparePartitions, reachOf } from './partition-map.js';
 
 /** A node that has not answered by then is shown as before, so that it holds up no other. */
 const WAIT_MS = 200;
@@ -20,10 +22,9 @@ const SELDOM_MS = 10_000;
 const HISTORY_MS = 180_000;
 
 /** One look at the cluster, with what follows from the looks before it. */
-export interface Watched extends Look {
+interface Watched extends Look {
   /** On the monotonic clock. */
   readonly atMs: number;
-  readonly everyMs: number;
   readonly partitions: readonly Partition[];
   readonly history: readonly Sample[];
 }
@@ -49,7 +50,7 @@ export class ClusterWatch {
   /** The last look, unless no page has asked for some time. */
   get current(): Watched | undefined {
     const last = this.#last;
-    return last && performance.now() - last.atMs < 4 * last.everyMs ? last : undefined;
+    return last && performance.now() - last.atMs < 5 * EVERY_MS ? last : undefined;
   }
 
   /** A look that is good enough to choose nodes by. */
@@ -60,7 +61,7 @@ export class ClusterWatch {
   /** Rejects if no node has ever answered, or if all refuse the identity. */
   async look(): Promise<Watched> {
     const last = this.#last;
-    if (last && !this.#isExpired && performance.now() - last.atMs < 0.8 * last.everyMs) return last;
+    if (last && !this.#isExpired && performance.now() - last.atMs < 0.8 * EVERY_MS) return last;
     return (this.#looking ??= this.#lookAgain().finally(() => (this.#looking = undefined)));
   }
 
@@ -96,9 +97,7 @@ export class ClusterWatch {
     const partitions = comparePartitions(look, earlier);
     const sample = sampleOf(look, partitions);
     const kept = this.#last?.history.filter((old) => old.atMs > sample.atMs - HISTORY_MS) ?? [];
-    // Each node reports on all others, so the work grows with the square of their number.
-    const everyMs = Math.max(900, 20 * look.nodes.length);
-    return (this.#last = { ...look, atMs, everyMs, partitions, history: [...kept, sample] });
+    return (this.#last = { ...look, atMs, partitions, history: [...kept, sample] });
   }
 
   /** The newest member list. A node of another cluster counts only if none of this one answers. */
@@ -127,9 +126,15 @@ export class ClusterWatch {
     const nowMs = performance.now();
     try {
       return await withNode(address, this.quick, async (node) => {
-        const report = await node.status({ partitionDigests: true });
+        const report = await node.status({ partitionDigests: true, brief: true });
         const before = old?.report?.writer === report.writer ? old.report : undefined;
-        const heard = { ...old, address, report, before, roundTripMs: performance.now() - nowMs };
+        const heard = {
+          ...(before && old),
+          address,
+          report,
+          before,
+          roundTripMs: performance.now() - nowMs,
+        };
         const isSame =
           before?.clusterIdentity === report.clusterIdentity &&
           before.memberChange?.listVersion === report.memberChange?.listVersion;
@@ -139,14 +144,7 @@ export class ClusterWatch {
           node.describe(),
           old?.report?.load && node.slow().catch(() => undefined),
         ]);
-        return {
-          ...heard,
-          welcome,
-          slow,
-          describedAtMs: nowMs,
-          reason: undefined,
-          failure: undefined,
-        };
+        return { ...heard, welcome, slow, describedAtMs: nowMs };
       });
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
@@ -154,4 +152,16 @@ export class ClusterWatch {
       return { address, report: undefined, roundTripMs: undefined, ...failed };
     }
   }
+}
+
+/**
+ * The member with this id. Without an id: the first of `among` that serves and reaches most others.
+ * The page names nodes only by id, so it cannot make the console connect anywhere else.
+ */
+export function chooseNode({ nodes }: Look, id: string, among = nodes): Seen {
+  const [node] = (id === '' ? servingAmong(among) : nodes.filter((each) => each.id === id))
+    .map((each) => ({ ...each, reach: reachOf(each) }))
+    .sort((a, b) => b.reach - a.reach);
+  if (node === undefined) throw usageError(`there is no node "${id}"`, 'Choose another one.');
+  return node;
 }

@@ -1,18 +1,24 @@
 import { bufferOf } from '../../src/core/bytes.js';
 import { KvError } from '../../src/core/errors.js';
-import { formatVersion } from '../../src/core/records/version.js';
+import { formatVersion, type Version } from '../../src/core/records/version.js';
+import { sum } from '../../src/observe/histogram.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { winnerOf } from '../../src/wire/messages/explanation.js';
 import type { ExplainedReplica } from '../../src/wire/messages/reports.js';
 import { verdictOnCopies } from '../commands/explain.js';
-import type { Seen } from '../observe/look.js';
+import type { Running, Seen } from '../observe/look.js';
 import { replicasOf } from '../observe/replicas.js';
-import { bytesToDisplay } from '../output/byte-text.js';
+import { reaches } from '../observe/verdict.js';
 import { withNode } from '../output/node-reports.js';
-import type { Copies, Copy, Held, Input } from './api.js';
-import type { ClusterWatch } from './cluster-watch.js';
-import { chooseNode, versionParts } from './key-parts.js';
+import type { Settings } from '../settings.js';
+import type { Copies, Copy, Input, Output, VersionParts } from './api.js';
+import { chooseNode, type ClusterWatch } from './cluster-watch.js';
 import { keyBytes } from './key-text.js';
+
+/** A node that has not noticed a cut yet waits for the other side until the call's deadline. */
+const ACROSS_CUT_MS = 500;
+/** The nodes read and send whole values to compare them. Watching a key costs them this at most. */
+const BYTES_PER_MS = 500;
 
 /**
  * What each replica holds. In a network partition no node sees all copies, but the console may
@@ -22,20 +28,22 @@ export async function copiesOf(watch: ClusterWatch, input: Input<'copies'>): Pro
   const key = keyBytes(input.key);
   const look = await watch.recent();
   const replicas = replicasOf(look, key);
-  const explain = (node: UnaryClient) => node.explain(key);
   const nearest = chooseNode(look, '', replicas);
-  const first = await withNode(nearest.endpoint, watch.settings, explain);
-  const missing = new Set(first.replicas.filter((copy) => !isKnown(copy)).map(({ node }) => node));
-  const others = replicas.filter(({ id }) => missing.has(id) && id !== nearest.id);
-  const more = (await askReplicas(watch, others, explain).catch(() => [])).flatMap((report) =>
-    report.replicas.filter(isKnown),
-  );
+  const others = replicas.filter(({ id }) => id !== nearest.id);
+  const apart = others.filter(({ id }) => nearest.report && !reaches(nearest as Running, id));
+  const timeoutMs = apart.length > 0 ? ACROSS_CUT_MS : watch.settings.timeoutMs;
+  const explain = (node: UnaryClient) => node.explain(key);
+  const [first, reports] = await Promise.all([
+    withNode(nearest.endpoint, { ...watch.settings, timeoutMs }, explain),
+    askReplicas({ ...watch.settings, timeoutMs }, apart, explain).catch(() => []),
+  ]);
+  const more = reports.flatMap((report) => report.replicas.filter(isKnown));
   const copies = first.replicas
     .map((copy) => (isKnown(copy) ? copy : (more.find(({ node }) => node === copy.node) ?? copy)))
     .sort((a, b) => a.node.localeCompare(b.node));
   const report = { ...first, replicas: copies, ...(more.length > 0 && winnerOf(copies)) };
   return {
-    label: bytesToDisplay(key),
+    restMs: sum(copies.map(({ valueBytes }) => valueBytes)) / BYTES_PER_MS,
     partition: report.partition,
     why: report.why,
     differ: verdictOnCopies(report)?.code === 'DIFFERS',
@@ -52,7 +60,10 @@ export async function copiesOf(watch: ClusterWatch, input: Input<'copies'>): Pro
 }
 
 /** A node that is a replica answers a get at ONE from its own copy, unless that is slow or damaged. */
-export async function valueOn(watch: ClusterWatch, input: Input<'value'>): Promise<Held> {
+export async function valueOn(
+  watch: ClusterWatch,
+  input: Input<'value'>,
+): Promise<Output<'value'>> {
   const { id, endpoint } = chooseNode(await watch.recent(), input.node);
   const { found, value, version, expiresAtMs, receipt } = await withNode(
     endpoint,
@@ -63,7 +74,8 @@ export async function valueOn(watch: ClusterWatch, input: Input<'value'>): Promi
     throw new KvError('UNAVAILABLE', `another replica answered for ${id}`);
   }
   return {
-    base64: found ? bufferOf(value.subarray(0, input.maxBytes)).toString('base64') : undefined,
+    found,
+    base64: bufferOf(value.subarray(0, input.maxBytes)).toString('base64'),
     version: version && formatVersion(version),
     expiresAtMs: found ? expiresAtMs : undefined,
   };
@@ -71,18 +83,23 @@ export async function valueOn(watch: ClusterWatch, input: Input<'value'>): Promi
 
 /** The answers of those replicas that give one. Throws if none does. */
 export async function askReplicas<T>(
-  watch: ClusterWatch,
+  settings: Settings,
   replicas: readonly Seen[],
   ask: (node: UnaryClient) => Promise<T>,
 ): Promise<T[]> {
   const asked = replicas
     .filter(({ report }) => report !== undefined)
-    .map(({ endpoint }) => withNode(endpoint, watch.quick, ask));
+    .map(({ endpoint }) => withNode(endpoint, settings, ask));
   const results = await Promise.allSettled(asked);
   const answers = results.flatMap((each) => (each.status === 'fulfilled' ? [each.value] : []));
   if (answers.length > 0) return answers;
   const failed = results.find((each) => each.status === 'rejected');
   throw failed?.reason ?? new KvError('UNAVAILABLE', 'no replica of this key answers');
+}
+
+export function versionParts(version: Version): VersionParts {
+  const text = formatVersion(version);
+  return { text, wallMs: version.wallMs, counter: version.logical, writer: text.slice(-16) };
 }
 
 function isKnown({ result }: ExplainedReplica): boolean {

@@ -17,9 +17,8 @@ import { replicasOf } from '../observe/replicas.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { parseTtlMs, TTL_RULE } from '../settings.js';
 import type { Input, Outcome, ReceiptRows, Seen, Target } from './api.js';
-import type { ClusterWatch } from './cluster-watch.js';
-import { askReplicas } from './key-copies.js';
-import { chooseNode, versionParts } from './key-parts.js';
+import { chooseNode, type ClusterWatch } from './cluster-watch.js';
+import { askReplicas, versionParts } from './key-copies.js';
 import { keyBytes } from './key-text.js';
 import { refusal } from './server.js';
 
@@ -28,28 +27,38 @@ const PREVIEW_CHARACTERS = 200;
 type Result = Pick<Outcome, 'version' | 'preview' | 'isShadowed' | 'failure'> & {
   readonly receipt?: Receipt | undefined;
 };
-type Send<T> = (node: UnaryClient, key: Uint8Array, options: UnaryWriteOptions) => Promise<T>;
+/** `nowMs` tells the time on the clock of the node. */
+type Send<T> = (node: UnaryClient, options: UnaryWriteOptions, nowMs: () => number) => Promise<T>;
 
 export function getKey(watch: ClusterWatch, target: Target): Promise<Outcome> {
-  return request(watch, 'get', target, async (node, key, options) => {
-    const { found, value, version, receipt } = await node.get(key, options);
+  return request(watch, 'get', target, async (node, options) => {
+    const { found, value, version, receipt } = await node.get(keyBytes(target.key), options);
     const preview = found ? bytesToDisplay(value).slice(0, PREVIEW_CHARACTERS) : undefined;
     return { version: version && versionParts(version), preview, receipt };
   });
 }
 
 export async function putKey(watch: ClusterWatch, input: Input<'put'>): Promise<Outcome> {
-  const ttlMs = input.ttl === '' ? 0 : parseTtlMs(input.ttl);
-  if (ttlMs === undefined) throw usageError(`expiry: must be ${TTL_RULE}`, '');
+  const ttlMs = ['', 'never'].includes(input.ttl) ? 0 : parseTtlMs(input.ttl);
+  if (ttlMs === undefined) throw usageError(`expiry: must be "never", or ${TTL_RULE}`, '');
   const value = Buffer.from(input.base64, 'base64');
   const { maxValueBytes } = (await watch.recent()).cluster;
   const problem = checkValue(value.length, { ...DEFAULT_LIMITS, maxValueBytes });
   if (problem !== undefined) throw problem;
-  return write(watch, 'put', input, (node, key, how) => node.put(key, value, { ...how, ttlMs }));
+  const keptMs = input.ttl === '' ? input.seen.expiresAtMs : undefined;
+  return write(watch, 'put', input, (node, options, nowMs) => {
+    const leftMs = keptMs === undefined ? undefined : Math.round(keptMs - nowMs());
+    if (leftMs !== undefined && leftMs < 1)
+      throw usageError(
+        'the value has expired meanwhile',
+        'Nothing was written. Give a new expiry.',
+      );
+    return node.put(keyBytes(input.key), value, { ...options, ttlMs: leftMs ?? ttlMs });
+  });
 }
 
 export function deleteKey(watch: ClusterWatch, input: Input<'delete'>): Promise<Outcome> {
-  return write(watch, 'delete', input, (node, key, options) => node.delete(key, options));
+  return write(watch, 'delete', input, (node, how) => node.delete(keyBytes(input.key), how));
 }
 
 /**
@@ -68,23 +77,28 @@ async function write(
   if (problem !== undefined) throw problem;
   const seen = parseVersion(input.seen.version ?? '');
   const replicas = replicasOf(await watch.recent(), key);
-  const held = await askReplicas(watch, replicas, (node) => node.get(key, { consistency: 'ONE' }));
+  const held = await askReplicas(watch.quick, replicas, (node) =>
+    node.get(key, { consistency: 'ONE' }),
+  );
   const isUnseen = ({ found, version }: UnaryEntry) =>
     seen && version ? compareVersions(version, seen) > 0 : found;
+  const isSeen = ({ version }: UnaryEntry) => seen && version && !compareVersions(version, seen);
   const conflict = refusal(
     'CONFLICT',
     seen ? 'the key has changed since you saw it' : 'the key exists already',
     'Nothing was written. Look at what it holds now.',
   );
   if (held.some(isUnseen)) throw conflict;
+  // A value that has expired since it was seen is absent, under the same version.
+  const isThere = input.seen.found && !held.some((each) => isSeen(each) && !each.found);
   const expect: UnaryWriteOptions['expect'] =
-    seen && input.seen.found ? { kind: 'version', version: seen } : { kind: 'absent' };
-  return request(watch, operation, input, async (node, _key, options) => {
+    seen && isThere ? { kind: 'version', version: seen } : { kind: 'absent' };
+  return request(watch, operation, input, async (node, options, nowMs) => {
     const isAtomic = input.level === 'LINEARIZABLE';
     const needsRead = !isAtomic && 2 * held.length <= replicas.length;
     if (needsRead && isUnseen(await node.get(key, options))) throw conflict;
     const how = isAtomic ? { ...options, expect } : options;
-    const { version, shadowedBy, receipt } = await send(node, key, how);
+    const { version, shadowedBy, receipt } = await send(node, how, nowMs);
     if (version === undefined) throw conflict;
     return { version: versionParts(version), isShadowed: shadowedBy !== undefined, receipt };
   });
@@ -108,13 +122,10 @@ async function request(
     const { receipt, ...result } = await node
       // Connects first, so that the handshake is not measured.
       .describe()
-      .then(() => {
+      .then(({ wallMs }) => {
         beganMs = performance.now();
-        return send(node, key, {
-          consistency: level,
-          receipt: true,
-          ...(isLocal(level) && { zone }),
-        });
+        const options = { consistency: level, receipt: true, ...(isLocal(level) && { zone }) };
+        return send(node, options, () => wallMs + performance.now() - beganMs);
       })
       .catch((error: unknown): Result => {
         if (!(error instanceof KvError)) throw error;
@@ -122,12 +133,7 @@ async function request(
       });
     const tookMs = performance.now() - beganMs;
     // Only an admin may read traces, and older nodes have none. The receipt then lacks the times.
-    const spans = receipt
-      ? await node.trace(traceId).then(
-          (all) => all.spans,
-          () => [],
-        )
-      : [];
+    const { spans = [] } = (receipt && (await node.trace(traceId).catch(() => undefined))) ?? {};
     return {
       ...result,
       operation,

@@ -21,3 +21,24 @@ export function keyBytes(text: KeyText): Uint8Array {
     );
   return Uint8Array.from(parts.flat());
 }
+
+const CHARACTER = /%[cd].%[89ab].|%e.(?:%[89ab].){2}|%f.(?:%[89ab].){3}|%5cx[\dA-Fa-f]{2}|%../g;
+/** Characters that show as nothing, or turn the direction of the text around them. */
+const UNSEEN = /[\p{Cc}\p{Zl}\p{Zp}\p{Bidi_Control}\ufeff]/u;
+
+/** A key as people read and type it: text, with `\xff` for each byte that is none. */
+export function typedOf(text: KeyText = ''): string {
+  return text.replaceAll(CHARACTER, (encoded) => {
+    try {
+      const character = decodeURIComponent(encoded);
+      if (!UNSEEN.test(character) && !character.startsWith('\\x')) return character;
+    } catch {
+      // These bytes are not UTF-8.
+    }
+    return encoded.replaceAll('%', '\\x');
+  });
+}
+
+export function fromTyped(typed: string): KeyText {
+  return keyText(keyBytes(typed.replaceAll('%', '%25').replaceAll(/\\x(?=[\dA-Fa-f]{2})/g, '%')));
+}

@@ -1,7 +1,8 @@
 import { hexOf } from '../../src/core/bytes.js';
 import { TREE_DIGEST_BYTES } from '../../src/core/hash-tree.js';
-import { running, type Look } from '../observe/look.js';
-import { replicaSets } from '../observe/verdict.js';
+import { hash32 } from '../../src/core/records/hash.js';
+import { running, type Look, type Running, type Seen } from '../observe/look.js';
+import { reaches, replicaSets } from '../observe/verdict.js';
 import type { Partition } from './api.js';
 
 /**
@@ -20,8 +21,16 @@ export function comparePartitions(
   const wholes = new Set(look.nodes.map(({ report }) => report?.digest ?? ''));
   // Nodes of release 0.2.0 tell only one digest of all their data.
   const isAllEqual = wholes.size === 1 && !wholes.has('');
+  const nodes = new Map(
+    look.nodes.map((node) => [node.id, { ...node.report, reach: reachOf(node) }]),
+  );
   return replicaSets(look).map((ids, partition): Partition => {
-    if (isAllEqual) return { state: 'equal', groups: [ids.toSorted()], silent: [] };
+    const facts = ids.map((id) => {
+      const { state, reach, digest } = nodes.get(id) ?? {};
+      return [state, reach, now(id, partition) ?? digest];
+    });
+    const stamp = hash32(Buffer.from(facts.join()));
+    if (isAllEqual) return { state: 'equal', groups: [ids.toSorted()], silent: [], stamp };
     const byDigest = new Map<string | undefined, string[]>();
     for (const id of ids.toSorted()) {
       const digest = now(id, partition);
@@ -31,12 +40,17 @@ export function comparePartitions(
     byDigest.delete(undefined);
     const groups = [...byDigest.values()];
     if (groups.length < 2)
-      return { state: silent.length > 0 ? 'unknown' : 'equal', groups, silent };
+      return { state: silent.length > 0 ? 'unknown' : 'equal', groups, silent, stamp };
     const lasts =
       (earlier?.partitions[partition]?.groups.length ?? 0) > 1 &&
       groups.flat().some((id) => now(id, partition) === before?.(id, partition));
-    return { state: lasts ? 'differs' : 'changing', groups, silent };
+    return { state: lasts ? 'differs' : 'changing', groups, silent, stamp };
   });
+}
+
+/** How many others the node reaches. */
+export function reachOf(node: Seen): number {
+  return node.report?.peers.filter(({ nodeId }) => reaches(node as Running, nodeId)).length ?? -1;
 }
 
 function digestsIn(look: Look): (id: string, partition: number) => string | undefined {

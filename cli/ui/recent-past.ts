@@ -1,50 +1,42 @@
 // What the nodes remember: `kvctl slow`, `events` and `trace show` as rows for the page.
 
-import { readEvents } from '../observe/events.js';
+import { readEvents, type KnownEvents } from '../observe/events.js';
 import type { Look } from '../observe/look.js';
 import { details, readSlow } from '../observe/slow.js';
 import { labelOf, placeSpans } from '../observe/trace-view.js';
 import { readSpans } from '../observe/trace.js';
-import { bytesToDisplay, printable } from '../output/byte-text.js';
+import { printable } from '../output/byte-text.js';
+import { formatNames } from '../output/durations.js';
 import type { Settings } from '../settings.js';
-import type { Input, Output } from './api.js';
+import type { Input } from './api.js';
 import type { ClusterWatch } from './cluster-watch.js';
+import { keyText } from './key-text.js';
 
 const MAX_REQUESTS = 50;
 const MAX_LINES = 200;
 const MAX_SPANS = 500;
 
-export function requestRows(
-  watch: ClusterWatch,
-  { failed }: Input<'requests'>,
-): Promise<Output<'requests'>> {
+export function requestRows(watch: ClusterWatch, { failed }: Input<'requests'>) {
   return gather(watch, async (settings, look) => {
-    const options = { limit: MAX_REQUESTS, ...(failed && { failed }) };
+    const options = { limit: MAX_REQUESTS, withoutLog: true, ...(failed && { failed }) } as const;
     const { rows, notes } = await readSlow(settings, look, options);
-    return {
-      notes,
-      rows: rows.map((row) => {
-        const { atMs, tookMs, operation, level, through, waitedFor, traceId } = row;
-        const shown = { label: bytesToDisplay(row.key), details: details({ ...row, traceId: '' }) };
-        return { atMs, tookMs, operation, level, through, waitedFor, traceId, ...shown };
-      }),
-    };
+    const shown = rows.map((row) => ({
+      ...row,
+      key: keyText(row.key),
+      details: details({ ...row, traceId: '' }),
+    }));
+    return { rows: shown, warnings: notes };
   });
 }
 
 /** The newest line comes first. */
-export function logRows(
-  watch: ClusterWatch,
-  { node, text, warningsOnly }: Input<'log'>,
-): Promise<Output<'log'>> {
+export function logRows(watch: ClusterWatch, filter: Input<'log'>, known: KnownEvents) {
   return gather(watch, async (settings, look) => {
-    const nodes = look.nodes.filter(({ id }) => node === '' || id === node);
-    const events = nodes.length > 0 ? await readEvents(settings, { ...look, nodes }) : [];
-    const rows = events
-      .filter(({ level }) => !warningsOnly || level !== 'info')
-      .filter(({ event, message }) =>
-        `${event} ${message}`.toLowerCase().includes(text.toLowerCase()),
-      )
+    const text = filter.text.toLowerCase();
+    const rows = (await readEvents(settings, look, known))
+      .filter(({ node }) => filter.node === '' || node === filter.node)
+      .filter(({ level }) => !filter.warningsOnly || level !== 'info')
+      .filter(({ event, message }) => `${event} ${message}`.toLowerCase().includes(text))
       .slice(-MAX_LINES)
       .reverse()
       .map((line) => ({ ...line, message: printable(line.message) }));
@@ -52,32 +44,25 @@ export function logRows(
   });
 }
 
-export function traceRows(watch: ClusterWatch, { id }: Input<'trace'>): Promise<Output<'trace'>> {
+export function traceRows(watch: ClusterWatch, { id }: Input<'trace'>) {
   return gather(watch, async (settings, look) => {
     const { rows, wholeMs } = placeSpans(await readSpans(settings, id.toLowerCase(), look));
-    return {
-      wholeMs,
-      rows: rows.slice(0, MAX_SPANS).map(({ span, depth, fromMs }) => {
-        const { node, tookMs, error, kind } = span;
-        return {
-          label: labelOf(span),
-          node,
-          depth,
-          fromMs,
-          tookMs,
-          error,
-          isCall: kind === 'CLIENT',
-        };
-      }),
-    };
+    const shown = rows.slice(0, MAX_SPANS).map(({ span, ...place }) => {
+      const { node, tookMs, error, kind } = span;
+      return { ...place, label: labelOf(span), node, tookMs, error, isCall: kind === 'CLIENT' };
+    });
+    return { rows: shown, wholeMs };
   });
 }
 
-async function gather<T>(
+async function gather<T extends { rows: unknown; warnings?: string[] }>(
   watch: ClusterWatch,
   read: (settings: Settings, look: Look) => Promise<T>,
-): Promise<T & { leftOut: string[] }> {
-  const leftOut: string[] = [];
-  const onLeftOut = (id: string, reason: string) => void leftOut.push(`${id}: ${reason}`);
-  return { ...(await read({ ...watch.settings, onLeftOut }, await watch.recent())), leftOut };
+): Promise<T & { warnings: string[] }> {
+  const leftOut = new Map<string, string>();
+  const onLeftOut = (id: string, reason: string) => void leftOut.set(id, reason);
+  const found = await read({ ...watch.settings, onLeftOut }, await watch.recent());
+  const [reason] = leftOut.values();
+  const silent = reason ? [`Left out: ${formatNames([...leftOut.keys()])} (${reason}).`] : [];
+  return { ...found, warnings: [...silent, ...(found.warnings ?? [])] };
 }

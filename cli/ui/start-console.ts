@@ -1,10 +1,9 @@
 import { note, writeData } from '../output/output.js';
 import type { Settings } from '../settings.js';
-import { consoleCalls } from './calls.js';
+import { consoleCalls, type LocalCluster } from './calls.js';
 import { ClusterWatch } from './cluster-watch.js';
 import { KeptConnections } from './kept-connections.js';
 import { LightLoad } from './light-load.js';
-import type { LocalCluster } from './local-cluster.js';
 import { ProbeRunner } from './probe-runner.js';
 import { startServer } from './server.js';
 
@@ -13,17 +12,12 @@ export interface ConsoleFlags {
   readonly readOnly?: true;
 }
 
-export interface RunningConsole extends AsyncDisposable {
-  /** With the token. */
-  readonly address: string;
-}
-
-/** Resolves when it listens. It asks no node before a page asks. */
+/** Resolves when it listens. Its `address` holds the token. It asks no node before a page asks. */
 export async function startConsole(
   given: Settings,
   { port = 0, readOnly }: ConsoleFlags,
   local?: LocalCluster,
-): Promise<RunningConsole> {
+) {
   const connections = new KeptConnections(given.identity);
   const watch = new ClusterWatch({ ...given, kept: connections.get });
   const load = new LightLoad(watch);

@@ -39,7 +39,7 @@ const LAGGING = 1;
 export const SILENT = 2;
 
 const NOT_CONNECTED = unreachable('not connected');
-const DEAD = unreachable('it is considered dead: no node can reach it');
+const DEAD = unreachable('it has stopped answering, and is considered dead');
 const TRIPPED = unreachable('it failed repeatedly and is left out for now (circuit breaker open)');
 const BACKLOGGED = unreachable('too many calls to it are waiting for an answer', 'OVERLOADED');
 

@@ -16,7 +16,7 @@ import type { ClusterFacts } from '../wire/messages/greeting.js';
 import type { GrpcServer } from '../wire/server/grpc-server.js';
 import { InjectedFaults } from '../wire/links/link-faults.js';
 import type { AccessControl } from '../wire/access/guard.js';
-import type { NodeStatusReport } from '../wire/messages/reports.js';
+import type { NodeStatusReport, StatusAsked } from '../wire/messages/reports.js';
 import { KNOWS } from '../io/messages/link.js';
 import { NO_FEATURES, type Features } from '../core/cluster/features.js';
 import { Revocations } from '../core/access/revocations.js';
@@ -139,9 +139,9 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
 
   const startedAtMs = clock.monotonicMs();
   let stopping: Promise<void> | undefined;
-  const status = (withDigests = false) =>
+  const status = (asked: StatusAsked = {}) =>
     reportStatus({
-      withDigests,
+      asked,
       observer,
       node,
       links: links.all,

@@ -18,7 +18,7 @@ import { KvChannelHost } from '../wire/server/kv-channel.js';
 import { createKvService } from '../wire/server/kv-service.js';
 import { NO_FAULTS, type InjectedFaults } from '../wire/links/link-faults.js';
 import { PeerChannelHost } from '../wire/server/peer-channel.js';
-import type { NodeStatusReport } from '../wire/messages/reports.js';
+import type { NodeStatusReport, StatusAsked } from '../wire/messages/reports.js';
 import type { NodeSecurity } from '../wire/tls/node-security.js';
 import { ObservedBackend } from '../observe/observed-backend.js';
 import type { Observer } from '../observe/observer.js';
@@ -44,7 +44,7 @@ export interface ServerOptions extends Omit<SystemPorts, 'random'> {
   readonly welcome: () => Welcome;
   /** The version of the package. */
   readonly release: string;
-  readonly status: (withDigests: boolean) => NodeStatusReport | Promise<NodeStatusReport>;
+  readonly status: (asked: StatusAsked) => NodeStatusReport | Promise<NodeStatusReport>;
   readonly repairs: NodeRepairs;
   /** The features that other nodes must know by now. */
   readonly needs: () => readonly string[];

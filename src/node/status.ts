@@ -17,14 +17,14 @@ import type {
   NodeStatusReport,
   PeerStatusReport,
   IdentityReport,
+  StatusAsked,
 } from '../wire/messages/reports.js';
 import { pendingOf } from '../core/cluster/features.js';
 import { needsOperator } from '../replica/membership/introduced-peer.js';
 import type { Observer } from '../observe/observer.js';
 
 export interface StatusSources {
-  /** Whether to report the digest of each partition. */
-  readonly withDigests: boolean;
+  readonly asked: StatusAsked;
   readonly node: Node;
   readonly observer: Observer;
   readonly links: readonly PeerLink[];
@@ -47,7 +47,8 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
   const { node, links, faults, clock } = sources;
   const { nodeId, clusterName, clusterId, clusterIdentity = '' } = node.welcome();
   const { counters } = node.coordinator;
-  const replica = await node.replica.status();
+  const { brief, partitionDigests } = sources.asked;
+  const replica = await node.replica.status(!brief);
   const resources = await readResources(sources.dataFolder);
   const { trees } = node.replica;
   const features = node.replica.features.own;
@@ -82,7 +83,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     storeBytes: replica.storeBytes ?? 0,
     storeReads: replica.storeReads,
     digest: hexOf(replica.digest),
-    ...(sources.withDigests && trees.ready && { partitionDigests: trees.digests(allPartitions()) }),
+    ...(partitionDigests && trees.ready && { partitionDigests: trees.digests(allPartitions()) }),
     inFlight: counters.inFlight,
     memoryBytes: anonymousMemoryBytes(),
     peers: links.map((link) => peerReport(link, node)),
@@ -97,9 +98,9 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     transactions: node.coordinator.transactions.status(node.replica.open.intents),
     watches: node.coordinator.feeder.status(),
     hints: hintsReport(node),
-    repair: repairStatus(node, clock),
-    members: beliefReports(node),
-    setAside: await listSetAside(sources.dataFolder).catch(() => []),
+    repair: { ...repairStatus(node, clock), ...(brief && { rounds: [] }) },
+    members: brief ? [] : beliefReports(node),
+    setAside: brief ? [] : await listSetAside(sources.dataFolder).catch(() => []),
     identity: sources.identity,
     ...(node.access && { access: { version: node.access.savedVersion } }),
     conditions: {
@@ -111,6 +112,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
         calls,
         agoMs: Math.round(clock.monotonicMs() - atMs),
       })),
+      injected: faults.settings,
     },
     contents: replica.treesReady ? contentsOf(replica, node) : undefined,
   };

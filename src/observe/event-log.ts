@@ -3,7 +3,7 @@ import type { Log, LogFields } from '../io/ports/log.js';
 import type { LoggedEvent } from '../io/observations.js';
 import { Ring } from './recent.js';
 
-const KEPT_LINES = 1_000;
+export const KEPT_LINES = 1_000;
 const KEPT_CHARACTERS = 500;
 const LINES_PER_WINDOW = 5;
 const ERRORS_PER_WINDOW = 50;

@@ -339,12 +339,15 @@ export class LocalReplica extends ForwardingPeer {
     });
   }
 
-  async status(): Promise<ReplicaStatus> {
+  /** The size of the store takes a look at each of its files. */
+  async status(withSize = true): Promise<ReplicaStatus> {
     return {
       ...statusOf(this.#commit, this.#known, this.sweeper),
       driftRefusals: this.#validator.driftRefusals,
       corrupt: this.#commit.corrupt + this.#reads.corrupt,
-      storeBytes: await this.#folder.store.sizeBytes().catch(() => undefined),
+      storeBytes: withSize
+        ? await this.#folder.store.sizeBytes().catch(() => undefined)
+        : undefined,
       storeReads: this.#folder.store.reads,
       stoppedCleanly: this.#folder.stoppedCleanly,
     };

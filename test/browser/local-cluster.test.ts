@@ -48,13 +48,22 @@ test('keys, values and failed requests are shown as text, also markup and bytes'
   await shows(page, 'Replicas', MARKUP);
   await press(page, 'Get');
   await shows(page, 'Receipt', MARKUP);
-  await link('0xff00262325').click();
+  await link('\\xff\\x00&#%').click();
   await page.reload();
   await shows(page, 'Value', 'c3 28 00');
   await press(page, 'Edit');
   await page.getByLabel('Value to save').fill('ff fe');
   await press(page, 'Save at QUORUM');
   await shows(page, 'Value', 'ff fe');
+  await page.getByLabel('Prefix').fill('odd/\\xff');
+  await link('<img src=x').waitFor({ state: 'detached' });
+  await link('New key').click();
+  await page.getByLabel('Value to save').waitFor();
+  await page.keyboard.press('End');
+  await page.keyboard.type('\\xc3é');
+  await press(page, 'Save at QUORUM');
+  await link('\\xff\\xc3é').waitFor();
+  expect(await kv.get(Buffer.from('odd/\xff\xc3\xc3\xa9', 'latin1'))).toHaveLength(0);
   await tab.go('requests');
   await page.getByRole('cell', { name: '<img src=x' }).first().waitFor();
   expect(await page.locator('main img, main script').count()).toBe(0);
@@ -102,13 +111,14 @@ test('a key is made by keyboard, never overwritten unseen, and deleted only afte
   await page.keyboard.press('Enter');
   await shows(page, 'Value', /expires in .*mine/);
   await press(page, 'Edit');
+  await shows(page, 'Key', 'can still be lost');
   await store('note', 'theirs');
   await press(page, 'Save at QUORUM');
   await shows(page, 'Key', 'The key has changed since you saw it');
   expect(await stored('note')).toBe('theirs');
   await shows(page, 'Value', 'theirs');
   await press(page, 'Replace what is shown below');
-  await shows(page, 'Value', 'mine');
+  await shows(page, 'Value', /does not expire.*mine/);
   await press(page, 'Delete');
   await page.getByRole('dialog').press('Escape');
   expect(await stored('note')).toBe('mine');
@@ -155,6 +165,7 @@ test('the first minute: replicas differ, QUORUM fails on the minority, the highe
   await shows(page, 'Partitions', '256 equal');
   await press(page, 'Cut n3 off');
   await shows(page, 'Nodes', /n3.*cut off/);
+  await shows(page, 'Findings', 'n3 is cut off from n1 and n2. This fault was injected');
   for (const id of ['n1', 'n3']) {
     await press(page, `Write through ${id}`);
     await press(page, 'Save at ONE');
@@ -162,9 +173,10 @@ test('the first minute: replicas differ, QUORUM fails on the minority, the highe
   }
   await shows(page, 'n1', /behind.*Hello from n1/);
   await shows(page, 'n3', /wins.*Hello from n3/);
+  await shows(page, 'Replicas', 'The highest version wins: the value on n3.');
   await press(page, 'Choose QUORUM through n3');
   await press(page, 'Get');
-  await shows(page, 'Receipt', /Get at QUORUM through n3 failed.*NO_QUORUM/);
+  await shows(page, 'Receipt', /Get at QUORUM through n3 failed.*(NO_QUORUM|TIMED_OUT)/);
   await link('Cluster').click();
   await shows(page, 'Partitions', '1 differ');
   await page.goBack();
@@ -172,6 +184,7 @@ test('the first minute: replicas differ, QUORUM fails on the minority, the highe
   for (const id of ['n1', 'n2', 'n3']) await shows(page, id, /in sync.*Hello from n3/);
   await press(page, 'Show the map');
   await shows(page, 'Partitions', '256 equal');
+  expect(await page.getByRole('button', { name: 'Show the map' }).count()).toBe(0);
 });
 
 test('a node is loaded, skewed, delayed, paused, killed and started again', async () => {
@@ -181,7 +194,7 @@ test('a node is loaded, skewed, delayed, paused, killed and started again', asyn
   await page.getByLabel('Skew').selectOption('300');
   await shows(page, 'Findings', 'The clock of n3');
   await page.getByLabel('Delay').selectOption('50');
-  await shows(page, 'Faults of n3', '2 faults');
+  await shows(page, 'Faults of n3', 'delayed by 50 ms, 300 ms ahead');
   for (const [button, state] of Object.entries({
     Pause: 'paused',
     Resume: 'serving',

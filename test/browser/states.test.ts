@@ -55,13 +55,18 @@ test('a read-only page offers no change', async () => {
   await tab.page.getByText('This console is read-only').waitFor();
 });
 
-test('a page needs the token, drops it from the address, and says when the console ends', async () => {
+test('a page needs the token, drops it from the address, keeps it against a wrong one, and says when the console ends', async () => {
   await using served = await consoleAs('admin');
   await using tab = await openPage(browser, new URL(served.address).origin);
   await tab.page.getByText('This page needs its token').waitFor();
   await tab.page.goto(served.address);
   await shows(tab.page, 'Nodes', 'serving');
   expect(tab.page.url()).not.toContain('token');
+  const refused = tab.page.waitForResponse((response) => response.status() === 401);
+  await tab.go('cluster?token=wrong');
+  await refused;
+  await tab.page.reload();
+  await shows(tab.page, 'Nodes', 'serving');
   await served[Symbol.asyncDispose]();
   await tab.page.getByText('What you see below is out of date').waitFor();
 });

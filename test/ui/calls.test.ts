@@ -1,12 +1,13 @@
 import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { StalenessProbe } from '../../cli/bench/staleness.js';
-import { reportNodes } from '../../cli/output/node-reports.js';
+import { readEvents, type KnownEvents } from '../../cli/observe/events.js';
+import { reportNodes, withNode } from '../../cli/output/node-reports.js';
 import type { KeyPage, Seen, Staleness } from '../../cli/ui/api.js';
 import { ClusterWatch } from '../../cli/ui/cluster-watch.js';
 import { listKeys } from '../../cli/ui/key-list.js';
 import { putKey } from '../../cli/ui/key-requests.js';
-import { KEY_TEXT, keyBytes, keyText } from '../../cli/ui/key-text.js';
+import { fromTyped, KEY_TEXT, keyBytes, keyText, typedOf } from '../../cli/ui/key-text.js';
 import { partitionOf } from '../../src/core/cluster/placement.js';
 import type { Consistency } from '../../src/core/quorums/consistency.js';
 import { hash32 } from '../../src/core/records/hash.js';
@@ -37,9 +38,6 @@ const put = (key: string, value: string, seen: Seen, level: Consistency, via = '
   ui.call('put', { key, seen, level, via, base64: btoa(value), ttl: '' });
 const list = (prefix: string, from = '') => ui.call('keys', { prefix, from, via: '' });
 
-const links = async () =>
-  (await ui.call('cluster', {})).nodes.map((node) => Object.keys(node.links));
-
 async function pagesOf(prefix: string): Promise<KeyPage[]> {
   const pages = [await list(prefix)];
   for (let next; (next = pages.at(-1)?.next);) pages.push(await list(prefix, next));
@@ -54,6 +52,31 @@ test('every key has one text, which leads back to it', () => {
   fc.assert(law, { seed: 1 });
 });
 
+test('every key can be read and typed, and text stays as it is', () => {
+  const parts = [
+    '\\',
+    'x',
+    '5c',
+    'F',
+    '%',
+    'é',
+    '😀',
+    '\n',
+    '\u202e',
+    [0xff],
+    [0xc3],
+    [0xed, 0xa0, 0x80],
+  ];
+  const law = fc.property(fc.array(fc.constantFrom(...parts)), (some) => {
+    const key = keyText(Buffer.concat(some.map((part) => Buffer.from(part))));
+    expect(fromTyped(typedOf(key))).toBe(key);
+  });
+  fc.assert(law, { seed: 1, numRuns: 500 });
+  expect(typedOf(keyText(Buffer.from([...Buffer.from('é 5% a\\b\n'), 0xff])))).toBe(
+    'é 5% a\\b\\x0a\\xff',
+  );
+});
+
 test('the pages of a prefix show each key and each folder once, in order', async () => {
   const names = Array.from({ length: 120 }, (_, at) => String(100 + at));
   const folders = names.slice(0, 20);
@@ -61,7 +84,7 @@ test('the pages of a prefix show each key and each folder once, in order', async
   await kv.putMany([...names, ...inFolders].map((key) => [`list/${key}`, '']));
   await kv.put('list0', 'beyond the prefix');
   const pages = await pagesOf('list/');
-  expect(pages.flatMap(({ rows }) => rows.map(({ label }) => label))).toEqual(
+  expect(pages.flatMap(({ rows }) => rows.map(({ key }) => key.slice(5)))).toEqual(
     [...names, ...folders.map((name) => `${name}/`)].sort(),
   );
   expect(Math.max(...pages.map(({ rows }) => rows.length))).toBe(50);
@@ -79,13 +102,47 @@ test('the pages lead past a long run of deleted keys', async () => {
   const pages = [await page()];
   for (let next; pages.length < 50 && (next = pages.at(-1)?.next);) pages.push(await page(next));
   expect(pages.length).toBeGreaterThan(1);
-  expect(pages.flatMap(({ rows }) => rows.map(({ label }) => label))).toEqual(['a', 'c']);
+  expect(pages.flatMap(({ rows }) => rows.map(({ key }) => key.slice(5)))).toEqual(['a', 'c']);
 });
 
-test('a value comes with its own expiry, which the editor keeps', async () => {
-  await kv.put('brief', 'x', { ttlMs: 3_600_000 });
-  const { expiresAtMs } = await ui.call('value', { key: 'brief', node: 'n1' });
-  expect(expiresAtMs).toBeGreaterThan(Date.now());
+test('a save keeps the moment of expiry, unless it is given another', async () => {
+  const key = 'brief';
+  const held = () => ui.call('value', { key, node: 'n1' });
+  const save = async (ttl: string, expiresAtMs?: number) => {
+    const { base64, ...seen } = await held();
+    const was = { ...seen, ...(expiresAtMs && { expiresAtMs }) };
+    await ui.call('put', { key, seen: was, base64, ttl, level: 'ALL', via: '' });
+    return (await held()).expiresAtMs;
+  };
+  await kv.put(key, 'x', { ttlMs: 3_600_000 });
+  const soonMs = Date.now() + 600_000;
+  expect(Math.abs(((await save('', soonMs)) ?? 0) - soonMs)).toBeLessThan(30_000);
+  await expect(save('', Date.now() - 1)).rejects.toThrow('has expired meanwhile');
+  expect(await save('1d')).toBeGreaterThan(Date.now() + 3_600_000);
+  expect(await save('never')).toBeUndefined();
+});
+
+test('a value that expires while it is edited can be saved at LINEARIZABLE', async () => {
+  await kv.put('over', 'x', { ttlMs: 500 });
+  await eventually('it has expired', async () => (await kv.get('over')) === undefined);
+  const { version } = await ui.call('value', { key: 'over', node: 'n1' });
+  const seen = { found: true, version };
+  expect(await put('over', 'y', seen, 'LINEARIZABLE')).not.toHaveProperty('failure');
+});
+
+test('the log is read on from its last line', async () => {
+  const look = await reportNodes(stage.settings);
+  const known: KnownEvents = new Map();
+  const first = await readEvents(stage.settings, look, known);
+  const second = await readEvents(stage.settings, look, known);
+  expect(second).toEqual(expect.arrayContaining(first));
+  expect(new Set(second.map(({ node, sequence }) => `${node} ${sequence}`)).size).toBe(
+    second.length,
+  );
+  const { events } = await withNode(stage.endpoints[0] ?? '', stage.settings, (node) =>
+    node.events(1),
+  );
+  expect(events[0]?.sequence).toBe(2);
 });
 
 describe.each(['ONE', 'ALL', 'LINEARIZABLE'] as const)('at %s', (level) => {
@@ -142,9 +199,23 @@ test('bench --staleness finds no stale read where the levels overlap, and leaves
 });
 
 describe('while n3 is cut off', () => {
-  beforeAll(async () => {
+  beforeAll(() => {
     stage.nodes[2].inject({ dropTo: ['n1', 'n2'], dropFrom: ['n1', 'n2'] });
-    await eventually('the cut is noticed', async () => (await links()).join(' ') === 'n2 n1 ');
+    for (const node of stage.nodes.slice(0, 2)) node.inject({ dropTo: ['n3'], dropFrom: ['n3'] });
+  });
+
+  test('the very next look shows the cut, as one finding', async () => {
+    await ui.call('stopProbe', {});
+    const { verdict, findings, nodes } = await ui.call('cluster', {});
+    expect(verdict).toContain('2 of 3 replicas');
+    expect(findings.filter(({ fails }) => fails)).toMatchObject([
+      {
+        sentence: 'n3 is cut off from n1 and n2.',
+        advice: expect.stringContaining('injected') as string,
+      },
+    ]);
+    expect(nodes.map(({ links }) => Object.keys(links))).toEqual([['n2'], ['n1'], []]);
+    expect(nodes[2]?.faults).toEqual(['cut off from n1 and n2']);
   });
 
   test('the copies of both sides are shown, and their partition differs', async () => {
@@ -153,13 +224,13 @@ describe('while n3 is cut off', () => {
     await put('split', 'minority', { found: true, version: version?.text }, 'ONE', 'n3');
     expect(await ui.call('copies', { key: 'split' })).toMatchObject({
       differ: true,
-      why: 'The highest version wins: the value.',
+      why: 'The highest version wins: the value on n3.',
       copies: [{ wins: false }, { wins: false }, { wins: true, node: 'n3' }],
     });
     const partition = partitionOf(hash32(Buffer.from('split')));
     await expect
       .poll(async () => (await ui.call('cluster', {})).partitions[partition], PATIENT)
-      .toEqual({ state: 'differs', groups: [['n1', 'n2'], ['n3']], silent: [] });
+      .toMatchObject({ state: 'differs', groups: [['n1', 'n2'], ['n3']], silent: [] });
   });
 
   test('a write is refused also if only a replica that is behind answers the console', async () => {
@@ -175,6 +246,11 @@ describe('while n3 is cut off', () => {
   });
 
   test('the probe finds stale reads at ONE, and counts what fails', async () => {
+    for (const { running } of stage.nodes) {
+      const isNoticed = async () =>
+        (await running.status()).peers.some(({ state }) => state !== 'connected');
+      await eventually('the cut is noticed', isNoticed);
+    }
     const probe = new StalenessProbe(stage.settings, await reportNodes(stage.settings), 'q/', 60);
     const running = probe.run();
     const pair = (write: Consistency) => probe.result().pairs.find((each) => each.write === write);
@@ -183,7 +259,10 @@ describe('while n3 is cut off', () => {
     probe.stop();
     await running;
     for (const via of ['n1', 'n3']) {
-      expect(await ui.call('keys', { prefix: 'q/', from: '', via })).toEqual({ via, rows: [] });
+      expect(await ui.call('keys', { prefix: 'q/', from: '', via })).toMatchObject({
+        via,
+        rows: [],
+      });
     }
   });
 });

@@ -111,7 +111,7 @@ test('a read-only console reads, and refuses every call that changes something',
 
 test('only the console of the local cluster has faults and load', async () => {
   const refused = { code: 'FORBIDDEN' };
-  await expect(admin.call('fault', { kind: 'heal' })).rejects.toMatchObject(refused);
+  await expect(admin.call('fault', { fault: { kind: 'heal' } })).rejects.toMatchObject(refused);
   await expect(admin.call('load', { on: true })).rejects.toMatchObject(refused);
 });
 

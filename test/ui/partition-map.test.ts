@@ -17,7 +17,7 @@ function lookAt(held: readonly Held[]): Look {
       typeof one === 'number' ? Buffer.alloc(2_048).fill(one, 0, 8) : undefined;
     return {
       ...member,
-      report: one === undefined ? undefined : { digest: `${one}`, partitionDigests },
+      report: one === undefined ? undefined : { digest: `${one}`, partitionDigests, peers: [] },
     };
   });
   return { cluster: { members, replicationFactor: 3 }, nodes } as unknown as Look;
@@ -35,4 +35,11 @@ test.each<[string, Held[], Held[], string]>([
 ])('where %s, from %j to %j, a partition is "%s"', (_, before, now, state) => {
   const earlier = { ...lookAt(before), partitions: comparePartitions(lookAt(before)) };
   expect(comparePartitions(lookAt(now), earlier)[0]?.state).toBe(state);
+});
+
+test('a write changes the stamp of its own partition only', () => {
+  const [before, now] = [lookAt([1, 1, 1]), lookAt([1, 2, 1])].map((look) =>
+    comparePartitions(look),
+  );
+  expect(now?.flatMap(({ stamp }, at) => (stamp === before?.[at]?.stamp ? [] : at))).toEqual([0]);
 });

@@ -1,7 +1,7 @@
 // The part of the address after `#` says what is shown: `#/keys?prefix=user/&key=user/1`.
 
 import { useEffect, useState } from 'preact/hooks';
-import type { KeyText } from '../api.js';
+import type { ClusterState, KeyText } from '../api.js';
 import { keyBytes, keyText } from '../key-text.js';
 
 /** Values stay percent-encoded, because keys need not be UTF-8. An empty one counts as absent. */
@@ -12,12 +12,13 @@ export type Params = Partial<
   >
 >;
 
-export interface Place {
-  readonly view: string;
+/** What each view is given. */
+export interface ViewProps {
+  readonly cluster: ClusterState;
   readonly params: Params;
 }
 
-export function here(): Place {
+export function here(): { view: string; params: Params } {
   const [, view = '', query = ''] = /^#\/?([^?]*)\??(.*)$/.exec(location.hash) ?? [];
   const params = Array.from(query.matchAll(/(\w+)=([^&]+)/g), ([, name, value = '']) => [
     name,
@@ -45,7 +46,7 @@ export function amend(changes: Params): void {
   dispatchEvent(new Event('hashchange'));
 }
 
-export function usePlace(): Place {
+export function usePlace() {
   const [place, setPlace] = useState(here);
   useEffect(() => {
     const follow = () => setPlace(here());
@@ -55,6 +56,3 @@ export function usePlace(): Place {
   }, []);
   return place;
 }
-
-export const encodeText = (text: string): KeyText => keyText(new TextEncoder().encode(text));
-export const decodeText = (text: KeyText = ''): string => new TextDecoder().decode(keyBytes(text));

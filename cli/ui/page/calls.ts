@@ -1,10 +1,10 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
-import type { Failure, Input, Name, Output } from '../api.js';
+import type { Failure, Input, Name, Output, Paced } from '../api.js';
 import { amend, here } from './address.js';
 
 const RETRY_MS = 1_000;
 
-export type Answer<N extends Name> =
+type Answer<N extends Name> =
   | { readonly data: Output<N>; readonly failure?: undefined }
   | { readonly data?: undefined; readonly failure: Failure };
 
@@ -14,19 +14,26 @@ export type Act = { [N in Name]: { name: N; input: Input<N> } & Answer<N> }[Name
 /** Are told of each act when it has ended. */
 export const actListeners = new Set<(act: Act) => void>();
 
-/** Moves the token out of the address, so that addresses can be shown. Other tabs then have it. */
-export function keepToken(): void {
+/**
+ * Moves the token out of the address, so that addresses can be shown. Other tabs then have it. Any
+ * site can link here with a wrong token, so it is kept only if the server takes it.
+ */
+export async function keepToken(): Promise<void> {
   const { token } = here().params;
   if (token === undefined) return;
-  localStorage.setItem('token', token);
   amend({ token: undefined });
+  if ((await call('probe', {}, token)).data) localStorage.setItem('token', token);
 }
 
-async function call<N extends Name>(name: N, input: Input<N>): Promise<Answer<N>> {
+async function call<N extends Name>(
+  name: N,
+  input: Input<N>,
+  token = localStorage.getItem('token'),
+): Promise<Answer<N>> {
   try {
     const response = await fetch(`api/${name}`, {
       method: 'POST',
-      headers: { authorization: `Bearer ${localStorage.getItem('token')}` },
+      headers: { authorization: `Bearer ${token}` },
       body: JSON.stringify(input),
     });
     const body: unknown = await response.json();
@@ -41,14 +48,16 @@ async function call<N extends Name>(name: N, input: Input<N>): Promise<Answer<N>
 /** For what a person does: it is sent once, and everything on the page is read again after it. */
 export function useAct() {
   const [isBusy, setBusy] = useState(false);
+  const [failure, setFailure] = useState<Failure>();
   const act = async <N extends Name>(name: N, input: Input<N>): Promise<Answer<N>> => {
     setBusy(true);
     const answer = await call(name, input);
     setBusy(false);
+    setFailure(answer.failure);
     for (const listener of actListeners) listener({ name, input, ...answer } as Act);
     return answer;
   };
-  return { act, isBusy };
+  return { act, isBusy, failure, setFailure };
 }
 
 export interface Live<N extends Name> {
@@ -61,7 +70,7 @@ export interface Live<N extends Name> {
 interface Refresh<N extends Name> {
   /** When to ask again. Undefined: only after an act, or when `stamp` changes. */
   readonly everyMs?: (data: Output<N>) => number | undefined;
-  readonly stamp?: string | undefined;
+  readonly stamp?: string | number | undefined;
 }
 
 /**
@@ -75,6 +84,7 @@ export function useLive<N extends Name>(name: N, input: Input<N>, refresh: Refre
   useEffect(() => askAgain.current(), [refresh.stamp]);
   useEffect(() => {
     let timer: number | undefined;
+    let restsUntilMs = 0;
     let isAsking = false;
     let isOutdated = false;
     let isEnded = false;
@@ -89,12 +99,19 @@ export function useLive<N extends Name>(name: N, input: Input<N>, refresh: Refre
       if (isEnded) return;
       setLast((old) => ({ asked, failure, data: data ?? old.data }));
       const tookMs = performance.now() - beganMs;
-      const everyMs = isOutdated ? 0 : data ? refresh.everyMs?.(data) : RETRY_MS;
+      restsUntilMs = beganMs + ((data as Partial<Paced> | undefined)?.restMs ?? 0);
+      if (isOutdated) return againAfterRest();
+      const everyMs = data ? refresh.everyMs?.(data) : RETRY_MS;
+      if (everyMs === undefined) return;
       // What is slow to answer is asked for less often.
-      if (everyMs !== undefined) timer = setTimeout(again, Math.max(everyMs - tookMs, tookMs));
+      againAfterRest(Math.max(everyMs - tookMs, tookMs));
     };
     const again = () => void ask();
-    askAgain.current = again;
+    const againAfterRest = (atLeastMs = 0) => {
+      clearTimeout(timer);
+      timer = setTimeout(again, Math.max(restsUntilMs - performance.now(), atLeastMs));
+    };
+    askAgain.current = () => (isAsking ? again() : againAfterRest());
     actListeners.add(again);
     document.addEventListener('visibilitychange', again);
     again();

@@ -1,6 +1,7 @@
 import { useState } from 'preact/hooks';
 import { formatItems } from '../../output/durations.js';
-import type { Failure, Latency, LevelPair } from '../api.js';
+import type { Latency, LevelPair } from '../api.js';
+import type { ViewProps } from './address.js';
 import { useAct, useLive } from './calls.js';
 import { count, ms, NONE, time } from './format.js';
 import {
@@ -9,13 +10,11 @@ import {
   Card,
   Choice,
   FailureNotice,
-  Notice,
   Status,
-  Table,
+  Rows,
   Trouble,
   type Column,
 } from './parts.js';
-import type { ViewProps } from './view.js';
 
 const DURATIONS = ['5 s', '10 s', '30 s', '60 s'];
 const DELAYS = ['Stale at once', 'after 1 ms', '10 ms', '100 ms'];
@@ -42,61 +41,42 @@ const COLUMNS: readonly Column<LevelPair>[] = [
 
 export function ConsistencyView({ cluster }: ViewProps) {
   const live = useLive('probe', {}, { everyMs: ({ isRunning }) => (isRunning ? 400 : 1_000) });
-  const { act, isBusy } = useAct();
+  const { act, isBusy, failure: refusal } = useAct();
   const [duration, setDuration] = useState('10 s');
-  const [refusal, setRefusal] = useState<Failure>();
   const isRunning = live.data?.isRunning === true;
-  const press = async () => {
-    const seconds = Number.parseInt(duration, 10);
-    setRefusal((await (isRunning ? act('stopProbe', {}) : act('startProbe', { seconds }))).failure);
-  };
+  const seconds = Number.parseInt(duration, 10);
+  const press = () => void (isRunning ? act('stopProbe', {}) : act('startProbe', { seconds }));
+  const measuredAt = live.data?.run && `Measured at ${time(live.data.startedAtMs).slice(0, -4)}`;
   return (
     <>
       <div class="headline">
         <div>
           <h1>How often does a read miss the last write?</h1>
-          <p>
-            A probe writes and reads through replicas chosen at random. It deletes its 16 keys
-            afterwards.
-          </p>
+          <p>A probe writes and reads 16 keys of its own, through replicas chosen at random.</p>
         </div>
         {!cluster.readOnly && (
           <div class="row">
             <Choice label="For" value={duration} options={DURATIONS} onChange={setDuration} />
-            <button class="primary" aria-busy={isBusy} onClick={() => void press()}>
+            <button class="primary" aria-busy={isBusy} onClick={press}>
               {isRunning ? 'Stop' : 'Measure'}
             </button>
           </div>
         )}
       </div>
-      {refusal && <FailureNotice failure={refusal} />}
+      <FailureNotice failure={refusal} />
       <Card
         title="Pairs of levels"
         class="flush pairs"
-        aside={
-          isRunning ? (
-            <progress aria-label="Measuring" value={live.data?.progress} />
-          ) : (
-            live.data?.run && (
-              <span class="muted">Measured at {time(live.data.startedAtMs).slice(0, -4)}</span>
-            )
-          )
-        }
+        note={isRunning ? undefined : measuredAt}
+        aside={isRunning && <progress aria-label="Measuring" value={live.data?.progress} />}
       >
         <Await live={live}>
           {({ run, failure }) => {
             if (failure) return <Trouble failure={failure} />;
             if (run === undefined) return <NotMeasured cluster={cluster} />;
+            const left = `${formatItems(run.keysLeft, 'key')} could not be deleted, and will expire.`;
             return (
-              <>
-                <Table columns={COLUMNS} rows={run.pairs} />
-                {run.keysLeft > 0 && (
-                  <Notice tone="warn">
-                    {formatItems(run.keysLeft, 'key')} could not be deleted, and will expire in a
-                    minute.
-                  </Notice>
-                )}
-              </>
+              <Rows columns={COLUMNS} rows={run.pairs} warnings={run.keysLeft ? [left] : []} />
             );
           }}
         </Await>
@@ -114,14 +94,14 @@ function NotMeasured({ cluster }: Pick<ViewProps, 'cluster'>) {
   if (cluster.readOnly) {
     return (
       <Blank title="This console is read-only">
-        <p>The probe must write keys. Start the console without --read-only to run it.</p>
+        The probe must write keys. Start the console without --read-only to run it.
       </Blank>
     );
   }
   return (
     <Blank title="Nothing measured yet">
-      <p>Press Measure to see what each level costs on this cluster, and what it buys.</p>
-      {cluster.local && <p>Then cut a node off in the view Cluster, and measure again.</p>}
+      Press Measure to see what each level costs on this cluster, and what it buys.
+      {cluster.local && '\nThen cut a node off in the view Cluster, and measure again.'}
     </Blank>
   );
 }

@@ -1,6 +1,7 @@
 import { render, type ComponentType } from 'preact';
 import { useEffect } from 'preact/hooks';
-import { addressOf, usePlace } from './address.js';
+import { EVERY_MS } from '../api.js';
+import { addressOf, usePlace, type ViewProps } from './address.js';
 import { keepToken, useLive } from './calls.js';
 import { ClusterView } from './cluster/cluster-view.js';
 import { healthOf } from './cluster/health.js';
@@ -9,7 +10,6 @@ import { KeysView } from './keys/keys-view.js';
 import { Blank, FailureNotice, Loading, Status, Trouble } from './parts.js';
 import { RequestsView } from './requests-view.js';
 import { Tour } from './tour.js';
-import type { ViewProps } from './view.js';
 
 const VIEWS = new Map<string, readonly [title: string, ComponentType<ViewProps>]>([
   ['cluster', ['Cluster', ClusterView]],
@@ -18,12 +18,14 @@ const VIEWS = new Map<string, readonly [title: string, ComponentType<ViewProps>]
   ['requests', ['Requests', RequestsView]],
 ]);
 
+const NotFound = () => <Blank title="There is no such view">Choose one above.</Blank>;
+
 function Console() {
   const { view, params } = usePlace();
-  const { data: cluster, failure } = useLive('cluster', {}, { everyMs: (last) => last.everyMs });
-  const [title = 'Not found', View] = VIEWS.get(view) ?? [];
+  const { data: cluster, failure } = useLive('cluster', {}, { everyMs: () => EVERY_MS });
+  const [title, View] = VIEWS.get(view) ?? ['Not found', NotFound];
   const health = cluster && !failure ? healthOf(cluster) : undefined;
-  useEffect(keepToken, [params.token]);
+  useEffect(() => void keepToken(), [params.token]);
   useEffect(() => {
     document.title = [title, cluster?.name, 'Quorate'].filter(Boolean).join(' · ');
   }, [title, cluster?.name]);
@@ -52,17 +54,13 @@ function Console() {
         {!cluster && (
           <div class="card">{failure ? <Trouble failure={failure} /> : <Loading />}</div>
         )}
-        {cluster && failure && (
+        {cluster && (
           <FailureNotice failure={failure}>What you see below is out of date.</FailureNotice>
         )}
         {cluster && (
           <div class={failure ? 'stack outdated' : 'stack'}>
-            <Tour cluster={cluster} />
-            {View ? (
-              <View cluster={cluster} params={params} />
-            ) : (
-              <Blank title="There is no such view" />
-            )}
+            <Tour cluster={cluster} params={params} />
+            <View cluster={cluster} params={params} />
           </div>
         )}
       </main>
@@ -70,5 +68,5 @@ function Console() {
   );
 }
 
-keepToken();
+await keepToken();
 render(<Console />, document.body);

@@ -1,7 +1,9 @@
 // The parts that all views are made of.
 
-import type { ComponentChildren } from 'preact';
-import type { Failure, Name, Output } from '../api.js';
+import type { ComponentChildren, InputHTMLAttributes } from 'preact';
+import { useState } from 'preact/hooks';
+import type { Failure, Gathered, KeyText, Name, Output } from '../api.js';
+import { fromTyped, typedOf } from '../key-text.js';
 import type { Live } from './calls.js';
 import { sentence } from './format.js';
 
@@ -34,13 +36,21 @@ export function Status({ tone, children }: { tone: Tone } & Children) {
   );
 }
 
-export function Card(
-  props: { title: string; aside?: ComponentChildren; class?: string } & Children,
-) {
+interface CardProps extends Children {
+  readonly title: string;
+  /** Its name for screen readers, if the title is long. */
+  readonly label?: string;
+  readonly note?: string | undefined;
+  readonly aside?: ComponentChildren;
+  readonly class?: string;
+}
+
+export function Card(props: CardProps) {
   return (
-    <section class={`card ${props.class ?? ''}`} aria-label={props.title}>
+    <section class={`card ${props.class ?? ''}`} aria-label={props.label ?? props.title}>
       <header>
         <h2>{props.title}</h2>
+        {props.note && <span class="muted clipped">{props.note}</span>}
         {props.aside}
       </header>
       {props.children}
@@ -57,7 +67,8 @@ export function Notice({ tone, children }: { tone: Tone } & Children) {
   );
 }
 
-export function FailureNotice({ failure, children }: { failure: Failure } & Children) {
+export function FailureNotice({ failure, children }: { failure: Failure | undefined } & Children) {
+  if (failure === undefined) return null;
   return (
     <Notice tone="bad">
       <strong>{sentence(failure.message)}</strong> {failure.advice} {children}
@@ -66,16 +77,12 @@ export function FailureNotice({ failure, children }: { failure: Failure } & Chil
 }
 
 /** Fills the place of content that is not there. */
-export function Blank({
-  tone = 'idle',
-  title,
-  children,
-}: { tone?: Tone; title: string } & Children) {
+export function Blank(props: { tone?: Tone; title: string } & Children) {
   return (
     <div class="blank" role="status">
-      <Mark tone={tone} />
-      <h3>{title}</h3>
-      {children}
+      <Mark tone={props.tone ?? 'idle'} />
+      <h3>{props.title}</h3>
+      <p class="lines">{props.children}</p>
     </div>
   );
 }
@@ -100,15 +107,10 @@ const TROUBLES: Readonly<Record<string, readonly [Tone, string]>> = {
   INTERNAL: ['bad', 'Something went wrong'],
 };
 
-export function Trouble({ failure, children }: { failure: Failure } & Children) {
+export function Trouble({ failure }: { failure: Failure }) {
   const [tone, title] = TROUBLES[failure.code] ?? ['bad', 'No answer from the cluster'];
-  return (
-    <Blank tone={tone} title={title}>
-      <p class="lines">{sentence(failure.message)}</p>
-      <p>{failure.code in TROUBLES ? failure.advice : 'This page keeps trying.'}</p>
-      {children}
-    </Blank>
-  );
+  const advice = failure.code in TROUBLES ? failure.advice : 'This page keeps trying.';
+  return <Blank tone={tone} title={title}>{`${sentence(failure.message)}\n${advice}`}</Blank>;
 }
 
 /** The content of a call, or why there is none. */
@@ -125,8 +127,6 @@ export function Choice<T extends string>(props: {
   label: string;
   value: T;
   options: readonly T[];
-  /** What the empty option is called. */
-  none?: string;
   onChange: (value: T) => void;
 }) {
   return (
@@ -139,11 +139,31 @@ export function Choice<T extends string>(props: {
       >
         {props.options.map((option) => (
           <option key={option} value={option}>
-            {option || props.none}
+            {option || 'any'}
           </option>
         ))}
       </select>
     </label>
+  );
+}
+
+type KeyInputProps = InputHTMLAttributes & { name: KeyText; onKey: (key: KeyText) => void };
+
+/** Several texts mean the same key. The one that is being typed stays as it is. */
+export function KeyInput({ name, onKey, ...more }: KeyInputProps) {
+  const [typed, setTyped] = useState('');
+  return (
+    <input
+      class="mono"
+      title="Write \xff for a byte that is not text"
+      spellcheck={false}
+      value={fromTyped(typed) === name ? typed : typedOf(name)}
+      onInput={({ currentTarget: { value } }) => {
+        setTyped(value);
+        onKey(fromTyped(value));
+      }}
+      {...more}
+    />
   );
 }
 
@@ -199,6 +219,16 @@ export function Table<Row>(props: { columns: readonly Column<Row>[]; rows: reado
         ))}
       </tbody>
     </table>
+  );
+}
+
+/** What the nodes have told. `children` are shown if that is nothing. */
+export function Rows<Row>(props: Gathered<Row> & { columns: readonly Column<Row>[] } & Children) {
+  return (
+    <>
+      {props.warnings.length > 0 && <Notice tone="warn">{props.warnings.join(' ')}</Notice>}
+      {props.rows.length > 0 ? <Table {...props} /> : props.children}
+    </>
   );
 }
 

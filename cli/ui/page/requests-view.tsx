@@ -1,41 +1,32 @@
 import { useState } from 'preact/hooks';
-import type { LogRow, RequestRow } from '../api.js';
-import { addressOf, amend } from './address.js';
+import { EVERY_MS, type LogRow, type RequestRow } from '../api.js';
+import { typedOf } from '../key-text.js';
+import { addressOf, amend, type ViewProps } from './address.js';
 import { useLive } from './calls.js';
 import { ms, NONE, time } from './format.js';
-import { Await, Blank, Choice, Notice, Status, Table, type Column, type Tone } from './parts.js';
-import { LeftOut, TraceView } from './trace-view.js';
-import type { ViewProps } from './view.js';
+import { Await, Blank, Card, Choice, Rows, Status, type Column, type Tone } from './parts.js';
+import { TraceView } from './trace-view.js';
 
 const TABS = { slow: 'Slowest', failed: 'Failed', log: 'Log', trace: 'Trace' };
 const LEVEL_TONES: Readonly<Record<string, Tone>> = { warn: 'warn', error: 'bad', fatal: 'bad' };
 
-const traceLink = ({ traceId: id }: { traceId: string }) =>
-  id !== '' && <a href={addressOf('requests', { tab: 'trace', id })}>Trace</a>;
+const LIVE = { everyMs: () => EVERY_MS };
+
+const withTrace = (text: string, id: string) => (
+  <>
+    <bdi>{text}</bdi> {id && <a href={addressOf('requests', { tab: 'trace', id })}>Trace</a>}
+  </>
+);
 
 const REQUEST_COLUMNS: readonly Column<RequestRow>[] = [
   ['Time', ({ atMs }) => time(atMs), 'muted'],
   ['Took', ({ tookMs }) => ms(tookMs), 'figure'],
-  [
-    'Request',
-    ({ operation, level }) => (
-      <>
-        {operation} <span class="muted">{level}</span>
-      </>
-    ),
-  ],
-  ['Key', ({ label }) => <bdi class="mono">{label}</bdi>, 'long'],
+  ['Request', ({ operation }) => operation],
+  ['Level', ({ level }) => level, 'muted'],
+  ['Key', ({ key }) => <bdi class="mono">{typedOf(key)}</bdi>, 'long'],
   ['Through', ({ through }) => through],
   ['Waited for', ({ waitedFor }) => waitedFor.join(', ') || NONE],
-  [
-    'Details',
-    (row) => (
-      <>
-        {row.details} {traceLink(row)}
-      </>
-    ),
-    'long',
-  ],
+  ['Details', ({ details, traceId }) => withTrace(details, traceId), 'long'],
 ];
 
 const LOG_COLUMNS: readonly Column<LogRow>[] = [
@@ -43,15 +34,7 @@ const LOG_COLUMNS: readonly Column<LogRow>[] = [
   ['Node', ({ node }) => <strong>{node}</strong>],
   ['Level', ({ level }) => <Status tone={LEVEL_TONES[level] ?? 'idle'}>{level}</Status>],
   ['Event', ({ event }) => <span class="mono">{event}</span>],
-  [
-    'Message',
-    (row) => (
-      <>
-        <bdi>{row.message}</bdi> {traceLink(row)}
-      </>
-    ),
-    'long wide',
-  ],
+  ['Message', ({ message, traceId }) => withTrace(message, traceId), 'long wide'],
 ];
 
 export function RequestsView(props: ViewProps) {
@@ -61,10 +44,7 @@ export function RequestsView(props: ViewProps) {
       <div class="headline">
         <div>
           <h1>What did requests wait for?</h1>
-          <p>
-            The nodes remember their slowest and their failed requests, their log, and recent
-            traces.
-          </p>
+          <p>The nodes remember slow and failed requests, their log, and recent traces.</p>
         </div>
         <nav class="segments" aria-label="Requests">
           {Object.entries(TABS).map(([name, title]) => (
@@ -80,98 +60,55 @@ export function RequestsView(props: ViewProps) {
       </div>
       {tab === 'log' && <Log {...props} />}
       {tab === 'trace' && <TraceView {...props} />}
-      {(tab === 'slow' || tab === 'failed') && (
-        <Requests key={tab} {...props} failed={tab === 'failed'} />
-      )}
+      {(tab === 'slow' || tab === 'failed') && <Requests key={tab} failed={tab === 'failed'} />}
     </>
   );
 }
 
-function Requests({ cluster, failed }: ViewProps & { failed: boolean }) {
-  const live = useLive('requests', { failed }, { stamp: String(cluster.history.at(-1)?.atMs) });
+function Requests({ failed }: { failed: boolean }) {
+  const live = useLive('requests', { failed }, LIVE);
   const title = failed ? 'The last failed requests' : 'The slowest requests of the last 15 minutes';
+  const none = failed ? 'No request has failed' : 'No requests yet';
   return (
-    <section class="card flush" aria-label={title}>
-      <header>
-        <h2>{title}</h2>
-      </header>
+    <Card title={title} class="flush">
       <Await live={live}>
-        {({ rows, notes, leftOut }) => (
-          <>
-            <LeftOut nodes={leftOut} />
-            {notes.map((note) => (
-              <Notice key={note} tone="warn">
-                {note}
-              </Notice>
-            ))}
-            {rows.length > 0 ? (
-              <Table columns={REQUEST_COLUMNS} rows={rows} />
-            ) : (
-              <Blank
-                tone={failed ? 'good' : 'idle'}
-                title={failed ? 'No request has failed' : 'No requests yet'}
-              >
-                <p>They appear here as they happen.</p>
-              </Blank>
-            )}
-          </>
+        {(found) => (
+          <Rows columns={REQUEST_COLUMNS} {...found}>
+            <Blank title={none}>They appear here as they happen.</Blank>
+          </Rows>
         )}
       </Await>
-    </section>
+    </Card>
   );
 }
 
 function Log({ cluster, params: { node = '' } }: ViewProps) {
   const [text, setText] = useState('');
-  const [warningsOnly, setWarningsOnly] = useState(false);
-  const live = useLive(
-    'log',
-    { node, text, warningsOnly },
-    { stamp: String(cluster.history.at(-1)?.atMs) },
-  );
+  const [level, setLevel] = useState('');
+  const live = useLive('log', { node, text, warningsOnly: level !== '' }, LIVE);
   const nodes = ['', ...cluster.nodes.map(({ id }) => id)];
+  const filters = (
+    <>
+      <Choice label="Level" value={level} options={['', 'warn and above']} onChange={setLevel} />
+      <Choice label="Node" value={node} options={nodes} onChange={(to) => amend({ node: to })} />
+      <input
+        type="search"
+        aria-label="Filter"
+        placeholder="Filter"
+        maxLength={256}
+        onInput={(event) => setText(event.currentTarget.value)}
+      />
+    </>
+  );
   return (
-    <section class="card flush" aria-label="Log">
-      <header>
-        <h2 class="grow">The newest lines of the log</h2>
-        <label class="check">
-          <input
-            type="checkbox"
-            checked={warningsOnly}
-            onChange={() => setWarningsOnly(!warningsOnly)}
-          />
-          Warnings and errors
-        </label>
-        <Choice
-          label="Node"
-          value={node}
-          options={nodes}
-          none="all"
-          onChange={(to) => amend({ node: to })}
-        />
-        <input
-          type="search"
-          aria-label="Filter"
-          placeholder="Filter"
-          maxLength={256}
-          value={text}
-          onInput={(event) => setText(event.currentTarget.value)}
-        />
-      </header>
+    <Card title="The newest lines of the log" label="Log" class="flush" aside={filters}>
       <Await live={live}>
-        {({ rows, leftOut }) => (
-          <>
-            <LeftOut nodes={leftOut} />
-            {rows.length > 0 ? (
-              <Table columns={LOG_COLUMNS} rows={rows} />
-            ) : (
-              <Blank title="No such lines">
-                <p>Each node keeps its last 1,000 lines.</p>
-              </Blank>
-            )}
-          </>
+        {(found) => (
+          <Rows columns={LOG_COLUMNS} {...found}>
+            <Blank title="No such lines">Each node keeps its last 1,000 lines.</Blank>
+          </Rows>
         )}
       </Await>
-    </section>
+    </Card>
   );
 }

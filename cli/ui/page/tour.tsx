@@ -1,6 +1,7 @@
 import { useEffect, useState } from 'preact/hooks';
-import type { ClusterState, Fault } from '../api.js';
-import { addressOf, encodeText, type Params } from './address.js';
+import type { Fault } from '../api.js';
+import { fromTyped } from '../key-text.js';
+import { addressOf, here, type Params, type ViewProps } from './address.js';
 import { actListeners, useAct, type Act } from './calls.js';
 
 const KEY = 'demo/greeting';
@@ -11,20 +12,23 @@ interface Step {
   readonly button: string;
   /** A fault to inject, or where to go. */
   readonly does: Fault | string;
+  /** Whether the page shows that place. What is left to do is then on the page itself. */
+  readonly isThere?: (params: Params) => boolean;
   readonly isDoneBy?: (act: Act) => boolean;
 }
 
 const atKey = (params: Params) => addressOf('keys', { prefix: 'demo/', key: KEY, ...params });
 
 const faulted = (kind: Fault['kind']) => (act: Act) =>
-  act.name === 'fault' && act.input.kind === kind && !act.failure;
+  act.name === 'fault' && act.input.fault.kind === kind && !act.failure;
 
 function stepsOf(majority: string, alone: string): readonly Step[] {
   const write = (via: string, title: string, text: string): Step => ({
     title,
-    text,
+    text: `${text} with the button “Save at ONE”.`,
     button: `Write through ${via}`,
-    does: atKey({ via, level: 'ONE', draft: encodeText(`Hello from ${via}`) }),
+    does: atKey({ via, level: 'ONE', draft: fromTyped(`Hello from ${via}`) }),
+    isThere: (params) => params.key === KEY && params.via === via,
     isDoneBy: ({ name, data }) => name === 'put' && data?.via === via && !data.failure,
   });
   return [
@@ -35,13 +39,14 @@ function stepsOf(majority: string, alone: string): readonly Step[] {
       does: { kind: 'cut', node: alone },
       isDoneBy: faulted('cut'),
     },
-    write(majority, `${alone} is cut off`, 'Save a key at ONE on the side of the majority.'),
-    write(alone, 'Now the other side', `At ONE, ${alone} takes a write alone. Save another value.`),
+    write(majority, `${alone} is cut off`, 'Write a key on the side of the majority,'),
+    write(alone, 'Now the other side', `Write another value on ${alone} alone,`),
     {
       title: 'The replicas differ',
-      text: `${alone} has no majority. Choose QUORUM through it, and press Get.`,
+      text: `${alone} has no majority. Read through it at QUORUM, with the button “Get”.`,
       button: `Choose QUORUM through ${alone}`,
       does: atKey({ via: alone, level: 'QUORUM' }),
+      isThere: (params) => params.via === alone && params.level === 'QUORUM',
       isDoneBy: ({ name, data }) => name === 'get' && data?.failure !== undefined,
     },
     {
@@ -56,15 +61,15 @@ function stepsOf(majority: string, alone: string): readonly Step[] {
       text: 'The nodes hand over what the others have missed, and the map turns green.',
       button: 'Show the map',
       does: addressOf('cluster'),
+      isThere: () => here().view === 'cluster',
     },
   ];
 }
 
 /** A newcomer's first minute. It only suggests what the views can do anyway. */
-export function Tour({ cluster }: { cluster: ClusterState }) {
+export function Tour({ cluster, params }: ViewProps) {
   const [at, setAt] = useState(() => Number(sessionStorage.getItem('tour')));
-  const [problem, setProblem] = useState<string>();
-  const { act, isBusy } = useAct();
+  const { act, isBusy, failure } = useAct();
   const [first, , third] = cluster.nodes;
   const fits = cluster.local && !cluster.readOnly && cluster.nodes.length === 3;
   const steps = fits && first && third ? stepsOf(first.id, third.id) : [];
@@ -79,22 +84,22 @@ export function Tour({ cluster }: { cluster: ClusterState }) {
     return () => void actListeners.delete(follow);
   });
   if (step === undefined) return null;
-  const press = async () => {
-    if (typeof step.does === 'string') location.hash = step.does;
-    else setProblem((await act('fault', step.does)).failure?.message);
-    if (step.isDoneBy === undefined) go(at + 1);
-  };
+  const { does, isThere } = step;
+  const press = () =>
+    typeof does === 'string' ? (location.hash = does) : void act('fault', { fault: does });
   return (
     <aside class="tour" aria-label="Tour">
       <span class="chip">
         {at + 1} of {steps.length}
       </span>
       <p aria-live="polite">
-        <strong>{step.title}.</strong> {problem ?? step.text}
+        <strong>{step.title}.</strong> {failure?.message ?? step.text}
       </p>
-      <button class="primary" disabled={isBusy} onClick={() => void press()}>
-        {step.button}
-      </button>
+      {!isThere?.(params) && (
+        <button class="primary" disabled={isBusy} onClick={press}>
+          {step.button}
+        </button>
+      )}
       <button class="quiet" onClick={() => go(steps.length)}>
         Close
       </button>

@@ -1,23 +1,22 @@
 import { useState } from 'preact/hooks';
-import type { Failure, Outcome, SpanRow } from '../api.js';
-import { amend, decodeText, encodeText } from './address.js';
+import type { Outcome, SpanRow } from '../api.js';
+import { fromTyped, typedOf } from '../key-text.js';
+import { amend, type ViewProps } from './address.js';
 import { useAct, useLive } from './calls.js';
 import { ms } from './format.js';
-import { toBase64 } from './keys/bytes.js';
-import { Receipt } from './keys/receipt.js';
-import { RouteChoice, routeOf } from './keys/route.js';
+import { Receipt, RouteChoice, routeOf } from './keys/request.js';
 import {
   Await,
   Blank,
   FailureNotice,
-  Notice,
+  Card,
+  KeyInput,
   Segments,
   Status,
   submitting,
-  Table,
+  Rows,
   type Column,
 } from './parts.js';
-import type { ViewProps } from './view.js';
 
 type Operation = 'Get' | 'Put';
 
@@ -25,26 +24,34 @@ type Operation = 'Get' | 'Put';
 const scratchPut = () => ({
   key: `demo/trace/${crypto.randomUUID().slice(0, 8)}`,
   seen: { found: false },
-  base64: toBase64(new TextEncoder().encode('traced')),
+  base64: btoa('traced'),
   ttl: '1m',
 });
 
 export function TraceView({ cluster, params }: ViewProps) {
-  const { act, isBusy } = useAct();
+  const { act, isBusy, failure } = useAct();
   const [operation, setOperation] = useState<Operation>('Get');
   const [key, setKey] = useState('');
-  const [last, setLast] = useState<{ data?: Outcome | undefined; failure?: Failure | undefined }>(
-    {},
-  );
+  const [last, setLast] = useState<Outcome>();
   const send = async () => {
     const route = routeOf(params);
     const answer = await (operation === 'Get'
-      ? act('get', { ...route, key: encodeText(key) })
+      ? act('get', { ...route, key })
       : act('put', { ...route, ...scratchPut() }));
-    setLast(answer);
+    setLast(answer.data);
     amend({ id: answer.data?.traceId });
   };
-  const id = decodeText(params.id);
+  const id = typedOf(params.id);
+  const idField = (
+    <input
+      class="mono"
+      size={34}
+      aria-label="Trace id"
+      placeholder="Trace id"
+      value={id}
+      onInput={(event) => amend({ id: fromTyped(event.currentTarget.value.trim()) })}
+    />
+  );
   return (
     <>
       <form class="card" aria-label="Trace a request" onSubmit={submitting(send)}>
@@ -55,14 +62,14 @@ export function TraceView({ cluster, params }: ViewProps) {
             options={cluster.readOnly ? ['Get'] : ['Get', 'Put']}
             onChange={setOperation}
           />
-          <input
+          <KeyInput
             class="mono grow"
             aria-label="Key"
             required
             disabled={operation === 'Put'}
             placeholder={operation === 'Put' ? 'a new key in demo/trace/, for a minute' : 'Key'}
-            value={operation === 'Put' ? '' : key}
-            onInput={(event) => setKey(event.currentTarget.value)}
+            name={operation === 'Put' ? '' : key}
+            onKey={setKey}
           />
           <RouteChoice cluster={cluster} params={params} />
           <button class="primary" aria-busy={isBusy}>
@@ -70,32 +77,17 @@ export function TraceView({ cluster, params }: ViewProps) {
           </button>
         </div>
       </form>
-      {last.failure && <FailureNotice failure={last.failure} />}
-      {last.data && last.data.traceId === params.id && (
-        <Receipt outcome={{ ...last.data, traceId: undefined }} />
-      )}
-      <section class="card flush" aria-label="Trace">
-        <header>
-          <h2>Where the time went</h2>
-          <input
-            class="mono"
-            size={34}
-            aria-label="Trace id"
-            placeholder="Trace id"
-            value={id}
-            onInput={(event) => amend({ id: encodeText(event.currentTarget.value.trim()) })}
-          />
-        </header>
+      <FailureNotice failure={failure} />
+      {last && last.traceId === params.id && <Receipt outcome={{ ...last, traceId: undefined }} />}
+      <Card title="Where the time went" label="Trace" class="flush" aside={idField}>
         {id === '' ? (
-          <Blank
-            title={last.data && !last.data.traceId ? 'The nodes gave no trace' : 'No trace yet'}
-          >
-            <p>Send a request above, or paste the id of a trace. Traces need the role admin.</p>
+          <Blank title={last && !last.traceId ? 'The nodes gave no trace' : 'No trace yet'}>
+            Send a request above, or paste the id of a trace. Traces need the role admin.
           </Blank>
         ) : (
           <Waterfall key={id} id={id} />
         )}
-      </section>
+      </Card>
     </>
   );
 }
@@ -103,24 +95,13 @@ export function TraceView({ cluster, params }: ViewProps) {
 function Waterfall({ id }: { id: string }) {
   // Replicas that were not waited for end their spans later, so the trace is read a few times.
   const [untilMs] = useState(() => Date.now() + 5_000);
-  const live = useLive(
-    'trace',
-    { id },
-    { everyMs: () => (Date.now() < untilMs ? 1_000 : undefined) },
-  );
+  const everyMs = () => (Date.now() < untilMs ? 1_000 : undefined);
   return (
-    <Await live={live}>
-      {({ rows, wholeMs, leftOut }) => (
-        <>
-          <LeftOut nodes={leftOut} />
-          {rows.length > 0 ? (
-            <Table columns={columnsOf(wholeMs)} rows={rows} />
-          ) : (
-            <Blank title="No node has this trace">
-              <p>A node keeps its last 8,192 spans, until it stops.</p>
-            </Blank>
-          )}
-        </>
+    <Await live={useLive('trace', { id }, { everyMs })}>
+      {(found) => (
+        <Rows columns={columnsOf(found.wholeMs)} {...found}>
+          <Blank title="No node has this trace">A node keeps its last 8,192 spans.</Blank>
+        </Rows>
       )}
     </Await>
   );
@@ -150,14 +131,4 @@ function columnsOf(wholeMs: number): Column<SpanRow>[] {
       'wide',
     ],
   ];
-}
-
-export function LeftOut({ nodes }: { nodes: readonly string[] }) {
-  const more = nodes.length > 1 ? `, and ${nodes.length - 1} more` : '';
-  return nodes.length > 0 ? (
-    <Notice tone="warn">
-      Left out: {nodes[0]}
-      {more}
-    </Notice>
-  ) : null;
 }

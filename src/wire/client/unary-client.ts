@@ -25,6 +25,7 @@ import {
   type ExplainReport,
   type FaultSettings,
   type NodeStatusReport,
+  type StatusAsked,
 } from '../messages/reports.js';
 import {
   ADMIN_SERVICE,
@@ -119,7 +120,7 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
         await call(caller, CLUSTER_SERVICE.describe, v1.DescribeRequest.encode({}), v1.Welcome),
       );
     },
-    async status(asked: { readonly partitionDigests?: boolean } = {}): Promise<NodeStatusReport> {
+    async status(asked: StatusAsked = {}): Promise<NodeStatusReport> {
       const request = v1.StatusRequest.encode(asked);
       return statusFromWire(await call(caller, CLUSTER_SERVICE.status, request, v1.NodeStatus));
     },
@@ -204,8 +205,8 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
       plain(CLUSTER_SERVICE.trace, v1.TraceRequest.encode({ traceId }), v1.TraceResponse),
     slow: (): Promise<SlowResponse> =>
       plain(CLUSTER_SERVICE.slow, v1.SlowRequest.encode({}), v1.SlowResponse),
-    events: (): Promise<{ events: LoggedEvent[] }> =>
-      plain(CLUSTER_SERVICE.events, v1.EventsRequest.encode({}), v1.EventsResponse),
+    events: (after = 0): Promise<{ events: LoggedEvent[] }> =>
+      plain(CLUSTER_SERVICE.events, v1.EventsRequest.encode({ after }), v1.EventsResponse),
     getFaults: (): Promise<FaultSettings> =>
       plain(ADMIN_SERVICE.getFaults, v1.GetFaultsRequest.encode({}), v1.Faults),
     /**

@@ -138,21 +138,23 @@ function why(
 ): string {
   const [winning] = winners;
   if (winning === undefined) return 'No replica that answered holds a record of this key.';
-  const what = winning.tombstone
-    ? 'a tombstone, so the key is deleted'
-    : winning.expired
-      ? 'a value that has expired, so the key is absent'
-      : 'the value';
+  const what = (where = '') =>
+    winning.tombstone
+      ? `a tombstone${where}, so the key is deleted`
+      : winning.expired
+        ? `a value${where} that has expired, so the key is absent`
+        : `the value${where}`;
   if (losers.length === 0) {
     return winners.length === replicas
-      ? `All replicas hold the same record: ${what}.`
-      : `${winners.length} of ${replicas} replicas hold ${what}, and no replica another record.`;
+      ? `All replicas hold the same record: ${what()}.`
+      : `${winners.length} of ${replicas} replicas hold ${what()}, and no replica another record.`;
   }
   const tied = losers.some(
     ({ version }) => version && winning.version && compareVersions(version, winning.version) === 0,
   );
-  if (!tied) return `The highest version wins: ${what}.`;
+  const on = ` on ${winners.map(({ node }) => node).join(' and ')}`;
+  if (!tied) return `The highest version wins: ${what(on)}.`;
   return winning.tombstone
-    ? 'Of equal versions with different bytes the tombstone wins, so the key is deleted.'
-    : 'Of equal versions with different bytes the greater digest wins.';
+    ? `Of equal versions with different bytes the tombstone${on} wins, so the key is deleted.`
+    : `Of equal versions with different bytes the greater digest wins: ${what(on)}.`;
 }

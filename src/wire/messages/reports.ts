@@ -56,7 +56,8 @@ export type ContentsReport = Plain<v1.StoreContents, { liveBytes?: number; deadB
 export type HintsReport = Plain<v1.HintsStatus>;
 export type IdentityReport = Plain<v1.IdentityStatus>;
 export type CertificateReport = Plain<v1.CertificateInUse>;
-export type Conditions = Plain<v1.Conditions>;
+export type Conditions = Plain<v1.Conditions, { injected: FaultSettings }>;
+export type StatusAsked = Partial<Plain<v1.StatusRequest>>;
 
 export type RepairStatusReport = Plain<v1.RepairStatus, { rounds: readonly RoundReport[] }>;
 export type RoundReport = Plain<

@@ -16,6 +16,7 @@ import {
   explainToWire,
   statusToWire,
   type NodeStatusReport,
+  type StatusAsked,
   type FaultSettings,
   differenceToWire,
   localKeyToWire,
@@ -51,7 +52,7 @@ export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'time
   readonly welcome: () => Welcome;
   readonly release: string;
   readonly limits: Limits;
-  readonly status: (withDigests: boolean) => NodeStatusReport | Promise<NodeStatusReport>;
+  readonly status: (asked: StatusAsked) => NodeStatusReport | Promise<NodeStatusReport>;
   /** What every replica of a key holds. */
   readonly copies: (key: Uint8Array, deadlineMs: number) => Promise<readonly Copy[]>;
   readonly repairs: NodeRepairs;
@@ -97,8 +98,8 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
     describe: unaryHandler(ports, v1.DescribeRequest, v1.Welcome, () =>
       welcomeToWire(welcome(), release),
     ),
-    status: unaryHandler(ports, v1.StatusRequest, v1.NodeStatus, async ({ partitionDigests }) =>
-      statusToWire(await status(partitionDigests)),
+    status: unaryHandler(ports, v1.StatusRequest, v1.NodeStatus, async (asked) =>
+      statusToWire(await status(asked)),
     ),
     explain: unaryHandler(
       ports,
@@ -246,8 +247,8 @@ export function observationCalls(
       throw invalidArgument('trace_id', 'must be 32 hexadecimal digits in lower case');
     }),
     slow: unaryHandler(ports, v1.SlowRequest, v1.SlowResponse, () => node.slow()),
-    events: unaryHandler(ports, v1.EventsRequest, v1.EventsResponse, () => ({
-      events: node.events(),
+    events: unaryHandler(ports, v1.EventsRequest, v1.EventsResponse, ({ after }) => ({
+      events: node.events().filter(({ sequence }) => sequence > after),
     })),
   };
 }

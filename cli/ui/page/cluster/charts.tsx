@@ -1,6 +1,6 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
 import uPlot from 'uplot';
-import type { Sample } from '../../api.js';
+import { EVERY_MS, type Sample } from '../../api.js';
 import { count, ms, time } from '../format.js';
 
 const HEIGHT = 56;
@@ -14,16 +14,11 @@ const CHARTS = [
   { field: 'differing', title: 'Partitions differing', format: count, tone: 'warn' },
 ] as const;
 
-interface Props {
-  readonly history: readonly Sample[];
-  readonly everyMs: number;
-}
-
-export function Charts({ history, everyMs }: Props) {
+export function Charts({ history }: { history: readonly Sample[] }) {
   // No samples are taken while the page is hidden. An empty one keeps the line from bridging that.
   const samples = history.flatMap((sample, at): Partial<Sample>[] => {
     const lastMs = history[at - 1]?.atMs ?? sample.atMs;
-    return sample.atMs - lastMs > 5 * everyMs ? [{ atMs: lastMs + 1 }, sample] : [sample];
+    return sample.atMs - lastMs > 5 * EVERY_MS ? [{ atMs: lastMs + 1 }, sample] : [sample];
   });
   return (
     <div class="charts">

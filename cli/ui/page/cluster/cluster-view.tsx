@@ -1,8 +1,8 @@
 import { formatBytes, formatItems } from '../../../output/durations.js';
 import type { ClusterState, NodeRow } from '../../api.js';
+import type { ViewProps } from '../address.js';
 import { count, ms, NONE, offset } from '../format.js';
 import { Card, Mark, Notice, Status, Table, type Column } from '../parts.js';
-import type { ViewProps } from '../view.js';
 import { Charts } from './charts.js';
 import { ClusterFaults, NodeFaults } from './faults.js';
 import { countOf, healthOf, nodeHealth } from './health.js';
@@ -27,13 +27,9 @@ export function ClusterView({ cluster, params }: ViewProps) {
         </div>
         {hasFaults && <ClusterFaults cluster={cluster} />}
       </div>
-      {cluster.underWay.map((line) => (
-        <Notice key={line} tone="warn">
-          {line}
-        </Notice>
-      ))}
+      {cluster.underWay.length > 0 && <Notice tone="warn">{cluster.underWay.join(' ')}</Notice>}
       <div class="overview">
-        <Card title="Nodes" aside={<span class="muted">{shape}</span>}>
+        <Card title="Nodes" note={shape}>
           <Topology nodes={nodes} chosen={chosen} />
           {chosen && (
             <footer>
@@ -43,9 +39,9 @@ export function ClusterView({ cluster, params }: ViewProps) {
         </Card>
         <PartitionMap cluster={cluster} />
       </div>
-      <Charts history={cluster.history} everyMs={cluster.everyMs} />
+      <Charts history={cluster.history} />
       {findings.length > 0 && (
-        <Card title="Findings" aside={<span class="muted">as kvctl doctor reports them</span>}>
+        <Card title="Findings" note="as kvctl doctor reports them">
           <ul class="findings">
             {findings.slice(0, MAX_FINDINGS).map(({ fails, sentence, advice }, at) => (
               <li key={at}>
@@ -67,8 +63,8 @@ export function ClusterView({ cluster, params }: ViewProps) {
 }
 
 function summaryOf(cluster: ClusterState): string {
-  const [first, ...more] = cluster.findings;
-  if (first) return `${first.sentence}${more.length > 0 ? ` ${more.length} more below.` : ''}`;
+  const [first, second] = cluster.findings;
+  if (first) return `${first.sentence}${second?.fails ? ' More fails: see Findings.' : ''}`;
   const differing = countOf(cluster, 'differs');
   if (differing === 0) return 'Nothing needs your attention.';
   return `Replicas differ in ${formatItems(differing, 'partition')}. The nodes repair that by themselves.`;

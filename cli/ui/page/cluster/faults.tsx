@@ -1,6 +1,4 @@
-import { useState } from 'preact/hooks';
-import { formatItems } from '../../../output/durations.js';
-import type { ClusterState, Failure, Fault, NodeRow } from '../../api.js';
+import type { ClusterState, Fault, NodeRow } from '../../api.js';
 import { useAct } from '../calls.js';
 import { FailureNotice } from '../parts.js';
 
@@ -10,10 +8,8 @@ const SKEWS_MS = [-2_000, -300, 0, 300, 2_000];
 const hasEnded = ({ state }: NodeRow) => ['killed', 'died', 'stopped'].includes(state);
 
 function useFaults() {
-  const { act, isBusy } = useAct();
-  const [failure, setFailure] = useState<Failure>();
-  const inject = (fault: Fault) =>
-    void act('fault', fault).then((done) => setFailure(done.failure));
+  const { act, isBusy, failure, setFailure } = useAct();
+  const inject = (fault: Fault) => void act('fault', { fault });
   const button = (label: string, fault: Fault, isPossible = true) => (
     <button disabled={!isPossible} aria-busy={isBusy} onClick={() => inject(fault)}>
       {label}
@@ -75,10 +71,10 @@ export function NodeFaults({ node: { id: node, state, answers, faults } }: { nod
   );
   return (
     <div class="row" role="group" aria-label={`Faults of ${node}`}>
-      <p class="grow clipped" title={faults.join(', ')}>
+      <p class="grow">
         <strong>{node}</strong>{' '}
         <span class="muted">
-          {answers ? `has ${formatItems(faults.length, 'fault').replace(/^0/, 'no')}` : state}
+          {answers ? (faults.length > 0 ? `is ${faults.join(', ')}` : 'has no fault') : state}
         </span>
       </p>
       {button('Cut off', { kind: 'cut', node }, answers)}

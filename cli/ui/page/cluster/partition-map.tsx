@@ -1,4 +1,5 @@
 import { useState } from 'preact/hooks';
+import { formatNames } from '../../../output/durations.js';
 import type { ClusterState, Partition } from '../../api.js';
 import { Card } from '../parts.js';
 import { countOf } from './health.js';
@@ -21,7 +22,7 @@ export function PartitionMap({ cluster }: { cluster: ClusterState }) {
   const { partitions } = cluster;
   const [pointed, setPointed] = useState<number>();
   const partition = partitions[pointed ?? -1];
-  const silent = new Set(partitions.flatMap((each) => each.silent));
+  const silent = [...new Set(partitions.flatMap((each) => each.silent))].sort();
   const move = (event: KeyboardEvent) => {
     const step = STEPS[event.key];
     if (step === undefined) return;
@@ -29,16 +30,7 @@ export function PartitionMap({ cluster }: { cluster: ClusterState }) {
     setPointed(((pointed ?? 0) + step + partitions.length) % partitions.length);
   };
   return (
-    <Card
-      title="Partitions"
-      aside={
-        <span class="muted clipped">
-          {silent.size > 0
-            ? `not compared: ${[...silent].join(', ')}`
-            : 'do their replicas hold the same?'}
-        </span>
-      }
-    >
+    <Card title="Partitions" note={notCompared(silent) || 'do their replicas hold the same?'}>
       <div
         class="map"
         role="group"
@@ -72,9 +64,10 @@ export function PartitionMap({ cluster }: { cluster: ClusterState }) {
   );
 }
 
+const notCompared = (ids: readonly string[]) =>
+  ids.length > 0 && `not compared: ${formatNames(ids)}`;
+
 function describe({ groups, silent }: Partition): string {
   const compared = groups.map((ids) => ids.join(' = ')).join(' ≠ ');
-  return [compared, silent.length > 0 && `not compared: ${silent.join(', ')}`]
-    .filter(Boolean)
-    .join('; ');
+  return [compared, notCompared(silent)].filter(Boolean).join('; ');
 }

@@ -1,20 +1,20 @@
 import type { ComponentChildren } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
-import type { Failure, Outcome, Seen, Target } from '../../api.js';
+import type { Outcome, Seen, Target } from '../../api.js';
 import { useAct } from '../calls.js';
 import { FailureNotice, Segments, submitting } from '../parts.js';
 import { fromHex, hexOf, textOf, toBase64 } from './bytes.js';
+import { promiseOf } from './request.js';
 
-/** What the key held when the editing began. */
-export interface Start {
+/** A value as it was on the screen. */
+export interface Shown {
   readonly seen: Seen;
   readonly bytes: Uint8Array;
-  readonly ttl: string;
 }
 
 interface Props {
   readonly target: Target;
-  readonly start: Start;
+  readonly start: Shown;
   /** What is on the screen now. After a conflict, the person may choose to replace that. */
   readonly newest?: Seen | undefined;
   readonly onOutcome: (outcome: Outcome) => void;
@@ -36,11 +36,10 @@ function draftOf(bytes: Uint8Array, wanted: Draft['format'] = 'Text'): Draft {
 }
 
 export function Editor({ target, start, newest, onOutcome, onCancel, children }: Props) {
-  const { act, isBusy } = useAct();
+  const { act, isBusy, failure, setFailure } = useAct();
   const form = useRef<HTMLFormElement>(null);
   const [draft, setDraft] = useState(() => draftOf(start.bytes));
-  const [ttl, setTtl] = useState(start.ttl);
-  const [failure, setFailure] = useState<Failure>();
+  const [ttl, setTtl] = useState('');
   useLayoutEffect(() => {
     setDraft(draftOf(start.bytes));
     form.current?.querySelector<HTMLElement>('input, textarea')?.focus();
@@ -66,7 +65,6 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
     if (bytes === undefined || isBusy) return;
     const answer = await act('put', { ...target, seen, base64: toBase64(bytes), ttl: ttl.trim() });
     if (answer.data) onOutcome(answer.data);
-    else setFailure(answer.failure);
   };
   return (
     <form class="editor" ref={form} onSubmit={submitting(() => save(start.seen))}>
@@ -82,15 +80,13 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
           onInput={(event) => setDraft({ ...draft, typed: event.currentTarget.value })}
         />
       </label>
-      {failure && (
-        <FailureNotice failure={failure}>
-          {failure.code === 'CONFLICT' && newest && (
-            <button type="button" onClick={() => void save(newest)}>
-              Replace what is shown below
-            </button>
-          )}
-        </FailureNotice>
-      )}
+      <FailureNotice failure={failure}>
+        {failure?.code === 'CONFLICT' && newest && (
+          <button type="button" onClick={() => void save(newest)}>
+            Replace what is shown below
+          </button>
+        )}
+      </FailureNotice>
       <div class="row">
         <Segments
           label="Format"
@@ -102,8 +98,8 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
           <span>Expires in</span>
           <input
             size={9}
-            placeholder="never"
-            title="For example 30s, 12h or 7d"
+            placeholder={start.seen.expiresAtMs ? 'as before' : 'never'}
+            title="For example 30s, 12h, 7d or never"
             value={ttl}
             onInput={(event) => setTtl(event.currentTarget.value)}
           />
@@ -115,6 +111,7 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
           Save at {target.level}
         </button>
       </div>
+      <p class="muted small">{promiseOf(target.level)}</p>
     </form>
   );
 }

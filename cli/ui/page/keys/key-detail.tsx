@@ -1,15 +1,14 @@
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks';
-import type { Copy, Failure, KeyText, Outcome, Seen } from '../../api.js';
-import { amend, decodeText } from '../address.js';
+import type { Copy, KeyText, Outcome, Seen, Target } from '../../api.js';
+import { keyBytes, typedOf } from '../../key-text.js';
+import { amend, type ViewProps } from '../address.js';
 import { useAct, useLive } from '../calls.js';
 import { Await, Blank, Card, FailureNotice, Loading, Trouble } from '../parts.js';
-import type { ViewProps } from '../view.js';
 import { fromBase64 } from './bytes.js';
-import { Editor, type Start } from './editor.js';
+import { Editor, type Shown } from './editor.js';
 import { untilExpiry } from './key-list.js';
-import { Receipt } from './receipt.js';
 import { Replicas } from './replicas.js';
-import { RouteChoice, routeOf } from './route.js';
+import { promiseOf, Receipt, RouteChoice, routeOf } from './request.js';
 import { Value } from './value.js';
 
 interface Props extends ViewProps {
@@ -18,30 +17,22 @@ interface Props extends ViewProps {
   readonly onOutcome: (outcome: Outcome | undefined) => void;
 }
 
-/** The winning value as it is on the screen. */
-interface Shown {
-  readonly seen: Seen;
-  readonly bytes: Uint8Array;
-  /** Of the same version as `bytes`, which the list of copies may not show yet. */
-  readonly expiresAtMs?: number | undefined;
-}
-
 export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Props) {
+  const [partition, setPartition] = useState(-1);
   const live = useLive(
     'copies',
     { key },
     {
-      stamp: cluster.stamp,
+      stamp: cluster.partitions[partition]?.stamp,
       everyMs: ({ copies }) => untilExpiry(copies.filter(({ holds }) => holds === 'value')),
     },
   );
-  const { act, isBusy } = useAct();
+  useEffect(() => setPartition(live.data?.partition ?? -1), [live.data]);
+  const { act, isBusy, failure } = useAct();
   const [loaded, setLoaded] = useState<Shown>();
-  const [editing, setEditing] = useState<Start>();
+  const [editing, setEditing] = useState<Shown>();
   const [deleting, setDeleting] = useState<Seen>();
-  const [failure, setFailure] = useState<Failure>();
   const target = { key, ...routeOf(params) };
-  const label = live.data?.label ?? decodeText(key);
   const winner = live.data?.copies.find(({ wins }) => wins);
   const hasValue = winner?.holds === 'value';
   const absent = {
@@ -49,28 +40,21 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
     bytes: new Uint8Array(),
   };
   const shown = hasValue ? loaded : live.data && absent;
-  const show = (answer: { data?: Outcome | undefined; failure?: Failure | undefined }) => {
-    setFailure(answer.failure);
-    onOutcome(answer.data);
-  };
+  const show = ({ data }: { data?: Outcome | undefined }) => onOutcome(data);
   const edit = (from: Shown) => {
-    const leftMs = from.expiresAtMs ? from.expiresAtMs - Date.now() : undefined;
-    setEditing({
-      ...from,
-      ttl: leftMs === undefined ? '' : `${Math.max(Math.ceil(leftMs / 1_000), 1)}s`,
-    });
-    show({});
+    setEditing(from);
+    onOutcome(undefined);
   };
   useEffect(() => {
     if (params.draft === undefined || shown === undefined || cluster.readOnly) return;
-    edit({ ...shown, bytes: new TextEncoder().encode(decodeText(params.draft)) });
+    edit({ ...shown, bytes: keyBytes(params.draft) });
     amend({ draft: '' });
   }, [params.draft, shown !== undefined]);
   return (
     <>
       <section class="card" aria-label="Key">
         <h1 class="key-name mono">
-          <bdi>{label}</bdi>
+          <bdi>{typedOf(key)}</bdi>
         </h1>
         <div class="row wrap">
           <RouteChoice cluster={cluster} params={params} />
@@ -89,7 +73,7 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
             </>
           )}
         </div>
-        {failure && <FailureNotice failure={failure} />}
+        <FailureNotice failure={failure} />
         {editing && (
           <Editor
             target={target}
@@ -104,10 +88,7 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
         )}
       </section>
       {outcome && <Receipt outcome={outcome} />}
-      <Card
-        title="Replicas"
-        aside={live.data && <span class="muted">partition {live.data.partition}</span>}
-      >
+      <Card title="Replicas" note={live.data && `partition ${live.data.partition}`}>
         <Await live={live}>{(copies) => <Replicas name={key} {...copies} />}</Await>
       </Card>
       {hasValue && <WinningValue name={key} copy={winner} onLoaded={setLoaded} />}
@@ -118,8 +99,8 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
       )}
       {deleting && (
         <ConfirmDelete
-          label={label}
           level={target.level}
+          name={key}
           onAnswer={(isSure) => {
             setDeleting(undefined);
             if (isSure) void act('delete', { ...target, seen: deleting }).then(show);
@@ -138,20 +119,12 @@ const ABSENCES: Readonly<Record<string, string>> = {
 /** Fetches the value again only when its version changes, because it may be large. */
 function WinningValue(props: { name: KeyText; copy: Copy; onLoaded: (shown?: Shown) => void }) {
   const { name: key, copy, onLoaded } = props;
-  const { data, failure } = useLive(
-    'value',
-    { key, node: copy.node },
-    { stamp: copy.version?.text },
-  );
-  const bytes = useMemo(() => fromBase64(data?.base64 ?? ''), [data?.base64]);
+  const stamp = copy.version?.text;
+  const { data, failure } = useLive('value', { key, node: copy.node }, { stamp });
+  const { base64 = '', ...seen } = data ?? { found: false };
+  const bytes = useMemo(() => fromBase64(base64), [base64]);
   useEffect(() => {
-    onLoaded(
-      data && {
-        seen: { found: data.base64 !== undefined, version: data.version },
-        bytes,
-        expiresAtMs: data.expiresAtMs,
-      },
-    );
+    onLoaded(data && { seen, bytes });
     return onLoaded;
   }, [data]);
   if (data && !failure) return <Value bytes={bytes} copy={copy} />;
@@ -159,8 +132,8 @@ function WinningValue(props: { name: KeyText; copy: Copy; onLoaded: (shown?: Sho
 }
 
 function ConfirmDelete(props: {
-  label: string;
-  level: string;
+  name: KeyText;
+  level: Target['level'];
   onAnswer: (isSure: boolean) => void;
 }) {
   const dialog = useRef<HTMLDialogElement>(null);
@@ -173,8 +146,9 @@ function ConfirmDelete(props: {
       onClose={() => props.onAnswer(dialog.current?.returnValue === 'delete')}
     >
       <h1>Delete this key?</h1>
-      <bdi class="key-name mono">{props.label}</bdi>
-      <p class="muted">It is deleted at {props.level}. That cannot be undone.</p>
+      <bdi class="key-name mono">{typedOf(props.name)}</bdi>
+      <p>It is deleted at {props.level}. That cannot be undone.</p>
+      <p class="muted small">{promiseOf(props.level)}</p>
       <div class="row">
         <span class="grow" />
         <button onClick={() => dialog.current?.close()}>Cancel</button>

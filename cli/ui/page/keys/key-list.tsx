@@ -1,19 +1,20 @@
 import { useEffect, useState } from 'preact/hooks';
 import type { KeyRow, KeyText } from '../../api.js';
-import { addressWith, amend, decodeText, encodeText } from '../address.js';
+import { typedOf } from '../../key-text.js';
+import { addressWith, amend, type ViewProps } from '../address.js';
 import { useLive } from '../calls.js';
 import { time } from '../format.js';
-import { Await, Blank, Card, submitting } from '../parts.js';
-import type { ViewProps } from '../view.js';
+import { Await, Blank, Card, KeyInput, submitting } from '../parts.js';
 
 const FRESH_MS = 2_000;
 
 export function KeyList({ cluster, params }: ViewProps) {
   const { prefix = '', from = '', via = '' } = params;
+  const stamp = cluster.partitions.map((each) => each.stamp).join();
   const live = useLive(
     'keys',
     { prefix, from, via },
-    { stamp: cluster.stamp, everyMs: ({ rows }) => untilExpiry(rows) },
+    { stamp, everyMs: (page) => untilExpiry(page.rows) },
   );
   /** The `from` of each page that led here. */
   const [earlier, setEarlier] = useState<readonly KeyText[]>([]);
@@ -22,15 +23,15 @@ export function KeyList({ cluster, params }: ViewProps) {
     setEarlier(trail);
     amend({ from: to });
   };
-  const row = ({ key, label, version }: KeyRow) => (
+  const row = ({ key, version }: KeyRow) => (
     <li key={`${key} ${key === params.key || version?.text}`}>
       <a
         class={version && Date.now() - version.wallMs < FRESH_MS ? 'fresh' : ''}
         href={addressWith(version ? { key, new: '', draft: '' } : { prefix: key, from: '' })}
         aria-current={version && key === params.key}
-        title={label}
+        title={typedOf(key)}
       >
-        <bdi class="mono grow clipped">{label || '(the prefix itself)'}</bdi>
+        <bdi class="mono grow clipped">{labelOf(key, !version) || '(the folder itself)'}</bdi>
         <span class="muted">{version ? time(version.wallMs).replace(/,.*|\.\d+$/, '') : '›'}</span>
       </a>
     </li>
@@ -49,13 +50,11 @@ export function KeyList({ cluster, params }: ViewProps) {
       }
     >
       <form role="search" onSubmit={submitting(() => prefix && amend({ key: prefix, new: '' }))}>
-        <input
-          class="mono"
+        <KeyInput
           aria-label="Prefix"
           placeholder="Prefix, or a key and Enter"
-          spellcheck={false}
-          value={decodeText(prefix)}
-          onInput={(event) => amend({ prefix: encodeText(event.currentTarget.value), from: '' })}
+          name={prefix}
+          onKey={(key) => amend({ prefix: key, from: '' })}
         />
       </form>
       <Crumbs prefix={prefix} />
@@ -64,12 +63,10 @@ export function KeyList({ cluster, params }: ViewProps) {
           rows.length > 0 ? (
             <ul aria-busy={live.isLoading}>{rows.map(row)}</ul>
           ) : next !== undefined ? (
-            <Blank title="Only deleted keys so far">
-              <p>Press Next to look further.</p>
-            </Blank>
+            <Blank title="Only deleted keys so far">Press Next to look further.</Blank>
           ) : (
             <Blank title={prefix || from ? 'No keys here' : 'No keys yet'}>
-              <p>Keys appear as soon as they are written.</p>
+              Keys appear as soon as they are written.
             </Blank>
           )
         }
@@ -90,6 +87,11 @@ export function KeyList({ cluster, params }: ViewProps) {
   );
 }
 
+/** The last part of a key, or of a folder with its slash. */
+function labelOf(key: KeyText, isFolder: boolean): string {
+  return typedOf(key.slice((isFolder ? key.slice(0, -1) : key).lastIndexOf('/') + 1));
+}
+
 /** Expiring changes no digest, so the page must look again by itself. */
 export function untilExpiry(rows: readonly Pick<KeyRow, 'expiresAtMs'>[]): number | undefined {
   const soonestMs = Math.min(...rows.map(({ expiresAtMs = Infinity }) => expiresAtMs)) - Date.now();
@@ -102,7 +104,7 @@ function Crumbs({ prefix }: { prefix: KeyText }) {
     <nav class="crumbs" aria-label="Folders">
       {['', ...folders].map((folder, at) => (
         <a key={at} href={addressWith({ prefix: folders.slice(0, at).join(''), from: '' })}>
-          <bdi>{at === 0 ? 'All keys' : decodeText(folder)}</bdi>
+          <bdi>{at === 0 ? 'All keys' : typedOf(folder)}</bdi>
         </a>
       ))}
     </nav>

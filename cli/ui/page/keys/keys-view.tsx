@@ -1,13 +1,11 @@
 import { useState } from 'preact/hooks';
 import type { KeyText, Outcome } from '../../api.js';
-import { addressWith, decodeText, encodeText } from '../address.js';
-import { Blank } from '../parts.js';
-import type { ViewProps } from '../view.js';
+import { addressWith, type ViewProps } from '../address.js';
+import { Blank, KeyInput } from '../parts.js';
 import { Editor } from './editor.js';
 import { KeyDetail } from './key-detail.js';
 import { KeyList } from './key-list.js';
-import { Receipt } from './receipt.js';
-import { RouteChoice, routeOf } from './route.js';
+import { Receipt, RouteChoice, routeOf } from './request.js';
 
 export function KeysView({ cluster, params }: ViewProps) {
   const [last, setLast] = useState<{ key: KeyText; outcome: Outcome | undefined }>();
@@ -24,7 +22,7 @@ export function KeysView({ cluster, params }: ViewProps) {
       return (
         <div class="card">
           <Blank title="Choose a key">
-            <p>You will see its value, its version, and what each replica holds.</p>
+            You will see its value, its version, and what each replica holds.
           </Blank>
         </div>
       );
@@ -50,9 +48,8 @@ export function KeysView({ cluster, params }: ViewProps) {
 
 function NewKey(props: ViewProps & { onCreated: (key: KeyText, outcome: Outcome) => void }) {
   const { cluster, params } = props;
-  const [name, setName] = useState(decodeText(params.prefix));
+  const [key, setKey] = useState(params.prefix ?? '');
   const [failed, setFailed] = useState<Outcome>();
-  const key = encodeText(name);
   return (
     <>
       <section class="card" aria-label="New key">
@@ -62,7 +59,7 @@ function NewKey(props: ViewProps & { onCreated: (key: KeyText, outcome: Outcome)
         </div>
         <Editor
           target={{ key, ...routeOf(params) }}
-          start={{ seen: { found: false }, bytes: new Uint8Array(), ttl: '' }}
+          start={{ seen: { found: false }, bytes: new Uint8Array() }}
           onOutcome={(outcome) =>
             outcome.failure ? setFailed(outcome) : props.onCreated(key, outcome)
           }
@@ -70,12 +67,7 @@ function NewKey(props: ViewProps & { onCreated: (key: KeyText, outcome: Outcome)
         >
           <label class="field above">
             <span>Key</span>
-            <input
-              class="mono"
-              required
-              value={name}
-              onInput={(event) => setName(event.currentTarget.value)}
-            />
+            <KeyInput required name={key} onKey={setKey} />
           </label>
         </Editor>
       </section>

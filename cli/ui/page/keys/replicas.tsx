@@ -1,6 +1,6 @@
 import type { Copies, Copy, KeyText, VersionParts } from '../../api.js';
 import { useLive } from '../calls.js';
-import { time } from '../format.js';
+import { count, time } from '../format.js';
 import { Status, type Tone } from '../parts.js';
 import { fromBase64, hexOf, textOf } from './bytes.js';
 
@@ -54,7 +54,7 @@ function margin(winning: VersionParts, copies: readonly Copy[]): string {
     .sort((a, b) => (a.text < b.text ? 1 : -1))[0];
   if (second === undefined) return '';
   const laterMs = winning.wallMs - second.wallMs;
-  if (laterMs > 0) return `Its time is ${laterMs.toLocaleString('en')} ms later.`;
+  if (laterMs > 0) return `It was written ${count(laterMs)} ms later, by the writers’ clocks.`;
   return winning.counter > second.counter
     ? 'The times are equal, and its counter is higher.'
     : 'Times and counters are equal, and its writer id is higher.';
@@ -76,7 +76,7 @@ function Version({ text, wallMs, counter, writer }: VersionParts) {
 function Preview({ name: key, copy: { node, version, bytes } }: { name: KeyText; copy: Copy }) {
   const input = { key, node, maxBytes: PREVIEW_BYTES };
   const { data, failure } = useLive('value', input, { stamp: version?.text });
-  if (failure || data?.base64 === undefined) return <>…</>;
+  if (failure || !data?.found) return <>…</>;
   const start = fromBase64(data.base64);
   const isCut = bytes > PREVIEW_BYTES;
   return <bdi>{`${textOf(start, isCut) ?? hexOf(start)}${isCut ? '…' : ''}`}</bdi>;

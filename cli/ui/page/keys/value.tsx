@@ -30,14 +30,8 @@ export function Value({ bytes, copy }: { bytes: Uint8Array; copy: Copy }) {
   return (
     <Card
       title="Value"
-      aside={
-        <>
-          <span class="muted grow">
-            {formatBytes(bytes.length)}, {expiry ?? 'does not expire'}
-          </span>
-          <Segments label="Show as" value={format} options={formats} onChange={setWanted} />
-        </>
-      }
+      note={`${formatBytes(bytes.length)}, ${expiry ?? 'does not expire'}`}
+      aside={<Segments label="Show as" value={format} options={formats} onChange={setWanted} />}
     >
       <pre class={`value ${format === 'Bytes' ? 'dump' : ''}`} tabIndex={0}>
         {shown}

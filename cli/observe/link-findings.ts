@@ -1,0 +1,95 @@
+import { formatDuration, formatNames } from '../output/durations.js';
+import { busyShare, lagMs, running, type Look, type Running } from './look.js';
+import { isLocalCluster } from './setting-findings.js';
+import { drops, heardAgoMs, reaches, type Finding } from './verdict.js';
+
+const SLOW_NETWORK_MS = 50;
+const SILENT_MS = 3_000;
+
+/** For each node, the others with which its calls fail. */
+type Cuts = Map<Running, Set<Running>>;
+
+/** What is wrong between nodes that run. */
+export function* linkFindings(look: Look): Iterable<Finding> {
+  const nodes = new Map(running(look).map((node) => [node.id, node]));
+  const cuts: Cuts = new Map(running(look).map((node) => [node, new Set()]));
+  for (const node of nodes.values()) {
+    for (const link of node.report.peers) {
+      const peer = nodes.get(link.nodeId);
+      if (peer === undefined) continue;
+      if (link.state === 'refused') {
+        yield {
+          trouble: 'link-refused',
+          node: node.id,
+          fails: true,
+          sentence: `${node.id} does not work with ${peer.id}: ${link.reason}.`,
+          advice: 'Compare their settings, releases and identities.',
+        };
+      } else if (link.state === 'connecting' && link.address !== peer.endpoint) {
+        yield {
+          trouble: 'wrong-address',
+          node: node.id,
+          fails: true,
+          sentence: `${node.id} looks for ${peer.id} at ${link.address}, but ${peer.id} answers at ${peer.endpoint}.`,
+          advice: `If ${peer.id} has moved, start ${node.id} with that address in --members or --seeds.`,
+        };
+      } else if (!reaches(node, peer.id)) {
+        if ([node, peer].some(({ report }) => report.state !== 'serving')) continue;
+        cuts.get(node)?.add(peer);
+        cuts.get(peer)?.add(node);
+      } else if (node.id < peer.id && isSlow(link.roundTripMs, node, peer)) {
+        yield {
+          trouble: 'network-slow',
+          node: node.id,
+          sentence: `Calls between ${node.id} and ${peer.id} take ${formatDuration(link.roundTripMs)}, though neither is busy.`,
+          advice: 'Check the network between them.',
+        };
+      }
+    }
+  }
+  yield* cutFindings(cuts, look);
+}
+
+function isSlow(roundTripMs: number, a: Running, b: Running): boolean {
+  return (
+    roundTripMs > SLOW_NETWORK_MS &&
+    roundTripMs > SLOW_NETWORK_MS + lagMs(a) + lagMs(b) &&
+    [a, b].every((each) => (busyShare(each) ?? 0) <= 0.8)
+  );
+}
+
+/** Each cut is told once, at the end that has more of them. So a node that is alone is one finding. */
+function* cutFindings(cuts: Cuts, look: Look): Iterable<Finding> {
+  for (const [node, others] of [...cuts].sort(([, a], [, b]) => b.size - a.size)) {
+    for (const other of others) cuts.get(other)?.delete(node);
+    const found = (peers: Running[], sentence: (names: string) => string): Finding[] => {
+      if (peers.length === 0) return [];
+      const names = formatNames(peers.map(({ id }) => id).sort());
+      const advice = peers.some((peer) => isDropped(node, peer) || isDropped(peer, node))
+        ? 'This fault was injected, and lasts until it is healed.'
+        : isLocalCluster(look)
+          ? 'No fault is injected, so they should connect again within seconds.'
+          : `Check firewall and routes between ${node.id} and ${names}.`;
+      return [
+        { trouble: 'link-cut', node: node.id, fails: true, sentence: sentence(names), advice },
+      ];
+    };
+    const { id } = node;
+    const all = [...others];
+    const unheard = all.filter((peer) => isDeaf(node, peer) && !isDeaf(peer, node));
+    const deaf = all.filter((peer) => isDeaf(peer, node) && !isDeaf(node, peer));
+    const both = all.filter((peer) => isDeaf(node, peer) === isDeaf(peer, node));
+    const hear = deaf.length === 1 ? 'hears' : 'hear';
+    yield* found(both, (names) => `${id} is cut off from ${names}.`);
+    yield* found(unheard, (names) => `${id} hears nothing from ${names}. The other way works.`);
+    yield* found(deaf, (names) => `${names} ${hear} nothing from ${id}. The other way works.`);
+  }
+}
+
+function isDropped(from: Running, to: Running): boolean {
+  return drops(from, 'dropTo', to.id) || drops(to, 'dropFrom', from.id);
+}
+
+function isDeaf(node: Running, to: Running): boolean {
+  return isDropped(to, node) || (heardAgoMs(node, to.id) ?? 0) > SILENT_MS;
+}

@@ -1,0 +1,107 @@
+// The requests of a person: where they go, and what became of them.
+
+import {
+  CONSISTENCY_LEVELS as LEVELS,
+  DEFAULT_CONSISTENCY,
+} from '../../../../src/core/quorums/consistency.js';
+import type { Outcome, Target } from '../../api.js';
+import { addressOf, amend, type Params, type ViewProps } from '../address.js';
+import { ms, sentence, time } from '../format.js';
+import { Choice, Mark, Status, type Tone } from '../parts.js';
+
+const OPERATIONS = { get: 'Get', put: 'Put', delete: 'Delete' };
+
+const RESULTS: Readonly<Record<string, readonly [Tone, string]>> = {
+  ok: ['good', 'answered'],
+  repaired: ['good', 'repaired'],
+  pending: ['idle', 'not waited for'],
+  'not-asked': ['idle', 'not asked'],
+};
+
+export function routeOf({ level, via = '' }: Params): Omit<Target, 'key'> {
+  return { level: LEVELS.find((known) => known === level) ?? DEFAULT_CONSISTENCY, via };
+}
+
+export function RouteChoice({ cluster, params }: ViewProps) {
+  const { level, via } = routeOf(params);
+  const nodes = ['', ...cluster.nodes.map(({ id }) => id)];
+  return (
+    <>
+      <Choice
+        label="Level"
+        value={level}
+        options={LEVELS}
+        onChange={(to) => amend({ level: to })}
+      />
+      <Choice label="Through" value={via} options={nodes} onChange={(to) => amend({ via: to })} />
+    </>
+  );
+}
+
+/** What the check of the version promises at this level. */
+export function promiseOf(level: Target['level']): string {
+  return level === 'LINEARIZABLE'
+    ? 'The check of the version and the write are one step, a compare-and-set.'
+    : 'The version is checked just before the write. A write that comes in between, or is only on replicas out of reach, can still be lost. LINEARIZABLE does both in one step.';
+}
+
+/** What became of a request: which replicas answered and how fast, or why it failed. */
+export function Receipt({ outcome }: { outcome: Outcome }) {
+  const { operation, level, via, tookMs, failure, receipt, traceId } = outcome;
+  const tone = failure ? 'bad' : outcome.isShadowed ? 'warn' : 'good';
+  return (
+    <section class={`card receipt ${tone}`} aria-label="Receipt" aria-live="polite">
+      <header>
+        <Mark tone={tone} />
+        <h2 class="grow">
+          {OPERATIONS[operation]} at {level} through {via} {failure ? 'failed after' : 'took'}{' '}
+          {ms(tookMs)}
+        </h2>
+        {receipt && (
+          <span class="muted">
+            {receipt.answered} answered, {receipt.needed} needed
+          </span>
+        )}
+        {traceId && <a href={addressOf('requests', { tab: 'trace', id: traceId })}>Trace</a>}
+      </header>
+      <p class="lines">
+        {failure && <span class="chip">{failure.code}</span>} {resultOf(outcome)}{' '}
+        <bdi class="mono">{outcome.preview}</bdi>
+      </p>
+      {receipt && (
+        <ul>
+          {receipt.replicas.map((replica) => {
+            const isLate = failure !== undefined && replica.result === 'pending';
+            const [mark, word] = isLate
+              ? (['bad', 'no answer'] as const)
+              : (RESULTS[replica.result] ?? ['bad', replica.result]);
+            const reason =
+              failure && replica.result === 'not-asked'
+                ? 'too few others were in reach'
+                : replica.reason;
+            return (
+              <li key={replica.node}>
+                <strong>{replica.node}</strong>
+                <Status tone={mark}>{word}</Status>
+                <span class="muted">
+                  {replica.tookMs === undefined ? reason : ms(replica.tookMs)}
+                </span>
+              </li>
+            );
+          })}
+        </ul>
+      )}
+    </section>
+  );
+}
+
+function resultOf({ operation, failure, version, preview, isShadowed }: Outcome): string {
+  if (failure) {
+    const effect =
+      failure.outcome === 'unknown' ? 'It may take effect even so.' : 'It had no effect.';
+    return `${sentence(failure.message)} ${operation === 'get' ? '' : effect}`;
+  }
+  if (operation === 'get') return preview === undefined ? 'It found no value.' : 'It read';
+  const hidden = isShadowed ? ' A newer version hides this write.' : '';
+  return `Its version has the time ${version && time(version.wallMs)}.${hidden}`;
+}
