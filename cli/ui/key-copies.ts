@@ -30,8 +30,11 @@ export async function copiesOf(watch: ClusterWatch, input: Input<'copies'>): Pro
   const replicas = replicasOf(look, key);
   const nearest = chooseNode(look, '', replicas);
   const others = replicas.filter(({ id }) => id !== nearest.id);
-  const apart = others.filter(({ id }) => nearest.report && !reaches(nearest as Running, id));
-  const timeoutMs = apart.length > 0 ? ACROSS_CUT_MS : watch.settings.timeoutMs;
+  const apart = others.filter(
+    ({ id, report }) => !report || (nearest.report && !reaches(nearest as Running, id)),
+  );
+  const isNear = replicas.every(({ roundTripMs = 0 }) => roundTripMs < ACROSS_CUT_MS / 4);
+  const timeoutMs = apart.length > 0 && isNear ? ACROSS_CUT_MS : watch.settings.timeoutMs;
   const explain = (node: UnaryClient) => node.explain(key);
   const [first, reports] = await Promise.all([
     withNode(nearest.endpoint, { ...watch.settings, timeoutMs }, explain),

@@ -1,8 +1,8 @@
 import { beforeAll, expect, test } from 'vitest';
 import { findingsOf } from '../../cli/observe/findings.js';
-import type { Look } from '../../cli/observe/look.js';
+import type { Look, Running } from '../../cli/observe/look.js';
 import { reportNodes } from '../../cli/output/node-reports.js';
-import type { NodeStatusReport, PeerStatusReport } from '../../src/wire/messages/reports.js';
+import type { PeerStatusReport } from '../../src/wire/messages/reports.js';
 import { startStage } from './stage.js';
 
 const IDS = Array.from({ length: 100 }, (_, at) => `n${100 + at}`);
@@ -16,7 +16,7 @@ beforeAll(async () => {
 
 /** What fails among 100 nodes with the status of a real one, of which `silent` gives none. */
 function failuresOf(isCut: (a: string, b: string) => boolean, silent = '') {
-  const { load: _, ...report } = real.nodes[0]?.report as NodeStatusReport;
+  const { load: _, ...report } = (real.nodes[0] as Running).report;
   const members = IDS.map((id) => ({ id, address: id, zone: 'z' }));
   const nodes = members.map((member) => {
     const peers = IDS.filter((id) => id !== member.id).map((id) => ({

@@ -12,9 +12,10 @@ interface Step {
   readonly button: string;
   /** A fault to inject, or where to go. */
   readonly does: Fault | string;
-  /** Whether the page shows that place. What is left to do is then on the page itself. */
+  /** Whether the page shows that place, and what is left to do there. */
   readonly isThere?: (params: Params) => boolean;
-  readonly isDoneBy?: (act: Act) => boolean;
+  readonly there?: string;
+  readonly isDoneBy: (act: Act) => boolean;
 }
 
 const atKey = (params: Params) => addressOf('keys', { prefix: 'demo/', key: KEY, ...params });
@@ -25,7 +26,8 @@ const faulted = (kind: Fault['kind']) => (act: Act) =>
 function stepsOf(majority: string, alone: string): readonly Step[] {
   const write = (via: string, title: string, text: string): Step => ({
     title,
-    text: `${text} with the button “Save at ONE”.`,
+    text,
+    there: 'Press “Save at ONE” below.',
     button: `Write through ${via}`,
     does: atKey({ via, level: 'ONE', draft: fromTyped(`Hello from ${via}`) }),
     isThere: (params) => params.key === KEY && params.via === via,
@@ -39,11 +41,16 @@ function stepsOf(majority: string, alone: string): readonly Step[] {
       does: { kind: 'cut', node: alone },
       isDoneBy: faulted('cut'),
     },
-    write(majority, `${alone} is cut off`, 'Write a key on the side of the majority,'),
-    write(alone, 'Now the other side', `Write another value on ${alone} alone,`),
+    write(majority, `${alone} is cut off`, 'Write a key on the side of the majority.'),
+    write(
+      alone,
+      'Now the other side',
+      `At ONE, ${alone} takes a write alone. Give it another value.`,
+    ),
     {
       title: 'The replicas differ',
-      text: `${alone} has no majority. Read through it at QUORUM, with the button “Get”.`,
+      text: `${alone} has no majority. Read through it at QUORUM.`,
+      there: 'Press “Get” below.',
       button: `Choose QUORUM through ${alone}`,
       does: atKey({ via: alone, level: 'QUORUM' }),
       isThere: (params) => params.via === alone && params.level === 'QUORUM',
@@ -62,6 +69,7 @@ function stepsOf(majority: string, alone: string): readonly Step[] {
       button: 'Show the map',
       does: addressOf('cluster'),
       isThere: () => here().view === 'cluster',
+      isDoneBy: () => true,
     },
   ];
 }
@@ -79,12 +87,13 @@ export function Tour({ cluster, params }: ViewProps) {
     setAt(to);
   };
   useEffect(() => {
-    const follow = (done: Act) => step?.isDoneBy?.(done) && go(at + 1);
+    const follow = (done: Act) => step?.isDoneBy(done) && go(at + 1);
     actListeners.add(follow);
     return () => void actListeners.delete(follow);
   });
   if (step === undefined) return null;
-  const { does, isThere } = step;
+  const { does } = step;
+  const isThere = step.isThere?.(params);
   const press = () =>
     typeof does === 'string' ? (location.hash = does) : void act('fault', { fault: does });
   return (
@@ -93,9 +102,9 @@ export function Tour({ cluster, params }: ViewProps) {
         {at + 1} of {steps.length}
       </span>
       <p aria-live="polite">
-        <strong>{step.title}.</strong> {failure?.message ?? step.text}
+        <strong>{step.title}.</strong> {failure?.message ?? step.text} {isThere && step.there}
       </p>
-      {!isThere?.(params) && (
+      {!isThere && (
         <button class="primary" disabled={isBusy} onClick={press}>
           {step.button}
         </button>

@@ -41,7 +41,7 @@ export function ClusterView({ cluster, params }: ViewProps) {
       </div>
       <Charts history={cluster.history} />
       {findings.length > 0 && (
-        <Card title="Findings" note="as kvctl doctor reports them">
+        <Card title="Findings" note="in a terminal: kvctl doctor">
           <ul class="findings">
             {findings.slice(0, MAX_FINDINGS).map(({ fails, sentence, advice }, at) => (
               <li key={at}>

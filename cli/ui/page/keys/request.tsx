@@ -4,19 +4,12 @@ import {
   CONSISTENCY_LEVELS as LEVELS,
   DEFAULT_CONSISTENCY,
 } from '../../../../src/core/quorums/consistency.js';
-import type { Outcome, Target } from '../../api.js';
+import type { Outcome, ReceiptRows, Target } from '../../api.js';
 import { addressOf, amend, type Params, type ViewProps } from '../address.js';
 import { ms, sentence, time } from '../format.js';
 import { Choice, Mark, Status, type Tone } from '../parts.js';
 
 const OPERATIONS = { get: 'Get', put: 'Put', delete: 'Delete' };
-
-const RESULTS: Readonly<Record<string, readonly [Tone, string]>> = {
-  ok: ['good', 'answered'],
-  repaired: ['good', 'repaired'],
-  pending: ['idle', 'not waited for'],
-  'not-asked': ['idle', 'not asked'],
-};
 
 export function routeOf({ level, via = '' }: Params): Omit<Target, 'key'> {
   return { level: LEVELS.find((known) => known === level) ?? DEFAULT_CONSISTENCY, via };
@@ -71,20 +64,13 @@ export function Receipt({ outcome }: { outcome: Outcome }) {
       {receipt && (
         <ul>
           {receipt.replicas.map((replica) => {
-            const isLate = failure !== undefined && replica.result === 'pending';
-            const [mark, word] = isLate
-              ? (['bad', 'no answer'] as const)
-              : (RESULTS[replica.result] ?? ['bad', replica.result]);
-            const reason =
-              failure && replica.result === 'not-asked'
-                ? 'too few others were in reach'
-                : replica.reason;
+            const [mark, word, more] = standingOf(replica, outcome);
             return (
               <li key={replica.node}>
                 <strong>{replica.node}</strong>
                 <Status tone={mark}>{word}</Status>
                 <span class="muted">
-                  {replica.tookMs === undefined ? reason : ms(replica.tookMs)}
+                  {replica.tookMs === undefined ? more : ms(replica.tookMs)}
                 </span>
               </li>
             );
@@ -93,6 +79,17 @@ export function Receipt({ outcome }: { outcome: Outcome }) {
       )}
     </section>
   );
+}
+
+function standingOf(
+  { result, reason = '' }: ReceiptRows['replicas'][number],
+  { failure, via }: Outcome,
+): readonly [Tone, word: string, more?: string] {
+  if (result === 'ok' || result === 'repaired') return ['good', result.replace('ok', 'answered')];
+  if (result === 'pending') return failure ? ['bad', 'no answer'] : ['idle', 'not waited for'];
+  if (result === 'not-asked')
+    return ['idle', 'not asked', failure ? 'too few others were in reach' : ''];
+  return ['bad', result, result === 'unreachable' ? `from ${via}: ${reason}` : reason];
 }
 
 function resultOf({ operation, failure, version, preview, isShadowed }: Outcome): string {
