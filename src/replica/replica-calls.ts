@@ -1,3 +1,4 @@
+import { partitionOf } from '../core/cluster/placement.js';
 import { hash32 } from '../core/records/hash.js';
 import {
   RPC_RULES,
@@ -19,6 +20,7 @@ import type {
 import type { GroupCommit } from './commit/group-commit.js';
 import type { KnownRecords } from './commit/known-records.js';
 import { refused, STOPPING } from './failure.js';
+import type { ListStore } from './membership/list-store.js';
 import type { RpcDispatcher } from './membership/rpc-dispatcher.js';
 import type { PlacementGate, Use } from './membership/placement-gate.js';
 import type { NextTurn } from './next-turn.js';
@@ -35,6 +37,7 @@ interface CalledParts {
     readonly servingState: ServingState;
     readonly promises: PromisedBallots;
     readonly gate: PlacementGate;
+    readonly list: ListStore;
   };
   readonly validator: ReplicaValidator;
   readonly commit: GroupCommit;
@@ -65,10 +68,22 @@ export class ReplicaCalls implements Peer {
 
   apply(call: ApplyCall, slot: number): void {
     const { validator, commit, nextTurn, isStopping } = this.parts;
+    const use = call.source === 'copy' && this.#takesForwarded(call) ? 'fill' : this.#writing;
     const refusal = isStopping()
       ? STOPPING
-      : (this.#closed ?? validator.checkWrite(call, this.#writing) ?? commit.apply(call, slot));
+      : (this.#closed ?? validator.checkWrite(call, use) ?? commit.apply(call, slot));
     if (refusal !== undefined) nextTurn.run(() => call.onApplied(slot, refusal));
+  }
+
+  /**
+   * See maintenance/members/forwarding.ts. No quorum counts the answer: every list that the gate
+   * accepts has other replicas for the key. A partition stays empty until its pages come, because
+   * one with records would be copied key by key.
+   */
+  #takesForwarded({ keyHash }: ApplyCall): boolean {
+    const { replica, known } = this.parts;
+    const partition = partitionOf(keyHash);
+    return replica.list.states[partition] === 'ahead' && known.trees.counts(partition).records > 0;
   }
 
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void {

@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest';
-import { adding, onChangeStage, type ChangeStage } from './change-stage.js';
+import { recordKey } from '../../src/replica/store/layout.js';
+import { adding, KEY, onChangeStage, type ChangeStage } from './change-stage.js';
 
 const PAGE_MS = 50;
 
@@ -31,21 +32,37 @@ test('copying ahead rests when requests come to its source, and no longer when t
     expect(stage.list.next).toBeDefined();
   }));
 
-test('a joining node stays close behind its source while the switch is near, and then calms down', () =>
+/** Begins to add n2 to n1, and holds up the switch and every pass of copying after the first. */
+async function afterFirstPass(stage: ChangeStage): Promise<void> {
+  const { transfer } = stage.node('n2').reconfiguration;
+  const copyAhead = transfer.copyAhead.bind(transfer);
+  let isCopied = false;
+  transfer.copyAhead = async (...args) => {
+    isCopied ||= args[0].list.next !== undefined && (await copyAhead(...args)) === undefined;
+    return args[0].list.next && { blocked: 'the scene holds it up' };
+  };
+  await stage.begin(adding('n2'));
+  await stage.until(() => isCopied);
+}
+
+const heldBy = (stage: ChangeStage, id: string) => stage.machine(id).disk.holds(recordKey(KEY));
+
+test('a joining node is sent what is written, so that the switch finds nothing left to copy', () =>
   onChangeStage({ zones: ['a'], spares: 1 }, async (stage) => {
-    const lagOf = async (key: string): Promise<number> => {
-      const { trees } = stage.node('n2').replica;
-      const { records } = trees.totals();
-      await stage.store(['n1'], key, '');
-      return stage.until(() => trees.totals().records > records);
-    };
-    stage.node('n1').reconfiguration.transfer.copyAhead = async () => ({
-      blocked: 'the scene holds it up',
-    });
-    await stage.begin(adding('n2'));
-    await lagOf('a');
-    expect(await lagOf('b')).toBeLessThan(200);
-    await stage.sleep(5_000);
-    await lagOf('c');
-    expect(await lagOf('d')).toBeGreaterThan(500);
+    const kv = await stage.connect();
+    await kv.put('key', 'before');
+    await afterFirstPass(stage);
+    await kv.put('key', 'after');
+    await stage.sleep(10);
+    expect(heldBy(stage, 'n2')).toEqual(heldBy(stage, 'n1'));
+    expect(stage.serves('n2')).toBe(false);
+  }));
+
+test('a partition stays empty until its pages come', () =>
+  onChangeStage({ zones: ['a'], spares: 1 }, async (stage) => {
+    const kv = await stage.connect();
+    await afterFirstPass(stage);
+    await kv.put('key', 'after');
+    await stage.sleep(10);
+    expect(stage.has('n2')).toBe(false);
   }));

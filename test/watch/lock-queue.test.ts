@@ -56,7 +56,7 @@ test('a released lock is taken within 20 ms, without polls and without change bu
     }
     await stage.sleep(1_100);
     for (const { replica } of nodes) {
-      expect([replica.changes.epoch, replica.changes.onStored]).toEqual([undefined, undefined]);
+      expect([replica.changes.epoch, replica.changes.listeners.size]).toEqual([undefined, 0]);
     }
   }));
 

@@ -37,7 +37,7 @@ export class LockQueues {
 
   constructor(
     private readonly time: Time,
-    private readonly changes: Pick<ChangeBuffer, 'onStored'>,
+    private readonly changes: Pick<ChangeBuffer, 'listeners'>,
   ) {}
 
   /** Resolves with undefined if the ticket has had no turn within `waitMs`. */
@@ -52,7 +52,7 @@ export class LockQueues {
     if (queue === undefined && this.#queues.size < MAX_QUEUES) {
       queue = new LockQueue(Buffer.from(key), this.time, () => this.#drop(keyHash));
       this.#queues.set(keyHash, queue);
-      this.changes.onStored = this.#stored;
+      this.changes.listeners.add(this.#stored);
     }
     if (queue?.key.equals(key) === true) return queue.wait(ticket, waitMs, signal);
     return Promise.reject(new KvError('OVERLOADED', 'there is no room for a queue of this lock'));
@@ -71,7 +71,7 @@ export class LockQueues {
 
   #drop(keyHash: number): void {
     this.#queues.delete(keyHash);
-    if (this.#queues.size === 0) this.changes.onStored = undefined;
+    if (this.#queues.size === 0) this.changes.listeners.delete(this.#stored);
   }
 }
 

@@ -9,6 +9,7 @@ import type { Blocked } from '../blocked.js';
 import { Rebuild } from '../bootstrap/rebuild.js';
 import { untilAborted } from '../loop.js';
 import { Pace } from '../pace.js';
+import { sourceAmong } from './forwarding.js';
 import type { ListExchange, Reports } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
 import { AdaptiveTimeout } from './adaptive-timeout.js';
@@ -115,7 +116,7 @@ export class PartitionTransfer {
       const replicas = idsOf(layout.replicasOf(partition)).filter((id) => layout.awaits(id));
       if (replicas.length === 0) continue;
       const able = replicas.filter((id) => reports.get(id)?.places[partition] === 'held');
-      const source = able.find((id) => !idsOf(layout.plannedOf(partition)).includes(id)) ?? able[0];
+      const source = sourceAmong(able, layout, partition);
       if (source === undefined)
         return { blocked: `it needs one of ${replicas.join(', ')} to copy from` };
       bySource.set(source, [...(bySource.get(source) ?? []), partition]);

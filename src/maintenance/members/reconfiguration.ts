@@ -11,6 +11,7 @@ import { Signal } from '../signal.js';
 import { PartitionTransfer } from './partition-transfer.js';
 import { waitsOf } from './change-progress.js';
 import { FinalSync } from './final-sync.js';
+import { Forwarding } from './forwarding.js';
 import { LastCopies, NO_TREES } from './last-copies.js';
 import { ListBallots } from './list-ballots.js';
 import { ListExchange } from './list-exchange.js';
@@ -24,12 +25,6 @@ const POLL_MS = 1_000;
 const IDLE_MS = 3_600_000;
 /** Requests may wait at the switch for about as long as the last pass of copying ahead took. */
 const SHORT_PASS_MS = 500;
-/**
- * At the switch, requests may wait until the writes since the last pass are copied. So a node that
- * has caught up goes on with short pauses, for as long as a switch usually takes to come.
- */
-const CAUGHT_UP_PAUSE_MS = 50;
-const CAUGHT_UP_FOR_MS = 3_000;
 const DAMAGED: Blocked = { blocked: `it has damaged records; ${IF_DAMAGE_STAYS}` };
 const WORKING: Blocked = { blocked: 'it is copying records' };
 
@@ -42,6 +37,7 @@ export class Reconfiguration implements Part {
   readonly ballots: ListBallots;
   readonly transfer: PartitionTransfer;
   readonly finalSync: FinalSync;
+  readonly forwarding: Forwarding;
   readonly #lastCopies: LastCopies;
   readonly #wakeWork: Signal;
   readonly #wakeVote: Signal;
@@ -52,7 +48,6 @@ export class Reconfiguration implements Part {
   /** Undefined once this node has done its part for the present list. */
   #obstacle: Blocked | undefined = WORKING;
   #lastPassMs = Infinity;
-  #readySinceMs = 0;
   #undecided: { readonly votes: ListVotes; readonly sinceMs: number } | undefined;
   #isStopped = false;
   #running: Promise<unknown> = Promise.resolve();
@@ -62,6 +57,7 @@ export class Reconfiguration implements Part {
     this.ballots = new ListBallots(ports, this.exchange);
     this.transfer = new PartitionTransfer(ports, this.exchange);
     this.finalSync = new FinalSync(ports, this.exchange);
+    this.forwarding = new Forwarding(ports);
     this.#lastCopies = new LastCopies(ports.replica);
     this.#wakeWork = new Signal(ports.timers);
     this.#wakeVote = new Signal(ports.timers);
@@ -70,6 +66,7 @@ export class Reconfiguration implements Part {
   }
 
   start(): void {
+    this.forwarding.follow(this.#layout);
     if (this.#layout.list.version > 1 && this.whyNoMember() !== undefined) this.#logList();
     this.#running = Promise.all([
       this.#repeat(this.#wakeWork, (layout, signal) => this.#work(layout, signal)),
@@ -91,6 +88,7 @@ export class Reconfiguration implements Part {
       return;
     }
     this.#layout = layout;
+    this.forwarding.follow(layout);
     this.#logList();
     this.restart();
     void this.exchange.collectReports(layout);
@@ -238,17 +236,14 @@ export class Reconfiguration implements Part {
   }
 
   async #work(layout: Layout, signal: AbortSignal): Promise<number> {
-    const { replica, clock } = this.ports;
+    const { replica } = this.ports;
     if (!replica.connected || layout.list.version === 0 || replica.list.isLost) return IDLE_MS;
     if (!replica.trees.ready) return this.#pauseMs;
     const obstacle =
       (await this.transfer.fill(layout, signal)) ?? (await this.#prepareNext(layout, signal));
     signal.throwIfAborted();
-    if (this.#obstacle !== undefined) this.#readySinceMs = clock.monotonicMs();
     this.#obstacle = obstacle;
-    if (obstacle !== undefined) return this.#pauseMs;
-    const isSwitchNear = clock.monotonicMs() - this.#readySinceMs < CAUGHT_UP_FOR_MS;
-    return isSwitchNear && replica.list.states.includes('ahead') ? CAUGHT_UP_PAUSE_MS : POLL_MS;
+    return obstacle === undefined ? POLL_MS : this.#pauseMs;
   }
 
   async #prepareNext(layout: Layout, signal: AbortSignal): Promise<Blocked | undefined> {

@@ -33,8 +33,8 @@ export class ChangeBuffer {
   onChange: () => void = () => {};
   /** Called when a watcher comes to a node that had none. */
   onWatched: () => void = () => {};
-  /** Gets what each group commit has stored, with or without an epoch. It must keep none of it. */
-  onStored: ((winners: readonly HeldKey[]) => void) | undefined;
+  /** They get what each group commit has stored, with or without an epoch. */
+  readonly listeners = new Set<(winners: readonly HeldKey[]) => void>();
   #epoch: Epoch | undefined;
   #keptUntilMs = 0;
   #watchedUntilMs = -Infinity;
@@ -81,7 +81,7 @@ export class ChangeBuffer {
    * while no read finds them yet.
    */
   wrote(winners: readonly HeldKey[]): void {
-    this.onStored?.(winners);
+    for (const listener of this.listeners) listener(winners);
     const epoch = this.#epoch;
     if (epoch === undefined || winners.length === 0) return;
     for (const { key, keyHash, stored, winner } of winners) {
