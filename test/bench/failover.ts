@@ -1,13 +1,13 @@
-// What callers notice when one of three nodes fails. README.md has the method.
+// What callers notice when one of three nodes fails. stress.md has the method.
 // Progress goes to standard error, the tables to standard output.
 
 import { writeFileSync } from 'node:fs';
-import { renderTable } from '../../cli/output/output.js';
 import { measureEtcd, measurePauses, PAUSE_ROWS, type Pause } from './failover/pauses.js';
 import { FAULTS, Stage, type Fault } from './failover/stage.js';
 import { measureStorm, STORM_ROWS, type Storm } from './failover/storms.js';
 import { etcdVersion, HOW_TO_GET_ETCD } from './speed/etcd.js';
 import { benchCommand, positive } from './speed/flags.js';
+import { markdownTable, putInPage } from './speed/page.js';
 import { Processes } from './speed/processes.js';
 import { tell } from './speed/turns.js';
 
@@ -17,6 +17,7 @@ interface Flags {
   readonly faults?: string;
   readonly seconds: number;
   readonly json?: string;
+  readonly page?: true;
 }
 
 const ROWS = [...PAUSE_ROWS, 'etcd', ...STORM_ROWS];
@@ -26,6 +27,7 @@ const command = benchCommand('failover', 'Measures pauses when a node fails, bes
   .option('--faults <names>', `only some of ${FAULTS.join(', ')}`)
   .option('--seconds <n>', 'of each fault and each load', positive, 2)
   .option('--json <file>', 'write the figures there')
+  .option('--page', 'write the tables into stress.md')
   .parse();
 const flags = command.opts<Flags>();
 
@@ -63,15 +65,8 @@ if (flags.json !== undefined)
 
 type Line = readonly string[];
 
-function print(titles: Line, lines: readonly Line[]): void {
-  const columns = titles.map((title, at) => ({
-    title,
-    ...(at > 0 && { align: 'right' as const }),
-    cell: (line: Line) => line[at] ?? '',
-  }));
-  if (lines.length > 0) console.log(renderTable(columns, lines));
-}
-
+const table = (titles: Line, lines: readonly Line[]): string[] =>
+  lines.length > 0 ? [markdownTable(titles, lines)] : [];
 const lineOf = (name: string, cell: (fault: Fault) => number | undefined, digits = 0): Line => [
   name,
   ...faults.map((fault) => cell(fault)?.toFixed(digits) ?? ''),
@@ -83,7 +78,7 @@ const failedOf = (fault: Fault): number =>
 const etcdOf = (fault: Fault) => results.etcd.find((pause) => pause.fault === fault)?.longestMs;
 const share = (count: number, of: number): string => `${((100 * count) / of).toFixed(2)} %`;
 
-print(
+const longest = table(
   ['longest wait, ms', ...faults],
   [
     ...pauseRows.map((row) => lineOf(row, (fault) => pauseOf(row, fault)?.longestMs)),
@@ -91,11 +86,11 @@ print(
     ...(results.etcd.length > 0 ? [lineOf('put of etcd, if its leader', etcdOf)] : []),
   ],
 );
-print(
+const p99 = table(
   ['p99 after 1 s, ms', ...faults],
   pauseRows.map((row) => lineOf(row, (fault) => pauseOf(row, fault)?.p99Ms, 1)),
 );
-print(
+const twice = table(
   ['no fault of one node', 'requests', 'failed', 'sent twice by the SDK', 'by nodes'],
   results.storms.map(({ row, requests, failed, hedgedBySdk, hedgedByNodes }) => [
     row,
@@ -105,3 +100,6 @@ print(
     share(hedgedByNodes, requests),
   ]),
 );
+const text = [...longest, ...p99, ...twice].join('\n\n');
+console.log(text);
+if (flags.page) await putInPage('failover', text);

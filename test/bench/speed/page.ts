@@ -3,7 +3,8 @@ import { fileURLToPath } from 'node:url';
 import { format } from 'prettier';
 
 const FOLDER = new URL('../../../../test/bench/', import.meta.url);
-const PAGE = fileURLToPath(new URL('README.md', FOLDER));
+/** The page that has each part. */
+const PAGES = { speed: 'README.md', failover: 'stress.md', load: 'stress.md' };
 
 /** A line may have fewer cells than there are titles. */
 export function markdownTable(
@@ -19,15 +20,20 @@ export function markdownTable(
 }
 
 /**
- * Puts `text` between `<!-- NAME -->` and `<!-- /NAME -->` in README.md. A chart is written to
+ * Puts `text` between `<!-- NAME -->` and `<!-- /NAME -->` in its page. A chart is written to
  * NAME.svg, for the page to show.
  */
-export async function putInPage(name: string, text: string, chart?: string): Promise<void> {
-  const page = readFileSync(PAGE, 'utf8');
+export async function putInPage(
+  name: keyof typeof PAGES,
+  text: string,
+  chart?: string,
+): Promise<void> {
+  const path = fileURLToPath(new URL(PAGES[name], FOLDER));
+  const page = readFileSync(path, 'utf8');
   const [open, close] = [`<!-- ${name} -->`, `<!-- /${name} -->`];
   const [from, to] = [page.indexOf(open), page.indexOf(close)];
-  if (from < 0 || to < from) throw new Error(`${PAGE} has no ${open} and ${close}`);
+  if (from < 0 || to < from) throw new Error(`${path} has no ${open} and ${close}`);
   const changed = `${page.slice(0, from)}${open}\n\n${text}\n\n${page.slice(to)}`;
-  writeFileSync(PAGE, await format(changed, { parser: 'markdown' }));
+  writeFileSync(path, await format(changed, { parser: 'markdown' }));
   if (chart !== undefined) writeFileSync(new URL(`${name}.svg`, FOLDER), chart);
 }
