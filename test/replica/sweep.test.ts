@@ -7,7 +7,7 @@ import type { StoreEntry } from '../../src/io/ports/store.js';
 import { recordKey, segmentEntryKey } from '../../src/replica/store/layout.js';
 import type { SweepResult } from '../../src/replica/store/partition-sweep.js';
 import type { SweepOptions } from '../../src/replica/store/sweep.js';
-import { createFaultyDisk, type FaultyDisk } from './faulty-disk.js';
+import { closeGate, createFaultyDisk, type FaultyDisk } from './faulty-disk.js';
 import {
   applyCall,
   applyOne,
@@ -284,6 +284,21 @@ describe('a damaged record', () => {
       expect(await node.replica.status()).toMatchObject({ corruptKeys: 0, mended: 1 });
     },
   );
+
+  test('stays repaired when a walk that began earlier comes to it', async () => {
+    const { disk, node } = await filled();
+    const record = await disk.store.get(recordKey(KEY));
+    await damage(disk, KEY);
+    const openWalk = closeGate(disk, 'walkGate');
+    void node.replica.sweeper.walkAgain();
+    await node.time.settle();
+    await readOne(node, KEY);
+    expect(await mend(node, record)).toBe(true);
+    openWalk();
+    await node.time.settle();
+    expect(await node.replica.status()).toMatchObject({ filterComplete: true, corruptKeys: 0 });
+    expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
+  });
 
   test('is not replaced if it can be read after all', async () => {
     const { disk, node } = await filled();

@@ -64,8 +64,14 @@ export class KnownRecords {
     this.open = new OpenRecords(clock);
     this.index = new KeyIndex(memory.indexBytes, random.bytes(FINGERPRINT_SEED_BYTES));
     this.#records = new RecordRing(memory.recordBytes);
-    this.#storedKeys = new StoredKeys(store, log, this.index, trees, this.open, (key, keyHash) =>
-      this.foundCorrupt(key, keyHash),
+    this.#storedKeys = new StoredKeys(
+      store,
+      log,
+      this.index,
+      trees,
+      this.open,
+      corrupt,
+      (key, keyHash) => this.foundCorrupt(key, keyHash),
     );
   }
 

@@ -3,6 +3,7 @@ import { isIntact } from '../../core/records/record.js';
 import type { Log } from '../../io/ports/log.js';
 import type { Store, StoreEntry } from '../../io/ports/store.js';
 import type { KeyIndex } from '../cache/key-index.js';
+import type { CorruptKeys } from './corrupt-keys.js';
 import { ALL_RECORDS, userKeyOf } from './layout.js';
 import type { Trees } from '../merkle/trees.js';
 import type { OpenRecords } from '../paxos/open-records.js';
@@ -20,14 +21,17 @@ export class StoredKeys {
   #complete = false;
   #walkFailed = false;
   #walk: Promise<unknown> = Promise.resolve();
+  /** How many records had been repaired when the walk began. */
+  #repaired = 0;
 
-  /** `onCorrupt` is called for every damaged record that a walk finds. */
+  /** `onCorrupt` is called for the damaged records that a walk finds. */
   constructor(
     private readonly store: Store,
     private readonly log: Log,
     private readonly index: KeyIndex,
     private readonly trees: Trees,
     private readonly open: OpenRecords,
+    private readonly corrupt: Pick<CorruptKeys, 'repaired'>,
     private readonly onCorrupt: (key: Uint8Array, keyHash: number) => void,
   ) {}
 
@@ -56,6 +60,7 @@ export class StoredKeys {
    */
   walk(): void {
     this.clear();
+    this.#repaired = this.corrupt.repaired;
     const rebuildTrees = !this.trees.ready;
     if (rebuildTrees) this.trees.clear();
     // A walk that was stopped still uses its view for a moment.
@@ -102,7 +107,10 @@ export class StoredKeys {
     const key = userKeyOf(storeKey);
     const keyHash = hash32(key);
     if (!isIntact(keyHash, record)) {
-      this.onCorrupt(key, keyHash);
+      // The snapshot shows no repair, and this record may have had one. If not, a read or the scrub
+      // finds the damage.
+      if (this.corrupt.repaired === this.#repaired) this.onCorrupt(key, keyHash);
+      else this.index.leaveOut(key);
       return;
     }
     this.index.offer(key, record);
