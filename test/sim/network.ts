@@ -233,7 +233,7 @@ export class Network {
 
   #breakSilent(from: number, to: number): void {
     const sinceMs = this.#cutAtMs[this.#way(from, to)] as number;
-    if (sinceMs < 0 || this.kernel.nowMs - sinceMs < KEEPALIVE_MS) return;
+    if (sinceMs < 0 || this.kernel.nowMs < sinceMs + KEEPALIVE_MS) return;
     for (const channel of this.#channels) {
       const { client, server } = channel;
       if (server === undefined) continue;

@@ -55,8 +55,8 @@ const PLAIN = {
   keysOnly: false,
   traceparent: NO_BYTES,
 } as const;
-/** For calls whose failure does no harm. */
-const ONE_ATTEMPT: SnapshotOptions = { timeoutMs: 2_000, giveUpMs: 0, pageSize: 1 };
+/** For calls whose failure does little harm. It leaves just the time to turn from a silent node. */
+const BRIEFLY: SnapshotOptions = { timeoutMs: 2_000, giveUpMs: 500, pageSize: 1 };
 
 /** Has the cluster hold a moment that lies a little ahead. Resolves a little after that moment. */
 export async function holdSnapshot(
@@ -75,7 +75,7 @@ export async function holdSnapshot(
     { ...options, timeoutMs: Math.min(options.timeoutMs + waitsMs, MAX_TIMEOUT_MS) },
   );
   const tell = (step: 'hold' | 'let-go') =>
-    send({ step, momentMs, valuesAfterMs: 0 }, ONE_ATTEMPT).catch(() => undefined);
+    send({ step, momentMs, valuesAfterMs: 0 }, BRIEFLY).catch(() => undefined);
   // Replicas that are asked for no pages must keep it too, to stand in for one that fails.
   let stopKeeping: CancelTimer;
   const keep = (): void => {
