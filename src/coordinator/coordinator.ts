@@ -104,7 +104,7 @@ class Dispatcher {
       ...options,
       incarnations: options.incarnations ?? { version: 0, changedAt: () => 0 },
       inFlight,
-      patience: new Patience(() => router.routes().members),
+      patience: new Patience(),
       counters: countersOf(inFlight),
       routes: () => router.routes(),
       // A stamp from a wrong clock would keep all later versions of the node too high.

@@ -3,13 +3,18 @@ import type { Context } from './context.js';
 import type { PeerState } from './peer-state.js';
 
 /**
- * Gathers one page of a scan or snapshot. If a node that it waits for is overdue, the page is also
- * gathered without that node. The first result counts, and an error only if no attempt is left.
+ * Gathers one page of a scan or snapshot. If all nodes that it still waits for are overdue, the page
+ * is also gathered without them. The first result counts, and an error only if no attempt is left.
  */
 export class PageRace<T> {
   readonly result: Promise<T>;
-  readonly #waiting = new Set<{ readonly peer: PeerState; readonly sinceMs: number }>();
-  readonly #overdue = new Set<PeerState>();
+  /** One entry for each call that is not answered. */
+  readonly #waiting: PeerState[] = [];
+  readonly #asked = new Set<PeerState>();
+  /** For each attempt so far, the names of the nodes that it has left out. */
+  readonly #tried = new Set<string>();
+  /** The last call or answer. A large page takes long everywhere, so waits count from here. */
+  #sinceMs = 0;
   #attempts = 0;
   /** Of the first attempt, which may use all nodes. */
   #error: unknown;
@@ -18,14 +23,14 @@ export class PageRace<T> {
 
   constructor(
     private readonly context: Context,
-    private readonly gather: (race: PageRace<T>, without: ReadonlySet<PeerState>) => Promise<T>,
+    private readonly gather: (race: PageRace<T>, without: readonly PeerState[]) => Promise<T>,
   ) {
     this.result = new Promise((resolve, reject) => {
       this.#resolve = resolve;
       this.#reject = reject;
     });
     context.patience.earn();
-    this.#attempt(true);
+    this.#attempt([]);
   }
 
   async ask(
@@ -33,33 +38,48 @@ export class PageRace<T> {
     request: ReplicaScan,
     deadlineMs: number,
   ): Promise<ReplicaPage | ReplicaFailure> {
-    const sentAtMs = this.context.clock.monotonicMs();
-    const call = { peer, sinceMs: this.context.patience.runningMs(sentAtMs) };
-    this.#waiting.add(call);
+    const { clock, patience } = this.context;
+    const sentAtMs = clock.monotonicMs();
+    this.#sinceMs = patience.runningMs(sentAtMs);
+    this.#asked.add(peer);
+    this.#waiting.push(peer);
     peer.sent(peer.scans, sentAtMs, 0);
     const page = await peer.peer.scan(request, deadlineMs);
     peer.answered(peer.scans, page, 0, sentAtMs);
-    this.#waiting.delete(call);
+    this.#waiting.splice(this.#waiting.indexOf(peer), 1);
+    this.#sinceMs = patience.runningMs(clock.monotonicMs());
     return page;
   }
 
   /** Call this every few milliseconds until there is a result. */
   onTick(nowMs: number): void {
-    const { size } = this.#overdue;
-    for (const { peer, sinceMs } of this.#waiting) {
-      if (this.#overdue.has(peer)) continue;
-      if (this.context.patience.isOverdue(peer.scans, sinceMs, nowMs)) this.#overdue.add(peer);
-    }
-    if (this.#overdue.size === size) return;
-    this.context.counters.hedges++;
-    this.#attempt(false);
+    const { patience, counters } = this.context;
+    const late = [...new Set(this.#waiting)];
+    if (this.#tried.has(namesOf(late))) return;
+    const spare = this.context
+      .routes()
+      .members.find((peer) => !this.#asked.has(peer) && peer.obstacle(nowMs) === undefined);
+    if (!late.every(({ scans }) => patience.isOverdue(scans, spare?.scans, this.#sinceMs, nowMs)))
+      return;
+    const calls = this.#waiting.length;
+    this.#attempt(late);
+    // If the other nodes do not suffice, the attempt has asked nobody.
+    if (this.#waiting.length > calls) counters.hedges++;
   }
 
-  #attempt(isFirst: boolean): void {
+  #attempt(without: readonly PeerState[]): void {
     this.#attempts++;
-    this.gather(this, this.#overdue).then(this.#resolve, (error: unknown) => {
-      if (isFirst) this.#error = error;
+    this.#tried.add(namesOf(without));
+    this.gather(this, without).then(this.#resolve, (error: unknown) => {
+      if (without.length === 0) this.#error = error;
       if (--this.#attempts === 0) this.#reject(this.#error);
     });
   }
+}
+
+function namesOf(peers: readonly PeerState[]): string {
+  return peers
+    .map(({ nodeId }) => nodeId)
+    .sort()
+    .join();
 }

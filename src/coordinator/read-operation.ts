@@ -124,11 +124,13 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
 
   override onTick(nowMs: number): void {
     const tally = this.#tally;
-    const { expected, isRepairing } = tally;
+    const { expected } = tally;
+    const kind = tally.isRepairing ? 'writes' : 'reads';
+    const spare = this.#spare()?.[kind];
     for (let slot = 0; slot < this.peers.length; slot++) {
       if (!hasSlot(expected, slot)) continue;
-      const { reads, writes } = this.peers[slot] as PeerState;
-      if (this.context.patience.isOverdue(isRepairing ? writes : reads, this.#waitsSinceMs, nowMs))
+      const times = (this.peers[slot] as PeerState)[kind];
+      if (this.context.patience.isOverdue(times, spare, this.#waitsSinceMs, nowMs))
         tally.overdue(slot);
     }
     if (tally.expected !== expected) this.#proceed(true);
@@ -159,6 +161,13 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       if (!this.#canAsk(slot)) return order.filter((one) => this.#canAsk(one));
     }
     return order;
+  }
+
+  /** The replica that would be asked next. */
+  #spare(): PeerState | undefined {
+    for (const slot of this.#tally.order)
+      if (this.answers[slot] === 'not-asked') return this.peers[slot];
+    return undefined;
   }
 
   #canAsk(slot: number): boolean {

@@ -143,7 +143,7 @@ export class ScanOperation extends InFlightRequest {
   async #gather(
     race: Race,
     range: Range,
-    overdue: ReadonlySet<PeerState>,
+    overdue: readonly PeerState[],
   ): Promise<MergedRange | ReplicaPage> {
     const without = new Set(overdue);
     const earlier: EarlierPage[] = [];

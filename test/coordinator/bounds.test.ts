@@ -239,7 +239,7 @@ test('a peer that was asked late is not blamed for the time before', async () =>
   expect(stage.coordinator.tripped('n3')).toBe(false);
 });
 
-test('all reads that wait for a silent peer are hedged, and later ones avoid it', async () => {
+test('reads that wait for a silent peer follow one that was answered quickly, and later ones avoid it', async () => {
   const stage = createStage();
   const [n1, n2, n3] = stage.peers;
   stage.coordinator.pinged('n2', 1);
@@ -250,9 +250,12 @@ test('all reads that wait for a silent peer are hedged, and later ones avoid it'
     n1.answer({ kind: 'absent' });
   }
   expect(n2.waiting).toHaveLength(30);
-  await stage.time.advance(300);
-  expect(n3.waiting).toHaveLength(30);
-  for (let i = 0; i < 30; i++) n3.answer({ kind: 'absent' });
+  await stage.time.advance(15);
+  expect(n3.waiting).toHaveLength(1);
+  n3.answer({ kind: 'absent' });
+  await stage.time.advance(5);
+  expect(n3.waiting).toHaveLength(29);
+  for (let i = 0; i < 29; i++) n3.answer({ kind: 'absent' });
   const next = stage.run(getOf('k', { deadlineMs: Infinity }));
   n1.answer({ kind: 'absent' });
   expect(n2.waiting).toHaveLength(30);

@@ -134,12 +134,13 @@ describe('a key that was written while all clocks were ahead', () => {
       for (let i = 0; i < linear; i++) await one.put(0, 'wrong', NO_BYTES, ahead(one));
     });
     const terms = { fresh: true, level: 'LINEARIZABLE', deadlineMs: 60_000 } as const;
-    const writes: Promise<NodeAnswer>[] = [];
-    for (let i = 0; i < 100; i++) {
-      writes.push(cluster.run(i % 3, putOf('k', recordFor(`${i}`, cluster.id()), terms)));
-    }
-    const lost = (await Promise.all(writes)).filter(({ result }) => result !== ANSWERED.applied);
-    expect(lost).toEqual([]);
+    const writes = Array.from({ length: 100 }, (_, i) =>
+      putOf('k', recordFor(`${i}`, cluster.id()), terms),
+    );
+    for (const [i, write] of writes.entries()) cluster.begin(i % 3, write);
+    await cluster.time.until(() => writes.every(({ answers }) => answers.length > 0), 60_000);
+    const results = writes.flatMap(({ answers }) => answers);
+    expect(results.filter(({ result }) => result !== ANSWERED.applied)).toEqual([]);
   });
 
   test('never applies a request after its outcome was asked for', async () => {

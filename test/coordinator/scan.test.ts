@@ -186,6 +186,20 @@ test('replicas that agree send a digest, and are asked again only if one differs
   expect([digestsAsked(n1), digestsAsked(n2)]).toEqual([[false], [true]]);
 });
 
+test.each([
+  ['as long on a second node', 33, 0],
+  ['for ever on a second node', 5_000, 1],
+])('a page that takes long here, and %s, needs a third only if it must', async (_, ms, third) => {
+  const cluster = createCluster(3, 3);
+  for (const key of KEYS) hold(cluster, key, [1, 1, 1]);
+  for (const [at, peer] of cluster.peers.entries()) peer.delayMs = () => (at === 1 ? ms : 30);
+  expect(await cluster.scan()).toMatchObject({ kind: 'page' });
+  expect([cluster.peers[2]?.scans.length, cluster.coordinator.counters.hedges]).toEqual([
+    third,
+    third,
+  ]);
+});
+
 test('a full page is accepted from a node of an earlier release, which knows no page digests', async () => {
   const cluster = createCluster(3, 3);
   for (const key of KEYS) hold(cluster, key, [1, 1, 1]);

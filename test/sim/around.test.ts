@@ -232,16 +232,30 @@ test('no request waits when one node after the other is cut off', async () => {
   });
 });
 
-test('when all nodes become slow at once, the reads that wait are not all hedged', async () => {
-  await onStage(async (stage) => {
-    const kv = await stage.clientOf(0);
-    const call = (i: number) => (i % 2 === 0 ? kv.put(`k${i}`, 'v') : kv.get(`k${i}`));
-    await stage.times(100, 10, call);
-    const before = stage.hedges;
-    for (const at of [0, 1]) stage.slowDown(at, 200);
-    await Promise.all(Array.from({ length: 400 }, (_, i) => call(i)));
-    // Of 200 reads: the burst of the budget, and those that still wait when one peer answers again.
-    expect(stage.hedges - before).toBeLessThan(50);
+describe.each<[string, (stage: Stage, at: number) => void]>([
+  ['links', (stage, at) => stage.links(at, (from, to) => stage.world.network.delay(from, to, 200))],
+  ['disks', (stage, at) => void (stage.node(at).disk.slowness = 200)],
+])('when the %s of all nodes become slow at once', (_, slowDown) => {
+  test.each<[string, (kv: Kv<string>, i: number) => Promise<unknown>]>([
+    ['gets', (kv, i) => kv.get(`k${i % 50}`)],
+    ['gets and puts', (kv, i) => (i % 2 === 0 ? kv.put(`k${i}`, 'v') : kv.get(`k${i - 99}`))],
+    ['LINEARIZABLE puts', (kv, i) => kv.put(`l${i}`, 'v', LINEARIZABLE)],
+    ['scans', page],
+  ])('hardly any %s go to one more replica', async (_, call) => {
+    await onStage(async (stage) => {
+      const { kernel } = stage.world;
+      const kv = await stage.clientOf(0);
+      for (let i = 0; i < 50; i++) await call(kv, i);
+      const before = stage.hedges;
+      for (const at of [0, 1, 2]) slowDown(stage, at);
+      let calls = 50;
+      const callers = Array.from({ length: 50 }, async (_, caller) => {
+        await kernel.sleep(caller / 10);
+        while (calls < 450) await call(kv, calls++);
+      });
+      await Promise.all(callers);
+      expect(stage.hedges - before).toBeLessThan(4);
+    });
   });
 });
 

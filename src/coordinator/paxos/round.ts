@@ -113,9 +113,10 @@ export class Round implements PrepareCall, ApplyCall {
     const { patience, counters } = this.context;
     const sinceMs = this.#waitsSinceMs;
     const { peers } = this.#route;
+    const spare = isPreparing ? this.#spare(nowMs)?.writes : undefined;
     for (let slot = 0; slot < peers.length; slot++) {
       if (this.answers[slot] !== 'pending' || hasSlot(this.#overdue, slot)) continue;
-      if (!patience.isOverdue((peers[slot] as PeerState).writes, sinceMs, nowMs)) continue;
+      if (!patience.isOverdue((peers[slot] as PeerState).writes, spare, sinceMs, nowMs)) continue;
       this.#overdue |= slotBit(slot);
       if (!isPreparing || !this.#askAnother()) continue;
       counters.hedges++;
@@ -257,6 +258,15 @@ export class Round implements PrepareCall, ApplyCall {
     if (this.#route.peers.some(isExpected)) return;
     this.#phase = 'left';
     this.events.onQuorumMissed(preemptedBy);
+  }
+
+  /** The replica that would be asked next. */
+  #spare(nowMs: number): PeerState | undefined {
+    for (const slot of this.#route.readOrder(nowMs)) {
+      const peer = this.#route.peers[slot] as PeerState;
+      if (!hasSlot(this.#asked, slot) && peer.obstacle(nowMs) === undefined) return peer;
+    }
+    return undefined;
   }
 
   /** False if no replica is left that can be asked. */

@@ -71,9 +71,8 @@ function gather(
 ): Promise<MergedRange> {
   const { clock, timers } = call.context;
   const pageRace = new PageRace<MergedRange>(call.context, async (race, overdue) => {
-    const without = [...overdue];
     for (;;) {
-      const { parts, assigned } = coverOf(call, failures, without);
+      const { parts, assigned } = coverOf(call, failures, overdue);
       const pages = await Promise.all(
         parts.map((part) => ask(race, call, gte, { ...part, whole: part[wholeOf] }, failures)),
       );

@@ -20,6 +20,8 @@ export class AnswerTimes extends LatencyEstimate {
   #sinceMs = Infinity;
   #sentMs = -Infinity;
   #answeredMs = -Infinity;
+  /** When the latest of the answered calls was sent. */
+  #answeredSentMs = -Infinity;
 
   /**
    * After how long a call is overdue: twice the p99. The late answers after a freeze raise the p99
@@ -39,6 +41,7 @@ export class AnswerTimes extends LatencyEstimate {
   /** A call was carried out. If it was the last one sent, those that still wait may be lost. */
   answered(sentAtMs: number, nowMs: number): void {
     this.measured(nowMs - sentAtMs, nowMs);
+    if (sentAtMs > this.#answeredSentMs) this.#answeredSentMs = sentAtMs;
     this.#sinceMs = sentAtMs >= this.#sentMs ? Infinity : nowMs;
     this.ended();
   }
@@ -59,9 +62,18 @@ export class AnswerTimes extends LatencyEstimate {
     return silentMs >= leastMs && silentMs >= this.patienceMs;
   }
 
-  /** Whether it is silent, and has been asked lately. */
+  /** Whether calls wait, and it has been asked lately. Older calls may be lost. */
+  isAwaited(nowMs: number): boolean {
+    return this.#sinceMs !== Infinity && nowMs - this.#sentMs < AVOID_MS;
+  }
+
   isAvoided(nowMs: number): boolean {
-    return this.isSilent(nowMs) && nowMs - this.#sentMs < AVOID_MS;
+    return this.isSilent(nowMs) && this.isAwaited(nowMs);
+  }
+
+  /** Whether it has answered a call that was sent at this time or later. */
+  hasAnsweredCallSince(sentAtMs: number): boolean {
+    return this.#answeredSentMs >= sentAtMs;
   }
 
   /** Whether recent answers have usually taken longer than `limitMs`. */

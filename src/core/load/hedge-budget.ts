@@ -8,7 +8,7 @@ export class HedgeBudget {
 
   constructor(
     readonly share = 0.005,
-    readonly burst = 10,
+    readonly burst = 2,
   ) {
     this.#left = burst;
   }
