@@ -128,7 +128,7 @@ describe('a key that was written while all clocks were ahead', () => {
   test.each([
     ['a plain write', 0],
     ['more LINEARIZABLE ones than it remembers', 2 * MAX_REMEMBERED],
-  ])('by %s takes those of a hundred clients at once', async (_, linear) => {
+  ])('by %s takes those of a hundred clients at once', async (_name, linear) => {
     const cluster = await afterwards(async (one) => {
       await one.plain(0, 'wrong', ahead(one));
       for (let i = 0; i < linear; i++) await one.put(0, 'wrong', NO_BYTES, ahead(one));

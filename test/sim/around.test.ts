@@ -235,13 +235,13 @@ test('no request waits when one node after the other is cut off', async () => {
 describe.each<[string, (stage: Stage, at: number) => void]>([
   ['links', (stage, at) => stage.links(at, (from, to) => stage.world.network.delay(from, to, 200))],
   ['disks', (stage, at) => void (stage.node(at).disk.slowness = 200)],
-])('when the %s of all nodes become slow at once', (_, slowDown) => {
+])('when the %s of all nodes become slow at once', (_what, slowDown) => {
   test.each<[string, (kv: Kv<string>, i: number) => Promise<unknown>]>([
     ['gets', (kv, i) => kv.get(`k${i % 50}`)],
     ['gets and puts', (kv, i) => (i % 2 === 0 ? kv.put(`k${i}`, 'v') : kv.get(`k${i - 99}`))],
     ['LINEARIZABLE puts', (kv, i) => kv.put(`l${i}`, 'v', LINEARIZABLE)],
     ['scans', page],
-  ])('hardly any %s go to one more replica', async (_, call) => {
+  ])('hardly any %s go to one more replica', async (_name, call) => {
     await onStage(async (stage) => {
       const { kernel } = stage.world;
       const kv = await stage.clientOf(0);

@@ -9,6 +9,8 @@ const BLOCKED_MS = 300;
 interface Load {
   readonly callers: number;
   readonly valueBytes: number;
+  /** Every call scans one page of this many keys, instead. */
+  readonly pageKeys?: number;
   /** Added to every message of a node, from the start. */
   readonly delayMs?: number;
   /** Happens after the warm-up. */
@@ -20,6 +22,7 @@ const LOADS: Readonly<Record<string, Load>> = {
   'full-load': { callers: 1_000, valueBytes: 256 },
   'far-apart': { callers: 200, valueBytes: 256, delayMs: 50 },
   'large-values': { callers: 8, valueBytes: 1024 * 1024 },
+  scans: { callers: 8, valueBytes: 256, pageKeys: 1_000 },
   'blocked-loop': {
     callers: 200,
     valueBytes: 256,
@@ -46,16 +49,21 @@ export interface Storm {
 
 export async function measureStorm(stage: Stage, row: string, durationMs: number): Promise<Storm> {
   tell(row);
-  const { callers, valueBytes, delayMs = 0, event } = LOADS[row] as Load;
+  const { callers, valueBytes, pageKeys = 0, delayMs = 0, event } = LOADS[row] as Load;
   const end = await stage.inject(NODES, { delayMs });
   const kv = await stage.cluster.connect();
   const value = randomBytes(valueBytes);
+  await kv.putMany(Array.from({ length: pageKeys }, (_, i) => [`${row}/${i}`, value]));
+  const scan = async (): Promise<void> => {
+    for await (const entry of kv.scan({ prefix: `${row}/`, limit: pageKeys })) void entry;
+  };
   const counts = { requests: 0, failed: 0 };
   const ending = new AbortController();
   const calling = Array.from({ length: callers }, async (_, caller) => {
     const key = `${row}/${caller}`;
     for (let i = caller; !ending.signal.aborted; i++) {
-      await (i % 2 === 0 ? kv.put(key, value) : kv.get(key)).catch(() => counts.failed++);
+      const request = pageKeys > 0 ? scan() : i % 2 === 0 ? kv.put(key, value) : kv.get(key);
+      await request.catch(() => counts.failed++);
       counts.requests++;
     }
   });
