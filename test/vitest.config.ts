@@ -9,6 +9,7 @@ const LONG = ['long/**/*'];
 const SLOW = [
   'sim/{around,pauses,seeds,defects}',
   'sim/hot-key',
+  'apps/queue-law',
   'client/overload',
   'growth/defects',
   'released/folders',

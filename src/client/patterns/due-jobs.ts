@@ -1,6 +1,8 @@
 import { KvError } from '../../core/errors.js';
+import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 import { keyAfter } from '../../core/scans/key-range.js';
+import { FirstOf } from '../requests/signals.js';
 import {
   FIRST_KEY,
   textOf,
@@ -9,6 +11,7 @@ import {
   type JobRecord,
   type QueueKeys,
 } from './job-record.js';
+import { JobRuns, STEAL_AFTER_MS } from './job-runs.js';
 import { hashOfJob, type JobSharding } from './job-sharding.js';
 import { sortable } from './pattern-context.js';
 
@@ -20,8 +23,9 @@ const MAX_BYTES = 8 * 2 ** 20;
 const READ_BYTES = 2 * 2 ** 20;
 /** So many jobs that are running or in backoff are remembered. Others are read at each scan. */
 const MAX_POSTPONED = 50_000;
-/** A job that is meant for another worker is left to it until it has been due for so long. */
-const STEAL_AFTER_MS = 50;
+/** A quick worker turns to runs when so many jobs are due, and back to its watch below so many. */
+const RUNS_FROM_JOBS = 128;
+const RUNS_UNTIL_JOBS = 32;
 /**
  * With more jobs in view, the watch pauses between pages. It then needs fewer pages, and several
  * changes of one job arrive as one.
@@ -58,6 +62,9 @@ interface Candidate<T> extends FoundJob<Value<T> | undefined> {
  * Scans find every job in the end, also those whose lease has run out, which writes nothing. They
  * are repeated, so they fetch only keys and versions, and a value is read when its turn comes. A
  * watch makes it fast: it tells of new jobs, and of those that other workers have claimed.
+ *
+ * In a backlog, the watches of quick workers would cost more than the jobs. Such a worker ends its
+ * watch, takes the jobs in runs (job-runs.ts), and scans the keys in view again after each run.
  */
 export class DueJobs<T> {
   readonly #keys: QueueKeys<T>;
@@ -76,15 +83,45 @@ export class DueJobs<T> {
   #jobBytes = 0;
   /** The next job is drawn at random from this many of the oldest. */
   #spread = 1;
+  /** Jobs that were handed out, until their attempts end. Scans leave them out. */
+  readonly #own = new Set<string>();
+  /** Set in place of a watch. */
+  #runs: JobRuns | undefined;
+  /** Fires when `#runs` is set or cleared. */
+  #turned = new AbortController();
+  /** A worker at the edge of being quick must not turn back and forth with each job. */
+  #slowUntilMs = 0;
+  /** Where the last look began. */
+  #front = FIRST_KEY;
+  /** Jobs that came between the last look and the start of the watch need another look. */
+  #gap: 'open' | 'ended' | undefined;
 
   constructor(keys: QueueKeys<T>, sharding: JobSharding) {
     this.#sharding = sharding;
     this.#keys = keys;
   }
 
-  /** A job that is due, or else the milliseconds after which to ask again. */
-  async next(signal: AbortSignal): Promise<FoundJob<Value<T>> | number> {
-    if (Math.abs(this.#nowMs() - this.#sweptAtMs) >= this.#sweepEveryMs) await this.#sweep(signal);
+  /**
+   * A job that is due, or else the milliseconds after which to ask again. Slow workers take no
+   * runs: these would keep old jobs waiting, and save little.
+   */
+  async next(isQuick: boolean, signal: AbortSignal): Promise<FoundJob<Value<T>> | number> {
+    const { connection } = this.#keys;
+    if (this.#runs !== undefined && !isQuick) {
+      this.#turnTo(undefined);
+      this.#slowUntilMs = connection.nowMs() + SWEEP_MS;
+      this.#clear();
+      this.#sweptAtMs = 0;
+    }
+    if (this.#runs === undefined) {
+      const isStale = this.#isSweepDue() || this.#gap === 'ended';
+      if (this.#gap === 'ended') this.#gap = undefined;
+      if (isStale) await this.#look(isQuick ? MAX_JOBS : PAGE_JOBS, signal);
+      if (isQuick && connection.nowMs() >= this.#slowUntilMs && this.#hasDue(RUNS_FROM_JOBS))
+        this.#turnTo(new JobRuns(connection));
+    }
+    const ofRun = this.#runs && (await this.#nextOf(this.#runs, signal));
+    if (ofRun !== undefined) return ofRun;
     this.#sharding.forgetIdle();
     for (;;) {
       let job = this.#choose(Infinity);
@@ -93,30 +130,43 @@ export class DueJobs<T> {
         this.#moreFrom !== undefined &&
         this.#inView.size <= MAX_JOBS - PAGE_JOBS
       ) {
-        await this.#scanKeys(this.#moreFrom, new Map(), signal);
+        await this.#scanKeys(this.#moreFrom, PAGE_JOBS, new Map(), signal);
         continue;
       }
       if (typeof job === 'number') job = this.#choose(STEAL_AFTER_MS);
       if (typeof job === 'number') return job;
-      const { key, value, version } = job;
-      const found = value ? { key, value, version } : await this.#readFrom(job, signal);
-      if (found === undefined) continue;
-      this.#drop(job.name);
-      return found;
+      const found = await this.#take(job, signal);
+      if (found !== undefined) return found;
     }
   }
 
   /** Workers that all try the oldest job would mostly lose. So one loss spreads them out. */
-  claimed(hasWon: boolean): void {
+  claimed(name: string, hasWon: boolean): void {
+    this.#runs?.claimed(name, hasWon);
     this.#spread = hasWon ? Math.max(this.#spread - 1, 1) : PAGE_JOBS;
   }
 
-  /** Follows the changes of the queue until `signal` fires, or it is time to try again. */
-  async follow(signal: AbortSignal, onChange: () => void): Promise<void> {
+  /** Must be called for each job of `next`, once the worker has done with it. */
+  ended(name: string): void {
+    this.#own.delete(name);
+    this.#runs?.ended(name);
+  }
+
+  /** Follows the changes of the queue until `stopping` fires, or it is time to try again. */
+  async follow(stopping: AbortSignal, onChange: () => void): Promise<void> {
     const { connection } = this.#keys;
+    const turned = this.#turned.signal;
+    if (this.#runs !== undefined) return connection.pause(SWEEP_MS, stopping, turned);
+    const ending = new FirstOf(stopping, turned);
+    const { signal } = ending;
     let token = '';
     try {
       for await (const change of this.#keys.jobs.watch({ gte: FIRST_KEY, from: 'now', signal })) {
+        if (signal.aborted) return;
+        if (change.type === 'resolved' && this.#gap === 'open') {
+          this.#gap = 'ended';
+          onChange();
+        }
         if (change.type !== 'put' && change.type !== 'delete') continue;
         const name = textOf(change.key);
         this.#overtaken?.add(name);
@@ -124,7 +174,8 @@ export class DueJobs<T> {
         this.#postponed.delete(name);
         if (change.type === 'put') {
           const { value } = change;
-          if (!(value instanceof Unreadable) && value.claim) this.#sharding.saw(value.claim);
+          const claim = claimOf(value);
+          if (claim) this.#sharding.saw(claim);
           if (this.#note(name, change, dueAtMsOf(value))) onChange();
         }
         // Only the last change of a page has a new token.
@@ -137,20 +188,82 @@ export class DueJobs<T> {
         ({ token } = change);
       }
     } catch (error) {
+      if (turned.aborted) return;
       // With nodes that cannot be watched, the scans do all the work.
       if (!(error instanceof KvError && error.code === 'NOT_SUPPORTED')) throw error;
       await connection.pause(WATCH_AGAIN_MS, signal);
+    } finally {
+      ending.release();
     }
   }
 
-  /** Builds the view anew from the start of the queue. */
-  async #sweep(signal: AbortSignal): Promise<void> {
+  /** Undefined if the time for runs is over. */
+  async #nextOf(
+    runs: JobRuns,
+    signal: AbortSignal,
+  ): Promise<FoundJob<Value<T>> | number | undefined> {
+    for (;;) {
+      const name = runs.next();
+      if (typeof name === 'number') return name;
+      if (name === undefined) {
+        const before = this.#inView;
+        await this.#look(MAX_JOBS, signal);
+        if (!this.#hasDue(RUNS_UNTIL_JOBS)) break;
+        runs.plan(before, this.#inView, this.#nowMs());
+        continue;
+      }
+      const job = this.#inView.get(name);
+      const found = job && job.dueAtMs <= this.#nowMs() && (await this.#take(job, signal));
+      if (!found) continue;
+      runs.claiming(name);
+      return found;
+    }
+    this.#turnTo(undefined);
+    return undefined;
+  }
+
+  #turnTo(runs: JobRuns | undefined): void {
+    runs?.plan(this.#inView, this.#inView, this.#nowMs());
+    this.#runs = runs;
+    this.#gap = 'open';
+    this.#turned.abort();
+    this.#turned = new AbortController();
+  }
+
+  /** Undefined if the job turns out to be gone, or not due. */
+  async #take(job: Candidate<T>, signal: AbortSignal): Promise<FoundJob<Value<T>> | undefined> {
+    const { name, key, value, version } = job;
+    const found = value ? { key, value, version } : await this.#readFrom(job, signal);
+    if (found === undefined) return undefined;
+    this.#drop(name);
+    this.#own.add(name);
+    return found;
+  }
+
+  #hasDue(count: number): boolean {
+    if (this.#inView.size < count) return false;
+    const nowMs = this.#nowMs();
+    let left = count;
+    for (const { dueAtMs } of this.#inView.values())
+      if (dueAtMs <= nowMs && --left === 0) return true;
+    return false;
+  }
+
+  #isSweepDue(): boolean {
+    return Math.abs(this.#nowMs() - this.#sweptAtMs) >= this.#sweepEveryMs;
+  }
+
+  /** Builds the view anew: from the start of the queue if a sweep is due, or else from `#front`. */
+  async #look(jobs: number, signal: AbortSignal): Promise<void> {
     const { connection } = this.#keys;
     const beganMs = connection.nowMs();
-    const before = this.#inView;
-    this.#inView = new Map();
-    this.#bytesInView = 0;
-    await this.#scanKeys(FIRST_KEY, before, signal);
+    const before = this.#clear();
+    const isSweep = this.#isSweepDue();
+    const first = [...before.keys()].sort()[0] ?? this.#front;
+    if (isSweep) this.#front = FIRST_KEY;
+    else if (this.#runs !== undefined || first < this.#front) this.#front = first;
+    await this.#scanKeys(this.#front, Math.max(jobs, before.size), before, signal);
+    if (!isSweep) return;
     this.#sweptAtMs = this.#nowMs();
     for (const [name, { dueAtMs }] of this.#postponed)
       if (dueAtMs < this.#sweptAtMs) this.#postponed.delete(name);
@@ -161,24 +274,24 @@ export class DueJobs<T> {
   /** Brings a page of jobs into view. Those that are unchanged since `before` keep their values. */
   async #scanKeys(
     gte: string,
+    wanted: number,
     before: ReadonlyMap<string, Candidate<T>>,
     signal: AbortSignal,
   ): Promise<void> {
     this.#moreFrom = undefined;
     const lt = sortable(this.#nowMs() + SWEEP_MS);
-    const wanted = Math.max(PAGE_JOBS, before.size);
-    const overtaken = (this.#overtaken = new Set());
-    let count = 0;
+    const overtaken = (this.#overtaken = new Set(this.#own));
+    // Without a limit, a scan would fetch a page ahead.
+    const limit = wanted + overtaken.size + this.#postponed.size + 1;
+    const pageSize = Math.min(limit, MAX_SCAN_LIMIT);
+    // Among jobs at work the replicas always differ, and QUORUM would read those again one by one.
+    const consistency = this.#runs && gte !== FIRST_KEY ? 'ONE' : 'QUORUM';
+    const range = { gte, lt, keysOnly: true, limit, pageSize, consistency, signal } as const;
+    let [count, seen] = [0, 0];
     try {
-      for await (const { key, version } of this.#keys.jobs.scan({
-        gte,
-        lt,
-        keysOnly: true,
-        pageSize: wanted + 1,
-        signal,
-      })) {
+      for await (const { key, version } of this.#keys.jobs.scan(range)) {
         const name = textOf(key);
-        if (count === wanted && !this.#isBeyond(name)) this.#moreFrom = name;
+        if ((++seen === limit || count === wanted) && !this.#isBeyond(name)) this.#moreFrom = name;
         const known: Partial<Candidate<T>> | undefined =
           before.get(name) ?? this.#postponed.get(name);
         const { value, dueAtMs = firstDueAtMs(name) } =
@@ -198,8 +311,9 @@ export class DueJobs<T> {
   ): Promise<FoundJob<Value<T>> | undefined> {
     const room = Math.min(READ_BYTES, MAX_BYTES - this.#bytesInView);
     const most = Math.min(Math.max(Math.floor(room / (this.#jobBytes + 1)), 1), PAGE_JOBS);
+    const end = this.#runs?.last;
     const following = [...this.#inView.values()]
-      .filter(({ name }) => name >= first.name)
+      .filter(({ name }) => name >= first.name && (end === undefined || name <= end))
       .sort((a, b) => Buffer.compare(a.key, b.key));
     const unread = new Map([[first.name, first]]);
     let last = first;
@@ -220,6 +334,7 @@ export class DueJobs<T> {
         const dueAtMs = dueAtMsOf(job.value);
         this.#jobBytes = bytesOf(job.value);
         if (unread.delete(name) && !overtaken.has(name)) {
+          if (claimOf(job.value) && dueAtMs > this.#nowMs()) this.#runs?.metRival(name);
           if (name === first.name && dueAtMs <= this.#nowMs()) found = job;
           else this.#note(name, job, dueAtMs);
         }
@@ -229,7 +344,10 @@ export class DueJobs<T> {
     } finally {
       this.#overtaken = undefined;
     }
-    for (const deleted of unread.keys()) if (!overtaken.has(deleted)) this.#drop(deleted);
+    for (const deleted of unread.keys()) {
+      if (!overtaken.has(deleted)) this.#drop(deleted);
+      this.#runs?.metRival(deleted);
+    }
     return found;
   }
 
@@ -257,6 +375,14 @@ export class DueJobs<T> {
     this.#bytesInView += bytesOf(kept);
     this.#inView.set(name, { name, key, value: kept, version, dueAtMs, hash: hashOfJob(name) });
     return true;
+  }
+
+  /** Returns the view as it was. */
+  #clear(): ReadonlyMap<string, Candidate<T>> {
+    const before = this.#inView;
+    this.#inView = new Map();
+    this.#bytesInView = 0;
+    return before;
   }
 
   #drop(name: string): void {
@@ -292,6 +418,10 @@ function firstDueAtMs(name: string): number {
 
 function dueAtMsOf(value: Value<unknown>): number {
   return value instanceof Unreadable ? 0 : value.dueAtMs;
+}
+
+function claimOf(value: Value<unknown>): string | undefined {
+  return value instanceof Unreadable ? undefined : value.claim;
 }
 
 function bytesOf(value: Value<unknown> | undefined): number {

@@ -36,7 +36,7 @@ export class Attempt<T> {
   readonly startedAtMs: number;
   readonly #work: Work<T>;
   readonly #found: FoundJob<JobRecord<T>>;
-  readonly #key: string;
+  readonly name: string;
   readonly #claim: string;
   readonly #lost = guardedController();
   /** When the request was sent that last set the lease. */
@@ -47,7 +47,7 @@ export class Attempt<T> {
     this.startedAtMs = this.#leasedAtMs = work.connection.nowMs();
     this.#work = work;
     this.#found = found;
-    this.#key = textOf(found.key);
+    this.name = textOf(found.key);
     this.#claim = claim;
   }
 
@@ -90,7 +90,7 @@ export class Attempt<T> {
   /** Resolves with the handler's error as text, or undefined if it has succeeded. */
   async #handle(handler: JobHandler<T>): Promise<string | undefined> {
     const { value } = this.#found;
-    const id = givenIdIn(this.#key) ?? this.#key;
+    const id = givenIdIn(this.name) ?? this.name;
     const job = { id, attempt: value.attempts + 1, signal: this.#lost.signal };
     const stopRenewing = this.#keepLease();
     try {
@@ -137,8 +137,8 @@ export class Attempt<T> {
     // A plain delete is cheaper, but could lose to a renewal that is under way.
     const consistency = this.#wasRenewed ? 'LINEARIZABLE' : 'QUORUM';
     await this.#retrying(() => jobs.delete(this.#found.key, { consistency }));
-    const id = givenIdIn(this.#key);
-    if (id) await this.#retrying(() => ids.cas(id, { expect: { value: this.#key } }, undefined));
+    const id = givenIdIn(this.name);
+    if (id) await this.#retrying(() => ids.cas(id, { expect: { value: this.name } }, undefined));
   }
 
   async #release(attempts: number, delayMs: number): Promise<void> {

@@ -7,6 +7,7 @@ import { Attempt, MAX_BACKOFF_MS, type Work } from './job.js';
 import {
   AFTER_LAST_KEY,
   setAside,
+  textOf,
   Unreadable,
   type FoundJob,
   type JobRecord,
@@ -19,6 +20,8 @@ import { checkOptions, KNOWN, reportUnknown } from '../requests/known-options.js
 
 /** The wall clock may be set, so a worker looks at it this often. That sends nothing. */
 const LOOK_MS = 100;
+/** A worker is quick if its handlers, side by side, take at most so long for a job. */
+const QUICK_MS = 8;
 const DAY_MS = 86_400_000;
 /** The time for aborted handlers to end, and for their jobs to be given back. */
 const ABORT_GRACE_MS = 1_000;
@@ -64,6 +67,8 @@ class Worker<T> implements QueueWorker {
   readonly #tasks: Tasks;
   #wake: (() => void) | undefined;
   #hasNews = false;
+  /** A moving average of the time that a handler takes. */
+  #handlerMs = 0;
 
   constructor(keys: QueueKeys<T>, handler: JobHandler<T>, options: WorkOptions) {
     const { onError = warnIfLasting } = options;
@@ -120,11 +125,14 @@ class Worker<T> implements QueueWorker {
     // The next job is claimed while the result of the last one is stored.
     const hasRoom =
       this.#handling.size < this.#concurrency && this.#running.size < 2 * this.#concurrency;
-    const next = hasRoom ? await this.#due.next(signal) : LOOK_MS;
+    const isQuick = this.#handlerMs <= QUICK_MS * this.#concurrency;
+    const next = hasRoom ? await this.#due.next(isQuick, signal) : LOOK_MS;
     if (typeof next === 'number') return this.#rest(Math.min(next, LOOK_MS));
     const { key, value, version } = next;
-    if (value instanceof Unreadable)
-      return this.#work.report(await setAside(this.#work, { key, value, version }));
+    if (value instanceof Unreadable) {
+      this.#work.report(await setAside(this.#work, { key, value, version }));
+      return this.#due.ended(textOf(key));
+    }
     const wasInterrupted = value.claim !== undefined && value.attempts <= this.#work.retries;
     if (wasInterrupted) await this.#runAlone({ key, value, version });
     else this.#start({ key, value, version });
@@ -165,17 +173,23 @@ class Worker<T> implements QueueWorker {
   }
 
   async #run(attempt: Attempt<T>): Promise<void> {
-    const makeRoom = (): void => {
-      if (this.#handling.delete(attempt)) this.#notify();
-    };
+    const { connection } = this.#work;
     try {
       const hasWon = await attempt.claim();
-      this.#due.claimed(hasWon);
-      if (hasWon) await attempt.run(this.#handler, makeRoom);
+      const claimedAtMs = connection.nowMs();
+      this.#due.claimed(attempt.name, hasWon);
+      this.#notify();
+      if (hasWon)
+        await attempt.run(this.#handler, () => {
+          this.#handlerMs += (connection.nowMs() - claimedAtMs - this.#handlerMs) / 8;
+          this.#handling.delete(attempt);
+          this.#notify();
+        });
     } catch (error) {
       this.#work.report(error);
-      await this.#work.connection.pause(SWEEP_MS, this.#stopping.signal);
+      await connection.pause(SWEEP_MS, this.#stopping.signal);
     }
+    this.#due.ended(attempt.name);
     this.#handling.delete(attempt);
     this.#running.delete(attempt);
     this.#notify();

@@ -33,6 +33,7 @@ export const LAWS = {
   'writable-after-skew': 'whatever clocks did, every key takes writes once they are right',
   'safe-finalize': 'nothing is final while a member can go back',
   'no-pause': 'one silent node of three holds up no request for long',
+  'jobs-handled': 'each added job is handled or becomes a dead letter; without faults it runs once',
   'clean-run': 'nothing is thrown or hangs, locks exclude, and additions count once',
   /** No law of the store. The run fails, but that shows no defect. */
   undecided: 'the checker comes to a verdict about linearizability',
