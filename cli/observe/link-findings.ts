@@ -1,7 +1,7 @@
 import { formatDuration, formatNames } from '../output/durations.js';
 import { busyShare, lagMs, running, type Look, type Running } from './look.js';
 import { isLocalCluster } from './setting-findings.js';
-import { drops, heardAgoMs, reaches, type Finding } from './verdict.js';
+import { heardAgoMs, reaches, type Finding } from './verdict.js';
 
 const SLOW_NETWORK_MS = 50;
 const SILENT_MS = 3_000;
@@ -86,8 +86,10 @@ function* cutFindings(cuts: Cuts, look: Look): Iterable<Finding> {
   }
 }
 
+/** Whether an injected fault drops the messages in this direction. */
 function isDropped(from: Running, to: Running): boolean {
-  return drops(from, 'dropTo', to.id) || drops(to, 'dropFrom', from.id);
+  const [sender, receiver] = [from, to].map(({ report }) => report.conditions?.injected);
+  return Boolean(sender?.dropTo.includes(to.id) || receiver?.dropFrom.includes(from.id));
 }
 
 function isDeaf(node: Running, to: Running): boolean {

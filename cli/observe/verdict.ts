@@ -1,6 +1,6 @@
 import { createPlacement } from '../../src/core/cluster/placement.js';
 import { majority } from '../../src/core/quorums/consistency.js';
-import { running, type Look, type Running } from './look.js';
+import { running, type Look, type Running, type Seen } from './look.js';
 
 /** Members ping each other every second. */
 const HEARD_WITHIN_MS = 1_400;
@@ -24,15 +24,25 @@ export function heardAgoMs({ report }: Running, peerId: string): number | undefi
   return report.load?.peers.find(({ nodeId }) => nodeId === peerId)?.heardAgoMs;
 }
 
-/** Whether a fault that was injected into `node` drops its messages to or from a peer. */
-export function drops({ report }: Running, way: 'dropTo' | 'dropFrom', peerId: string): boolean {
-  return report.conditions?.injected[way].includes(peerId) === true;
-}
+/** Each of 100 nodes is asked about each other one, so a status is searched only once. */
+const reached = new WeakMap<object, ReadonlySet<string>>();
 
 /** A node takes seconds to notice a cut. One that was injected is known at once. */
-export function reaches(node: Running, peerId: string): boolean {
-  if (drops(node, 'dropTo', peerId) || drops(node, 'dropFrom', peerId)) return false;
-  return node.report.peers.some(({ nodeId, state }) => nodeId === peerId && state === 'connected');
+export function reachedBy({ report }: Seen): ReadonlySet<string> {
+  if (report === undefined) return new Set();
+  const known = reached.get(report);
+  if (known) return known;
+  const ids = new Set(
+    report.peers.flatMap(({ nodeId, state }) => (state === 'connected' ? nodeId : [])),
+  );
+  const { dropTo = [], dropFrom = [] } = report.conditions?.injected ?? {};
+  for (const id of [...dropTo, ...dropFrom]) ids.delete(id);
+  reached.set(report, ids);
+  return ids;
+}
+
+export function reaches(node: Seen, peerId: string): boolean {
+  return reachedBy(node).has(peerId);
 }
 
 /** Whether a commit hangs, not counting pauses of the process. The node still says `serving`. */
@@ -65,11 +75,15 @@ export function verdictOf(look: Look): string {
       .map(({ id }) => id),
   );
   const groups = replicaSets(look);
-  const usable = running(look).map(
-    (node) => new Set([...serving].filter((id) => id === node.id || reaches(node, id))),
-  );
-  const mostOf = (ids: string[]): number =>
-    Math.max(0, ...usable.map((each) => ids.filter((id) => each.has(id)).length));
+  const mostOf = (ids: string[]): number => {
+    const usable = ids.filter((id) => serving.has(id));
+    let most = 0;
+    for (const node of look.nodes) {
+      if (node.report === undefined || most === usable.length) continue;
+      most = Math.max(most, usable.filter((id) => id === node.id || reaches(node, id)).length);
+    }
+    return most;
+  };
   const fewest = Math.min(...groups.map(mostOf));
   const replicas = groups[0]?.length ?? 0;
   const count = `${fewest} of ${replicas} replicas ${fewest === 1 ? 'serves' : 'serve'}`;

@@ -1,6 +1,6 @@
 import { deltaOf, quantileMs, sum } from '../../src/observe/histogram.js';
 import { findingsOf } from '../observe/findings.js';
-import { lately, running, type Look, type Running, type Seen } from '../observe/look.js';
+import { lately, running, type Look, type Seen } from '../observe/look.js';
 import { rowOf } from '../observe/top.js';
 import { reaches, verdictOf } from '../observe/verdict.js';
 import { formatItems, formatNames } from '../output/durations.js';
@@ -22,7 +22,7 @@ export function clusterState(
   }));
   return {
     name: cluster.clusterName,
-    replication: cluster.replicationFactor,
+    replication: Math.min(cluster.replicationFactor, look.nodes.length),
     verdict: verdictOf(look),
     findings: [...stopped, ...findingsOf(look).filter(({ node }) => !halted.has(node))],
     underWay: [...memberChangeLines(look), ...upgradeLines(look.nodes).slice(1)],
@@ -34,6 +34,7 @@ export function clusterState(
 
 /** The node as it will be seen once everybody has noticed that these processes are halted. */
 function without(halted: ReadonlyMap<string, string>, node: Seen): Seen {
+  if (halted.size === 0) return node;
   if (node.report === undefined || halted.has(node.id)) return { ...node, report: undefined };
   const peers = node.report.peers.filter(({ nodeId }) => !halted.has(nodeId));
   return { ...node, report: { ...node.report, peers } };
@@ -41,7 +42,7 @@ function without(halted: ReadonlyMap<string, string>, node: Seen): Seen {
 
 function nodeRow(node: Seen, halted: string | undefined): NodeRow {
   const { zone, address, report } = node;
-  const reached = report?.peers.filter(({ nodeId }) => reaches(node as Running, nodeId)) ?? [];
+  const reached = report?.peers.filter(({ nodeId }) => reaches(node, nodeId)) ?? [];
   return {
     ...rowOf(node),
     ...(halted && { state: halted }),

@@ -4,6 +4,7 @@ import type { Welcome } from '../../src/io/messages/link.js';
 import { usageError } from '../failure.js';
 import { running, type Look, type Seen } from '../observe/look.js';
 import { servingAmong } from '../observe/replicas.js';
+import { reachedBy } from '../observe/verdict.js';
 import {
   describeCluster,
   membersAmong,
@@ -13,7 +14,7 @@ import {
 import type { Settings } from '../settings.js';
 import { EVERY_MS, type Partition, type Sample } from './api.js';
 import { sampleOf } from './cluster-state.js';
-import { comparePartitions, reachOf } from './partition-map.js';
+import { comparePartitions } from './partition-map.js';
 
 /** A node that has not answered by then is shown as before, so that it holds up no other. */
 const WAIT_MS = 200;
@@ -159,9 +160,8 @@ export class ClusterWatch {
  * The page names nodes only by id, so it cannot make the console connect anywhere else.
  */
 export function chooseNode({ nodes }: Look, id: string, among = nodes): Seen {
-  const [node] = (id === '' ? servingAmong(among) : nodes.filter((each) => each.id === id))
-    .map((each) => ({ ...each, reach: reachOf(each) }))
-    .sort((a, b) => b.reach - a.reach);
+  const fitting = id === '' ? servingAmong(among) : nodes.filter((each) => each.id === id);
+  const [node] = fitting.toSorted((a, b) => reachedBy(b).size - reachedBy(a).size);
   if (node === undefined) throw usageError(`there is no node "${id}"`, 'Choose another one.');
   return node;
 }

@@ -6,7 +6,7 @@ import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { winnerOf } from '../../src/wire/messages/explanation.js';
 import type { ExplainedReplica } from '../../src/wire/messages/reports.js';
 import { verdictOnCopies } from '../commands/explain.js';
-import type { Running, Seen } from '../observe/look.js';
+import type { Seen } from '../observe/look.js';
 import { replicasOf } from '../observe/replicas.js';
 import { reaches } from '../observe/verdict.js';
 import { withNode } from '../output/node-reports.js';
@@ -30,9 +30,7 @@ export async function copiesOf(watch: ClusterWatch, input: Input<'copies'>): Pro
   const replicas = replicasOf(look, key);
   const nearest = chooseNode(look, '', replicas);
   const others = replicas.filter(({ id }) => id !== nearest.id);
-  const apart = others.filter(
-    ({ id, report }) => !report || (nearest.report && !reaches(nearest as Running, id)),
-  );
+  const apart = others.filter(({ id, report }) => !report || !reaches(nearest, id));
   const isNear = replicas.every(({ roundTripMs = 0 }) => roundTripMs < ACROSS_CUT_MS / 4);
   const timeoutMs = apart.length > 0 && isNear ? ACROSS_CUT_MS : watch.settings.timeoutMs;
   const explain = (node: UnaryClient) => node.explain(key);

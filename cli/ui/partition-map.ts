@@ -1,8 +1,8 @@
 import { hexOf } from '../../src/core/bytes.js';
 import { TREE_DIGEST_BYTES } from '../../src/core/hash-tree.js';
 import { hash32 } from '../../src/core/records/hash.js';
-import { running, type Look, type Running, type Seen } from '../observe/look.js';
-import { reaches, replicaSets } from '../observe/verdict.js';
+import { running, type Look } from '../observe/look.js';
+import { reachedBy, replicaSets } from '../observe/verdict.js';
 import type { Partition } from './api.js';
 
 /**
@@ -21,13 +21,13 @@ export function comparePartitions(
   const wholes = new Set(look.nodes.map(({ report }) => report?.digest ?? ''));
   // Nodes of release 0.2.0 tell only one digest of all their data.
   const isAllEqual = wholes.size === 1 && !wholes.has('');
-  const nodes = new Map(
-    look.nodes.map((node) => [node.id, { ...node.report, reach: reachOf(node) }]),
-  );
+  const nodes = new Map(running(look).map((node) => [node.id, node]));
   return replicaSets(look).map((ids, partition): Partition => {
     const facts = ids.map((id) => {
-      const { state, reach, digest } = nodes.get(id) ?? {};
-      return [state, reach, now(id, partition) ?? digest];
+      const node = nodes.get(id);
+      return (
+        node && [node.report.state, reachedBy(node).size, now(id, partition) ?? node.report.digest]
+      );
     });
     const stamp = hash32(Buffer.from(facts.join()));
     if (isAllEqual) return { state: 'equal', groups: [ids.toSorted()], silent: [], stamp };
@@ -46,11 +46,6 @@ export function comparePartitions(
       groups.flat().some((id) => now(id, partition) === before?.(id, partition));
     return { state: lasts ? 'differs' : 'changing', groups, silent, stamp };
   });
-}
-
-/** How many others the node reaches. */
-export function reachOf(node: Seen): number {
-  return node.report?.peers.filter(({ nodeId }) => reaches(node as Running, nodeId)).length ?? -1;
 }
 
 function digestsIn(look: Look): (id: string, partition: number) => string | undefined {

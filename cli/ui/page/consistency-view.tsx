@@ -17,6 +17,7 @@ import {
 } from './parts.js';
 
 const DURATIONS = ['5 s', '10 s', '30 s', '60 s'];
+const NO_NODE = { code: 'UNAVAILABLE', message: 'the probe needs a node', advice: '' };
 const DELAYS = ['Stale at once', 'after 1 ms', '10 ms', '100 ms'];
 
 const COLUMNS: readonly Column<LevelPair>[] = [
@@ -46,6 +47,7 @@ export function ConsistencyView({ cluster }: ViewProps) {
   const isRunning = live.data?.isRunning === true;
   const seconds = Number.parseInt(duration, 10);
   const press = () => void (isRunning ? act('stopProbe', {}) : act('startProbe', { seconds }));
+  const isReachable = cluster.nodes.some(({ answers }) => answers);
   const measuredAt = live.data?.run && `Measured at ${time(live.data.startedAtMs).slice(0, -4)}`;
   return (
     <>
@@ -57,7 +59,12 @@ export function ConsistencyView({ cluster }: ViewProps) {
         {!cluster.readOnly && (
           <div class="row">
             <Choice label="For" value={duration} options={DURATIONS} onChange={setDuration} />
-            <button class="primary" aria-busy={isBusy} onClick={press}>
+            <button
+              class="primary"
+              disabled={!isReachable && !isRunning}
+              aria-busy={isBusy}
+              onClick={press}
+            >
               {isRunning ? 'Stop' : 'Measure'}
             </button>
           </div>
@@ -67,12 +74,13 @@ export function ConsistencyView({ cluster }: ViewProps) {
       <Card
         title="Pairs of levels"
         class="flush pairs"
-        note={isRunning ? undefined : measuredAt}
+        note={isRunning || live.data?.failure ? undefined : measuredAt}
         aside={isRunning && <progress aria-label="Measuring" value={live.data?.progress} />}
       >
         <Await live={live}>
           {({ run, failure }) => {
             if (failure) return <Trouble failure={failure} />;
+            if (!isReachable && !run) return <Trouble failure={NO_NODE} />;
             if (run === undefined) return <NotMeasured cluster={cluster} />;
             const left = `${formatItems(run.keysLeft, 'key')} could not be deleted, and will expire.`;
             return (

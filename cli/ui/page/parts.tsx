@@ -96,8 +96,9 @@ export function Loading() {
   );
 }
 
-const TROUBLES: Readonly<Record<string, readonly [Tone, string]>> = {
-  FORBIDDEN: ['idle', 'Your role does not allow this'],
+/** Without advice of its own, that of the failure is shown. */
+const TROUBLES: Readonly<Record<string, readonly [Tone, title: string, advice?: string]>> = {
+  FORBIDDEN: ['idle', 'Your role does not allow this', 'For more, use another --identity.'],
   UNAUTHENTICATED: ['bad', 'The nodes do not accept this identity'],
   NO_TOKEN: ['idle', 'This page needs its token'],
   NO_CONSOLE: ['bad', 'The console has stopped'],
@@ -106,10 +107,10 @@ const TROUBLES: Readonly<Record<string, readonly [Tone, string]>> = {
   INVALID_ARGUMENT: ['warn', 'This cannot be shown'],
   INTERNAL: ['bad', 'Something went wrong'],
 };
+const NO_ANSWER = ['bad', 'No answer from the cluster', 'This page keeps trying.'] as const;
 
-export function Trouble({ failure }: { failure: Failure }) {
-  const [tone, title] = TROUBLES[failure.code] ?? ['bad', 'No answer from the cluster'];
-  const advice = failure.code in TROUBLES ? failure.advice : 'This page keeps trying.';
+export function Trouble({ failure }: { failure: Pick<Failure, 'code' | 'message' | 'advice'> }) {
+  const [tone, title, advice = failure.advice] = TROUBLES[failure.code] ?? NO_ANSWER;
   return <Blank tone={tone} title={title}>{`${sentence(failure.message)}\n${advice}`}</Blank>;
 }
 

@@ -24,10 +24,12 @@ export function plainMessage(decoded: unknown): unknown {
   if (typeof decoded !== 'object' || decoded === null || decoded instanceof Uint8Array)
     return decoded;
   // The prototype comes first, so that the fields have the order of the proto file.
-  const fields = Object.entries({ ...Reflect.getPrototypeOf(decoded), ...decoded });
-  return Object.fromEntries(
-    fields
-      .filter(([, value]) => value !== null)
-      .map(([name, value]) => [name, plainMessage(value)]),
-  );
+  const plain: Record<string, unknown> = {};
+  for (const fields of [Reflect.getPrototypeOf(decoded) ?? {}, decoded]) {
+    for (const name of Object.keys(fields)) {
+      const value = (decoded as Record<string, unknown>)[name];
+      if (value !== null && !Object.hasOwn(plain, name)) plain[name] = plainMessage(value);
+    }
+  }
+  return plain;
 }
