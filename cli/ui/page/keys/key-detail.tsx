@@ -45,11 +45,13 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
     setEditing(from);
     onOutcome(undefined);
   };
+  // A draft that began before the person's last write is on the screen would conflict with it.
+  const isCurrent = shown && (shown.seen.version ?? '') >= (outcome?.version?.text ?? '');
   useEffect(() => {
-    if (params.draft === undefined || shown === undefined || cluster.readOnly) return;
+    if (params.draft === undefined || !isCurrent || cluster.readOnly) return;
     edit({ ...shown, bytes: keyBytes(params.draft) });
     amend({ draft: '' });
-  }, [params.draft, shown !== undefined]);
+  }, [params.draft, isCurrent]);
   return (
     <>
       <section class="card" aria-label="Key">
