@@ -94,7 +94,12 @@ test.each<Scene>([
   ],
   [
     'a one-way cut',
-    ([, n2]) => n2.inject({ dropTo: ['n3'] }),
+    async ([, n2]) => {
+      n2.inject({ dropTo: ['n3'] });
+      // Doctor knows of an injected cut at once, but the metrics only when a node has noticed it.
+      const states = async () => (await n2.running.status()).peers.map(({ state }) => state);
+      await expect.poll(states, { timeout: 40_000 }).not.toEqual(['connected', 'connected']);
+    },
     ['n3 hears nothing from n2'],
     ['LinkDown'],
   ],
