@@ -1,5 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../src/client/kv.js';
+import { LANE, Pace } from '../../src/client/routing/pace.js';
 import { versionOf } from '../../src/core/records/record.js';
 import { SUCCEEDED } from '../../src/io/messages/link.js';
 import { FakeCluster, SERVE, type Behaviour } from './fake-cluster.js';
@@ -78,6 +79,47 @@ test('when all nodes are slow, only a few trials are sent twice, and no node is 
   expect(hedgedRequests).toBeLessThan(10);
   for (let i = 0; i < 5; i++) await getAll();
   expect([kv.cluster().hedgedRequests, lagging(kv)]).toEqual([hedgedRequests, []]);
+});
+
+test('when nodes stall briefly again and again, as on a busy machine, under 1 % is sent twice', async () => {
+  const { cluster, kv, getAll } = await warm();
+  const rounds = 200;
+  for (let round = 0; round < rounds; round++) {
+    const node = cluster.node(`n${(round % 3) + 1}`);
+    if (round % 10 === 0) node.behaviour = { kind: 'serve', delayMs: 100 };
+    await getAll();
+    node.behaviour = SERVE;
+    await cluster.time.advance(50);
+  }
+  expect(kv.cluster().hedgedRequests).toBeLessThan((rounds * KEYS.length) / 100);
+  cluster.node('n1').behaviour = HANG;
+  const gets = Promise.all(KEYS.map((key) => kv.get(key)));
+  await cluster.time.advance(400);
+  expect(await Promise.race([gets, Promise.resolve('waiting')])).toHaveLength(KEYS.length);
+});
+
+test('a node that was silent for long is left as quickly the next time', async () => {
+  const { cluster, kv, getAll } = await warm();
+  for (let times = 0; times < 3; times++) {
+    cluster.node('n1').behaviour = HANG;
+    const gets = Promise.all(KEYS.map((key) => kv.get(key)));
+    await cluster.time.advance(70);
+    expect(await Promise.race([gets, Promise.resolve('waiting')])).toHaveLength(KEYS.length);
+    await cluster.time.advance(2_000);
+    cluster.node('n1').behaviour = SERVE;
+    for (const link of cluster.node('n1').links)
+      link.answerPending(refusal('TIMED_OUT', 'none', 'no answer'));
+    await cluster.time.advance(6_000);
+    await getAll();
+  }
+});
+
+test('the trial of a request that waited long does not hold up the trial for a new silence', () => {
+  const pace = new Pace(LANE.read);
+  pace.hedged(0, 5_000);
+  expect(pace.mayTry(5_200)).toBe(false);
+  pace.answered(5_199, 5_200);
+  expect([pace.mayTry(5_210), pace.mayTry(5_240)]).toEqual([false, true]);
 });
 
 async function refused() {

@@ -49,13 +49,12 @@ export class Hedging {
     nowMs: number,
   ): NodeState | undefined {
     const pace = node.paceOf(request.lane);
-    const mayTry = nowMs >= pace.nextTrialMs;
+    const mayTry = pace.mayTry(nowMs);
     if (!(mayTry || node.lagging) || nowMs < overdueAtMs(request, node, sentAtMs)) return undefined;
     const other = this.map.route(request, nowMs, node);
     if (other === undefined || !(mayTry || !other.lagging)) return undefined;
     if (!this.budget.withdraw(nowMs)) return undefined;
-    // The trial may be stuck for a reason of its own. The next follows when the wait has doubled.
-    pace.nextTrialMs = nowMs + (nowMs - sentAtMs);
+    pace.hedged(sentAtMs, nowMs);
     this.count++;
     return other;
   }

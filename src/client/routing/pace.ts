@@ -64,17 +64,35 @@ const BYTES_PER_MS = 20_000;
 const RAISE = 1.5;
 const LOWER = RAISE ** (-1 / 300);
 
+/**
+ * On a busy machine nodes stall for a moment, and each such false alarm hedges all that waits for
+ * them. So hedges have a budget, as in gRPC and Finagle. They count only if the node answers again
+ * within FALSE_ALARM_MS, so a node that is really gone costs nothing.
+ */
+const FALSE_ALARM_MS = 1_000;
+/** So many answers pay for one hedge. */
+const HEDGE_PRICE = 300;
+const RESERVE = 5 * HEDGE_PRICE;
+/** While the budget is overdrawn, a silence counts only this much later. */
+const OVERDRAWN_MS = 250;
+const DEBT_EXPIRES_MS = 60_000;
+
 /** How quickly one node answers the requests of one lane, and so when an answer is overdue. */
 export class Pace {
   /** When the last request of the lane succeeded. */
   heardAtMs = -Infinity;
-  /** Before this time no further request tests whether another node is quicker. */
-  nextTrialMs = 0;
   readonly #limits: Limits;
   /** Smoothed as TCP does for its retransmission timer (RFC 6298). */
   #meanMs = 0;
   #deviationMs = 0;
   #leastMs: number;
+  #hedgedAtMs = -Infinity;
+  #nextTrialMs = 0;
+  /** The hedges since the last answer, and when the first of them was sent. */
+  #hedges = 0;
+  #alarmAtMs = 0;
+  /** In answers. */
+  #debt = 0;
 
   constructor(lane: Lane) {
     this.#limits = LIMITS[lane];
@@ -88,6 +106,27 @@ export class Pace {
     this.#deviationMs += (Math.abs(tookMs - this.#meanMs) - this.#deviationMs) / 4;
     this.#meanMs += (tookMs - this.#meanMs) / 8;
     this.#leastMs = Math.max(this.#leastMs * LOWER, this.#limits.silenceMs);
+    if (this.#hedges > 0 && nowMs - this.#alarmAtMs < FALSE_ALARM_MS)
+      this.#debt += this.#hedges * HEDGE_PRICE;
+    this.#hedges = 0;
+    if (this.#debt > 0) this.#debt = nowMs - this.#alarmAtMs < DEBT_EXPIRES_MS ? this.#debt - 1 : 0;
+  }
+
+  /** A request that was sent to this node at `sentAtMs` goes to another one as well. */
+  hedged(sentAtMs: number, nowMs: number): void {
+    if (this.#hedges++ === 0) this.#alarmAtMs = nowMs;
+    this.#hedgedAtMs = nowMs;
+    this.#nextTrialMs = nowMs + (nowMs - sentAtMs);
+  }
+
+  /**
+   * Whether a request may test if another node is quicker. The last trial may be stuck for a reason
+   * of its own, so the next follows when its wait has doubled, or when a new silence has begun.
+   */
+  mayTry(nowMs: number): boolean {
+    const isNewSilence =
+      this.heardAtMs > this.#hedgedAtMs && nowMs - this.heardAtMs >= this.#leastMs;
+    return nowMs >= this.#nextTrialMs || isNewSilence;
   }
 
   /** The node has answered a hedged request before the other node did. */
@@ -104,7 +143,7 @@ export class Pace {
     const usualMs =
       this.heardAtMs === -Infinity ? FIRST_ANSWER_MS + trips * distanceMs : this.#meanMs;
     const longMs = 2 * usualMs + 4 * this.#deviationMs;
-    const silenceMs = Math.max(longMs, this.#leastMs);
+    const silenceMs = Math.max(longMs, this.#leastMs) + (this.#debt > RESERVE ? OVERDRAWN_MS : 0);
     const silentAtMs = Math.max(sentAtMs, this.heardAtMs) + silenceMs;
     const overtakenAtMs = sentAtMs + Math.max(2 * silenceMs, overtakenMs);
     return Math.min(silentAtMs, overtakenAtMs) + bytes / BYTES_PER_MS;
