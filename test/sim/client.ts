@@ -1,5 +1,6 @@
 import { connectThrough } from '../../src/client/connect-through.js';
 import { textCodec } from '../../src/client/codec.js';
+import type { Kv } from '../../src/client/kv.js';
 import type { BatchOperation } from '../../src/client/options.js';
 import type { Counter, Lock } from '../../src/client/linearizable.js';
 import { KvError } from '../../src/core/errors.js';
@@ -13,6 +14,8 @@ import type { Draft, Ended } from './recorder.js';
 import type { Stream } from './seed.js';
 import type { World } from './world.js';
 import { transfer, TRANSFER_KEYS } from '../transactions/transfers.js';
+
+const BURST_MS = 30;
 
 /** One process that uses the SDK, or the unary service, and writes down what it did and saw. */
 export class SimClient extends RecordedClient {
@@ -232,10 +235,27 @@ export class SimClient extends RecordedClient {
     const timeoutMs = this.stream.pick([20, 100, 400, 1_000, 3_000, 3_000]);
     return transfer(
       this.#world.transactions,
-      this.connected().with({ timeoutMs }),
+      this.#withOwnCoordinator(timeoutMs),
       this.stream,
       withPlain,
     );
+  }
+
+  /** All clients begin at the same moments, so that their requests wait for one round. */
+  async useOneKey(timeoutMs: number): Promise<void> {
+    await this.pause(BURST_MS - (this.#world.kernel.nowMs % BURST_MS) + this.stream.between(0, 2));
+    const kv = this.#withOwnCoordinator(timeoutMs).with({ consistency: 'LINEARIZABLE' });
+    return this.#world.oneKey.step(kv, this.stream);
+  }
+
+  /**
+   * With one preferred coordinator, those of different nodes would meet only after faults. So in
+   * odd seeds each client prefers a zone.
+   */
+  #withOwnCoordinator(timeoutMs: number): Kv<string> {
+    const { seed, members } = this.#world.shape;
+    const zone = seed % 2 === 1 ? members[this.process.host % members.length]?.zone : undefined;
+    return this.connected().with({ timeoutMs, ...(zone === undefined ? {} : { zone }) });
   }
 
   /** Whether a transaction over all keys of the transfers commits. */

@@ -1,5 +1,10 @@
-import { expect, test } from 'vitest';
+import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../src/index.js';
+import { BatchVersions, RequestMemory } from '../../src/coordinator/paxos/batch-versions.js';
+import { around } from '../transactions/interference.js';
+import { lawsOf, type Law } from './check/laws.js';
+import type { FaultName } from './faults.js';
+import { run } from './run.js';
 import { drawShape } from './shape.js';
 import { Trace } from './trace.js';
 import { World } from './world.js';
@@ -9,6 +14,11 @@ type Work = (kv: Kv<string>) => Promise<unknown>;
 const NODES = [0, 1, 2];
 const STEP_MS = 20;
 const STORM_MS = 10_000;
+/** One data centre. */
+const QUICK = {
+  tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0 },
+  disk: { syncMs: 1, readMs: 0.1, walkMs: 0.5, openMs: 20 },
+};
 
 const put: Work = (kv) => kv.put('hot', 'v', { consistency: 'LINEARIZABLE' });
 const lock: Work = async (kv) => (await kv.lock('hot', { waitMs: 5_000 })).release();
@@ -18,7 +28,9 @@ async function inCluster(
   clients: number,
   live: (world: World, kvs: Kv<string>[]) => Promise<void>,
 ): Promise<void> {
-  const shape = { ...drawShape({ seed: 1, nodes: 3, clients }), replication: 3, skewMs: 0 };
+  const drawn = drawShape({ seed: 1, nodes: 3, clients });
+  const members = drawn.members.map((member, at) => ({ ...member, zone: `z${at + 1}` }));
+  const shape = { ...drawn, ...QUICK, members, replication: 3, skewMs: 0 };
   const world = new World(shape, new Trace(0), ['quorum'], undefined);
   await world.kernel.run(async () => {
     for (const node of world.nodes) node.start();
@@ -82,20 +94,76 @@ test.each([
   },
 );
 
-test.each([50, 150])(
-  'a client %s ms away writes a key that near clients write at full speed',
-  async (awayMs) => {
-    await inCluster(2, async (world, [near, far]) => {
-      for (const node of NODES) {
-        world.network.delay(4, node, awayMs);
-        world.network.delay(node, 4, awayMs);
-      }
-      const [nearRate, farRate] = await Promise.all([
-        rateOf(world, 64, 4_000, () => put(near as Kv<string>)),
-        rateOf(world, 1, 4_000, () => put(far as Kv<string>)),
-      ]);
-      expect(nearRate).toBeGreaterThan(200);
-      expect(farRate).toBeGreaterThan(1_000 / (6 * awayMs));
+// An SDK of an earlier release, or one in another zone, asks another node than the near clients do.
+describe.each(['the same', 'another'])('through %s coordinator', (which) => {
+  test.each([50, 150])(
+    'a client %s ms away writes a key that near clients write at full speed',
+    async (awayMs) => {
+      await inCluster(2, async (world, [near, far]) => {
+        for (const node of NODES) {
+          world.network.delay(4, node, awayMs);
+          world.network.delay(node, 4, awayMs);
+        }
+        const zone = which === 'another' ? 'z2' : 'z1';
+        const [nearRate, farRate] = await Promise.all([
+          rateOf(world, 64, 2_000, () => put(near?.with({ zone: 'z1' }) as Kv<string>)),
+          rateOf(world, 1, 2_000, () => put(far?.with({ zone }) as Kv<string>)),
+        ]);
+        expect(nearRate).toBeGreaterThan(200);
+        expect(farRate).toBeGreaterThan(1_000 / (6 * awayMs));
+      });
+    },
+  );
+});
+
+test('a key that another coordinator writes too takes fewer writes for a while, and no other key does', () => {
+  const memory = new RequestMemory();
+  const [key, other] = [0, 0xff00_0000];
+  const usualMs = memory.at(key, 0);
+  memory.preempted(key, 0);
+  expect(memory.at(key, 1_000)).toBeGreaterThan(10 * usualMs);
+  expect([memory.at(other, 1_000), memory.at(key, 3_000)]).toEqual([usualMs, usualMs]);
+});
+
+async function lawsBroken(seed: number, faults?: FaultName[]): Promise<Law[]> {
+  const wish = { seed, nodes: 3, clients: 5, faultsMs: 1_000, workloads: ['one-key'] } as const;
+  const shape = { ...QUICK, thinkMs: 1, skewMs: 0, upgrades: false };
+  const { violations, isVoid } = await run({ ...wish, shape, ...(faults && { faults }) });
+  expect(isVoid).toBe(false);
+  return lawsOf(violations);
+}
+
+describe('requests of all kinds that share the rounds of one key', () => {
+  test.each([1, 2])('keep all laws in seed %i', async (seed) => {
+    expect(await lawsBroken(seed)).toEqual([]);
+  });
+
+  test('are seen to lose an addition if a read between two does not end the changes', async () => {
+    // Only a write asks for a version, and a write still ends them.
+    let isWrite = false;
+    around(BatchVersions, 'next', (next, given) => {
+      isWrite = true;
+      return next(...given);
     });
-  },
-);
+    around(BatchVersions, 'reveal', (reveal) => {
+      if (isWrite) reveal();
+      isWrite = false;
+    });
+    expect(await lawsBroken(2, [])).toEqual(['version-order']);
+  });
+
+  test('are seen to get one version if it is not used up', async () => {
+    around(BatchVersions, 'use', (use, [version]) =>
+      version === undefined ? use(version) : undefined,
+    );
+    expect(await lawsBroken(2, [])).toEqual(['version-order']);
+  });
+
+  test('are seen to get falling versions if a write gets a stamp that is too old', async () => {
+    around(BatchVersions, 'next', (next, given) => {
+      const version = next(...given);
+      return version && { ...version, wallMs: version.wallMs - 100 };
+    });
+    expect(await lawsBroken(2, [])).toContain('version-order');
+  });
+});

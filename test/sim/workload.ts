@@ -229,6 +229,13 @@ export const WORKLOADS = {
     await Promise.all(adding);
   }),
 
+  /** Additions, reads, puts and compare-and-sets by version, several at once, so they share rounds. */
+  'one-key': forever(async (client) => {
+    const { stream } = client;
+    const length = 1 + stream.below(4);
+    await Promise.all(Array.from({ length }, () => client.useOneKey(somePatience(stream))));
+  }),
+
   /** One at a time. Some die while they hold the lock, and others ask for it once and briefly. */
   locks: async (client, _shape, going) => {
     const { stream } = client;
@@ -263,7 +270,7 @@ export type WorkloadName = keyof typeof WORKLOADS;
 
 /** Seeds draw from this list, so adding a workload here would change the run of every seed. */
 export const COMMON_WORKLOADS = (Object.keys(WORKLOADS) as WorkloadName[]).filter(
-  (name) => name !== 'locks' && name !== 'counters' && !name.endsWith('transfers'),
+  (name) => !['locks', 'counters', 'one-key'].includes(name) && !name.endsWith('transfers'),
 );
 
 /** What a run without a defect draws from. Two of ten clients make transactions. */

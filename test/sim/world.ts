@@ -40,6 +40,7 @@ import { Kernel } from './kernel.js';
 import { Network } from './network.js';
 import { HorizonWatch } from './horizon-watch.js';
 import { CounterWatch } from './counter-watch.js';
+import { OneKey } from './one-key.js';
 import { LockWatch } from './lock-watch.js';
 import { SimNode } from './node.js';
 import { MachineClock, START_WALL_MS } from './process.js';
@@ -86,6 +87,7 @@ export class World {
     () => this.kernel.nowMs,
     (text) => this.problem(text),
   );
+  readonly oneKey = new OneKey(() => this.kernel.nowMs);
   /** False: a clock was further off than is allowed. */
   clocksSane = true;
   /** True: a disk was emptied or put back. */

@@ -1,12 +1,15 @@
+import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { MAX_REMEMBERED } from '../../core/paxos/dedup-table.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 
 /** A key remembers its requests for at least this long, however many writes wait. */
-const LEAST_MEMORY_MS = 60;
+const LEAST_MEMORY_MS = 45;
 /** At this memory a round takes about one write anyway. */
 const MOST_MEMORY_MS = 1_000;
 /** For so long a request that came too late lengthens the memory. */
 const HOLD_MS = 10_000;
+/** For so long after a preempted round, the keys of its partition have the longest memory. */
+const RIVAL_MS = 2_000;
 
 /**
  * The versions for the writes of one round. A round chooses one record, at its ballot. But each
@@ -15,6 +18,8 @@ const HOLD_MS = 10_000;
  */
 export class BatchVersions {
   readonly #versions: Version[];
+  #isAtBallot = false;
+  #mayChange = true;
 
   /**
    * `found` is the version of what the round builds on. Stamps of an earlier millisecond than the
@@ -35,9 +40,24 @@ export class BatchVersions {
     return version !== undefined && compareVersions(version, above) > 0 ? version : undefined;
   }
 
+  /**
+   * No version is left above the ballot. Additions can share it, since they learn only their sums.
+   * Once another request has learned it with a value, the round takes no further change: a
+   * compare-and-set that expects this version would overwrite it unseen.
+   */
+  get mayChange(): boolean {
+    return this.#mayChange;
+  }
+
   /** A change has got `version`, or the ballot. Later ones must get higher versions. */
   use(version: Version | undefined): void {
-    this.#versions.splice(0, version === undefined ? Infinity : 1);
+    this.#isAtBallot = version === undefined;
+    this.#versions.splice(0, this.#isAtBallot ? Infinity : 1);
+  }
+
+  /** A request will be told the present value and its version. */
+  reveal(): void {
+    if (this.#isAtBallot) this.#mayChange = false;
   }
 }
 
@@ -50,13 +70,24 @@ export class BatchVersions {
 export class RequestMemory {
   #memoryMs = LEAST_MEMORY_MS;
   #untilMs = -Infinity;
+  readonly #rivalUntilMs = new Float64Array(PARTITIONS).fill(-Infinity);
 
-  at(nowMs: number): number {
-    return nowMs < this.#untilMs ? this.#memoryMs : LEAST_MEMORY_MS;
+  at(keyHash: number, nowMs: number): number {
+    const hasRival = nowMs < (this.#rivalUntilMs[partitionOf(keyHash)] as number);
+    return hasRival ? MOST_MEMORY_MS : this.#usualAt(nowMs);
+  }
+
+  /** Another coordinator writes the key too. This one cannot see how late its requests come. */
+  preempted(keyHash: number, nowMs: number): void {
+    this.#rivalUntilMs[partitionOf(keyHash)] = nowMs + RIVAL_MS;
   }
 
   cameTooLate(ageMs: number, nowMs: number): void {
-    this.#memoryMs = Math.min(Math.max(this.at(nowMs), 2 * ageMs), MOST_MEMORY_MS);
+    this.#memoryMs = Math.min(Math.max(this.#usualAt(nowMs), 2 * ageMs), MOST_MEMORY_MS);
     this.#untilMs = nowMs + HOLD_MS;
+  }
+
+  #usualAt(nowMs: number): number {
+    return nowMs < this.#untilMs ? this.#memoryMs : LEAST_MEMORY_MS;
   }
 }

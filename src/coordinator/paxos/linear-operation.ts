@@ -265,6 +265,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     }
     this.#round = undefined;
     this.#goAbove(readVersion(by, 0));
+    this.shared.memory.preempted(this.keyHash, this.shared.context.clock.monotonicMs());
     const backoff = backoffOf(this.#resolved !== undefined, this.shared.prepareLatency);
     const pauseMs = backoffMs(backoff, this.#retries, this.shared.context.random.fraction());
     this.#retries += 1;
@@ -403,12 +404,10 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
       stamps,
       ballot,
       base,
-      memory.at(context.clock.monotonicMs()),
+      memory.at(this.keyHash, context.clock.monotonicMs()),
     );
     const decided: LinearOperation[] = [];
     let record: Uint8Array | undefined;
-    let mayChange = true;
-    let isAtBallot = false;
     for (const one of [this, ...(this.#canBatch ? turns.behind(this, MAX_BATCH) : [])]) {
       if (one !== this && !one.#canShare(this, ballot)) break;
       const isWrite = one.task.change.kind === 'write';
@@ -416,18 +415,13 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
       const proposal = one.#decide(
         round,
         { ...prepared, record: record ?? found, writeAt },
-        mayChange,
+        versions.mayChange,
       );
       if (proposal === undefined) break;
       if (one !== this) decided.push(one);
       ({ record } = proposal);
-      if (proposal.isChange) {
-        versions.use(writeAt);
-        isAtBallot = writeAt === undefined;
-      }
-      // No version is left above the ballot. Additions can share it, since they learn only their sums.
-      // Any other request may learn it with a value, and a compare-and-set would miss a later change.
-      if (isAtBallot && (isWrite || !proposal.isChange)) mayChange = false;
+      if (proposal.isChange) versions.use(writeAt);
+      if (isWrite || !proposal.isChange) versions.reveal();
     }
     this.#batched = decided;
     return record;

@@ -8,6 +8,7 @@ export const LAWS = {
   'retries-apply-once': 'a retry never applies twice',
   'failures-have-no-effect': 'what failed with outcome none never took effect',
   linearizable: 'LINEARIZABLE operations have one order that agrees with real time',
+  'version-order': 'a version names one value, and versions rise in the order of the changes',
   expiry: 'what has expired is never served, and what has not is',
   'safe-tombstone-gc': 'no tombstone GC horizon passes a replica that is behind',
   'true-hash-trees': 'trees say what is on the disks',
