@@ -26,6 +26,8 @@ export interface Chosen {
  */
 export class ChosenRecords {
   readonly #records = new Map<string, Chosen | undefined>();
+  /** One iterator for good: each new one would first step over thousands of deleted entries. */
+  readonly #oldest = this.#records.keys();
   #bytes = 0;
 
   keep(
@@ -39,11 +41,10 @@ export class ChosenRecords {
     const own = new Uint8Array(record);
     this.#records.set(turnKey, { record: own, incarnationsVersion, placementVersion });
     this.#bytes += turnKey.length + own.length;
-    if (this.#records.size <= MAX_RECORDS && this.#bytes <= MAX_BYTES) return;
-    for (const oldest of this.#records.keys()) {
+    while (this.#records.size > MAX_RECORDS || this.#bytes > MAX_BYTES) {
+      const oldest = this.#oldest.next().value as string;
       this.take(oldest);
       this.#records.delete(oldest);
-      if (this.#records.size <= MAX_RECORDS && this.#bytes <= MAX_BYTES) return;
     }
   }
 
