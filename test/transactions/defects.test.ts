@@ -206,7 +206,9 @@ const CASES: readonly Case[] = [
           ? given[1].proposed
           : decision;
       }),
-    scene: (play) => play.stopped(losingAnswer(), () => play.readBoth(), []),
+    // The retry comes after the decision is deleted.
+    scene: (play) =>
+      play.stopped(losingAnswer(), () => play.stage.sleep(100).then(() => play.readBoth()), []),
   },
   {
     defect: 'a read takes an intent for the old value',

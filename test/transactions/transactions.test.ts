@@ -153,6 +153,23 @@ describe('a transaction', () => {
   );
 
   test(
+    'leaves its decision to be deleted with others, and a node that stops waits for that',
+    scene(async (kv, stage) => {
+      const deletedAtMs: number[] = [];
+      around(
+        Commits,
+        'delete',
+        (remove, given) => (deletedAtMs.push(stage.wallMs), remove(...given)),
+      );
+      for (const key of ['a', 'b']) await kv.transaction().put(key, '').commit();
+      expect(deletedAtMs).toEqual([]);
+      await stage.node('n1').coordinator.drain(1_000);
+      expect(deletedAtMs).toEqual([deletedAtMs[0], deletedAtMs[0]]);
+      expect(openRecordsOf(stage.world)).toEqual([]);
+    }, 1),
+  );
+
+  test(
     'is not preempted by a write that waits for it on the same node',
     scene(async (kv, stage) => {
       const [prepared, gate] = [preparedKeys(), beforeDecision()];

@@ -38,10 +38,13 @@ import { FORGOTTEN } from '../paxos/linear-answers.js';
 import { versionAbove } from '../paxos/ballots.js';
 import type { Decisions } from './decisions.js';
 import type { KeyCalls } from './key-calls.js';
+import { SharedDelay } from './shared-delay.js';
 import { asKvError, type StepwiseRequest } from './stepwise-request.js';
 
 /** For work that goes on after the answer. If it fails, the replicas settle what is left. */
 const CLEANUP_MS = 2_000;
+/** Decisions are deleted together. A sync for each would hold up the client's next request. */
+const DELETE_MS = 50;
 /** Values that a transaction has read are answered only if they fit a frame. */
 const MAX_READ_BYTES = 3 * MAX_TRANSACTION_BYTES;
 
@@ -56,12 +59,15 @@ interface Attempt extends Omit<Intent, 'placedAt' | 'write'> {
 export class Commits {
   /** How the attempts that this node has coordinated were decided. */
   readonly counts = { committed: 0, lost: 0, aborted: 0 };
+  readonly #deletes: SharedDelay;
 
   constructor(
     private readonly context: Context,
     private readonly calls: KeyCalls,
     private readonly decisions: Decisions,
-  ) {}
+  ) {
+    this.#deletes = new SharedDelay(context, DELETE_MS);
+  }
 
   async commit(request: StepwiseRequest, { parts, sinceMs }: Transaction): Promise<NodeAnswer> {
     const { clock, maxDriftMs, random, horizonOf } = this.context;
@@ -122,7 +128,7 @@ export class Commits {
     if (decision.kind !== 'applied') return { ...SUCCEEDED, result };
     const { keys, version } = decision;
     await this.resolve(keys, attemptOf(version), version, scope, placed);
-    if (keys.length > 0) void this.delete(key, version).catch(asKvError);
+    if (keys.length > 0) this.#deletes.add(() => void this.delete(key, version).catch(asKvError));
     return { ...SUCCEEDED, result, version: encodeVersion(version) };
   }
 
