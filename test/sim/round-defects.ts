@@ -201,7 +201,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'ballots are used again',
     laws: ['linearizable'],
-    shownBy: 145,
+    shownBy: 150,
     workloads: ['linear'],
     shape: CROWDED,
     node({ replica }) {
