@@ -35,6 +35,7 @@ test.each([
   { kind: 'sharedOrders', connections: 2, capacity: 190 },
   { kind: 'transactions', connections: 1, capacity: 20 },
   { kind: 'transactions', connections: 3, capacity: 60 },
+  { kind: 'transactions', connections: 16, capacity: 100 },
   { kind: 'gauges', connections: 1, capacity: 80 },
   { kind: 'sagas', connections: 1, capacity: 85 },
 ] as const)(

@@ -22,6 +22,7 @@ import { refusal } from '../answers.js';
 import { INTENT_WAIT_MS, type Context, type Intents, type Scope, type Waiter } from '../context.js';
 import type { Operation } from '../request.js';
 import { checkOutcome, checkStamp } from '../validation.js';
+import { CommitQueue } from './commit-queue.js';
 import { Commits } from './commits.js';
 import { Decisions } from './decisions.js';
 import type { KeyCalls } from './key-calls.js';
@@ -36,6 +37,7 @@ const SHORT_WAIT_MS = 30;
 export class Transactions implements Intents {
   readonly decisions: Decisions;
   readonly commits: Commits;
+  readonly #queue: CommitQueue;
   /** Why a decision could last not be read or written, for the status. */
   #obstacle: string | undefined;
 
@@ -45,6 +47,7 @@ export class Transactions implements Intents {
   ) {
     this.decisions = new Decisions(context, calls);
     this.commits = new Commits(context, calls, this.decisions);
+    this.#queue = new CommitQueue(context);
   }
 
   /** Starts a commit, or a question for the outcome of one. Returns why it is refused. */
@@ -77,7 +80,9 @@ export class Transactions implements Intents {
       checkStamp(id, clock.wallMs(), maxDriftMs);
     if (bad !== undefined) return bad;
     counters.writes++;
-    return this.#run(operation, (request) => this.commits.commit(request, transaction));
+    return this.#run(operation, (request) =>
+      this.#queue.run(request, transaction.parts, () => this.commits.commit(request, transaction)),
+    );
   }
 
   answerRead(operation: Operation, answer: NodeAnswer): void {
