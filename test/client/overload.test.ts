@@ -67,6 +67,8 @@ describe('when a connection is given more than the cluster can do', () => {
     const last = seen.failures.at(-1);
     expect(last?.error).toMatchObject({ code: 'OVERLOADED', outcome: 'none' });
     expect(last?.tookMs).toBeLessThan(50);
+    // A caller may add to its error, so no two get the same one.
+    expect(new Set(seen.failures.map(({ error }) => error)).size).toBe(seen.failures.length);
   });
 
   test('a caller that retries at once does not keep the answers from being read', async () => {

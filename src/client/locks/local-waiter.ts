@@ -1,8 +1,6 @@
 import type { Connection } from '../connection.js';
-import type { Ticket } from '../requests/admission.js';
+import { REFUSAL_MS, type Ticket } from '../requests/admission.js';
 
-/** A refusal takes this long, so that a caller that retries in a loop does not block the process. */
-const REFUSAL_MS = 10;
 /** Timers cannot be set for ever. */
 const LONGEST_PAUSE_MS = 3_600_000;
 

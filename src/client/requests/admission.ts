@@ -1,3 +1,7 @@
+import { KvError } from '../../core/errors.js';
+
+/** A refusal takes this long, or a caller that tries again at once would block the event loop. */
+export const REFUSAL_MS = 10;
 /** Rates and latencies are taken over a slice: this time, and at least so many requests. */
 const SLICE_MS = 500;
 const SLICE_REQUESTS = 4;
@@ -199,6 +203,16 @@ class Slice {
     this.fastestMs = nowMs - ticket.startedAtMs;
     this.wholeMs = ticket.wholeMs;
   }
+}
+
+/** The error of a refused call. It has no stack, which would cost as much as to serve the call. */
+export function overloaded(message: string, advice: string): KvError {
+  const limit = Error.stackTraceLimit;
+  // Unlike an assignment, this does not throw under --frozen-intrinsics.
+  Reflect.set(Error, 'stackTraceLimit', 0);
+  const error = new KvError('OVERLOADED', message, { advice });
+  Reflect.set(Error, 'stackTraceLimit', limit);
+  return error;
 }
 
 /** An {@link Admission} for each key that has requests. */

@@ -1,8 +1,8 @@
-import { KvError, type ErrorCode } from '../../core/errors.js';
+import type { ErrorCode, KvError } from '../../core/errors.js';
 import type { CallKind } from '../../io/messages/link.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
-import { Admission, KeyAdmissions, type Ticket } from './admission.js';
+import { Admission, KeyAdmissions, overloaded, type Ticket } from './admission.js';
 
 /** Requests in flight. The bytes are bounded so that large values do not fill the nodes' memory. */
 const WINDOW = { least: 32, first: 2_048, most: 2_048, bytes: 16 * 1024 * 1024 };
@@ -15,6 +15,8 @@ const KEY_WINDOW = { least: 2, first: 32, most: 128, bytes: Infinity };
 const COMMIT_WINDOW = { least: 4, first: 256, most: 2_048, bytes: Infinity };
 /** Deadlines and retry times are checked this often. */
 const SWEEP_MS = 10;
+const ADVICE =
+  'Start fewer requests at once, or retry after a pause. See `kvctl top` for hot keys.';
 
 /**
  * A request in the window or waiting for it. Its `previous` and `next` fields form the list, so
@@ -194,20 +196,13 @@ export class RequestWindow {
     if (this.#isIdle) this.#onIdle?.();
   }
 
-  /** They share one error: to take a stack for each would cost more than to serve them. */
   #shedRefused(): void {
     const backlog = `about ${Math.round(this.#backlogMs)} ms of work`;
-    const error = new KvError(
-      'OVERLOADED',
-      `not sent: this connection is given more than the cluster can do, and has ${backlog} ahead`,
-      {
-        advice:
-          'Start fewer requests at once, or retry after a pause. See `kvctl top` for hot keys.',
-      },
-    );
+    const message = `not sent: this connection is given more than the cluster can do, and has ${backlog} ahead`;
     const refused = this.#refused;
     this.#refused = [];
-    for (const operation of refused) if (!operation.settled) operation.shed(error);
+    for (const operation of refused)
+      if (!operation.settled) operation.shed(overloaded(message, ADVICE));
   }
 
   #sweepLater(): void {

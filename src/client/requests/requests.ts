@@ -56,7 +56,7 @@ export class PromisedResult<R> implements Outlet<R> {
   }
 
   failed(_index: number, error: KvError, isLate = false): void {
-    // Refused requests share their error (request-window.ts).
+    // Refusals come in masses, and must stay cheap.
     if (isLate && error.code !== 'OVERLOADED')
       Promise.reject(error).catch(rethrowWithCallerStack).then(this.#resolve, this.#reject);
     else this.#reject(error);

@@ -1,5 +1,6 @@
-import { KvError } from '../../core/errors.js';
+import type { KvError } from '../../core/errors.js';
 import type { Connection } from '../connection.js';
+import { overloaded } from '../requests/admission.js';
 import { Call, Group, type Kind } from './group.js';
 import type { RetryContext } from './retry-context.js';
 
@@ -213,7 +214,7 @@ class Queue {
       const isLate =
         nowMs + (isOfBurst && nowMs - sinceMs < BURST_MS ? 0 : waitMs) + 2 * turnMs > deadlineMs ||
         (!isOfBurst && waitMs > WAITING_SHARE * plan.timeoutMs);
-      if (waitMs > 0 && isLate) call.fail(overloaded(this.name, waitMs, plan.timeoutMs));
+      if (waitMs > 0 && isLate) call.fail(refusal(this.name, waitMs, plan.timeoutMs));
       else if (isNextTurn) [turnsAhead, sharing, fits] = [turnsAhead + 1, 1, roomOf(call)];
       else sharing++;
     }
@@ -221,15 +222,11 @@ class Queue {
   }
 }
 
-function overloaded(name: string, waitMs: number, timeoutMs: number): KvError {
+function refusal(name: string, waitMs: number, timeoutMs: number): KvError {
   const key = JSON.stringify(Buffer.from(name, 'latin1').toString());
-  return new KvError(
-    'OVERLOADED',
+  return overloaded(
     `this connection has more calls for ${key} than that can take: this one would wait about ` +
       `${Math.ceil(waitMs)} ms, too much of its timeout of ${timeoutMs} ms; nothing was written`,
-    {
-      advice:
-        'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.',
-    },
+    'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.',
   );
 }
