@@ -38,6 +38,7 @@ test.each([
   { kind: 'transactions', connections: 16, capacity: 100 },
   { kind: 'gauges', connections: 1, capacity: 80 },
   { kind: 'sagas', connections: 1, capacity: 85 },
+  { kind: 'sagas', connections: 4, capacity: 95 },
 ] as const)(
   '$kind of $connections connections keep their rate at ten times the capacity, and recover',
   ({ kind, connections, capacity }) =>

@@ -60,6 +60,8 @@ export class Run<I, V> {
   readonly #lease: Uint8Array;
   /** When `begin` was called, if it has created the run and `advance` has yet to follow. */
   #createdAtMs: number | undefined;
+  /** How often another client has come first on the keys of its steps. */
+  #conflicts = 0;
 
   constructor(
     private readonly saga: Definition<I, V>,
@@ -110,6 +112,7 @@ export class Run<I, V> {
       if (log?.isOver !== false) await replaceLease(undefined);
       while (log?.isOver === false && !holding.signal.aborted) {
         log = await this.#step(log, holding, place);
+        place.hasRivals = this.#conflicts > 0;
         if (log.failures === 0) continue;
         const pauseMs = Math.min(FIRST_PAUSE_MS * 2 ** (log.failures - 1), LONGEST_PAUSE_MS);
         await place.lendDuring(() => connection.pause(pauseMs, holding.signal));
@@ -266,7 +269,9 @@ export class Run<I, V> {
     for (let failures = 0; ; failures++) {
       try {
         const { version } = await kv.call({}, (retry) =>
-          updateKeys(retry, [this.#logKey, ...keys], writesOn, { inserts, guard }),
+          updateKeys(retry, [this.#logKey, ...keys], writesOn, { inserts, guard }).finally(
+            () => (this.#conflicts += retry.conflicts),
+          ),
         );
         return version ? (logIn(value) as RunLog) : seen;
       } catch (error) {

@@ -52,9 +52,8 @@ export function sagaOn<I, V>(
     connection: kv.parts.connection,
   };
   const { leaving } = saga.connection;
-  const count =
-    concurrency === undefined ? 64 : checkInteger('concurrency', concurrency, 1, 1_000_000);
-  const newPlaces = () => new Places(saga.connection, count, concurrency === undefined);
+  if (concurrency !== undefined) checkInteger('concurrency', concurrency, 1, 1_000_000);
+  const newPlaces = () => new Places(saga.connection, concurrency);
   const places = newPlaces();
   for (const step of steps)
     reportUnknown(saga.connection, 'a step of a saga', KNOWN.sagaStep, step);
