@@ -14,8 +14,8 @@ import { markdownTable, putInPage } from './speed/page.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
 
-/** One call. `run` names the keys of this run, and `n` counts its calls. */
-type Work = (kv: Kv<number>, run: string, n: number) => Promise<unknown>;
+/** Prepares a run, whose name is in its keys. The result makes call number `n`. */
+type Work = (kv: Kv<number>, run: string) => (n: number) => Promise<unknown>;
 
 interface Storm {
   /** Calls and successes a second. */
@@ -26,42 +26,45 @@ interface Storm {
   readonly unknown: number;
   /** From the last call until all had ended. */
   readonly drainMs: number;
+  /** The percentage of its core that the client has used. */
+  readonly cpu: number;
 }
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const WORKS: Record<string, Work> = {
-  put: (kv, _, n) => kv.put(`key/${n % 10_000}`, n),
-  transaction: (kv, run, n) =>
+  put: (kv) => (n) => kv.put(`key/${n % 10_000}`, n),
+  transaction: (kv, run) => (n) =>
     kv.transaction().put(`${run}/a${n}`, n).put(`${run}/b${n}`, n).put(`${run}/c${n}`, n).commit(),
-  'hot-put': (kv, run, n) => kv.put(run, n, LINEARIZABLE),
-  'hot-atomic': (kv, run) => kv.atomic(run, (count = 0) => count + 1),
-  'hot-order': (kv, run, n) => kv.atomic([run, `${run}/${n}`], ([sold = 0]) => [sold + 1, n]),
-  'hot-transaction': (kv, run, n) => kv.transaction().put(run, n).put(`${run}/${n}`, n).commit(),
-  'hot-append': (kv, run, n) => kv.stream<number>(run).append([n]),
-  'hot-counter': (kv, run) => kv.counter(run).add(1),
-  'hot-saga': (kv, run, n) =>
-    kv
-      .saga<number>(run, [
-        { name: 'sell', run: ({ tx }) => tx.update(run, (sold = 0) => sold + 1) },
-      ])
-      .run(`${n}`, n),
-  'hot-lock': async (kv, run) => (await kv.lock(run, { waitMs: 5_000 })).release(),
+  'hot-put': (kv, run) => (n) => kv.put(run, n, LINEARIZABLE),
+  'hot-atomic': (kv, run) => () => kv.atomic(run, (count = 0) => count + 1),
+  'hot-order': (kv, run) => (n) => kv.atomic([run, `${run}/${n}`], ([sold = 0]) => [sold + 1, n]),
+  'hot-transaction': (kv, run) => (n) =>
+    kv.transaction().put(run, n).put(`${run}/${n}`, n).commit(),
+  'hot-append'(kv, run) {
+    const stream = kv.stream<number>(run);
+    return (n) => stream.append([n]);
+  },
+  'hot-counter'(kv, run) {
+    const counter = kv.counter(run);
+    return () => counter.add(1);
+  },
+  'hot-saga'(kv, run) {
+    const saga = kv.saga<number>(run, [
+      { name: 'sell', run: ({ tx }) => tx.update(run, (sold = 0) => sold + 1) },
+    ]);
+    return (n) => saga.run(`${n}`, n);
+  },
+  'hot-lock': (kv, run) => async () => (await kv.lock(run, { waitMs: 5_000 })).release(),
 };
 
-const ON_PAGE = [
-  'put',
-  'transaction',
-  'hot-put',
-  'hot-order',
-  'hot-append',
-  'hot-saga',
-  'hot-lock',
-];
 const CALLERS = 256;
-const CAPACITY_MS = 2_000;
+const CAPACITY_MS = 1_500;
+const MOST_CAPACITY_RUNS = 4;
 
 const options = benchCommand('load', 'Successes a second against offered load.')
-  .addOption(new Option('--works <names...>').choices(Object.keys(WORKS)).default(ON_PAGE))
+  .addOption(
+    new Option('--works <names...>').choices(Object.keys(WORKS)).default(Object.keys(WORKS)),
+  )
   .option(
     '--loads <list>',
     'multiples of the capacity',
@@ -72,7 +75,7 @@ const options = benchCommand('load', 'Successes a second against offered load.')
     '--seconds <n>',
     'how long each load above 1 lasts; the others last half as long',
     positive,
-    8,
+    7,
   )
   .option('--connections <n>', 'how many connections share the calls', wholeFrom(1), 1)
   .option('--page', 'write the table and the chart into test/bench/README.md')
@@ -111,29 +114,36 @@ for (const name of options.works) {
     console.error(name, load, ...Object.entries(storm).map(([what, n]) => `${what} ${whole(n)}`));
     storms.push(storm);
   }
+  // Waiting callers leave pauses, so the best rate is often above theirs.
+  const rates = storms.map(({ successes }) => successes);
+  const best = Math.max(...rates);
   lines.push([
     name,
-    ...storms.map(({ successes }) => whole(successes)),
+    ...rates.map(whole),
+    (Math.min(...rates.slice(rates.indexOf(best))) / best).toFixed(2),
     whole(Math.max(...storms.map(({ offered }) => offered))),
+    whole(Math.max(...storms.map(({ cpu }) => cpu))),
     whole(storms.reduce((sum, { unknown }) => sum + unknown, 0)),
     (Math.max(...storms.map(({ drainMs }) => drainMs)) / 1_000).toFixed(1),
   ]);
   const points = storms.map(
-    ({ offered, successes }) => [offered / capacity, successes / capacity] as const,
+    ({ offered, successes }) => [offered / best, successes / best] as const,
   );
   series.push({ label: name, points });
 }
 const titles = [
   'work',
   ...options.loads.map((load) => `at ${load}`),
+  'kept',
   'most offered',
+  'client CPU, %',
   'unknown',
   'backlog, s',
 ];
 const table = markdownTable(titles, lines);
 console.log(table);
 if (options.page) {
-  const axes = { x: 'offered load ÷ capacity', y: 'successes ÷ capacity' };
+  const axes = { x: 'offered load ÷ best rate', y: 'successes ÷ best rate' };
   const chart = lineChart('Successes against offered load', axes, series);
   await putInPage('load', `![Successes against offered load](load.svg)\n\n${table}`, chart);
 }
@@ -155,16 +165,17 @@ function keepCoreForClient(): void {
 /** The calls of a new run, spread over the connections. */
 function callOf(work: Work): () => Promise<unknown> {
   const run = `run${runs++}`;
+  const calls = kvs.map((kv) => work(kv, run));
   let n = 0;
-  return () => work(kvs[++n % kvs.length] as Kv<number>, run, n);
+  return () => (calls[++n % calls.length] as ReturnType<Work>)(n);
 }
 
 /** Code is slow until it is compiled. So this measures until the rate stops rising. */
 async function capacityOf(work: Work): Promise<number> {
   let best = 0;
-  for (;;) {
+  for (let run = 1; ; run++) {
     const rate = await rateOf(callOf(work));
-    if (rate <= best * 1.05) return Math.max(best, rate);
+    if (rate <= best * 1.05 || run === MOST_CAPACITY_RUNS) return Math.max(best, rate);
     best = rate;
   }
 }
@@ -187,6 +198,7 @@ async function offer(
   stormMs: number,
 ): Promise<Storm> {
   const startMs = performance.now();
+  const cpuBefore = process.cpuUsage();
   const [fromMs, untilMs] = [startMs + (stormMs * 2) / 3, startMs + stormMs];
   let [begun, ended, successes, refused, unknown] = [0, 0, 0, 0, 0];
   const succeeded = (): void => {
@@ -206,6 +218,7 @@ async function offer(
     for (; begun < due; begun++) call().then(succeeded, failed);
     await sleep(1);
   }
+  const { user, system } = process.cpuUsage(cpuBefore);
   const isOver = (): boolean => ended === begun;
   while (!isOver()) await sleep(10);
   return {
@@ -214,5 +227,6 @@ async function offer(
     refused,
     unknown,
     drainMs: performance.now() - untilMs,
+    cpu: (user + system) / 10 / stormMs,
   };
 }
