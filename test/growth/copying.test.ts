@@ -1,5 +1,9 @@
-import { expect, test } from 'vitest';
+import { expect, test, vi } from 'vitest';
+import { hash32 } from '../../src/core/records/hash.js';
+import type { Peer } from '../../src/io/messages/peer.js';
+import type { HeldKey } from '../../src/replica/commit/held-key.js';
 import { recordKey } from '../../src/replica/store/layout.js';
+import { DEFAULT_CHANNEL_BOUNDS } from '../../src/wire/channel/call-table.js';
 import { adding, KEY, onChangeStage, type ChangeStage } from './change-stage.js';
 
 const PAGE_MS = 50;
@@ -65,4 +69,25 @@ test('a partition stays empty until its pages come', () =>
     await kv.put('key', 'after');
     await stage.sleep(10);
     expect(stage.has('n2')).toBe(false);
+  }));
+
+test('records for a joining node that does not answer leave most of its channel to requests', () =>
+  onChangeStage({ zones: ['a'], spares: 1 }, async (stage) => {
+    await afterFirstPass(stage);
+    const { replica, reconfiguration } = stage.node('n1');
+    const apply = vi.spyOn(reconfiguration['ports'].peerOf('n2') as Peer, 'apply');
+    apply.mockReturnValue();
+    const held: HeldKey = {
+      key: KEY,
+      storeKey: recordKey(KEY),
+      keyHash: hash32(KEY),
+      next: undefined,
+      stored: undefined,
+      failure: undefined,
+      winner: new Uint8Array(50),
+    };
+    const { calls } = DEFAULT_CHANNEL_BOUNDS;
+    for (const send of replica.changes.listeners) send(Array.from({ length: calls }, () => held));
+    expect(apply).toHaveBeenCalled();
+    expect(apply.mock.calls.length).toBeLessThanOrEqual(calls / 4);
   }));

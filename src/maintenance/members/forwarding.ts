@@ -7,9 +7,12 @@ import type { ApplyCall } from '../../io/messages/peer.js';
 import type { HeldKey } from '../../replica/commit/held-key.js';
 import type { MemberPorts } from './member-ports.js';
 
-/** While so much is unanswered, nothing more is sent. A record counts as 1 KiB more than it is. */
+/**
+ * While so much is unanswered, nothing more is sent. Each call counts as `CALL_BYTES` more than its
+ * record. So these copies take at most a quarter of a channel's bytes and calls, and requests get the rest.
+ */
 const MAX_BYTES = 16 * 1024 * 1024;
-const CALL_BYTES = 1024;
+const CALL_BYTES = 4 * 1024;
 const TIMEOUT_MS = 5_000;
 
 /** Which of these replicas a joining one copies ahead from: one that leaves, if there is one. */
