@@ -1,6 +1,6 @@
 import type { ReplicaFailure, ReplicaPage, ReplicaScan } from '../io/messages/peer.js';
 import type { Context } from './context.js';
-import type { PeerState } from './peer-state.js';
+import { PROMPT, type PeerState } from './peer-state.js';
 
 /**
  * Gathers one page of a scan or snapshot. If all nodes that it still waits for are overdue, the page
@@ -56,9 +56,10 @@ export class PageRace<T> {
     const { patience, counters } = this.context;
     const late = [...new Set(this.#waiting)];
     if (this.#tried.has(namesOf(late))) return;
-    const spare = this.context
+    const spares = this.context
       .routes()
-      .members.find((peer) => !this.#asked.has(peer) && peer.obstacle(nowMs) === undefined);
+      .members.filter((peer) => !this.#asked.has(peer) && peer.obstacle(nowMs) === undefined);
+    const spare = spares.find((peer) => peer.standing(nowMs) === PROMPT) ?? spares[0];
     if (!late.every(({ scans }) => patience.isOverdue(scans, spare?.scans, this.#sinceMs, nowMs)))
       return;
     const calls = this.#waiting.length;

@@ -126,7 +126,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const tally = this.#tally;
     const { expected } = tally;
     const kind = tally.isRepairing ? 'writes' : 'reads';
-    const spare = this.#spare()?.[kind];
+    const spare = this.#spare(nowMs)?.[kind];
     for (let slot = 0; slot < this.peers.length; slot++) {
       if (!hasSlot(expected, slot)) continue;
       const times = (this.peers[slot] as PeerState)[kind];
@@ -163,11 +163,16 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     return order;
   }
 
-  /** The replica that would be asked next. */
-  #spare(): PeerState | undefined {
-    for (const slot of this.#tally.order)
-      if (this.answers[slot] === 'not-asked') return this.peers[slot];
-    return undefined;
+  /** The replica that a hedge would wait for. It does not wait for one that is silent or lags. */
+  #spare(nowMs: number): PeerState | undefined {
+    let first: PeerState | undefined;
+    for (const slot of this.#tally.order) {
+      if (this.answers[slot] !== 'not-asked') continue;
+      const peer = this.peers[slot] as PeerState;
+      if (peer.standing(nowMs) === PROMPT) return peer;
+      first ??= peer;
+    }
+    return first;
   }
 
   #canAsk(slot: number): boolean {
