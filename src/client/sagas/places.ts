@@ -81,9 +81,11 @@ export class Places {
     const nowMs = this.connection.nowMs();
     if (this.#waiting.size === 0 && nowMs - this.#refusedMs > OVERLOAD_MS) {
       this.#keptMs = undefined;
-      this.#waitingSinceMs = nowMs;
+      // No run can end while the caller is still making the calls of a burst, so that time does not count.
+      this.#waitingSinceMs = Infinity;
+      this.connection.timers.turn(() => (this.#waitingSinceMs = this.connection.nowMs()));
     }
-    const keptMs = this.#keptMs ?? nowMs - this.#waitingSinceMs;
+    const keptMs = this.#keptMs ?? Math.max(nowMs - this.#waitingSinceMs, 0);
     if ((this.#waiting.size / this.#count) * keptMs > WAITING_SHARE * timeoutMs) {
       this.#refusedMs = nowMs;
       await this.connection.pause(REFUSAL_MS);
