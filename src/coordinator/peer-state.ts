@@ -175,7 +175,9 @@ export class PeerState {
       this.alive();
       return;
     }
-    if (answer.code !== 'TIMED_OUT' || nowMs - sentAtMs >= FAIR_WAIT_MS) this.failing(nowMs);
+    // Calls that were lost in a cut time out after it has healed. If a later one was answered, they prove nothing.
+    const isToBlame = nowMs - sentAtMs >= FAIR_WAIT_MS && !kind.hasAnsweredCallSince(sentAtMs + 1);
+    if (answer.code !== 'TIMED_OUT' || isToBlame) this.failing(nowMs);
   }
 
   /** `roundTripMs` is undefined if no answer came. */

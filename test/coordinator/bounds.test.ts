@@ -1,7 +1,9 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
+import { Pace, PeerState } from '../../src/coordinator/peer-state.js';
 import { decodeRecord, encodeRecord } from '../../src/core/records/record.js';
 import type { ApplyAnswer } from '../../src/io/messages/peer.js';
+import { createVirtualTime } from '../virtual-time.js';
 import {
   bytes,
   createWorld,
@@ -261,6 +263,21 @@ test('reads that wait for a silent peer follow one that was answered quickly, an
   expect(n2.waiting).toHaveLength(30);
   n3.answer({ kind: 'absent' });
   expect(next.answers).toMatchObject([{ code: undefined }]);
+});
+
+test('lost calls that time out after a later one was answered do not open the circuit breaker', () => {
+  const time = createVirtualTime(0);
+  let nowMs = 0;
+  const clock = { ...time.clock, monotonicMs: () => nowMs };
+  const options = { nodeId: 'n1', peerOf: (id: string) => new ScriptedPeer(id), clock };
+  const peer = new PeerState({ id: 'n2', zone: 'a', address: 'n2:1' }, options, new Pace());
+  for (let i = 0; i < 10; i++) peer.sent(peer.writes, nowMs, 0);
+  nowMs = 1_000;
+  peer.sent(peer.writes, nowMs, 0);
+  peer.answered(peer.writes, { kind: 'applied' }, 0, nowMs);
+  nowMs = 2_000;
+  for (let i = 0; i < 10; i++) peer.answered(peer.writes, TIMED_OUT, 0, 0);
+  expect(peer.obstacle(nowMs)).toBeUndefined();
 });
 
 test('short deadlines of callers do not open the circuit breaker of a peer', async () => {
