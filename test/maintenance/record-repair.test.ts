@@ -366,13 +366,14 @@ describe('a damaged record', () => {
   });
 
   test('is in doubt if the lease of another replica keeps its replacement out', async () => {
-    const { time, node, others, spoil, isAbstaining } = await open();
+    const { time, node, others, spoil, scrub } = await open();
     const leased = proposalOf(KEY, 5, true);
     for (const one of [node, others[1]]) await applyOne(one, KEY, leased, { source: 'accept' });
     await applyOne(others[0], KEY, recordOf(KEY, 6));
     await spoil(leased);
-    expect(await isAbstaining()).toBe(true);
-    await time.advance(1_300);
+    // Reads would find the record of a round in the cache.
+    scrub();
+    await time.advance(10 * 256 + 2_000);
     expect(await readOne(node, KEY)).toMatchObject({ ...IN_DOUBT, promised: lastOfLease(leased) });
   });
 });

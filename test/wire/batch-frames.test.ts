@@ -21,8 +21,10 @@ import { endOf, greet, openRaw, send } from './raw-client.js';
 import { startRawServer, type RawServer } from './raw-server.js';
 
 const EMPTY = new Uint8Array(0);
+/** Calls share a message only if their deadlines are close. So the clock stands while they are made. */
+let stoppedAtMs: number | undefined;
 const linker = createGrpcLinker({
-  clock: systemClock,
+  clock: { ...systemClock, monotonicMs: () => stoppedAtMs ?? systemClock.monotonicMs() },
   timers: systemTimers,
   random: systemRandom,
 });
@@ -103,7 +105,9 @@ describe('the writes of one turn', () => {
   });
 
   async function sentTogether(...puts: readonly Put[]): Promise<number[]> {
+    stoppedAtMs = systemClock.monotonicMs();
     for (const put of puts) link.send(put);
+    stoppedAtMs = undefined;
     await until(() => sizesOf(server).reduce((sum, size) => sum + size, 0) === puts.length);
     return sizesOf(server);
   }
