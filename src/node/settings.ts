@@ -144,7 +144,7 @@ const NAME = /^[a-zA-Z0-9._-]{1,64}$/;
 const NAME_RULE = 'must be 1 to 64 characters of a-z A-Z 0-9 . _ -';
 
 const SIZE = /^(\d+(?:\.\d+)?) ?(?:([kmg])(i?))?b?$/i;
-const MEMORY_RULE = 'must be a size from 192MiB to 64GiB, such as 256MB, 512Mi or 2GiB';
+const MEMORY_RULE = 'must be a size from 192MiB (202MB) to 64GiB, such as 256MB, 512Mi or 2GiB';
 
 const name = v.pipe(v.string(), v.regex(NAME, NAME_RULE));
 const address = v.pipe(

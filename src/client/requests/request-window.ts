@@ -16,7 +16,7 @@ const COMMIT_WINDOW = { least: 4, first: 256, most: 2_048, bytes: Infinity };
 /** Deadlines and retry times are checked this often. */
 const SWEEP_MS = 10;
 const ADVICE =
-  'Start fewer requests at once, or retry after a pause. See `kvctl top` for hot keys.';
+  'Start fewer requests at once, or retry after a pause. `kvctl top` shows busy nodes, and `kvctl slow` hot keys.';
 
 /**
  * A request in the window or waiting for it. Its `previous` and `next` fields form the list, so
@@ -198,7 +198,7 @@ export class RequestWindow {
 
   #shedRefused(): void {
     const backlog = `about ${Math.round(this.#backlogMs)} ms of work`;
-    const message = `not sent: this connection is given more than the cluster can do, and has ${backlog} ahead`;
+    const message = `not sent: this connection is given more than the cluster or one key can take, and has ${backlog} ahead`;
     const refused = this.#refused;
     this.#refused = [];
     for (const operation of refused)

@@ -225,7 +225,7 @@ class Queue {
 function refusal(name: string, waitMs: number, timeoutMs: number): KvError {
   const key = JSON.stringify(Buffer.from(name, 'latin1').toString());
   return overloaded(
-    `this connection has more calls for ${key} than that can take: this one would wait about ` +
+    `this connection has more calls for ${key} than one key can take: this one would wait about ` +
       `${Math.ceil(waitMs)} ms, too much of its timeout of ${timeoutMs} ms; nothing was written`,
     'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.',
   );
