@@ -121,13 +121,16 @@ async function withNewNodes(
 async function carryOut(at: Workplace, change: MemberChange): Promise<ChangeProgress> {
   const progress = new Progress();
   try {
-    return await changeClientOf(at).carryOut(change, {
+    const over = await changeClientOf(at).carryOut(change, {
       onBegun: (begun) => at.say(`Changing: ${begun.change}.`),
       onProgress({ waits }) {
         const silent = waits.filter((wait) => wait.silent).map(({ node }) => node);
         if (silent.length > 0) progress.show(`waiting for ${silent.join(', ')}`);
       },
     });
+    progress.end();
+    at.say('The change is over.');
+    return over;
   } finally {
     progress.end();
   }
