@@ -78,7 +78,7 @@ const options = benchCommand('load', 'Successes a second against offered load.')
     7,
   )
   .option('--connections <n>', 'how many connections share the calls', wholeFrom(1), 1)
-  .option('--page', 'write the table and the chart into test/bench/README.md')
+  .option('--page', 'write the table and the chart into stress.md')
   .parse()
   .opts<{
     works: string[];
