@@ -148,6 +148,9 @@ export class TableReader implements AnsweredRequest {
   left: number;
   #at = REQUESTS_AT;
   readonly #writersAt: number;
+  /** The writers that `id` and `version` have now. They seldom change from one request to the next. */
+  #idWriter = -1;
+  #versionWriter = -1;
 
   constructor(private readonly dedupTable: Uint8Array) {
     this.left = dedupTable[ANSWERED_AT] as number;
@@ -161,23 +164,27 @@ export class TableReader implements AnsweredRequest {
     const { id, version } = this;
     id.wallMs += this.#signed();
     id.logical = this.#varint();
-    this.#readWriter(id);
+    this.#idWriter = this.#readWriter(id, this.#idWriter);
     this.result = this.dedupTable[this.#at++] as number;
     version.wallMs = id.wallMs + this.#signed();
     version.logical = this.#varint();
-    this.#readWriter(version);
+    this.#versionWriter = this.#readWriter(version, this.#versionWriter);
     return this.#at <= this.#writersAt;
   }
 
-  #readWriter(version: MutableVersion): void {
-    const at = this.#writersAt + (this.dedupTable[this.#at++] as number) * WRITER_BYTES;
+  #readWriter(version: MutableVersion, before: number): number {
+    const place = this.dedupTable[this.#at++] as number;
+    if (place === before) return place;
+    const at = this.#writersAt + place * WRITER_BYTES;
     version.writerHi = readU32(this.dedupTable, at);
     version.writerLo = readU32(this.dedupTable, at + 4);
+    return place;
   }
 
   #signed(): number {
     const number = this.#varint();
-    return number % 2 === 0 ? number / 2 : -(number + 1) / 2;
+    // `&` keeps the lowest bit of any integer, and is much faster than `%` on a double.
+    return (number & 1) === 0 ? number / 2 : -(number + 1) / 2;
   }
 
   #varint(): number {
@@ -194,7 +201,7 @@ export class TableReader implements AnsweredRequest {
 
 /** Shared buffers for the requests and the writers of the {@link TableBuilder} in use. */
 const REQUESTS = new Uint8Array(MAX_REMEMBERED * MAX_REQUEST_BYTES);
-const WRITERS = new Uint8Array(2 * MAX_REMEMBERED * WRITER_BYTES);
+const WRITER_WORDS = new Uint32Array(4 * MAX_REMEMBERED);
 
 /** Builds a table. Only one builder may be in use at a time, because they share buffers. */
 export class TableBuilder {
@@ -233,20 +240,20 @@ export class TableBuilder {
     dedupTable[ANSWERED_AT] = this.#answered;
     dedupTable[WRITERS_AT] = this.#writers;
     dedupTable.set(REQUESTS.subarray(0, this.#at), REQUESTS_AT);
-    dedupTable.set(WRITERS.subarray(0, this.#writers * WRITER_BYTES), writersAt);
+    for (let word = 0; word < 2 * this.#writers; word++)
+      writeU32(dedupTable, writersAt + 4 * word, WRITER_WORDS[word] as number);
     return dedupTable;
   }
 
   #addWriter({ writerHi, writerLo }: Version): void {
     let place = 0;
     for (; place < this.#writers; place++) {
-      const at = place * WRITER_BYTES;
-      if (readU32(WRITERS, at) === writerHi && readU32(WRITERS, at + 4) === writerLo) break;
+      if (WRITER_WORDS[2 * place] === writerHi && WRITER_WORDS[2 * place + 1] === writerLo) break;
     }
     if (place === this.#writers) {
       this.#writers += 1;
-      writeU32(WRITERS, place * WRITER_BYTES, writerHi);
-      writeU32(WRITERS, place * WRITER_BYTES + 4, writerLo);
+      WRITER_WORDS[2 * place] = writerHi;
+      WRITER_WORDS[2 * place + 1] = writerLo;
     }
     REQUESTS[this.#at++] = place;
   }
@@ -258,7 +265,7 @@ export class TableBuilder {
   #addVarint(number: number): void {
     let rest = number;
     for (; rest >= 0x80; rest = Math.floor(rest / 0x80)) {
-      REQUESTS[this.#at++] = (rest % 0x80) | 0x80;
+      REQUESTS[this.#at++] = (rest & 0x7f) | 0x80;
     }
     REQUESTS[this.#at++] = rest;
   }
