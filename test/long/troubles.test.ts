@@ -164,7 +164,8 @@ test.each<Scene>([
 test('slow explains an untraced put by its commit, and promtool accepts the metrics', async () => {
   await using stage = await startStage();
   await using kv = await connect({ endpoints: stage.endpoints, timeoutMs: 30_000 });
-  stage.nodes[2].syncMs = 1_000;
+  // Slow enough to be logged, and too short for a second attempt.
+  stage.nodes[2].syncMs = 700;
   await kv.put('k', 'v', { consistency: 'ALL' });
   stage.nodes[2].syncMs = 0;
   const { rows } = await readSlow(stage.settings, await reportNodes(stage.settings), { limit: 1 });
