@@ -183,6 +183,20 @@ describe('a round of a key', () => {
     expect(decideAt(4, 'never found', false)).toMatchObject({ result: { code: ANSWERED.applied } });
   });
 
+  test('does not call a second attempt of a plain write lost to a value of a wrong clock', () => {
+    const nowMs = 1_000_000;
+    const register = new Register();
+    register.nowMs = 2 * nowMs;
+    register.plain('wrong');
+    const { record } = register;
+    const ballot = at(3 * nowMs, 0);
+    const prepared = { record, horizon: ZERO_VERSION, ballot, nowMs, reachMs: nowMs + 500 };
+    const change = { kind: 'plain', next: { value: Buffer.from('new') } } as const;
+    const request = { key: KEY, id: at(nowMs, 0), change };
+    expect(decide({ ...request, isFresh: false }, prepared).kind).toBe('forgotten');
+    expect(decide({ ...request, isFresh: true }, prepared)).toMatchObject({ isChange: true });
+  });
+
   test('applies a request once, however often and in whatever order it is sent', () => {
     const change = fc.oneof(
       fc.constant('plain' as const),

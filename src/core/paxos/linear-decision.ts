@@ -200,7 +200,12 @@ function decidePlainWrite(
   if (compareVersions(id, changed) > 0) return register.write(next, ANSWERED.applied, id, id);
   // A wrong clock may have stamped the last change ahead of this write, although it is older. A
   // write that has not taken effect yet is then placed above it.
-  if (known.kind === 'new' && changed.wallMs > prepared.reachMs) return register.write(next);
+  const isAhead = changed.wallMs > prepared.reachMs;
+  if (isAhead && known.kind === 'new') return register.write(next);
+  // A second attempt cannot tell whether the write has taken effect. If it recorded a loss, the
+  // first attempt would find that, and the older value would hide an acknowledged write.
+  if (isAhead && request.isFresh !== true && !hasChangedAfter(register.table, id, prepared.reachMs))
+    return { kind: 'forgotten', floor: floorOf(register.table) };
   return held === undefined ? { kind: 'forgotten', floor: prepared.horizon } : register.lose();
 }
 
