@@ -3,12 +3,11 @@ import { NO_HORIZON } from '../../src/core/records/horizon.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { ANSWERED, MAX_REMEMBERED } from '../../src/core/paxos/dedup-table.js';
 import { partitionOf } from '../../src/core/cluster/placement.js';
-import { encodeRecord, versionOf } from '../../src/core/records/record.js';
+import { encodeRecord } from '../../src/core/records/record.js';
 import {
   compareVersions,
   encodeVersion,
   readVersion,
-  ZERO_VERSION,
   type Version,
 } from '../../src/core/records/version.js';
 import type { NodeAnswer } from '../../src/io/messages/link.js';
@@ -93,14 +92,13 @@ describe('a key that was written while all clocks were ahead', () => {
     expect(await cluster.get(0)).toBe('b');
   });
 
-  test('refuses what may be a retry from that time, and does not apply it later', async () => {
-    let wrong = ZERO_VERSION;
-    const cluster = await afterwards((one) => one.plain(0, 'wrong', (wrong = ahead(one))));
+  test('refuses what may be a retry from that time, and still takes the first attempt', async () => {
+    const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
     const id = cluster.id();
-    const { shadow } = await cluster.plain(1, 'a', id);
-    expect(versionOf(shadow as Uint8Array)).toEqual(wrong);
-    expect((await put(cluster, 0, 'a', id)).shadow).toBeDefined();
+    expect((await cluster.plain(1, 'a', id)).code).toBe('REFUSED');
     expect(await cluster.get(2)).toBe('wrong');
+    expect(await put(cluster, 0, 'a', id)).toMatchObject({ code: undefined, shadow: undefined });
+    expect(await cluster.get(2)).toBe('a');
   });
 
   test('accepts writes at once, also if the clocks were only a little ahead', async () => {
@@ -115,8 +113,8 @@ describe('a key that was written while all clocks were ahead', () => {
 
   test('never applies a write that has lost, however much it has forgotten since', async () => {
     const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
-    await put(cluster, 0, 'first');
     const late = cluster.id();
+    await put(cluster, 0, 'first');
     expect((await cluster.plain(1, 'a', late)).shadow).toBeDefined();
     for (let i = 0; i < 2 * MAX_REMEMBERED; i++) {
       expect((await put(cluster, i % 3, 'later')).shadow).toBeUndefined();
@@ -200,6 +198,6 @@ describe('a key that was written while all clocks were ahead', () => {
       expect(await cluster.get(node)).toBe(value);
     }
     // Nobody can tell whether this write was a retry from before.
-    expect((await cluster.plain(0, 'd')).shadow).toBeDefined();
+    expect((await cluster.plain(0, 'd')).code).toBe('REFUSED');
   });
 });
