@@ -59,7 +59,7 @@ const WORKS: Record<string, Work> = {
 
 const CALLERS = 256;
 const CAPACITY_MS = 1_500;
-const MOST_CAPACITY_RUNS = 4;
+const CAPACITY_RUNS = 4;
 
 const options = benchCommand('load', 'Successes a second against offered load.')
   .addOption(
@@ -170,14 +170,11 @@ function callOf(work: Work): () => Promise<unknown> {
   return () => (calls[++n % calls.length] as ReturnType<Work>)(n);
 }
 
-/** Code is slow until it is compiled. So this measures until the rate stops rising. */
+/** Code is slow until it is compiled, so the best of several runs counts. */
 async function capacityOf(work: Work): Promise<number> {
   let best = 0;
-  for (let run = 1; ; run++) {
-    const rate = await rateOf(callOf(work));
-    if (rate <= best * 1.05 || run === MOST_CAPACITY_RUNS) return Math.max(best, rate);
-    best = rate;
-  }
+  for (let run = 0; run < CAPACITY_RUNS; run++) best = Math.max(best, await rateOf(callOf(work)));
+  return best;
 }
 
 async function rateOf(call: () => Promise<unknown>): Promise<number> {
