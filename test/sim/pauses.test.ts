@@ -3,6 +3,7 @@ import type { Kv } from '../../src/client/kv.js';
 import type { Link, NodeCall } from '../../src/io/messages/link.js';
 import { lawsOf } from './check/laws.js';
 import type { Defect } from './defect.js';
+import type { SimNode } from './node.js';
 import {
   checkPauses,
   KINDS,
@@ -150,6 +151,36 @@ test.each([0, 1, 2])(
       await kernel.sleep(150);
       await kv.close();
       expect(kernel.nowMs - frozenMs).toBeLessThan(600);
+    });
+  },
+);
+
+test.each([0, 1, 2].flatMap((cut) => [1, 2].map((after) => [cut, (cut + after) % 3])))(
+  'a busy watch leaves node %i soon after a cut, although node %i was frozen before',
+  async (cut, frozen) => {
+    const scene = new Scene(1);
+    const { world } = scene;
+    const { kernel, nodes } = world;
+    await scene.play(async (kv) => {
+      const change = await KINDS.watch.caller(kv, scene);
+      let turn = 0;
+      const longestIn = async (forMs: number): Promise<number> => {
+        let longestMs = 0;
+        for (const untilMs = kernel.nowMs + forMs; kernel.nowMs < untilMs;) {
+          const beganMs = kernel.nowMs;
+          await change('key/0', turn++);
+          longestMs = Math.max(longestMs, kernel.nowMs - beganMs);
+          await kernel.sleep(25);
+        }
+        return longestMs;
+      };
+      await longestIn(2_500);
+      nodes[frozen]?.pause();
+      await longestIn(1_900);
+      nodes[frozen]?.resume();
+      await longestIn(2_500);
+      SILENCES['cut off from its peers'](world, nodes[cut] as SimNode);
+      expect(await longestIn(500)).toBeLessThanOrEqual(KINDS.watch.boundMs);
     });
   },
 );

@@ -10,6 +10,9 @@ const STALL_MS = 100;
 /**
  * A feeder whose disk hangs, or that is cut off in silence, sees no changes. Its watches would take
  * that for a quiet cluster. So while calls wait, it looks for both, and reports them.
+ *
+ * The checks go on from one page to the next. Their probes also keep the usual answer times of peers
+ * fresh: a peer that was frozen would otherwise be expected to take that long again.
  */
 export class StallCheck {
   /** Each rejects one page that is under way. */
@@ -24,17 +27,11 @@ export class StallCheck {
 
   /** Settles as `page` does, unless the feeder stalls first. */
   during<T>(page: Promise<T>): Promise<T> {
-    if (this.#calls.size === 0) this.#cancel = this.context.timers.every(CHECK_MS, this.#check);
+    this.#cancel ??= this.context.timers.every(CHECK_MS, this.#check);
     return new Promise((resolve, reject) => {
       this.#calls.add(reject);
-      page.finally(() => this.#end(reject)).then(resolve, reject);
+      page.finally(() => this.#calls.delete(reject)).then(resolve, reject);
     });
-  }
-
-  #end(call: (error: KvError) => void): void {
-    if (!this.#calls.delete(call) || this.#calls.size > 0) return;
-    this.#cancel?.();
-    this.#wasStalled = false;
   }
 
   /** It takes two checks in a row: after a blocked event loop, the first one precedes the answers. */
@@ -45,7 +42,10 @@ export class StallCheck {
       for (const reject of this.#calls) reject(error);
       this.onStalled(error);
     }
-    this.#wasStalled = problem !== undefined;
+    this.#wasStalled = problem !== undefined && this.#calls.size > 0;
+    if (this.#calls.size > 0) return;
+    this.#cancel?.();
+    this.#cancel = undefined;
   };
 
   /** Probes the replicas of one partition only, so that the cost does not grow with the cluster. */
