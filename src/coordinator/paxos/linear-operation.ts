@@ -263,9 +263,18 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
       this.#fail(this.#isLate ? 'TIMED_OUT' : missCode(answers), this.#describeMiss());
       return;
     }
-    this.#round = undefined;
     this.#goAbove(readVersion(by, 0));
     this.shared.memory.preempted(this.keyHash, this.shared.context.clock.monotonicMs());
+    this.#retryLater();
+  }
+
+  onLost(): void {
+    this.#noteOutcome();
+    this.#retryLater();
+  }
+
+  #retryLater(): void {
+    this.#round = undefined;
     const backoff = backoffOf(this.#resolved !== undefined, this.shared.prepareLatency);
     const pauseMs = backoffMs(backoff, this.#retries, this.shared.context.random.fraction());
     this.#retries += 1;
