@@ -12,7 +12,7 @@ import { ClusterMap } from './routing/cluster-map.js';
 import { LaggingNodes } from './routing/lagging-nodes.js';
 import { Hedging } from './requests/hedging.js';
 import { LEASE_WAITERS, LeaseTurns } from './locks/lease-turns.js';
-import { KeyAdmissions } from './requests/admission.js';
+import { KeyAdmissions } from '../core/load/admission.js';
 import type { ClusterView } from './options.js';
 import type { NodeState } from './routing/node-state.js';
 import { ServerClock } from './clocks/server-clock.js';

@@ -59,7 +59,8 @@ const WORKS: Record<string, Work> = {
 
 const CALLERS = 256;
 const CAPACITY_MS = 1_500;
-const CAPACITY_RUNS = 4;
+/** The warm-up ends when so many runs in a row have not raised the rate by a tenth. */
+const LEVEL_RUNS = 3;
 
 const options = benchCommand('load', 'Successes a second against offered load.')
   .addOption(
@@ -170,10 +171,14 @@ function callOf(work: Work): () => Promise<unknown> {
   return () => (calls[++n % calls.length] as ReturnType<Work>)(n);
 }
 
-/** Code is slow until it is compiled, so the best of several runs counts. */
+/** Code is slow until it is compiled, so the best run counts. */
 async function capacityOf(work: Work): Promise<number> {
   let best = 0;
-  for (let run = 0; run < CAPACITY_RUNS; run++) best = Math.max(best, await rateOf(callOf(work)));
+  for (let level = 0; level < LEVEL_RUNS; level++) {
+    const rate = await rateOf(callOf(work));
+    if (rate > 1.1 * best) level = -1;
+    best = Math.max(best, rate);
+  }
   return best;
 }
 

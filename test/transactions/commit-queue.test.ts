@@ -39,3 +39,33 @@ test('a commit that has waited for half of its time is refused, and takes no tur
   const began = await beginnings(500, ['a', 200], ['a', 200], ['a', 200], ['a', 200]);
   expect(began).toEqual([0, 200, 'OVERLOADED', 'OVERLOADED']);
 });
+
+test('at five times its capacity a node keeps its rate of commits, and none is late', async () => {
+  const [perMs, timeoutMs, stormMs] = [1, 5_000, 12_000];
+  const time = createVirtualTime();
+  const { clock, timers } = time;
+  const queue = new CommitQueue({ clock, timers, counters: { shed: 0 } } as unknown as Context);
+  // The commits that run share one processor.
+  const running = new Map<() => void, number>();
+  const commit = () => new Promise<void>((resolve) => void running.set(resolve, 1));
+  const ends = { inTime: 0, late: 0, OVERLOADED: 0 };
+  for (let ms = 0, n = 0; ms < stormMs; ms += 10) {
+    if (ms === stormMs / 2) ends.inTime = 0;
+    for (; n < 5 * perMs * ms; n++) {
+      const deadlineMs = clock.monotonicMs() + timeoutMs;
+      const parts = [{ key: Buffer.from(`${n}`) } as unknown as Part];
+      queue.run({ isInFlight: true, deadlineMs } as StepwiseRequest, parts, commit).then(
+        () => ends[clock.monotonicMs() < deadlineMs ? 'inTime' : 'late']++,
+        ({ code }: { code: 'OVERLOADED' }) => ends[code]++,
+      );
+    }
+    const share = (10 * perMs) / running.size;
+    for (const [end, left] of running) {
+      if (left > share) running.set(end, left - share);
+      else if (running.delete(end)) end();
+    }
+    await time.advance(10);
+  }
+  expect(ends.inTime).toBeGreaterThan((0.9 * perMs * stormMs) / 2);
+  expect(ends.late).toBe(0);
+});

@@ -1,5 +1,5 @@
 import type { Connection } from '../connection.js';
-import { REFUSAL_MS, type Ticket } from '../requests/admission.js';
+import { REFUSAL_MS, type Ticket } from '../../core/load/admission.js';
 
 /** Timers cannot be set for ever. */
 const LONGEST_PAUSE_MS = 3_600_000;

@@ -11,7 +11,7 @@ import { LeaseWatch } from './lease-watch.js';
 import type { Expect } from '../linearizable.js';
 import type { Connection } from '../connection.js';
 import { LocalWaiter } from './local-waiter.js';
-import type { Ending } from '../requests/admission.js';
+import type { Ending } from '../../core/load/admission.js';
 import { FirstOf } from '../requests/signals.js';
 
 /** A lease is only used if its answer came within this share of its `ttlMs`. */

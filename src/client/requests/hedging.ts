@@ -50,7 +50,8 @@ export class Hedging {
   ): NodeState | undefined {
     const pace = node.paceOf(request.lane);
     const mayTry = pace.mayTry(nowMs);
-    if (!(mayTry || node.lagging) || nowMs < overdueAtMs(request, node, sentAtMs)) return undefined;
+    const mayFollow = node.lagging && pace.mayFollow;
+    if (!(mayTry || mayFollow) || nowMs < overdueAtMs(request, node, sentAtMs)) return undefined;
     const other = this.map.route(request, nowMs, node);
     if (other === undefined || !(mayTry || !other.lagging)) return undefined;
     if (!this.budget.withdraw(nowMs)) return undefined;
@@ -70,6 +71,7 @@ export class Hedging {
         other.code === 'NO_QUORUM' ||
         (isOpen(other) && hasOutrun(other.sentAtMs, sentAtMs, nowMs))
       ) {
+        other.node.paceOf(request.lane).wasOutrun();
         this.lagging.add(other.node, request.key);
       }
     }

@@ -32,7 +32,7 @@ import { laneOf, type Lane } from '../routing/pace.js';
 import type { Plan } from './request-options.js';
 import type { Connection } from '../connection.js';
 import { abortWith, releaseFrom } from './signals.js';
-import type { Ticket } from './admission.js';
+import type { Ticket } from '../../core/load/admission.js';
 import type { Queued } from './request-window.js';
 import type { OperationTrace } from './tracing.js';
 

@@ -2,7 +2,7 @@ import type { ErrorCode, KvError } from '../../core/errors.js';
 import type { CallKind } from '../../io/messages/link.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
-import { Admission, KeyAdmissions, overloaded, type Ticket } from './admission.js';
+import { Admission, KeyAdmissions, overloaded, type Ticket } from '../../core/load/admission.js';
 
 /** Requests in flight. The bytes are bounded so that large values do not fill the nodes' memory. */
 const WINDOW = { least: 32, first: 2_048, most: 2_048, bytes: 16 * 1024 * 1024 };
@@ -11,8 +11,11 @@ const WINDOW = { least: 32, first: 2_048, most: 2_048, bytes: 16 * 1024 * 1024 }
  * would fill the window, and requests for all other keys would wait behind them.
  */
 const KEY_WINDOW = { least: 2, first: 32, most: 128, bytes: Infinity };
-/** A commit costs as much as thirty puts. A full window of them would outlast their timeouts. */
-const COMMIT_WINDOW = { least: 4, first: 256, most: 2_048, bytes: Infinity };
+/**
+ * A commit costs as much as thirty puts, and ten times more on a node whose code is not compiled
+ * yet. A full window of them would outlast their timeouts.
+ */
+const COMMIT_WINDOW = { least: 4, first: 64, most: 512, bytes: Infinity };
 /** Deadlines and retry times are checked this often. */
 const SWEEP_MS = 10;
 const ADVICE =

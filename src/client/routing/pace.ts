@@ -34,6 +34,8 @@ interface Limits {
   readonly overtakenMs: number;
   /** How many round trips an answer is expected to take, until one has been measured. */
   readonly trips: number;
+  /** How many more hedges each one allows that has outrun the node. Default: all follow at once. */
+  readonly followers?: number;
 }
 
 const PLAIN: Limits = { silenceMs: 30, overtakenMs: 50, trips: 2 };
@@ -48,7 +50,9 @@ const LIMITS: Readonly<Record<Lane, Limits>> = {
   [LANE.all]: { silenceMs: 1_000, overtakenMs: 1_000, trips: 2 },
   [LANE.linearRead]: { silenceMs: 40, overtakenMs: 1_000, trips: 3 },
   [LANE.linearWrite]: { silenceMs: 80, overtakenMs: 1_000, trips: 3 },
-  [LANE.commit]: { silenceMs: 250, overtakenMs: 1_000, trips: 5 },
+  // A node works on a burst of commits in step, and is silent until all end. A hedge aborts its
+  // first attempt, so hedging the whole burst would waste that work, again and again.
+  [LANE.commit]: { silenceMs: 250, overtakenMs: 1_000, trips: 5, followers: 2 },
   [LANE.scan]: PAGE,
   [LANE.snapshot]: PAGE,
 };
@@ -93,6 +97,8 @@ export class Pace {
   #alarmAtMs = 0;
   /** In answers. */
   #debt = 0;
+  /** How many hedges the wins since the last answer still allow. */
+  #followers = 0;
 
   constructor(lane: Lane) {
     this.#limits = LIMITS[lane];
@@ -108,13 +114,14 @@ export class Pace {
     this.#leastMs = Math.max(this.#leastMs * LOWER, this.#limits.silenceMs);
     if (this.#hedges > 0 && nowMs - this.#alarmAtMs < FALSE_ALARM_MS)
       this.#debt += this.#hedges * HEDGE_PRICE;
-    this.#hedges = 0;
+    this.#hedges = this.#followers = 0;
     if (this.#debt > 0) this.#debt = nowMs - this.#alarmAtMs < DEBT_EXPIRES_MS ? this.#debt - 1 : 0;
   }
 
   /** A request that was sent to this node at `sentAtMs` goes to another one as well. */
   hedged(sentAtMs: number, nowMs: number): void {
     if (this.#hedges++ === 0) this.#alarmAtMs = nowMs;
+    if (this.#followers > 0) this.#followers--;
     this.#hedgedAtMs = nowMs;
     this.#nextTrialMs = nowMs + (nowMs - sentAtMs);
   }
@@ -127,6 +134,16 @@ export class Pace {
     const isNewSilence =
       this.heardAtMs > this.#hedgedAtMs && nowMs - this.heardAtMs >= this.#leastMs;
     return nowMs >= this.#nextTrialMs || isNewSilence;
+  }
+
+  /** Whether a request of a node that lags may be hedged without being a trial. */
+  get mayFollow(): boolean {
+    return this.#limits.followers === undefined || this.#followers > 0;
+  }
+
+  /** Another node has answered a hedged request clearly before this one. */
+  wasOutrun(): void {
+    this.#followers += this.#limits.followers ?? 0;
   }
 
   /** The node has answered a hedged request before the other node did. */

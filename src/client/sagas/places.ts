@@ -1,6 +1,6 @@
 import { KvError } from '../../core/errors.js';
 import type { Connection } from '../connection.js';
-import { overloaded, REFUSAL_MS } from '../requests/admission.js';
+import { overloaded, REFUSAL_MS } from '../../core/load/admission.js';
 
 /** By default so many runs are worked on at once. With fewer, shared commits would not be full. */
 const [LEAST, MOST] = [40, 64];

@@ -1,6 +1,6 @@
 import type { KvError } from '../../core/errors.js';
 import type { Connection } from '../connection.js';
-import { overloaded } from '../requests/admission.js';
+import { overloaded } from '../../core/load/admission.js';
 import { Call, Group, type Kind } from './group.js';
 import type { RetryContext } from './retry-context.js';
 

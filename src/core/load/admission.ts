@@ -1,4 +1,4 @@
-import { KvError } from '../../core/errors.js';
+import { KvError } from '../errors.js';
 
 /** A refusal takes this long, or a caller that tries again at once would block the event loop. */
 export const REFUSAL_MS = 10;
