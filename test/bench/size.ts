@@ -44,6 +44,8 @@ await cluster.stop();
 async function measure(): Promise<void> {
   const memory = new PeakMemory(cluster.pids);
   const large = entrant('Quorate', cluster, flags.keys);
+  // Nodes that have started on their old data first fill their indexes.
+  await settle(cluster.pids);
   await fill(large, present, (keys) => writeFileSync(countFile, `${keys}`));
   if (flags.fillOnly) return memory.stop();
   const few = await QuorateCluster.start(processes, 'small', { size: 3 });

@@ -52,6 +52,8 @@ interface Turn extends Seen {
 }
 
 const MOST_WARM_UPS = 6;
+const QUIET_STEPS = 2;
+const MOST_MERGING_MS = 300_000;
 const MOST_BACKLOG = 0.2;
 const FILL_STEP = 100_000;
 
@@ -108,6 +110,30 @@ async function warmUp(row: Row, { store, data }: Entrant, stepMs: number): Promi
     best = operations / durationMs;
   }
   await settle(store.pids);
+  if (row.operation === 'get') await readUntilMerged(row, { store, data }, stepMs);
+}
+
+/**
+ * After writes, gets make LevelDB merge its levels. That ends when each key is in one file, so it is
+ * not the steady state of gets. What it has cost is told.
+ */
+async function readUntilMerged(row: Row, { store, data }: Entrant, stepMs: number): Promise<void> {
+  const beganMs = performance.now();
+  let [quiet, operations, readMs] = [0, 0, 0];
+  while (quiet < QUIET_STEPS && performance.now() - beganMs < MOST_MERGING_MS) {
+    const seen = await store.run(row, data, stepMs);
+    if ((await settle(store.pids)) === 0) {
+      quiet++;
+      continue;
+    }
+    quiet = 0;
+    operations += seen.operations;
+    readMs += seen.durationMs;
+  }
+  if (operations === 0) return;
+  const seconds = formatCount((performance.now() - beganMs) / 1_000);
+  const rate = formatCount((operations * 1_000) / readMs);
+  tell(`${store.name}: gets caused work for ${seconds} s, and ran at ${rate} a second meanwhile`);
 }
 
 /**
