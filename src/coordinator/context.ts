@@ -66,6 +66,8 @@ export interface Context extends Omit<CoordinatorOptions, 'inFlight'> {
 export interface Scope {
   readonly deadlineMs: number;
   readonly traceparent: Uint8Array;
+  /** When its rounds end although the deadline has not come. It may be set while they run. */
+  readonly abandonAtMs?: number;
 }
 
 /** How long a write waits for a transaction that blocks it, before it aborts the transaction. */

@@ -13,7 +13,7 @@ import type { LocalReplica } from '../../src/replica/local-replica.js';
 import { applyCall, applyOne } from '../replica/fixtures.js';
 import { type VirtualClock } from '../virtual-time.js';
 import { bytes, getOf, NO_BYTES, operationOf, putOf } from './fixture.js';
-import { Cluster, KEY, linear, NODES, recordFor, valueOf } from './rounds-cluster.js';
+import { Cluster, KEY, NODES, recordFor, valueOf } from './rounds-cluster.js';
 
 const expectValue = (value: string): Uint8Array =>
   encodeExpectation({ kind: 'value', value: bytes(value) });
@@ -29,29 +29,6 @@ describe('LINEARIZABLE requests', () => {
     expect(valueOf(lost.record)).toBe('a');
     expect((await cluster.put(2, 'b', expectValue('a'))).result).toBe(ANSWERED.applied);
     for (const node of [0, 1, 2]) expect(await cluster.get(node)).toBe('b');
-  });
-
-  test('are not held up by a round whose calls were lost', async () => {
-    let isLosing = true;
-    const cluster = await Cluster.start((from, peer) => ({
-      ...peer,
-      prepare(call, slot) {
-        if (!isLosing || from === peer.nodeId) peer.prepare(call, slot);
-      },
-    }));
-    const lost = linear('a', NO_BYTES, cluster.id());
-    cluster.begin(0, lost);
-    await cluster.time.advance(2_000);
-    isLosing = false;
-    const other = encodeRecord(bytes('other'), {
-      version: cluster.id(),
-      tombstone: false,
-      value: NO_BYTES,
-    });
-    await cluster.run(0, putOf('other', other, { deadlineMs: Infinity }));
-    const healedMs = cluster.time.clock.monotonicMs();
-    expect((await cluster.put(0, 'b', expectValue('a'))).result).toBe(ANSWERED.applied);
-    expect(cluster.time.clock.monotonicMs() - healedMs).toBeLessThan(100);
   });
 
   test('compare with the version that users see', async () => {

@@ -15,7 +15,7 @@ import {
   type Fault,
   type Kind,
 } from './pauses.js';
-import { wrapLinker } from './wrap.js';
+import { wrapLinker, wrapPeer } from './wrap.js';
 
 const ALL_KINDS = Object.keys(KINDS) as Kind[];
 /** Plain requests go to all nodes. A watch has one feeder, and rounds have one coordinator. */
@@ -184,3 +184,46 @@ test.each([0, 1, 2].flatMap((cut) => [1, 2].map((after) => [cut, (cut + after) %
     });
   },
 );
+
+test('commits whose calls were lost do not hold up their keys for long', async () => {
+  let isLosing = false;
+  const defect: Defect = {
+    name: 'calls between nodes are lost',
+    peer: (peer) =>
+      wrapPeer(peer, {
+        apply: (call, slot) => (isLosing ? undefined : peer.apply(call, slot)),
+        prepare: (call, slot) => (isLosing ? undefined : peer.prepare(call, slot)),
+      }),
+  };
+  const scene = new Scene(1, defect);
+  const { kernel } = scene.world;
+  await scene.play(async (kv) => {
+    const commit = () => kv.transaction().put('a', 'v').put('b', 'v').commit();
+    isLosing = true;
+    kernel.schedule(100, undefined, () => (isLosing = false));
+    await commit();
+    expect(kv.cluster().hedgedRequests).toBe(1);
+    await kernel.sleep(3_000);
+    await commit();
+    expect(kv.cluster().hedgedRequests).toBe(1);
+  });
+});
+
+test('hundreds of commits at once leave a node that freezes within their bound', async () => {
+  const scene = new Scene(1);
+  const { kernel, nodes } = scene.world;
+  await scene.play(async (kv) => {
+    for (const node of nodes) {
+      const commits = Array.from({ length: 256 }, (_, i) =>
+        kv.transaction().put(`a${i}`, 'v').put(`b${i}`, 'v').commit(),
+      );
+      await kernel.sleep(2);
+      node.pause();
+      const frozenMs = kernel.nowMs;
+      await Promise.all(commits);
+      expect(kernel.nowMs - frozenMs).toBeLessThan(KINDS.transaction.boundMs);
+      node.resume();
+      await kernel.sleep(5_000);
+    }
+  });
+});

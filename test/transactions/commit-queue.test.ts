@@ -1,29 +1,43 @@
 import { expect, test } from 'vitest';
 import type { Context } from '../../src/coordinator/context.js';
+import { DEFAULT_IN_FLIGHT, InFlight } from '../../src/coordinator/in-flight.js';
 import { CommitQueue } from '../../src/coordinator/transactions/commit-queue.js';
-import type { StepwiseRequest } from '../../src/coordinator/transactions/stepwise-request.js';
+import { StepwiseRequest } from '../../src/coordinator/transactions/stepwise-request.js';
 import type { Part } from '../../src/core/transactions/transaction.js';
+import { SUCCEEDED } from '../../src/io/messages/link.js';
 import { sleep } from '../../src/io/ports/timers.js';
+import { getOf } from '../coordinator/fixture.js';
 import { createVirtualTime } from '../virtual-time.js';
+
+function createQueue(timeoutMs: number) {
+  const time = createVirtualTime();
+  const { clock, timers } = time;
+  const inFlight = new InFlight(clock, timers, DEFAULT_IN_FLIGHT);
+  const context = { clock, timers, inFlight, counters: { shed: 0 } } as unknown as Context;
+  const queue = new CommitQueue(context);
+  const offer = (keys: string, commit: () => Promise<unknown>) => {
+    const operation = getOf(keys, { deadlineMs: clock.monotonicMs() + timeoutMs });
+    const parts = keys.split(' ').map((key) => ({ key: Buffer.from(key) }) as unknown as Part);
+    const request = new StepwiseRequest(context, operation);
+    void request.run(() => queue.run(request, parts, commit).then(() => SUCCEEDED));
+    return { request, answers: operation.answers };
+  };
+  return { time, offer };
+}
 
 /** Offers commits at once, each as its keys and how long it takes. Tells when each began, or why not. */
 async function beginnings(timeoutMs: number, ...commits: [keys: string, takesMs: number][]) {
-  const time = createVirtualTime();
-  const { clock, timers } = time;
-  const queue = new CommitQueue({ clock, timers, counters: { shed: 0 } } as unknown as Context);
-  const startMs = clock.monotonicMs();
-  const request = { isInFlight: true, deadlineMs: startMs + timeoutMs } as StepwiseRequest;
-  const ends = commits.map(([keys, takesMs]) => {
-    const parts = keys.split(' ').map((key) => ({ key: Buffer.from(key) }) as unknown as Part);
-    const commit = async (): Promise<number> => {
-      const beganMs = clock.monotonicMs() - startMs;
-      await sleep(timers, takesMs);
-      return beganMs;
-    };
-    return queue.run(request, parts, commit).catch(({ code }) => code);
-  });
-  await time.advance(60_000);
-  return Promise.all(ends);
+  const { time, offer } = createQueue(timeoutMs);
+  const startMs = time.clock.monotonicMs();
+  const began: number[] = [];
+  const offered = commits.map(([keys, takesMs], at) =>
+    offer(keys, () => {
+      began[at] = time.clock.monotonicMs() - startMs;
+      return sleep(time.timers, takesMs);
+    }),
+  );
+  await time.advance(6_000);
+  return offered.map(({ answers }, at) => began[at] ?? answers[0]?.code);
 }
 
 test('commits that share a key take turns, and others do not wait', async () => {
@@ -40,25 +54,30 @@ test('a commit that has waited for half of its time is refused, and takes no tur
   expect(began).toEqual([0, 200, 'OVERLOADED', 'OVERLOADED']);
 });
 
-test('at five times its capacity a node keeps its rate of commits, and none is late', async () => {
-  const [perMs, timeoutMs, stormMs] = [1, 5_000, 12_000];
-  const time = createVirtualTime();
-  const { clock, timers } = time;
-  const queue = new CommitQueue({ clock, timers, counters: { shed: 0 } } as unknown as Context);
+test('a cancelled commit gives up its place, or its wait for one', async () => {
+  const { time, offer } = createQueue(5_000);
+  const stuck = Array.from({ length: 100 }, (_, n) => offer(`${n}`, () => new Promise(() => {})));
+  const last = offer('last', async () => {});
+  await time.advance(100);
+  expect(last.answers).toEqual([]);
+  for (const { request } of stuck.toReversed()) request.cancel();
+  await time.settle();
+  expect(last.answers).toEqual([SUCCEEDED]);
+});
+
+test('at five times its capacity a node keeps its rate of commits, and none times out', async () => {
+  const [perMs, stormMs] = [0.5, 12_000];
+  const { time, offer } = createQueue(5_000);
   // The commits that run share one processor.
   const running = new Map<() => void, number>();
   const commit = () => new Promise<void>((resolve) => void running.set(resolve, 1));
-  const ends = { inTime: 0, late: 0, OVERLOADED: 0 };
-  for (let ms = 0, n = 0; ms < stormMs; ms += 10) {
-    if (ms === stormMs / 2) ends.inTime = 0;
-    for (; n < 5 * perMs * ms; n++) {
-      const deadlineMs = clock.monotonicMs() + timeoutMs;
-      const parts = [{ key: Buffer.from(`${n}`) } as unknown as Part];
-      queue.run({ isInFlight: true, deadlineMs } as StepwiseRequest, parts, commit).then(
-        () => ends[clock.monotonicMs() < deadlineMs ? 'inTime' : 'late']++,
-        ({ code }: { code: 'OVERLOADED' }) => ends[code]++,
-      );
-    }
+  const offered: ReturnType<typeof offer>[] = [];
+  const count = (code?: string): number =>
+    offered.filter(({ answers: [answer] }) => answer !== undefined && answer.code === code).length;
+  let halfway = 0;
+  for (let ms = 0; ms < stormMs; ms += 10) {
+    if (ms === stormMs / 2) halfway = count();
+    while (offered.length < 5 * perMs * ms) offered.push(offer(`${offered.length}`, commit));
     const share = (10 * perMs) / running.size;
     for (const [end, left] of running) {
       if (left > share) running.set(end, left - share);
@@ -66,6 +85,6 @@ test('at five times its capacity a node keeps its rate of commits, and none is l
     }
     await time.advance(10);
   }
-  expect(ends.inTime).toBeGreaterThan((0.9 * perMs * stormMs) / 2);
-  expect(ends.late).toBe(0);
+  expect(count() - halfway).toBeGreaterThan((0.9 * perMs * stormMs) / 2);
+  expect(count('TIMED_OUT')).toBe(0);
 });

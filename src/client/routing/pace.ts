@@ -34,7 +34,7 @@ interface Limits {
   readonly overtakenMs: number;
   /** How many round trips an answer is expected to take, until one has been measured. */
   readonly trips: number;
-  /** How many more hedges each one allows that has outrun the node. Default: all follow at once. */
+  /** How many further hedges each winning hedge allows. Default: all follow at once. */
   readonly followers?: number;
 }
 

@@ -51,7 +51,7 @@ import {
 import { decideWithIntents, onlyReads, type Step } from '../../core/transactions/proposals.js';
 import { BatchVersions, type RequestMemory } from './batch-versions.js';
 import { backoffOf, ballotFrom } from './ballots.js';
-import { answerWith, INTENT_WAIT_MS, type Context } from '../context.js';
+import { answerWith, INTENT_WAIT_MS, type Context, type Scope } from '../context.js';
 
 /**
  * In a long queue each request would get its turn just before its deadline, and waste it. So a
@@ -73,6 +73,8 @@ export interface LinearTask {
   /** Replicas refuse ballots at or below this version, 16 bytes. */
   readonly above?: Uint8Array | undefined;
   readonly transaction?: StepOptions | undefined;
+  /** The request of which this is a step. */
+  readonly scope?: Scope | undefined;
 }
 
 /** Makes a read one step of a transaction. */
@@ -263,18 +265,9 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
       this.#fail(this.#isLate ? 'TIMED_OUT' : missCode(answers), this.#describeMiss());
       return;
     }
+    this.#round = undefined;
     this.#goAbove(readVersion(by, 0));
     this.shared.memory.preempted(this.keyHash, this.shared.context.clock.monotonicMs());
-    this.#retryLater();
-  }
-
-  onLost(): void {
-    this.#noteOutcome();
-    this.#retryLater();
-  }
-
-  #retryLater(): void {
-    this.#round = undefined;
     const backoff = backoffOf(this.#resolved !== undefined, this.shared.prepareLatency);
     const pauseMs = backoffMs(backoff, this.#retries, this.shared.context.random.fraction());
     this.#retries += 1;
@@ -284,6 +277,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   }
 
   override onTick(nowMs: number): void {
+    if (nowMs >= (this.task.scope?.abandonAtMs ?? Infinity)) return this.cancel();
     if (!this.#hasTurn) return;
     if (!this.#awaitsStamp) this.#round?.onTick(nowMs);
     else if (this.shared.stamps.isSilent(nowMs) && !this.shared.context.quarantined())

@@ -8,7 +8,7 @@ import { encodeVersion, ZERO_VERSION, type Version } from '../../core/records/ve
 import type { Target } from '../validation.js';
 import { RequestMemory } from './batch-versions.js';
 import { ChosenRecords } from './chosen-records.js';
-import type { Context, Rounds } from '../context.js';
+import type { Context, Rounds, Scope } from '../context.js';
 import { KeyTurns } from './key-turns.js';
 import {
   LinearOperation,
@@ -33,9 +33,10 @@ export class LinearRounds implements Rounds {
     };
   }
 
-  read(target: Target, step?: StepOptions): void {
+  read(target: Target, step?: StepOptions, scope?: Scope): void {
     const above = step && encodeVersion(step.above);
-    this.#start({ target, id: ZERO_VERSION, change: { kind: 'read' }, above, transaction: step });
+    const change = { kind: 'read' } as const;
+    this.#start({ target, id: ZERO_VERSION, change, above, transaction: step, scope });
   }
 
   write(target: Target, outcome: Outcome, above?: Uint8Array): void {

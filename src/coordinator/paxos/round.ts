@@ -26,9 +26,6 @@ import { PROMPT, type PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
 import type { Target } from '../validation.js';
 
-/** A call is taken for lost once its peer has answered one that was sent this much later. */
-const OVERTAKEN_MS = 250;
-
 /** How a round reports to its request: at most one result for each phase. */
 export interface RoundEvents {
   /** A majority has promised the ballot. */
@@ -37,8 +34,6 @@ export interface RoundEvents {
   onChosen(): void;
   /** No majority can be reached. `by` is the highest version that preempted the round, if any. */
   onQuorumMissed(by: Uint8Array | undefined): void;
-  /** It waits for a call that was lost. A new round may succeed. */
-  onLost(): void;
 }
 
 /**
@@ -112,14 +107,9 @@ export class Round implements PrepareCall, ApplyCall {
 
   /** Asks one more replica for each whose promise is overdue. */
   onTick(nowMs: number): void {
-    if (this.#phase === 'left') return;
-    if (this.#hasLostCall(nowMs)) {
-      this.#phase = 'left';
-      return this.events.onLost();
-    }
     const isPreparing = this.#phase === 'prepare';
     // An accept has gone to all replicas, so only a preempted one has an alternative.
-    if (!isPreparing && this.accepted.preemptedBy === undefined) return;
+    if (!isPreparing && (this.#phase === 'left' || this.accepted.preemptedBy === undefined)) return;
     const { patience, counters } = this.context;
     const sinceMs = this.#waitsSinceMs;
     const { peers } = this.#route;
@@ -268,18 +258,6 @@ export class Round implements PrepareCall, ApplyCall {
     if (this.#route.peers.some(isExpected)) return;
     this.#phase = 'left';
     this.events.onQuorumMissed(preemptedBy);
-  }
-
-  /** A round holds the turn of its key. If it waited for a lost call, so would all behind it. */
-  #hasLostCall(nowMs: number): boolean {
-    const laterMs = Math.max(this.#preparedMs, this.#proposedMs) + OVERTAKEN_MS;
-    return (
-      nowMs > laterMs &&
-      this.#route.peers.some(
-        ({ writes }, slot) =>
-          this.answers[slot] === 'pending' && writes.hasAnsweredCallSince(laterMs),
-      )
-    );
   }
 
   /** The replica that would be asked next. */

@@ -1,6 +1,6 @@
 import { latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
-import { Admission, type Ending, type Ticket } from '../../core/load/admission.js';
+import { Admission, type Ticket } from '../../core/load/admission.js';
 import type { Part } from '../../core/transactions/transaction.js';
 import type { Context } from '../context.js';
 import type { StepwiseRequest } from './stepwise-request.js';
@@ -40,9 +40,11 @@ export class CommitQueue {
   ): Promise<T> {
     const names = parts.map(({ key }) => latin1Of(key));
     const ahead = names.flatMap((name) => this.#last.get(name) ?? []);
-    const begun = ahead.length > 0 ? this.#after(ahead) : undefined;
-    const admitted = (): Promise<T> => this.#admitted(request, commit);
-    const turn = { begun, ended: begun ? this.#unlessLate(begun, request, admitted) : admitted() };
+    const ticket = new CommitTicket(request.deadlineMs, this.context.clock.monotonicMs());
+    const enter = (): Promise<void> | undefined => this.#enter(request, ticket);
+    const begun = ahead.length > 0 ? this.#after(ahead).then(enter) : enter();
+    const begin = (): Promise<T> => (ticket.place === 'running' ? commit() : this.#refuse(request));
+    const turn = { begun, ended: begun ? begun.then(begin) : begin() };
     for (const name of names) this.#last.set(name, turn);
     try {
       return await turn.ended;
@@ -51,31 +53,27 @@ export class CommitQueue {
     }
   }
 
-  async #admitted<T>(request: StepwiseRequest, commit: () => Promise<T>): Promise<T> {
-    const { clock, counters, nodeId } = this.context;
-    const { deadlineMs } = request;
-    let ticket!: Ticket;
-    const isStarted = new Promise<boolean>((resolve) => {
-      const wholeMs = deadlineMs - clock.monotonicMs();
-      const [start, refuse] = [() => resolve(true), () => resolve(false)];
-      ticket = { place: 'outside', startedAtMs: 0, deadlineMs, wholeMs, bytes: 0, start, refuse };
-    });
-    this.#running.enter(ticket, clock.monotonicMs());
-    let ending: Ending = 'failed';
-    try {
-      if (ticket.place !== 'running' && !((await isStarted) && request.isInFlight)) {
-        if (request.isInFlight) counters.shed++;
-        throw new KvError('OVERLOADED', `${nodeId} has more transactions than it can end in time`);
-      }
-      const result = await commit();
-      ending = 'succeeded';
-      return result;
-    } catch (error) {
-      if (error instanceof KvError && error.code === 'TIMED_OUT') ending = 'timed out';
-      throw error;
-    } finally {
+  /** Asks for a place. If the commit has to wait, resolves when it has one or will get none. */
+  #enter(request: StepwiseRequest, ticket: CommitTicket): Promise<void> | undefined {
+    const { clock } = this.context;
+    const nowMs = clock.monotonicMs();
+    const isLate = ticket.deadlineMs - nowMs < (1 - WAITING_SHARE) * ticket.wholeMs;
+    if (isLate || !request.isInFlight) return undefined;
+    request.onEnd = (code) => {
+      const ending =
+        code === undefined ? 'succeeded' : code === 'TIMED_OUT' ? 'timed out' : 'failed';
       this.#running.leave(ticket, ending, clock.monotonicMs());
-    }
+      ticket.refuse();
+    };
+    this.#running.enter(ticket, nowMs);
+    if (ticket.place !== 'waiting') return undefined;
+    return new Promise((resolve) => (ticket.start = ticket.refuse = () => resolve()));
+  }
+
+  #refuse(request: StepwiseRequest): Promise<never> {
+    if (request.isInFlight) this.context.counters.shed++;
+    const message = 'more transactions wait than can end in time, on its keys or on this node';
+    return Promise.reject(new KvError('OVERLOADED', message));
   }
 
   async #after(ahead: readonly Turn[]): Promise<void> {
@@ -88,18 +86,20 @@ export class CommitQueue {
       });
     });
   }
+}
 
-  async #unlessLate<T>(
-    begun: Promise<void>,
-    request: StepwiseRequest,
-    commit: () => Promise<T>,
-  ): Promise<T> {
-    const { clock, counters } = this.context;
-    const cameMs = clock.monotonicMs();
-    await begun;
-    const isLate = clock.monotonicMs() - cameMs > WAITING_SHARE * (request.deadlineMs - cameMs);
-    if (request.isInFlight && !isLate) return commit();
-    if (request.isInFlight) counters.shed++;
-    throw new KvError('OVERLOADED', 'it waited too long for other transactions on its keys');
+class CommitTicket implements Ticket {
+  place: Ticket['place'] = 'outside';
+  startedAtMs = 0;
+  readonly wholeMs: number;
+  readonly bytes = 0;
+  start = (): void => {};
+  refuse = (): void => {};
+
+  constructor(
+    readonly deadlineMs: number,
+    nowMs: number,
+  ) {
+    this.wholeMs = deadlineMs - nowMs;
   }
 }

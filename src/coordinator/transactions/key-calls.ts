@@ -31,7 +31,7 @@ export class KeyCalls {
   async round(key: Uint8Array, step: StepOptions, scope: Scope): Promise<Uint8Array | undefined> {
     // The node's stamps are then high enough to serve as ballots.
     this.context.observe(step.above);
-    const start = (target: Target): void => this.rounds.read(target, step);
+    const start = (target: Target): void => this.rounds.read(target, step, scope);
     return (await this.#call(key, scope, undefined, start)).record;
   }
 

@@ -1,9 +1,15 @@
 import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import type { NodeAnswer } from '../../io/messages/link.js';
 import { failure } from '../answers.js';
-import type { Scope } from '../context.js';
-import { InFlightRequest, type InFlight } from '../in-flight.js';
+import type { Context, Scope } from '../context.js';
+import { InFlightRequest } from '../in-flight.js';
 import type { Operation } from '../request.js';
+
+/**
+ * A cancelled commit goes on for this long, so that it usually leaves no intents. If its calls were
+ * lost, its rounds would otherwise hold the turns of their keys until the deadline.
+ */
+const AFTER_CANCEL_MS = 1_000;
 
 /** A request of several reads and rounds. It is answered once: by its work, deadline or caller. */
 export class StepwiseRequest extends InFlightRequest implements Scope {
@@ -12,9 +18,12 @@ export class StepwiseRequest extends InFlightRequest implements Scope {
   readonly bytes: number;
   /** The outcome that a failure reports. After `none` is reported, the work must have no effect. */
   outcome: Outcome = 'none';
+  abandonAtMs = Infinity;
+  /** Called when it is answered, with the code of its failure. */
+  onEnd: ((code: ErrorCode | undefined) => void) | undefined;
 
   constructor(
-    private readonly inFlight: InFlight,
+    private readonly context: Pick<Context, 'inFlight' | 'clock'>,
     override readonly operation: Operation,
   ) {
     super();
@@ -28,7 +37,7 @@ export class StepwiseRequest extends InFlightRequest implements Scope {
   }
 
   async run(work: (request: this) => Promise<NodeAnswer>): Promise<void> {
-    this.inFlight.add(this);
+    this.context.inFlight.add(this);
     try {
       this.#answer(await work(this));
     } catch (error) {
@@ -42,6 +51,7 @@ export class StepwiseRequest extends InFlightRequest implements Scope {
   }
 
   cancel(): void {
+    this.abandonAtMs = this.context.clock.monotonicMs() + AFTER_CANCEL_MS;
     this.#fail('CANCELLED', 'the caller cancelled it');
   }
 
@@ -51,7 +61,8 @@ export class StepwiseRequest extends InFlightRequest implements Scope {
 
   #answer(answer: NodeAnswer): void {
     if (!this.isInFlight) return;
-    this.inFlight.remove(this);
+    this.context.inFlight.remove(this);
+    this.onEnd?.(answer.code);
     this.operation.onAnswer(answer);
   }
 }

@@ -183,7 +183,7 @@ export class Transactions implements Intents {
   };
 
   #run(operation: Operation, work: (request: StepwiseRequest) => Promise<NodeAnswer>): undefined {
-    void new StepwiseRequest(this.context.inFlight, operation).run(work);
+    void new StepwiseRequest(this.context, operation).run(work);
   }
 }
 

@@ -27,7 +27,7 @@ export interface Ticket {
   refuse(backlogMs: number): void;
 }
 
-/** How many run at a time: `first` at first, then what the nodes' pace allows. */
+/** How many run at a time: `first` at first, then what their latency allows. */
 export interface AdmissionBounds {
   readonly least: number;
   readonly first: number;
@@ -45,7 +45,7 @@ export type Ending = 'succeeded' | 'timed out' | 'failed';
  *
  * 1. A request is refused on arrival if the work ahead of it takes too long.
  * 2. A request that has waited is refused if it has too little time left to succeed.
- * 3. Fewer run at a time if they only queue at the nodes, where nobody can refuse them cheaply.
+ * 3. Fewer run at a time if they only queue further on, where nobody can refuse them cheaply.
  *
  * Nothing is refused before the backlog has stood for a second, with requests ending. So a burst is accepted whole,
  * and an outage is not mistaken for overload.

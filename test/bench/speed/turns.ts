@@ -130,6 +130,7 @@ async function readUntilMerged(row: Row, { store, data }: Entrant, stepMs: numbe
     operations += seen.operations;
     readMs += seen.durationMs;
   }
+  if (quiet < QUIET_STEPS) tell(`${store.name}: the work that gets cause has not ended`);
   if (operations === 0) return;
   const seconds = formatCount((performance.now() - beganMs) / 1_000);
   const rate = formatCount((operations * 1_000) / readMs);
