@@ -61,6 +61,20 @@ test.each([
 );
 
 test(
+  'a transaction that a connection has no time for is refused before it reads',
+  alone(async (kv, stage) => {
+    for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 100);
+    let updates = 0;
+    const ends = await storm(stage, [kv], 150, 8, (_, n) =>
+      kv.atomic([`a/${n}`, `b/${n}`], () => [`${updates++}`, '']),
+    );
+    const refused = ends.filter(({ error }) => error?.code === 'OVERLOADED');
+    expect(refused.filter(({ error }) => error?.outcome !== 'none')).toEqual([]);
+    expect(updates).toBeLessThan(ends.length);
+  }),
+);
+
+test(
   'transactions whose checks have gone stale do not take the turns of those that can commit',
   alone(async (kv, stage) => {
     const ends = await storm(stage, [kv], 100, 3, CALLS.checks);

@@ -109,6 +109,12 @@ export class RequestWindow {
     this.#backlogMs = backlogMs;
   }
 
+  /** Why a commit would be refused now. Making one only to refuse it costs as much as ten puts. */
+  refusalOfCommit(timeoutMs: number): KvError | undefined {
+    const backlogMs = this.#commits.refusal(timeoutMs, this.#clock.monotonicMs());
+    return backlogMs === undefined ? undefined : notAdmitted(backlogMs);
+  }
+
   /** Called when a request has settled, with the code of its error. */
   remove(operation: Queued, code: ErrorCode | undefined): void {
     this.#unlink(operation);
@@ -200,12 +206,10 @@ export class RequestWindow {
   }
 
   #shedRefused(): void {
-    const backlog = `about ${Math.round(this.#backlogMs)} ms of work`;
-    const message = `not sent: this connection is given more than the cluster or one key can take, and has ${backlog} ahead`;
     const refused = this.#refused;
     this.#refused = [];
     for (const operation of refused)
-      if (!operation.settled) operation.shed(overloaded(message, ADVICE));
+      if (!operation.settled) operation.shed(notAdmitted(this.#backlogMs));
   }
 
   #sweepLater(): void {
@@ -236,6 +240,12 @@ export class RequestWindow {
     this.#wakeAtMs = nextMs;
     for (const operation of due) if (!operation.settled) operation.wake(nowMs);
   }
+}
+
+function notAdmitted(backlogMs: number): KvError {
+  const backlog = `about ${Math.round(backlogMs)} ms of work`;
+  const message = `not sent: this connection is given more than the cluster or one key can take, and has ${backlog} ahead`;
+  return overloaded(message, ADVICE);
 }
 
 /** The place of a request in a queue before the window. When its turn comes, it enters the window. */

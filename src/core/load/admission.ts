@@ -77,18 +77,29 @@ export class Admission {
 
   /** Starts the request, queues it, or refuses it. */
   enter(ticket: Ticket, nowMs: number): void {
+    const backlogMs = this.refusal(ticket.wholeMs, nowMs);
+    if (backlogMs !== undefined) return ticket.refuse(backlogMs);
     // Most keys never have a second request, and need no figures.
     if (this.#running > 0) this.#sliceAt(nowMs).arrived++;
     if (this.#waiting === 0 && this.#hasRoom) return this.#start(ticket, nowMs);
-    this.#sliceAt(nowMs).wasFull = true;
-    const backlogMs = this.#timeFor(this.#running + this.#waiting);
-    if (backlogMs > ticket.wholeMs * (this.#isOverloaded ? BACKLOG_SHARE : 1)) {
-      return ticket.refuse(backlogMs);
-    }
     ticket.place = 'waiting';
     this.#waiting++;
     this.#queue.push(ticket);
     this.#startWaiting(nowMs);
+  }
+
+  /**
+   * The backlog in ms, if a request with this timeout must be refused; it then counts as arrived.
+   * Callers may ask before {@link enter}, to save the work of making the request.
+   */
+  refusal(wholeMs: number, nowMs: number): number | undefined {
+    if (this.#waiting === 0 && this.#hasRoom) return undefined;
+    const slice = this.#sliceAt(nowMs);
+    slice.wasFull = true;
+    const backlogMs = this.#timeFor(this.#running + this.#waiting);
+    if (backlogMs <= wholeMs * (this.#isOverloaded ? BACKLOG_SHARE : 1)) return undefined;
+    slice.arrived++;
+    return backlogMs;
   }
 
   /** Called when a request has ended, wherever it was. */
