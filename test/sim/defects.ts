@@ -173,6 +173,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'reads skip the repair of replicas that lag',
     laws: ['fresh-reads'],
+    shownBy: 76,
     nodes: 3,
     faults: ['isolate', 'halves', 'drop', 'pause'],
     workloads: ['quorum', 'quorum', 'ones'],
@@ -373,6 +374,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'an unreadable record is taken for absent, and overwritten',
     laws: ['no-lost-writes', 'fresh-reads', 'genuine-reads', 'equal-replicas'],
+    shownBy: 16,
     nodes: 3,
     workloads: ['late', 'levels'],
     shape: { ...BUSY, faultGapMs: 50 },

@@ -222,7 +222,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a node that forgot is rebuilt from one replica',
     laws: ['no-lost-writes', 'fresh-reads'],
-    shownBy: 114,
+    shownBy: 242,
     faults: ['empty-disk', 'cut', 'halves'],
     workloads: ['quorum'],
     nodes: 3,

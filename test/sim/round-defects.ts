@@ -215,7 +215,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     // needs no prepare, and is still promised to that writer.
     name: 'ballots are used again after a restart',
     laws: ['linearizable'],
-    shownBy: 26,
+    shownBy: 38,
     nodes: 3,
     faults: ['quick-crash'],
     workloads: ['linear'],
