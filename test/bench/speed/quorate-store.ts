@@ -13,6 +13,7 @@ export function quorateStore(name: string, cluster: QuorateCluster): Store {
       return cluster.pids;
     },
     clientPid: process.pid,
+    hasLevelDb: true,
     load(data, from) {
       // At ALL, no replica is left to catch up while it is measured.
       const kv = cluster.kv.with({ consistency: 'ALL', timeoutMs: TIMEOUT_MS });

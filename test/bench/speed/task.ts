@@ -33,6 +33,7 @@ export interface Seen {
 
 /** Three servers and their client. */
 export interface Store {
+  readonly hasLevelDb?: boolean;
   readonly name: string;
   readonly pids: readonly number[];
   readonly clientPid: number;

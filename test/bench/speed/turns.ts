@@ -110,7 +110,8 @@ async function warmUp(row: Row, { store, data }: Entrant, stepMs: number): Promi
     best = operations / durationMs;
   }
   await settle(store.pids);
-  if (row.operation === 'get') await readUntilMerged(row, { store, data }, stepMs);
+  if (row.operation === 'get' && store.hasLevelDb === true)
+    await readUntilMerged(row, { store, data }, stepMs);
 }
 
 /**
