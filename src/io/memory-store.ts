@@ -1,4 +1,5 @@
 import { NO_BYTES } from '../core/bytes.js';
+import { invariant } from '../core/invariant.js';
 import { compareKeys } from '../core/scans/key-range.js';
 import {
   StoreError,
@@ -180,6 +181,7 @@ class MemoryBatch implements StoreBatch {
 
   put(key: Uint8Array, value: Uint8Array): this {
     this.#assertOpen();
+    invariant(value.length > 0, 'an empty value would be stored');
     this.#changes.push([key, value]);
     return this;
   }

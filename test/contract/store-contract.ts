@@ -190,16 +190,13 @@ export function describeStore(
       await cursor.close();
     });
 
-    test('values may be empty or large', async () => {
+    test('values may be large, but not empty', async () => {
       const large = Buffer.alloc(1_200_000, 7);
-      await store
-        .batch()
-        .put(bytes('empty'), Buffer.alloc(0))
-        .put(bytes('large'), large)
-        .commit({ sync: true });
-      expect(await store.get(bytes('empty'))).toHaveLength(0);
+      const batch = store.batch().put(bytes('large'), large);
+      expect(() => batch.put(bytes('empty'), Buffer.alloc(0))).toThrow('an empty value');
+      await batch.commit({ sync: true });
       expect(Buffer.compare((await store.get(bytes('large'))) as Uint8Array, large)).toBe(0);
-      expect(await scan(ALL)).toHaveLength(2);
+      expect(await scan(ALL)).toHaveLength(1);
     });
 
     test('sizeBytes grows with what is stored', async () => {
@@ -224,7 +221,10 @@ export function describeStore(
 
     test('any history of batches leaves what a sorted map would hold, in the order of bytes', async () => {
       const key = fc.uint8Array({ minLength: 1, maxLength: 3 });
-      const change = fc.record({ key, value: fc.option(fc.uint8Array({ maxLength: 4 })) });
+      const change = fc.record({
+        key,
+        value: fc.option(fc.uint8Array({ minLength: 1, maxLength: 4 })),
+      });
       const history = fc.array(fc.array(change, { maxLength: 8 }), { maxLength: 6 });
       await fc.assert(
         fc.asyncProperty(history, key, key, fc.boolean(), async (batches, a, b, reverse) => {

@@ -5,7 +5,7 @@ import { silentLog } from '../../src/io/ports/log.js';
 import { openMemoryStore } from '../../src/io/memory-store.js';
 import type { Store, StoreBatch } from '../../src/io/ports/store.js';
 import { Hints, type HintBounds } from '../../src/replica/hints/hints.js';
-import { ALL_HINTS, hintKey, partsOfHint } from '../../src/replica/store/layout.js';
+import { ALL_HINTS, hintKey, partsOfHint, PRESENT } from '../../src/replica/store/layout.js';
 import { markOf } from '../../src/replica/hints/hinted-keys.js';
 import { createVirtualTime, type VirtualTime } from '../virtual-time.js';
 import { bytes } from './fixtures.js';
@@ -179,10 +179,10 @@ describe('hints', () => {
   test('on disk that are invalid are ignored', async () => {
     const store = openMemoryStore();
     const batch = store.batch();
-    batch.put(Uint8Array.of(4), new Uint8Array(0));
-    batch.put(Uint8Array.of(4, 0, 65), new Uint8Array(0));
-    batch.put(Uint8Array.of(4, 9, 65), new Uint8Array(0));
-    batch.put(hintKey(bytes('n2'), bytes('a')), new Uint8Array(0));
+    batch.put(Uint8Array.of(4), PRESENT);
+    batch.put(Uint8Array.of(4, 0, 65), PRESENT);
+    batch.put(Uint8Array.of(4, 9, 65), PRESENT);
+    batch.put(hintKey(bytes('n2'), bytes('a')), PRESENT);
     await batch.commit({ sync: true });
     const { hints } = await holderOver(store);
     expect(hints.targets()).toEqual(['n2']);

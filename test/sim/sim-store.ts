@@ -1,3 +1,4 @@
+import { invariant } from '../../src/core/invariant.js';
 import {
   StoreError,
   type Store,
@@ -95,6 +96,7 @@ class SimBatch implements StoreBatch {
 
   put(key: Uint8Array, value: Uint8Array): this {
     this.#assertOpen();
+    invariant(value.length > 0, 'an empty value would be stored');
     this.#changes.push([key, value]);
     return this;
   }

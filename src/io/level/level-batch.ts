@@ -1,4 +1,5 @@
 /* oxlint-disable no-underscore-dangle -- The library names these methods. */
+import { invariant } from '../../core/invariant.js';
 import { StoreError, type StoreBatch } from '../ports/store.js';
 import type { Database } from './level-database.js';
 import { storeErrorOf } from './level-error.js';
@@ -80,6 +81,7 @@ class LevelBatch implements StoreBatch {
   }
 
   put(key: Uint8Array, value: Uint8Array): this {
+    invariant(value.length > 0, 'an empty value would be stored');
     this.#open()._put(key, value);
     return this.#added(key.length + value.length);
   }

@@ -67,7 +67,10 @@ export interface StoreView {
 }
 
 export interface StoreBatch {
-  /** The caller must not change these bytes until the batch is committed. */
+  /**
+   * The caller must not change these bytes until the batch is committed. The value must not be
+   * empty: LevelDB's binding never frees its copy of an empty one, 32 bytes each time.
+   */
   put(key: Uint8Array, value: Uint8Array): this;
   del(key: Uint8Array): this;
   /** The number of puts and deletes in the batch. */

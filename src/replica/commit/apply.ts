@@ -1,11 +1,10 @@
-import { NO_BYTES } from '../../core/bytes.js';
 import { invariant } from '../../core/invariant.js';
 import { compareRecords, HEADER_BYTES } from '../../core/records/record.js';
 import type { HeldKey } from './held-key.js';
 import type { ApplyAnswer, ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { StoreBatch } from '../../io/ports/store.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
-import { segmentEntryKey } from '../store/layout.js';
+import { PRESENT, segmentEntryKey } from '../store/layout.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
 
 /**
@@ -50,7 +49,7 @@ export function writeApplied(batch: StoreBatch, held: HeldKey, winner: Uint8Arra
   );
   batch.put(held.storeKey, winner);
   if (held.stored === undefined) {
-    batch.put(segmentEntryKey(held.keyHash, held.key), NO_BYTES);
+    batch.put(segmentEntryKey(held.keyHash, held.key), PRESENT);
   }
 }
 

@@ -1,7 +1,6 @@
-import { NO_BYTES } from '../../core/bytes.js';
 import type { StoreBatch } from '../../io/ports/store.js';
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
-import { hintKey } from '../store/layout.js';
+import { hintKey, PRESENT } from '../store/layout.js';
 import { keyOfMark, type Mark, type HintedKeys } from './hinted-keys.js';
 
 /** Hints wait this long, so that more of them, and perhaps a write, share a batch. */
@@ -110,7 +109,7 @@ export class HintSaver {
     const keys = this.options.targets.get(nodeId);
     for (const mark of marks) {
       const storeKey = hintKey(target, keyOfMark(mark));
-      if (keys?.has(mark) === true) batch.put(storeKey, NO_BYTES);
+      if (keys?.has(mark) === true) batch.put(storeKey, PRESENT);
       else batch.del(storeKey);
     }
   }

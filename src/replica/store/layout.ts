@@ -10,8 +10,8 @@ import { compareBytesAt, readU16, writeU16 } from '../../core/records/version.js
  * 01  meta      name in ASCII                      → sealed with a checksum (meta.ts)
  * 02  record    user key                           → record (core/records/record.ts): a scan is one iterator
  * 03  promises  number (6)                         → ballots promised by one group commit, checksum
- * 04  hint      length of target id, id, user key  → empty: the target has missed this key
- * 05  segment   partition, segment (2), user key   → empty: a key of a segment of a hash tree
+ * 04  hint      length of target id, id, user key  → PRESENT: the target has missed this key
+ * 05  segment   partition, segment (2), user key   → PRESENT: a key of a segment of a hash tree
  * 06  horizon   partition                          → horizons promised, sealed, committed; checksum
  * ```
  */
@@ -30,6 +30,9 @@ const USER_KEY_AT = 1;
 const ENTRY_PARTITION_AT = 1;
 const ENTRY_SEGMENT_AT = 2;
 const ENTRY_USER_KEY_AT = 4;
+
+/** The value of an entry whose key says everything. It is never read, and may be empty on disk. */
+export const PRESENT = Uint8Array.of(0);
 
 /** The range of all keys. */
 export const WHOLE_STORE = { gte: Uint8Array.of(0), lt: Uint8Array.of(0xff, 0xff) };

@@ -1,4 +1,3 @@
-import { NO_BYTES } from '../../core/bytes.js';
 import { HashTree, SEGMENTS, segmentOf } from '../../core/hash-tree.js';
 import { hash32 } from '../../core/records/hash.js';
 import { compareKeys } from '../../core/scans/key-range.js';
@@ -11,6 +10,7 @@ import type { GroupCommit } from '../commit/group-commit.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import {
   ALL_RECORDS,
+  PRESENT,
   recordKey,
   segmentEntryKey,
   segmentOfEntry,
@@ -265,7 +265,7 @@ export class Sweeper {
       batch.del(recordKey(key)).del(entryKey);
     } else {
       this.#known.willWrite(key, keyHash);
-      batch.put(recordKey(key), record).put(entryKey, NO_BYTES);
+      batch.put(recordKey(key), record).put(entryKey, PRESENT);
     }
   }
 
@@ -296,7 +296,7 @@ export class Sweeper {
       await this.#commit.alone(async (batch) => {
         const records = await this.#store.getMany(some.map(recordKey));
         for (const [i, key] of some.entries()) {
-          if (records[i] !== undefined) batch.put(segmentEntryKey(hash32(key), key), NO_BYTES);
+          if (records[i] !== undefined) batch.put(segmentEntryKey(hash32(key), key), PRESENT);
         }
         return undefined;
       });
