@@ -38,6 +38,7 @@ function project(
       name,
       include: filesOf(own),
       exclude: filesOf(others.flat()),
+      setupFiles: ['dist/test/setup.js'],
       // Generous, so that only a test that hangs fails, and not one on a slow machine.
       testTimeout: 60_000,
       hookTimeout: 60_000,

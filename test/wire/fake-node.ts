@@ -1,4 +1,3 @@
-import { expect } from 'vitest';
 import type {
   Coordinator,
   CoordinatorCounters,
@@ -49,12 +48,6 @@ import type { GrpcServer } from '../../src/wire/server/grpc-server.js';
 import type { InjectedFaults } from '../../src/wire/links/link-faults.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { HEALTH_SERVICES } from '../../src/wire/messages/services.js';
-
-// Compares bytes by content only. Received bytes may be Buffers or plain views.
-expect.addEqualityTesters([
-  (a: unknown, b: unknown): boolean | undefined =>
-    a instanceof Uint8Array && b instanceof Uint8Array ? Buffer.compare(a, b) === 0 : undefined,
-]);
 
 export const MEMBERS: readonly Member[] = [
   { id: 'n1', address: '127.0.0.1:1', zone: 'z1' },

@@ -1,0 +1,7 @@
+import { expect } from 'vitest';
+
+// Bytes are compared by content only: the same bytes may come as a Buffer or as a plain view.
+expect.addEqualityTesters([
+  (a: unknown, b: unknown): boolean | undefined =>
+    a instanceof Uint8Array && b instanceof Uint8Array ? Buffer.compare(a, b) === 0 : undefined,
+]);
