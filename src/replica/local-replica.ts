@@ -213,9 +213,7 @@ export class LocalReplica extends ForwardingPeer {
       ...options,
       table,
       promises: this.promises,
-      commit: this.#commit,
-      known: this.#known,
-      sweeper: this.sweeper,
+      ...parts,
       horizonLagMs,
     });
     this.horizons.answerOn(this);
@@ -361,9 +359,9 @@ export class LocalReplica extends ForwardingPeer {
 
   async #close(): Promise<void> {
     this.#stopping = true;
-    this.horizons.stop();
     const [intact] = await Promise.all([
       this.hints.stop().then(() => this.#commit.stop()),
+      this.horizons.stop(),
       this.#reads.stop(),
       this.#scans.stop(),
     ]);

@@ -162,14 +162,13 @@ class ModelReplica {
           });
         }),
     };
-    const known = { trees: { ready: true, counts: () => ({ droppableFromMs: Infinity }) } };
+    const known = { trees: { ready: true, dropTimes: () => ({ earliestMs: Infinity }) } };
     const corrupt = { list: () => [], repaired: 0 };
     return new Horizons({
       table: this.table,
       promises: new PromisedBallots(),
       commit,
       known: { ...known, corrupt },
-      sweeper: {},
       clock: { wallMs: () => 1e9, monotonicMs: () => 0 },
       log: silentLog,
       horizonLagMs: 0,

@@ -1,16 +1,18 @@
-import { describe, expect, test } from 'vitest';
+import { describe, expect, test, vi } from 'vitest';
 import { hash32 } from '../../src/core/records/hash.js';
 import { addPartition, emptyPartitionSet } from '../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../src/core/cluster/placement.js';
 import { encodeVersion } from '../../src/core/records/version.js';
 import type { RpcBody, RpcKind, RpcReply, RpcRequest } from '../../src/io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../src/io/messages/peer.js';
+import { StoreError } from '../../src/io/ports/store.js';
 import { encodeHorizonEntry } from '../../src/replica/tombstones/horizon-table.js';
 import { horizonKey, recordKey, segmentEntryKey } from '../../src/replica/store/layout.js';
 import { seededRandom } from '../seeded-random.js';
 import { createVirtualTime } from '../virtual-time.js';
-import { createFaultyDisk, type FaultyDisk } from './faulty-disk.js';
+import { closeGate, createFaultyDisk, type FaultyDisk } from './faulty-disk.js';
 import {
+  applyCall,
   applyOne,
   bytes,
   closeReplica,
@@ -27,16 +29,10 @@ const HOUR_MS = 3_600_000;
 const KEY = bytes('k');
 const PARTITION = partitionOf(hash32(KEY));
 /** Other keys of the same partition. */
-const [OTHER, DELETED, EXPIRED, EXPIRING, YOUNG, LIVE] = Array.from({ length: 20_000 }, (_, i) =>
-  bytes(`key/${i}`),
-).filter((key) => partitionOf(hash32(key)) === PARTITION) as [
-  Buffer,
-  Buffer,
-  Buffer,
-  Buffer,
-  Buffer,
-  Buffer,
-];
+const [OTHER, DELETED, EXPIRED, EXPIRING, YOUNG, LIVE, ...MANY] = Array.from(
+  { length: 20_000 },
+  (_, i) => bytes(`key/${i}`),
+).filter(isHere) as [Buffer, Buffer, Buffer, Buffer, Buffer, Buffer, ...Buffer[]];
 
 function isHere(key: Uint8Array): boolean {
   return partitionOf(hash32(key)) === PARTITION;
@@ -315,8 +311,77 @@ describe('a committed horizon', () => {
       records: 3,
       tombstones: 1,
       expiring: 1,
-      droppableFromMs: START_WALL_MS + 31,
     });
+    expect(node.replica.trees.dropTimes(PARTITION).earliestMs).toBe(START_WALL_MS + 31);
+  });
+
+  test('reads only the segments in which it hides something', async () => {
+    const disk = createFaultyDisk();
+    const node = await filled(disk);
+    for (const key of MANY) {
+      node.replica.apply(applyCall(key, recordFor({ key, atMs: 500, kind: 'expire' })), 0);
+    }
+    await node.time.settle();
+    const { keysRead } = disk;
+    await commitAt(node, horizonAt(30));
+    expect(node.replica.horizons.dropped).toBe(2);
+    expect(disk.keysRead - keysRead).toBeLessThan(5);
+    await commitAt(node, horizonAt(5_000));
+    expect(node.replica.trees.counts(PARTITION).records).toBe(1);
+    expect(node.replica.trees.dropTimes(PARTITION).earliestMs).toBe(Infinity);
+  });
+
+  test.each([
+    { kind: 'put', isIndexed: true },
+    { kind: 'put', isIndexed: false },
+    { kind: 'delete', isIndexed: true },
+    { kind: 'delete', isIndexed: false },
+  ])(
+    'keeps a $kind that comes during the removal (indexed: $isIndexed)',
+    async ({ kind, isIndexed }) => {
+      const disk = createFaultyDisk();
+      const node = await filled(disk);
+      // The tombstone has been found when the expired record is read.
+      const getMany = disk.store.getMany.bind(disk.store);
+      let endRead = (): void => {};
+      vi.spyOn(disk.store, 'getMany').mockImplementationOnce(async (keys) => {
+        endRead = closeGate(disk, 'lateRead');
+        return getMany(keys);
+      });
+      await commitAt(node, horizonAt(30));
+      const later = recordFor({ key: DELETED, atMs: 100, kind });
+      expect(await applyOne(node, DELETED, later)).toEqual({ kind: 'applied' });
+      if (!isIndexed) node.replica.index.leaveOut(DELETED);
+      expect(node.replica.horizons.dropped).toBe(0);
+      endRead();
+      await node.time.settle();
+      expect([await isStored(disk, DELETED), await isStored(disk, EXPIRED)]).toEqual([true, false]);
+      await commitAt(node, horizonAt(200));
+      expect(await isStored(disk, DELETED)).toBe(kind === 'put');
+      expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    },
+  );
+
+  test('has hidden records removed later if their read fails', async () => {
+    const disk = createFaultyDisk();
+    const node = await filled(disk);
+    vi.spyOn(disk.store, 'cursor').mockImplementationOnce(() => {
+      throw new StoreError('failed', 'Input/output error');
+    });
+    await commitAt(node, horizonAt(30));
+    expect(node.replica.horizons.dropped).toBe(0);
+    await commitAt(node, horizonAt(31));
+    expect([await isStored(disk, DELETED), await isStored(disk, EXPIRED)]).toEqual([false, false]);
+  });
+
+  test('has the records removed that an earlier start stored', async () => {
+    const disk = createFaultyDisk();
+    await closeReplica(await filled(disk));
+    const node = await open(disk);
+    await commitAt(node, horizonAt(30));
+    expect(node.replica.horizons.dropped).toBe(2);
+    await commitAt(node, horizonAt(40));
+    expect(node.replica.horizons.dropped).toBe(4);
   });
 
   test('answers copies of hidden records as if they were stored, so that they do not return', async () => {
@@ -376,7 +441,7 @@ describe('a committed horizon', () => {
     const node = await open(disk);
     const damaged = byPartition.get(Math.min(...byPartition.keys())) as Buffer;
     disk.damagedKey = recordKey(damaged);
-    // Otherwise the sweep would not read it.
+    // Otherwise it would not be read.
     node.replica.index.leaveOut(damaged);
     const dropped = node.replica.horizons.dropHidden();
     await node.time.settle();

@@ -56,7 +56,7 @@ describe('the trees after a restart', () => {
     expect(node.replica.trees.ready).toBe(true);
     expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
     const partition = partitionOf(hash32(KEYS[1] as Buffer));
-    expect(node.replica.trees.counts(partition).droppableFromMs).toBeLessThan(Infinity);
+    expect(node.replica.trees.dropTimes(partition).earliestMs).toBeLessThan(Infinity);
   });
 
   test('are right after several clean stops', async () => {

@@ -103,23 +103,13 @@ describe('a sweep', () => {
     expect(disk.commits).toBe(commits);
   });
 
-  test('that trusts memory reads only records that expire, and has the same effect', async () => {
-    const { disk, node } = await filled(KEYS);
-    const { keysRead } = disk;
-    const swept = await sweep(node, { drop: isTombstone, trustsMemory: true });
-    expect(swept).toMatchObject({ records: 525, dropped: 175, differing: 0 });
-    expect(disk.keysRead - keysRead).toBe(175);
-    expect(node.replica.index.size).toBe(525);
-    await expectAllAgree(disk, node);
-  });
-
   test('removes the chosen records with everything that belongs to them, and counts the rest', async () => {
     const { disk, node } = await filled(KEYS);
     const counts = () => node.replica.trees.counts(PARTITION);
-    expect(counts().droppableFromMs % 1_000).toBe(3);
+    expect(node.replica.trees.dropTimes(PARTITION).earliestMs % 1_000).toBe(3);
     expect(await sweep(node, { drop: isTombstone })).toMatchObject({ records: 525, dropped: 175 });
     expect(counts()).toMatchObject({ records: 525, tombstones: 0, expiring: 175 });
-    expect(counts().droppableFromMs % 1_000).toBe(40);
+    expect(node.replica.trees.dropTimes(PARTITION).earliestMs % 1_000).toBe(40);
     await expectAllAgree(disk, node);
     expect(await readOne(node, KEYS[2] as Buffer)).toEqual({ kind: 'absent' });
     // Memory must not say that the key is still there.

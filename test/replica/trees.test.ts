@@ -125,7 +125,7 @@ describe('the trees of a replica', () => {
     const key = bytes('key');
     const keyHash = hash32(key);
     const partition = partitionOf(keyHash);
-    const from = () => trees.counts(partition).droppableFromMs;
+    const from = () => trees.dropTimes(partition).earliestMs;
     expect(from()).toBe(Infinity);
     const gone = recordFor({ key, atMs: 5, kind: 'delete' });
     const expiring = recordFor({ key, atMs: 7, kind: 'expire' });

@@ -188,7 +188,7 @@ class HorizonRound {
     const { replica, tempo } = this.options;
     const takeoverMs = turn * TAKEOVER_ROUNDS * tempo.horizonEveryMs;
     const untilMs = replica.horizons.wallMs - tempo.horizonLagMs - takeoverMs;
-    return replica.trees.counts(partition).droppableFromMs <= untilMs;
+    return replica.trees.dropTimes(partition).earliestMs <= untilMs;
   }
 
   /** Partitions whose replicas have different horizons, or an unfinished vote. */

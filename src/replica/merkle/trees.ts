@@ -14,8 +14,9 @@ import {
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
-import { hasExpiry, HEADER_BYTES, isTombstone, VERSION_AT } from '../../core/records/record.js';
-import { MAX_WALL_MS, readWallMs } from '../../core/records/version.js';
+import { hasExpiry, isTombstone } from '../../core/records/record.js';
+import { MAX_WALL_MS } from '../../core/records/version.js';
+import { DropTimes } from './drop-times.js';
 
 const COUNTS_BYTES = 3 * 4 + 6;
 const SAVED_SEGMENT_BYTES = 2 + TREE_DIGEST_BYTES;
@@ -27,35 +28,27 @@ export interface PartitionCounts {
   readonly tombstones: number;
   /** Records with an expiry that are not tombstones. */
   readonly expiring: number;
-  /**
-   * A horizon below this wall time, in ms, could drop nothing. Infinity if no record can be
-   * dropped.
-   */
-  readonly droppableFromMs: number;
 }
 
 class Counts implements PartitionCounts {
   records = 0;
   tombstones = 0;
   expiring = 0;
-  droppableFromMs = Infinity;
+  dropTimes = new DropTimes();
 
   /** A whole record. */
-  add(record: Uint8Array): void {
+  add(segment: number, record: Uint8Array): void {
     this.#count(record, 1);
-    if (isTombstone(record) || hasExpiry(record)) {
-      this.droppableFromMs = Math.min(this.droppableFromMs, droppableFromMs(record));
-    }
+    this.dropTimes.note(segment, record);
   }
 
-  /** A record or a header. `droppableFromMs` stays, so it may be too low, but never too high. */
+  /** A record or a header. The drop times stay. */
   subtract(header: Uint8Array): void {
     this.#count(header, -1);
   }
 
-  /** If nothing is left that could be dropped, the bound is reset. */
   settle(): void {
-    if (this.tombstones === 0 && this.expiring === 0) this.droppableFromMs = Infinity;
+    if (this.tombstones === 0 && this.expiring === 0) this.dropTimes.clear();
   }
 
   #count(record: Uint8Array, by: 1 | -1): void {
@@ -71,7 +64,7 @@ class Counts implements PartitionCounts {
  */
 export interface Recount {
   /** Adds a record of a segment that has not been counted yet. */
-  add(record: Uint8Array): void;
+  add(segment: number, record: Uint8Array): void;
   /**
    * All segments below this one have been counted. From now on the count follows their changes.
    */
@@ -142,17 +135,22 @@ export class Trees {
     else if (before !== undefined) tree.toggle(segment, before);
     else if (after !== undefined) tree.toggle(segment, after);
     const counts = this.#counts[partition] as Counts;
-    change(counts, before, after);
-    // During a rebuild, a record that the bound depends on may still have to be added.
+    change(counts, segment, before, after);
+    // During a rebuild, a record that could be dropped may still have to be added.
     if (this.#ready) counts.settle();
     const recount = this.#recount;
     if (recount !== undefined && recount.partition === partition && segment < recount.countedTo) {
-      change(recount.counts, before, after);
+      change(recount.counts, segment, before, after);
     }
   }
 
   counts(partition: number): PartitionCounts {
     return this.#counts[partition] as Counts;
+  }
+
+  /** A recount or a rebuild replaces them by others, which need nothing from these. */
+  dropTimes(partition: number): DropTimes {
+    return (this.#counts[partition] as Counts).dropTimes;
   }
 
   /** The sums over all partitions. */
@@ -162,7 +160,6 @@ export class Trees {
       totals.records += counts.records;
       totals.tombstones += counts.tombstones;
       totals.expiring += counts.expiring;
-      totals.droppableFromMs = Math.min(totals.droppableFromMs, counts.droppableFromMs);
     }
     return totals;
   }
@@ -178,7 +175,7 @@ export class Trees {
       get isValid() {
         return isValid();
       },
-      add: (record) => recount.counts.add(record),
+      add: (segment, record) => recount.counts.add(segment, record),
       countedTo: (segment) => {
         recount.countedTo = segment;
       },
@@ -255,7 +252,7 @@ export class Trees {
     saved.writeUInt32BE(Math.max(counts.records, 0), 0);
     saved.writeUInt32BE(Math.max(counts.tombstones, 0), 4);
     saved.writeUInt32BE(Math.max(counts.expiring, 0), 8);
-    saved.writeUIntBE(Math.min(counts.droppableFromMs, MAX_WALL_MS), 12, 6);
+    saved.writeUIntBE(Math.min(counts.dropTimes.earliestMs, MAX_WALL_MS), 12, 6);
     let at = COUNTS_BYTES;
     for (let segment = 0; segment < SEGMENTS; segment++) {
       if (tree.isSegmentEmpty(segment)) continue;
@@ -272,7 +269,7 @@ export class Trees {
     counts.records = saved.readUInt32BE(0);
     counts.tombstones = saved.readUInt32BE(4);
     counts.expiring = saved.readUInt32BE(8);
-    counts.droppableFromMs = saved.readUIntBE(12, 6);
+    counts.dropTimes = new DropTimes(saved.readUIntBE(12, 6));
     const tree = new HashTree();
     this.#trees[partition] = tree;
     for (let at = COUNTS_BYTES; at < saved.length; at += SAVED_SEGMENT_BYTES) {
@@ -283,20 +280,12 @@ export class Trees {
 
 function change(
   counts: Counts,
+  segment: number,
   before: Uint8Array | undefined,
   after: Uint8Array | undefined,
 ): void {
   if (before !== undefined) counts.subtract(before);
-  if (after !== undefined) counts.add(after);
-}
-
-/**
- * The lowest wall time, in ms, of a horizon that drops this record: a tombstone, or a record with
- * an expiry. Needs the whole record, not only its header.
- */
-function droppableFromMs(record: Uint8Array): number {
-  const stampedMs = readWallMs(record, VERSION_AT);
-  return isTombstone(record) ? stampedMs : Math.max(stampedMs, readWallMs(record, HEADER_BYTES));
+  if (after !== undefined) counts.add(segment, after);
 }
 
 /**

@@ -47,7 +47,7 @@ export class PartitionSweep {
       this.#dropped += 1;
     } else {
       this.#records += 1;
-      this.#recount.add(record);
+      this.#recount.add(segment, record);
       if (!isTombstone(record)) {
         this.#keys += 1;
         // The index has a second copy of the key.

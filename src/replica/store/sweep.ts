@@ -2,7 +2,7 @@ import { HashTree, SEGMENTS, segmentOf } from '../../core/hash-tree.js';
 import { hash32 } from '../../core/records/hash.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { hasExpiry, isIntact } from '../../core/records/record.js';
+import { isIntact } from '../../core/records/record.js';
 import type { Clock } from '../../io/ports/clock.js';
 import { StoreError, type Store, type StoreBatch } from '../../io/ports/store.js';
 import { sleep, type Timers } from '../../io/ports/timers.js';
@@ -15,7 +15,6 @@ import {
   segmentEntryKey,
   segmentOfEntry,
   userKeyOf,
-  userKeyOfEntry,
 } from './layout.js';
 import { lookUp } from './lookup.js';
 import { PartitionSweep, type SweepResult } from './partition-sweep.js';
@@ -40,11 +39,6 @@ const MAX_REST_MS = 500;
 export interface SweepOptions {
   /** Which records to remove. Default: none. */
   readonly drop?: (record: Uint8Array) => boolean;
-  /**
-   * Takes headers from memory where it can, and so does not check those records. `drop` then gets
-   * the header. Records that expire are read, because a header does not say when.
-   */
-  readonly trustsMemory?: boolean;
   /** After each step, rest for as long as it took, up to a bound. */
   readonly rests?: boolean;
   /** Aborts the sweep after the current step. It then rejects with the signal's reason. */
@@ -73,7 +67,7 @@ export class Sweeper {
   #last: Promise<unknown> = Promise.resolve();
   #swept = 0;
   #differed = 0;
-  /** The result of the last sweep of each partition that has read all records. */
+  /** The result of the last sweep of each partition. */
   readonly #sizes: (SweepResult | undefined)[] = [];
 
   constructor(options: SweeperOptions) {
@@ -193,7 +187,7 @@ export class Sweeper {
       signal?.throwIfAborted();
       const beganMs = this.#clock.monotonicMs();
       await this.#commit.alone(async (batch) =>
-        sweep.isValid ? this.#step(sweep, batch, options) : undefined,
+        sweep.isValid ? this.#step(sweep, batch) : undefined,
       );
       if (!sweep.isValid) return undefined;
       if (options.rests === true && sweep.next < SEGMENTS) {
@@ -204,33 +198,19 @@ export class Sweeper {
     const result = sweep.end();
     this.#swept += 1;
     this.#differed += result.differing;
-    if (options.trustsMemory !== true) this.#sizes[partition] = result;
+    this.#sizes[partition] = result;
     return result;
   }
 
   /** Checks whole segments from `sweep.next` on. */
-  async #step(
-    sweep: PartitionSweep,
-    batch: StoreBatch,
-    { trustsMemory = false }: SweepOptions,
-  ): Promise<() => void> {
+  async #step(sweep: PartitionSweep, batch: StoreBatch): Promise<() => void> {
     const { partition, next } = sweep;
     const { entries, until } = await readPage(this.#store, partition, next, SEGMENTS, STEP_RECORDS);
     const onDone: (() => void)[] = [];
-    const take = (segment: number, key: Uint8Array, keyHash: number, record: Uint8Array): void => {
-      if (sweep.add(segment, key, record)) {
-        onDone.push(this.#commit.remove(batch, key, keyHash, record));
-      }
-    };
-    const headers = entries.map((entryKey) => {
-      const header = trustsMemory ? this.#known.index.get(userKeyOfEntry(entryKey)) : undefined;
-      return header === undefined || hasExpiry(header) ? undefined : header;
-    });
-    const unknown = entries.filter((_, i) => headers[i] === undefined);
     let to = until;
     let bytes = 0;
     let segment = -1;
-    for await (const { entryKey, key, keyHash, record } of indexedRecords(this.#store, unknown)) {
+    for await (const { entryKey, key, keyHash, record } of indexedRecords(this.#store, entries)) {
       if (segmentOfEntry(entryKey) !== segment && bytes >= STEP_BYTES) {
         to = segmentOfEntry(entryKey);
         break;
@@ -244,13 +224,9 @@ export class Sweeper {
       } else if (!isIntact(keyHash, record)) {
         this.#known.foundCorrupt(key, keyHash);
         sweep.addCorrupt(segment);
-      } else take(segment, key, keyHash, record);
-    }
-    for (const [i, entryKey] of entries.entries()) {
-      const header = headers[i];
-      if (header === undefined || segmentOfEntry(entryKey) >= to) continue;
-      const key = userKeyOfEntry(entryKey);
-      take(segmentOfEntry(entryKey), key, hash32(key), header);
+      } else if (sweep.add(segment, key, record)) {
+        onDone.push(this.#commit.remove(batch, key, keyHash, record));
+      }
     }
     return () => {
       sweep.check(to);

@@ -1,23 +1,47 @@
+import { SEGMENTS } from '../../core/hash-tree.js';
+import { hash32 } from '../../core/records/hash.js';
 import { isHidden } from '../../core/records/horizon.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
+import { hasExpiry, haveSameHeader, headerOf, isIntact } from '../../core/records/record.js';
 import { readWallMs } from '../../core/records/version.js';
 import type { Log } from '../../io/ports/log.js';
-import { StoreError } from '../../io/ports/store.js';
+import { StoreError, type Store } from '../../io/ports/store.js';
+import type { GroupCommit } from '../commit/group-commit.js';
+import type { KnownRecords } from '../commit/known-records.js';
+import type { DropTimes } from '../merkle/drop-times.js';
+import { segmentOfEntry, userKeyOfEntry } from '../store/layout.js';
+import { indexedRecords, readScattered } from '../store/segment-index.js';
 import type { HorizonTable } from './horizon-table.js';
-import type { Sweeper } from '../store/sweep.js';
-import type { Trees } from '../merkle/trees.js';
+
+/** About how many keys a step looks at. Writes wait while it removes them. */
+const STEP_KEYS = 1_024;
 
 export interface HiddenRecordsOptions {
   readonly table: HorizonTable;
-  readonly trees: Trees;
-  readonly sweeper: Sweeper;
+  readonly store: Store;
+  readonly commit: GroupCommit;
+  readonly known: KnownRecords;
   readonly log: Log;
+}
+
+/** The work on one partition. */
+interface Pass {
+  readonly partition: number;
+  readonly horizon: Uint8Array;
+  readonly times: DropTimes;
+  /** About how many keys a segment has. */
+  readonly density: number;
+}
+
+interface HiddenRecord {
+  readonly entryKey: Uint8Array;
+  readonly header: Uint8Array;
 }
 
 /**
  * Removes the records that committed horizons hide. Nobody can see them any more, so this only
- * frees space. It is done in the background, in small steps. If a crash or a failing disk
- * interrupts it, it goes on later with all partitions whose counts show that records may be left.
+ * frees space. It reads only segments whose drop time has come, and writes go on while it reads.
+ * If a crash or a failing disk interrupts it, those times are still due, and it goes on later.
  */
 export class HiddenRecords {
   readonly #waiting = new Set<number>();
@@ -47,32 +71,26 @@ export class HiddenRecords {
     await this.#work;
   }
 
-  /** Starts no further sweep. One in progress ends when the group commit stops. */
-  stop(): void {
+  /** Resolves when the step in progress has ended. */
+  async stop(): Promise<void> {
     this.#stopping = true;
+    await this.#work;
   }
 
-  /** The trees know the lowest horizon at which there is something to remove. */
   #mayHide(partition: number): boolean {
-    const { table, trees } = this.options;
+    const { table, known } = this.options;
     const { committed } = table.of(partition);
-    if (committed.length === 0 || !trees.ready || this.#stopping) return false;
-    return trees.counts(partition).droppableFromMs <= readWallMs(committed, 0);
+    if (committed.length === 0 || !known.trees.ready || this.#stopping) return false;
+    return known.trees.dropTimes(partition).earliestMs <= readWallMs(committed, 0);
   }
 
   async #dropWaiting(): Promise<void> {
-    const { table, sweeper, log } = this.options;
     // This loop also reaches partitions that are added while it runs.
     for (const partition of this.#waiting) {
       this.#waiting.delete(partition);
       if (!this.#mayHide(partition)) continue;
-      const { committed } = table.of(partition);
       try {
-        const swept = await sweeper.sweep(partition, {
-          drop: (record) => isHidden(record, committed),
-          trustsMemory: true,
-        });
-        this.#dropped += swept?.dropped ?? 0;
+        await this.#dropFrom(partition);
         this.#unreadable.delete(partition);
       } catch (error) {
         // If writing fails, it fails for all partitions. If reading fails, other partitions may
@@ -83,9 +101,86 @@ export class HiddenRecords {
         if (error instanceof StoreError) this.#unreadable.add(partition);
         const message =
           'deleted records could not be removed from the disk yet; it will be tried again';
-        log.warn({ event: 'task.failed', err: error, partition }, message);
+        this.options.log.warn({ event: 'task.failed', err: error, partition }, message);
       }
     }
     this.#work = undefined;
+  }
+
+  async #dropFrom(partition: number): Promise<void> {
+    const { table, known } = this.options;
+    const horizon = table.of(partition).committed;
+    const horizonMs = readWallMs(horizon, 0);
+    const times = known.trees.dropTimes(partition);
+    const density = Math.max(known.trees.counts(partition).records, 0) / SEGMENTS;
+    const due = times.dueAt(horizonMs);
+    while (due.length > 0) {
+      if (!this.#mayHide(partition)) return;
+      const segments = due.splice(0, Math.ceil(STEP_KEYS / (density + 1)));
+      for (const segment of segments) times.forget(segment);
+      let left = segments;
+      try {
+        const { moment } = known;
+        const hidden = await this.#find({ partition, horizon, times, density }, segments);
+        left = await this.#remove(hidden, moment);
+      } finally {
+        for (const segment of left) times.lower(segment, horizonMs);
+      }
+    }
+    times.raise();
+  }
+
+  /** Returns the hidden records of these segments, and notes the drop times of the others. */
+  async #find(pass: Pass, segments: readonly number[]): Promise<HiddenRecord[]> {
+    const { store, known } = this.options;
+    const hidden: HiddenRecord[] = [];
+    const judge = (entryKey: Uint8Array, record: Uint8Array): void => {
+      // The header is copied, because a view would keep the whole record in memory.
+      if (isHidden(record, pass.horizon))
+        hidden.push({ entryKey, header: Uint8Array.from(headerOf(record)) });
+      else pass.times.note(segmentOfEntry(entryKey), record);
+    };
+    const toRead: Uint8Array[] = [];
+    for await (const entries of readScattered(store, pass.partition, segments, pass.density)) {
+      for (const entryKey of entries) {
+        const header = known.index.get(userKeyOfEntry(entryKey));
+        // A header does not say when its record expires.
+        if (header === undefined || hasExpiry(header)) toRead.push(entryKey);
+        else judge(entryKey, header);
+      }
+    }
+    for await (const { entryKey, key, keyHash, record } of indexedRecords(store, toRead)) {
+      if (record instanceof StoreError) throw record;
+      if (record === undefined) continue;
+      if (isIntact(keyHash, record)) judge(entryKey, record);
+      else known.foundCorrupt(key, keyHash);
+    }
+    return hidden;
+  }
+
+  /**
+   * Removes records that were found after `moment`. A key that may have been written since must
+   * stay. Returns the segments of such keys.
+   */
+  async #remove(hidden: readonly HiddenRecord[], moment: number): Promise<number[]> {
+    const { commit, known } = this.options;
+    const left: number[] = [];
+    if (hidden.length === 0) return left;
+    await commit.alone(async (batch) => {
+      const onSynced: (() => void)[] = [];
+      for (const { entryKey, header } of hidden) {
+        const key = userKeyOfEntry(entryKey);
+        const keyHash = hash32(key);
+        const now = known.index.get(key);
+        const isSame = now ? haveSameHeader(now, header) : known.isUnchanged(keyHash, moment);
+        if (isSame) onSynced.push(commit.remove(batch, key, keyHash, header));
+        else left.push(segmentOfEntry(entryKey));
+      }
+      return () => {
+        for (const removed of onSynced) removed();
+        this.#dropped += onSynced.length;
+      };
+    });
+    return left;
   }
 }

@@ -24,7 +24,7 @@ import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { readWallMs } from '../../core/records/version.js';
 import { DONE, type RpcReply, type RpcBody } from '../../io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
-import type { StoreBatch } from '../../io/ports/store.js';
+import type { Store, StoreBatch } from '../../io/ports/store.js';
 import type { RpcServer } from '../membership/rpc-dispatcher.js';
 import { refused, outOfBounds } from '../failure.js';
 import { encodeHorizonEntry, type HorizonTable } from './horizon-table.js';
@@ -34,7 +34,6 @@ import type { KnownRecords } from '../commit/known-records.js';
 import { horizonKey } from '../store/layout.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
 import { SettledWall } from '../membership/settled-wall.js';
-import type { Sweeper } from '../store/sweep.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
 export interface HorizonsOptions extends Pick<SystemPorts, 'clock' | 'log'> {
@@ -42,7 +41,7 @@ export interface HorizonsOptions extends Pick<SystemPorts, 'clock' | 'log'> {
   readonly promises: PromisedBallots;
   readonly commit: GroupCommit;
   readonly known: KnownRecords;
-  readonly sweeper: Sweeper;
+  readonly store: Store;
   /** How far horizons stay behind the clock. */
   readonly horizonLagMs: number;
 }
@@ -71,7 +70,7 @@ export class Horizons {
   constructor(private readonly options: HorizonsOptions) {
     this.#table = options.table;
     this.#wall = new SettledWall(options.clock);
-    this.#hidden = new HiddenRecords({ ...options, trees: options.known.trees });
+    this.#hidden = new HiddenRecords(options);
     this.#stored = Array.from({ length: PARTITIONS }, (_, partition) =>
       options.table.of(partition),
     );
@@ -214,8 +213,9 @@ export class Horizons {
     return this.#hidden.dropped;
   }
 
-  stop(): void {
-    this.#hidden.stop();
+  /** Resolves when nothing here uses the store any more. */
+  stop(): Promise<void> {
+    return this.#hidden.stop();
   }
 
   /** Counts changes by copies and by repairs: both replace a record. */
