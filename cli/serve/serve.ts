@@ -10,9 +10,11 @@ import { environmentName, loadConfig } from './config.js';
 import { EXIT } from '../exit-code.js';
 import { CommandFailure } from '../failure.js';
 import { warnOfFewReplicas } from '../../src/node/few-replicas.js';
+import { formatBytes } from '../output/durations.js';
 import { note } from '../output/output.js';
 import type { MetricsServer, StatusSource } from './metrics.js';
 import { systemClock } from '../../src/io/ports/clock.js';
+import { memoryLimitBytes } from '../../src/io/resources.js';
 import { EventLog } from '../../src/observe/event-log.js';
 
 /** `kvctl serve`: runs one node in the foreground until SIGTERM or SIGINT. */
@@ -112,6 +114,15 @@ async function start(options: NodeOptions, log: Log): Promise<RunningNode> {
 function logSettings(config: NodeConfig, log: Log): void {
   const data = resolvePath(config.data);
   log.info({ event: 'node.settings', data }, `the data folder is ${data}`);
+  const [memoryBytes, limitBytes] = [config.memory.totalBytes, memoryLimitBytes()];
+  const memory = `the node may take ${formatBytes(memoryBytes)} of memory`;
+  if (memoryBytes <= limitBytes) log.info({ event: 'node.settings', memoryBytes }, memory);
+  else {
+    log.warn(
+      { event: 'node.settings', memoryBytes, limitBytes },
+      `${memory}, but its container or machine has ${formatBytes(limitBytes)}, so it may be killed as keys come. Lower --memory`,
+    );
+  }
   if (config.trustFolder) {
     log.warn(
       { event: 'node.trusts-folder' },

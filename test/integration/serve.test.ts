@@ -2,6 +2,7 @@ import { existsSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
+import { memoryLimitBytes } from '../../src/io/resources.js';
 import { eventually, freePorts, NodeProcess, ProcessCluster } from './processes.js';
 
 test('a node that waits for its seeds answers health checks, and stops on SIGTERM', async () => {
@@ -13,7 +14,7 @@ test('a node that waits for its seeds answers health checks, and stops on SIGTER
     await node.stop('SIGKILL');
     rmSync(data, { recursive: true });
   });
-  node.launch('QUORATE_DATA=elsewhere QUORATE_SEED=x exec "$@"');
+  node.launch('QUORATE_DATA=elsewhere QUORATE_SEED=x QUORATE_MEMORY=64GiB exec "$@"');
   await eventually('it seeks', () => node.log.includes('members.seeking'));
 
   expect((await fetch(`http://${metrics}/health/live`)).status).toBe(200);
@@ -22,6 +23,8 @@ test('a node that waits for its seeds answers health checks, and stops on SIGTER
   expect(await node.stop()).toBe(0);
   expect(node.log).toContain('node.stopped');
   expect(node.log).toContain(`the data folder is ${data}`);
+  expect(node.log).toContain('may take 64.0 GiB of memory');
+  expect(node.log.includes('Lower --memory')).toBe(memoryLimitBytes() < 2 ** 36);
   expect(node.log).toContain('--data overrides QUORATE_DATA');
   expect(node.log).toContain('QUORATE_SEED is no setting');
 });
