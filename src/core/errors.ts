@@ -39,7 +39,10 @@ export const ERROR_CODES = {
     retryable: true,
     advice: 'Raise the timeout, or look for slow replicas with `kvctl cluster status`.',
   },
-  CANCELLED: { retryable: false, advice: 'The caller cancelled the request.' },
+  CANCELLED: {
+    retryable: false,
+    advice: 'If it was a write with the outcome unknown, it may still take effect.',
+  },
   OVERLOADED: {
     retryable: true,
     advice: 'The node has too much to do. Send fewer requests at once, or retry after a pause.',
