@@ -1,4 +1,4 @@
-import { formatCount } from '../../../cli/output/durations.js';
+import { formatCount, formatItems } from '../../../cli/output/durations.js';
 import { ratioChart } from './chart.js';
 import { QUIET_CORES } from './measured.js';
 import { markdownTable } from './page.js';
@@ -17,9 +17,10 @@ export function resultsText(results: readonly Result[]): string {
     return others.map((other) => [...cells, other.store, ...cellsOf(other), ...ratios(own, other)]);
   });
   const doubts = results.flatMap(({ row, figures }) =>
-    figures.flatMap((each) =>
-      each.doubts.map((doubt) => `- \`${row.name}\` on ${each.store}: ${doubt}`),
-    ),
+    figures.flatMap(({ store, keys, doubts: its }) => {
+      const line = `${row.work}, ${formatItems(keys, 'key')}, ${row.inFlight} in flight`;
+      return its.map((doubt) => `- ${store} (${line}): ${doubt}`);
+    }),
   );
   const foreign = results.flatMap(({ figures }) => figures.map((each) => each.foreignCores));
   const disturbed = foreign.filter((cores) => cores > QUIET_CORES);
