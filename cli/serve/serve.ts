@@ -120,7 +120,7 @@ function logSettings(config: NodeConfig, log: Log): void {
   else {
     log.warn(
       { event: 'node.settings', memoryBytes, limitBytes },
-      `${memory}, but its container or machine has ${formatBytes(limitBytes)}, so it may be killed as keys come. Lower --memory`,
+      `${memory}, but its container or machine has ${formatBytes(limitBytes)}, so it may be killed as keys come. Lower --memory, or give it more`,
     );
   }
   if (config.trustFolder) {

@@ -288,6 +288,23 @@ async function filled(disk: FaultyDisk): Promise<TestReplica> {
   return node;
 }
 
+/** The horizon at 30 is committed. The tombstone has been found, and the expired record is being read. */
+async function duringRemoval(
+  disk: FaultyDisk,
+): Promise<{ node: TestReplica; endRead: () => void }> {
+  const node = await filled(disk);
+  const getMany = disk.store.getMany.bind(disk.store);
+  let openGate: (() => void) | undefined;
+  vi.spyOn(disk.store, 'getMany').mockImplementationOnce(async (keys) => {
+    openGate = closeGate(disk, 'lateRead');
+    return getMany(keys);
+  });
+  await commitAt(node, horizonAt(30));
+  // Later reads pass.
+  disk.lateRead = undefined;
+  return { node, endRead: openGate as () => void };
+}
+
 describe('a committed horizon', () => {
   test('hides tombstones and expired records at once, and removes them from disk', async () => {
     const disk = createFaultyDisk();
@@ -340,15 +357,7 @@ describe('a committed horizon', () => {
     'keeps a $kind that comes during the removal (indexed: $isIndexed)',
     async ({ kind, isIndexed }) => {
       const disk = createFaultyDisk();
-      const node = await filled(disk);
-      // The tombstone has been found when the expired record is read.
-      const getMany = disk.store.getMany.bind(disk.store);
-      let endRead = (): void => {};
-      vi.spyOn(disk.store, 'getMany').mockImplementationOnce(async (keys) => {
-        endRead = closeGate(disk, 'lateRead');
-        return getMany(keys);
-      });
-      await commitAt(node, horizonAt(30));
+      const { node, endRead } = await duringRemoval(disk);
       const later = recordFor({ key: DELETED, atMs: 100, kind });
       expect(await applyOne(node, DELETED, later)).toEqual({ kind: 'applied' });
       if (!isIndexed) node.replica.index.leaveOut(DELETED);
@@ -361,6 +370,47 @@ describe('a committed horizon', () => {
       expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
     },
   );
+
+  test('removes a record of which memory cannot tell whether it has changed', async () => {
+    const disk = createFaultyDisk();
+    const { node, endRead } = await duringRemoval(disk);
+    const rebuilt = node.replica.sweeper.rebuild();
+    const endWalk = closeGate(disk, 'walkGate');
+    await node.time.settle();
+    await rebuilt;
+    endRead();
+    await node.time.settle();
+    expect(node.replica.horizons.dropped).toBe(2);
+    endWalk();
+    await node.time.settle();
+    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+  });
+
+  test.each([
+    { sweep: 'counts them', isDropped: false, dropped: 4 },
+    { sweep: 'removes them', isDropped: true, dropped: 0 },
+  ])('removes records once if a sweep $sweep meanwhile', async ({ isDropped, dropped }) => {
+    const disk = createFaultyDisk();
+    const { node, endRead } = await duringRemoval(disk);
+    const swept = node.replica.sweeper.sweep(PARTITION, { drop: () => isDropped });
+    await node.time.settle();
+    await swept;
+    endRead();
+    await commitAt(node, horizonAt(40));
+    expect(node.replica.horizons.dropped).toBe(dropped);
+    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+  });
+
+  test('has hidden records removed later if a stop interrupts that', async () => {
+    const disk = createFaultyDisk();
+    const { node, endRead } = await duringRemoval(disk);
+    const closed = closeReplica(node);
+    endRead();
+    await closed;
+    const again = await open(disk);
+    await commitAt(again, horizonAt(30));
+    expect(again.replica.horizons.dropped).toBe(2);
+  });
 
   test('has hidden records removed later if their read fails', async () => {
     const disk = createFaultyDisk();

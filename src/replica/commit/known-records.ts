@@ -1,3 +1,5 @@
+import { partitionOf } from '../../core/cluster/placement.js';
+import { segmentOf } from '../../core/hash-tree.js';
 import type { MemoryPlan } from '../../core/memory-plan.js';
 import {
   hasExpiry,
@@ -234,6 +236,7 @@ export class KnownRecords {
     this.#forget(key, keyHash);
     this.lockAges.forget();
     this.corrupt.delete(key);
+    if (record) this.trees.dropTimes(partitionOf(keyHash)).note(segmentOf(keyHash), record);
     this.open.stored(key, record);
   }
 

@@ -23,15 +23,9 @@ export class DropTimes {
 
   /** The segment has this record. A header is enough, unless the record expires. */
   note(segment: number, record: Uint8Array): void {
-    if (isTombstone(record)) {
-      this.lower(segment, readWallMs(record, VERSION_AT));
-    } else if (hasExpiry(record)) {
-      const expiresAtMs = readWallMs(record, HEADER_BYTES);
-      this.lower(segment, Math.max(readWallMs(record, VERSION_AT), expiresAtMs));
-    }
-  }
-
-  lower(segment: number, wallMs: number): void {
+    if (!isTombstone(record) && !hasExpiry(record)) return;
+    const expiresAtMs = isTombstone(record) ? 0 : readWallMs(record, HEADER_BYTES);
+    const wallMs = Math.max(readWallMs(record, VERSION_AT), expiresAtMs);
     const times = this.#times;
     times[segment] = Math.min(times[segment] as number, wallMs);
     this.#earliestMs = Math.min(this.#earliestMs, wallMs);
@@ -46,20 +40,27 @@ export class DropTimes {
   }
 
   /**
-   * Call this before the segment is read, and then {@link note} each record that stays. Records
-   * that are written meanwhile are noted by their writer.
+   * Finds the times of these segments anew. `read` must {@link note} each record that stays in
+   * them. Records that are written meanwhile are noted by their writer.
    */
-  forget(segment: number): void {
-    this.#times[segment] = Infinity;
+  async renew(segments: readonly number[], read: () => Promise<void>): Promise<void> {
+    const times = this.#times;
+    for (const segment of segments) times[segment] = Infinity;
+    try {
+      await read();
+    } catch (error) {
+      for (const segment of segments) times[segment] = this.#earliestMs;
+      throw error;
+    }
   }
 
-  /** Raises the time of the partition to that of its segments. None may be half read. */
+  /** Raises the time of the partition to that of its segments. No {@link renew} may be under way. */
   raise(): void {
     const earliestMs = this.#times.reduce((least, wallMs) => Math.min(least, wallMs));
     this.#earliestMs = Math.max(this.#earliestMs, earliestMs);
   }
 
-  /** The partition has no record that could be dropped. */
+  /** No record is left that could be dropped. Segments keep their times, which are only too low. */
   clear(): void {
     this.#earliestMs = Infinity;
   }

@@ -148,7 +148,7 @@ export class Trees {
     return this.#counts[partition] as Counts;
   }
 
-  /** A recount or a rebuild replaces them by others, which need nothing from these. */
+  /** After a recount or a rebuild this is a new object. Changes of the old one then do no harm. */
   dropTimes(partition: number): DropTimes {
     return (this.#counts[partition] as Counts).dropTimes;
   }

@@ -1,3 +1,4 @@
+import { KvError } from '../../core/errors.js';
 import { SEGMENTS } from '../../core/hash-tree.js';
 import { hash32 } from '../../core/records/hash.js';
 import { isHidden } from '../../core/records/horizon.js';
@@ -8,6 +9,7 @@ import type { Log } from '../../io/ports/log.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import type { KnownRecords } from '../commit/known-records.js';
+import { STOPPING } from '../failure.js';
 import type { DropTimes } from '../merkle/drop-times.js';
 import { segmentOfEntry, userKeyOfEntry } from '../store/layout.js';
 import { indexedRecords, readScattered } from '../store/segment-index.js';
@@ -15,6 +17,8 @@ import type { HorizonTable } from './horizon-table.js';
 
 /** About how many keys a step looks at. Writes wait while it removes them. */
 const STEP_KEYS = 1_024;
+/** A removal may have to read its records again, so large ones go a few at a time. */
+const REMOVAL_BYTES = 1024 * 1024;
 
 export interface HiddenRecordsOptions {
   readonly table: HorizonTable;
@@ -33,10 +37,8 @@ interface Pass {
   readonly density: number;
 }
 
-interface HiddenRecord {
-  readonly entryKey: Uint8Array;
-  readonly header: Uint8Array;
-}
+/** Headers of records, by their entry of the segment index. */
+type HeaderByEntry = Map<Uint8Array, Uint8Array>;
 
 /**
  * Removes the records that committed horizons hide. Nobody can see them any more, so this only
@@ -71,7 +73,7 @@ export class HiddenRecords {
     await this.#work;
   }
 
-  /** Resolves when the step in progress has ended. */
+  /** Resolves when nothing here uses the store any more. */
   async stop(): Promise<void> {
     this.#stopping = true;
     await this.#work;
@@ -110,35 +112,30 @@ export class HiddenRecords {
   async #dropFrom(partition: number): Promise<void> {
     const { table, known } = this.options;
     const horizon = table.of(partition).committed;
-    const horizonMs = readWallMs(horizon, 0);
     const times = known.trees.dropTimes(partition);
     const density = Math.max(known.trees.counts(partition).records, 0) / SEGMENTS;
-    const due = times.dueAt(horizonMs);
+    const due = times.dueAt(readWallMs(horizon, 0));
     while (due.length > 0) {
       if (!this.#mayHide(partition)) return;
       const segments = due.splice(0, Math.ceil(STEP_KEYS / (density + 1)));
-      for (const segment of segments) times.forget(segment);
-      let left = segments;
-      try {
-        const { moment } = known;
-        const hidden = await this.#find({ partition, horizon, times, density }, segments);
-        left = await this.#remove(hidden, moment);
-      } finally {
-        for (const segment of left) times.lower(segment, horizonMs);
-      }
+      await times.renew(segments, () =>
+        this.#step({ partition, horizon, times, density }, segments),
+      );
     }
     times.raise();
   }
 
-  /** Returns the hidden records of these segments, and notes the drop times of the others. */
-  async #find(pass: Pass, segments: readonly number[]): Promise<HiddenRecord[]> {
+  /** Removes the hidden records of these segments, and notes the drop times of the others. */
+  async #step(pass: Pass, segments: readonly number[]): Promise<void> {
     const { store, known } = this.options;
-    const hidden: HiddenRecord[] = [];
+    const { moment } = known;
+    const hidden: HeaderByEntry = new Map();
+    let hiddenBytes = 0;
     const judge = (entryKey: Uint8Array, record: Uint8Array): void => {
-      // The header is copied, because a view would keep the whole record in memory.
-      if (isHidden(record, pass.horizon))
-        hidden.push({ entryKey, header: Uint8Array.from(headerOf(record)) });
-      else pass.times.note(segmentOfEntry(entryKey), record);
+      if (!isHidden(record, pass.horizon)) return pass.times.note(segmentOfEntry(entryKey), record);
+      // A copy, because a view would keep the whole record in memory.
+      hidden.set(entryKey, Uint8Array.from(headerOf(record)));
+      hiddenBytes += record.length;
     };
     const toRead: Uint8Array[] = [];
     for await (const entries of readScattered(store, pass.partition, segments, pass.density)) {
@@ -149,38 +146,53 @@ export class HiddenRecords {
         else judge(entryKey, header);
       }
     }
-    for await (const { entryKey, key, keyHash, record } of indexedRecords(store, toRead)) {
-      if (record instanceof StoreError) throw record;
-      if (record === undefined) continue;
-      if (isIntact(keyHash, record)) judge(entryKey, record);
-      else known.foundCorrupt(key, keyHash);
+    for await (const [entryKey, record] of this.#read(toRead)) {
+      judge(entryKey, record);
+      if (hiddenBytes < REMOVAL_BYTES) continue;
+      await this.#remove(hidden, moment);
+      hidden.clear();
+      hiddenBytes = 0;
     }
-    return hidden;
+    if (hidden.size > 0) await this.#remove(hidden, moment);
   }
 
   /**
-   * Removes records that were found after `moment`. A key that may have been written since must
-   * stay. Returns the segments of such keys.
+   * Removes records that were found after `moment`. Their keys may have been written since, and
+   * must then stay. If memory cannot tell, they are read again.
    */
-  async #remove(hidden: readonly HiddenRecord[], moment: number): Promise<number[]> {
+  #remove(hidden: HeaderByEntry, moment: number): Promise<void> {
     const { commit, known } = this.options;
-    const left: number[] = [];
-    if (hidden.length === 0) return left;
-    await commit.alone(async (batch) => {
+    return commit.alone(async (batch) => {
       const onSynced: (() => void)[] = [];
-      for (const { entryKey, header } of hidden) {
+      const removeIfSame = (entryKey: Uint8Array, now: Uint8Array): void => {
+        const [key, header] = [userKeyOfEntry(entryKey), hidden.get(entryKey) as Uint8Array];
+        if (haveSameHeader(now, header))
+          onSynced.push(commit.remove(batch, key, hash32(key), header));
+      };
+      const toRead: Uint8Array[] = [];
+      for (const [entryKey, header] of hidden) {
         const key = userKeyOfEntry(entryKey);
-        const keyHash = hash32(key);
-        const now = known.index.get(key);
-        const isSame = now ? haveSameHeader(now, header) : known.isUnchanged(keyHash, moment);
-        if (isSame) onSynced.push(commit.remove(batch, key, keyHash, header));
-        else left.push(segmentOfEntry(entryKey));
+        const now = known.isUnchanged(hash32(key), moment) ? header : known.index.get(key);
+        if (now === undefined) toRead.push(entryKey);
+        else removeIfSame(entryKey, now);
       }
+      for await (const [entryKey, record] of this.#read(toRead)) removeIfSame(entryKey, record);
       return () => {
         for (const removed of onSynced) removed();
         this.#dropped += onSynced.length;
       };
     });
-    return left;
+  }
+
+  /** The intact records of these index entries. Rejects if a read fails, or the replica stops. */
+  async *#read(entries: readonly Uint8Array[]): AsyncGenerator<[Uint8Array, Uint8Array]> {
+    const { store, known } = this.options;
+    for await (const { entryKey, key, keyHash, record } of indexedRecords(store, entries)) {
+      if (this.#stopping) throw new KvError(STOPPING.code, STOPPING.message);
+      if (record instanceof StoreError) throw record;
+      if (record === undefined) continue;
+      if (isIntact(keyHash, record)) yield [entryKey, record];
+      else known.foundCorrupt(key, keyHash);
+    }
   }
 }
