@@ -4,8 +4,11 @@ export const MIN_MEMORY_BYTES = 192 * MIB;
 export const MAX_MEMORY_BYTES = 64 * 1024 * MIB;
 const MAX_DEFAULT_BYTES = 1024 * MIB;
 
-/** What a busy node takes besides the parts of the plan: code, heap, connections, hash trees. */
-const BASE_BYTES = 120 * MIB;
+/**
+ * What a busy node with ten million keys takes besides the parts of the plan: code, heap,
+ * connections, hash trees, and LevelDB's indexes of its files.
+ */
+const BASE_BYTES = 136 * MIB;
 /** With less, compactions take most of the time of a large store. */
 const MIN_WRITE_BUFFER_BYTES = 16 * MIB;
 /** A start after a crash replays up to two write buffers, so larger ones would delay it. */
