@@ -7,6 +7,7 @@ import { storeErrorOf } from '../../src/io/level/level-error.js';
 import { newestLog } from '../../src/io/level/level-log.js';
 import { levelStoreOpener, openLevelStore } from '../../src/io/level/level-store.js';
 import { StoreError, type Store } from '../../src/io/ports/store.js';
+import { anonymousMemoryBytes } from '../../src/io/resources.js';
 
 const KEY = Buffer.from('key');
 const VALUE = Buffer.from('value');
@@ -32,6 +33,24 @@ describe('the folder of a LevelDB store', () => {
     const again = await opener.open();
     expect(await again.get(KEY)).toEqual(VALUE);
     await again.close();
+  });
+
+  test('gives back the memory of closed cursors', async () => {
+    const store = await openLevelStore(folder);
+    const batch = store.batch();
+    for (let i = 0; i < 100; i++) batch.put(Buffer.alloc(2_000, keyOf(i)), VALUE);
+    await batch.commit({ sync: false });
+    const before = anonymousMemoryBytes();
+    let most = before;
+    // Together they read 600 MB.
+    for (let i = 0; i < 3_000; i++) {
+      const cursor = store.cursor({ gte: Buffer.from('k'), lt: Buffer.from('l'), values: false });
+      while ((await cursor.next(512)).length > 0);
+      await cursor.close();
+      most = Math.max(most, anonymousMemoryBytes());
+    }
+    await store.close();
+    expect(most - before).toBeLessThan(120 * MB);
   });
 
   test('that is small fills a large write buffer only with large values', async () => {

@@ -5,9 +5,14 @@ import type { StoreCursor, StoreEntry, StoreRange, StoreView } from '../ports/st
 import type { Database } from './level-database.js';
 import { storeErrorOf } from './level-error.js';
 import { FIRST_KEY, LAST_KEY } from './level-parts.js';
+import { leaveToCollector } from './native-garbage.js';
 
 /** How many bytes a cursor reads ahead at once, however many entries are asked for. */
 const CURSOR_READ_BYTES = 256 * 1024;
+/** The binding reserves so much for each entry that is asked for, whether it exists or not. */
+const SLOT_BYTES = 64;
+/** Most ranges are short, so the first read asks for no more entries than this. */
+const FIRST_ENTRIES = 128;
 
 /** What a decoded text has in place of bytes that are not UTF-8. */
 const REPLACEMENT = '\ufffd';
@@ -32,6 +37,9 @@ export class LevelCursor implements StoreCursor {
   #last: Uint8Array | undefined;
   /** Whether LevelDB has reported any read errors so far. True before the first read. */
   #isChecked = true;
+  /** What the binding keeps: slots for the longest read, and the bytes of the last one. */
+  #slots = 0;
+  #lastBytes = 0;
 
   constructor(database: Database, range: StoreRange) {
     this.#range = range;
@@ -45,8 +53,13 @@ export class LevelCursor implements StoreCursor {
 
   async next(count: number): Promise<readonly StoreEntry[]> {
     try {
-      const entries: GivenEntry[] = await this.#iterator.nextv(count);
+      const asked = this.#slots === 0 ? Math.min(count, FIRST_ENTRIES) : count;
+      const entries: GivenEntry[] = await this.#iterator.nextv(asked);
       this.#isChecked = entries.length === 0;
+      if (entries.length > 0 || this.#slots === 0) {
+        this.#slots = Math.max(this.#slots, asked);
+        this.#lastBytes = bytesOf(entries);
+      }
       const converted = finishEntries(entries);
       if (converted > 0) this.#last = entries[converted - 1]?.[0] as Uint8Array;
       if (converted < entries.length) {
@@ -62,6 +75,8 @@ export class LevelCursor implements StoreCursor {
   }
 
   async close(): Promise<void> {
+    // The read that reports errors replaces the last one.
+    leaveToCollector(this.#slots * SLOT_BYTES + (this.#isChecked ? this.#lastBytes : 0));
     try {
       if (!this.#isChecked) await reportErrors(this.#iterator, this.#range.lt);
     } catch (error) {
@@ -138,6 +153,12 @@ function withSnapshot<T>(database: Database, make: (snapshot: Snapshot) => T): T
   } finally {
     void snapshot.close();
   }
+}
+
+function bytesOf(entries: readonly GivenEntry[]): number {
+  let bytes = 0;
+  for (const entry of entries) bytes += entry[0].length + (entry[1]?.length ?? 0);
+  return bytes;
 }
 
 function doNothing(): void {}

@@ -1,0 +1,22 @@
+const MIB = 1024 * 1024;
+/** The most native memory that waits for the garbage collector. */
+const MAX_GARBAGE_BYTES = 16 * MIB;
+/** V8 begins a full collection when array buffers have grown by more than 64 MiB. */
+const TRIGGER_BYTES = 65 * MIB;
+
+let garbageBytes = 0;
+
+/**
+ * The binding frees what an iterator has read only in a full garbage collection. V8 does not know of
+ * that memory, so it may wait until there are hundreds of megabytes. Call this when so many bytes
+ * are left to the collector.
+ *
+ * A large array buffer makes V8 begin such a collection, which runs beside the program. The buffer
+ * is never touched, so it takes no memory.
+ */
+export function leaveToCollector(bytes: number): void {
+  garbageBytes += bytes;
+  if (garbageBytes < MAX_GARBAGE_BYTES) return;
+  garbageBytes = 0;
+  void new ArrayBuffer(TRIGGER_BYTES);
+}
