@@ -35,15 +35,17 @@ describe('the folder of a LevelDB store', () => {
     await again.close();
   });
 
-  test('gives back the memory of closed cursors', async () => {
+  test.each([
+    { keys: 100, cursors: 2_000 },
+    { keys: 4, cursors: 20_000 },
+  ])('gives back the memory of closed cursors over $keys keys', async ({ keys, cursors }) => {
     const store = await openLevelStore(folder);
     const batch = store.batch();
-    for (let i = 0; i < 100; i++) batch.put(Buffer.alloc(2_000, keyOf(i)), VALUE);
+    for (let i = 0; i < keys; i++) batch.put(Buffer.alloc(2_000, keyOf(i)), VALUE);
     await batch.commit({ sync: false });
     const before = anonymousMemoryBytes();
     let most = before;
-    // Together they read 600 MB.
-    for (let i = 0; i < 3_000; i++) {
+    for (let i = 0; i < cursors; i++) {
       const cursor = store.cursor({ gte: Buffer.from('k'), lt: Buffer.from('l'), values: false });
       while ((await cursor.next(512)).length > 0);
       await cursor.close();

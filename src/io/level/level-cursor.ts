@@ -11,8 +11,10 @@ import { leaveToCollector } from './native-garbage.js';
 const CURSOR_READ_BYTES = 256 * 1024;
 /** The binding reserves so much for each entry that is asked for, whether it exists or not. */
 const SLOT_BYTES = 64;
-/** Most ranges are short, so the first read asks for no more entries than this. */
+/** Most ranges are short. So the first read asks for no more than this, and each further one for twice as many. */
 const FIRST_ENTRIES = 128;
+/** If the last read had more bytes, one more read is cheaper than their garbage collection. */
+const MAX_LEFT_BYTES = 8 * 1024;
 
 /** What a decoded text has in place of bytes that are not UTF-8. */
 const REPLACEMENT = '\ufffd';
@@ -53,7 +55,7 @@ export class LevelCursor implements StoreCursor {
 
   async next(count: number): Promise<readonly StoreEntry[]> {
     try {
-      const asked = this.#slots === 0 ? Math.min(count, FIRST_ENTRIES) : count;
+      const asked = Math.min(count, Math.max(2 * this.#slots, FIRST_ENTRIES));
       const entries: GivenEntry[] = await this.#iterator.nextv(asked);
       this.#isChecked = entries.length === 0;
       if (entries.length > 0 || this.#slots === 0) {
@@ -70,19 +72,22 @@ export class LevelCursor implements StoreCursor {
       return entries as StoreEntry[];
     } catch (error) {
       this.#isChecked = true;
+      this.#lastBytes = 0;
       throw storeErrorOf(error, 'a scan failed');
     }
   }
 
   async close(): Promise<void> {
-    // The read that reports errors replaces the last one.
-    leaveToCollector(this.#slots * SLOT_BYTES + (this.#isChecked ? this.#lastBytes : 0));
+    // The read that reports errors also frees the bytes of the last one.
+    const readsAgain = !this.#isChecked || this.#lastBytes > MAX_LEFT_BYTES;
+    leaveToCollector(this.#slots * SLOT_BYTES + (readsAgain ? 0 : this.#lastBytes));
     try {
-      if (!this.#isChecked) await reportErrors(this.#iterator, this.#range.lt);
+      if (readsAgain) await reportErrors(this.#iterator, this.#range.lt);
     } catch (error) {
       throw storeErrorOf(error, 'a scan failed');
     } finally {
       this.#isChecked = true;
+      this.#slots = this.#lastBytes = 0;
       await Promise.all([this.#iterator.close(), this.#ofBytes.close()]);
     }
   }

@@ -1,6 +1,6 @@
 const MIB = 1024 * 1024;
 /** The most native memory that waits for the garbage collector. */
-const MAX_GARBAGE_BYTES = 16 * MIB;
+const MAX_GARBAGE_BYTES = 6 * MIB;
 /** V8 begins a full collection when array buffers have grown by more than 64 MiB. */
 const TRIGGER_BYTES = 65 * MIB;
 
