@@ -55,6 +55,20 @@ describe('the folder of a LevelDB store', () => {
     expect(most - before).toBeLessThan(120 * MB);
   });
 
+  test('does not fail a range that was read whole, if freeing its memory fails', async () => {
+    const store = await openLevelStore(folder);
+    await store
+      .batch()
+      .put(KEY, Buffer.alloc(MB / 16))
+      .commit({ sync: false });
+    const cursor = store.cursor({ gte: Buffer.from('k'), lt: Buffer.from('l') });
+    expect([await cursor.next(10), await cursor.next(10)].map(({ length }) => length)).toEqual([
+      1, 0,
+    ]);
+    await store.close();
+    await expect(cursor.close()).resolves.toBeUndefined();
+  });
+
   test('that is small fills a large write buffer only with large values', async () => {
     const store = await openLevelStore(folder, { writeBufferBytes: 64 * MB });
     const first = await newestLog(folder);

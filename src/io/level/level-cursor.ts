@@ -13,7 +13,7 @@ const CURSOR_READ_BYTES = 256 * 1024;
 const SLOT_BYTES = 64;
 /** Most ranges are short. So the first read asks for no more than this, and each further one for twice as many. */
 const FIRST_ENTRIES = 128;
-/** If the last read had more bytes, one more read is cheaper than their garbage collection. */
+/** Above this size, `close` frees the last read by reading once more. That is cheaper than a collection. */
 const MAX_LEFT_BYTES = 8 * 1024;
 
 /** What a decoded text has in place of bytes that are not UTF-8. */
@@ -58,6 +58,7 @@ export class LevelCursor implements StoreCursor {
       const asked = Math.min(count, Math.max(2 * this.#slots, FIRST_ENTRIES));
       const entries: GivenEntry[] = await this.#iterator.nextv(asked);
       this.#isChecked = entries.length === 0;
+      // After the end the binding is not called, and keeps the last read.
       if (entries.length > 0 || this.#slots === 0) {
         this.#slots = Math.max(this.#slots, asked);
         this.#lastBytes = bytesOf(entries);
@@ -80,12 +81,13 @@ export class LevelCursor implements StoreCursor {
   async close(): Promise<void> {
     // The read that reports errors also frees the bytes of the last one.
     const readsAgain = !this.#isChecked || this.#lastBytes > MAX_LEFT_BYTES;
-    leaveToCollector(this.#slots * SLOT_BYTES + (readsAgain ? 0 : this.#lastBytes));
     try {
       if (readsAgain) await reportErrors(this.#iterator, this.#range.lt);
     } catch (error) {
-      throw storeErrorOf(error, 'a scan failed');
+      // After a range was read to its end, this error is one of other keys.
+      if (!this.#isChecked) throw storeErrorOf(error, 'a scan failed');
     } finally {
+      leaveToCollector(this.#slots * SLOT_BYTES + (readsAgain ? 0 : this.#lastBytes));
       this.#isChecked = true;
       this.#slots = this.#lastBytes = 0;
       await Promise.all([this.#iterator.close(), this.#ofBytes.close()]);

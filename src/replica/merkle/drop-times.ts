@@ -3,9 +3,12 @@ import { hasExpiry, HEADER_BYTES, isTombstone, VERSION_AT } from '../../core/rec
 import { readWallMs } from '../../core/records/version.js';
 
 /**
- * From which wall time on, in ms, a horizon could drop a record of a partition, and of each of its
- * segments. A time may be too low, but never too high. Without them, a single delete would make a
- * node read all keys of the partition to find its tombstone.
+ * For a partition and each of its segments: the earliest horizon, in wall ms, that could drop a
+ * record. Without these times, a single delete would make a node read all keys of the partition to
+ * find its tombstone.
+ *
+ * A time may be too low, but never too high. Only a damaged record may be missed, until the recount
+ * that follows its repair.
  */
 export class DropTimes {
   #earliestMs: number;
@@ -60,7 +63,7 @@ export class DropTimes {
     this.#earliestMs = Math.max(this.#earliestMs, earliestMs);
   }
 
-  /** No record is left that could be dropped. Segments keep their times, which are only too low. */
+  /** No record is left that could be dropped. Segments keep times that are too low, which is safe. */
   clear(): void {
     this.#earliestMs = Infinity;
   }

@@ -17,7 +17,8 @@ import type { HorizonTable } from './horizon-table.js';
 
 /** About how many keys a step looks at. Writes wait while it removes them. */
 const STEP_KEYS = 1_024;
-/** A removal may have to read its records again, so large ones go a few at a time. */
+/** Writes also wait while a removal reads records again. So it reads no more than this. */
+const REMOVAL_READS = 256;
 const REMOVAL_BYTES = 1024 * 1024;
 
 export interface HiddenRecordsOptions {
@@ -149,16 +150,15 @@ export class HiddenRecords {
     for await (const [entryKey, record] of this.#read(toRead)) {
       judge(entryKey, record);
       if (hiddenBytes < REMOVAL_BYTES) continue;
-      await this.#remove(hidden, moment);
-      hidden.clear();
+      while (hidden.size > 0) await this.#remove(hidden, moment);
       hiddenBytes = 0;
     }
-    if (hidden.size > 0) await this.#remove(hidden, moment);
+    while (hidden.size > 0) await this.#remove(hidden, moment);
   }
 
   /**
-   * Removes records that were found after `moment`. Their keys may have been written since, and
-   * must then stay. If memory cannot tell, they are read again.
+   * Takes records out of `hidden`, and removes those whose keys have not been written since.
+   * `moment` was taken before they were read. If memory cannot tell, they are read again.
    */
   #remove(hidden: HeaderByEntry, moment: number): Promise<void> {
     const { commit, known } = this.options;
@@ -169,14 +169,18 @@ export class HiddenRecords {
         if (haveSameHeader(now, header))
           onSynced.push(commit.remove(batch, key, hash32(key), header));
       };
+      const taken: Uint8Array[] = [];
       const toRead: Uint8Array[] = [];
       for (const [entryKey, header] of hidden) {
         const key = userKeyOfEntry(entryKey);
         const now = known.isUnchanged(hash32(key), moment) ? header : known.index.get(key);
         if (now === undefined) toRead.push(entryKey);
         else removeIfSame(entryKey, now);
+        taken.push(entryKey);
+        if (toRead.length === REMOVAL_READS) break;
       }
       for await (const [entryKey, record] of this.#read(toRead)) removeIfSame(entryKey, record);
+      for (const entryKey of taken) hidden.delete(entryKey);
       return () => {
         for (const removed of onSynced) removed();
         this.#dropped += onSynced.length;
