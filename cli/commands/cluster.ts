@@ -109,7 +109,7 @@ function statusCommand(): Command {
       `
 RTT        round trip from here to the node
 OFFSET     the node's clock minus the median of its peers
-KEYS       keys it stores, without deleted ones
+KEYS       keys it stores, without deleted ones; expired ones count until they are removed
 WRITES, READS, REPAIRS, SHED
            since the node started: requests it coordinated, outdated copies that its reads repaired,
            and requests it refused because of overload
