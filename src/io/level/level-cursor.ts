@@ -11,9 +11,12 @@ import { leaveToCollector } from './native-garbage.js';
 const CURSOR_READ_BYTES = 256 * 1024;
 /** The binding reserves so much for each entry that is asked for, whether it exists or not. */
 const SLOT_BYTES = 64;
-/** Most ranges are short. So the first read asks for no more than this, and each further one for twice as many. */
+/** Most ranges are short. So reads begin with at most this many entries, and then double. */
 const FIRST_ENTRIES = 128;
-/** Above this size, `close` frees the last read by reading once more. That is cheaper than a collection. */
+/**
+ * The binding keeps the last read until a garbage collection. If that read is larger than this,
+ * `close` frees it by reading once more.
+ */
 const MAX_LEFT_BYTES = 8 * 1024;
 
 /** What a decoded text has in place of bytes that are not UTF-8. */
@@ -84,7 +87,7 @@ export class LevelCursor implements StoreCursor {
     try {
       if (readsAgain) await reportErrors(this.#iterator, this.#range.lt);
     } catch (error) {
-      // After a range was read to its end, this error is one of other keys.
+      // After a range was read to its end, an error can only concern keys outside of it.
       if (!this.#isChecked) throw storeErrorOf(error, 'a scan failed');
     } finally {
       leaveToCollector(this.#slots * SLOT_BYTES + (readsAgain ? 0 : this.#lastBytes));

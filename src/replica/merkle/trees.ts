@@ -47,6 +47,7 @@ class Counts implements PartitionCounts {
     this.#count(header, -1);
   }
 
+  /** Clears the drop times if no record is left that could be dropped. */
   settle(): void {
     if (this.tombstones === 0 && this.expiring === 0) this.dropTimes.clear();
   }

@@ -17,7 +17,7 @@ import type { HorizonTable } from './horizon-table.js';
 
 /** About how many keys a step looks at. Writes wait while it removes them. */
 const STEP_KEYS = 1_024;
-/** Writes also wait while a removal reads records again. So it reads no more than this. */
+/** Writes also wait while a removal reads records again. These bound their number and bytes. */
 const REMOVAL_READS = 256;
 const REMOVAL_BYTES = 1024 * 1024;
 
