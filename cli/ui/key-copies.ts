@@ -15,7 +15,10 @@ import type { Copies, Copy, Input, Output, VersionParts } from './api.js';
 import { chooseNode, type ClusterWatch } from './cluster-watch.js';
 import { keyBytes } from './key-text.js';
 
-/** A node that has not noticed a cut yet waits for the other side until the call's deadline. */
+/**
+ * A node that has not noticed a cut yet would wait for the other side until the call's deadline. So
+ * it is told to wait only this long. A short deadline would do the same, but fail on a busy machine.
+ */
 const ACROSS_CUT_MS = 500;
 /** The nodes read and send whole values to compare them. Watching a key costs them this at most. */
 const BYTES_PER_MS = 500;
@@ -32,11 +35,11 @@ export async function copiesOf(watch: ClusterWatch, input: Input<'copies'>): Pro
   const others = replicas.filter(({ id }) => id !== nearest.id);
   const apart = others.filter(({ id, report }) => !report || !reaches(nearest, id));
   const isNear = replicas.every(({ roundTripMs = 0 }) => roundTripMs < ACROSS_CUT_MS / 4);
-  const timeoutMs = apart.length > 0 && isNear ? ACROSS_CUT_MS : watch.settings.timeoutMs;
-  const explain = (node: UnaryClient) => node.explain(key);
+  const waitMs = apart.length > 0 && isNear ? ACROSS_CUT_MS : 0;
+  const explain = (node: UnaryClient) => node.explain(key, waitMs);
   const [first, reports] = await Promise.all([
-    withNode(nearest.endpoint, { ...watch.settings, timeoutMs }, explain),
-    askReplicas({ ...watch.settings, timeoutMs }, apart, explain).catch(() => []),
+    withNode(nearest.endpoint, watch.settings, explain),
+    askReplicas(watch.settings, apart, explain).catch(() => []),
   ]);
   const more = reports.flatMap((report) => report.replicas.filter(isKnown));
   const copies = first.replicas

@@ -1,5 +1,5 @@
 import fc from 'fast-check';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { StalenessProbe } from '../../cli/bench/staleness.js';
 import { readEvents, type KnownEvents } from '../../cli/observe/events.js';
 import { reportNodes, withNode } from '../../cli/output/node-reports.js';
@@ -8,6 +8,7 @@ import { ClusterWatch } from '../../cli/ui/cluster-watch.js';
 import { listKeys } from '../../cli/ui/key-list.js';
 import { putKey } from '../../cli/ui/key-requests.js';
 import { fromTyped, KEY_TEXT, keyBytes, keyText, typedOf } from '../../cli/ui/key-text.js';
+import { Explanation } from '../../src/coordinator/explain.js';
 import { partitionOf } from '../../src/core/cluster/placement.js';
 import type { Consistency } from '../../src/core/quorums/consistency.js';
 import { hash32 } from '../../src/core/records/hash.js';
@@ -222,15 +223,28 @@ describe('while n3 is cut off', () => {
     const { version } = await put('split', 'majority', { found: false }, 'QUORUM', 'n1');
     await expect(put('split', 'blind', { found: false }, 'ONE', 'n3')).rejects.toThrow('exists');
     await put('split', 'minority', { found: true, version: version?.text }, 'ONE', 'n3');
-    expect(await ui.call('copies', { key: 'split' })).toMatchObject({
-      differ: true,
-      why: 'The highest version wins: the value on n3.',
-      copies: [{ wins: false }, { wins: false }, { wins: true, node: 'n3' }],
-    });
+    // A copy that is read late is shown as unknown, until the page asks again.
+    await expect
+      .poll(() => ui.call('copies', { key: 'split' }), PATIENT)
+      .toMatchObject({
+        differ: true,
+        why: 'The highest version wins: the value on n3.',
+        copies: [{ wins: false }, { wins: false }, { wins: true, node: 'n3' }],
+      });
     const partition = partitionOf(hash32(Buffer.from('split')));
     await expect
       .poll(async () => (await ui.call('cluster', {})).partitions[partition], PATIENT)
       .toMatchObject({ state: 'differs', groups: [['n1', 'n2'], ['n3']], silent: [] });
+  });
+
+  test('a machine that pauses while the copies are read causes no error', async () => {
+    vi.spyOn(Explanation.prototype, 'start').mockImplementationOnce(function (this: Explanation) {
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 700);
+      vi.restoreAllMocks();
+      this.start();
+    });
+    const { copies } = await ui.call('copies', { key: 'split' });
+    expect(copies.map(({ node }) => node)).toEqual(['n1', 'n2', 'n3']);
   });
 
   test('a write is refused also if only a replica that is behind answers the console', async () => {

@@ -124,8 +124,9 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
       const request = v1.StatusRequest.encode(asked);
       return statusFromWire(await call(caller, CLUSTER_SERVICE.status, request, v1.NodeStatus));
     },
-    async explain(key: Uint8Array): Promise<ExplainReport> {
-      const request = v1.ExplainRequest.encode({ key });
+    /** The node waits `waitMs` for the replicas, or as long as the call may take. */
+    async explain(key: Uint8Array, waitMs = 0): Promise<ExplainReport> {
+      const request = v1.ExplainRequest.encode({ key, ...(waitMs > 0 && { waitMs }) });
       return explainFromWire(
         await call(caller, CLUSTER_SERVICE.explain, request, v1.ExplainResponse),
       );

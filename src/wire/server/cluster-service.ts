@@ -105,17 +105,18 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
       ports,
       v1.ExplainRequest,
       v1.ExplainResponse,
-      async ({ key, local }, at) => {
+      async ({ key, local, waitMs }, at) => {
         const { guard } = options;
         const problem =
           checkKey(key, limits) ?? guard.checkKey('explain', key, 'read') ?? guard.checkRate();
         if (problem !== undefined) throw problem;
         if (local) return { local: localKeyToWire(repairs.local(key)) };
-        const held = await copies(key, at.deadlineMs);
+        const untilMs = Math.min(at.deadlineMs, clock.monotonicMs() + (waitMs || Infinity));
+        const held = await copies(key, untilMs);
         const report = explain(hash32(key), held, clock.wallMs());
         const more = await explainIntent(
           held,
-          (other) => copies(other, at.deadlineMs),
+          (other) => copies(other, untilMs),
           clock.wallMs(),
         ).catch(() => ' The key has an intent of a transaction.');
         return explainToWire({ ...report, why: report.why + more });
