@@ -73,9 +73,13 @@ await build({
   external: (id) => !id.startsWith('.') && !isAbsolute(id),
   plugins: [compilerMaps, ownUrls(LONG, 'import.meta.url')],
   checks: { ineffectiveDynamicImport: false },
+  // Nodes must run the code that was tested. Both `treeshake` and `minify` drop statements whose
+  // effect they cannot see, such as an allocation that begins a garbage collection.
+  treeshake: false,
   output: {
     dir: LONG,
     chunkFileNames: '[name].js',
+    minify: false,
     comments: false,
     sourcemap: true,
     sourcemapExcludeSources: true,

@@ -2,6 +2,7 @@ import { existsSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
+import { connect } from '../../src/index.js';
 import { memoryLimitBytes } from '../../src/io/resources.js';
 import { eventually, freePorts, NodeProcess, ProcessCluster } from './processes.js';
 
@@ -42,4 +43,22 @@ test('if the metrics port is in use, a node says so, unless its folder is locked
   expect(await startOn('n1')).toEqual([1, expect.stringContaining('LOCKED')]);
   expect(await startOn('other')).toEqual([1, expect.stringContaining('metrics-port: ')]);
   expect(existsSync(join(cluster.folder, 'other'))).toBe(false);
+});
+
+// Only a full collection frees a closed cursor. With so large a heap, V8 itself sees no need for one.
+test('a node collects its closed cursors', async () => {
+  await using cluster = await ProcessCluster.start(1);
+  const node = cluster.node('n1');
+  await node.stop();
+  node.launch('node=$1; shift; exec "$node" --initial-old-space-size=1024 --trace-gc "$@" >&2');
+  await cluster.connected();
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
+  await kv.put('key', 'value');
+  node.log = '';
+  // Each range differs, because a node answers a repeated scan from memory.
+  for (let round = 0; round < 100; round++) {
+    const ranges = Array.from({ length: 32 }, (_, at) => ({ gte: `${round} ${at}` }));
+    await Promise.all(ranges.map((range) => kv.scan(range)[Symbol.asyncIterator]().next()));
+  }
+  await eventually('a full collection', () => /Mark-(Compact|sweep)/.test(node.log));
 });

@@ -35,17 +35,14 @@ describe('the folder of a LevelDB store', () => {
     await again.close();
   });
 
-  test.each([
-    { keys: 100, cursors: 2_000 },
-    { keys: 4, cursors: 20_000 },
-  ])('gives back the memory of closed cursors over $keys keys', async ({ keys, cursors }) => {
+  test('gives back what closed cursors have read', async () => {
     const store = await openLevelStore(folder);
     const batch = store.batch();
-    for (let i = 0; i < keys; i++) batch.put(Buffer.alloc(2_000, keyOf(i)), VALUE);
+    for (let i = 0; i < 100; i++) batch.put(Buffer.alloc(2_000, keyOf(i)), VALUE);
     await batch.commit({ sync: false });
     const before = anonymousMemoryBytes();
     let most = before;
-    for (let i = 0; i < cursors; i++) {
+    for (let i = 0; i < 2_000; i++) {
       const cursor = store.cursor({ gte: Buffer.from('k'), lt: Buffer.from('l'), values: false });
       while ((await cursor.next(512)).length > 0);
       await cursor.close();

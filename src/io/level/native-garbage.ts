@@ -1,6 +1,6 @@
 const MIB = 1024 * 1024;
-/** About how much native memory may wait for the garbage collector. */
-const MAX_GARBAGE_BYTES = 6 * MIB;
+/** About how much native memory may wait. With less, collections would slow scans down more. */
+const MAX_GARBAGE_BYTES = 12 * MIB;
 /** V8 begins a full collection when array buffers have grown by more than 64 MiB. */
 const TRIGGER_BYTES = 65 * MIB;
 
@@ -19,7 +19,8 @@ export function leaveToCollector(bytes: number): void {
   if (garbageBytes < MAX_GARBAGE_BYTES) return;
   garbageBytes = 0;
   try {
-    void new ArrayBuffer(TRIGGER_BYTES);
+    // A call, because bundlers drop an unused `new ArrayBuffer`.
+    Buffer.allocUnsafeSlow(TRIGGER_BYTES);
   } catch {
     // There is no address space for it. V8 has collected before it gave up.
   }
