@@ -54,13 +54,13 @@ export class Tasks {
 function awaitingFunctions(): string[] {
   // oxlint-disable-next-line typescript/unbound-method -- it is only put back
   const { stackTraceLimit, prepareStackTrace } = Error;
-  let names: string[] = [];
   Reflect.set(Error, 'stackTraceLimit', Infinity);
-  Reflect.set(Error, 'prepareStackTrace', (_: Error, frames: NodeJS.CallSite[]) => {
-    names = frames.map((frame) => frame.getFunctionName() ?? '');
-  });
-  void new Error('who awaits').stack;
+  Reflect.set(Error, 'prepareStackTrace', (_: Error, frames: NodeJS.CallSite[]) =>
+    frames.map((frame) => frame.getFunctionName() ?? ''),
+  );
+  const names: unknown = new Error('who awaits').stack;
   Reflect.set(Error, 'stackTraceLimit', stackTraceLimit);
   Reflect.set(Error, 'prepareStackTrace', prepareStackTrace);
-  return names;
+  // A frozen `Error` keeps its own `prepareStackTrace`.
+  return Array.isArray(names) ? (names as string[]) : [];
 }
