@@ -18,6 +18,7 @@ import { keyBytes } from './key-text.js';
 /**
  * A node that has not noticed a cut yet would wait for the other side until the call's deadline. So
  * it is told to wait only this long. A short deadline would do the same, but fail on a busy machine.
+ * Nodes before 0.3.0 do not know this limit.
  */
 const ACROSS_CUT_MS = 500;
 /** The nodes read and send whole values to compare them. Watching a key costs them this at most. */
@@ -35,7 +36,7 @@ export async function copiesOf(watch: ClusterWatch, input: Input<'copies'>): Pro
   const others = replicas.filter(({ id }) => id !== nearest.id);
   const apart = others.filter(({ id, report }) => !report || !reaches(nearest, id));
   const isNear = replicas.every(({ roundTripMs = 0 }) => roundTripMs < ACROSS_CUT_MS / 4);
-  const waitMs = apart.length > 0 && isNear ? ACROSS_CUT_MS : 0;
+  const waitMs = apart.length > 0 && isNear ? ACROSS_CUT_MS : Infinity;
   const explain = (node: UnaryClient) => node.explain(key, waitMs);
   const [first, reports] = await Promise.all([
     withNode(nearest.endpoint, watch.settings, explain),

@@ -1,5 +1,6 @@
 import type { Browser, Page } from 'playwright-core';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from 'vitest';
+import type { Copies } from '../../cli/ui/api.js';
 import { bytesCodec, connect, type Kv } from '../../src/index.js';
 import { cleanUp, endpointOf, folder, layout, succeed } from '../integration/cluster-script.js';
 import { launchBrowser, openPage, press, runConsole, shows, type OpenPage } from './browser.js';
@@ -159,6 +160,20 @@ test('a hidden page asks nothing, and goes on when it is shown', async () => {
   expect(await page.evaluate('calls')).toBe(0);
   await hide(false);
   expect(await page.evaluate('calls')).toBeGreaterThan(0);
+});
+
+test('a key whose replicas are late is not called absent, and is asked for again', async () => {
+  await store('late', 'in time');
+  await page.route('**/api/copies', async (route) => {
+    const answer = (await (await route.fetch()).json()) as Copies;
+    const copies = answer.copies.map((copy) => ({ ...copy, holds: 'unknown', wins: false }));
+    await route.fulfill({ json: { ...answer, copies } });
+  });
+  await tab.go('keys?prefix=late');
+  await link('late').click();
+  await page.getByText('No replica has answered').waitFor();
+  await page.unrouteAll({ behavior: 'wait' });
+  await shows(page, 'Value', 'in time');
 });
 
 test('the first minute: replicas differ, QUORUM fails on the minority, the higher version wins', async () => {

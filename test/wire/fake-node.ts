@@ -97,6 +97,8 @@ export class FakeCoordinator implements Coordinator {
   failure: NodeAnswer | undefined;
   nextPage: NodePage | NodeFailure = { kind: 'page', entries: [], token: new Uint8Array(0) };
   copies: readonly ReplicaCopy[] = [];
+  /** How long the last `explain` might have waited. */
+  explainWaitMs = NaN;
   /** The records of LINEARIZABLE operations, kept apart from the others. */
   readonly #register = new FakeRegister(new Map(), { wallMs: () => 1_000, monotonicMs: () => 0 });
   #stamps = 1_000;
@@ -151,7 +153,8 @@ export class FakeCoordinator implements Coordinator {
     return Promise.resolve(this.nextPage);
   }
 
-  explain(): Promise<readonly ReplicaCopy[]> {
+  explain(_key: Uint8Array, deadlineMs: number): Promise<readonly ReplicaCopy[]> {
+    this.explainWaitMs = deadlineMs - systemClock.monotonicMs();
     return Promise.resolve(this.copies);
   }
 

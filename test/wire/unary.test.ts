@@ -474,6 +474,18 @@ describe('what operators ask of a node', () => {
     ]);
   });
 
+  test.each([
+    { asked: 20_000, mostMs: 20_000 },
+    { asked: undefined, mostMs: 48_000 },
+    { asked: 90_000, mostMs: 48_000 },
+  ])('explain waits $mostMs ms of a minute if $asked are asked for', async ({ asked, mostMs }) => {
+    const patient = openUnaryClient(node.endpoint, { timeoutMs: 60_000 });
+    await patient.explain(text('k'), asked);
+    patient.close();
+    expect(node.coordinator.explainWaitMs).toBeLessThanOrEqual(mostMs);
+    expect(node.coordinator.explainWaitMs).toBeGreaterThan(mostMs / 2);
+  });
+
   test('explain with `local` shows what one node knows of a key', async () => {
     const local = {
       node: 'n1',

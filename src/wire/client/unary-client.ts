@@ -124,9 +124,10 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
       const request = v1.StatusRequest.encode(asked);
       return statusFromWire(await call(caller, CLUSTER_SERVICE.status, request, v1.NodeStatus));
     },
-    /** The node waits `waitMs` for the replicas, or as long as the call may take. */
-    async explain(key: Uint8Array, waitMs = 0): Promise<ExplainReport> {
-      const request = v1.ExplainRequest.encode({ key, ...(waitMs > 0 && { waitMs }) });
+    /** The node waits for the replicas at most so long, and leaves time for its answer to arrive. */
+    async explain(key: Uint8Array, mostWaitMs = Infinity): Promise<ExplainReport> {
+      const waitMs = Math.ceil(Math.min(mostWaitMs, 0.8 * timeoutMs));
+      const request = v1.ExplainRequest.encode({ key, waitMs });
       return explainFromWire(
         await call(caller, CLUSTER_SERVICE.explain, request, v1.ExplainResponse),
       );

@@ -111,14 +111,13 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
           checkKey(key, limits) ?? guard.checkKey('explain', key, 'read') ?? guard.checkRate();
         if (problem !== undefined) throw problem;
         if (local) return { local: localKeyToWire(repairs.local(key)) };
-        const untilMs = Math.min(at.deadlineMs, clock.monotonicMs() + (waitMs || Infinity));
-        const held = await copies(key, untilMs);
+        const copiesOf = (of: Uint8Array) =>
+          copies(of, Math.min(at.deadlineMs, clock.monotonicMs() + (waitMs || Infinity)));
+        const held = await copiesOf(key);
         const report = explain(hash32(key), held, clock.wallMs());
-        const more = await explainIntent(
-          held,
-          (other) => copies(other, untilMs),
-          clock.wallMs(),
-        ).catch(() => ' The key has an intent of a transaction.');
+        const more = await explainIntent(held, copiesOf, clock.wallMs()).catch(
+          () => ' The key has an intent of a transaction.',
+        );
         return explainToWire({ ...report, why: report.why + more });
       },
     ),

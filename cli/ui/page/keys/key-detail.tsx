@@ -11,6 +11,11 @@ import { Replicas } from './replicas.js';
 import { promiseOf, Receipt, RouteChoice, routeOf } from './request.js';
 import { Value } from './value.js';
 
+/** A replica that was late may answer next time, and then no stamp changes. */
+const UNKNOWN_AGAIN_MS = 1_000;
+
+const isUnknown = ({ holds }: Copy) => holds === 'unknown';
+
 interface Props extends ViewProps {
   readonly name: KeyText;
   readonly outcome: Outcome | undefined;
@@ -24,7 +29,10 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
     { key },
     {
       stamp: cluster.partitions[partition]?.stamp,
-      everyMs: ({ copies }) => untilExpiry(copies.filter(({ holds }) => holds === 'value')),
+      everyMs: ({ copies }) =>
+        copies.some(isUnknown)
+          ? UNKNOWN_AGAIN_MS
+          : untilExpiry(copies.filter(({ holds }) => holds === 'value')),
     },
   );
   useEffect(() => setPartition(live.data?.partition ?? -1), [live.data]);
@@ -96,7 +104,13 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
       {hasValue && <WinningValue name={key} copy={winner} onLoaded={setLoaded} />}
       {live.data && !hasValue && !editing && (
         <div class="card">
-          <Blank title={ABSENCES[winner?.holds ?? ''] ?? 'This key does not exist'} />
+          <Blank
+            title={
+              live.data.copies.every(isUnknown)
+                ? 'No replica has answered'
+                : (ABSENCES[winner?.holds ?? ''] ?? 'This key does not exist')
+            }
+          />
         </div>
       )}
       {deleting && (
