@@ -149,7 +149,7 @@ export const keyHexOption = (): Option =>
 export function durationArgument(text: string): number {
   const durationMs = parseDurationMs(text);
   if (durationMs === undefined || durationMs < 1) {
-    throw new InvalidArgumentError('It must be a duration with a unit: 500ms, 5s, 2m, 1h.');
+    throw new InvalidArgumentError('It must be a duration with a unit: 500ms, 5s, 1m.');
   }
   return durationMs;
 }

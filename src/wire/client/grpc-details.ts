@@ -19,7 +19,8 @@ const DEADLINE = /^Deadline exceeded after ([\d.]+)s\b/;
 export function plainDetails(details: string): string {
   if (details.startsWith('Name resolution failed')) return 'its name cannot be resolved';
   const waited = DEADLINE.exec(details)?.[1];
-  if (waited !== undefined) return `no answer within ${Number(Number(waited).toFixed(1))} s`;
+  if (waited !== undefined)
+    return `no answer within ${Number(Number(waited).toFixed(Number(waited) < 0.1 ? 3 : 1))} s`;
   const last = /^No connection established\. Last error: (.*?)\.? Resolution note: /s.exec(details);
   const reason = last?.[1] ?? details;
   return (

@@ -147,7 +147,7 @@ function why(
   if (losers.length === 0) {
     return winners.length === replicas
       ? `All replicas hold the same record: ${what()}.`
-      : `${winners.length} of ${replicas} replicas hold ${what()}, and no replica another record.`;
+      : `${winners.length} of ${replicas} replicas hold ${what()}, and none that answered holds another record.`;
   }
   const tied = losers.some(
     ({ version }) => version && winning.version && compareVersions(version, winning.version) === 0,
