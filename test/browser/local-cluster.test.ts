@@ -164,14 +164,21 @@ test('a hidden page asks nothing, and goes on when it is shown', async () => {
 
 test('a key whose replicas are late is not called absent, and is asked for again', async () => {
   await store('late', 'in time');
+  let first = 'unknown';
   await page.route('**/api/copies', async (route) => {
     const answer = (await (await route.fetch()).json()) as Copies;
-    const copies = answer.copies.map((copy) => ({ ...copy, holds: 'unknown', wins: false }));
+    const copies = answer.copies.map((copy, at) => ({
+      ...copy,
+      holds: at === 0 ? first : 'unknown',
+      wins: false,
+    }));
     await route.fulfill({ json: { ...answer, copies } });
   });
   await tab.go('keys?prefix=late');
   await link('late').click();
   await page.getByText('No replica has answered').waitFor();
+  first = 'nothing';
+  await page.getByText('No replica that answered has this key').waitFor();
   await page.unrouteAll({ behavior: 'wait' });
   await shows(page, 'Value', 'in time');
 });

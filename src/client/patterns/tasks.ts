@@ -61,6 +61,6 @@ function awaitingFunctions(): string[] {
   const names: unknown = new Error('who awaits').stack;
   Reflect.set(Error, 'stackTraceLimit', stackTraceLimit);
   Reflect.set(Error, 'prepareStackTrace', prepareStackTrace);
-  // A frozen `Error` keeps its own `prepareStackTrace`.
+  // If `Error` is frozen, our function was not installed, and the stack is text.
   return Array.isArray(names) ? (names as string[]) : [];
 }

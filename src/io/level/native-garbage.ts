@@ -19,7 +19,7 @@ export function leaveToCollector(bytes: number): void {
   if (garbageBytes < MAX_GARBAGE_BYTES) return;
   garbageBytes = 0;
   try {
-    // A call, because bundlers drop an unused `new ArrayBuffer`.
+    // Bundlers drop a `new ArrayBuffer` that nothing uses. They keep this call.
     Buffer.allocUnsafeSlow(TRIGGER_BYTES);
   } catch {
     // There is no address space for it. V8 has collected before it gave up.

@@ -124,7 +124,10 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
       const request = v1.StatusRequest.encode(asked);
       return statusFromWire(await call(caller, CLUSTER_SERVICE.status, request, v1.NodeStatus));
     },
-    /** The node waits for the replicas at most so long, and leaves time for its answer to arrive. */
+    /**
+     * If the node waited for a silent replica until the deadline, its answer could come too late. So
+     * it waits for four fifths of the timeout, or for `mostWaitMs` if that is less.
+     */
     async explain(key: Uint8Array, mostWaitMs = Infinity): Promise<ExplainReport> {
       const waitMs = Math.ceil(Math.min(mostWaitMs, 0.8 * timeoutMs));
       const request = v1.ExplainRequest.encode({ key, waitMs });

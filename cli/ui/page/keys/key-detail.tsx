@@ -11,7 +11,7 @@ import { Replicas } from './replicas.js';
 import { promiseOf, Receipt, RouteChoice, routeOf } from './request.js';
 import { Value } from './value.js';
 
-/** A replica that was late may answer next time, and then no stamp changes. */
+/** Nothing tells the page when a late replica answers again. So it asks this often meanwhile. */
 const UNKNOWN_AGAIN_MS = 1_000;
 
 const isUnknown = ({ holds }: Copy) => holds === 'unknown';
@@ -104,13 +104,7 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
       {hasValue && <WinningValue name={key} copy={winner} onLoaded={setLoaded} />}
       {live.data && !hasValue && !editing && (
         <div class="card">
-          <Blank
-            title={
-              live.data.copies.every(isUnknown)
-                ? 'No replica has answered'
-                : (ABSENCES[winner?.holds ?? ''] ?? 'This key does not exist')
-            }
-          />
+          <Blank title={ABSENCES[winner?.holds ?? ''] ?? noRecordIn(live.data.copies)} />
         </div>
       )}
       {deleting && (
@@ -131,6 +125,13 @@ const ABSENCES: Readonly<Record<string, string>> = {
   tombstone: 'This key was deleted',
   expired: 'This value has expired',
 };
+
+function noRecordIn(copies: readonly Copy[]): string {
+  if (copies.every(isUnknown)) return 'No replica has answered';
+  return copies.some(isUnknown)
+    ? 'No replica that answered has this key'
+    : 'This key does not exist';
+}
 
 /** Fetches the value again only when its version changes, because it may be large. */
 function WinningValue(props: { name: KeyText; copy: Copy; onLoaded: (shown?: Shown) => void }) {
