@@ -63,10 +63,7 @@ Examples:
           consistency: settings.consistency,
           keysOnly,
           reverse: options.reverse === true,
-          ...(options.limit !== undefined && {
-            limit: options.limit,
-            pageSize: Math.min(options.limit, 1_000),
-          }),
+          limit: options.limit,
         });
         switch (settings.output ?? 'table') {
           case 'table':

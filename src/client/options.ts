@@ -90,7 +90,10 @@ export interface ScanOptions extends RequestOptions {
   readonly limit?: number | undefined;
   /** Returns entries without values. The values are not sent over the network. */
   readonly keysOnly?: boolean | undefined;
-  /** Entries fetched with one request, 1 to 10,000. Default: 1,000. */
+  /**
+   * The most entries that one request fetches, 1 to 10,000. Deleted and expired keys count. Default:
+   * 1,000, and up to 4,000 where there are only such keys.
+   */
   readonly pageSize?: number | undefined;
 }
 

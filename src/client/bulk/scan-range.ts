@@ -7,8 +7,6 @@ import type { ScanOptions } from '../options.js';
 import { checkFlag, checkInteger } from '../requests/request-options.js';
 import type { ScanRange } from './scan.js';
 
-const DEFAULT_PAGE_SIZE = 1_000;
-
 /**
  * The range of a scan under `ownPrefix`. Leaves out the stored key that equals the prefix, because
  * it would appear as an empty key. Throws INVALID_ARGUMENT if options are out of bounds or
@@ -43,8 +41,6 @@ export function rangeOf(ownPrefix: Uint8Array, options: ScanOptions): ScanRange 
       limit === undefined ? Infinity : checkInteger('limit', limit, 1, Number.MAX_SAFE_INTEGER),
     keysOnly: keysOnly === undefined ? false : checkFlag('keysOnly', keysOnly),
     pageSize:
-      pageSize === undefined
-        ? DEFAULT_PAGE_SIZE
-        : checkInteger('pageSize', pageSize, 1, MAX_SCAN_LIMIT),
+      pageSize === undefined ? undefined : checkInteger('pageSize', pageSize, 1, MAX_SCAN_LIMIT),
   };
 }

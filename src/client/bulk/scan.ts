@@ -16,6 +16,10 @@ import type { Connection } from '../connection.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { OperationTrace } from '../requests/tracing.js';
 
+export const DEFAULT_PAGE_SIZE = 1_000;
+/** Pages without a live key grow up to this size. Larger ones would hold up other scans. */
+const GROWN_PAGE_SIZE = 4_000;
+
 /** The range of a scan, in stored keys: they include the prefix of the namespace. */
 export interface ScanRange {
   readonly gte: Uint8Array;
@@ -24,7 +28,8 @@ export interface ScanRange {
   readonly reverse: boolean;
   /** Infinity for no limit. */
   readonly limit: number;
-  readonly pageSize: number;
+  /** The most entries that one request may ask for, if the caller has said so. */
+  readonly pageSize: number | undefined;
   readonly keysOnly: boolean;
 }
 
@@ -58,9 +63,9 @@ export async function* scanRecords(
   const own = new AbortController();
   if (callers?.aborted === true) own.abort(callers.reason);
   else if (callers !== undefined) abortWith(callers, own);
-  const ask = (left: number, token: Uint8Array): Promise<Page> => {
+  const ask = (size: number, token: Uint8Array): Promise<Page> => {
     const trace = connection.tracing?.begin('scan', plan.level);
-    const page = fetchPage(connection, range, plan, left, token, own.signal, trace);
+    const page = fetchPage(connection, range, plan, size, token, own.signal, trace);
     if (trace)
       page.then(
         () => trace.end(),
@@ -71,7 +76,8 @@ export async function* scanRecords(
   let more = true;
   try {
     let left = range.limit;
-    let next = ask(left, NO_BYTES);
+    let size = Math.min(left, range.pageSize ?? DEFAULT_PAGE_SIZE);
+    let next = ask(size, NO_BYTES);
     let identity = '';
     while (more) {
       const { records, token } = await next.finally(() => checkSameCluster(connection, identity));
@@ -79,18 +85,31 @@ export async function* scanRecords(
       left -= records.length;
       more = token.length > 0 && left > 0;
       if (more) {
-        next = ask(left, token);
+        size = nextSize(range, size, records.length, left);
+        next = ask(size, token);
         // A failure is thrown when this page is awaited. Without a handler it would end the process
         // before that.
         next.catch(() => undefined);
       }
-      yield records;
+      yield left < 0 ? records.slice(0, left) : records;
     }
   } finally {
     if (callers !== undefined) releaseFrom(callers, own);
     // Aborting creates an error object, so do it only if a page may be in flight.
     if (more) own.abort();
   }
+}
+
+/**
+ * How many entries to ask for, after a request for `asked` has found `found`. Nodes count deleted
+ * and expired keys against that number, so asking only for the `left` that are missing could take a
+ * round trip for each such key. After a short page, ask for what would have held twice as many.
+ */
+function nextSize({ pageSize }: ScanRange, asked: number, found: number, left: number): number {
+  if (found === 0)
+    return pageSize ?? Math.min(Math.max(2 * asked, DEFAULT_PAGE_SIZE), GROWN_PAGE_SIZE);
+  const wanted = found < asked ? Math.ceil((2 * left * asked) / found) : left;
+  return Math.min(wanted, pageSize ?? DEFAULT_PAGE_SIZE);
 }
 
 /** Pages of two clusters would add up to keys that neither of them had. */
@@ -102,15 +121,14 @@ function checkSameCluster(connection: Connection, identity: string): void {
 
 async function fetchPage(
   connection: Connection,
-  { gte, lt, reverse, keysOnly, pageSize }: ScanRange,
+  { gte, lt, reverse, keysOnly }: ScanRange,
   plan: Plan,
-  left: number,
+  limit: number,
   token: Uint8Array,
   signal: AbortSignal,
   trace: OperationTrace | undefined,
 ): Promise<Page> {
   const { level, zone } = plan;
-  const limit = Math.min(pageSize, left);
   const scan = { kind: 'scan', gte, lt, reverse, keysOnly, limit, token, level, zone } as const;
   const retries = { plan, lane: LANE.scan, key: gte, keyHash: connection.anyHash(), signal };
   const page = await retryPage<Page>(connection, retries, async ({ link }, timeoutMs, unwanted) => {

@@ -2,6 +2,7 @@ import { KvError } from '../../core/errors.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 import { keyAfter } from '../../core/scans/key-range.js';
+import { DEFAULT_PAGE_SIZE } from '../bulk/scan.js';
 import { FirstOf } from '../requests/signals.js';
 import {
   FIRST_KEY,
@@ -283,7 +284,7 @@ export class DueJobs<T> {
     const overtaken = (this.#overtaken = new Set(this.#own));
     // Without a limit, a scan would fetch a page ahead.
     const limit = wanted + overtaken.size + this.#postponed.size + 1;
-    const pageSize = Math.min(limit, MAX_SCAN_LIMIT);
+    const pageSize = limit > DEFAULT_PAGE_SIZE ? Math.min(limit, MAX_SCAN_LIMIT) : undefined;
     // Among jobs at work the replicas always differ, and QUORUM would read those again one by one.
     const consistency = this.#runs && gte !== FIRST_KEY ? 'ONE' : 'QUORUM';
     const range = { gte, lt, keysOnly: true, limit, pageSize, consistency, signal } as const;

@@ -1,6 +1,7 @@
 import { hexOf, NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import { keyAfter, prefixEnd } from '../../core/scans/key-range.js';
+import { DEFAULT_PAGE_SIZE } from '../bulk/scan.js';
 import { keyBytes } from '../keys.js';
 import type { Kv } from '../kv.js';
 import type { BatchOptions, Key } from '../options.js';
@@ -49,15 +50,7 @@ async function sumOverPages(
   countOf: (keys: Uint8Array[], request: BatchOptions) => number | Promise<number>,
 ): Promise<number> {
   checkObject('options', options);
-  const {
-    from,
-    onProgress,
-    consistency = 'QUORUM',
-    pageSize = 1_000,
-    zone,
-    timeoutMs,
-    signal,
-  } = options;
+  const { from, onProgress, consistency = 'QUORUM', pageSize, zone, timeoutMs, signal } = options;
   if (onProgress !== undefined && typeof onProgress !== 'function') {
     throw invalidArgument('onProgress', 'must be a function');
   }
@@ -73,7 +66,7 @@ async function sumOverPages(
     await onProgress?.({ count, after: hexOf(last) });
   };
   for await (const { key } of kv.scan({ ...request, ...range, pageSize, keysOnly: true })) {
-    if (keys.push(key) === pageSize) await endPage();
+    if (keys.push(key) === (pageSize ?? DEFAULT_PAGE_SIZE)) await endPage();
   }
   await endPage();
   return count;
