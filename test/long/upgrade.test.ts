@@ -64,8 +64,8 @@ describe('a cluster of an earlier folder format', () => {
   });
 });
 
-test('nodes of 0.2.0 and of today are healthy together, to the kvctl of either', async () => {
-  const earlier = kvctlOf(builtCheckout(RELEASED['0.2.0'].commit));
+test('nodes of 0.3.0 and of today are healthy together, to the kvctl of either', async () => {
+  const earlier = kvctlOf(builtCheckout(RELEASED['0.3.0'].commit));
   await using cluster = await ProcessCluster.start(3, [], earlier);
   const endpoints = ['--endpoints', cluster.endpoints.join()];
   await eventually('the new cluster has finalized itself', () =>
@@ -76,7 +76,7 @@ test('nodes of 0.2.0 and of today are healthy together, to the kvctl of either',
   for (const kvctl of [earlier, KVCTL]) {
     const status = run(kvctl, 'cluster', 'status', ...endpoints);
     expect(status).toMatch(/^0: /);
-    expect(status).toMatch(/^n2 .* 0\.2\.0/m);
+    expect(status).toMatch(/^n2 .* 0\.3\.0/m);
     expect(run(kvctl, 'cluster', 'finalize', ...endpoints)).toMatch(/^0: /);
     expect(run(kvctl, 'verify', ...endpoints)).toMatch(/^0: /);
     expect(run(kvctl, 'doctor', '--probe', ...endpoints)).toContain('3 of 3 replicas serve');
