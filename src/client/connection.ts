@@ -16,6 +16,7 @@ import { KeyAdmissions } from '../core/load/admission.js';
 import type { ClusterView } from './options.js';
 import type { NodeState } from './routing/node-state.js';
 import { ServerClock } from './clocks/server-clock.js';
+import { SleepClock } from './clocks/sleep-clock.js';
 import { abortWith, releaseFrom } from './requests/signals.js';
 import { Stamps } from './clocks/stamps.js';
 import { RequestWindow, type Queued } from './requests/request-window.js';
@@ -51,6 +52,9 @@ export class Connection {
   readonly leaseLines = new KeyAdmissions<string>(LEASE_WAITERS);
   readonly watchLinks: WatchLinks;
   readonly timers: Timers;
+  readonly sleepClock: SleepClock;
+  /** The leases whose keys are watched (locks/lease.ts). */
+  readonly watchedLeases = new Set<object>();
   /** For giving up on an answer. Not for the end of a lease, which must never be late. */
   readonly deadlines: Timers;
   /** Called when another cluster has taken the place of this connection's. */
@@ -77,6 +81,7 @@ export class Connection {
     readonly strict = false,
   ) {
     this.timers = ports.timers;
+    this.sleepClock = new SleepClock(ports.clock, ports.timers);
     this.deadlines = deadlineTimers(ports.timers, ports.clock);
     this.watchLinks = new WatchLinks(ports.linker, () => this.map.identity);
     this.#clock = ports.clock;
@@ -287,7 +292,7 @@ export class Connection {
 
   #onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void {
     node.offsets.clear();
-    node.offsets.add(welcome.wallMs, this.#clock.wallMs(), roundTripMs);
+    this.#measured(node, welcome.wallMs, roundTripMs);
     this.#settleClock();
     this.#limits = {
       ...this.#limits,
@@ -321,6 +326,11 @@ export class Connection {
     for (const operation of this.window.all()) operation.clusterReplaced();
   }
 
+  #measured(node: NodeState, wallMs: number, roundTripMs: number): void {
+    if (this.#serverClock.jumped()) for (const { offsets } of this.map.nodes) offsets.clear();
+    node.offsets.add(wallMs, this.#clock.wallMs(), roundTripMs);
+  }
+
   #settleClock(): void {
     this.#serverClock.settle(this.map.nodes);
     this.#stamps?.correct();
@@ -329,7 +339,6 @@ export class Connection {
   #onPingInterval(): void {
     this.map.lookForMoved(this.nowMs());
     this.watchLinks.prune();
-    if (this.#serverClock.jumped()) for (const node of this.map.nodes) node.offsets.clear();
     this.#pingAll();
   }
 
@@ -342,7 +351,7 @@ export class Connection {
     const answer = await node.link.ping(PING_TIMEOUT_MS);
     if (answer.kind === 'pong') {
       const roundTripMs = this.nowMs() - sentMs;
-      node.offsets.add(answer.wallMs, this.#clock.wallMs(), roundTripMs);
+      this.#measured(node, answer.wallMs, roundTripMs);
       this.map.heard(node, answer, roundTripMs);
       this.#settleClock();
     } else if (this.nowMs() - sentMs < 2 * PING_TIMEOUT_MS) {

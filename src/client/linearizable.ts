@@ -125,7 +125,10 @@ export interface Lock extends AsyncDisposable {
    * connection is being closed. Does not fire when the lock is released.
    */
   readonly signal: AbortSignal;
-  /** Whether the lock is held now, by this machine's monotonic clock. */
+  /**
+   * Whether the lock is held now, by both clocks of this machine. After a sleep, or a step of the
+   * wall clock, it may be false until a renewal has confirmed the lock.
+   */
   readonly held: boolean;
   /**
    * Releases the lock, so that others can take it at once. Resolves with false if the lock had been
@@ -149,7 +152,7 @@ export interface Leader {
 export interface Leadership extends AsyncDisposable, Leader {
   /** Fires when the leadership is lost, as {@link Lock.signal} does. */
   readonly signal: AbortSignal;
-  /** Whether this candidate leads now, by this machine's monotonic clock. */
+  /** Whether this candidate leads now, as {@link Lock.held} says for a lock. */
   readonly held: boolean;
   /**
    * Resigns, so that another candidate can lead at once. Resolves and rejects as {@link

@@ -17,7 +17,15 @@ import type { Context, CoordinatorOptions } from './context.js';
 import { readKey, startRead } from './read-operation.js';
 import { plansOf } from './scan-plan.js';
 import { answerSnapshotCall } from './snapshots/snapshot-calls.js';
-import { checkGet, checkOutcome, checkPut, checkScan, checkStamp, targetOf } from './validation.js';
+import {
+  checkGet,
+  checkLag,
+  checkOutcome,
+  checkPut,
+  checkScan,
+  checkStamp,
+  targetOf,
+} from './validation.js';
 import { Explanation } from './explain.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from './in-flight.js';
 import type { Coordinator, CoordinatorCounters, Operation, ReplicaCopy } from './request.js';
@@ -229,11 +237,14 @@ class Dispatcher {
     const version = checkPut(operation, keyHash, context.limits);
     if (version instanceof KvError) return version;
     if (context.quarantined()) return this.#quarantine();
-    const drift = checkStamp(version, context.clock.wallMs(), context.maxDriftMs);
+    const wallMs = context.clock.wallMs();
+    const drift = checkStamp(version, wallMs, context.maxDriftMs);
     if (drift !== undefined) {
       context.counters.driftRefusals++;
       return drift;
     }
+    const lag = checkLag(operation, wallMs - version.wallMs, context.maxDriftMs);
+    if (lag !== undefined) return lag;
     const target = targetOf(operation, keyHash, context.routes());
     if (target instanceof KvError) return target;
     context.counters.writes++;

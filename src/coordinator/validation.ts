@@ -95,6 +95,20 @@ export function checkStamp(
   );
 }
 
+/**
+ * CLOCK_DRIFT if a value would lose much of its time to live, because its stamp is old. Only a write
+ * that cannot have taken effect is refused, since only that can be stamped again.
+ */
+export function checkLag(
+  { fresh, options: { maxLagMs } }: Operation,
+  lagMs: number,
+  maxDriftMs: number,
+): KvError | undefined {
+  if (maxLagMs === 0 || !fresh || lagMs <= Math.max(maxLagMs, maxDriftMs)) return undefined;
+  const message = `the stamp is ${lagMs} ms behind the clock of this node, too much for its time to live`;
+  return new KvError('CLOCK_DRIFT', message);
+}
+
 /** What is wrong with a scan; its token is checked later. */
 export function checkScan(request: RangeCall, limits: Limits): KvError | undefined {
   const { limit } = request;

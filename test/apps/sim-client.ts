@@ -1,11 +1,14 @@
 import { connectThrough } from '../../src/client/connect-through.js';
 import type { Kv } from '../../src/index.js';
 import type { Link, NodeCall } from '../../src/io/messages/link.js';
+import type { SystemPorts } from '../../src/io/ports/system-ports.js';
 import { createSimLinker } from '../sim/link-port.js';
 import { SimProcess } from '../sim/process.js';
 import { createStream } from '../sim/seed.js';
 import { wrapLinker } from '../sim/wrap.js';
 import type { Stage } from '../watch/stage.js';
+
+export type Time = Pick<SystemPorts, 'clock' | 'timers'>;
 
 export interface Client {
   readonly kv: Kv<string>;
@@ -18,6 +21,7 @@ export async function clientOn(
   name: string,
   send: (call: NodeCall, link: Link) => void = (call, link) => link.send(call),
   host = world.shape.nodes,
+  timeOf = (time: Time) => time,
 ): Promise<Client> {
   const process = new SimProcess(
     world.kernel,
@@ -30,7 +34,8 @@ export async function clientOn(
     sent() {},
     answered() {},
   });
-  const { clock, timers, random } = process;
+  const { random } = process;
+  const { clock, timers } = timeOf(process);
   const endpoints = world.shape.members.map(({ address }) => address);
   const linker = wrapLinker(sound, send);
   return { kv: await connectThrough({ endpoints }, { clock, timers, random, linker }), process };

@@ -1,5 +1,6 @@
 import { EventEmitter, on } from 'node:events';
 import { expect, test } from 'vitest';
+import { SleepClock } from '../../src/client/clocks/sleep-clock.js';
 import { Connection } from '../../src/client/connection.js';
 import type { JobRecord, QueueKeys } from '../../src/client/patterns/job-record.js';
 import { sortable } from '../../src/client/patterns/pattern-context.js';
@@ -68,6 +69,7 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
   };
   const connection = {
     timers: time.timers,
+    sleepClock: new SleepClock(time.clock, time.timers),
     leaving: new AbortController().signal,
     pause: (ms: number, ...signals: (AbortSignal | undefined)[]) =>
       Connection.prototype.pause.call({ timers: time.timers } as Connection, ms, ...signals),

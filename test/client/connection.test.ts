@@ -305,6 +305,18 @@ describe('a connection', () => {
     expect(kv.cluster().clockOffsetMs).toBeCloseTo(-10_000, -1);
   });
 
+  test('drops measurements that a new one contradicts, however exact they were', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    await cluster.time.advance(5_000);
+    for (const node of cluster.nodes) {
+      node.roundTripMs = 5;
+      node.clock.skewMs = 10_000;
+    }
+    await cluster.time.advance(2_100);
+    expect(kv.cluster().clockOffsetMs).toBeCloseTo(10_000, -1);
+  });
+
   test('gives writes a higher version than all that it has read', async () => {
     const cluster = new FakeCluster();
     const ahead = await cluster.connect({}, cluster.time.clockWithSkew(0));

@@ -91,6 +91,7 @@ export function describeLink(name: string, onStage: OnStage): void {
           traceparent: Buffer.alloc(25, 5),
           add: 7,
           inTurn: true,
+          maxLagMs: 200,
           lockAge: true,
         };
         const record = recordOf('k', 'v', 5);

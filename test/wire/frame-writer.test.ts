@@ -44,6 +44,7 @@ const call: fc.Arbitrary<v1.Call.$Properties> = fc.record(
     lockAge: fc.boolean(),
     add: fc.maxSafeInteger(),
     inTurn: fc.boolean(),
+    maxLagMs: number,
     fresh: fc.boolean(),
   } satisfies EachFieldOf<v1.Call.$Properties>,
   { requiredKeys: [] },

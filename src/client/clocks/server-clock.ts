@@ -7,7 +7,7 @@ const SAMPLES = 8;
  * If the local wall clock moves this much against the monotonic clock, it was set, and earlier
  * measurements are void.
  */
-const JUMP_MS = 50;
+export const JUMP_MS = 50;
 
 interface Sample {
   readonly offsetMs: number;
@@ -21,10 +21,15 @@ export class OffsetSamples {
   /**
    * The server read `serverWallMs` at some moment of the round trip that ended at `localWallMs`.
    * Assuming the middle keeps the largest possible error smallest.
+   *
+   * In a paused VM both local clocks stand still, so no jump shows that the offset has changed. Hence
+   * a measurement replaces those from which it differs by more than their errors allow.
    */
   add(serverWallMs: number, localWallMs: number, roundTripMs: number): void {
-    if (this.#samples.length === SAMPLES) this.#samples.shift();
-    this.#samples.push({ offsetMs: serverWallMs + roundTripMs / 2 - localWallMs, roundTripMs });
+    const offsetMs = serverWallMs + roundTripMs / 2 - localWallMs;
+    const agrees = (old: Sample) =>
+      Math.abs(old.offsetMs - offsetMs) <= (old.roundTripMs + roundTripMs) / 2 + JUMP_MS;
+    this.#samples = [...this.#samples.filter(agrees), { offsetMs, roundTripMs }].slice(-SAMPLES);
   }
 
   clear(): void {
@@ -73,7 +78,8 @@ export class ServerClock {
   }
 
   wallMs(): number {
-    return this.#clock.wallMs() + this.#offsetMs;
+    const localMs = this.#clock.wallMs();
+    return localMs + this.#offsetMs + this.#setBackMs(localMs - this.#clock.monotonicMs());
   }
 
   /**
@@ -97,8 +103,18 @@ export class ServerClock {
   jumped(): boolean {
     const aheadMs = this.#wallAheadMs();
     const jumped = Math.abs(aheadMs - this.#aheadMs) > JUMP_MS;
+    this.#offsetMs += this.#setBackMs(aheadMs);
     this.#aheadMs = aheadMs;
     return jumped;
+  }
+
+  /**
+   * How far the local wall clock was set back since {@link jumped}. That is made up for at once. A
+   * jump ahead may be a sleep, after which the clock is right, so only the nodes can judge it.
+   */
+  #setBackMs(aheadMs: number): number {
+    const backMs = this.#aheadMs - aheadMs;
+    return backMs > JUMP_MS && this.#clock.isShared !== true ? backMs : 0;
   }
 
   #wallAheadMs(): number {

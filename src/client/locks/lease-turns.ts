@@ -14,6 +14,8 @@ export const LEASE_WAITERS = { least: 4, first: 4, most: 4, bytes: Infinity };
 export interface Taking {
   /** When the request was sent that took it. */
   readonly sentAtMs: number;
+  /** The same, by the clock that counts sleep. */
+  readonly confirmedAtMs: number;
   /** What the queue said, if it gave a turn. */
   readonly turn: Turn | undefined;
 }

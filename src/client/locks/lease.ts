@@ -3,6 +3,7 @@ import { MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { formatVersion, type Version } from '../../core/records/version.js';
 import type { Entry } from '../options.js';
 import { guardedController } from '../reason.js';
+import { LeaseFeed } from './lease-feed.js';
 import { PASSED_ON, type LeaseKv, type LeaseRecord } from './lease-record.js';
 import type { Connection } from '../connection.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
@@ -31,8 +32,16 @@ export interface LeaseTerms {
 const RENEW_SHARE = 1 / 3;
 export const HOLD_SHARE = 0.9;
 const RETRY_MS = 100;
+const TAKEN_ADVICE =
+  'Stop the work that it protects. Its time ran out, or its key was deleted, as by deletePrefix.';
 /** Those that waited behind this holder are taken to be there still for so long. */
 const STILL_WAITING_MS = 1_000;
+/**
+ * A holder watches its key, to hear at once if that is deleted. A watch costs more than a short
+ * lock, and a connection has a limited number. The other holders find out by their next renewal.
+ */
+const WATCH_AFTER_MS = 200;
+const MAX_WATCHED = 256;
 
 /**
  * A lease that is held. It is renewed until it is released or lost. Closing the connection releases
@@ -52,6 +61,12 @@ export class Lease {
   readonly #taking: Taking;
   #version: Version;
   #renewedAtMs: number;
+  /** `#renewedAtMs`, by the clock that counts sleep. */
+  #confirmedAtMs: number;
+  /** Fires if the next renewal must not wait. */
+  #doubt = new AbortController();
+  readonly #stopGuard: () => void;
+  readonly #cancelWatch: () => void;
   #released: Promise<boolean> | undefined;
 
   constructor(
@@ -69,7 +84,15 @@ export class Lease {
     this.#record = { ...record, token: this.token };
     this.#version = version;
     this.#renewedAtMs = taking.sentAtMs;
+    this.#confirmedAtMs = taking.confirmedAtMs;
     this.#taking = taking;
+    this.#stopGuard = connection.sleepClock.guard({
+      confirmedAtMs: () => this.#confirmedAtMs,
+      lifeMs: terms.ttlMs * HOLD_SHARE,
+      renew: () => this.#doubt.abort('slept'),
+      lose: () => this.#lose('was not renewed after this machine slept, or its clock was set'),
+    });
+    this.#cancelWatch = connection.timers.after(WATCH_AFTER_MS, () => void this.#watch());
     abortWith(connection.leaving, this);
     connection.onReplaced.add(this.#loseWithCluster);
     this.#renewing = this.#renew();
@@ -81,7 +104,8 @@ export class Lease {
   }
 
   get held(): boolean {
-    return !this.#leaving.signal.aborted && this.#leftMs() > 0;
+    const ageMs = this.#connection.sleepClock.nowMs() - this.#confirmedAtMs;
+    return !this.#leaving.signal.aborted && ageMs < this.#terms.ttlMs * HOLD_SHARE;
   }
 
   /**
@@ -98,7 +122,7 @@ export class Lease {
     this.#lost.abort(reason);
   }
 
-  /** How long this holder may still rely on the lease. */
+  /** How long the lease lasts, unless the machine has slept. */
   #leftMs(): number {
     return this.#renewedAtMs + this.#terms.ttlMs * HOLD_SHARE - this.#connection.nowMs();
   }
@@ -106,8 +130,10 @@ export class Lease {
   async #renew(): Promise<void> {
     let waitMs = this.#terms.ttlMs * RENEW_SHARE;
     for (;;) {
-      await this.#connection.pause(Math.min(waitMs, this.#leftMs()), this.#leaving.signal);
+      const signals = [this.#leaving.signal, this.#doubt.signal];
+      await this.#connection.pause(Math.min(waitMs, this.#leftMs()), ...signals);
       if (this.#leaving.signal.aborted) return;
+      if (this.#doubt.signal.aborted) this.#doubt = new AbortController();
       const leftMs = this.#leftMs();
       if (leftMs <= 0) {
         this.#lose(`was not renewed within ${this.#terms.ttlMs} ms`);
@@ -117,9 +143,25 @@ export class Lease {
     }
   }
 
+  /** The watch only says when to renew. If it fails, the renewals go on as usual. */
+  async #watch(): Promise<void> {
+    const { watchedLeases } = this.#connection;
+    if (watchedLeases.size >= MAX_WATCHED) return;
+    watchedLeases.add(this);
+    const { signal } = this.#leaving;
+    const feed = new LeaseFeed(this.#kv, this.#connection, this.#terms.key);
+    while (!signal.aborted) {
+      const found = await feed.next(this.#version, this.#terms.ttlMs, signal);
+      if (found === 'free' || (found && !this.#isOwn(found))) this.#doubt.abort('changed');
+    }
+    feed.close();
+    watchedLeases.delete(this);
+  }
+
   /** Renews the lease once. Returns how long to wait before the next renewal. */
   async #renewOnce(leftMs: number): Promise<number> {
     const sentAtMs = this.#connection.nowMs();
+    const confirmedAtMs = this.#connection.sleepClock.nowMs();
     const { key, ttlMs } = this.#terms;
     const options = {
       expect: { version: this.#version },
@@ -131,6 +173,7 @@ export class Lease {
       if (result.swapped) {
         this.#version = result.version;
         this.#renewedAtMs = sentAtMs;
+        this.#confirmedAtMs = confirmedAtMs;
         return ttlMs * RENEW_SHARE;
       }
       if (this.#isOwn(result.found)) {
@@ -139,7 +182,7 @@ export class Lease {
         this.#version = result.found.version;
         return 0;
       }
-      this.#lose('was taken away');
+      this.#lose('was taken away', { advice: TAKEN_ADVICE });
       return 0;
     } catch (error) {
       const isLeaving = this.#leaving.signal.aborted;
@@ -169,12 +212,16 @@ export class Lease {
   #leave(): void {
     // Without a reason, each release would pay for an error with a stack trace.
     this.#leaving.abort('left');
+    this.#stopGuard();
+    this.#cancelWatch();
     releaseFrom(this.#connection.leaving, this);
     this.#connection.onReplaced.delete(this.#loseWithCluster);
   }
 
   async #release(): Promise<boolean> {
     const wasHeld = this.held;
+    // If only the wall clock says that it is over, a removal that succeeds shows that nobody took it.
+    const wasInTime = !this.#leaving.signal.aborted && this.#leftMs() > 0;
     this.#leave();
     // A renewal in flight would change the version that the removal expects.
     await this.#renewing;
@@ -200,7 +247,7 @@ export class Lease {
     }
     const { key } = this.#terms;
     this.#connection.leaseTurns.gaveUp(key, this.#taking, this.#connection.nowMs());
-    return wasHeld;
+    return wasInTime;
   }
 }
 

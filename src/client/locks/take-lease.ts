@@ -177,6 +177,7 @@ class Attempt {
     let expect: Expect<LeaseRecord> | undefined = first;
     while (expect !== undefined) {
       const sentAtMs = this.#connection.nowMs();
+      const confirmedAtMs = this.#connection.sleepClock.nowMs();
       const options = { ...this.#within(MIN_TAKE_MS), expect };
       const result = await this.#kv.cas(key, options, this.#record).catch((error: unknown) => {
         if (error instanceof KvError)
@@ -185,9 +186,9 @@ class Attempt {
       });
       if (!result.swapped) {
         expect = this.#toTake(result.found);
-      } else if (this.#connection.nowMs() - sentAtMs < ttlMs * FRESH_SHARE) {
+      } else if (this.#connection.sleepClock.nowMs() - confirmedAtMs < ttlMs * FRESH_SHARE) {
         const { version } = result;
-        const taking = { sentAtMs, turn: this.#turn };
+        const taking = { sentAtMs, confirmedAtMs, turn: this.#turn };
         return new Lease(this.#kv, this.#connection, this.#terms, this.#record, version, taking);
       } else {
         // The answer came so late that little of the lease's time is left. Take it again.

@@ -41,10 +41,13 @@ export class Attempt<T> {
   readonly #lost = guardedController();
   /** When the request was sent that last set the lease. */
   #leasedAtMs: number;
+  /** The same, by the clock that counts sleep. */
+  #confirmedAtMs: number;
   #wasRenewed = false;
 
   constructor(work: Work<T>, found: FoundJob<JobRecord<T>>, claim: string) {
     this.startedAtMs = this.#leasedAtMs = work.connection.nowMs();
+    this.#confirmedAtMs = work.connection.sleepClock.nowMs();
     this.#work = work;
     this.#found = found;
     this.name = textOf(found.key);
@@ -65,7 +68,7 @@ export class Attempt<T> {
       return result.swapped || this.#holds(result.found?.value);
     });
     // After a late answer little or nothing is left of the lease.
-    if (!hasWon || connection.nowMs() - this.#leasedAtMs < leaseMs / 2) return hasWon;
+    if (!hasWon || connection.sleepClock.nowMs() - this.#confirmedAtMs < leaseMs / 2) return hasWon;
     return (await this.#retrying(() => this.#renew())) !== undefined;
   }
 
@@ -117,12 +120,20 @@ export class Attempt<T> {
       cancelEnd();
       if (!isOver) cancelEnd = loseAtEnd();
     };
-    const cancelRenewals = timers.every(leaseMs / 3, () => void renew().catch(report));
+    const startRenewal = () => void renew().catch(report);
+    const cancelRenewals = timers.every(leaseMs / 3, startRenewal);
+    const stopGuard = connection.sleepClock.guard({
+      confirmedAtMs: () => this.#confirmedAtMs,
+      lifeMs: leaseMs,
+      renew: startRenewal,
+      lose,
+    });
     const signals = [connection.leaving, aborting];
     const stop = (): void => {
       isOver = true;
       cancelEnd();
       cancelRenewals();
+      stopGuard();
       for (const signal of signals) releaseFrom(signal, this.#lost);
     };
     this.#lost.signal.addEventListener('abort', stop);
@@ -162,10 +173,12 @@ export class Attempt<T> {
   async #renew(): Promise<JobRecord<T> | undefined> {
     const { connection, leaseMs } = this.#work;
     const sentMs = connection.nowMs();
+    const confirmedAtMs = connection.sleepClock.nowMs();
     this.#wasRenewed = true;
     const record = await this.#change((held) => ({ ...held, dueAtMs: this.#in(leaseMs) }));
     if (!this.#holds(record)) return undefined;
     this.#leasedAtMs = Math.max(this.#leasedAtMs, sentMs);
+    this.#confirmedAtMs = Math.max(this.#confirmedAtMs, confirmedAtMs);
     return record;
   }
 

@@ -30,7 +30,8 @@ export interface Patterns<V> {
   /**
    * Deletes the keys that start with `prefix`, in their order, and resolves with their number. Not
    * a transaction: what is written meanwhile may or may not stay, and after an error some keys may
-   * be gone. The prefix may be empty only in a namespace.
+   * be gone. The prefix may be empty only in a namespace. Locks, elections, queues and sagas are
+   * keys too: a lock that is deleted can be taken at once, beside its holder.
    */
   deletePrefix(prefix: Key, options?: PrefixOptions): Promise<number>;
   /** A new session, or the continuation of the one that gave the token. */

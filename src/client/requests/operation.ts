@@ -1,5 +1,6 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { ERROR_CODES, KvError, type ErrorCode, type KvErrorDetails } from '../../core/errors.js';
+import { DEFAULT_MAX_DRIFT_MS } from '../../core/limits.js';
 import { expiryAfter } from '../../core/records/expiry.js';
 import {
   decodeRecord,
@@ -423,8 +424,22 @@ export abstract class ClientOperation implements NodeCall, Queued {
       return;
     }
     const stampRefused = this.#lastCode === 'CLOCK_DRIFT' || this.#isStampTooLow(this.#lastCode);
-    if (stampRefused && this.fresh && !this.keepsStamp) this.#restamp();
+    if (stampRefused && this.#wasOnlySlow(nowMs)) this.options = { ...this.options, maxLagMs: 0 };
+    else if (stampRefused && this.fresh && !this.keepsStamp) this.#restamp();
     this.#send(node, nowMs, remainingMs);
+  }
+
+  /**
+   * Whether the stamp is older than `maxLagMs` although the clock was right. It must stay then: with
+   * a new one, this write would replace later writes of the same caller.
+   */
+  #wasOnlySlow(nowMs: number): boolean {
+    const { maxLagMs } = this.options;
+    const ageMs = nowMs - (this.deadlineMs - this.wholeMs);
+    const clockErrorMs = this.connection.wallMs() - ageMs - this.version.wallMs;
+    return (
+      maxLagMs > 0 && ageMs > Math.max(maxLagMs, DEFAULT_MAX_DRIFT_MS) && clockErrorMs < ageMs / 2
+    );
   }
 
   /**

@@ -112,6 +112,7 @@ export function planRequest(
     expect,
     traceparent: NO_BYTES,
     add: 0,
+    maxLagMs: 0,
     version: version === undefined ? undefined : checkVersion('version', version),
     ttlMs,
     expiresAtMs,

@@ -20,6 +20,7 @@ import {
   type Version,
 } from '../../core/records/version.js';
 import type { NodeAnswer } from '../../io/messages/link.js';
+import { withLagLimit } from '../clocks/stamp-lag.js';
 import type { Entry, Written } from '../options.js';
 import type { CasResult, RequestOutcome } from '../linearizable.js';
 import { rethrowWithCallerStack } from './caller-stack.js';
@@ -146,6 +147,7 @@ abstract class StampedWrite<R> extends ClientOperation {
     this.index = index;
     this.version = version;
     this.record = record;
+    this.options = withLagLimit(plan, plan.ttlMs);
   }
 
   protected override fail(error: KvError): void {

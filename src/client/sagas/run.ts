@@ -158,21 +158,33 @@ export class Run<I, V> {
    */
   async #renew(holding: AbortController, takenAtMs: number): Promise<void> {
     const { kv, leases, connection, leaseMs, report } = this.saga;
+    const { sleepClock } = connection;
+    let confirmedAtMs = sleepClock.nowMs() - (connection.nowMs() - takenAtMs);
     const renew = async (): Promise<void> => {
       if (holding.signal.aborted) return;
+      const sentAtMs = sleepClock.nowMs();
       const { swapped } = await leases.cas(
         this.id,
         { expect: { value: this.#lease } },
         this.#lease,
       );
-      if (!swapped) holding.abort();
+      if (swapped) confirmedAtMs = sentAtMs;
+      else holding.abort();
     };
+    const renewInTurn = () =>
+      kv.call({}, (retry) => exclusively(retry, [this.#holder], renew)).catch(report);
+    const stopGuard = sleepClock.guard({
+      confirmedAtMs: () => confirmedAtMs,
+      lifeMs: leaseMs,
+      renew: () => void renewInTurn(),
+      lose: () => holding.abort(),
+    });
     for (let sentMs = takenAtMs; ;) {
       const tookMs = connection.nowMs() - sentMs;
       await connection.pause(Math.max(0.3 * leaseMs - tookMs, 0.05 * leaseMs), holding.signal);
-      if (holding.signal.aborted) return;
+      if (holding.signal.aborted) return stopGuard();
       sentMs = connection.nowMs();
-      await kv.call({}, (retry) => exclusively(retry, [this.#holder], renew)).catch(report);
+      await renewInTurn();
     }
   }
 

@@ -10,6 +10,7 @@ import {
   type Part,
 } from '../../core/transactions/transaction.js';
 import type { NodeAnswer } from '../../io/messages/link.js';
+import { withLagLimit } from '../clocks/stamp-lag.js';
 import { ClientOperation } from '../requests/operation.js';
 import type { Plan } from '../requests/request-options.js';
 import { PromisedResult, type Outlet } from '../requests/requests.js';
@@ -76,6 +77,8 @@ export class Commit extends ClientOperation {
     this.#sent = sent;
     this.#outlet = outlet;
     this.version = id;
+    const ttlMs = Math.min(...parts.map(({ write }) => write?.ttlMs ?? Infinity));
+    this.options = withLagLimit(plan, ttlMs);
     this.record = encodeTransaction(id, { sinceMs, parts: sent });
   }
 

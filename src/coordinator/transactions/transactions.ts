@@ -21,7 +21,7 @@ import {
 import { refusal } from '../answers.js';
 import { INTENT_WAIT_MS, type Context, type Intents, type Scope, type Waiter } from '../context.js';
 import type { Operation } from '../request.js';
-import { checkOutcome, checkStamp } from '../validation.js';
+import { checkLag, checkOutcome, checkStamp } from '../validation.js';
 import { CommitQueue } from './commit-queue.js';
 import { Commits } from './commits.js';
 import { Decisions } from './decisions.js';
@@ -77,7 +77,8 @@ export class Transactions implements Intents {
     const id = versionOf(record);
     const bad =
       checkParts(transaction.parts, id.wallMs, limits) ??
-      checkStamp(id, clock.wallMs(), maxDriftMs);
+      checkStamp(id, clock.wallMs(), maxDriftMs) ??
+      checkLag(operation, clock.wallMs() - id.wallMs, maxDriftMs);
     if (bad !== undefined) return bad;
     counters.writes++;
     return this.#run(operation, (request) =>

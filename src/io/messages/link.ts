@@ -116,6 +116,8 @@ const RARE_DEFAULTS = {
   inTurn: false,
   /** For a get at LINEARIZABLE: whether to return {@link NodeAnswer.lockAgeMs}. */
   lockAge: false,
+  /** For a write with a time to live: how far its stamp may be behind the node's clock. 0: any. */
+  maxLagMs: 0,
 };
 
 export type RareOptions = Readonly<typeof RARE_DEFAULTS>;

@@ -164,6 +164,7 @@ class OutgoingOperation extends OutgoingCall {
       isOrdinaryPut(call) &&
       isOrdinaryPut(other) &&
       call.fresh === other.fresh &&
+      call.options.maxLagMs === other.options.maxLagMs &&
       call.options.level === other.options.level &&
       call.options.zone === other.options.zone;
     return isAlike ? other : undefined;

@@ -25,9 +25,9 @@ type WireOptions = Exhaustive<CallOptions, Common | keyof RareOptions>;
 
 /** Runs for every call, so it names the options: a loop over the table costs some 60 ns. */
 export function hasRareOptions(
-  options: Exhaustive<RareOptions, 'add' | 'inTurn' | 'lockAge'>,
+  options: Exhaustive<RareOptions, 'add' | 'inTurn' | 'lockAge' | 'maxLagMs'>,
 ): boolean {
-  return options.add !== 0 || options.inTurn || options.lockAge;
+  return options.add !== 0 || options.inTurn || options.lockAge || options.maxLagMs !== 0;
 }
 
 /** Only the rare options of a request. */
@@ -35,11 +35,11 @@ export function rareOptionsOf(from: RareOptions): RareOptions {
   return Object.fromEntries(RARE_OPTIONS.map((name) => [name, from[name]])) as RareOptions;
 }
 
-/** Whether a put sets no options besides its level and zone. */
+/** Whether a put sets no options besides its level, its zone and `maxLagMs`. */
 export function isPlainPut(options: WireOptions): boolean {
-  const { receipt, minVersion, expect, traceparent } = options;
+  const { receipt, minVersion, expect, traceparent, add, inTurn, lockAge } = options;
   const bytes = minVersion.length + expect.length + traceparent.length;
-  return !receipt && bytes === 0 && !hasRareOptions(options);
+  return !receipt && bytes === 0 && add === 0 && !inTurn && !lockAge;
 }
 
 /** On the wire, the question for the outcome of a commit is a commit without a record. */
@@ -67,5 +67,6 @@ export function optionsFromWire(call: v1.Call, kind: CallKind): CallOptions {
     add: call.add,
     inTurn: call.inTurn,
     lockAge: call.lockAge,
+    maxLagMs: call.maxLagMs,
   };
 }
