@@ -14,7 +14,7 @@ const SLOW = [
   'growth/defects',
   'released/folders',
   'replica/promise-laws',
-  'integration/{bad-input,chaos,cluster,examples,kvctl,linearizable,package,repair}',
+  'integration/{bad-input,chaos,cluster,examples,kvctl,linearizable,memory,package,repair}',
   'backup/commands',
   'storms/rates',
   'observe/{cluster,doctor}',

@@ -127,6 +127,15 @@ function* memorySetting(node: Running, { resources: has }: LoadStatus): Iterable
       advice: 'Lower --memory, or give it more.',
     };
   }
+  if (has.memorySettingBytes > 0 && report.memoryBytes > has.memorySettingBytes) {
+    yield {
+      trouble: 'memory-over',
+      node: id,
+      sentence: `${id} uses ${formatBytes(report.memoryBytes)} of memory, but its setting is ${formatBytes(has.memorySettingBytes)}.`,
+      advice:
+        'Raise --memory and its container, or use fewer connections. If the node is embedded, its program counts too.',
+    };
+  }
   const records = (report.contents?.keys ?? 0) + (report.contents?.tombstones ?? 0);
   const isFull = has.indexCapacity > 0 && records > has.indexCapacity;
   if (!isFull || report.storeReads - before.storeReads < BUSY_READS) return;

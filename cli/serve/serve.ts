@@ -16,6 +16,7 @@ import type { MetricsServer, StatusSource } from './metrics.js';
 import { systemClock } from '../../src/io/ports/clock.js';
 import { memoryLimitBytes } from '../../src/io/resources.js';
 import { EventLog } from '../../src/observe/event-log.js';
+import { collectBuffersEarly } from '../../src/io/level/native-garbage.js';
 
 /** `kvctl serve`: runs one node in the foreground until SIGTERM or SIGINT. */
 export function serveCommand(): Command {
@@ -98,6 +99,7 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
 
 async function start(options: NodeOptions, log: Log): Promise<RunningNode> {
   const { runNode } = await import('../../src/node/run-node.js');
+  if (options.memory?.isTight === true) collectBuffersEarly();
   const node = await runNode({ ...options, environment: process.env }, log).catch(
     (error: unknown) => {
       throw cannotListen(error);

@@ -1,3 +1,5 @@
+import type { ByteBudget } from '../core/byte-budget.js';
+import type { RecordSizes } from '../core/record-sizes.js';
 import type { Placement } from '../core/cluster/placement.js';
 import type { Limits } from '../core/limits.js';
 import type { Outcome } from '../core/errors.js';
@@ -48,6 +50,10 @@ export interface CoordinatorOptions extends PeerStateOptions {
   /** Whether a write to the node's own disk has taken longer than usual, and than `leastMs`. */
   readonly isDiskStalled?: (leastMs: number) => boolean;
   readonly inFlight?: InFlightBounds;
+  /** Default: all records count as small. */
+  readonly sizes?: RecordSizes;
+  /** The budget for the answers to clients. Pages of watches wait for it. Default: none. */
+  readonly answers?: ByteBudget;
 }
 
 /** What all operations of a coordinator share. */

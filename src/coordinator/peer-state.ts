@@ -56,6 +56,8 @@ export interface PeerStateOptions {
   readonly onAlive?: (nodeId: string) => void;
   readonly clock: Clock;
   readonly log?: Log;
+  /** The most bytes that may wait for one peer. Default: 64 MiB. */
+  readonly backlogBytes?: number;
 }
 
 /** Compares the members of one placement. If all of them are slow, none lags. */
@@ -150,7 +152,10 @@ export class PeerState {
     if (!this.peer.connected) return this.peer.unavailable ?? NOT_CONNECTED;
     if (this.believed === 'dead') return DEAD;
     if (!this.breaker.admits(nowMs)) return TRIPPED;
-    if (this.#calls >= MAX_OUTSTANDING_CALLS || this.#bytes >= MAX_OUTSTANDING_BYTES)
+    if (
+      this.#calls >= MAX_OUTSTANDING_CALLS ||
+      this.#bytes >= (this.options.backlogBytes ?? MAX_OUTSTANDING_BYTES)
+    )
       return BACKLOGGED;
     return undefined;
   }

@@ -1,4 +1,4 @@
-import { NO_BYTES } from '../core/bytes.js';
+import { copyOf, NO_BYTES } from '../core/bytes.js';
 import { invalidArgument, KvError, type ErrorCode } from '../core/errors.js';
 import { isExpired } from '../core/records/expiry.js';
 import { KeyRecord } from '../core/records/key-record.js';
@@ -15,6 +15,8 @@ import {
   versionOf,
 } from '../core/records/record.js';
 import type { CoverPart, ScanCover } from '../core/scans/scan-cover.js';
+import { READ_AT_ONCE_BYTES } from '../core/record-sizes.js';
+import { PAGE_BYTES } from '../core/scans/page-bytes.js';
 import { areDigestsOf } from '../core/scans/scan-digest.js';
 import {
   mergePages,
@@ -35,11 +37,9 @@ import type { PeerState } from './peer-state.js';
 import { readKey } from './read-operation.js';
 import type { ScanPlans } from './scan-plan.js';
 
-/** Upper bound on the size of a page. A first record that is larger is sent alone. */
-export const PAGE_BYTES = 1024 * 1024;
 /** What one scan adds to the bytes in flight: the size of an ordinary page. */
 const CHARGE_BYTES = 64 * 1024;
-/** Maximum number of keys that are read again at once. This bounds the memory that they take. */
+/** Maximum number of keys that are read again at once. Fewer if their records are large. */
 const REREADS_AT_ONCE = 32;
 /**
  * A node that covers part of the partitions is asked for that part of the page, plus a margin,
@@ -276,7 +276,7 @@ export class ScanOperation extends InFlightRequest {
       for (const [i, { key }] of batch.entries()) {
         const record = records[i];
         if (record !== undefined && !isDead(record, nowMs) && !isReserved(key)) {
-          const answered = this.request.keysOnly ? headOf(record) : record;
+          const answered = this.request.keysOnly ? copyOf(headOf(record)) : record;
           const size = key.length + answered.length;
           const isFull = entries.length === this.request.limit || bytes + size > PAGE_BYTES;
           if (isFull && entries.length > 0) return this.#pageOf(entries, last);
@@ -303,9 +303,12 @@ export class ScanOperation extends InFlightRequest {
   /** Where the next batch of keys ends, so that few enough of them must be read again. */
   #batchEnd(keys: readonly MergedKey[], start: number, nowMs: number): number {
     let rereads = 0;
+    let bytes = 0;
     for (let end = start; end < keys.length; end++) {
-      if (!this.#isSettled(keys[end] as MergedKey, nowMs) && ++rereads > REREADS_AT_ONCE)
-        return end;
+      const merged = keys[end] as MergedKey;
+      if (this.#isSettled(merged, nowMs)) continue;
+      if (++rereads > REREADS_AT_ONCE || bytes >= READ_AT_ONCE_BYTES) return end;
+      bytes += this.context.sizes?.of(merged.key) ?? 0;
     }
     return keys.length;
   }

@@ -9,6 +9,11 @@ export function bufferOf(bytes: Uint8Array): Buffer {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
+/** A copy of a view, so that the buffer behind it can be freed. */
+export function copyOf(bytes: Uint8Array): Uint8Array {
+  return new Uint8Array(bytes);
+}
+
 /** One character for each byte. Different keys give different strings, so a Map can hold them. */
 export function latin1Of(bytes: Uint8Array): string {
   return bufferOf(bytes).toString('latin1');

@@ -15,6 +15,10 @@ const MIN_WRITE_BUFFER_BYTES = 16 * MIB;
 const MAX_WRITE_BUFFER_BYTES = 64 * MIB;
 /** Well below the largest typed array. */
 const MAX_RECORD_BYTES = 2048 * MIB;
+/** More would not keep disk and network any busier. */
+const MAX_CALL_BYTES = 16 * MIB;
+const BYTES_A_WIDE_CHANNEL = 24 * MIB;
+const TIGHT_BELOW_BYTES = 512 * MIB;
 
 /** How a node divides its memory. Each part is a bound: the memory is taken as keys come. */
 export interface MemoryPlan {
@@ -25,6 +29,14 @@ export interface MemoryPlan {
   readonly recordBytes: number;
   /** The headers of records, by key. */
   readonly indexBytes: number;
+  /** Each budget for the values of calls in progress (wire/channel/call-budgets.ts). */
+  readonly callBytes: number;
+  /** Writes that may wait for one replica. More than the budgets admit, so only a slow one has so many. */
+  readonly backlogBytes: number;
+  /** How many channels of clients may each send 1 MiB ahead of what the node has read. */
+  readonly wideChannels: number;
+  /** Whether it saves memory at a cost in CPU: it maps no tables, and collects buffers early. */
+  readonly isTight: boolean;
 }
 
 export function planMemory(totalBytes: number): MemoryPlan {
@@ -36,7 +48,17 @@ export function planMemory(totalBytes: number): MemoryPlan {
   );
   const recordBytes = Math.min(eighth, MAX_RECORD_BYTES);
   const indexBytes = spare - 2 * writeBufferBytes - recordBytes;
-  return { totalBytes, writeBufferBytes, recordBytes, indexBytes };
+  const callBytes = Math.min(Math.floor(totalBytes / 48), MAX_CALL_BYTES);
+  return {
+    totalBytes,
+    writeBufferBytes,
+    recordBytes,
+    indexBytes,
+    callBytes,
+    backlogBytes: 4 * callBytes,
+    wideChannels: Math.floor(totalBytes / BYTES_A_WIDE_CHANNEL),
+    isTight: totalBytes < TIGHT_BELOW_BYTES,
+  };
 }
 
 /** The least memory, in steps of 128 MiB, whose plan has an index of this size. */

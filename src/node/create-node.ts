@@ -1,4 +1,7 @@
 import { retryDuringMemberChange } from '../coordinator/member-change-retry.js';
+import { ByteBudget } from '../core/byte-budget.js';
+import { SMALL_MEMORY } from '../core/memory-plan.js';
+import type { RecordSizes } from '../core/record-sizes.js';
 import { clusterIdOf } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
 import type { MemberBelief } from '../core/cluster/membership.js';
@@ -34,6 +37,8 @@ import type { NodeSettings, NodePorts } from '../maintenance/node-ports.js';
 export interface Node {
   readonly clusterId: string;
   readonly coordinator: NodeCoordinator;
+  /** What the server shares with the coordinator, to bound the memory of calls. */
+  readonly budgets: { readonly answers: ByteBudget; readonly sizes: RecordSizes };
   readonly replica: LocalReplica;
   readonly watch: ClockWatch;
   readonly reconfiguration: Reconfiguration;
@@ -98,6 +103,7 @@ function contextOf(settings: NodeSettings, ports: NodePorts) {
     clusterId: settings.clusterId ?? clusterIdOf(clusterName, members, replication),
     maxDriftMs,
     limits,
+    answers: new ByteBudget((settings.memory ?? SMALL_MEMORY).callBytes, timers),
     knows: settings.knows ?? KNOWS,
     tempo: settings.tempo ?? DEFAULT_TEMPO,
     placement: (): Placement => parts.replica.list.layout.placement,
@@ -174,6 +180,7 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
   return {
     clusterId,
     coordinator: retrying,
+    budgets: { answers: context.answers, sizes: replica.sizes },
     reconfiguration,
     members: new ChangeRequests(reconfiguration),
     replica,
@@ -265,6 +272,9 @@ function coordinatorOf(context: Context): NodeCoordinator {
     placement,
     peerOf: (id) => ports.observer?.called(peerOf(id) as Peer) ?? (peerOf(id) as Peer),
     changes: replica.changes,
+    sizes: replica.sizes,
+    answers: context.answers,
+    backlogBytes: (context.settings.memory ?? SMALL_MEMORY).backlogBytes,
     keepHint(id, key, holder) {
       if (holder === nodeId) replica.hints.mark(id, key);
       else parts.hintHolders.keepHint(holder, id, key);

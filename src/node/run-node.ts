@@ -27,6 +27,7 @@ import {
   warnOfExposure,
   type ExposureOptions,
 } from './exposure.js';
+import { keepTablesUnmapped } from '../io/level/unmapped-tables.js';
 import { AuditLog } from '../io/audit-log.js';
 import type { NodeSettings } from '../maintenance/node-ports.js';
 import { CONNECTION_LIMITS, type ConnectionLimits } from '../wire/tls/connection-limits.js';
@@ -82,6 +83,7 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
   const security = createSecurity(options, { revocations, audit, log });
   const withoutIdentity = await reportWithoutIdentity(options);
   const identityReport = () => security?.report() ?? withoutIdentity;
+  if (options.memory?.isTight === true && !options.replaced) await keepTablesUnmapped();
   const origin = options.replaced ? options : await findOrigin(options, log);
   const { cluster, members, replication } = origin;
   const limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: options.maxValueBytes };
@@ -168,6 +170,8 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
       listen: `${options.listen.host}:${options.listen.port}`,
       coordinator: node.coordinator,
       replica: node.replica,
+      budgets: node.budgets,
+      wideChannels: options.memory?.wideChannels,
       members: node.members,
       isListed: (nodeId) => node.replica.list.layout.has(nodeId),
       welcome: () => node.welcome(),

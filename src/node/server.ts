@@ -1,4 +1,8 @@
 import type { Coordinator } from '../coordinator/request.js';
+import { ByteBudget } from '../core/byte-budget.js';
+import { SMALL_MEMORY } from '../core/memory-plan.js';
+import { NO_SIZES } from '../core/record-sizes.js';
+import type { CallBudgets } from '../wire/channel/call-budgets.js';
 import type { Limits } from '../core/limits.js';
 import type { Welcome } from '../io/messages/link.js';
 import type { Peer } from '../io/messages/peer.js';
@@ -52,6 +56,9 @@ export interface ServerOptions extends Omit<SystemPorts, 'random'> {
   /** If given, the Admin service can inject faults. Otherwise it refuses. */
   readonly faults?: InjectedFaults;
   readonly limits: Limits;
+  /** Default: those of a small node whose records are all small. */
+  readonly budgets?: Omit<CallBudgets, 'requests'>;
+  readonly wideChannels?: number | undefined;
 }
 
 /**
@@ -63,10 +70,15 @@ export async function startServer(options: ServerOptions): Promise<GrpcServer> {
   const { coordinator, replica, welcome, observer, clock, timers, log } = options;
   const faults = options.faults ?? NO_FAULTS;
   const { nodeId } = welcome();
+  const { answers = new ByteBudget(SMALL_MEMORY.callBytes, timers), sizes = NO_SIZES } =
+    options.budgets ?? {};
+  const another = () => new ByteBudget(answers.limit, timers);
+  const budgets: CallBudgets = { requests: another(), answers, sizes };
+  const peerBudgets: CallBudgets = { requests: another(), answers: another(), sizes };
   const servicesFor = (guard: Guard): Services => {
     const guarded = new GuardedBackend(coordinator, guard, welcome);
     const backend = observer === undefined ? guarded : new ObservedBackend(guarded, observer);
-    const shared = { ...options, nodeId, guard, backend, faults };
+    const shared = { ...options, nodeId, guard, backend, faults, budgets };
     return {
       kv: createKvService(shared),
       kvChannel: new KvChannelHost(shared),
@@ -90,7 +102,14 @@ export async function startServer(options: ServerOptions): Promise<GrpcServer> {
       }),
     };
   };
-  const server = await startGrpcServer({ ...options, nodeId, access: options.access, servicesFor });
+  const server = await startGrpcServer({
+    ...options,
+    nodeId,
+    access: options.access,
+    servicesFor,
+    budgets,
+    peerBudgets,
+  });
   log.info({ event: 'node.listening', address: server.address }, 'listening');
   return server;
 }

@@ -52,6 +52,7 @@ import { PlacementGate } from './membership/placement-gate.js';
 import { ReplicaCalls } from './replica-calls.js';
 import { Snapshots } from './snapshots/snapshots.js';
 import type { OpenRecords } from './paxos/open-records.js';
+import type { RecordSizes } from '../core/record-sizes.js';
 
 /**
  * The node's own replica: the records in its data folder, and the clock that stamps writes.
@@ -88,6 +89,7 @@ export class LocalReplica extends ForwardingPeer {
   /** The keys that have changed, while somebody watches. */
   readonly changes: ChangeBuffer;
   readonly snapshots: Snapshots;
+  readonly sizes: RecordSizes;
   /** Writes and prepares of coordinators, without copies: work that a client waits for. */
   writesTaken = 0;
   readonly #options: LocalReplicaOptions;
@@ -132,6 +134,7 @@ export class LocalReplica extends ForwardingPeer {
       settled: () => this.#commit.alone(async () => undefined),
     });
     this.#known = new KnownRecords(folder.store, options, memory, trees, corrupt, this.changes);
+    this.sizes = this.#known.sizes;
     this.promises = new PromisedBallots(folder.promises, (...ballot) =>
       this.#validator.checkBallot(...ballot),
     );
@@ -145,7 +148,10 @@ export class LocalReplica extends ForwardingPeer {
       clock,
       timers,
       log,
-      bounds: options.queueBounds ?? DEFAULT_QUEUE_BOUNDS,
+      bounds: options.queueBounds ?? {
+        ...DEFAULT_QUEUE_BOUNDS,
+        queueBytes: memory.backlogBytes + memory.callBytes,
+      },
       commitCounter: folder.commitCounter,
     });
     this.memory = new PeerMemory(this.nodeId, folder.peers);
@@ -174,7 +180,7 @@ export class LocalReplica extends ForwardingPeer {
     this.introductions = new Introductions(this, this.#commit);
     this.#reads = new ReadBatching(folder.store, clock, timers, table, this.#known);
     this.#bound = new ClockBound({ ...options, hlc: this.hlc, commit: this.#commit });
-    this.#scans = new RangeScans(folder.store, this.#known, table, clock, timers);
+    this.#scans = new RangeScans(folder.store, this.#known, table, clock, timers, memory);
 
     const parts = { store: folder.store, commit: this.#commit, known: this.#known };
     this.snapshots = new Snapshots(options, this, {

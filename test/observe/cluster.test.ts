@@ -182,6 +182,19 @@ test('doctor names the memory that would index all keys, if the node reads its d
   expect([adviceAt(10_000_000, 0), adviceAt(100_000, 1_000)]).toEqual([undefined, undefined]);
 });
 
+test('doctor names a node that is over its memory setting', async () => {
+  const look = await reportNodes(stage.settings);
+  const namedAt = (excessBytes: number) => {
+    const nodes = look.nodes.slice(0, 1).map((node) => {
+      const report = node.report as NodeStatusReport;
+      const { memorySettingBytes } = (report.load as LoadStatus).resources;
+      return { ...node, report: { ...report, memoryBytes: memorySettingBytes + excessBytes } };
+    });
+    return findingsOf({ ...look, nodes }).find(({ trouble }) => trouble === 'memory-over')?.node;
+  };
+  expect([namedAt(0), namedAt(1)]).toEqual([undefined, 'n1']);
+});
+
 test('a node among 100 has fewer than 2,000 series', async () => {
   const report = await stage.nodes[0].running.status();
   const series = metricsText(report)

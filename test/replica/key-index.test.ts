@@ -12,6 +12,22 @@ const longest = () => Buffer.alloc(DEFAULT_LIMITS.maxKeyBytes, 0xff);
 const keysOf = (name: string, length: number) =>
   Array.from({ length }, (_, i) => bytes(`${name}/${i}`));
 
+test('the index tells the size of a large record, never too low and at most a tenth too high', () => {
+  const index = indexFor(4);
+  const key = bytes('key');
+  expect(index.sizeOf(key)).toBeUndefined();
+  fc.assert(
+    fc.property(fc.integer({ min: 1_025, max: 4_194_304 }), (size) => {
+      index.set(key, recordOf(key, 1), size);
+      expect(index.sizeOf(key)).toBeGreaterThanOrEqual(size);
+      expect(index.sizeOf(key)).toBeLessThan(1.1 * size);
+      index.set(key, recordOf(key, 2));
+      expect(index.sizeOf(key)).toBe(0);
+    }),
+    { seed: 1 },
+  );
+});
+
 test('of each key the index has the last header, or says that it may have the key', () => {
   const keys = keysOf('key', 24);
   const does = fc.constantFrom('set', 'set', 'set', 'get', 'offer', 'leaveOut', 'remove');

@@ -27,6 +27,9 @@ import {
   type FakeNode,
 } from './fake-node.js';
 import { endOf, GET, greet, HELLO, openRaw, send } from './raw-client.js';
+import { ByteBudget } from '../../src/core/byte-budget.js';
+import { NO_SIZES } from '../../src/core/record-sizes.js';
+import { systemClock } from '../../src/io/ports/clock.js';
 
 const callbackEnd = (): Promise<void> => new Promise(afterCallback);
 
@@ -103,6 +106,12 @@ describe('a channel of a node', () => {
       Object.assign(stream, { write }) as unknown as ChannelStream,
       host,
       {
+        clock: systemClock,
+        budgets: {
+          requests: new ByteBudget(1, timers),
+          answers: new ByteBudget(1, timers),
+          sizes: NO_SIZES,
+        },
         timers,
         log: silentLog,
         refusals: new RefusalLog(silentLog, timers),

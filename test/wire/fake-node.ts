@@ -304,6 +304,7 @@ export interface FakeNode {
 }
 
 export interface FakeNodeOptions {
+  readonly budgets?: Parameters<typeof startServer>[0]['budgets'];
   /** The finalized features. A test may add to them while the node runs. */
   readonly needs?: readonly string[];
   readonly clusterName?: string;
@@ -366,6 +367,7 @@ export async function startFakeNode(options: FakeNodeOptions = {}): Promise<Fake
     finalize: async () => [],
     repairs: options.repairs ?? NO_REPAIRS,
     ...(options.faults === undefined ? {} : { faults: options.faults }),
+    ...(options.budgets === undefined ? {} : { budgets: options.budgets }),
     limits: options.limits ?? DEFAULT_LIMITS,
     clock: systemClock,
     timers: systemTimers,

@@ -30,6 +30,8 @@ export class ChosenRecords {
   readonly #oldest = this.#records.keys();
   #bytes = 0;
 
+  constructor(private readonly maxBytes = MAX_BYTES) {}
+
   keep(
     turnKey: string,
     record: Uint8Array,
@@ -41,7 +43,7 @@ export class ChosenRecords {
     const own = new Uint8Array(record);
     this.#records.set(turnKey, { record: own, incarnationsVersion, placementVersion });
     this.#bytes += turnKey.length + own.length;
-    while (this.#records.size > MAX_RECORDS || this.#bytes > MAX_BYTES) {
+    while (this.#records.size > MAX_RECORDS || this.#bytes > this.maxBytes) {
       const oldest = this.#oldest.next().value as string;
       this.take(oldest);
       this.#records.delete(oldest);

@@ -27,7 +27,7 @@ export class LinearRounds implements Rounds {
       context,
       turns: new KeyTurns(),
       memory: new RequestMemory(),
-      chosen: new ChosenRecords(),
+      chosen: new ChosenRecords(context.answers?.limit),
       prepareLatency: new LatencyEstimate(),
       stamps: new AnswerTimes(),
     };

@@ -19,8 +19,9 @@ import type { Context } from '../context.js';
 import { PageRace } from '../page-race.js';
 import type { PeerState } from '../peer-state.js';
 import type { RouteTable } from '../routes.js';
-import { lastKeyOf, PAGE_BYTES } from '../scan-operation.js';
+import { lastKeyOf } from '../scan-operation.js';
 import { plansOf } from '../scan-plan.js';
+import { PAGE_BYTES } from '../../core/scans/page-bytes.js';
 
 const TOO_OLD = refused('STALE', 'runs a release without snapshots');
 /** No repair reaches a snapshot. A later snapshot has the repaired record. */

@@ -1,12 +1,14 @@
+import { SMALL_BYTES } from '../../core/byte-budget.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import type { ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import { KvError } from '../../core/errors.js';
 import { KeyRecord } from '../../core/records/key-record.js';
+import type { RecordSizes } from '../../core/record-sizes.js';
 import { headOf } from '../../core/records/record.js';
 import type { Epoch } from '../../core/watch/epoch.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { RangeCall } from '../../io/messages/link.js';
-import { changedKeys, type ChangedKeys, type Watched } from './changed-keys.js';
+import { changedKeys, type ChangedKey, type ChangedKeys, type Watched } from './changed-keys.js';
 import { SharedReads, type FilledPage, type KeyReads } from './key-reads.js';
 
 /** Twice a page of a scan, so that changes have room behind one. A larger record is sent alone. */
@@ -33,7 +35,24 @@ export class PageReads {
   constructor(
     private readonly reads: KeyReads,
     private readonly clock: Clock,
+    private readonly sizes: RecordSizes,
   ) {}
+
+  /** The bytes of large records that a page from this position will hold. */
+  bytesFrom(call: Call, from: number): number {
+    if (this.sizes.largest <= SMALL_BYTES || !call.epoch.remembers(from)) return 0;
+    return this.#fitting(changedKeys(call.epoch, from, call, call.request.limit).keys).bytes;
+  }
+
+  /** How many of the keys fill a page, as far as their sizes are known, and their bytes. */
+  #fitting(keys: readonly ChangedKey[]): { count: number; bytes: number } {
+    if (this.sizes.largest <= SMALL_BYTES) return { count: keys.length, bytes: 0 };
+    let [count, bytes] = [0, 0];
+    while (count < keys.length && bytes < PAGE_BYTES) {
+      bytes += this.sizes.of(Buffer.from((keys[count++] as ChangedKey).name, 'latin1'));
+    }
+    return { count, bytes };
+  }
 
   /** Calls that were woken together and ask the same get one page. They have no entries of a scan. */
   fill(call: Call, from: number, shared = new SharedReads()): Promise<FilledPage> {
@@ -66,8 +85,11 @@ export class PageReads {
         if (i > 0 && (isLate || call.signal?.aborted === true)) return first;
         const count = i === 0 ? FIRST_READS : Math.min(Math.ceil(PAGE_BYTES / largest), MOST_READS);
         start = i;
+        const next = keys.slice(i, i + count);
         answers = await Promise.all(
-          keys.slice(i, i + count).map((key) => this.reads.newest(request, key, shared)),
+          next
+            .slice(0, this.#fitting(next).count)
+            .map((key) => this.reads.newest(request, key, shared)),
         );
       }
       const answer = answers[i - start] as KeyRecord | KvError;

@@ -1,3 +1,4 @@
+import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import { Fingerprint, MAX_KEY_BYTES } from './fingerprint.js';
 import { KeyFilter } from './key-filter.js';
@@ -12,7 +13,10 @@ const THIRD_AT = 16;
 const THIRD_SHIFT = 9;
 /** The lowest bit of this byte: the entry has been used since the clock hand passed it. */
 const USED_AT = 18;
-const HEADER_AT = 19;
+/** The size of the record, rounded up to a power of `SIZE_STEP`; 0 for a small one. */
+const SIZE_AT = 19;
+const SIZE_STEP = 1.07;
+const HEADER_AT = 20;
 const SLOT_BYTES = HEADER_AT + HEADER_BYTES;
 
 /** The share of the filter, for each slot: enough for five times as many keys as there are slots. */
@@ -35,6 +39,8 @@ const NONE = -1;
  */
 export class KeyIndex {
   readonly capacity: number;
+  /** The largest record that it was told of, with its key, in bytes. */
+  largest = 0;
   readonly #fingerprint: Fingerprint;
   readonly #leftOut: KeyFilter;
   readonly #pages: DataView[] = [];
@@ -69,16 +75,25 @@ export class KeyIndex {
     return header;
   }
 
+  /** At least the bytes of the record, or 0 for up to `SMALL_BYTES`. Undefined if it is not here. */
+  sizeOf(key: Uint8Array): number | undefined {
+    const slot = this.#find(key);
+    if (slot === NONE) return undefined;
+    const power = this.#pageOf(slot).getUint8(offsetOf(slot) + SIZE_AT);
+    return power === 0 ? 0 : Math.ceil(SIZE_STEP ** power);
+  }
+
   /** False if the index was never told of the key, or has removed it. */
   mayHave(key: Uint8Array): boolean {
     return this.#find(key) !== NONE || this.#mayBeLeftOut();
   }
 
-  /** Keeps the header, which is the first 25 bytes of `record`. */
-  set(key: Uint8Array, record: Uint8Array): void {
+  /** Keeps the header, which is the first 25 bytes of `record`, and the size of the record. */
+  set(key: Uint8Array, record: Uint8Array, bytes = record.length): void {
+    this.largest = Math.max(this.largest, key.length + bytes);
     const slot = this.#find(key);
     if (key.length > MAX_KEY_BYTES) this.#noteLeftOut();
-    else this.#write(slot === NONE ? this.#insert() : slot, record);
+    else this.#write(slot === NONE ? this.#insert() : slot, record, bytes);
   }
 
   /**
@@ -86,9 +101,10 @@ export class KeyIndex {
    * of the key. Displaces no other key.
    */
   offer(key: Uint8Array, record: Uint8Array): void {
+    this.largest = Math.max(this.largest, key.length + record.length);
     if (this.mayHave(key)) return;
     if (this.#size === this.capacity || key.length > MAX_KEY_BYTES) this.#noteLeftOut();
-    else this.#write(this.#insert(), record);
+    else this.#write(this.#insert(), record, record.length);
   }
 
   /** The key may have any record, or none. */
@@ -152,8 +168,10 @@ export class KeyIndex {
     return slot;
   }
 
-  #write(slot: number, record: Uint8Array): void {
+  #write(slot: number, record: Uint8Array, bytes: number): void {
     const page = this.#pageOf(slot);
+    const power = bytes <= SMALL_BYTES ? 0 : Math.ceil(Math.log(bytes) / Math.log(SIZE_STEP));
+    page.setUint8(offsetOf(slot) + SIZE_AT, power);
     const at = offsetOf(slot) + HEADER_AT;
     for (let i = 0; i < HEADER_BYTES; i++) page.setUint8(at + i, record[i] as number);
   }

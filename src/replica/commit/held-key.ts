@@ -9,6 +9,8 @@ export interface HeldKey {
   readonly next: HeldKey | undefined;
   /** The record on disk, or its header; undefined if there is none. */
   stored: Uint8Array | undefined;
+  /** The size of the record on disk, if `stored` is the header of a large one that was just read. */
+  storedBytes?: number;
   /** Set if the record on disk cannot be read. All calls for the key then get this answer. */
   failure: ReplicaFailure | undefined;
   /** The record of this group that will be on disk; undefined while none has won over `stored`. */

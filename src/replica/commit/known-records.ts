@@ -24,6 +24,7 @@ import type { Trees } from '../merkle/trees.js';
 import type { ChangeBuffer } from './change-buffer.js';
 import type { Snapshots } from '../snapshots/snapshots.js';
 import { OpenRecords } from '../paxos/open-records.js';
+import { KnownSizes } from '../cache/known-sizes.js';
 
 /** The keys of a group that is being committed. */
 export interface CommittingKeys {
@@ -46,6 +47,7 @@ export class KnownRecords {
 
   readonly newKeys = new NewKeys();
   readonly index: KeyIndex;
+  readonly sizes: KnownSizes;
   readonly lockAges: LockAges;
   readonly open: OpenRecords;
   readonly #records: RecordRing;
@@ -75,6 +77,7 @@ export class KnownRecords {
       corrupt,
       (key, keyHash) => this.foundCorrupt(key, keyHash),
     );
+    this.sizes = new KnownSizes(this.index, this.#storedKeys);
   }
 
   /** False while new keys must be looked up too, because the index is not filled yet. */
@@ -196,8 +199,8 @@ export class KnownRecords {
 
   /** Remembers the records that the group has read or written. */
   remember(lookedUp: readonly HeldKey[], winners: readonly HeldKey[]): void {
-    for (const { key, stored, winner } of lookedUp) {
-      if (stored !== undefined && winner === undefined) this.index.set(key, stored);
+    for (const { key, stored, storedBytes, winner } of lookedUp) {
+      if (stored !== undefined && winner === undefined) this.index.set(key, stored, storedBytes);
     }
     for (const { key, keyHash, winner } of winners) {
       const record = winner as Uint8Array;

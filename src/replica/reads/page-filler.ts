@@ -17,6 +17,9 @@ import { recordRange } from '../store/layout.js';
 const LOOKS_PER_ENTRY = 4;
 const LOOKS_AT_LEAST = 1_024;
 
+/** A page also ends when it has read so many bytes of records, even if it keeps only their heads. */
+const MAX_READ_BYTES = 4 * 1024 * 1024;
+
 const COPIES_BYTES = 32 * 1024;
 
 /**
@@ -32,6 +35,7 @@ export class PageFiller {
   #copied = 0;
   #length = 0;
   #bytes = 0;
+  #readBytes = 0;
   #lastKey: Uint8Array | undefined;
   #looksLeft: number;
 
@@ -91,7 +95,8 @@ export class PageFiller {
 
   /**
    * Adds an intact record of a partition that the page covers. If `isView`, the part that is kept
-   * is copied. Returns false, and does not count the key as looked at, if there is no room.
+   * is copied. So is a head, which would keep its whole record in memory.
+   * Returns false, and does not count the key as looked at, if there is no room.
    */
   add(key: Uint8Array, keyHash: number, record: Uint8Array, isView = false): boolean {
     if (!this.horizons.hides(keyHash, record)) {
@@ -102,11 +107,16 @@ export class PageFiller {
       const bytes = this.#bytes + key.length + counted.length;
       if (this.#length > 0 && bytes > this.request.maxBytes) return false;
       if (this.#digest !== undefined) this.#digest.add(given);
-      else this.#entries.push(new KeyRecord(key, isView ? this.#copyOf(given) : given));
+      else
+        this.#entries.push(
+          new KeyRecord(key, isView || given !== record ? this.#copyOf(given) : given),
+        );
       this.#length += 1;
       this.#bytes = bytes;
     }
     this.pass(key);
+    this.#readBytes += record.length;
+    if (this.#readBytes >= MAX_READ_BYTES) this.#looksLeft = 0;
     return true;
   }
 

@@ -1,4 +1,6 @@
 import { KvError } from '../../core/errors.js';
+import { SMALL_MEMORY } from '../../core/memory-plan.js';
+import { READ_AT_ONCE_BYTES } from '../../core/record-sizes.js';
 import { hash32 } from '../../core/records/hash.js';
 import { PARTITION_SET_BYTES } from '../../core/cluster/partition-set.js';
 import { isIntact } from '../../core/records/record.js';
@@ -67,8 +69,9 @@ export class RangeScans {
     private readonly horizons: HorizonTable,
     private readonly clock: Clock,
     timers: Timers,
+    { callBytes } = SMALL_MEMORY,
   ) {
-    this.#queue = new ScanQueue(clock, timers);
+    this.#queue = new ScanQueue(clock, timers, () => callBytes / known.sizes.largest);
     this.#lists = new KeyLists(known.newKeys);
   }
 
@@ -166,7 +169,7 @@ export class RangeScans {
           else if (!page.add(key, keyHash, record)) return 'full';
           else if (walked !== undefined) {
             if (record.length > MAX_RECORD_BYTES) walked.isForMemory = false;
-            walked.records.push([key, keyHash, record]);
+            else walked.records.push([key, keyHash, record]);
           }
         }
         if (page.looksLeft === 0) return 'full';
@@ -209,7 +212,7 @@ export class RangeScans {
 
   /**
    * Reads the next records of the list, beginning at `from`, that memory does not have. Undefined
-   * if they are too many.
+   * if they are too many, or too large.
    */
   async #readUnknown(
     page: PageFiller,
@@ -222,7 +225,10 @@ export class RangeScans {
     for (; place < list.length && places.length < most; place++) {
       const keyHash = list.hashAt(place);
       if (!page.covers(keyHash)) continue;
-      if (list.recordAt(place, this.known) === undefined) places.push(place);
+      if (list.recordAt(place, this.known) !== undefined) continue;
+      if (this.known.sizes.of(list.keyAt(place)) > READ_AT_ONCE_BYTES / READS_AT_ONCE)
+        return undefined;
+      places.push(place);
     }
     if (places.length > FEW_READS && places.length * KEYS_FOR_A_READ > place - from)
       return undefined;

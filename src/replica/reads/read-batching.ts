@@ -1,3 +1,6 @@
+import { SMALL_BYTES } from '../../core/byte-budget.js';
+import { copyOf } from '../../core/bytes.js';
+import { endOfRead } from '../../core/record-sizes.js';
 import { isAtOrBelow, isHidden } from '../../core/records/horizon.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hasExpiry, headerOf, isIntact } from '../../core/records/record.js';
@@ -11,7 +14,7 @@ import type { KnownRecords } from '../commit/known-records.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';
 
-/** The most keys in one read of the store. */
+/** The most keys in one read of the store. Fewer if their records are large. */
 const GROUP_READS = 1_024;
 /**
  * How many groups are read at the same time. LevelDB has four threads, and leaves some of them
@@ -101,10 +104,11 @@ export class ReadBatching {
 
   #take(): ReadGroup {
     const gathered = this.#batching;
+    const end = endOfRead(gathered.calls, 0, GROUP_READS, this.known.sizes);
     this.#batching = {
-      calls: gathered.calls.splice(GROUP_READS),
-      slots: gathered.slots.splice(GROUP_READS),
-      parts: gathered.parts.splice(GROUP_READS),
+      calls: gathered.calls.splice(end),
+      slots: gathered.slots.splice(end),
+      parts: gathered.parts.splice(end),
     };
     return gathered;
   }
@@ -194,6 +198,7 @@ export class ReadBatching {
    */
   #checked(call: ReadCall, record: Lookup, part: Part, moment: number): ReadAnswer {
     if (record instanceof StoreError) return refused('STORE_FAILED', describeStoreError(record));
+    this.known.sizes.saw(record?.length ?? 0);
     if (record !== undefined) {
       if (!isIntact(call.keyHash, record)) {
         this.#corrupt += 1;
@@ -217,7 +222,8 @@ export class ReadBatching {
 
 /** Leaves out the field `horizon` if the partition has none, as most do. */
 function foundAnswer(record: Uint8Array, part: Part, horizon: Uint8Array): ReadAnswer {
-  const header = headerOf(record);
+  const isPinning = part === 'header' && record.length > SMALL_BYTES;
+  const header = isPinning ? copyOf(headerOf(record)) : headerOf(record);
   if (horizon.length === 0) {
     return part === 'record' ? { kind: 'found', header, record } : { kind: 'found', header };
   }

@@ -1,4 +1,7 @@
-import { isIntact } from '../../core/records/record.js';
+import { SMALL_BYTES } from '../../core/byte-budget.js';
+import { copyOf } from '../../core/bytes.js';
+import { endOfRead, type RecordSizes } from '../../core/record-sizes.js';
+import { headerOf, isIntact } from '../../core/records/record.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
 import type { HeldKey } from '../commit/held-key.js';
 import { CORRUPT, describeStoreError, refused } from '../failure.js';
@@ -28,12 +31,29 @@ export async function lookUp(store: Store, keys: readonly Uint8Array[]): Promise
   return found;
 }
 
-/** Looks up what is on disk for these keys. Returns how many records are damaged. */
+interface Known {
+  readonly sizes: RecordSizes;
+  foundCorrupt(key: Uint8Array, keyHash: number): void;
+}
+
+/**
+ * Looks up what is on disk for these keys. Large records are read a few at a time, and only their
+ * headers are kept. Returns how many records are damaged.
+ */
 export async function lookUpHeld(
   store: Store,
   keys: readonly HeldKey[],
-  known: { foundCorrupt(key: Uint8Array, keyHash: number): void },
+  known: Known,
 ): Promise<number> {
+  let corrupt = 0;
+  for (let start = 0, end: number; start < keys.length; start = end) {
+    end = endOfRead(keys, start, keys.length, known.sizes);
+    corrupt += await lookUpAtOnce(store, keys.slice(start, end), known);
+  }
+  return corrupt;
+}
+
+async function lookUpAtOnce(store: Store, keys: readonly HeldKey[], known: Known): Promise<number> {
   let corrupt = 0;
   const found = await lookUp(
     store,
@@ -49,7 +69,11 @@ export async function lookUpHeld(
       corrupt += 1;
       known.foundCorrupt(held.key, held.keyHash);
     } else {
+      known.sizes.saw(record?.length ?? 0);
       held.stored = record;
+      if (record === undefined || record.length <= SMALL_BYTES) continue;
+      held.stored = copyOf(headerOf(record));
+      held.storedBytes = record.length;
     }
   }
   return corrupt;

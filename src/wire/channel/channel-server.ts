@@ -1,9 +1,12 @@
 import type { ServerDuplexStream } from '@grpc/grpc-js';
+import { ByteAccount, SMALL_BYTES } from '../../core/byte-budget.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError, messageOf, type ErrorCode } from '../../core/errors.js';
 import type { Incarnations } from '../../io/messages/peer.js';
+import { DEFAULT_TIMEOUT_MS } from '../../core/limits.js';
 import { afterCallback } from '../../io/ports/timers.js';
 import { answerBytes, fillFrame, type WaitingAnswer } from './answer-frames.js';
+import { bytesReadBy, type CallBudgets } from './call-budgets.js';
 import { CallsById } from './calls-by-id.js';
 import { FrameReader } from './frame-reader.js';
 import { FrameStream } from './frame-stream.js';
@@ -22,6 +25,8 @@ const PAUSE_AT_UNWRITTEN_BYTES = 8 * 1024 * 1024;
 /** A frame that was already read may exceed them. Calls beyond these bounds are refused. */
 const MAX_CALLS = 4 * PAUSE_AT_CALLS;
 const MAX_UNWRITTEN_BYTES = 8 * PAUSE_AT_UNWRITTEN_BYTES;
+/** Smaller frames need no room in the budget. They may come in one piece, before the server can pause. */
+const LARGE_FRAME_BYTES = 16 * 1024;
 
 /** Serves the calls of the SDK's channels, or those of other nodes. */
 export interface ChannelHost {
@@ -51,7 +56,8 @@ export interface CancellableCall {
   cancel(): void;
 }
 
-export interface ChannelPorts extends Pick<SystemPorts, 'timers' | 'log'> {
+export interface ChannelPorts extends Pick<SystemPorts, 'clock' | 'timers' | 'log'> {
+  readonly budgets: CallBudgets;
   readonly refusals: RefusalLog;
   readonly maxMessageBytes: number;
 }
@@ -59,6 +65,10 @@ export interface ChannelPorts extends Pick<SystemPorts, 'timers' | 'log'> {
 interface RunningCall {
   readonly id: number;
   readonly bytes: number;
+  readonly isGet: boolean;
+  /** What it holds of the budget for requests, and of that for answers. */
+  readonly writeBytes: number;
+  readBytes: number;
   started: CancellableCall | undefined;
 }
 
@@ -83,6 +93,15 @@ export class ServerChannel {
   #flushing = false;
   #unwrittenBytes = 0;
   #paused = false;
+  readonly #requests: ByteAccount;
+  readonly #reads: ByteAccount;
+  /** The size of the large frame that has begun: until it has room, and from then on. Else 0. */
+  #nextFrameBytes = 0;
+  #arrivingBytes = 0;
+  #waitsForRoom = false;
+  /** What the calls that were settled since the last flush hold of the two budgets. */
+  #settledWriteBytes = 0;
+  #settledReadBytes = 0;
 
   constructor(
     private readonly stream: ChannelStream,
@@ -90,7 +109,14 @@ export class ServerChannel {
     private readonly ports: ChannelPorts,
     private readonly onEnd: (channel: ServerChannel) => void,
   ) {
+    this.#requests = new ByteAccount(ports.budgets.requests, () => {
+      if (this.#arrivingBytes > 0) this.#cut('has stopped sending in the middle of a frame');
+    });
+    this.#reads = new ByteAccount(ports.budgets.answers, () => {
+      if (this.#unwrittenBytes > 0) this.#cut('has stopped reading its answers');
+    });
     this.#frames = new FrameStream(stream, ports.maxMessageBytes, {
+      onFrameBegins: (bytes) => this.#onFrameBegins(bytes),
       onFrame: (bytes) => this.#onFrame(bytes),
       onTooLarge: (problem) => this.#refuse(new KvError('OVERLOADED', problem)),
     });
@@ -112,7 +138,9 @@ export class ServerChannel {
 
   /** Answers a call that succeeded, without data. Such answers share one message. */
   succeeded(id: number): void {
-    if (!this.#settle(id)) return;
+    const running = this.#settle(id);
+    if (running === undefined) return;
+    if (running.isGet) this.ports.budgets.sizes.saw(0);
     this.#batchedBytes += answerBytes(id);
     this.#answers.push(id);
   }
@@ -122,7 +150,9 @@ export class ServerChannel {
    */
   answer(answer: OutgoingAnswer): void {
     const id = answer.id ?? 0;
-    if (!this.#settle(id)) return;
+    const running = this.#settle(id);
+    if (running === undefined) return;
+    if (running.isGet && !answer.code) this.ports.budgets.sizes.saw(answer.record?.length ?? 0);
     const heavy = answer.record !== undefined || answer.body !== undefined;
     if (heavy && this.#unwrittenBytes + this.#batchedBytes > MAX_UNWRITTEN_BYTES) {
       this.#answers.push(
@@ -134,23 +164,29 @@ export class ServerChannel {
     }
   }
 
-  /** Removes a call that is about to be answered. False if nobody waits for it. */
-  #settle(id: number): boolean {
+  /** Removes a call that is about to be answered. Undefined if nobody waits for it. */
+  #settle(id: number): RunningCall | undefined {
     const running = this.#ended ? undefined : this.#running.get(id);
-    if (running === undefined) return false;
+    if (running === undefined) return undefined;
     const incarnations = this.host.sender?.incarnations;
     // A frame names one incarnation for all its answers, so send those of an earlier one first.
     if (this.#answers.length > 0 && incarnations !== this.#batchedUnder) this.#send();
     if (this.#answers.length === 0) this.#batchedUnder = incarnations;
-    this.#running.delete(id);
-    this.#runningBytes -= running.bytes;
+    this.#remove(running);
     if (!this.#flushing) {
       this.#flushing = true;
       // No other answer can join this frame.
       if (this.#running.size === 0) afterCallback(this.#flush);
       else this.ports.timers.turn(this.#flush);
     }
-    return true;
+    return running;
+  }
+
+  #remove(running: RunningCall): void {
+    this.#running.delete(running.id);
+    this.#runningBytes -= running.bytes;
+    this.#settledWriteBytes += running.writeBytes;
+    this.#settledReadBytes += running.readBytes;
   }
 
   /** Logs a refusal of the other side, once. */
@@ -162,9 +198,8 @@ export class ServerChannel {
   swallow(id: number): void {
     const running = this.#running.get(id);
     if (running === undefined) return;
-    this.#running.delete(id);
-    this.#runningBytes -= running.bytes;
-    this.#settleFlow();
+    this.#remove(running);
+    this.ports.timers.turn(this.#flush);
   }
 
   /** Tells the client to send no more calls, answers those in flight, and ends the stream. */
@@ -177,6 +212,28 @@ export class ServerChannel {
       this.#write(frame);
     }
     this.#close();
+  }
+
+  #onFrameBegins(bytes: number): void {
+    if (bytes <= LARGE_FRAME_BYTES || this.#ended) return;
+    this.#nextFrameBytes = bytes;
+    if (this.#paused || !this.#requests.hasRoom) this.#frames.pause();
+    if (!this.#paused) this.#readOn();
+  }
+
+  /** Resumes reading, once the next frame has room. */
+  #readOn(): void {
+    const bytes = this.#nextFrameBytes;
+    if (bytes === 0) return this.#frames.resume();
+    if (this.#waitsForRoom) return;
+    this.#waitsForRoom = true;
+    this.#requests.wait(() => {
+      this.#requests.take(bytes);
+      this.#arrivingBytes = bytes;
+      this.#nextFrameBytes = 0;
+      this.#waitsForRoom = this.#paused = false;
+      this.#frames.resume();
+    });
   }
 
   #onFrame(bytes: Uint8Array): void {
@@ -209,6 +266,8 @@ export class ServerChannel {
     for (let i = 0; i < cancelled.length; i++) {
       this.#running.get(cancelled[i] as number)?.started?.cancel();
     }
+    if (this.#arrivingBytes > 0) this.#requests.giveBack(this.#arrivingBytes);
+    this.#arrivingBytes = 0;
     this.#settleFlow();
   }
 
@@ -255,7 +314,10 @@ export class ServerChannel {
       return;
     }
     const bytes = call.key.length + call.record.length + call.body.length;
-    const running: RunningCall = { id, bytes, started: undefined };
+    const writeBytes = call.record.length > SMALL_BYTES ? call.record.length : 0;
+    const isGet = call.kind === v1.CallKind.CALL_GET;
+    const running: RunningCall = { id, bytes, isGet, writeBytes, readBytes: 0, started: undefined };
+    if (writeBytes > 0) this.#requests.take(writeBytes);
     this.#running.add(running);
     this.#runningBytes += bytes;
     if (this.#closing) {
@@ -269,8 +331,32 @@ export class ServerChannel {
         ),
       );
     } else {
-      running.started = this.#startSafely(call);
+      const readBytes = bytesReadBy(call, this.ports.budgets.sizes);
+      if (readBytes <= SMALL_BYTES || this.#reads.hasRoom) this.#begin(running, call, readBytes);
+      else this.#beginLater(running, Object.assign(new v1.Call(), call));
     }
+  }
+
+  #begin(running: RunningCall, call: v1.Call, readBytes: number): void {
+    if (readBytes > SMALL_BYTES) {
+      running.readBytes = readBytes;
+      this.#reads.take(readBytes);
+    }
+    running.started = this.#startSafely(call);
+  }
+
+  /** Starts the call when the budget has room for what it reads. The wait counts against its timeout. */
+  #beginLater(running: RunningCall, call: v1.Call): void {
+    const { clock, budgets } = this.ports;
+    const deadlineMs = clock.monotonicMs() + (call.timeoutMs || DEFAULT_TIMEOUT_MS);
+    const refuse = (code: ErrorCode, why: string) => this.answer(this.#refusal(call.id, code, why));
+    running.started = { cancel: () => refuse('CANCELLED', 'the caller cancelled the call') };
+    this.#reads.wait(() => {
+      if (this.#running.get(call.id) !== running) return;
+      call.timeoutMs = Math.floor(deadlineMs - clock.monotonicMs());
+      if (call.timeoutMs > 0) this.#begin(running, call, bytesReadBy(call, budgets.sizes));
+      else refuse('TIMED_OUT', 'the call waited for memory behind other reads of large values');
+    });
   }
 
   /** An unexpected error in one call must not end the others. */
@@ -300,6 +386,11 @@ export class ServerChannel {
     this.#flushing = false;
     if (this.#ended) return;
     this.#send();
+    // Their answers count as frames by now. This may start other calls, which may answer at once.
+    const [written, read] = [this.#settledWriteBytes, this.#settledReadBytes];
+    this.#settledWriteBytes = this.#settledReadBytes = 0;
+    if (written > 0) this.#requests.giveBack(written);
+    if (read > 0) this.#reads.giveBack(read);
     this.#settleFlow();
   };
 
@@ -331,8 +422,10 @@ export class ServerChannel {
   #write(frame: FrameWriter): void {
     const { size } = frame;
     this.#unwrittenBytes += size;
+    this.#reads.take(size);
     this.#frames.write(frame, () => {
       this.#unwrittenBytes -= size;
+      this.#reads.giveBack(size);
       if (this.#paused) this.#settleFlow();
     });
   }
@@ -351,12 +444,13 @@ export class ServerChannel {
       this.#runningBytes / PAUSE_AT_BYTES,
       this.#unwrittenBytes / PAUSE_AT_UNWRITTEN_BYTES,
     );
-    if (!this.#paused && share >= 1) {
+    // A frame that has room is read to its end. Otherwise it would keep that room from others.
+    if (!this.#paused && share >= 1 && this.#arrivingBytes === 0) {
       this.#paused = true;
       this.#frames.pause();
     } else if (this.#paused && share <= 0.5) {
       this.#paused = false;
-      this.#frames.resume();
+      this.#readOn();
     }
   }
 
@@ -374,6 +468,13 @@ export class ServerChannel {
     this.stream.emit('error', status);
   }
 
+  /** Ends a channel that keeps others waiting. A status would only queue behind its frames. */
+  #cut(why: string): void {
+    this.logRefusal('OVERLOADED', `the other side ${why}, and others wait for that memory`);
+    http2OfServer(this.stream)?.destroy();
+    this.#abandon();
+  }
+
   /** Cancels all calls: the client is gone. */
   #abandon(): void {
     if (this.#ended) return;
@@ -385,6 +486,8 @@ export class ServerChannel {
   #finish(): void {
     this.#ended = true;
     this.#answers = [];
+    this.#requests.close();
+    this.#reads.close();
     // Unread data would block the connection.
     this.#frames.resume();
     this.onEnd(this);

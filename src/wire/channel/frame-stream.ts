@@ -16,6 +16,8 @@ export interface FrameListener {
   onFrame(bytes: Uint8Array): void;
   /** A frame exceeds the limit. No further frame follows. */
   onTooLarge(problem: string): void;
+  /** A frame of this size is next. If this pauses the stream, no more of the frame is read. */
+  onFrameBegins?(bytes: number): void;
 }
 
 /**
@@ -82,6 +84,7 @@ export class FrameStream {
         const length = readU32(this.#joined(rest, taken), 1);
         if (length > this.maxBytes) return this.#refuse(length);
         this.#neededBytes += length;
+        this.listener.onFrameBegins?.(length);
         if (length > 0) continue;
       }
       const message = this.#joined(rest, taken);

@@ -1,5 +1,5 @@
 import type { Http2Session, Http2Stream } from 'node:http2';
-import type { ClientDuplexStream, ServerDuplexStream } from '@grpc/grpc-js';
+import type { ClientDuplexStream, ServerDuplexStream, ServerUnaryCall } from '@grpc/grpc-js';
 import { FLOW_CONTROL_WINDOW_BYTES } from '../client/grpc-options.js';
 
 // grpc-js keeps the HTTP/2 stream of a call in private fields. Only this file knows them. If a
@@ -23,7 +23,9 @@ export function http2OfClient(call: ClientDuplexStream<Buffer, Buffer>): Http2St
 }
 
 /** Undefined if the client compresses its messages: those are left to grpc-js. */
-export function http2OfServer(stream: ServerCall): Http2Stream | undefined {
+export function http2OfServer(
+  stream: ServerCall | ServerUnaryCall<Buffer, Buffer>,
+): Http2Stream | undefined {
   const { call } = stream as unknown as OfServer;
   return call?.incomingEncoding === 'identity' ? call.stream : undefined;
 }

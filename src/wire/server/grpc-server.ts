@@ -19,6 +19,7 @@ import {
   PEER_RIGHTS,
   type Rights,
 } from '../access/method-rules.js';
+import type { CallBudgets } from '../channel/call-budgets.js';
 import { ServerChannel, type ChannelHost, type ChannelStream } from '../channel/channel-server.js';
 import { maxMessageBytes, serverOptions } from '../client/grpc-options.js';
 import { bindPlain, listenOn } from './listen.js';
@@ -55,6 +56,11 @@ export interface GrpcServerOptions extends Omit<GateOptions<Services>, 'callerOf
   /** Without it, the node accepts every connection, and none has TLS. */
   readonly security?: NodeSecurity | undefined;
   readonly limits: Limits;
+  /** For the calls of clients, and for those of other nodes. */
+  readonly budgets: CallBudgets;
+  readonly peerBudgets: CallBudgets;
+  /** Clients get a wide receive window while there are fewer channels than this. Default: always. */
+  readonly wideChannels?: number | undefined;
   readonly timers: Timers;
   readonly log: Log;
 }
@@ -80,7 +86,7 @@ export interface GrpcServer {
 
 /** Starts the server. Throws UNAVAILABLE with the address if it cannot listen there. */
 export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcServer> {
-  const { listen, security, limits, timers, log } = options;
+  const { listen, security, limits, clock, timers, log } = options;
   // Stops gRPC from printing to stderr. Its callers get the same errors, and log them.
   setLogVerbosity(logVerbosity.NONE);
   const server = new Server({
@@ -95,13 +101,18 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
       for (const [channel, from] of channels) if (from === drained) channel.drain();
     });
   const refusals = new RefusalLog(log, timers);
-  const ports = { timers, log, refusals, maxMessageBytes: maxMessageBytes(limits) };
+  const ports = { clock, timers, log, refusals, maxMessageBytes: maxMessageBytes(limits) };
   const forget = (channel: ServerChannel): void => void channels.delete(channel);
   const serve =
-    (host: ChannelHost): handleBidiStreamingCall<Buffer, Buffer> =>
+    (host: ChannelHost, budgets: CallBudgets): handleBidiStreamingCall<Buffer, Buffer> =>
     (stream: ChannelStream) => {
-      widenReceiveWindow(stream);
-      channels.set(new ServerChannel(stream, host, ports, forget), stream.getPeer());
+      // A channel that waits for its budget still receives a window. So only some get a wide one.
+      const isAffordable = channels.size < (options.wideChannels ?? Infinity);
+      if (isAffordable || host.sender !== undefined) widenReceiveWindow(stream);
+      channels.set(
+        new ServerChannel(stream, host, { ...ports, budgets }, forget),
+        stream.getPeer(),
+      );
     };
   const gate = new Gate({
     ...options,
@@ -112,8 +123,13 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
     rights: Rights<S>,
     handlersOf: (services: Services) => UntypedServiceImplementation,
   ): void => server.addService(service, gate.before(service, rights, handlersOf));
-  add(KV_SERVICE, KV_RIGHTS, ({ kv, kvChannel }) => ({ ...kv, channel: serve(kvChannel) }));
-  add(PEER_SERVICE, PEER_RIGHTS, ({ peerChannel }) => ({ channel: serve(peerChannel) }));
+  add(KV_SERVICE, KV_RIGHTS, ({ kv, kvChannel }) => ({
+    ...kv,
+    channel: serve(kvChannel, options.budgets),
+  }));
+  add(PEER_SERVICE, PEER_RIGHTS, ({ peerChannel }) => ({
+    channel: serve(peerChannel, options.peerBudgets),
+  }));
   add(CLUSTER_SERVICE, CLUSTER_RIGHTS, ({ cluster }) => cluster);
   add(ADMIN_SERVICE, ADMIN_RIGHTS, ({ admin }) => admin);
   const health = new HealthImplementation(

@@ -29,6 +29,7 @@ import { unaryHandler, type UnaryContext } from './unary-handler.js';
 import { answerChanges, answerHold, answerScan } from './range-calls.js';
 import { answerCommit } from './commit-call.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
+import { bytesOfCommit, type CallBudgets } from '../channel/call-budgets.js';
 
 const MAX_BATCH_ITEMS = 10_000;
 /** Operations of one batch in flight at a time. */
@@ -44,12 +45,13 @@ export interface KvServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> 
   readonly backend: KvBackend;
   readonly limits: Limits;
   readonly faults: LinkFaults;
+  readonly budgets: CallBudgets;
 }
 
 /** The unary calls of service Kv, for clients of every language. */
 export function createKvService(options: KvServiceOptions): UntypedServiceImplementation {
   const service = new KvService(options);
-  const ports = { nodeId: options.nodeId, clock: options.clock };
+  const ports = { nodeId: options.nodeId, clock: options.clock, answers: options.budgets.answers };
   const { GetRequest, GetResponse, PutRequest, PutResponse, DeleteRequest } = v1;
   const { BatchRequest, BatchResponse, ScanRequest, ScanResponse } = v1;
   const { OutcomeRequest, OutcomeResponse } = v1;
@@ -69,7 +71,7 @@ export function createKvService(options: KvServiceOptions): UntypedServiceImplem
       service.commit(request, at),
     ),
     scan: unaryHandler(ports, ScanRequest, ScanResponse, (request, at) =>
-      service.page((backend) => answerScan(backend, request, at)),
+      service.page((backend) => answerScan(backend, options.budgets, request, at)),
     ),
     hold: unaryHandler(ports, v1.HoldRequest, v1.HoldResponse, (request, at) =>
       service.page((backend) => answerHold(backend, request, at)),
@@ -313,9 +315,23 @@ class KvService {
     }
   }
 
-  /** Resolves with a successful answer, and throws for any other. */
-  async #execute(target: Target, context: UnaryContext): Promise<NodeAnswer> {
-    const { backend } = this.options;
+  /** Waits for room in the budgets. Resolves with a successful answer, and throws for any other. */
+  #execute(target: Target, context: UnaryContext): Promise<NodeAnswer> {
+    const { requests, answers, sizes } = this.options.budgets;
+    const { kind, key, record = NO_BYTES, options } = target;
+    const readBytes = (): number => {
+      if (kind === 'commit') return bytesOfCommit(key, record, sizes);
+      return kind === 'put' && options.level !== 'LINEARIZABLE' ? 0 : sizes.of(key);
+    };
+    const execute = () => this.#executeNow(target, context);
+    return requests.during(
+      () => record.length,
+      () => answers.during(readBytes, execute),
+    );
+  }
+
+  async #executeNow(target: Target, context: UnaryContext): Promise<NodeAnswer> {
+    const { backend, budgets } = this.options;
     const { signal, deadlineMs } = context;
     const { kind, key, record = NO_BYTES, wasSentBefore = false } = target;
     const options = { ...PLAIN, ...target.options, traceparent: context.traceparent };
@@ -339,7 +355,10 @@ class KvService {
       backend.execute(operation);
     });
     await this.#injectedDelay();
-    if (answer.code === undefined) return answer;
+    if (answer.code === undefined) {
+      if (kind === 'get') budgets.sizes.saw(answer.record?.length ?? 0);
+      return answer;
+    }
     const outcome = wasSentBefore ? 'unknown' : answer.outcome;
     throw new KvError(answer.code, answer.message, {
       outcome,

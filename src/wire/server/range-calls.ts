@@ -4,6 +4,8 @@ import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import { isTombstone } from '../../core/records/record.js';
 import { prefixEnd } from '../../core/scans/key-range.js';
 import type { NodePage, PageRequest, RangeCall } from '../../io/messages/link.js';
+import { pageBytesOf } from '../../core/scans/page-bytes.js';
+import type { CallBudgets } from '../channel/call-budgets.js';
 import { requireConsistency } from '../messages/codec.js';
 import { scanEntryToWire } from '../messages/entry-codec.js';
 import { v1 } from '../messages/messages.js';
@@ -16,6 +18,7 @@ const DEFAULT_LIMIT = 1_000;
 /** The unary call `Kv.Scan`. */
 export async function answerScan(
   backend: KvBackend,
+  { answers, sizes }: CallBudgets,
   request: v1.ScanRequest,
   context: UnaryContext,
 ): Promise<v1.ScanResponse.$Properties> {
@@ -25,7 +28,10 @@ export async function answerScan(
     momentMs > 0
       ? { ...range, kind: 'snapshot', step: 'page', momentMs, valuesAfterMs: 0 }
       : { ...range, kind: 'scan' };
-  const { token, entries } = await pageOf(backend, scan, context);
+  const { token, entries } = await answers.during(
+    () => pageBytesOf(range.limit, sizes),
+    () => pageOf(backend, scan, context),
+  );
   return {
     token,
     entries: entries.map(({ key, record }) => scanEntryToWire(key, record, keysOnly)),

@@ -1,5 +1,7 @@
 import { setMaxListeners } from 'node:events';
 import type { handleUnaryCall, sendUnaryData, ServerUnaryCall } from '@grpc/grpc-js';
+import { ByteAccount, SMALL_BYTES, type ByteBudget } from '../../core/byte-budget.js';
+import { http2OfServer } from '../channel/http2-streams.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { systemClock, type Clock } from '../../io/ports/clock.js';
 import { decodeBody } from '../messages/range-codec.js';
@@ -32,6 +34,8 @@ export interface UnaryPorts {
   /** This node's id, for errors that name no node. */
   readonly nodeId: string;
   readonly clock: Clock;
+  /** Counts large answers until they have left. */
+  readonly answers?: ByteBudget;
 }
 
 /**
@@ -74,6 +78,11 @@ export function unaryHandler<Request, Response>(
     } catch (error) {
       callback(toGrpcStatus(toKvError(error), ports.nodeId));
       return;
+    }
+    if (ports.answers !== undefined && bytes.length > SMALL_BYTES && !call.cancelled) {
+      const account = new ByteAccount(ports.answers, () => http2OfServer(call)?.destroy());
+      account.take(bytes.length);
+      call.on('cancelled', () => account.close());
     }
     callback(null, bytes);
   };
