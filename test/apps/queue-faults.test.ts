@@ -39,6 +39,19 @@ test.each(['{', 'null', '7', '{"data":1}', '{"data":1,"dueAtMs":0,"attempts":0,"
     }),
 );
 
+test('values that could not be set aside at first are set aside later by the same worker', () =>
+  scene(async (kv, stage) => {
+    let isCut = true;
+    const client = await clientOn(stage, 'cut', (call, link) => isCut || link.send(call));
+    for (const key of [await kv.queue('q').add(0), 'stray'])
+      await kv.put(`queue/q/#job/${key}`, '');
+    client.kv.queue('q').work(() => {}, { onError() {} });
+    await stage.sleep(8_000);
+    isCut = false;
+    await stage.sleep(15_000);
+    expect([await kv.count('queue/q/#job/'), await kv.count('queue/q/#dead/')]).toEqual([0, 2]);
+  }));
+
 test.each([30_000, 1_000])(
   'a job runs although its claim was not answered in time, with a lease of %i ms',
   (leaseMs) =>

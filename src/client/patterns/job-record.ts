@@ -3,7 +3,7 @@ import type { Version } from '../../core/records/version.js';
 import { jsonCodec, objectIn, type Codec } from '../codec.js';
 import type { Kv } from '../kv.js';
 import type { Connection } from '../connection.js';
-import { sortable } from './pattern-context.js';
+import { isTransient, sortable } from './pattern-context.js';
 
 /** What a queue stores. Workers of all releases share it, and drop fields that they do not know. */
 export interface QueueKeys<T> {
@@ -83,7 +83,7 @@ export function givenIdIn(key: string): string | undefined {
 
 /**
  * Moves the value out of the way of the workers, and leaves a dead letter without data. Resolves with
- * what to report.
+ * what to report. Rejects if the cluster has failed, so that another try may succeed.
  */
 export async function setAside(
   { prefix, jobs, dead, unreadable, connection }: QueueKeys<unknown>,
@@ -97,6 +97,7 @@ export async function setAside(
     await dead.put(key, { attempts: 0, error, failedAtMs: connection.stamp().wallMs });
     await jobs.cas(key, { expect: { version } }, undefined);
   } catch (cause) {
+    if (isTransient(cause)) throw cause;
     return new KvError('INVALID_ARGUMENT', `${problem}, and could not be set aside.`, { cause });
   }
   return new KvError('INVALID_ARGUMENT', error, {

@@ -14,6 +14,7 @@ import {
   type QueueKeys,
 } from './job-record.js';
 import { JobSharding } from './job-sharding.js';
+import { isTransient } from './pattern-context.js';
 import type { Job, JobHandler, QueueWorker, StopOptions, WorkOptions } from './queue-types.js';
 import { Tasks } from './tasks.js';
 import { checkOptions, KNOWN, reportUnknown } from '../requests/known-options.js';
@@ -92,7 +93,7 @@ class Worker<T> implements QueueWorker {
     this.#tasks = new Tasks(keys.connection);
     this.#repeat(() => this.#due.follow(signal, () => this.#notify()));
     this.#repeat(() => this.#takeJob(signal));
-    this.#tasks.start(() => this.#setAsideStrays(signal).catch((error) => this.#failed(error)));
+    this.#tasks.start(() => this.#untilDone(() => this.#setAsideStrays(signal)));
   }
 
   async stop(options?: StopOptions): Promise<void> {
@@ -130,8 +131,8 @@ class Worker<T> implements QueueWorker {
     if (typeof next === 'number') return this.#rest(Math.min(next, LOOK_MS));
     const { key, value, version } = next;
     if (value instanceof Unreadable) {
-      this.#work.report(await setAside(this.#work, { key, value, version }));
-      return this.#due.ended(textOf(key));
+      const settingAside = setAside(this.#work, { key, value, version });
+      return this.#work.report(await settingAside.finally(() => this.#due.ended(textOf(key))));
     }
     const wasInterrupted = value.claim !== undefined && value.attempts <= this.#work.retries;
     if (wasInterrupted) await this.#runAlone({ key, value, version });
@@ -210,6 +211,18 @@ class Worker<T> implements QueueWorker {
     this.#tasks.start(async () => {
       while (!this.#stopping.signal.aborted) await step().catch((error) => this.#failed(error));
     });
+  }
+
+  /** Runs `step` once, and again after each failure of the cluster. */
+  async #untilDone(step: () => Promise<void>): Promise<void> {
+    while (!this.#stopping.signal.aborted) {
+      try {
+        return await step();
+      } catch (error) {
+        await this.#failed(error);
+        if (!isTransient(error)) return;
+      }
+    }
   }
 
   async #failed(error: unknown): Promise<void> {
