@@ -1,6 +1,7 @@
 import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import { formatVersion, type Version } from '../../src/core/records/version.js';
+import type { Welcome } from '../../src/io/messages/link.js';
 import type {
   LocalKeyReport,
   ExplainedReplica,
@@ -10,7 +11,7 @@ import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { isoTime, writtenAt } from '../output/entry-view.js';
 import { EXIT } from '../exit-code.js';
 import { CommandFailure } from '../failure.js';
-import { askForMost, describeCluster, withNode } from '../output/node-reports.js';
+import { askForMost, withNode } from '../output/node-reports.js';
 import { jsonText, renderTable, writeData, type Column } from '../output/output.js';
 import { roundText } from '../output/repair-view.js';
 import { copyView } from '../output/replica-copies.js';
@@ -25,7 +26,8 @@ export function explainCommand(): Command {
       'after',
       `
 Reads the copies and repairs nothing. Exit code 8: the replicas that answered differ. 5: a replica
-did not answer.
+did not answer. The first line names the node that has read the copies: of those in --endpoints,
+the one that reached the most replicas.
 
 The second table shows what each replica knows about the key besides its copy:
 
@@ -41,17 +43,16 @@ Example:
     .action(async (keyText: string, options: { readonly keyHex?: true }, command: Command) => {
       const settings = settingsOf(command);
       const key = keyArgument(keyText, options.keyHex === true);
-      const report = await askForMost(settings, (node) => node.explain(key), silentReplicas);
-      const asides = await asidesOf(key, report, settings);
+      const { report, cluster, asides } = await gather(key, settings);
       const format = settings.output ?? 'table';
       const winners = winnersOf(report);
       if (format === 'json' || format === 'jsonl') {
-        await writeData(jsonText(format, viewOf(key, report, asides)));
+        await writeData(jsonText(format, viewOf(key, report, cluster.nodeId, asides)));
       } else if (format === 'raw') {
         await writeData(renderTable(columns(winners), report.replicas).replace(/^.*\n/, ''));
       } else {
         await writeData(
-          `${bytesToDisplay(key)}  partition ${report.partition}\n\n${renderTable(columns(winners), report.replicas)}\n` +
+          `${bytesToDisplay(key)}  partition ${report.partition}, as ${cluster.nodeId} sees it\n\n${renderTable(columns(winners), report.replicas)}\n` +
             `${bytesToDisplay(Buffer.from(report.why))}\n\n${renderTable(ASIDE_COLUMNS, asides)}`,
         );
       }
@@ -68,21 +69,39 @@ interface Aside {
   readonly reason?: string;
 }
 
-async function asidesOf(
+/** A frozen node holds up both steps. So the copies get half of the timeout, and the asides the rest. */
+async function gather(key: Uint8Array, settings: Settings) {
+  let endMs = Infinity;
+  const { report, cluster } = await askForMost(
+    settings,
+    async (node) => {
+      endMs = Math.min(endMs, performance.now() + settings.timeoutMs);
+      const asked = [node.explain(key, settings.timeoutMs / 2), node.describe()] as const;
+      const answers = await Promise.all(asked);
+      return { report: answers[0], cluster: answers[1] };
+    },
+    (answer) => silentReplicas(answer.report),
+  );
+  const leftMs = Math.max(Math.floor(endMs - performance.now()), 1);
+  const timeoutMs = Math.min(settings.statusTimeoutMs, leftMs);
+  return {
+    report,
+    cluster,
+    asides: await asidesOf(key, report, cluster, { ...settings, timeoutMs }),
+  };
+}
+
+function asidesOf(
   key: Uint8Array,
   { replicas }: ExplainReport,
+  { members }: Welcome,
   settings: Settings,
 ): Promise<Aside[]> {
-  const { members } = await describeCluster(settings);
   return Promise.all(
     replicas.map(async ({ node }): Promise<Aside> => {
       const address = members.find(({ id }) => id === node)?.address ?? '';
       try {
-        const local = await withNode(
-          address,
-          { ...settings, timeoutMs: settings.statusTimeoutMs },
-          (client) => client.explainLocal(key),
-        );
+        const local = await withNode(address, settings, (client) => client.explainLocal(key));
         return { node, local };
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
@@ -193,11 +212,12 @@ function winnersOf(report: ExplainReport): string[] {
   return report.winner.split(',').map((id) => id.trim());
 }
 
-function viewOf(key: Uint8Array, report: ExplainReport, asides: readonly Aside[]) {
+function viewOf(key: Uint8Array, report: ExplainReport, seenBy: string, asides: readonly Aside[]) {
   const winners = winnersOf(report);
   return {
     key: bytesToJson(key),
     partition: report.partition,
+    seenBy,
     winners: winners.filter((id) => id !== ''),
     why: report.why,
     replicas: report.replicas.map(copyView),

@@ -1,3 +1,4 @@
+import { setMaxListeners } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { latin1Of } from '../../src/core/bytes.js';
 import { KvError } from '../../src/core/errors.js';
@@ -45,7 +46,10 @@ export class ImportPump {
   constructor(
     private readonly kv: Kv<Uint8Array>,
     private readonly options: PumpOptions,
-  ) {}
+  ) {
+    // Each put that waits for a retry listens to the signal.
+    setMaxListeners(options.concurrency, this.#stop.signal);
+  }
 
   /**
    * Starts a put, and returns undefined. If there is no room for it yet, returns a promise instead:

@@ -92,7 +92,7 @@ export function askForMost<T>(
   return askAnyNode(settings, async (node) => {
     const answer = await use(node);
     if (most === undefined || missing(answer) < missing(most)) most = answer;
-    if (missing(answer) > 0) await sleep(MORE_WITHIN_MS);
+    if (missing(answer) > 0) await sleep(Math.min(MORE_WITHIN_MS, settings.timeoutMs / 4));
     return most;
   });
 }

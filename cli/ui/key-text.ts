@@ -23,12 +23,14 @@ export function keyBytes(text: KeyText): Uint8Array {
 }
 
 const CHARACTER = /%[cd].%[89ab].|%e.(?:%[89ab].){2}|%f.(?:%[89ab].){3}|%5cx[\dA-Fa-f]{2}|%../g;
-/** Characters that show as nothing, or turn the direction of the text around them. */
-const UNSEEN = /[\p{Cc}\p{Zl}\p{Zp}\p{Bidi_Control}\ufeff]/u;
+/** Characters that show as nothing or as a space, or turn the direction of the text around them. */
+const UNSEEN = /(?! |\p{Variation_Selector})[\p{Cc}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]/u;
+/** A browser joins spaces, and nobody sees one at the edge of a name or a folder. */
+const UNSEEN_SPACES = /(?<=^|\/) +| +(?=$|\/)| {2,}/g;
 
-/** A key as people read and type it: text, with `\xff` for each byte that is none. */
+/** A key as people read and type it: text, with `\xff` for each byte that is none or would not be seen. */
 export function typedOf(text: KeyText = ''): string {
-  return text.replaceAll(CHARACTER, (encoded) => {
+  const typed = text.replaceAll(CHARACTER, (encoded) => {
     try {
       const character = decodeURIComponent(encoded);
       if (!UNSEEN.test(character) && !character.startsWith('\\x')) return character;
@@ -37,6 +39,7 @@ export function typedOf(text: KeyText = ''): string {
     }
     return encoded.replaceAll('%', '\\x');
   });
+  return typed.replaceAll(UNSEEN_SPACES, (spaces) => '\\x20'.repeat(spaces.length));
 }
 
 export function fromTyped(typed: string): KeyText {

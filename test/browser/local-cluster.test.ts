@@ -70,6 +70,19 @@ test('keys, values and failed requests are shown as text, also markup and bytes'
   expect(await page.locator('main img, main script').count()).toBe(0);
 });
 
+test('JSON that an edit has broken is saved only after a question', async () => {
+  await store('edited', '{"a":1}');
+  await tab.go('keys?key=edited');
+  await shows(page, 'Value', '"a"');
+  await press(page, 'Edit');
+  await page.getByLabel('Value to save').fill('{"a":1,}');
+  await press(page, 'Save at QUORUM');
+  await shows(page, 'Key', 'no longer JSON');
+  expect(await stored('edited')).toBe('{"a":1}');
+  await press(page, 'Save it anyway');
+  await shows(page, 'Value', '{"a":1,}');
+});
+
 test('JSON is indented without a change of its numbers, and 1 MiB is saved whole', async () => {
   await store('json', '{"id":12345678901234567890,"a,b":[]}');
   await tab.go('keys?key=json');

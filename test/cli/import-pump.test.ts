@@ -1,4 +1,4 @@
-import { describe, expect, test } from 'vitest';
+import { describe, expect, test, vi } from 'vitest';
 import { ImportPump, type PumpOptions } from '../../cli/import/import-pump.js';
 import { KvError } from '../../src/core/errors.js';
 import type { Kv, Written } from '../../src/index.js';
@@ -85,6 +85,17 @@ describe('the puts of an import', () => {
     kv.take().succeed();
     await pump.drain();
     expect(events).toEqual(['trouble NO_QUORUM', 'well again', 'done 0']);
+  });
+
+  test('cause no warning of Node.js when many wait to be retried', async () => {
+    using warn = vi.spyOn(process, 'emitWarning');
+    const { kv, pump, offer } = start({ concurrency: 20 });
+    for (let index = 0; index < 20; index++) void offer(index, `k${index}`);
+    for (const put of kv.puts.splice(0)) put.fail(new KvError('UNAVAILABLE', 'all are down'));
+    await expect.poll(() => kv.puts.length).toBe(20);
+    for (const put of kv.puts) put.succeed();
+    await pump.drain();
+    expect(warn).not.toHaveBeenCalled();
   });
 
   test('with an invalid key or value are rejected, and the others continue', async () => {

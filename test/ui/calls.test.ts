@@ -78,6 +78,16 @@ test('every key can be read and typed, and text stays as it is', () => {
   );
 });
 
+test.each([
+  ['a b', 'a b'],
+  [' a  b ', '\\x20a\\x20\\x20b\\x20'],
+  ['a /b/ c', 'a\\x20/b/\\x20c'],
+  ['a\u00a0b\u200b', 'a\\xc2\\xa0b\\xe2\\x80\\x8b'],
+])('blanks that could be overlooked are shown as bytes: %j', (name, shown) => {
+  const key = keyText(Buffer.from(name));
+  expect([typedOf(key), fromTyped(shown)]).toEqual([shown, key]);
+});
+
 test('the pages of a prefix show each key and each folder once, in order', async () => {
   const names = Array.from({ length: 120 }, (_, at) => String(100 + at));
   const folders = names.slice(0, 20);

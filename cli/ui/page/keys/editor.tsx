@@ -3,7 +3,7 @@ import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { Outcome, Seen, Target } from '../../api.js';
 import { useAct } from '../calls.js';
 import { FailureNotice, Segments, submitting } from '../parts.js';
-import { fromHex, hexOf, textOf, toBase64 } from './bytes.js';
+import { fromHex, hexOf, isJson, textOf, toBase64 } from './bytes.js';
 import { promiseOf } from './request.js';
 
 /** A value as it was on the screen. */
@@ -35,11 +35,19 @@ function draftOf(bytes: Uint8Array, wanted: Draft['format'] = 'Text'): Draft {
     : { format: 'Text', typed: text };
 }
 
+/** Text such as `7` is JSON too, but may not be meant as that. So only objects, arrays and strings count. */
+function breaksJson(before: Uint8Array, after: Uint8Array): boolean {
+  const text = textOf(before) ?? '';
+  return /^\s*["[{]/.test(text) && isJson(text) && !isJson(textOf(after) ?? '');
+}
+
 export function Editor({ target, start, newest, onOutcome, onCancel, children }: Props) {
   const { act, isBusy, failure, setFailure } = useAct();
   const form = useRef<HTMLFormElement>(null);
   const [draft, setDraft] = useState(() => draftOf(start.bytes));
   const [ttl, setTtl] = useState('');
+  /** What the save would have replaced that was held back for a question. */
+  const [askedFor, setAskedFor] = useState(start.seen);
   useLayoutEffect(() => {
     setDraft(draftOf(start.bytes));
     form.current?.querySelector<HTMLElement>('input, textarea')?.focus();
@@ -60,9 +68,20 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
     if (converted.format !== format) refuse('these bytes cannot be edited as text');
     setDraft(converted);
   };
-  const save = async (seen: Seen) => {
+  const save = async (seen: Seen, isSure = false) => {
     const bytes = typedBytes();
     if (bytes === undefined || isBusy) return;
+    if (!isSure && breaksJson(start.bytes, bytes)) {
+      setAskedFor(seen);
+      const advice = 'Programs that read it as JSON would fail. Nothing was saved.';
+      setFailure({
+        code: 'NOT_JSON',
+        message: 'the value is no longer JSON',
+        advice,
+        outcome: 'none',
+      });
+      return;
+    }
     const answer = await act('put', { ...target, seen, base64: toBase64(bytes), ttl: ttl.trim() });
     if (answer.data) onOutcome(answer.data);
   };
@@ -84,6 +103,11 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
         {failure?.code === 'CONFLICT' && newest && (
           <button type="button" onClick={() => void save(newest)}>
             Replace what is shown below
+          </button>
+        )}
+        {failure?.code === 'NOT_JSON' && (
+          <button type="button" onClick={() => void save(askedFor, true)}>
+            Save it anyway
           </button>
         )}
       </FailureNotice>
