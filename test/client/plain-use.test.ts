@@ -231,6 +231,26 @@ describe('a cached copy', () => {
       await stage.until(() => warn.mock.calls.length === 2);
       expect(told).toEqual(['a=2', 'a=undefined']);
     }));
+
+  test('tells onChange once of each value that expires, and of none that was never shown', () =>
+    onStage(3, {}, async (stage) => {
+      const kv = await stage.connect();
+      await kv.put('early', 'v', { ttlMs: 1_000 });
+      const told: string[] = [];
+      await using copy = await kv.cached({
+        onChange: (key, value) => told.push(`${key}=${value}`),
+      });
+      await kv.put('renewed', 'v', { ttlMs: 500 });
+      await kv.put('renewed', 'v', { ttlMs: 2_000 });
+      await kv.put('brief', 'v', { ttlMs: 1 });
+      await stage.until(() => copy.size === 1 && !copy.has('early'));
+      expect(await stage.until(() => told.length === 2)).toBeLessThanOrEqual(100);
+      await kv.delete('early');
+      await stage.until(() => !copy.has('renewed'));
+      await kv.put('renewed', 'v');
+      await stage.sleep(1_000);
+      expect(told).toEqual(['renewed=v', 'early=undefined', 'renewed=undefined', 'renewed=v']);
+    }));
 });
 
 async function followed() {

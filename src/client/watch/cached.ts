@@ -9,8 +9,11 @@ import { checkOptions, KNOWN } from '../requests/known-options.js';
 import { checkFunction, checkInteger, isObject } from '../requests/request-options.js';
 import type { Cached, CachedOptions, Change } from './change.js';
 
-/** Expiring delivers no change, so expired values are looked for this often, to free memory. */
-const SWEEP_MS = 10_000;
+/**
+ * Expiring delivers no change, so the copy looks for it: often if `onChange` must be told, and
+ * otherwise only to free memory. A timer set for the moment would miss a jump of the clock.
+ */
+const [TELL_MS, SWEEP_MS] = [100, 10_000];
 const MAX_START_MS = 86_400_000;
 
 interface Held<V> {
@@ -49,8 +52,10 @@ export async function cachedOf<V>(
 
 class Cache<V> implements Cached<V> {
   resolved = 0;
+  /** What `onChange` knows of. It includes values that have expired since the last sweep. */
   #entries = new Map<string, Held<V>>();
-  #sweptMs = 0;
+  /** No entry expires before this. */
+  #soonestMs = Infinity;
   /** Why it has ended, unless that was by `close`. */
   #failure: KvError | undefined;
   readonly #ended = guardedController();
@@ -67,6 +72,8 @@ class Cache<V> implements Cached<V> {
   async follow(onResolved: () => void): Promise<void> {
     // After a reset, readers keep the old map until the new one is complete.
     let entries = new Map<string, Held<V>>();
+    const everyMs = this.#onChange === undefined ? SWEEP_MS : TELL_MS;
+    const stopSweeps = this.#parts.connection.timers.every(everyMs, () => this.#sweep());
     try {
       for await (const change of this.#changes) {
         if (change.type === 'reset') {
@@ -76,25 +83,29 @@ class Cache<V> implements Cached<V> {
           const isStart = this.resolved === 0;
           this.#entries = entries;
           this.resolved = change.atMs;
+          if (before !== entries) this.#dropExpired();
           if (!isStart && before !== entries) {
             for (const key of new Set([...before.keys(), ...entries.keys()]))
               this.#tell(key, before.get(key));
           }
-          if (Math.abs(change.atMs - this.#sweptMs) >= SWEEP_MS) this.#sweep();
           onResolved();
         } else {
           const key = decodeText(change.key);
           if (key === undefined) continue;
-          const before = entries.get(key);
-          if (change.type === 'delete') entries.delete(key);
-          else entries.set(key, { bytes: change.value, expiresAtMs: change.expiresAtMs });
-          if (entries === this.#entries) this.#tell(key, before);
+          const held =
+            change.type === 'put'
+              ? this.#alive({ bytes: change.value, expiresAtMs: change.expiresAtMs })
+              : undefined;
+          if (!this.#alive(entries.get(key))) this.#set(entries, key, undefined);
+          this.#set(entries, key, held);
         }
       }
     } catch (error) {
       if (!this.signal.aborted) this.#failure = endedBy(error);
       this.#ended.abort(error);
       throw error;
+    } finally {
+      stopSweeps();
     }
   }
 
@@ -104,8 +115,13 @@ class Cache<V> implements Cached<V> {
 
   get size(): number {
     this.#checkFollows();
-    this.#sweep();
-    return this.#entries.size;
+    if (this.#onChange === undefined) this.#sweep();
+    let { size } = this.#entries;
+    const nowMs = this.#parts.connection.wallMs();
+    if (nowMs < this.#soonestMs) return size;
+    for (const { expiresAtMs = Infinity } of this.#entries.values())
+      if (expiresAtMs <= nowMs) size--;
+    return size;
   }
 
   get(key: string): V | undefined {
@@ -145,12 +161,20 @@ class Cache<V> implements Cached<V> {
     if (this.#failure !== undefined) throw this.#failure;
   }
 
+  #set(entries: Map<string, Held<V>>, key: string, held: Held<V> | undefined): void {
+    const before = entries.get(key);
+    if (held === undefined) entries.delete(key);
+    else entries.set(key, held);
+    this.#soonestMs = Math.min(this.#soonestMs, held?.expiresAtMs ?? Infinity);
+    if (entries === this.#entries) this.#tell(key, before);
+  }
+
   /** Calls `onChange` if the key no longer holds what it held before. Does not wait for it. */
   #tell(key: string, before: Held<V> | undefined): void {
     const onChange = this.#onChange;
     if (onChange === undefined || this.signal.aborted) return;
-    const old = this.#alive(before)?.bytes;
-    const now = this.#alive(this.#entries.get(key))?.bytes;
+    const old = before?.bytes;
+    const now = this.#entries.get(key)?.bytes;
     if (old === now || (old && now && Buffer.compare(old, now) === 0)) return;
     callGuarded(() => onChange(key, this.get(key)), 'An onChange');
   }
@@ -163,8 +187,21 @@ class Cache<V> implements Cached<V> {
   }
 
   #sweep(): void {
-    this.#sweptMs = this.resolved;
-    for (const [key, held] of this.#entries) if (!this.#alive(held)) this.#entries.delete(key);
+    if (this.#parts.connection.wallMs() < this.#soonestMs) return;
+    for (const [key, held] of this.#dropExpired()) this.#tell(key, held);
+  }
+
+  #dropExpired(): [string, Held<V>][] {
+    const nowMs = this.#parts.connection.wallMs();
+    const dropped: [string, Held<V>][] = [];
+    this.#soonestMs = Infinity;
+    this.#entries.forEach((held, key) => {
+      const { expiresAtMs = Infinity } = held;
+      if (expiresAtMs <= nowMs) dropped.push([key, held]);
+      else this.#soonestMs = Math.min(this.#soonestMs, expiresAtMs);
+    });
+    for (const [key] of dropped) this.#entries.delete(key);
+    return dropped;
   }
 }
 

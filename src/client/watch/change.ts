@@ -74,9 +74,9 @@ export interface CachedOptions<V = unknown> extends Omit<
   /** Ends the copy, also long after its start. To bound only the start, use `timeoutMs`. */
   readonly signal?: AbortSignal | undefined;
   /**
-   * Called when the copy has got a new value of `key`, or undefined for a deleted key. Not called
-   * for the keys of the start, nor when a value expires. If it fails, the process emits a warning,
-   * and the copy goes on.
+   * Called when the copy has got a new value of `key`, or with undefined when the key is deleted or,
+   * within 100 ms, has expired. Not called for the keys of the start. If it fails, the process emits
+   * a warning, and the copy goes on.
    */
   readonly onChange?: ((key: string, value: V | undefined) => unknown) | undefined;
 }
