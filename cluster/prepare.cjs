@@ -133,8 +133,8 @@ function removeOrphans(folder) {
   if (!fs.existsSync(`dist/${folder}`)) return;
   for (const name of fs.readdirSync(`dist/${folder}`, { recursive: true })) {
     const file = path.join(folder, name);
-    if (fs.existsSync(file.replace(/\.(d\.ts|js|js\.map)$/, '.ts')) || fs.existsSync(file))
-      continue;
+    const source = file.replace(/\.(?:d\.(c?)ts|(c?)js(?:\.map)?)$/, '.$1$2ts');
+    if (fs.existsSync(source) || fs.existsSync(file)) continue;
     fs.rmSync(`dist/${file}`, { recursive: true, force: true });
   }
 }

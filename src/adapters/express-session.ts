@@ -58,7 +58,7 @@ export function quorateStore<Store extends object>(
   const touch = async (id: string, data: SessionData): Promise<void> => {
     const { leftMs, marginMs, stored } = lifeOf(data);
     const dueAtMs = connection.wallMs() + leftMs;
-    const renewed = copyOfJson(data.cookie ? { cookie: data.cookie } : {});
+    const renewed = copyOfJson(data.cookie ? { cookie: data.cookie } : {}, connection.strict);
     const found = await sessions.getEntry(id);
     if (found === undefined) return;
     const spareMs = (found.expiresAtMs ?? Infinity) - dueAtMs;

@@ -1,6 +1,8 @@
-import { bytesCodec, jsonCodec, textCodec } from '../client/codec.js';
+import { bytesCodec, textCodec } from '../client/codec.js';
 import type { Kv } from '../client/kv.js';
 import { callGuarded } from '../client/reason.js';
+import { encodeJson } from '../client/requests/entry.js';
+import { tagOf } from '../core/realms.js';
 import { lifetime } from './lifetime.js';
 import { namesOf, reportUnknown } from '../client/requests/known-options.js';
 
@@ -19,11 +21,14 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
   reportUnknown(kv, 'quorateDriver', namesOf<DriverOptions>()(['prefix', 'ttl']), options);
   const texts = kv.withCodec(textCodec).namespace(options.prefix ?? 'unstorage/');
   const bytes = texts.withCodec(bytesCodec);
+  const strict = 'strict' in kv && kv.strict === true;
   const watches = new Set<AbortController>();
   const set = async (key: string, value: unknown, expiry?: Expiry): Promise<void> => {
     const ttl = expiry?.ttl ?? options.ttl;
-    const stored = value instanceof Blob ? await value.arrayBuffer() : value;
-    await bytes.put(key, bytesOf(stored), ttl ? lifetime(ttl * 1_000) : undefined);
+    const stored = ['Blob', 'File'].includes(tagOf(value))
+      ? await (value as Blob).arrayBuffer()
+      : value;
+    await bytes.put(key, bytesOf(stored, strict), ttl ? lifetime(ttl * 1_000) : undefined);
   };
   return {
     name: 'quorate',
@@ -78,9 +83,9 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
 }
 
 /** Bytes stay as they are, and text becomes UTF-8. Anything else becomes JSON, as in `setItem`. */
-function bytesOf(value: unknown): Uint8Array {
+function bytesOf(value: unknown, strict: boolean): Uint8Array {
   if (typeof value === 'string') return textCodec.encode(value);
-  if (value instanceof ArrayBuffer) return new Uint8Array(value);
-  if (!ArrayBuffer.isView(value)) return jsonCodec.encode(value);
+  if (tagOf(value) === 'ArrayBuffer') return new Uint8Array(value as ArrayBuffer);
+  if (!ArrayBuffer.isView(value)) return encodeJson(value, strict);
   return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
 }

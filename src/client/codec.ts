@@ -1,6 +1,7 @@
 import { isUtf8 } from 'node:buffer';
 import { bufferOf } from '../core/bytes.js';
 import { invalidArgument, KvError } from '../core/errors.js';
+import { isBytes } from '../core/realms.js';
 
 /**
  * Turns values into bytes and back. Both methods may throw. A KvError keeps its code and message;
@@ -21,7 +22,7 @@ export interface Codec<V> {
 export const bytesCodec: Codec<Uint8Array> = {
   name: 'bytes',
   encode(value) {
-    if (!(value instanceof Uint8Array)) {
+    if (!isBytes(value)) {
       throw invalidArgument('value', `must be a Uint8Array, got ${typeOf(value)}`);
     }
     return value;
@@ -78,6 +79,16 @@ export const jsonCodec: JsonCodec = {
     throw unreadable('The value is not JSON, nor UTF-8 text. Read it with bytesCodec.');
   },
 };
+
+/** Marks the `encode` of the JSON codecs of all copies of this package (lossy-json.ts). */
+export const WRITES_JSON = Symbol.for('quorate.writesJson');
+
+export function markedAsJson<V>(codec: Codec<V>): Codec<V> {
+  Reflect.set(Reflect.get(codec, 'encode'), WRITES_JSON, true);
+  return codec;
+}
+
+markedAsJson(jsonCodec);
 
 /** The fields of a JSON object, unchecked. None if the bytes are anything else. */
 export function objectIn<T>(bytes: Uint8Array | undefined): Partial<T> {

@@ -1,5 +1,5 @@
 import { invalidArgument } from '../core/errors.js';
-import { isThenable, jsonCodec, typeOf, type Codec } from './codec.js';
+import { isThenable, jsonCodec, markedAsJson, typeOf, type Codec } from './codec.js';
 
 /**
  * The part of Standard Schema (https://standardschema.dev) that is used here. Schemas of zod,
@@ -37,7 +37,7 @@ export function json<V>(schema?: StandardSchema<V>): Codec<V> {
     throw invalidArgument('schema', `must be a Standard Schema, got ${typeOf(schema)}`);
   }
   const decode = (bytes: Uint8Array): V => checked(standard.validate(jsonCodec.decode(bytes)));
-  return {
+  return markedAsJson({
     name: 'json',
     encode(value) {
       const bytes = jsonCodec.encode(value);
@@ -45,7 +45,7 @@ export function json<V>(schema?: StandardSchema<V>): Codec<V> {
       return bytes;
     },
     decode,
-  };
+  });
 }
 
 function checked<V>(result: SchemaResult<V> | Promise<SchemaResult<V>>): V {

@@ -1,5 +1,6 @@
 import { invalidArgument } from '../core/errors.js';
 import { checkKey, type Limits } from '../core/limits.js';
+import { isBytes, sharedByAllCopies } from '../core/realms.js';
 import { encodeText, typeOf } from './codec.js';
 import type { Key } from './options.js';
 
@@ -8,7 +9,7 @@ import type { Key } from './options.js';
  * bytes later.
  */
 export function keyBytes(prefix: Uint8Array, key: Key, field = 'key'): Uint8Array {
-  if (typeof key !== 'string' && !(key instanceof Uint8Array)) {
+  if (typeof key !== 'string' && !isBytes(key)) {
     throw invalidArgument(field, `must be a string or a Uint8Array, got ${typeOf(key)}`);
   }
   const own = typeof key === 'string' ? encodeText(field, key) : key;
@@ -59,7 +60,7 @@ class Given {
  * A transaction must notice an entry of another namespace, also in a copy such as `{ ...entry }`.
  * So the prefix is a private field of the key's bytes. A WeakMap would slow scans down.
  */
-class KeyOfNamespace extends Given {
+class OwnKeyOfNamespace extends Given {
   readonly #prefix: Uint8Array;
 
   constructor(key: Uint8Array, prefix: Uint8Array) {
@@ -68,6 +69,8 @@ class KeyOfNamespace extends Given {
   }
 
   static prefixOf(key: unknown): Uint8Array | undefined {
-    return key instanceof Uint8Array && #prefix in key ? key.#prefix : undefined;
+    return isBytes(key) && #prefix in key ? key.#prefix : undefined;
   }
 }
+
+const KeyOfNamespace = sharedByAllCopies('KeyOfNamespace', OwnKeyOfNamespace);

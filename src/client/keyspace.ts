@@ -14,6 +14,7 @@ import { ItemIterator } from './bulk/item-iterator.js';
 import { iterable, named, throwFirst } from './requests/items.js';
 import { keyBytes, ownKey, storedKey } from './keys.js';
 import type { Kv } from './kv.js';
+import { withLossCheck } from './lossy-json.js';
 import type {
   BatchOperation,
   BatchOptions,
@@ -125,10 +126,11 @@ export class Keyspace<V> implements Kv<V> {
   constructor(
     connection: Connection,
     prefix: Uint8Array,
-    codec: Codec<V>,
+    given: Codec<V>,
     profile: Profile,
     isPart = false,
   ) {
+    const codec = withLossCheck(given, connection.strict);
     this.#transactor = new Transactor({ connection, prefix, codec, profile });
     this.#connection = connection;
     this.#prefix = prefix;

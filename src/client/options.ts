@@ -137,8 +137,8 @@ export interface ConnectOptions<V = string> extends KvDefaults {
    */
   readonly trace?: TraceApi | undefined;
   /**
-   * Refuses a call that has an unknown option, with INVALID_ARGUMENT. Default: the option is
-   * ignored, and the process emits a warning.
+   * Refuses a call that has an unknown option, or a value that JSON would lose, such as a Set or NaN,
+   * with INVALID_ARGUMENT. Default: the call goes on, and the process emits a warning.
    */
   readonly strict?: boolean | undefined;
 }

@@ -1,4 +1,5 @@
-import { inspect, types } from 'node:util';
+import { inspect } from 'node:util';
+import { isError } from '../core/realms.js';
 
 /** Also ends a chain of causes that is a circle. */
 const MAX_CAUSES = 4;
@@ -13,7 +14,9 @@ export function reasonOf(thrown: unknown, maxLength: number, withName = true): s
     for (let link = thrown; chain.length < MAX_CAUSES;) {
       chain.push(describe(link, withName || chain.length > 0));
       if (!isError(link)) break;
-      link = link.cause ?? (link instanceof AggregateError ? link.errors[0] : undefined);
+      link =
+        link.cause ??
+        (link.name === 'AggregateError' ? (link as AggregateError).errors[0] : undefined);
       if (link === undefined) break;
     }
   } catch {
@@ -48,18 +51,18 @@ const GUARDED_LISTENERS: Pick<EventTarget, 'addEventListener' | 'removeEventList
         callGuarded(call, 'A listener');
       });
     }
-    EventTarget.prototype.addEventListener.call(
-      this,
-      type,
-      guards.get(listener) ?? listener,
-      options,
-    );
+    inheritedBy(this).addEventListener.call(this, type, guards.get(listener) ?? listener, options);
   },
   removeEventListener(type, listener, options) {
     const added = guards.get(listener) ?? listener;
-    EventTarget.prototype.removeEventListener.call(this, type, added, options);
+    inheritedBy(this).removeEventListener.call(this, type, added, options);
   },
 };
+
+/** Under jsdom, the global EventTarget may not be the one that signals extend. */
+function inheritedBy(signal: object): EventTarget {
+  return Object.getPrototypeOf(signal) as EventTarget;
+}
 
 /** For a signal that users get. Node.js would end the process if one of their listeners failed. */
 export function guardedController(): AbortController {
@@ -74,8 +77,4 @@ function describe(value: unknown, withName: boolean): string {
   return !withName && typeof value.message === 'string' && value.message
     ? value.message
     : String(value);
-}
-
-function isError(value: unknown): value is Error {
-  return value instanceof Error || types.isNativeError(value);
 }

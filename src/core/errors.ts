@@ -1,4 +1,5 @@
 import type { Receipt } from './quorums/receipt.js';
+import { isError, recognizeInAllCopies } from './realms.js';
 import type { Version } from './records/version.js';
 
 /**
@@ -173,11 +174,13 @@ export class KvError extends Error {
   }
 }
 
+recognizeInAllCopies(KvError, 'KvError');
+
 /** Bad input was refused, and nothing was changed. The message names the field and its bound. */
 export function invalidArgument(field: string, problem: string): KvError {
   return new KvError('INVALID_ARGUMENT', `${field}: ${problem}`);
 }
 
 export function messageOf(thrown: unknown): string {
-  return thrown instanceof Error ? thrown.message : String(thrown);
+  return isError(thrown) ? thrown.message : String(thrown);
 }

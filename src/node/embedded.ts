@@ -1,4 +1,6 @@
 /// <reference lib="esnext.disposable" preserve="true" />
+// oxlint-disable-next-line import/no-unassigned-import -- loading it is the purpose
+import '../io/node-globals.cjs';
 import { connect } from '../client/connect.js';
 import type { Kv } from '../client/kv.js';
 import type { ConnectOptions } from '../client/options.js';

@@ -1,4 +1,6 @@
 /// <reference lib="esnext.disposable" preserve="true" />
+// oxlint-disable-next-line import/no-unassigned-import -- loading it is the purpose
+import '../io/node-globals.cjs';
 import { connectThrough } from '../client/connect-through.js';
 import type { Kv } from '../client/kv.js';
 import type { KvDefaults } from '../client/options.js';

@@ -1,12 +1,13 @@
 import { spawnSync } from 'node:child_process';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { freePorts } from '../integration/processes.js';
 import { ROOT } from '../released/releases.js';
 
-// The packed package in a project of its own, with the libraries that its adapters are for.
+// The packed package in a project of its own, with the libraries that its adapters are for, and
+// with the frameworks and test runners in which programs use it.
 
 const LIBRARIES = [
   'keyv@5',
@@ -18,6 +19,12 @@ const LIBRARIES = [
   'express-session@1',
   '@types/express-session@1',
   'esbuild@0',
+  'next@16.5.3',
+  'react@19.3.1',
+  'react-dom@19.3.1',
+  'jest@30.5.2',
+  'jest-environment-jsdom@30.5.2',
+  'jsdom@26.1.0',
 ];
 
 const KEYV = `
@@ -116,10 +123,108 @@ try {
 }
 `;
 
+const SUITE = `
+import { bytesCodec, connect, jsonCodec, KvError, SagaAbort } from 'quorate';
+import { startTestStore } from 'quorate/testing';
+
+let store, kv;
+beforeAll(async () => {
+  store = await startTestStore({ nodes: 3 });
+  kv = await connect({ endpoints: store.endpoints, timeoutMs: 60_000, connectTimeoutMs: 60_000, strict: true });
+}, 60_000);
+afterAll(async () => {
+  await kv.close();
+  await store.close();
+}, 60_000);
+
+test('text, JSON and bytes', async () => {
+  await kv.putMany([['a', 'text'], ['b', 'more']]);
+  expect(await kv.getMany(['a', 'b'])).toEqual(['text', 'more']);
+  await kv.withCodec(jsonCodec).atomic('json', () => ({ list: [1] }));
+  expect(await kv.withCodec(jsonCodec).get('json')).toStrictEqual({ list: [1] });
+  for (const bytes of [Buffer.of(1), Uint8Array.of(2)]) {
+    await kv.withCodec(bytesCodec).put(bytes, bytes);
+    expect(await kv.withCodec(bytesCodec).get(bytes)).toEqual(Uint8Array.from(bytes));
+  }
+  expect(await kv.count('')).toBe(5);
+});
+
+test('errors and signals', async () => {
+  await expect(kv.withCodec(jsonCodec).put('k', new Set())).rejects.toBeInstanceOf(KvError);
+  const lock = await kv.lock('l');
+  lock.signal.addEventListener('abort', () => {});
+  const controller = new AbortController();
+  const waiting = kv.lock('l', { signal: controller.signal });
+  controller.abort();
+  await expect(waiting).rejects.toMatchObject({ code: 'CANCELLED' });
+  expect(await lock.release()).toBe(true);
+});
+
+test('watches, jobs and sagas', async () => {
+  let tell;
+  const copy = await kv.cached({ key: 'w', onChange: (_, value) => tell(value) });
+  const told = new Promise((resolve) => (tell = resolve));
+  await kv.queue('q').add('job');
+  const worker = kv.queue('q').work((data) => kv.put('w', data));
+  expect(await told).toBe('job');
+  await Promise.all([worker.stop(), copy.close()]);
+  const run = ({ input }) => Promise.reject(new SagaAbort(input.why));
+  const result = await kv.saga('s', [{ name: 'pay', run }]).run('1', { why: 'declined' });
+  expect(result).toMatchObject({ state: 'undone', error: 'declined' });
+});
+`;
+
+/** Each router has its own copy of the SDK, and both use the connection of the first. */
+const NEXT = {
+  'web/visit.js': `
+import { connect, jsonCodec, KvError, SagaAbort } from 'quorate';
+
+const options = { timeoutMs: 60_000, connectTimeoutMs: 60_000, strict: true };
+
+export async function visit(id) {
+  const kv = await (globalThis.kv ??= connect({ ...options, endpoints: process.env.ENDPOINTS }));
+  (globalThis.copies ??= new Set()).add(KvError);
+  const error = await kv.withCodec(jsonCodec).put('k', new Set()).catch((thrown) => thrown);
+  let runs = 0;
+  const run = () => Promise.reject(new SagaAbort('declined ' + ++runs));
+  const result = await kv.saga('buy', [{ name: 'pay', run }]).run(id, 1);
+  return [globalThis.copies.size, error instanceof KvError, result.error];
+}
+`,
+  'web/app/router/route.js': `
+import { visit } from '../../visit.js';
+export const dynamic = 'force-dynamic';
+export const GET = async () => Response.json(await visit('app'));
+`,
+  'web/pages/api/router.js': `
+import { visit } from '../../visit.js';
+export default async (_, response) => response.json(await visit('pages'));
+`,
+  'web/next.config.js': `
+export default { experimental: { turbopackMinify: false, turbopackSourceMaps: false } };
+`,
+  'serve.js': `
+import { once } from 'node:events';
+import { createServer } from 'node:http';
+import next from 'next';
+import { startTestStore } from 'quorate/testing';
+
+const store = await startTestStore();
+process.env.ENDPOINTS = String(store.endpoints);
+const app = next({ dir: 'web' });
+await app.prepare();
+const server = createServer(app.getRequestHandler()).listen(0, '127.0.0.1');
+await once(server, 'listening');
+for (const path of ['/router', '/api/router'])
+  console.log(await (await fetch('http://127.0.0.1:' + server.address().port + path)).text());
+process.exit();
+`,
+};
+
 const app = mkdtempSync(join(tmpdir(), 'quorate-ecosystem-'));
 
 function run(command: string, ...args: string[]): string {
-  const env = { ...process.env, NO_COLOR: '1' };
+  const env = { ...process.env, NO_COLOR: '1', NEXT_TELEMETRY_DISABLED: '1' };
   const { status, stdout, stderr } = spawnSync(command, args, {
     cwd: app,
     env,
@@ -141,7 +246,7 @@ afterAll(() => rmSync(app, { recursive: true, force: true }));
 
 test("the adapter for keyv passes keyv's own tests", () => {
   writeFileSync(join(app, 'keyv.test.js'), KEYV);
-  expect(run('npx', 'vitest', 'run')).toMatch(/Tests +\d\d+ passed/);
+  expect(run('npx', 'vitest', 'run', 'keyv')).toMatch(/Tests +\d\d+ passed/);
 });
 
 test('the adapters fit the types of their libraries, and work in them', () => {
@@ -165,4 +270,28 @@ test('the package can be required, and esbuild bundles the SDK in both formats',
   run('npx', ...bundle, '--outfile=bundled.cjs');
   run('npx', ...bundle, '--outfile=bundled.mjs', '--format=esm');
   expect(run(process.execPath, 'main.cjs')).toBe('1 false\n2 false\n');
+});
+
+const JEST = ['--experimental-vm-modules', 'node_modules/jest/bin/jest.js', '--transform={}'];
+const VITEST = ['node_modules/vitest/vitest.mjs', 'run', '--globals'];
+
+test.each([
+  ['jest', [...JEST, '--env=node', '--json']],
+  ['jest in jsdom', [...JEST, '--env=jsdom', '--json']],
+  ['vitest in jsdom', [...VITEST, '--environment=jsdom', '--reporter=json']],
+])('a suite passes under %s', (_, runner) => {
+  writeFileSync(join(app, 'suite.test.js'), SUITE);
+  const report = run(process.execPath, ...runner, '--testTimeout=60000', 'suite.test.js');
+  expect(JSON.parse(report)).toMatchObject({ numPassedTests: 3, numFailedTests: 0 });
+});
+
+test('both routers of Next.js recognize the errors of a connection that they share', () => {
+  for (const [file, text] of Object.entries(NEXT)) {
+    mkdirSync(dirname(join(app, file)), { recursive: true });
+    writeFileSync(join(app, file), text);
+  }
+  run('npx', 'next', 'build', 'web');
+  expect(run(process.execPath, 'serve.js')).toContain(
+    '[1,true,"declined 1"]\n[2,true,"declined 1"]\n',
+  );
 });

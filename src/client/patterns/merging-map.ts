@@ -26,7 +26,7 @@ export function mergingMapOn<T>({ kv: keys, connection }: PatternContext): Mergi
   const getAll = async (field: string) => (await observe(tagsOf(field))).map(({ value }) => value);
   return {
     async set(field, given) {
-      const value = copyOfJson(given);
+      const value = copyOfJson(given, connection.strict);
       const seen = await observe(tagsOf(field));
       // This comes first, so that a failure between the two leaves the field with a value.
       await kv.put(tagsOf(field) + connection.randomId(), value);

@@ -5,7 +5,7 @@ import { encodeExpectation } from '../../core/paxos/expectation.js';
 import { formatVersion } from '../../core/records/version.js';
 import type { Part } from '../../core/transactions/transaction.js';
 import { bytesCodec, encodeText, jsonCodec, objectIn, textCodec } from '../codec.js';
-import { encodeValue } from '../requests/entry.js';
+import { encodeJson } from '../requests/entry.js';
 import { checkInteger } from '../requests/request-options.js';
 import { commitInTurn } from '../transactions/commit-in-turn.js';
 import type { Insert } from '../transactions/commit.js';
@@ -121,7 +121,7 @@ function checkJob<T>({ connection }: QueueKeys<T>, data: T, options: AddOptions)
   if (idBytes < 1 || idBytes > MAX_ID_BYTES)
     throw invalidArgument('id', `has ${idBytes} bytes, must have 1 to ${MAX_ID_BYTES}`);
   const delayMs = checkInteger('delayMs', options.delayMs ?? 0, 0, MAX_TTL_MS);
-  const json = encodeValue(jsonCodec, data);
+  const json = encodeJson(data, connection.strict);
   const limit = connection.limits.maxValueBytes - BOOKKEEPING_BYTES;
   if (json.length > limit)
     throw invalidArgument('data', `has ${json.length} bytes, the limit is ${limit}`);

@@ -6,7 +6,7 @@ import { swap } from '../atomic/swap.js';
 import { encodeText, jsonCodec } from '../codec.js';
 import type { Kv } from '../kv.js';
 import type { Entry } from '../options.js';
-import { copyOfJson, decodeValue, encodeValue } from '../requests/entry.js';
+import { copyOfJson, decodeValue, encodeJson, encodeValue } from '../requests/entry.js';
 import { checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
 import type { Insert } from '../transactions/commit.js';
 import { ABSENT, INSERT, storedKeyIn, partFor, transactorOf } from '../transactions/inserts.js';
@@ -63,7 +63,7 @@ export class EventStream<E, S> implements Stream<E, S> {
     checkOptions(this.#context.connection, 'stream.append', KNOWN.append, options);
     checkAppend(events, options);
     const { expected, id, signal } = options;
-    const commit = { events: copyOfJson(events), id };
+    const commit = { events: copyOfJson(events, this.#context.connection.strict), id };
     if (expected === undefined) return this.#appendAtEnd(commit.events, signal);
     // Only where a commit ends may the next begin. Keys within it and beyond it are absent too.
     if ((await this.#lastBefore(expected, signal)).end === expected) {
@@ -84,7 +84,7 @@ export class EventStream<E, S> implements Stream<E, S> {
     checkOptions(this.#context.connection, 'transaction.append', KNOWN.transactionAppend, options);
     checkAppend(events, options);
     const { expected } = options;
-    const write = { value: encodeValue(jsonCodec, { events }) };
+    const write = { value: encodeJson({ events }, this.#context.connection.strict) };
     const keyAt = (position: number) => storedKeyIn(this.#commits, sortable(position));
     return {
       connection: this.#context.connection,
@@ -150,7 +150,7 @@ export class EventStream<E, S> implements Stream<E, S> {
     checkObject('snapshot', snapshot);
     reportUnknown(this.#context.connection, 'stream.saveSnapshot', KNOWN.streamSnapshot, snapshot);
     const { length } = snapshot;
-    const { state } = copyOfJson({ state: snapshot.state });
+    const { state } = copyOfJson({ state: snapshot.state }, this.#context.connection.strict);
     checkInteger('length', length, 0, await this.length());
     await this.#snapshots.atomic('last', (held) =>
       held !== undefined && held.length > length ? held : { state, length },

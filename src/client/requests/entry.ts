@@ -2,8 +2,10 @@ import { hexOf } from '../../core/bytes.js';
 import { invalidArgument, KvError, messageOf } from '../../core/errors.js';
 import { changedOf, expiryOf, type RecordFields } from '../../core/records/record.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
+import { isBytes } from '../../core/realms.js';
 import type { Version } from '../../core/records/version.js';
 import { decodeText, isThenable, jsonCodec, type Codec } from '../codec.js';
+import { withLossCheck } from '../lossy-json.js';
 import type { Entry } from '../options.js';
 import { checkObject } from './request-options.js';
 
@@ -92,8 +94,13 @@ export function decodeValue<V>(codec: Codec<V>, bytes: Uint8Array, key?: Uint8Ar
 }
 
 /** A value as it is now, for a call that writes it later, when the caller may have changed it. */
-export function copyOfJson<T>(value: T): T {
-  return jsonCodec.decode(encodeValue(jsonCodec, value)) as T;
+export function copyOfJson<T>(value: T, strict: boolean): T {
+  return jsonCodec.decode(encodeJson(value, strict)) as T;
+}
+
+/** Encodes a value of the user. `strict` refuses what JSON would lose. */
+export function encodeJson(value: unknown, strict: boolean): Uint8Array {
+  return encodeValue(withLossCheck(jsonCodec, strict), value);
 }
 
 /** Encodes a value. Whatever the codec throws becomes a KvError. */
@@ -106,7 +113,7 @@ export function encodeValue<V>(codec: Codec<V>, value: V): Uint8Array {
   } catch (cause) {
     throw codecFailure(codec, 'encode', cause);
   }
-  if (bytes instanceof Uint8Array) return bytes;
+  if (isBytes(bytes)) return bytes;
   throw invalidArgument('value', `the ${codec.name} codec did not return a Uint8Array`);
 }
 

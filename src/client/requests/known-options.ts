@@ -1,4 +1,5 @@
 import { invalidArgument } from '../../core/errors.js';
+import { sharedByAllCopies, tagOf } from '../../core/realms.js';
 import { typeOf } from '../codec.js';
 import { isObject } from './request-options.js';
 import type { Kv } from '../kv.js';
@@ -190,7 +191,7 @@ const OTHER_WAYS: readonly (readonly [advice: string, theirs: string])[] = [
 const NO_NAMES: OptionNames = new Set();
 /** Data that is passed as options may have ever new names. */
 const MOST_WARNINGS = 1_000;
-const warned = new Set<string>();
+const warned = sharedByAllCopies('optionWarnings', new Set<string>());
 
 /** Throws if `options` is there and is no object. Otherwise as {@link reportUnknown}. */
 export function checkOptions(
@@ -268,9 +269,7 @@ export function withoutOptions<T extends object>(owner: Owner, name: string, met
 /** False for an array, a Date, an AbortSignal, a promise and the like. */
 function isRecord(value: unknown): value is Record<string, unknown> {
   if (!isObject(value)) return false;
-  return (
-    value.constructor === Object || Object.prototype.toString.call(value) === '[object Object]'
-  );
+  return value.constructor === Object || tagOf(value) === 'Object';
 }
 
 function report(owner: Owner, method: string, problem: string, advice: string): void {

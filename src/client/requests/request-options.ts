@@ -8,6 +8,7 @@ import {
 } from '../../core/quorums/consistency.js';
 import { invalidArgument } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../core/limits.js';
+import { isBytes } from '../../core/realms.js';
 import {
   MAX_LOGICAL,
   MAX_WALL_MS,
@@ -160,10 +161,11 @@ export function isObject(value: unknown): value is object {
 
 /** For options that are read after the call has returned, when the caller may have reused them. */
 export function copyOptions<T>(options: T): T {
-  if (!isObject(options) || Object.getPrototypeOf(options) !== Object.prototype) return options;
+  // A plain object of any realm has a prototype that has none itself.
+  const prototype: unknown = isObject(options) && Object.getPrototypeOf(options);
+  if (!prototype || Object.getPrototypeOf(prototype) !== null) return options;
   const copy = { ...options } as Record<string, unknown>;
-  for (const name in copy)
-    if (copy[name] instanceof Uint8Array) copy[name] = Buffer.from(copy[name]);
+  for (const name in copy) if (isBytes(copy[name])) copy[name] = Buffer.from(copy[name]);
   return copy as T;
 }
 
@@ -195,7 +197,9 @@ export function checkTimeout(field: string, value: number): number {
 }
 
 export function checkSignal(signal: AbortSignal): AbortSignal {
-  if (signal instanceof AbortSignal) return signal;
+  // By its shape, because jsdom and polyfills have classes of their own.
+  const { aborted, addEventListener } = Object(signal) as Record<string, unknown>;
+  if (typeof aborted === 'boolean' && typeof addEventListener === 'function') return signal;
   throw invalidArgument('signal', `must be an AbortSignal, got ${typeOf(signal)}`);
 }
 

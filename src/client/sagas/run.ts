@@ -1,12 +1,11 @@
 import { KvError } from '../../core/errors.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
 import type { Part } from '../../core/transactions/transaction.js';
-import { jsonCodec } from '../codec.js';
 import type { Kv } from '../kv.js';
 import { lockAgeOf } from '../locks/lease-record.js';
 import { isTransient } from '../patterns/pattern-context.js';
 import { guardedController, reasonOf } from '../reason.js';
-import { encodeValue } from '../requests/entry.js';
+import { copyOfJson, encodeJson } from '../requests/entry.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { Connection } from '../connection.js';
 import { updateKeys } from '../transactions/multi-key.js';
@@ -198,8 +197,10 @@ export class Run<I, V> {
     const tx = new StepChanges(kv);
     const { signal } = holding;
     const id = `${Buffer.from(kv.parts.prefix).toString()}${this.saga.name}/${this.id}/${name}`;
+    const copy = copyOfJson(log, false);
     const context = {
-      ...structuredClone({ input: log.input as I, results: resultsOf(log) }),
+      input: copy.input as I,
+      results: resultsOf(copy),
       id,
       runId: this.id,
       failed: failed?.step === name,
@@ -233,7 +234,7 @@ export class Run<I, V> {
   /** The step has had its effect. If its result made it fail, it would never be undone. */
   #doneWith(name: string, result: unknown): RunLog['done'][number] {
     try {
-      const { length } = encodeValue(jsonCodec, { result });
+      const { length } = encodeJson({ result }, false);
       if (length <= MAX_RESULT_BYTES) return { name, result };
       throw new RangeError(`${length} bytes`);
     } catch (cause) {

@@ -1,3 +1,4 @@
+import { recognizeInAllCopies } from '../../core/realms.js';
 import type { Key } from '../options.js';
 import type { AddOptions, Queue } from '../patterns/queue-types.js';
 import type { Stream } from '../patterns/stream-types.js';
@@ -7,6 +8,8 @@ import type { KvOf, Lifetime } from '../transactions/transaction-types.js';
 export class SagaAbort extends Error {
   override readonly name = 'SagaAbort';
 }
+
+recognizeInAllCopies(SagaAbort, 'SagaAbort');
 
 /** The changes of one step, to up to 30 keys. They take effect exactly once, after it has returned. */
 export interface SagaChanges<V> {

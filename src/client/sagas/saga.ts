@@ -63,7 +63,7 @@ export function sagaOn<I, V>(
       const { signal } = given;
       checkId(id);
       const signals = signal === undefined ? [leaving] : [leaving, checkSignal(signal)];
-      const copy = copyOfJson({ input });
+      const copy = copyOfJson({ input }, saga.connection.strict);
       return untilAny(signals, async (any) => {
         const place = await places.take(kv.parts.profile.write.timeoutMs, any);
         return runToEnd(saga, id, copy.input, any, place).finally(() => place.giveBack());

@@ -10,7 +10,7 @@ import { TRANSACTOR, type Transactor } from './transactor.js';
 export const ABSENT = encodeExpectation({ kind: 'absent' });
 
 /** The method by which a queue or a stream makes an {@link Insert}. */
-export const INSERT = Symbol('insert');
+export const INSERT = Symbol.for('quorate.insert');
 
 interface Insertable {
   [INSERT](content: never, options: never): Insert;

@@ -23,7 +23,7 @@ import type {
 import { checkOptions, KNOWN } from '../requests/known-options.js';
 
 /** The property of a Kv that holds its {@link Transactor}. */
-export const TRANSACTOR = Symbol('transactor');
+export const TRANSACTOR = Symbol.for('quorate.transactor');
 
 /** Transactions on the keys and values of one Kv. */
 export class Transactor<V> {

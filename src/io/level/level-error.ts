@@ -1,3 +1,4 @@
+import { isError } from '../../core/realms.js';
 import { StoreError } from '../ports/store.js';
 
 /**
@@ -27,7 +28,7 @@ function reasonOf(codes: ReadonlySet<string | undefined>, text: string): StoreEr
 
 function causesOf(error: unknown): Error[] {
   const chain: Error[] = [];
-  for (let cause = error; cause instanceof Error && chain.length < 5; cause = cause.cause) {
+  for (let cause = error; isError(cause) && chain.length < 5; cause = cause.cause) {
     chain.push(cause);
   }
   return chain.length > 0 ? chain : [new Error(String(error))];

@@ -1,3 +1,4 @@
+import nodeTimers from 'node:timers';
 import type { CallSignal } from '../../core/cancellation.js';
 import type { Clock } from './clock.js';
 
@@ -20,8 +21,9 @@ export interface Timers {
   turn(action: () => void): void;
 }
 
-// Taken now, so that the fake timers of an application's tests do not hold up requests.
-const { setTimeout, clearTimeout, setInterval, clearInterval, setImmediate } = globalThis;
+// Taken now, so that the fake timers of an application's tests do not hold up requests. Not
+// the globals, which are a browser's under jsdom.
+const { setTimeout, clearTimeout, setInterval, clearInterval, setImmediate } = nodeTimers;
 
 export const systemTimers: Timers = {
   after(delayMs, action) {

@@ -251,7 +251,7 @@ function largeBytesOf(record: Uint8Array | null | undefined): number {
 
 function putBody(out: Uint8Array, at: number, tag: number, body: OutgoingAnswer['body']): number {
   if (!body || body.length === 0) return at;
-  if (body instanceof Uint8Array) return putBytes(out, at, tag, body);
+  if (ArrayBuffer.isView(body)) return putBytes(out, at, tag, body);
   out[at] = tag;
   const start = putVarint(out, at + 1, body.length);
   body.writeTo(out, start);

@@ -21,7 +21,7 @@ type PlainField<T> = T extends string | number | boolean | Uint8Array
  */
 export function plainMessage(decoded: unknown): unknown {
   if (Array.isArray(decoded)) return decoded.map(plainMessage);
-  if (typeof decoded !== 'object' || decoded === null || decoded instanceof Uint8Array)
+  if (typeof decoded !== 'object' || decoded === null || ArrayBuffer.isView(decoded))
     return decoded;
   // The prototype comes first, so that the fields have the order of the proto file.
   const plain: Record<string, unknown> = {};

@@ -1,0 +1,38 @@
+// `instanceof` fails for a value of another realm, as under jest or jsdom, and for a class of another
+// copy of this package, as in the two routers of Next.js. What comes from users is tested by these.
+
+/** The built-in type of a value of any realm, such as `Set`. `Object` for most other objects. */
+export function tagOf(value: unknown): string {
+  return Object.prototype.toString.call(value).slice('[object '.length, -1);
+}
+
+export function isBytes(value: unknown): value is Uint8Array {
+  return (
+    value instanceof Uint8Array || (ArrayBuffer.isView(value) && tagOf(value) === 'Uint8Array')
+  );
+}
+
+export function isError(value: unknown): value is Error {
+  return value instanceof Error || tagOf(value) === 'Error';
+}
+
+/** Makes `instanceof type` true for instances from all copies. Subclasses are not affected. */
+export function recognizeInAllCopies(type: { readonly prototype: object }, name: string): void {
+  const mark = Symbol.for(`quorate.${name}`);
+  Object.defineProperty(type.prototype, mark, { value: true });
+  Object.defineProperty(type, Symbol.hasInstance, {
+    value(this: typeof type, value: unknown): boolean {
+      if (typeof value !== 'object' || value === null) return false;
+      return this === type
+        ? mark in value
+        : Object.prototype.isPrototypeOf.call(this.prototype, value);
+    },
+  });
+}
+
+/** What the first copy has given under this name. All releases must agree on its shape. */
+export function sharedByAllCopies<T>(name: string, own: T): T {
+  const key = Symbol.for(`quorate.${name}`);
+  if (!(key in globalThis)) Reflect.defineProperty(globalThis, key, { value: own });
+  return (Reflect.get(globalThis, key) as T | undefined) ?? own;
+}
