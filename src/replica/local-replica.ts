@@ -15,7 +15,7 @@ import {
 } from '../io/messages/peer.js';
 import type { RpcKind } from '../io/messages/peer-rpcs.js';
 import { RpcDispatcher, type RpcHandlers } from './membership/rpc-dispatcher.js';
-import { DEFAULT_QUEUE_BOUNDS } from './commit/apply-queue.js';
+import { queueBoundsOf } from './commit/apply-queue.js';
 import type { KeyIndex } from './cache/key-index.js';
 import { ClusterIdentity } from './membership/cluster-identity.js';
 import { ClockBound } from './store/clock-bound.js';
@@ -148,10 +148,7 @@ export class LocalReplica extends ForwardingPeer {
       clock,
       timers,
       log,
-      bounds: options.queueBounds ?? {
-        ...DEFAULT_QUEUE_BOUNDS,
-        queueBytes: memory.backlogBytes + memory.callBytes,
-      },
+      bounds: options.queueBounds ?? queueBoundsOf(options.memory),
       commitCounter: folder.commitCounter,
     });
     this.memory = new PeerMemory(this.nodeId, folder.peers);

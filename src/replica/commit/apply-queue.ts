@@ -1,3 +1,4 @@
+import type { MemoryPlan } from '../../core/memory-plan.js';
 import type { ApplyCall } from '../../io/messages/peer.js';
 
 /** Writes to commit together. Parallel arrays, so that nothing is allocated for a call. */
@@ -22,6 +23,12 @@ export const DEFAULT_QUEUE_BOUNDS: QueueBounds = {
   queueCalls: 16_384,
   queueBytes: 64 * 1024 * 1024,
 };
+
+/** The queue takes the backlog of its own coordinator, and the budget for writes of other nodes. */
+export function queueBoundsOf(memory: MemoryPlan | undefined): QueueBounds {
+  if (memory === undefined) return DEFAULT_QUEUE_BOUNDS;
+  return { ...DEFAULT_QUEUE_BOUNDS, queueBytes: memory.backlogBytes + memory.callBytes };
+}
 
 /** Writes that wait for a group commit, in their order. Each joins a group when it arrives. */
 export class ApplyQueue {
