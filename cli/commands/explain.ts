@@ -43,7 +43,7 @@ Example:
     .action(async (keyText: string, options: { readonly keyHex?: true }, command: Command) => {
       const settings = settingsOf(command);
       const key = keyArgument(keyText, options.keyHex === true);
-      const { report, cluster, asides } = await gather(key, settings);
+      const { report, cluster, asides } = await gatherCopies(key, settings);
       const format = settings.output ?? 'table';
       const winners = winnersOf(report);
       if (format === 'json' || format === 'jsonl') {
@@ -70,7 +70,7 @@ interface Aside {
 }
 
 /** A frozen node holds up both steps. So the copies get half of the timeout, and the asides the rest. */
-async function gather(key: Uint8Array, settings: Settings) {
+export async function gatherCopies(key: Uint8Array, settings: Settings) {
   let endMs = Infinity;
   const { report, cluster } = await askForMost(
     settings,

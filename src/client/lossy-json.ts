@@ -74,7 +74,9 @@ function lossInParts(value: object): Loss | undefined {
     return lossOf(`${/^[AEIO]/.test(type) ? 'an' : 'a'} ${type}`);
   }
   for (const name in value) {
-    const loss = Object.hasOwn(value, name) && lossIn(value[name as keyof object], name);
+    const part = (value as Record<string, unknown>)[name];
+    if (typeof part === 'string' || Number.isFinite(part)) continue;
+    const loss = Object.hasOwn(value, name) && lossIn(part, name);
     if (!loss) continue;
     const step = /^[a-z_$][\w$]*$/i.test(name) ? `.${name}` : `[${JSON.stringify(name)}]`;
     return { ...loss, path: step + loss.path };

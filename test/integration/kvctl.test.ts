@@ -573,6 +573,9 @@ describe('the cluster', () => {
     expect(replicas).toHaveLength(3);
     expect(replicas[0]).toMatchObject({ result: 'found', valueBytes: 5, tombstone: false });
     expect(winners.sort()).toEqual(['n1', 'n2', 'n3']);
+    const ofOne = ['explain', 'explained', '--endpoints', cluster.node('n2').endpoint];
+    expect((await kvctl(...ofOne)).stdout).toMatch(/^explained {2}partition \d+, as n2 sees it\n/);
+    expect(JSON.parse((await kvctl(...ofOne, '-o', 'json')).stdout)).toHaveProperty('seenBy', 'n2');
   });
 
   test('names a node that cannot be reached, and shows the others', async () => {

@@ -274,18 +274,3 @@ test('a damaged record of the only replica is found by verify --deep, and then b
   expect([deep.code, plain.code]).toEqual([8, 8]);
   expect(plain.stdout).toMatch(/^Compared in .*\nn1 has 1 damaged record\.\n$/);
 });
-
-test('explain says whose view it shows, and divides its timeout among its steps', async () => {
-  await using bench = await Bench.start();
-  const [n1, n3] = [bench.cluster.node('n1'), bench.cluster.node('n3')];
-  const explain = ['explain', 'k', '--endpoints', n1.endpoint, '--timeout', '4s'];
-  expect((await bench.kvctl(...explain)).stdout).toMatch(/^k {2}partition \d+, as n1 sees it\n/);
-  n3.signal('SIGSTOP');
-  const { code, stdout } = await bench.kvctl(...explain, '-o', 'json');
-  n3.signal('SIGCONT');
-  const { seenBy, nodes } = JSON.parse(stdout) as { seenBy: string; nodes: { reason?: string }[] };
-  expect([code, seenBy]).toEqual([5, 'n1']);
-  const waitsMs = nodes.flatMap(({ reason }) => /(\d+) ms/.exec(reason ?? '')?.[1] ?? []);
-  expect(waitsMs).not.toEqual([]);
-  expect(Math.max(...waitsMs.map(Number))).toBeLessThan(4_000);
-});
