@@ -24,6 +24,7 @@ const BY_CODE: Partial<Record<ErrorCode, number>> = {
   UNAVAILABLE: EXIT.unavailable,
   OVERLOADED: EXIT.unavailable,
   QUARANTINED: EXIT.unavailable,
+  DISK_FULL: EXIT.unavailable,
   STALE: EXIT.unavailable,
   TIMED_OUT: EXIT.timedOut,
   WRONG_CLUSTER: EXIT.refusedIdentity,

@@ -113,7 +113,7 @@ function* state({ id, report }: Running, look: Look): Iterable<Finding> {
       ...failure,
       trouble: 'disk-full',
       sentence: `The disk of ${id} takes no writes: ${reason}.`,
-      advice: 'Free space, or check the disk. The node recovers by itself.',
+      advice: 'Delete keys, free space, or check the disk. The node recovers by itself.',
     };
   } else if (needed === undefined) {
     yield {

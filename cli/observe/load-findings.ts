@@ -90,12 +90,13 @@ function* delays(node: Running, { disk, loop }: LoadStatus): Iterable<Finding> {
 }
 
 function* shortages({ id, report }: Running, { resources: has }: LoadStatus): Iterable<Finding> {
-  if (has.diskFreeBytes < 0.1 * has.diskSizeBytes && report.state !== 'read-only') {
+  const wantedBytes = Math.max(0.1 * has.diskSizeBytes, 2 * has.diskReservedBytes);
+  if (has.diskFreeBytes < wantedBytes && report.state !== 'read-only') {
     yield {
       trouble: 'disk-full',
       node: id,
-      sentence: `The disk of ${id} has only ${formatBytes(has.diskFreeBytes)} of ${formatBytes(has.diskSizeBytes)} free.`,
-      advice: 'Free space, or enlarge the volume.',
+      sentence: `The disk of ${id} has only ${formatBytes(has.diskFreeBytes)} of ${formatBytes(has.diskSizeBytes)} free.${has.diskReservedBytes > 0 ? ` It takes no new data once only ${formatBytes(has.diskReservedBytes)} are.` : ''}`,
+      advice: 'Delete keys, free space, or enlarge the volume.',
     };
   }
   if (has.maxFiles > 0 && has.openFiles > 0.8 * has.maxFiles) {

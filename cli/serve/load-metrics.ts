@@ -34,7 +34,16 @@ export function loadMetrics(load: LoadStatus): Metric[] {
     metric('last_repaired_seconds', 'Time since both were last equal.', byPeer('repairedAgoMs')),
     metric('client_connections', 'Open channels of SDKs.', load.clientConnections),
     metric('spans_dropped_total', 'Spans that could not be exported.', load.spansDropped),
-    metric('disk_free_bytes', 'Room for data.', used.diskSizeBytes ? used.diskFreeBytes : []),
+    metric(
+      'disk_free_bytes',
+      'Free bytes of the disk of the data folder.',
+      used.diskSizeBytes ? used.diskFreeBytes : [],
+    ),
+    metric(
+      'disk_reserved_bytes',
+      'Free bytes that are kept for deletes, repairs and compactions.',
+      used.diskReservedBytes,
+    ),
     metric('disk_size_bytes', 'Size of the disk of the data folder.', used.diskSizeBytes || []),
     metric('heap_bytes', 'JavaScript heap in use.', used.heapBytes),
     metric('heap_limit_bytes', 'Limit of the JavaScript heap.', used.heapLimitBytes),

@@ -83,7 +83,7 @@ async function answer(
 
 function listening(server: Server, port: number, host: string): Promise<void> {
   return new Promise((resolve, reject) => {
-    server.once('error', reject).listen(port, host, () => resolve());
+    server.once('error', reject).listen({ port, host, exclusive: true }, () => resolve());
   });
 }
 

@@ -14,6 +14,7 @@ import { formatBytes } from '../output/durations.js';
 import { note } from '../output/output.js';
 import type { MetricsServer, StatusSource } from './metrics.js';
 import { systemClock } from '../../src/io/ports/clock.js';
+import { noteBusError } from '../../src/io/level/table-check.js';
 import { memoryLimitBytes } from '../../src/io/resources.js';
 import { EventLog } from '../../src/observe/event-log.js';
 import { collectBuffersEarly } from '../../src/io/level/native-garbage.js';
@@ -72,6 +73,7 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
   const output = createNodeLog(config);
   const log = new EventLog(output, systemClock);
   ignoreSignals(log);
+  reportBusErrors(config.data, log);
   // EventLog would leave out all but five of them.
   for (const line of warnings) output.warn({ event: 'node.settings' }, line);
   logSettings(config, log);
@@ -167,6 +169,25 @@ function ignoreSignals(log: Log): void {
 }
 
 /**
+ * LevelDB maps its tables, so a sector that cannot be read raises SIGBUS. It does so in one of
+ * LevelDB's threads, which then faults again and again. So this thread can still leave word.
+ */
+function reportBusErrors(data: string, log: Log): void {
+  if (process.platform !== 'linux') return;
+  process.once('SIGBUS', (signal) => {
+    try {
+      log.error(
+        { event: 'disk.unreadable', signal },
+        `SIGBUS: the disk cannot read a file in ${data}. The node ends; at its next start it checks its tables, and is rebuilt if one is bad`,
+      );
+      noteBusError(data);
+    } finally {
+      process.kill(process.pid, signal);
+    }
+  });
+}
+
+/**
  * Starts the metrics server if it is configured. If its port is in use, the node does not start.
  */
 async function metricsOf(
@@ -185,7 +206,7 @@ async function metricsOf(
     return metrics;
   } catch (error) {
     // If the node runs already, the advice to take another port would mislead.
-    const locked = await (await import('../../src/io/level/level-store.js')).lockedError(data);
+    const locked = await (await import('../../src/io/level/folder-lock.js')).lockedError(data);
     if (locked) throw (await import('../../src/replica/failure.js')).storeFailure(locked, node);
     throw new CommandFailure(
       EXIT.error,

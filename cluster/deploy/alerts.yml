@@ -27,11 +27,13 @@ groups:
           summary: '{{ $value | humanizePercentage }} of the requests fail.'
           run: kvctl doctor; kvctl slow --failed
       - alert: QuorateDiskFills
-        expr: quorate_disk_free_bytes / quorate_disk_size_bytes < 0.1 and predict_linear(quorate_disk_free_bytes[6h], 86400) < 0
+        expr: |
+          quorate_disk_free_bytes < 2 * quorate_disk_reserved_bytes
+            or quorate_disk_free_bytes / quorate_disk_size_bytes < 0.1 and predict_linear(quorate_disk_free_bytes[6h], 86400) < 0
         for: 10m
         labels: { severity: page }
         annotations:
-          summary: 'The disk of {{ $labels.node }} is full within a day. Then it takes no writes.'
+          summary: 'The disk of {{ $labels.node }} is nearly full, or will be within a day. Then it takes no new data.'
           run: kvctl doctor
       - alert: QuorateNodeDown
         expr: quorate:member_known unless on (peer) label_replace(quorate:member_up, "peer", "$1", "node", "(.*)")

@@ -25,6 +25,10 @@ export function isPromised(answer: SlotAnswer | undefined): boolean {
   return typeof answer === 'object' && answer.kind === 'refused' && answer.promised !== undefined;
 }
 
+export function isDiskFull(answer: SlotAnswer): boolean {
+  return typeof answer === 'object' && answer.kind === 'refused' && answer.code === 'DISK_FULL';
+}
+
 /** The answer to a read whose `minVersion` no replica has. `newest` is the newest record found. */
 export function staleAnswer(
   newest: Uint8Array | undefined,

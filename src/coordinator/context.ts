@@ -36,6 +36,8 @@ export interface CoordinatorOptions extends PeerStateOptions {
   readonly observe: (version: Version) => void;
   /** Whether the node's clock is so wrong that the node may not coordinate writes. */
   readonly quarantined: () => boolean;
+  /** Whether a node is known to take no new data. Default: none is. */
+  readonly isDiskFull?: (nodeId: string) => boolean;
   /** Asks `holder`, which has a write on disk, to keep a hint for `nodeId`, which missed it. */
   readonly keepHint?: (nodeId: string, key: Uint8Array, holder: string) => void;
 

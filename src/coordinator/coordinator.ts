@@ -4,6 +4,7 @@ import { KvError } from '../core/errors.js';
 import { hash32 } from '../core/records/hash.js';
 import { checkKey } from '../core/limits.js';
 import type { MemberStatus } from '../core/cluster/membership.js';
+import { isTombstone } from '../core/records/record.js';
 import { readVersion } from '../core/records/version.js';
 import type {
   NodeAnswer,
@@ -27,6 +28,7 @@ import {
   targetOf,
 } from './validation.js';
 import { Explanation } from './explain.js';
+import { checkRoom } from './full-disks.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from './in-flight.js';
 import type { Coordinator, CoordinatorCounters, Operation, ReplicaCopy } from './request.js';
 import { Patience } from './patience.js';
@@ -247,6 +249,8 @@ class Dispatcher {
     if (lag !== undefined) return lag;
     const target = targetOf(operation, keyHash, context.routes());
     if (target instanceof KvError) return target;
+    const full = isTombstone(operation.record) ? undefined : checkRoom(context, target);
+    if (full !== undefined) return full;
     context.counters.writes++;
     context.observe(version);
     if (operation.options.level === 'LINEARIZABLE') this.#rounds.put(target, version);

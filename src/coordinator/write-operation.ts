@@ -8,7 +8,14 @@ import { readWallMs, VERSION_BYTES } from '../core/records/version.js';
 import { WriteTally } from '../core/quorums/write-tally.js';
 import { SUCCEEDED } from '../io/messages/link.js';
 import type { ApplyAnswer, ApplyCall } from '../io/messages/peer.js';
-import { failure, isPromised, missCode, replicaOutcome, type SlotAnswer } from './answers.js';
+import {
+  failure,
+  isDiskFull,
+  isPromised,
+  missCode,
+  replicaOutcome,
+  type SlotAnswer,
+} from './answers.js';
 import type { Context } from './context.js';
 import { discardEarlierIncarnations } from './incarnations.js';
 import { keepHints } from './keep-hints.js';
@@ -130,7 +137,12 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     else if (verdict === 'met' && this.#ahead === undefined) this.#succeed();
     else if (verdict === 'met' || answers.some((answer) => this.#needsRound(answer)))
       this.#continueAsRound();
-    else this.fail(missCode(answers));
+    else if (!this.#mayAllBeFull) this.fail(missCode(answers));
+  }
+
+  /** Disks often fill together. If the other replicas refuse too, the outcome is `none`. */
+  get #mayAllBeFull(): boolean {
+    return !this.#tally.complete && this.#tally.answered === 0 && this.answers.some(isDiskFull);
   }
 
   /**

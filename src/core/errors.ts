@@ -81,6 +81,11 @@ export const ERROR_CODES = {
     advice:
       'The node could not read or write its disk. See the log of the node, and check the disk and its free space.',
   },
+  DISK_FULL: {
+    retryable: false,
+    advice:
+      'Reads and deletes still work. Delete keys, or give the nodes that the message names more space; they then take writes again by themselves.',
+  },
   RECORD_CORRUPT: {
     retryable: true,
     advice:
@@ -88,7 +93,8 @@ export const ERROR_CODES = {
   },
   LOCKED: {
     retryable: false,
-    advice: 'Another process is using the data folder. Stop that process, or use another folder.',
+    advice:
+      'Another node is using the data folder. Stop it, or give this node a folder, an id and a port of its own.',
   },
   REFUSED: {
     retryable: false,

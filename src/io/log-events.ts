@@ -11,6 +11,8 @@ interface Events {
     | 'slow'
     | 'freed'
     | 'compacting'
+    | 'checking'
+    | 'corrected'
     | 'damaged'
     | 'unreadable'
     | 'gone';

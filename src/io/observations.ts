@@ -40,6 +40,8 @@ export interface LoopLoad {
 export interface Resources {
   readonly diskFreeBytes: number;
   readonly diskSizeBytes: number;
+  /** With only so many free bytes, the node takes no new data. */
+  readonly diskReservedBytes: number;
   readonly heapBytes: number;
   readonly heapLimitBytes: number;
   readonly residentBytes: number;

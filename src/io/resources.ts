@@ -8,7 +8,7 @@ import type { Resources } from './observations.js';
 /** What this process uses, and its limits. Never rejects. Open files are known only on Linux. */
 export async function readResources(
   dataFolder: string,
-): Promise<Omit<Resources, 'memorySettingBytes' | 'indexCapacity'>> {
+): Promise<Omit<Resources, 'diskReservedBytes' | 'memorySettingBytes' | 'indexCapacity'>> {
   const [disk, files] = await Promise.all([
     statfs(dataFolder).catch(() => ({ bavail: 0, blocks: 0, bsize: 0 })),
     readdir('/proc/self/fd').catch(() => []),

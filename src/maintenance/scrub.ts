@@ -11,7 +11,8 @@ export interface ScrubOptions extends Omit<SystemPorts, 'clock'> {
 
 /**
  * Reads all records again, one partition after another, and compares them with the hash trees. So
- * damage is found while other replicas still have what was lost, and a wrong tree is rebuilt.
+ * damage is found while other replicas still have what was lost, and a wrong tree is rebuilt. With
+ * each partition it checks a share of the store's files, whose own fields no record covers.
  *
  * It begins with a random partition: a node that restarts often would never reach the last one
  * otherwise. It leaves a replica alone that is being rebuilt: its index may lack entries, and the
@@ -20,11 +21,13 @@ export interface ScrubOptions extends Omit<SystemPorts, 'clock'> {
 export function createScrub({ replica, timers, random, log, everyMs }: ScrubOptions): Part {
   const { sweeper, trees, servingState } = replica;
   let next = Math.floor(random.fraction() * PARTITIONS);
+  let files = next;
   return createLoop({
     name: 'the scrub',
     everyMs,
     async work(signal) {
       if (sweeper.needsWalk) await sweeper.walkAgain();
+      await replica.checkFiles((files = (files + 1) % PARTITIONS), PARTITIONS);
       if (!trees.ready || servingState.state !== 'serving') return;
       const partition = next;
       // Also if this partition can't be read, so that the others get their turn.

@@ -58,6 +58,8 @@ export interface Node {
   refusalBy(nodeId: string): ReplicaFailure | undefined;
   /** The ids of the replicas of a partition, in the order of its preference list. */
   replicasOf(partition: number): readonly string[];
+  /** Tells the other members at once that this node's disk has become full. */
+  announceFullDisk(): void;
   /** What the node tells whoever connects. */
   welcome(): Welcome;
   /**
@@ -106,6 +108,8 @@ function contextOf(settings: NodeSettings, ports: NodePorts) {
     answers: new ByteBudget((settings.memory ?? SMALL_MEMORY).callBytes, timers),
     knows: settings.knows ?? KNOWS,
     tempo: settings.tempo ?? DEFAULT_TEMPO,
+    /** The other members that have last said that their disks are full. */
+    fullDisks: new Set<string>(),
     placement: (): Placement => parts.replica.list.layout.placement,
     quarantined: (): boolean => parts.watch.quarantined(),
     clusterIdentity: (): string => parts.replica.clusterIdentity.known,
@@ -197,6 +201,11 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
     beliefs: () => connections.gossip.beliefs(),
     refusalBy: (id) => connections.introduced.get(id)?.refusal,
     replicasOf: (partition) => idsOf(replica.list.layout.replicasOf(partition)),
+    announceFullDisk() {
+      const ping = { from: nodeId, rumours: [], diskFull: true };
+      const deadlineMs = clock.monotonicMs() + context.tempo.gossipMs;
+      for (const peer of connections.others) void peer.ping(ping, deadlineMs);
+    },
     welcome: () => welcomeOf(context),
     async stop(graceMs) {
       await coordinator.drain(graceMs);
@@ -235,7 +244,10 @@ function openReplica(context: Context): Promise<LocalReplica> {
     quarantined,
     horizonLagMs: tempo.horizonLagMs,
     longestRequestMs: tempo.longestRequestMs,
-    gossip: (request) => parts.connections.gossip.exchange(request),
+    gossip(request) {
+      if (request.diskFull) context.fullDisks.add(request.from);
+      return parts.connections.gossip.exchange(request);
+    },
     memory: settings.memory,
     trustFolder,
     knows,
@@ -289,6 +301,7 @@ function coordinatorOf(context: Context): NodeCoordinator {
     maxDriftMs,
     stamp: () => replica.stamp(),
     isDiskStalled: (leastMs) => replica.isDiskStalled(leastMs),
+    isDiskFull: (id) => (id === nodeId ? replica.isFull : context.fullDisks.has(id)),
     observe: (version) => void replica.hlc.observe(version),
     quarantined,
     onAlive: (id) => parts.connections.gossip.heard(id),
@@ -315,6 +328,8 @@ function createGossip(
     onRound: () => parts.watch.evaluate(),
     onPong(id, pong, sentAtMs) {
       parts.watch.heard(id, pong, sentAtMs);
+      if (pong.diskFull) context.fullDisks.add(id);
+      else context.fullDisks.delete(id);
       parts.reconfiguration.onListVersion(id, pong.placementVersion);
     },
     onPing: (id, roundTripMs) => parts.coordinator.pinged(id, roundTripMs),

@@ -3,33 +3,39 @@ import { join } from 'node:path';
 import { StoreError, type StoreBatch, type StoreOpener } from '../io/ports/store.js';
 
 /**
- * Notices that the data folder of a running node was deleted, moved or replaced. LevelDB does not:
- * it goes on syncing to its open files, which the next start will not find.
+ * Notices that the data folder of a running node was deleted, moved, replaced, or opened by a program
+ * that got past its locks. LevelDB does not: it goes on syncing to its open files, which the next
+ * start will not find.
  *
- * The folder is known by the inode of LevelDB's lock file. That file is open, so no other can get
- * its number. The write-ahead log must be there too: people take it for a log file, and delete it.
- * Each commit looks at both after the sync, which costs two system calls for a group of writes.
+ * All of these leave another file under the name CURRENT, or none. Each commit looks at it after the
+ * sync, which costs one system call for a group of writes.
  */
 export class FolderGuard {
   readonly #lockFile: string;
-  #pinned: Stats | undefined;
+  readonly #currentFile: string;
+  /** The files as this node's last opening has left them. */
+  #lock: Stats | undefined;
+  #current: Stats | undefined;
   #logFile = '';
 
   constructor(private readonly folder: string) {
     this.#lockFile = join(folder, 'LOCK');
+    this.#currentFile = join(folder, 'CURRENT');
   }
 
   /** Call this once the store is open. Until then, a damaged one may be set aside. */
   pin(): void {
-    this.#pinned = statSync(this.#lockFile);
+    this.#lock = statSync(this.#lockFile);
+    this.#current = statSync(this.#currentFile);
   }
 
   /** Undefined while the folder is in its place. */
   get problem(): string | undefined {
-    if (this.#pinned === undefined) return undefined;
-    if (!this.#isInPlace(this.#pinned)) {
+    if (this.#lock === undefined) return undefined;
+    if (!isSameFile(this.#lock, statOf(this.#lockFile)))
       return `the data folder ${this.folder} was deleted, moved or replaced while the node ran`;
-    }
+    if (!this.#isCurrent)
+      return `the data folder ${this.folder} was opened by another program while the node ran`;
     if (this.#hasLog()) return undefined;
     return `the .log file in ${this.folder}, which held the latest writes, was deleted while the node ran`;
   }
@@ -40,22 +46,33 @@ export class FolderGuard {
       const { problem } = this;
       if (problem !== undefined) throw new StoreError('failed', problem);
     };
+    const checkCurrent = (): void => (this.#isCurrent ? undefined : check());
     const checked = (batch: StoreBatch): StoreBatch => {
       const commit = batch.commit.bind(batch);
-      batch.commit = (options) => commit(options).then(check);
+      batch.commit = (options) => commit(options).then(checkCurrent);
       return batch;
     };
     return {
       ...opener,
       hasRoom: async () => this.problem === undefined && opener.hasRoom(),
-      async open() {
+      open: async () => {
         check();
-        const store = await opener.open();
+        this.#current = undefined;
+        const store = await opener.open().finally(() => {
+          if (this.#lock !== undefined) this.#current = statOf(this.#currentFile);
+        });
         const batch = store.batch.bind(store);
         store.batch = () => checked(batch());
         return store;
       },
     };
+  }
+
+  /** A new file may get the inode of one that was removed, so the time counts too. */
+  get #isCurrent(): boolean {
+    if (this.#current === undefined) return true;
+    const now = statOf(this.#currentFile);
+    return isSameFile(this.#current, now) && now?.mtimeMs === this.#current.mtimeMs;
   }
 
   /** LevelDB begins a new log before it deletes the old one. */
@@ -70,13 +87,16 @@ export class FolderGuard {
       return true;
     }
   }
+}
 
-  #isInPlace({ dev, ino }: Stats): boolean {
-    try {
-      const now = statSync(this.#lockFile);
-      return now.ino === ino && now.dev === dev;
-    } catch {
-      return false;
-    }
+function isSameFile(file: Stats, other: Stats | undefined): boolean {
+  return file.ino === other?.ino && file.dev === other.dev;
+}
+
+function statOf(path: string): Stats | undefined {
+  try {
+    return statSync(path);
+  } catch {
+    return undefined;
   }
 }

@@ -37,7 +37,10 @@ export function reportHealth(
     wasGone = problem !== undefined;
     const serves = node.replica.connected && memberStateOf(node) === undefined && !lacksRoles(node);
     const takesWrites =
-      serves && !node.watch.quarantined() && (problem ?? node.replica.problem) === undefined;
+      serves &&
+      !node.watch.quarantined() &&
+      !node.replica.isFull &&
+      (problem ?? node.replica.problem) === undefined;
     for (const service of HEALTH_SERVICES) {
       server.setServing(service, service === WRITES_HEALTH ? takesWrites : serves);
     }

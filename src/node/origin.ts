@@ -4,6 +4,7 @@ import { clusterIdOf } from '../core/cluster/cluster-id.js';
 import { idsOf } from '../core/members/member-list.js';
 import type { ExposureOptions } from './exposure.js';
 import type { Welcome } from '../io/messages/link.js';
+import { syncFolder } from '../io/sync-folder.js';
 import type { Log } from '../io/ports/log.js';
 import { sleep, systemTimers } from '../io/ports/timers.js';
 import { problemIn } from '../maintenance/members/member-ports.js';
@@ -85,6 +86,7 @@ export function rememberOrigin(data: string, origin: Origin, log: Log): void {
   try {
     writeFileSync(`${file}.new`, text, { flush: true });
     renameSync(`${file}.new`, file);
+    syncFolder(data).catch(() => {});
   } catch (error) {
     log.warn({ event: 'members.unrecorded', err: error }, `cannot write ${file}`);
   }

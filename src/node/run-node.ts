@@ -2,10 +2,13 @@ import { clusterIdOf } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
 import { systemClock, type Clock } from '../io/ports/clock.js';
 import { watchFileHandles } from '../io/file-handles.js';
-import { levelStoreOpener } from '../io/level/level-store.js';
+import { lockFolder, type FolderLock } from '../io/level/folder-lock.js';
+import { levelStoreOpener } from '../io/level/level-opener.js';
+import { storeFailure } from '../replica/failure.js';
+import { restartAfterDamage } from './restart.js';
 import { silentLog, type Log } from '../io/ports/log.js';
 import { systemRandom } from '../io/ports/random.js';
-import type { StoreOpener } from '../io/ports/store.js';
+import type { StoreError, StoreOpener } from '../io/ports/store.js';
 import { systemTimers } from '../io/ports/timers.js';
 import { createNode, type Node } from './create-node.js';
 import { RELEASE } from '../release.js';
@@ -74,6 +77,35 @@ export interface RunningNode {
  */
 export async function runNode(options: NodeOptions, output: Log = silentLog): Promise<RunningNode> {
   checkExposure(options);
+  if (options.replaced) return startOnce(options, output);
+  const lock = await lockFolder(options.data).catch((error: unknown) => {
+    throw storeFailure(error, options.node);
+  });
+  try {
+    const node = await restartAfterDamage(output, (onDamage, signal) => {
+      // The operator has vouched for the folder as it was at the start, not for later damage.
+      const again = signal && { trustFolder: false, signal };
+      return startOnce({ ...options, ...again }, output, { lock, onDamage });
+    });
+    let stopping: Promise<void> | undefined;
+    const stop = async (): Promise<void> => {
+      await node.stop();
+      await lock.release();
+    };
+    return { ...node, stop: () => (stopping ??= stop()) };
+  } catch (error) {
+    await lock.release();
+    throw error;
+  }
+}
+
+/** What a node on a real disk is given. After `onDamage` it must be stopped and started again. */
+interface Disk {
+  readonly lock: FolderLock;
+  readonly onDamage: (reason: string) => void;
+}
+
+async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promise<RunningNode> {
   const revocations = new Revocations();
   const { clock: base = systemClock, faults = new InjectedFaults() } = options.replaced ?? {};
   const clock: Clock = { ...base, wallMs: () => base.wallMs() + faults.skewMs };
@@ -103,8 +135,11 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
   const system = { clock, timers: systemTimers, random: systemRandom };
   const shared = { ...system, selfId: options.node, facts, limits, faults };
   const links = createPeerLinks(shared, security, log);
-  const writeBufferBytes = options.memory?.writeBufferBytes;
   const folder = new FolderGuard(options.data);
+  let made: Node | undefined;
+  const opener = disk
+    ? folder.guard(openerOf(options, disk, log, () => made))
+    : options.replaced?.opener;
   const limited = new Map<string, { calls: number; atMs: number }>();
   let isMember = false;
   let onLeft: (() => void) | undefined;
@@ -113,9 +148,7 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
     {
       ...system,
       log,
-      opener:
-        options.replaced?.opener ??
-        folder.guard(levelStoreOpener(options.data, { log, writeBufferBytes })),
+      opener: opener as StoreOpener,
       revocations: security && revocations,
       observer,
       ...links.ports,
@@ -137,6 +170,7 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
       },
     },
   );
+  made = node;
   features = node.replica.features;
 
   const startedAtMs = clock.monotonicMs();
@@ -218,6 +252,40 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
     endpoint: server.address,
     status,
     stop: () => (stopping ??= stop()),
+  };
+}
+
+/** LevelDB. `made` gives the node once it runs; until then, its start deals with damage. */
+function openerOf(
+  { data, memory }: NodeOptions,
+  { lock, onDamage }: Disk,
+  log: Log,
+  made: () => Node | undefined,
+): StoreOpener {
+  const damaged = (reason: string): void => {
+    // They may have been computed from damaged bytes, so the stop must not save them.
+    made()?.replica.trees.clear();
+    onDamage(reason);
+  };
+  const opener = levelStoreOpener(data, {
+    log,
+    lock,
+    writeBufferBytes: memory?.writeBufferBytes,
+    onDamage: damaged,
+    onFull: () => made()?.announceFullDisk(),
+  });
+  return {
+    ...opener,
+    async verify() {
+      const found = await opener.verify();
+      if (found === 'damaged' && made()) damaged('its log has lost what was written');
+      return found;
+    },
+    open: () =>
+      opener.open().catch((error: StoreError) => {
+        if (error.reason === 'corrupt' && made()) damaged(error.message);
+        throw error;
+      }),
   };
 }
 

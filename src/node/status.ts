@@ -67,6 +67,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       ...sources.observer.load(links.map((link) => link.nodeId)),
       resources: {
         ...resources,
+        diskReservedBytes: node.replica.space?.reservedBytes ?? 0,
         memorySettingBytes: node.replica.memoryBytes,
         indexCapacity: node.replica.index.capacity,
       },
@@ -163,6 +164,10 @@ function stateOf({
   if (asMember !== undefined) return asMember;
   if (lacksRoles(node)) {
     return { state: 'waiting', reason: 'it has not read the access record from a quorum yet' };
+  }
+  if (node.replica.isFull) {
+    const why = 'its disk is full but for a reserve; it takes deletes, and no new data';
+    return { state: 'read-only', reason: why };
   }
   if (node.watch.quarantined()) {
     const offsetMs = Math.round(node.watch.offsetMs());

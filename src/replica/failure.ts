@@ -17,6 +17,12 @@ export const CORRUPT = refused(
   'RECORD_CORRUPT',
   'the stored record fails its checksum, so the replica abstains on this key',
 );
+export const DISK_FULL = refused('DISK_FULL', 'its disk is full');
+/** Background work tries again after this code. */
+export const NO_ROOM_FOR_REPAIR = refused(
+  'STORE_FAILED',
+  'its disk is full: it takes only deletes',
+);
 export const STOPPING = refused('UNAVAILABLE', 'the replica is stopping');
 
 /** A store error as people read it: the reason first, then the message of the disk. */
@@ -25,7 +31,7 @@ export function describeStoreError(error: unknown): string {
   if (!(error instanceof StoreError)) return message;
   switch (error.reason) {
     case 'locked':
-      return `the data folder is held by another process: ${message}`;
+      return `the data folder is held by another node: ${message}`;
     case 'corrupt':
       return `the data folder is damaged: ${message}`;
     case 'read-only':

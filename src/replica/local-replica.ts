@@ -40,7 +40,7 @@ import { statusOf, type ReplicaStatus } from './replica-status.js';
 import { ReplicaValidator } from './replica-validation.js';
 import { ServingState } from './serving-state.js';
 import { checkDisk, type DiskCheck } from './store/disk-check.js';
-import { StoreError } from '../io/ports/store.js';
+import { StoreError, type Space } from '../io/ports/store.js';
 import { Sweeper } from './store/sweep.js';
 import { TreeAnswers } from './merkle/tree-answers.js';
 import type { Trees } from './merkle/trees.js';
@@ -301,6 +301,7 @@ export class LocalReplica extends ForwardingPeer {
     if (this.#stopping) return STOPPING;
     return {
       kind: 'pong',
+      ...(this.isFull && { diskFull: true }),
       nodeId: this.nodeId,
       wallMs: this.#options.clock.wallMs(),
       hlc: this.hlc.latest,
@@ -316,6 +317,29 @@ export class LocalReplica extends ForwardingPeer {
   /** Why it accepts no writes; undefined while it accepts them. */
   get problem(): string | undefined {
     return this.#commit.problem;
+  }
+
+  get space(): Space | undefined {
+    return this.#folder.store.space;
+  }
+
+  /** Whether it takes no new data, because only the reserve of its disk is left. */
+  get isFull(): boolean {
+    return this.space?.isFull === true;
+  }
+
+  /** See {@link KnownRecords.releasedBytes}. */
+  get releasedBytes(): number {
+    return this.#known.releasedBytes;
+  }
+
+  set releasedBytes(bytes: number) {
+    this.#known.releasedBytes = bytes;
+  }
+
+  /** See {@link Store.checkFiles}. */
+  checkFiles(part: number, parts: number): Promise<void> {
+    return this.#folder.store.checkFiles(part, parts);
   }
 
   /** A meta entry that is safe to lose. Undefined if it is absent or cannot be read. */

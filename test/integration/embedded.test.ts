@@ -1,8 +1,9 @@
 import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, readdirSync, rmSync } from 'node:fs';
+import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { Level } from 'level';
 import { afterAll, expect, test } from 'vitest';
 import { startNode } from '../../src/node/embedded.js';
 import { connect } from '../../src/index.js';
@@ -65,4 +66,53 @@ test('kvctl dev cluster passes on arguments and exit code, and names itself in a
   const args = [KVCTL, 'dev', 'cluster', 'status', '-o', 'json'];
   const { status, stderr } = spawnSync(process.execPath, args, { cwd: folder, encoding: 'utf8' });
   expect([status, stderr]).toEqual([5, expect.stringContaining('`npx kvctl dev cluster up`')]);
+});
+
+test('a second node for a folder is refused, and the first one loses nothing', async () => {
+  const [first, second] = (await freePorts(2)).map((port) => `127.0.0.1:${port}`);
+  const options = { node: 'n1', members: `n1=${first}`, data: join(folder, 'twice') };
+  await using node = await startNode(options);
+  for (const data of [options.data, `${options.data}/`])
+    await expect(startNode({ ...options, data, listen: second })).rejects.toMatchObject({
+      code: 'LOCKED',
+    });
+  await (await node.connect(PATIENT)).put('k', 'v');
+  await node.stop();
+  await using again = await startNode(options);
+  expect(await (await again.connect(PATIENT)).get('k')).toBe('v');
+});
+
+test('a node whose folder another program has opened acknowledges no more writes', async () => {
+  const members = `n1=127.0.0.1:${(await freePorts(1))[0]}`;
+  await using node = await startNode({ node: 'n1', members, data: join(folder, 'opened') });
+  const kv = await node.connect(PATIENT);
+  await kv.put('k', 'v');
+  const other = new Level(`${join(folder, 'opened')}/`);
+  await other.open();
+  await other.close();
+  await expect(kv.put('k', 'w', { timeoutMs: 500 })).rejects.toThrow();
+  expect(await node.status()).toMatchObject({
+    state: 'read-only',
+    reason: expect.stringContaining('opened by another program'),
+  });
+});
+
+test('of two workers of node:cluster with one address, only one becomes the node', async () => {
+  const program = join(folder, 'workers.mjs');
+  writeFileSync(
+    program,
+    `import cluster from 'node:cluster';
+    import { startNode } from '${new URL('../../src/node/embedded.js', import.meta.url).href}';
+    if (cluster.isPrimary) {
+      const told = [cluster.fork(), cluster.fork()].map((worker) => new Promise((done) => worker.once('message', done)));
+      console.log((await Promise.all(told)).sort().join());
+      for (const worker of Object.values(cluster.workers)) worker.process.kill('SIGKILL');
+    } else {
+      const options = { node: 'n1', members: process.argv[2], data: 'worker-' + cluster.worker.id };
+      process.send(await startNode(options).then(() => 'listens', (error) => error.code));
+    }`,
+  );
+  const args = [program, `n1=127.0.0.1:${(await freePorts(1))[0]}`];
+  const { stdout } = spawnSync(process.execPath, args, { cwd: folder, encoding: 'utf8' });
+  expect(stdout).toBe('UNAVAILABLE,listens\n');
 });

@@ -5,7 +5,7 @@ import { fileURLToPath } from 'node:url';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { encodeRecord } from '../../src/core/records/record.js';
 import { connect, type Kv } from '../../src/index.js';
-import { levelStoreOpener } from '../../src/io/level/level-store.js';
+import { levelStoreOpener } from '../../src/io/level/level-opener.js';
 import { recordKey } from '../../src/replica/store/layout.js';
 import { NO_FAULT_SETTINGS, type NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';

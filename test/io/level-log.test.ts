@@ -5,7 +5,7 @@ import * as fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { crc32c } from '../../src/io/level/crc32c.js';
 import { inspectLog } from '../../src/io/level/level-log.js';
-import { levelStoreOpener } from '../../src/io/level/level-store.js';
+import { levelStoreOpener } from '../../src/io/level/level-opener.js';
 import { seededRandom } from '../seeded-random.js';
 
 const SEED = { seed: 4, numRuns: 300 };
@@ -91,6 +91,27 @@ describe('the log of a LevelDB', () => {
         const extended = Buffer.alloc(written + 512 * zeroSectors);
         log.copy(extended, 0, 0, written);
         expect(inspectLog(extended)).toBe('torn');
+      }),
+      SEED,
+    );
+  });
+
+  test('is torn when zeros begin anywhere in its last batch, also right behind the one before', () => {
+    const lastAt = [...ends].sort((a, b) => a - b).at(-2) ?? 0;
+    for (let from = lastAt; from < log.length - 1; from++)
+      expect(inspectLog(Buffer.from(log).fill(0, from)), `from byte ${from}`).toBe('torn');
+  });
+
+  test('is torn when the sectors of its last batch have reached the disk out of order', () => {
+    const [from = 0, to = 0] = [...ends].sort((a, b) => a - b).slice(30, 32);
+    expect(to - from).toBeGreaterThan(80_000);
+    const sectors = fc.integer({ min: Math.floor(from / 512), max: Math.floor(to / 512) - 1 });
+    fc.assert(
+      fc.property(fc.array(sectors, { minLength: 1 }), (missing) => {
+        const holed = Buffer.from(log.subarray(0, to));
+        for (const sector of missing)
+          holed.fill(0, Math.max(512 * sector, from), 512 * (sector + 1));
+        expect(inspectLog(holed)).toBe('torn');
       }),
       SEED,
     );

@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { storeErrorOf } from '../../src/io/level/level-error.js';
-import { levelStoreOpener } from '../../src/io/level/level-store.js';
+import { levelStoreOpener } from '../../src/io/level/level-opener.js';
 import { listSetAside } from '../../src/io/level/set-aside.js';
 
 const keyOf = (i: number): Buffer => Buffer.from(`k${String(i).padStart(3, '0')}`);

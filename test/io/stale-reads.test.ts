@@ -7,9 +7,9 @@ import { dirname, join } from 'node:path';
 import { setImmediate as turn } from 'node:timers/promises';
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { LevelDB, type Database } from '../../src/io/level/level-database.js';
-import { newestLog } from '../../src/io/level/level-log.js';
+import { newestLog } from '../../src/io/level/level-files.js';
 import { rangesOfTables } from '../../src/io/level/level-manifest.js';
-import { levelStoreOpener, openLevelStore } from '../../src/io/level/level-store.js';
+import { levelStoreOpener, openLevelStore } from '../../src/io/level/level-opener.js';
 import { SnapshotGate } from '../../src/io/level/snapshot-gate.js';
 import { unmarkOrdered } from '../../src/io/level/version-order.js';
 import { silentLog } from '../../src/io/ports/log.js';
@@ -59,12 +59,14 @@ describe('what the snapshot gate assumes of the library', () => {
 
   test('cursors and views keep their state, and keep no old version in new tables', async () => {
     const store = await openLevelStore(folder);
-    await store.batch().put(key('k'), value(1, MB)).commit({ sync: false });
-    await store.compact();
+    const writeAndCompact = async (of: Uint8Array): Promise<void> => {
+      await store.batch().put(key('k'), of).del(key('l')).commit({ sync: false });
+      for (let from = await store.compact(); from; from = await store.compact(from));
+    };
+    await writeAndCompact(value(1, MB));
     const view = store.view();
     const cursors = [store.cursor(ALL), view.cursor(ALL)];
-    await store.batch().put(key('k'), value(2)).commit({ sync: false });
-    await store.compact();
+    await writeAndCompact(value(2));
 
     // Opening a copy removes the tables that only iterators need.
     const copy = `${folder}-copy`;

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'vitest';
 import { rangesOfTables } from '../../src/io/level/level-manifest.js';
-import { openLevelStore } from '../../src/io/level/level-store.js';
+import { openLevelStore } from '../../src/io/level/level-opener.js';
 import type { Store, StoreCursor, StoreEntry } from '../../src/io/ports/store.js';
 import { seededRandom } from '../seeded-random.js';
 

@@ -3,7 +3,7 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
-import { openLevelStore } from '../../src/io/level/level-store.js';
+import { openLevelStore } from '../../src/io/level/level-opener.js';
 import { keepTablesUnmapped } from '../../src/io/level/unmapped-tables.js';
 
 test.runIf(process.platform === 'linux')(

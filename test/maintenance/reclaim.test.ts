@@ -8,12 +8,16 @@ const EVERY_MS = 1_000;
 const MB = 1024 * 1024;
 
 /** A replica whose store is compacted in three steps of one second each. */
-function reclaiming(status: Partial<ReplicaStatus> = {}) {
+function reclaiming(status: Partial<ReplicaStatus> = {}, meta: { saved?: Uint8Array } = {}) {
   const time = createVirtualTime(0);
   const { clock, timers } = time;
   const begun: { readonly part: number; readonly atMs: number }[] = [];
   const replica = {
     horizons: { dropped: 0 },
+    space: { isFull: false, reservedBytes: 0, admit: () => true },
+    releasedBytes: 0,
+    loadMeta: async () => meta.saved,
+    saveMeta: async (_: Uint8Array, value: Uint8Array) => void (meta.saved = value),
     status: async () =>
       ({ records: 1_000, storeBytes: MB, liveBytes: MB, ...status }) as ReplicaStatus,
     async compact(from?: Uint8Array) {
@@ -52,6 +56,43 @@ test('a few deleted keys do not cause a compaction', async () => {
   replica.horizons.dropped = 50;
   await time.advance(60_000);
   expect(begun).toHaveLength(3);
+  await reclaim.stop();
+});
+
+test('a few large values cause a compaction, once they are a twentieth of the store', async () => {
+  const { time, replica, begun, reclaim } = reclaiming({
+    storeBytes: 100 * MB,
+    liveBytes: 99 * MB,
+  });
+  replica.releasedBytes = 4 * MB;
+  await time.advance(60_000);
+  expect(begun).toEqual([]);
+  replica.releasedBytes = 5 * MB;
+  await time.advance(600_000);
+  expect(begun.filter(({ part }) => part === 2)).toHaveLength(1);
+  await reclaim.stop();
+});
+
+test('released bytes are not forgotten in a restart', async () => {
+  const meta = {};
+  const before = reclaiming({}, meta);
+  before.replica.releasedBytes = 150 * MB;
+  await before.time.advance(EVERY_MS);
+  await before.reclaim.stop();
+  const { time, begun, reclaim } = reclaiming({}, meta);
+  await time.advance(60_000);
+  expect([before.begun.length, begun.at(-1)?.part]).toEqual([0, 2]);
+  await reclaim.stop();
+});
+
+test('a full disk is compacted once, and again after each delete', async () => {
+  const { time, replica, begun, reclaim } = reclaiming();
+  replica.space.isFull = true;
+  await time.advance(600_000);
+  expect(begun).toHaveLength(3);
+  replica.releasedBytes = 100;
+  await time.advance(600_000);
+  expect(begun).toHaveLength(6);
   await reclaim.stop();
 });
 

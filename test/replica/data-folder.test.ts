@@ -2,7 +2,7 @@ import { mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
-import { levelStoreOpener } from '../../src/io/level/level-store.js';
+import { levelStoreOpener } from '../../src/io/level/level-opener.js';
 import { SMALL_MEMORY } from '../../src/core/memory-plan.js';
 import { silentLog } from '../../src/io/ports/log.js';
 import { memoryStoreOpener } from '../../src/io/memory-store.js';
@@ -183,7 +183,7 @@ describe('a data folder in LevelDB', () => {
     await closeDataFolder(again, true);
   });
 
-  test('with a damaged block can be opened, and refuses pages that would lack keys of that block', async () => {
+  test('whose block is damaged while it is open refuses pages that would lack keys of that block', async () => {
     const opener = levelStoreOpener(path);
     const folder = await claim(opener);
     const batch = folder.store.batch();
@@ -191,14 +191,13 @@ describe('a data folder in LevelDB', () => {
     await batch.commit({ sync: true });
     await closeDataFolder(folder, true);
     // LevelDB writes its log to a table when it opens the store.
-    await closeDataFolder(await claim(opener), true);
+    const damaged = await claim(opener);
     const tables = (await readdir(path)).filter((name) => name.endsWith('.ldb')).sort();
     const table = join(path, tables[0] ?? '');
     const content = await readFile(table);
     content.fill(0xff, content.length >> 1, (content.length >> 1) + 40);
-    await writeFile(table, content);
+    await writeFile(table, content, { flag: 'r+' });
 
-    const damaged = await claim(opener);
     const { clock, timers } = createVirtualTime();
     const known = new KnownRecords(
       damaged.store,

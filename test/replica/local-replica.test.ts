@@ -16,7 +16,7 @@ import {
 } from '../../src/core/records/record.js';
 import { digestOfRecords } from '../../src/core/scans/scan-digest.js';
 import { systemClock } from '../../src/io/ports/clock.js';
-import { levelStoreOpener } from '../../src/io/level/level-store.js';
+import { levelStoreOpener } from '../../src/io/level/level-opener.js';
 import { silentLog } from '../../src/io/ports/log.js';
 import { memoryStoreOpener } from '../../src/io/memory-store.js';
 import type { ApplyAnswer, ReplicaPage, ReplicaScan } from '../../src/io/messages/peer.js';

@@ -163,8 +163,9 @@ describe('a sweep', () => {
     expect(await sweep(node)).toMatchObject({ records: 699, corrupt: 1, differing: 0 });
   });
 
-  test('finds records that the disk has lost or gained by itself, and a rebuild corrects trees and index', async () => {
+  test('finds records beyond the index that the disk has lost or gained by itself, and a rebuild corrects trees and index', async () => {
     const { disk, node } = await filled();
+    for (const key of [KEY, OTHER]) node.replica.index.leaveOut(key);
     await edit(disk, recordKey(KEY), undefined);
     await edit(disk, recordKey(OTHER), recordFor({ key: OTHER, atMs: 0, kind: 'put' }));
     await edit(disk, segmentEntryKey(hash32(THIRD), THIRD), undefined);
@@ -181,21 +182,31 @@ describe('a sweep', () => {
     expect(await node.replica.status()).toMatchObject({ treesDiffered: 3, scrubPasses: 2 / 256 });
   });
 
-  test('makes writes of records possible again that the disk has lost by itself', async () => {
+  test('takes records that the disk has lost or set back for damaged, until they are replaced', async () => {
     const { disk, node } = await filled();
     await edit(disk, recordKey(KEY), undefined);
-    const older = recordFor({ key: OTHER, atMs: 0, kind: 'put' });
-    await edit(disk, recordKey(OTHER), older);
-    await sweep(node);
-    const lost = recordFor({ key: KEY, atMs: 1, kind: kindOf(0) });
-    expect(await applyOne(node, KEY, lost)).toEqual({ kind: 'applied' });
-    expect((await index(disk)).found).toContain(nameOf(segmentEntryKey(hash32(KEY), KEY)));
-    const rebuilt = node.replica.sweeper.rebuild();
-    await node.time.settle();
-    await rebuilt;
-    const reverted = recordFor({ key: OTHER, atMs: 2, kind: kindOf(1) });
-    expect(await applyOne(node, OTHER, reverted)).toEqual({ kind: 'applied' });
+    await edit(disk, recordKey(OTHER), recordFor({ key: OTHER, atMs: 0, kind: 'put' }));
+    expect(await sweep(node)).toMatchObject({ corrupt: 2, differing: 0 });
+    for (const [i, key] of [KEY, OTHER].entries()) {
+      const record = recordFor({ key, atMs: i + 1, kind: kindOf(i) });
+      expect(await applyOne(node, key, record)).toMatchObject({ code: 'RECORD_CORRUPT' });
+      const repaired = node.replica.sweeper.repair(key, hash32(key), record);
+      await node.time.settle();
+      expect(await repaired).toBe('replaced');
+      expect(await readOne(node, key)).toMatchObject({ kind: 'found', record });
+    }
+    expect(await sweep(node)).toMatchObject({ records: 20, corrupt: 0, differing: 0 });
     await expectAllAgree(disk, node);
+  });
+
+  test.each([
+    ['nothing', undefined],
+    ['an older record', recordFor({ key: OTHER, atMs: 0, kind: 'put' })],
+  ])('is not needed for a read to refuse %s in place of what was written', async (_, found) => {
+    const { disk, node } = await filled();
+    await edit(disk, recordKey(OTHER), found);
+    expect(await readOne(node, OTHER)).toMatchObject({ kind: 'refused', code: 'RECORD_CORRUPT' });
+    expect(node.replica.corruptKeys).toHaveLength(1);
   });
 
   test('does not begin while the trees are rebuilt', async () => {

@@ -252,6 +252,7 @@ describe('the numbers of error codes', () => {
       'INTERNAL 18',
       'FORBIDDEN 19',
       'UNAUTHENTICATED 20',
+      'DISK_FULL 21',
     ]);
   });
 

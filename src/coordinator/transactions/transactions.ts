@@ -1,6 +1,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS } from '../../core/limits.js';
+import { hash32 } from '../../core/records/hash.js';
 import { horizonVersion } from '../../core/records/horizon.js';
 import { changedOf, hasIntent, versionOf } from '../../core/records/record.js';
 import { compareVersions, readVersion, type Version } from '../../core/records/version.js';
@@ -11,7 +12,7 @@ import {
   withoutIntent,
   type Intent,
 } from '../../core/transactions/intent.js';
-import { checkParts, decodeTransaction } from '../../core/transactions/transaction.js';
+import { checkParts, decodeTransaction, type Part } from '../../core/transactions/transaction.js';
 import {
   SUCCEEDED,
   type NodeAnswer,
@@ -20,8 +21,9 @@ import {
 } from '../../io/messages/link.js';
 import { refusal } from '../answers.js';
 import { INTENT_WAIT_MS, type Context, type Intents, type Scope, type Waiter } from '../context.js';
+import { checkRoom } from '../full-disks.js';
 import type { Operation } from '../request.js';
-import { checkLag, checkOutcome, checkStamp } from '../validation.js';
+import { checkLag, checkOutcome, checkStamp, targetOf } from '../validation.js';
 import { CommitQueue } from './commit-queue.js';
 import { Commits } from './commits.js';
 import { Decisions } from './decisions.js';
@@ -78,12 +80,23 @@ export class Transactions implements Intents {
     const bad =
       checkParts(transaction.parts, id.wallMs, limits) ??
       checkStamp(id, clock.wallMs(), maxDriftMs) ??
-      checkLag(operation, clock.wallMs() - id.wallMs, maxDriftMs);
+      checkLag(operation, clock.wallMs() - id.wallMs, maxDriftMs) ??
+      this.#checkRoom(operation, transaction.parts);
     if (bad !== undefined) return bad;
     counters.writes++;
     return this.#run(operation, (request) =>
       this.#queue.run(request, transaction.parts, () => this.commits.commit(request, transaction)),
     );
+  }
+
+  #checkRoom(operation: Operation, parts: readonly Part[]): KvError | undefined {
+    for (const { key, write } of parts) {
+      if (write?.value === undefined) continue;
+      const target = targetOf(operation, hash32(key), this.context.routes());
+      const full = target instanceof KvError ? undefined : checkRoom(this.context, target);
+      if (full !== undefined) return full;
+    }
+    return undefined;
   }
 
   answerRead(operation: Operation, answer: NodeAnswer): void {

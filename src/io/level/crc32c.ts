@@ -51,3 +51,32 @@ export function crc32c(bytes: Uint8Array, start = 0, end = bytes.length): number
   for (; i < end; i++) crc = (crc >>> 8) ^ (t0[(crc ^ at(i)) & 0xff] as number);
   return (crc ^ 0xffffffff) >>> 0;
 }
+
+/** LevelDB stores a CRC rotated and shifted, because its data may contain CRCs itself. */
+const MASK_DELTA = 0xa282ead8;
+
+export function masked(crc: number): number {
+  return (((crc >>> 15) | (crc << 17)) + MASK_DELTA) >>> 0;
+}
+
+/**
+ * The one bit of `data` that must be flipped for it to have the `stored` (masked) CRC, counted from
+ * its start; -1 if one bit of the stored CRC is wrong instead; undefined if no single bit explains
+ * the difference.
+ *
+ * Up to 256 MiB, no three errors look like none under CRC32C. So no two look like one. Wider damage
+ * passes for one bit with a chance of the number of bits in 2^32.
+ */
+export function findFlippedBit(data: Uint8Array, stored: number): number | undefined {
+  const crc = crc32c(data);
+  const wrong = (masked(crc) ^ stored) >>> 0;
+  if ((wrong & (wrong - 1)) === 0) return -1;
+  const rotated = (stored - MASK_DELTA) >>> 0;
+  const difference = crc ^ ((rotated >>> 17) | (rotated << 15));
+  // A CRC is linear: what a flip changes depends only on how many bits follow it.
+  for (let bit = 8 * data.length - 1, change = 1; bit >= 0; bit--) {
+    change = (change >>> 1) ^ (change & 1 ? POLYNOMIAL : 0);
+    if (change === difference) return bit;
+  }
+  return undefined;
+}

@@ -3,6 +3,7 @@ import { invariant } from '../../core/invariant.js';
 import { StoreError, type StoreBatch } from '../ports/store.js';
 import type { Database } from './level-database.js';
 import { storeErrorOf } from './level-error.js';
+import type { LogWatch } from './log-watch.js';
 import type { SnapshotGate } from './snapshot-gate.js';
 
 /** What an entry takes in the write buffer besides its key and value. */
@@ -31,6 +32,7 @@ export class LevelBatches {
   constructor(
     private readonly database: Database,
     private readonly gate: SnapshotGate,
+    private readonly logs: LogWatch,
     private readonly onWritten: (bytes: number, entries: number) => void,
   ) {}
 
@@ -43,9 +45,10 @@ export class LevelBatches {
 
   async write(native: NativeBatch, bytes: number, entries: number, sync: boolean): Promise<void> {
     try {
-      await this.gate.write(() => {
+      await this.gate.write(async () => {
         this.#checkOpen();
-        return native._write({ sync });
+        await native._write({ sync });
+        return entries > 0 ? this.logs.afterWrite() : undefined;
       });
     } catch (error) {
       throw storeErrorOf(error, 'a write failed');

@@ -1,13 +1,11 @@
+import { readdir, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { sizeOf } from './file-sizes.js';
+import { bytesOf, fileName, logsAmong, tablesAmong } from './level-files.js';
+import { sizesIn } from './level-parts.js';
 
 const DATA_FILE = /^\d+\.(?:ldb|sst|log)$/;
 const MANIFEST = /^MANIFEST-(\d+)$/;
-/**
- * Matches the line of one table: ` NUMBER:BYTES[` and its range of keys. Keys are escaped, so they
- * have no line breaks.
- */
-const LISTED_TABLE = /^ (\d+):(\d+)\[/gm;
 
 /**
  * Whether CURRENT is missing although the store was in use. LevelDB would take the folder for an
@@ -31,6 +29,20 @@ function hasBegun(names: readonly string[]): boolean {
 }
 
 /**
+ * Removes what a first opening has left if it was interrupted. LevelDB does not sync its first
+ * manifest, and would call the store corrupt. That manifest goes before anything is stored.
+ */
+export async function removeUnfinished(folder: string): Promise<void> {
+  const names = await readdir(folder);
+  if (!names.includes('MANIFEST-000001') || tablesAmong(names).length > 0) return;
+  const logs = logsAmong(names);
+  if ((await bytesOf(folder, logs)) > 0) return;
+  const manifests = names.filter((name) => MANIFEST.test(name)).sort();
+  for (const name of ['CURRENT', ...logs.map((log) => log.name), ...manifests.toReversed()])
+    await rm(join(folder, name), { force: true });
+}
+
+/**
  * Finds a table of an open store whose file has the wrong size. Returns a description, or
  * undefined if there is none. `tables` is LevelDB's property `leveldb.sstables`.
  *
@@ -38,12 +50,12 @@ function hasBegun(names: readonly string[]): boolean {
  * all further writes.
  */
 export async function findCutTable(folder: string, tables: string): Promise<string | undefined> {
-  for (const [, number = '', bytes] of tables.matchAll(LISTED_TABLE)) {
-    const name = `${number.padStart(6, '0')}.ldb`;
+  for (const [number, bytes] of sizesIn(tables)) {
+    const name = fileName(number, 'ldb');
     const size = await sizeOf(join(folder, name));
     // LevelDB has checked that all tables exist. One that is missing now was removed by a
     // compaction.
-    if (size !== undefined && size !== Number(bytes)) {
+    if (size !== undefined && size !== bytes) {
       return `${name} has ${size} of its ${bytes} bytes`;
     }
   }

@@ -33,3 +33,12 @@ function causesOf(error: unknown): Error[] {
   }
   return chain.length > 0 ? chain : [new Error(String(error))];
 }
+
+/** Runs `work`. Its errors become StoreErrors whose message begins with `what`. */
+export async function attempt<T>(what: string, work: () => Promise<T>): Promise<T> {
+  try {
+    return await work();
+  } catch (error) {
+    throw storeErrorOf(error, what);
+  }
+}

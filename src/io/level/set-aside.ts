@@ -13,7 +13,7 @@ export interface SetAsideStore {
 }
 
 /** All files of a LevelDB except LOG, which every attempt to open the store creates anew. */
-const LEVELDB_FILE = /^(?:CURRENT|MANIFEST-\d+|\d+\.(?:ldb|sst|log|dbtmp))$/;
+const LEVELDB_FILE = /^(?:CURRENT|MANIFEST-\d+|\d+\.(?:ldb|sst|log|kept|dbtmp))$/;
 const SET_ASIDE = /^damaged-(\d{4}-\d\d-\d\d)T(\d\d)-(\d\d)-(\d\d\.\d{3}Z)-/;
 const REASON_NAME = 'reason.txt';
 const MAX_NAME_LENGTH = 100;
@@ -35,6 +35,7 @@ export async function markDamaged(folder: string, movedTo = ''): Promise<void> {
 
 export async function unmarkDamaged(folder: string): Promise<void> {
   await rm(join(folder, MARK_NAME), { force: true });
+  await syncFolder(folder);
 }
 
 /** The size of the store in the folder, without stores that were set aside. */

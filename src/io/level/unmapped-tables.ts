@@ -2,7 +2,7 @@ import { linkSync, mkdtempSync, rmSync, truncateSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { isMainThread } from 'node:worker_threads';
-import { crc32c } from './crc32c.js';
+import { crc32c, masked } from './crc32c.js';
 import { LevelDB, type Database } from './level-database.js';
 
 /** How many tables LevelDB maps in one process (util/env_posix.cc). It reads the others. */
@@ -75,8 +75,7 @@ function manifestOf(tables: readonly number[]): Buffer {
     changes.push(7, LAST_LEVEL, ...varint(number), EMPTY_TABLE.length, ...key, ...key);
   }
   const record = Buffer.from([0, 0, 0, 0, 0, 0, 1, ...changes]);
-  const crc = crc32c(record, 6);
-  record.writeUInt32LE((((crc >>> 15) | (crc << 17)) + 0xa282ead8) >>> 0);
+  record.writeUInt32LE(masked(crc32c(record, 6)));
   record.writeUInt16LE(changes.length, 4);
   return record;
 }

@@ -17,13 +17,30 @@ export interface Store {
   /** The approximate size on disk in bytes. */
   sizeBytes(): Promise<number>;
   /**
-   * Frees the space of deleted and replaced entries in one part of the store. The part begins at
-   * `from`, or at the first key. Returns where the next part begins; undefined after the last
-   * part. Parts are small, so that other work does not wait long for the disk.
+   * Does one step of freeing the space of deleted and replaced entries, at `from` or at the first
+   * key. Returns the `from` of the next step; undefined after the last. Steps are small, so that
+   * other work does not wait long for the disk.
    */
   compact(from?: Uint8Array): Promise<Uint8Array | undefined>;
+  /**
+   * Checks the files of the store against their own checksums: one of so many parts, or all of them.
+   * Damage is reported to whoever opened the store, and rejects. Absent if there are no files.
+   */
+  checkFiles?(part?: number, parts?: number): Promise<void>;
+  /** Absent if the disk has no bound. */
+  readonly space?: Space | undefined;
   /** Waits for the operations under way. No call may follow. */
   close(): Promise<void>;
+}
+
+/** The room on a disk. Part of it is reserved, so that a store which is full can still shrink. */
+export interface Space {
+  /** Whether only the reserve is left. */
+  readonly isFull: boolean;
+  /** The store is full when the disk has only about so many bytes free. */
+  readonly reservedBytes: number;
+  /** Whether so many bytes may be written now. If so, they are counted. Repairs may use some of the reserve. */
+  admit(bytes: number, kind: 'new' | 'repair' | 'delete'): boolean;
 }
 
 /**

@@ -1,23 +1,31 @@
+import { compareKeys } from '../../core/scans/key-range.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { sleep } from '../../io/ports/timers.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
+import { RELEASED_KEY } from '../../replica/store/meta.js';
 import { createLoop, type Part } from '../loop.js';
 
 /**
- * A compaction reads and writes the whole store. It is worth that when this part of the records is
- * gone.
+ * A compaction reads and writes the whole store. It is worth that when this part of the records, or
+ * of their bytes, is gone.
  */
 const WORTHWHILE_PART = 0.05;
+/** Fewer bytes are worth neither a compaction nor a note on disk, unless the disk is full. */
+const WORTHWHILE_BYTES = 1024 * 1024;
 /**
  * The rest between two steps, as a multiple of the last step's time. Requests need the disk too.
  */
 const REST = 3;
 const MAX_REST_MS = 10_000;
+/** On a full disk, clients wait for the space. */
+const FULL_EVERY_MS = 2_000;
 /** Space that the log and new tables take, and that compaction can't free. */
 const USUAL_BYTES = 64 * 1024 * 1024;
 
+type Needed = 'status' | 'compact' | 'space' | 'releasedBytes' | 'loadMeta' | 'saveMeta';
+
 export interface ReclaimOptions extends Omit<SystemPorts, 'random'> {
-  readonly replica: Pick<LocalReplica, 'status' | 'compact'> & {
+  readonly replica: Pick<LocalReplica, Needed> & {
     readonly horizons: Pick<LocalReplica['horizons'], 'dropped'>;
   };
   /** Time between two checks. */
@@ -25,56 +33,107 @@ export interface ReclaimOptions extends Omit<SystemPorts, 'random'> {
 }
 
 /**
- * Compacts the store after many keys were deleted. LevelDB does so by itself only where new writes
- * come, so the disk would stay full for as long as nobody writes. It waits until no more tombstones
- * are dropped, so that one compaction is enough.
+ * Compacts the store after many keys or bytes were deleted. LevelDB does so by itself only where new
+ * writes come, so the disk would stay full for as long as nobody writes. It waits until the deletes
+ * have ended, so that one compaction is enough. A full disk does not wait, and takes what it can get.
  */
-export function createReclaim({ replica, clock, timers, log, everyMs }: ReclaimOptions): Part {
+export function createReclaim(options: ReclaimOptions): Part {
+  const { replica, everyMs, timers, log } = options;
+  const reclaim = new Reclaim(options);
+  return createLoop({
+    name: 'freeing the disk space of deleted keys',
+    everyMs: () => (replica.space?.isFull ? Math.min(everyMs, FULL_EVERY_MS) : everyMs),
+    work: (signal) => reclaim.check(signal),
+    timers,
+    log,
+  });
+}
+
+/** How many records have been removed since the start, and how many bytes wait to be freed. */
+interface Gone {
+  readonly records: number;
+  readonly bytes: number;
+}
+
+class Reclaim {
+  #lastCheck: Gone = { records: 0, bytes: 0 };
+  /** What the last compaction began with, less the bytes that it has freed. */
+  #lastTry: Gone | undefined;
+  /** The bytes as they are noted on disk, for the next start. */
+  #noted: number | undefined;
+  #wasFull = false;
+
+  constructor(private readonly options: ReclaimOptions) {}
+
+  async check(signal: AbortSignal): Promise<void> {
+    const { replica } = this.options;
+    if (this.#noted === undefined) {
+      this.#noted = Number(Buffer.from((await replica.loadMeta(RELEASED_KEY)) ?? []).toString());
+      replica.releasedBytes += this.#noted;
+    }
+    const gone = { records: replica.horizons.dropped, bytes: replica.releasedBytes };
+    if (Math.abs(gone.bytes - this.#noted) >= WORTHWHILE_BYTES) await this.#note();
+    const isDue = replica.space?.isFull ? this.#isNeeded(gone) : await this.#isWorthwhile(gone);
+    this.#wasFull = replica.space?.isFull === true;
+    this.#lastCheck = gone;
+    if (isDue) await this.#compact(gone, signal);
+  }
+
   /**
-   * Records that were gone when the last compaction began; undefined if there was none since the
-   * start.
+   * The disk may be full of overwritten values, which nobody has counted. But if another program has
+   * taken the reserve, a compaction fits only where keys were deleted.
    */
-  let reclaimed: number | undefined;
-  let seen = 0;
+  #isNeeded(gone: Gone): boolean {
+    if (gone.bytes > (this.#lastTry?.bytes ?? 0)) return true;
+    return !this.#wasFull && this.options.replica.space?.admit(0, 'repair') === true;
+  }
 
-  const isDue = async (): Promise<boolean> => {
-    const { dropped } = replica.horizons;
-    const isOver = dropped === seen;
-    seen = dropped;
-    if (!isOver) return false;
-    const { records, storeBytes = 0, liveBytes = Infinity } = await replica.status();
-    const gone = dropped - (reclaimed ?? 0);
-    if (gone > 0 && gone >= records * WORTHWHILE_PART) return true;
-    // Records deleted before this start of the node are not counted, so the size decides.
-    return reclaimed === undefined && storeBytes > 2 * liveBytes + USUAL_BYTES;
-  };
+  async #isWorthwhile(gone: Gone): Promise<boolean> {
+    const { records, storeBytes = 0, liveBytes = Infinity } = await this.options.replica.status();
+    const areBytesOver = gone.bytes - this.#lastCheck.bytes < WORTHWHILE_BYTES;
+    if (areBytesOver && gone.bytes >= Math.max(WORTHWHILE_BYTES, WORTHWHILE_PART * storeBytes))
+      return true;
+    if (gone.records !== this.#lastCheck.records) return false;
+    const removed = gone.records - (this.#lastTry?.records ?? 0);
+    if (removed > 0 && removed >= WORTHWHILE_PART * records) return true;
+    // Earlier releases note nothing on disk, so after a start the size decides too.
+    return this.#lastTry === undefined && storeBytes > 2 * liveBytes + USUAL_BYTES;
+  }
 
-  const compact = async (signal: AbortSignal): Promise<void> => {
-    reclaimed = seen;
+  async #compact(gone: Gone, signal: AbortSignal): Promise<void> {
+    const { replica, clock, timers, log } = this.options;
+    this.#lastTry = gone;
     const { storeBytes: before } = await replica.status();
-    let from: Uint8Array | undefined;
-    for (;;) {
+    if (gone.bytes >= WORTHWHILE_BYTES) {
+      // Values that were written and deleted lately become one table together with their deletes.
+      // LevelDB compacts a table only with another one, and the note makes that.
+      await replica.compact();
+      await this.#note();
+    }
+    for (let from: Uint8Array | undefined; ;) {
       signal.throwIfAborted();
       const beganMs = clock.monotonicMs();
-      from = await replica.compact(from);
-      if (from === undefined) break;
-      const tookMs = clock.monotonicMs() - beganMs;
-      await sleep(timers, Math.min(REST * tookMs, MAX_REST_MS), signal);
+      const next = await replica.compact(from);
+      if (next === undefined) break;
+      // Only a write shows that a compaction has failed.
+      if (from !== undefined && compareKeys(next, from) === 0) await this.#note();
+      from = next;
+      const restMs = replica.space?.isFull ? 0 : REST * (clock.monotonicMs() - beganMs);
+      await sleep(timers, Math.min(restMs, MAX_REST_MS), signal);
     }
+    replica.releasedBytes = Math.max(replica.releasedBytes - gone.bytes, 0);
+    this.#lastTry = { ...gone, bytes: 0 };
     const { storeBytes: after } = await replica.status();
     log.info(
       { event: 'disk.freed', before, after },
       'the disk space of deleted keys has been freed',
     );
-  };
+  }
 
-  return createLoop({
-    name: 'freeing the disk space of deleted keys',
-    everyMs,
-    async work(signal) {
-      if (await isDue()) await compact(signal);
-    },
-    timers,
-    log,
-  });
+  async #note(): Promise<void> {
+    const { replica } = this.options;
+    const bytes = replica.releasedBytes;
+    await replica.saveMeta(RELEASED_KEY, Buffer.from(String(bytes)));
+    this.#noted = bytes;
+  }
 }

@@ -1,5 +1,5 @@
 import { SMALL_BYTES } from '../../core/byte-budget.js';
-import { HEADER_BYTES } from '../../core/records/record.js';
+import { DIGEST_BYTES, HEADER_BYTES } from '../../core/records/record.js';
 import { Fingerprint, MAX_KEY_BYTES } from './fingerprint.js';
 import { KeyFilter } from './key-filter.js';
 
@@ -13,9 +13,10 @@ const THIRD_AT = 16;
 const THIRD_SHIFT = 9;
 /** The lowest bit of this byte: the entry has been used since the clock hand passed it. */
 const USED_AT = 18;
-/** The size of the record, rounded up to a power of `SIZE_STEP`; 0 for a small one. */
+/** The size of the record, rounded up to a power of `SIZE_STEP`. */
 const SIZE_AT = 19;
 const SIZE_STEP = 1.07;
+const SIZES = Uint32Array.from({ length: 256 }, (_, power) => Math.ceil(SIZE_STEP ** power));
 const HEADER_AT = 20;
 const SLOT_BYTES = HEADER_AT + HEADER_BYTES;
 
@@ -75,12 +76,23 @@ export class KeyIndex {
     return header;
   }
 
-  /** At least the bytes of the record, or 0 for up to `SMALL_BYTES`. Undefined if it is not here. */
+  /** At least the bytes of the record, or 0 if that is at most `SMALL_BYTES`. Undefined if it is not here. */
   sizeOf(key: Uint8Array): number | undefined {
     const slot = this.#find(key);
     if (slot === NONE) return undefined;
-    const power = this.#pageOf(slot).getUint8(offsetOf(slot) + SIZE_AT);
-    return power === 0 ? 0 : Math.ceil(SIZE_STEP ** power);
+    const bytes = this.#sizeAt(slot);
+    return bytes <= SMALL_BYTES ? 0 : bytes;
+  }
+
+  /** Whether the index has a header for the key, and it is not that of `record`. */
+  contradicts(key: Uint8Array, record: Uint8Array | undefined): boolean {
+    const slot = this.#find(key);
+    if (slot === NONE) return false;
+    if (record === undefined) return true;
+    const page = this.#pageOf(slot);
+    const at = offsetOf(slot) + HEADER_AT;
+    for (let i = 0; i < DIGEST_BYTES; i++) if (page.getUint8(at + i) !== record[i]) return true;
+    return false;
   }
 
   /** False if the index was never told of the key, or has removed it. */
@@ -88,12 +100,17 @@ export class KeyIndex {
     return this.#find(key) !== NONE || this.#mayBeLeftOut();
   }
 
-  /** Keeps the header, which is the first 25 bytes of `record`, and the size of the record. */
-  set(key: Uint8Array, record: Uint8Array, bytes = record.length): void {
+  /**
+   * Keeps the header, which is the first 25 bytes of `record`, and the size of the record. Returns by
+   * about how many bytes the earlier record was larger; undefined if the index had none.
+   */
+  set(key: Uint8Array, record: Uint8Array, bytes = record.length): number | undefined {
     this.largest = Math.max(this.largest, key.length + bytes);
     const slot = this.#find(key);
+    const before = slot === NONE ? undefined : this.#sizeAt(slot);
     if (key.length > MAX_KEY_BYTES) this.#noteLeftOut();
     else this.#write(slot === NONE ? this.#insert() : slot, record, bytes);
+    return before && before - this.#sizeAt(slot);
   }
 
   /**
@@ -113,10 +130,12 @@ export class KeyIndex {
     this.#noteLeftOut();
   }
 
-  /** The key has no record. */
-  remove(key: Uint8Array): void {
+  /** The key has no record. Returns about how large it was; undefined if the index had none. */
+  remove(key: Uint8Array): number | undefined {
     const slot = this.#find(key);
-    if (slot !== NONE) this.#release(slot);
+    if (slot === NONE) return undefined;
+    this.#release(slot);
+    return this.#sizeAt(slot);
   }
 
   /** Keeps the pages, which will be filled again. */
@@ -170,10 +189,14 @@ export class KeyIndex {
 
   #write(slot: number, record: Uint8Array, bytes: number): void {
     const page = this.#pageOf(slot);
-    const power = bytes <= SMALL_BYTES ? 0 : Math.ceil(Math.log(bytes) / Math.log(SIZE_STEP));
+    const power = Math.ceil(Math.log(bytes) / Math.log(SIZE_STEP));
     page.setUint8(offsetOf(slot) + SIZE_AT, power);
     const at = offsetOf(slot) + HEADER_AT;
     for (let i = 0; i < HEADER_BYTES; i++) page.setUint8(at + i, record[i] as number);
+  }
+
+  #sizeAt(slot: number): number {
+    return SIZES[this.#pageOf(slot).getUint8(offsetOf(slot) + SIZE_AT)] as number;
   }
 
   /** All slots must have entries. The hand passes few, so that no call takes long. */

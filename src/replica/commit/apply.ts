@@ -1,8 +1,9 @@
 import { invariant } from '../../core/invariant.js';
-import { compareRecords, HEADER_BYTES } from '../../core/records/record.js';
+import { compareRecords, hasIntent, HEADER_BYTES, isTombstone } from '../../core/records/record.js';
+import { DISK_FULL, NO_ROOM_FOR_REPAIR } from '../failure.js';
 import type { HeldKey } from './held-key.js';
 import type { ApplyAnswer, ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
-import type { StoreBatch } from '../../io/ports/store.js';
+import type { Space, StoreBatch } from '../../io/ports/store.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
 import { PRESENT, segmentEntryKey } from '../store/layout.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
@@ -22,6 +23,7 @@ export function applyRecord(
   call: ApplyCall,
   horizons: HorizonTable,
   promises: PromisedBallots,
+  space?: Space,
 ): 'taken' | 'kept' | ReplicaFailure {
   const { record, keyHash } = call;
   const holds = held.winner ?? held.stored;
@@ -33,11 +35,25 @@ export function applyRecord(
     // tombstone that is removed again.
     if (holds === undefined || horizons.hides(keyHash, holds)) return 'kept';
   }
-  const refusal = horizons.check(call) ?? promises.checkWrite(call, holds);
+  const refusal =
+    horizons.check(call) ?? promises.checkWrite(call, holds) ?? checkSpace(call, space);
   if (refusal !== undefined) return refusal;
   horizons.taken(call);
   held.winner = record;
   return 'taken';
+}
+
+/**
+ * A round may only be finishing a write or a transaction, so its record counts as a repair.
+ * Coordinators begin none for new data on full disks.
+ */
+function checkSpace({ key, record, source }: ApplyCall, space?: Space): ReplicaFailure | undefined {
+  if (space === undefined) return undefined;
+  const isDelete = isTombstone(record) && !hasIntent(record);
+  const kind = isDelete ? 'delete' : source === 'write' ? 'new' : 'repair';
+  // The index of segments has a second copy of the key.
+  if (space.admit(2 * key.length + record.length, kind)) return undefined;
+  return kind === 'new' ? DISK_FULL : NO_ROOM_FOR_REPAIR;
 }
 
 /** Adds the record and all that depends on it to one batch, so that they change atomically. */

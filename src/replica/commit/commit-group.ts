@@ -1,4 +1,5 @@
 import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
+import type { Space } from '../../io/ports/store.js';
 import { answerTo, applyRecord } from './apply.js';
 import type { HeldKey } from './held-key.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
@@ -66,13 +67,13 @@ export class CommitGroup implements CommittingKeys {
   }
 
   /** Applies the calls in their order. Returns the keys whose record must be written. */
-  decide(horizons: HorizonTable, promises: PromisedBallots): HeldKey[] {
+  decide(horizons: HorizonTable, promises: PromisedBallots, space?: Space): HeldKey[] {
     const winners: HeldKey[] = [];
     for (let i = 0; i < this.#calls.length; i++) {
       const held = this.#held[i] as HeldKey;
       if (held.failure !== undefined) continue;
       const first = held.winner === undefined;
-      const decided = applyRecord(held, this.#calls[i] as ApplyCall, horizons, promises);
+      const decided = applyRecord(held, this.#calls[i] as ApplyCall, horizons, promises, space);
       if (decided === 'taken') {
         if (first) winners.push(held);
       } else if (decided !== 'kept') {

@@ -132,6 +132,7 @@ export class GroupCommit {
    */
   remove(batch: StoreBatch, key: Uint8Array, keyHash: number, header: Uint8Array): () => void {
     batch.del(recordKey(key)).del(segmentEntryKey(keyHash, key));
+    this.#known.isRemoving = true;
     return () => this.#known.removed(key, keyHash, header);
   }
 
@@ -217,6 +218,8 @@ export class GroupCommit {
       await batch?.discard();
       task.reject(error);
       return;
+    } finally {
+      this.#known.isRemoving = false;
     }
     if (failure === undefined) task.resolve();
     else task.reject(new KvError(failure.code, failure.message, { outcome: 'unknown' }));
@@ -234,7 +237,7 @@ export class GroupCommit {
     const lookedUp = group === undefined ? [] : await this.#gather(writes, group);
     await prepares?.lookUp(this.#store, this.#known);
     meter?.lookedUp();
-    const winners = writes.decide(horizons, promises);
+    const winners = writes.decide(horizons, promises, this.#store.space);
     this.#known.snapshots?.beforeBatch(writes);
     prepares?.decide(clock.monotonicMs(), writes, this.options);
     if (winners.length > 0 || changes.length > 0 || promises.hasDue) {

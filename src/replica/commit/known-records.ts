@@ -6,6 +6,7 @@ import {
   hasIntent,
   haveSameHeader,
   HEADER_BYTES,
+  isIntact,
   isPlainRecord,
 } from '../../core/records/record.js';
 import { isDecisionKey } from '../../core/transactions/decision.js';
@@ -45,6 +46,14 @@ export class KnownRecords {
   /** The records of earlier moments, for backups. */
   snapshots: Snapshots | undefined;
 
+  /** True while a batch is being written that removes records. Reads may miss them already. */
+  isRemoving = false;
+  /**
+   * By about how many bytes records have shrunk or gone, less what they have grown since. The store
+   * frees that space only when it compacts. Whoever has it do so takes the bytes off.
+   */
+  releasedBytes = 0;
+
   readonly newKeys = new NewKeys();
   readonly index: KeyIndex;
   readonly sizes: KnownSizes;
@@ -57,7 +66,7 @@ export class KnownRecords {
   #committing: CommittingKeys | undefined;
 
   constructor(
-    store: Store,
+    private readonly store: Store,
     { clock, log, random }: Omit<SystemPorts, 'timers'>,
     memory: MemoryPlan,
     readonly trees: Trees,
@@ -143,6 +152,30 @@ export class KnownRecords {
   }
 
   /**
+   * Whether a read that began at `moment` has found what was written: an intact record, or none, as
+   * the index says. If not, the key is noted as damaged. Damage to a key, or to the store's own
+   * fields, leaves no bad checksum. It hides the record, and shows an older one or none.
+   */
+  confirms(
+    key: Uint8Array,
+    keyHash: number,
+    record: Uint8Array | undefined,
+    moment: number,
+  ): boolean {
+    if (record !== undefined && !isIntact(keyHash, record)) {
+      this.foundCorrupt(key, keyHash);
+      return false;
+    }
+    if (this.isRemoving || !this.isUnchanged(keyHash, moment)) return true;
+    if (!this.index.contradicts(key, record)) return true;
+    // The store tells whoever has opened it of a damaged file.
+    this.store.checkFiles?.().catch(() => {});
+    this.#forget(key, keyHash);
+    this.corrupt.add(key, keyHash, true);
+    return false;
+  }
+
+  /**
    * Remembers an intact record that was read, unless it may have been replaced since the read
    * began.
    */
@@ -202,9 +235,10 @@ export class KnownRecords {
     for (const { key, stored, storedBytes, winner } of lookedUp) {
       if (stored !== undefined && winner === undefined) this.index.set(key, stored, storedBytes);
     }
-    for (const { key, keyHash, winner } of winners) {
+    for (const { key, keyHash, stored, storedBytes = stored?.length, winner } of winners) {
       const record = winner as Uint8Array;
-      this.index.set(key, record);
+      // If the index does not have the earlier record, it was read.
+      this.#release(this.index.set(key, record) ?? (storedBytes ?? record.length) - record.length);
       if (isReadByNextRound(key, record)) this.#records.add(record, this.index.size);
       this.#changes.changed(keyHash);
     }
@@ -214,9 +248,9 @@ export class KnownRecords {
 
   /** The record of the key, which had this header, has been deleted from the disk. */
   removed(key: Uint8Array, keyHash: number, header: Uint8Array): void {
+    this.#release(this.index.remove(key) ?? header.length);
     // A walk in progress may still bring the record. It skips keys that are left out.
-    if (this.#storedKeys.complete) this.index.remove(key);
-    else this.index.leaveOut(key);
+    if (!this.#storedKeys.complete) this.index.leaveOut(key);
     this.#changes.changed(keyHash);
     this.trees.replace(keyHash, header, undefined);
     this.open.stored(key, undefined);
@@ -276,6 +310,10 @@ export class KnownRecords {
   #forget(key: Uint8Array, keyHash: number): void {
     this.index.leaveOut(key);
     this.#changes.changed(keyHash);
+  }
+
+  #release(bytes: number): void {
+    this.releasedBytes = Math.max(this.releasedBytes + bytes, 0);
   }
 
   #anyMayHaveChanged(): void {

@@ -1,6 +1,6 @@
 import { isHidden } from '../../core/records/horizon.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { haveSameHeader, isIntact } from '../../core/records/record.js';
+import { haveSameHeader } from '../../core/records/record.js';
 import type { PrepareAnswer, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
 import type { CommitGroup, CommitParts } from '../commit/commit-group.js';
@@ -8,6 +8,9 @@ import { CORRUPT, describeStoreError, LATE, refused } from '../failure.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';
+
+/** Stands for a record that is damaged on disk. */
+const DAMAGED = new Uint8Array(0);
 
 /**
  * The prepares of one group commit. They are decided after its writes. So a promise is answered
@@ -53,7 +56,11 @@ export class PrepareGroup {
     }
     if (keys.length === 0) return;
     for (const [at, found] of (await lookUp(store, keys)).entries()) {
-      this.#found[indexes[at] as number] = found;
+      const index = indexes[at] as number;
+      const { key, keyHash } = this.#calls[index] as PrepareCall;
+      const isSound =
+        found instanceof StoreError || known.confirms(key, keyHash, found, known.moment);
+      this.#found[index] = isSound ? found : DAMAGED;
     }
   }
 
@@ -66,7 +73,6 @@ export class PrepareGroup {
         call.deadlineMs <= nowMs
           ? LATE
           : (recheck(call) ?? this.#decide(call, this.#found[i], applies, parts));
-      if (answer === CORRUPT) known.foundCorrupt(call.key, call.keyHash);
       if (answer.kind === 'promised') this.#noteLock(call, this.#found[i], known);
       this.#answers.push(answer);
     }
@@ -106,9 +112,7 @@ export class PrepareGroup {
     if (applied?.failure !== undefined) return applied.failure;
     const holds = applied?.winner ?? found;
     if (holds instanceof StoreError) return refused('STORE_FAILED', describeStoreError(holds));
-    if (holds !== undefined && holds !== call.known && !isIntact(call.keyHash, holds)) {
-      return CORRUPT;
-    }
+    if (holds === DAMAGED) return CORRUPT;
     const { promised, committed } = horizons.of(partitionOf(call.keyHash));
     const refusal = promises.prepare(call, holds, promised);
     if (refusal !== undefined) return refusal;

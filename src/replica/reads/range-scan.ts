@@ -3,7 +3,6 @@ import { SMALL_MEMORY } from '../../core/memory-plan.js';
 import { READ_AT_ONCE_BYTES } from '../../core/record-sizes.js';
 import { hash32 } from '../../core/records/hash.js';
 import { PARTITION_SET_BYTES } from '../../core/cluster/partition-set.js';
-import { isIntact } from '../../core/records/record.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { ReplicaFailure, ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
@@ -151,6 +150,7 @@ export class RangeScans {
    * added to it.
    */
   async #walk(page: PageFiller, deadlineMs: number, walked?: Walked): Promise<End> {
+    const { moment } = this.known;
     const cursor = this.store.cursor(page.rest);
     try {
       let count = Math.min(page.limit + 1, ENTRIES_AT_ONCE);
@@ -165,7 +165,7 @@ export class RangeScans {
           if (page.isFull) return 'full';
           const keyHash = hash32(key);
           if (!page.covers(keyHash)) page.pass(key);
-          else if (!isIntact(keyHash, record)) page.addCorrupt(key);
+          else if (!this.known.confirms(key, keyHash, record, moment)) page.addCorrupt(key);
           else if (!page.add(key, keyHash, record)) return 'full';
           else if (walked !== undefined) {
             if (record.length > MAX_RECORD_BYTES) walked.isForMemory = false;
@@ -203,7 +203,6 @@ export class RangeScans {
       // The list no longer helps the next reader: it would have to read this key again.
       if (record === undefined || record.length > MAX_RECORD_BYTES) this.#lists.drop(start, list);
       if (record === undefined) page.pass(key);
-      else if (known === undefined && !isIntact(keyHash, record)) page.addCorrupt(key);
       else if (!page.add(key, keyHash, record, known !== undefined)) return 'full';
     }
     if (page.looksLeft === 0) return 'full';
@@ -212,7 +211,7 @@ export class RangeScans {
 
   /**
    * Reads the next records of the list, beginning at `from`, that memory does not have. Undefined
-   * if they are too many, or too large.
+   * if they are too many or too large, or one is damaged.
    */
   async #readUnknown(
     page: PageFiller,
@@ -238,10 +237,10 @@ export class RangeScans {
     for (const [i, at] of places.entries()) {
       const record = records[i];
       const keyHash = list.hashAt(at);
+      // The walk that takes over names the damaged key.
+      if (!this.known.confirms(list.keyAt(at), keyHash, record, moment)) return undefined;
       read.set(at, record);
-      if (record !== undefined && isIntact(keyHash, record)) {
-        this.known.learn(list.keyAt(at), keyHash, record, moment);
-      }
+      if (record !== undefined) this.known.learn(list.keyAt(at), keyHash, record, moment);
     }
     return read;
   }

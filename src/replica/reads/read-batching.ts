@@ -3,7 +3,7 @@ import { copyOf } from '../../core/bytes.js';
 import { endOfRead } from '../../core/record-sizes.js';
 import { isAtOrBelow, isHidden } from '../../core/records/horizon.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { hasExpiry, headerOf, isIntact } from '../../core/records/record.js';
+import { hasExpiry, headerOf } from '../../core/records/record.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { ReadAnswer, ReadCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
@@ -199,14 +199,11 @@ export class ReadBatching {
   #checked(call: ReadCall, record: Lookup, part: Part, moment: number): ReadAnswer {
     if (record instanceof StoreError) return refused('STORE_FAILED', describeStoreError(record));
     this.known.sizes.saw(record?.length ?? 0);
-    if (record !== undefined) {
-      if (!isIntact(call.keyHash, record)) {
-        this.#corrupt += 1;
-        this.known.foundCorrupt(call.key, call.keyHash);
-        return CORRUPT;
-      }
-      this.known.learn(call.key, call.keyHash, record, moment);
+    if (!this.known.confirms(call.key, call.keyHash, record, moment)) {
+      this.#corrupt += 1;
+      return CORRUPT;
     }
+    if (record !== undefined) this.known.learn(call.key, call.keyHash, record, moment);
     return this.#answer(call, record, part);
   }
 

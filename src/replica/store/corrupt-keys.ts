@@ -20,6 +20,8 @@ export interface CorruptKey {
    * about the key.
    */
   readonly uncountedFromMs: number;
+  /** The disk shows an older record or none, which looks intact. */
+  readonly isHidden: boolean;
 }
 
 /**
@@ -82,12 +84,16 @@ export class CorruptKeys {
     return { ...page, entries, corrupt: [...page.corrupt, ...found.map(({ key }) => key)] };
   }
 
-  add(key: Uint8Array, keyHash: number): void {
+  isHidden(key: Uint8Array): boolean {
+    return this.#keys.get(latin1Of(key))?.isHidden === true;
+  }
+
+  add(key: Uint8Array, keyHash: number, isHidden = false): void {
     const name = latin1Of(key);
     if (this.isFull || this.#keys.has(name)) return;
     const longestMs = this.clock.monotonicMs() + this.longestRequestMs;
     const uncountedFromMs = Math.min(this.#latestDeadlineMs, longestMs) + SPARE_MS;
-    this.#keys.set(name, { key: Uint8Array.from(key), keyHash, uncountedFromMs });
+    this.#keys.set(name, { key: Uint8Array.from(key), keyHash, uncountedFromMs, isHidden });
   }
 
   /** The key has been repaired. */

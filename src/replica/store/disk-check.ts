@@ -20,7 +20,7 @@ export interface DiskCheck {
 }
 
 /**
- * Reads every record from the store twice, by a scan and by its key. Hash trees and caches cannot
+ * Checks the files of the store. Then reads every record twice, by a scan and by its key. Hash trees and caches cannot
  * show that these two disagree. Damaged records are noted, and repaired as usual. Rejects with a
  * StoreError or a KvError, or when it is aborted.
  */
@@ -44,6 +44,7 @@ export async function checkDisk(
       return undefined;
     });
 
+  await store.checkFiles?.();
   for (let gte: Uint8Array = ALL_RECORDS.gte; ;) {
     signal.throwIfAborted();
     const entries = await scan(store, { ...ALL_RECORDS, gte });

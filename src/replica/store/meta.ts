@@ -32,6 +32,8 @@ export const SAVED_ACCESS_KEY = metaKey('access');
 export const MEMBER_LIST_KEY = metaKey('member-list');
 /** The addresses of members that have moved (maintenance/members/moved-members.ts). */
 export const ADDRESSES_KEY = metaKey('addresses');
+/** About how many bytes a compaction would free, in decimal (maintenance/tombstones/reclaim.ts). */
+export const RELEASED_KEY = metaKey('released');
 /** Exists from a clean stop until the next start. */
 export const CLEAN_STOP_KEY = metaKey('clean-stop');
 /** How many batches have been committed, a number; absent: none. */

@@ -1,5 +1,6 @@
 import {
   StoreError,
+  type Space,
   type Store,
   type StoreBatch,
   type StoreCursor,
@@ -44,7 +45,7 @@ export class ReopeningStore implements Store {
       await store.close();
     }
     if ((await this.#opener.verify()) === 'damaged') {
-      throw new StoreError('corrupt', 'its log is damaged; restart the node');
+      throw new StoreError('corrupt', 'its log has lost what was written');
     }
     const store = await this.#opener.open();
     try {
@@ -96,6 +97,14 @@ export class ReopeningStore implements Store {
 
   async compact(from?: Uint8Array): Promise<Uint8Array | undefined> {
     return this.#open().compact(from);
+  }
+
+  async checkFiles(part?: number, parts?: number): Promise<void> {
+    await this.#store?.checkFiles?.(part, parts);
+  }
+
+  get space(): Space | undefined {
+    return this.#store?.space;
   }
 
   async close(): Promise<void> {

@@ -139,7 +139,8 @@ export class Sweeper {
       if (!trees.ready) return undefined;
       const [held] = await lookUp(this.#store, [recordKey(key)]);
       if (held instanceof StoreError) throw held;
-      const isCorrupt = held !== undefined && !isIntact(keyHash, held);
+      const isCorrupt =
+        (held !== undefined && !isIntact(keyHash, held)) || this.#known.corrupt.isHidden(key);
       const now = isCorrupt ? record : held;
       if (isCorrupt) this.#overwrite(batch, key, keyHash, record);
       const disk = new HashTree();
@@ -218,12 +219,11 @@ export class Sweeper {
       if (record instanceof StoreError) throw record;
       segment = segmentOfEntry(entryKey);
       bytes += record?.length ?? 0;
-      if (record === undefined) {
+      if (!this.#known.confirms(key, keyHash, record, this.#known.moment)) {
+        sweep.addCorrupt(segment);
+      } else if (record === undefined) {
         batch.del(entryKey);
         this.#known.foundMissing(key, keyHash);
-      } else if (!isIntact(keyHash, record)) {
-        this.#known.foundCorrupt(key, keyHash);
-        sweep.addCorrupt(segment);
       } else if (sweep.add(segment, key, record)) {
         onDone.push(this.#commit.remove(batch, key, keyHash, record));
       }

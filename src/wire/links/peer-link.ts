@@ -162,7 +162,7 @@ class ChannelPeer implements PeerLink, AnsweringPeer {
   async ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure> {
     const { clock } = this.options;
     const startedMs = clock.monotonicMs();
-    const body = v1.Ping.encode({ rumours: rumoursToWire(request.rumours) }).finish();
+    const body = v1.Ping.encode({ ...request, rumours: rumoursToWire(request.rumours) }).finish();
     const answer = await this.#request(deadlineMs, {
       fields: { kind: v1.CallKind.CALL_PING, body },
       decode: (pong) => pongFromWire(v1.Pong.decode(pong)),

@@ -252,6 +252,7 @@ export function pongFromWire(pong: v1.Pong): PingAnswer {
     wallMs: requireCount(pong.wallMs, 'wall_ms'),
     hlc: readVersion(requireBytes(pong.hlc, VERSION_BYTES, 'hlc'), 0),
     quarantined: pong.quarantined,
+    ...(pong.diskFull && { diskFull: true }),
     commitCounter: requireCount(pong.commitCounter, 'commit_counter'),
     incarnation: requireSmall(pong.incarnation, INCARNATION_BYTES, 'incarnation'),
     placementVersion: pong.placementVersion,

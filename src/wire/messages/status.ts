@@ -41,6 +41,7 @@ export const WIRE_STATUS: Readonly<Record<ErrorCode, WireStatus>> = {
   INTERNAL: { number: v1.ErrorCode.ERROR_INTERNAL, grpc: grpc.INTERNAL },
   FORBIDDEN: { number: v1.ErrorCode.ERROR_FORBIDDEN, grpc: grpc.PERMISSION_DENIED },
   UNAUTHENTICATED: { number: v1.ErrorCode.ERROR_UNAUTHENTICATED, grpc: grpc.UNAUTHENTICATED },
+  DISK_FULL: { number: v1.ErrorCode.ERROR_DISK_FULL, grpc: grpc.RESOURCE_EXHAUSTED },
 };
 
 const CODE_OF_NUMBER = new Map(

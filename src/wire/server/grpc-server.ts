@@ -1,6 +1,7 @@
 import {
   logVerbosity,
   Server,
+  ServerCredentials,
   setLogVerbosity,
   type handleBidiStreamingCall,
   type ServiceDefinition,
@@ -22,7 +23,7 @@ import {
 import type { CallBudgets } from '../channel/call-budgets.js';
 import { ServerChannel, type ChannelHost, type ChannelStream } from '../channel/channel-server.js';
 import { maxMessageBytes, serverOptions } from '../client/grpc-options.js';
-import { bindPlain, listenOn } from './listen.js';
+import { listenOn, openPort } from './listen.js';
 import { addReflection } from './reflection.js';
 import { widenReceiveWindow } from '../channel/http2-streams.js';
 import { RefusalLog } from '../channel/refusal-log.js';
@@ -148,10 +149,15 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
   // Health and reflection need no right. Whoever the listener has accepted may use them.
   health.addToServer(server);
   addReflection(server);
+  const injector = server.createConnectionInjector(ServerCredentials.createInsecure());
+  const tcp = openPort((socket) =>
+    listener ? listener.onArrival(socket) : injector.injectConnection(socket),
+  );
   let port: number;
   try {
-    port = await listenOn(listener?.bind ?? bindPlain(server), listen);
+    port = await listenOn(tcp.bind, listen);
   } catch (error) {
+    tcp.stop();
     listener?.stop();
     server.forceShutdown();
     throw error;
@@ -175,6 +181,7 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
     async close(graceMs) {
       for (const service of HEALTH_SERVICES) setServing(service, false);
       refusals.stop();
+      tcp.stop();
       listener?.stop();
       for (const channel of channels.keys()) channel.drain();
       await shutDown(server, timers, graceMs);

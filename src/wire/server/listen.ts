@@ -1,6 +1,6 @@
 import { lookup } from 'node:dns/promises';
-import { isIPv6 } from 'node:net';
-import { ServerCredentials, type Server } from '@grpc/grpc-js';
+import { once } from 'node:events';
+import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import { KvError } from '../../core/errors.js';
 
 /** Loopback addresses. If the machine lacks one of them, no client can use it either. */
@@ -8,11 +8,11 @@ export const LOOPBACK = /^(?:127\.|::1$)/;
 const NOT_HERE = /EADDRNOTAVAIL|EAFNOSUPPORT/;
 
 /** Listens on one IP address, and returns the port. */
-export type Bind = (address: string, port: number) => Promise<number>;
+type Bind = (address: string, port: number) => Promise<number>;
 
 /**
- * Binds the server to all addresses of `listen`, a `host:port`, and returns the port. gRPC would be
- * content with one of them. Clients of the others might then reach another program. Throws
+ * Binds the server to all addresses of `listen`, a `host:port`, and returns the port. With only one
+ * of them, clients of the others might reach another program. Throws
  * UNAVAILABLE with the address that cannot be used.
  */
 export async function listenOn(bind: Bind, listen: string): Promise<number> {
@@ -47,16 +47,31 @@ async function addressesOf(host: string, listen: string): Promise<readonly strin
   }
 }
 
-/** Lets gRPC listen by itself, without TLS. */
-export function bindPlain(server: Server): Bind {
-  return (host, wanted) =>
-    new Promise((resolve, reject) => {
-      const address = `${isIPv6(host) ? `[${host}]` : host}:${wanted}`;
-      server.bindAsync(address, ServerCredentials.createInsecure(), (error, port) => {
-        if (error === null) resolve(port);
-        else reject(error);
-      });
-    });
+/** A node's port. gRPC does not listen by itself, and gets its connections from here. */
+export interface Port {
+  readonly bind: Bind;
+  /** Accepts no more connections. */
+  stop(): void;
+}
+
+/**
+ * Listens exclusively. By default the workers of `node:cluster` share a port, so two nodes with
+ * different data would answer under one name.
+ */
+export function openPort(onConnection: (socket: Socket) => void): Port {
+  const servers: Server[] = [];
+  return {
+    async bind(host, port) {
+      const server = createServer({ noDelay: true }, onConnection);
+      await once(server.listen({ host, port, exclusive: true }), 'listening');
+      // Accepting fails while file handles are used up. That is logged elsewhere, and passes.
+      servers.push(server.on('error', () => {}));
+      return (server.address() as AddressInfo).port;
+    },
+    stop() {
+      for (const server of servers) server.close();
+    },
+  };
 }
 
 /** `address` is given if the host has several. */

@@ -245,7 +245,11 @@ export class PeerChannelHost implements ChannelHost {
   async #ping(call: v1.Call, channel: ServerChannel): Promise<OutgoingAnswer> {
     const ping = decodeBody(() => v1.Ping.decode(call.body), 'Ping');
     const pong: PingAnswer | ReplicaFailure = await this.#replica.ping(
-      { from: channel.peerNodeId, rumours: rumoursFromWire(ping.rumours, 'rumours') },
+      {
+        from: channel.peerNodeId,
+        rumours: rumoursFromWire(ping.rumours, 'rumours'),
+        ...(ping.diskFull && { diskFull: true }),
+      },
       this.deadlineOf(call),
     );
     if (pong.kind !== 'pong') return failedReply(call.id, pong);

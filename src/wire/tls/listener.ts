@@ -1,6 +1,5 @@
 import { constants } from 'node:crypto';
-import { once } from 'node:events';
-import { createServer, type AddressInfo, type Server as TcpServer, type Socket } from 'node:net';
+import type { Socket } from 'node:net';
 import {
   createServer as createTlsServer,
   type Server as TlsServer,
@@ -36,14 +35,13 @@ interface Arrival extends Stranger {
 }
 
 /**
- * The port of a node that has an identity. gRPC gets only the connections that are accepted here.
+ * Guards the port of a node that has an identity. gRPC gets only the connections that are accepted here.
  */
 export class Listener {
   readonly #security: NodeSecurity;
   readonly #grpc: Server;
   readonly #drainChannels: (from: string) => void;
   readonly #strangers: Strangers;
-  readonly #bound: TcpServer[] = [];
   /** By remote `ADDRESS:PORT`, which is all that gRPC tells a handler about its connection. */
   readonly #arrivals = new Map<string, Arrival>();
   #tls: { readonly identity: Identity; readonly server: TlsServer } | undefined;
@@ -58,22 +56,12 @@ export class Listener {
     );
   }
 
-  /** Listens on one more IP address. Returns the port. */
-  readonly bind = async (address: string, port: number): Promise<number> => {
-    const server = createServer({ noDelay: true }, (tcp) => this.#onArrival(tcp));
-    await once(server.listen(port, address), 'listening');
-    // Accepting fails while file handles are used up. That is logged elsewhere, and passes.
-    this.#bound.push(server.on('error', () => {}));
-    return (server.address() as AddressInfo).port;
-  };
-
   callerOf(from: string): Caller | undefined {
     return this.#arrivals.get(from)?.connection;
   }
 
-  /** Accepts no more connections. */
+  /** Call this when no more connections arrive. */
   stop(): void {
-    for (const server of this.#bound) server.close();
     this.#strangers.stop();
   }
 
@@ -82,7 +70,7 @@ export class Listener {
     for (const { top } of this.#arrivals.values()) top.destroy();
   }
 
-  #onArrival(tcp: Socket): void {
+  onArrival(tcp: Socket): void {
     const from = fromOf(tcp);
     // One remote port can be connected to two addresses of this machine. Calls on the second
     // connection would get the rights of the first.

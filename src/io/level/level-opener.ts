@@ -1,0 +1,188 @@
+import { readdir } from 'node:fs/promises';
+import { join } from 'node:path';
+import { silentLog, type Log } from '../ports/log.js';
+import { StoreError, type Store, type StoreOpener } from '../ports/store.js';
+import { syncFolder } from '../sync-folder.js';
+import { freeBytes, makeRoom } from './disk-space.js';
+import { sizeOf } from './file-sizes.js';
+import { lockFolder, type FolderLock } from './folder-lock.js';
+import { keepLogs, releaseLogs, wereReplayed } from './kept-logs.js';
+import { findCutTable, hasLostCurrent, removeUnfinished } from './level-damage.js';
+import { LevelDB, type Database } from './level-database.js';
+import { attempt } from './level-error.js';
+import { tablesAmong } from './level-files.js';
+import { inspectLogs } from './level-log.js';
+import { finishRename, liveFilesOf } from './level-manifest.js';
+import { LevelStore, SMALL_BUFFER_BYTES } from './level-store.js';
+import { salvageTable } from './level-table.js';
+import { isMarkedDamaged, levelBytes, markDamaged, moveAside, unmarkDamaged } from './set-aside.js';
+import { checkBeforeOpening, forgetBusErrors } from './table-check.js';
+import { isMarkedOrdered, markOrdered, orderVersions, unmarkOrdered } from './version-order.js';
+
+export interface LevelStoreOptions {
+  /** The most bytes that LevelDB collects in memory before it writes a sorted file. */
+  readonly writeBufferBytes?: number | undefined;
+  /** The size of a sorted file; at least 1 MiB. */
+  readonly fileBytes?: number;
+  readonly log?: Log;
+  /** The caller's lock of the folder. Without it, the store locks the folder while it is open. */
+  readonly lock?: FolderLock;
+  /** A table of the open store is damaged. Only the next opening can deal with it. */
+  readonly onDamage?: (reason: string) => void;
+  /** The store has just stopped taking new data. */
+  readonly onFull?: () => void;
+}
+
+const BLOCK_CACHE_BYTES = 8 * 1024 * 1024;
+/**
+ * The size of a sorted file, as a share of the write buffer. LevelDB's default of 2 MiB gives a
+ * large store very many files. Each is synced separately, and up to a thousand are open at once.
+ * After a hundred reads that searched a file in vain, LevelDB also merges it with the next level.
+ */
+const FILE_SHARE = 1 / 2;
+
+/** Opens the store of `folder`, and can open it again after each close. */
+export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}): StoreOpener {
+  return {
+    verify: () =>
+      attempt(`cannot verify the logs in ${folder}`, async () => {
+        if ((await sizeOf(folder)) === undefined) return 'intact';
+        if (await isMarkedDamaged(folder)) return 'damaged';
+        await removeUnfinished(folder);
+        if ((await inspectLogs(folder)) === 'intact') return 'intact';
+        // Opening the store would turn the readable part of the logs into tables, and delete the
+        // logs. So note the damage before that.
+        await markDamaged(folder);
+        return 'damaged';
+      }),
+    acceptDamage: () =>
+      attempt(`cannot remove the damage mark from ${folder}`, () => unmarkDamaged(folder)),
+    setAside: (reason) =>
+      attempt(`cannot set aside the damaged store in ${folder}`, async () => {
+        const [free, bytes] = await Promise.all([freeBytes(folder), levelBytes(folder)]);
+        if (free < bytes) {
+          const needed = `a new store beside the damaged one needs ${bytes} bytes`;
+          throw new StoreError('full', `${needed}, but only ${free} are free at ${folder}`);
+        }
+        const place = await moveAside(folder, reason);
+        await forgetBusErrors(folder);
+        return place;
+      }),
+    salvage: () =>
+      attempt(`cannot repair ${folder}`, async () => {
+        await unmarkOrdered(folder);
+        for (const { name } of tablesAmong(await readdir(folder)))
+          await salvageTable(join(folder, name));
+        await LevelDB.repair(folder);
+        await forgetBusErrors(folder);
+      }),
+    open: () => openLevelStore(folder, options),
+    hasRoom: () => makeRoom(folder, 'open').catch(() => false),
+  };
+}
+
+/**
+ * Opens the store in a folder, and creates both if they are missing. Rejects with a {@link
+ * StoreError}.
+ */
+export async function openLevelStore(
+  folder: string,
+  options: LevelStoreOptions = {},
+): Promise<Store> {
+  const { log = silentLog, writeBufferBytes = SMALL_BUFFER_BYTES } = options;
+  const { onDamage = () => {}, onFull = () => {} } = options;
+  const ownLock = options.lock ? undefined : await lockFolder(folder);
+  const onClosed = async (): Promise<void> => ownLock?.release();
+  return attempt(`cannot open ${folder}`, async () => {
+    let database: Database | undefined;
+    try {
+      const { isOrdered, isChecked } = await prepare(folder, log);
+      // One failure may have been one of the moment.
+      database =
+        (await replay(folder, options, isOrdered)) ?? (await replay(folder, options, isOrdered));
+      if (database === undefined) {
+        const problem = 'LevelDB could not read its log, or not write its file LOG';
+        throw new StoreError('failed', `cannot open ${folder}: ${problem}. Nothing is lost`);
+      }
+      const cut = await findCutTable(folder, database.getProperty('leveldb.sstables'));
+      if (cut !== undefined) throw new StoreError('corrupt', cut);
+      if (!isOrdered) {
+        await orderVersions(folder, database, log);
+        await markOrdered(folder);
+      }
+      const store = new LevelStore({
+        folder,
+        database,
+        writeBufferBytes,
+        log,
+        onDamage,
+        onFull,
+        onClosed,
+      });
+      await store.space.measure({ trim: true });
+      if (!isChecked) await store.checkInBackground();
+      return store;
+    } catch (error) {
+      await database?.close();
+      await onClosed();
+      throw error;
+    }
+  });
+}
+
+/** Finds the damage that LevelDB would miss, and mends what it would refuse without need. */
+async function prepare(
+  folder: string,
+  log: Log,
+): Promise<{ isOrdered: boolean; isChecked: boolean }> {
+  await removeUnfinished(folder);
+  const names = await readdir(folder);
+  if (hasLostCurrent(names)) throw new StoreError('corrupt', 'CURRENT is missing');
+  if (!names.includes('CURRENT')) return { isOrdered: true, isChecked: true };
+  await finishRename(folder);
+  const live = await liveFilesOf(folder, { cut: true });
+  const tables = tablesAmong(names).filter(({ number }) => live.tables.has(number));
+  const isChecked = await checkBeforeOpening(folder, tables, log);
+  // If there is no room after all, LevelDB says so.
+  await makeRoom(folder, 'closed').catch(() => {});
+  return { isOrdered: await isMarkedOrdered(folder), isChecked };
+}
+
+/** Lets LevelDB open the store. Undefined if it may have skipped a log; the store is closed then. */
+async function replay(
+  folder: string,
+  options: LevelStoreOptions,
+  isOrdered: boolean,
+): Promise<Database | undefined> {
+  const isNew = (await sizeOf(join(folder, 'CURRENT'))) === undefined;
+  const pending = await keepLogs(folder, isNew ? 0 : (await liveFilesOf(folder)).firstLog);
+  const { writeBufferBytes = SMALL_BUFFER_BYTES } = options;
+  // The encoding 'view' passes bytes through unchanged. 'buffer' would wrap every Uint8Array that
+  // is not a Buffer.
+  const database: Database = new LevelDB(folder, {
+    keyEncoding: 'view',
+    valueEncoding: 'view',
+    writeBufferSize: writeBufferBytes,
+    cacheSize: BLOCK_CACHE_BYTES,
+    maxFileSize: options.fileBytes ?? Math.floor(FILE_SHARE * writeBufferBytes),
+  });
+  await database.open();
+  try {
+    if (isOrdered) await markOrdered(folder);
+    // LevelDB has renamed a file to CURRENT, and does not sync that.
+    await syncFolder(folder);
+    if (await wereReplayed(folder, pending)) {
+      await releaseLogs(folder);
+      return database;
+    }
+    if (!pending.areKept) {
+      await markDamaged(folder);
+      throw new StoreError('corrupt', 'LevelDB may have skipped a log');
+    }
+  } catch (error) {
+    await database.close();
+    throw error;
+  }
+  await database.close();
+  return undefined;
+}

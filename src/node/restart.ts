@@ -1,0 +1,82 @@
+import { once } from 'node:events';
+import { KvError, messageOf } from '../core/errors.js';
+import type { Log } from '../io/ports/log.js';
+import { sleep, systemTimers } from '../io/ports/timers.js';
+import type { NodeStatusReport } from '../wire/messages/reports.js';
+
+const RETRY_MS = 5_000;
+
+interface Restartable {
+  status(): Promise<NodeStatusReport>;
+  stop(): Promise<void>;
+}
+
+/**
+ * Runs a node, and starts it again inside its process whenever it finds its store damaged. A start
+ * knows what to do about that: it corrects the store, or sets it aside and has the node rebuilt. If
+ * it can do neither, it is tried again until the node is stopped.
+ *
+ * `start` gets a signal for all starts but the first, which rejects as usual.
+ */
+export async function restartAfterDamage<Node extends Restartable>(
+  log: Log,
+  start: (onDamage: (reason: string) => void, signal?: AbortSignal) => Promise<Node>,
+): Promise<Node> {
+  const stopping = new AbortController();
+  const { signal } = stopping;
+  /** Each start has its own, aborted with the reason of the damage. */
+  let damage = new AbortController();
+  /** Why the node is down; undefined while it runs. */
+  let problem: string | undefined;
+
+  const startOne = (again?: AbortSignal): Promise<Node> => {
+    const own = (damage = new AbortController());
+    return start((reason) => own.abort(reason), again);
+  };
+  let node = await startOne();
+
+  const restart = async (): Promise<void> => {
+    while (!signal.aborted) {
+      try {
+        node = await startOne(signal);
+        problem = undefined;
+        return;
+      } catch (error) {
+        const why = `${messageOf(error)}${error instanceof KvError ? `. ${error.advice}` : ''}`;
+        if (why !== problem && !signal.aborted)
+          log.error({ event: 'disk.damaged' }, `the node cannot start again: ${why}`);
+        problem = why;
+      }
+      await sleep(systemTimers, RETRY_MS, signal).catch(() => {});
+    }
+  };
+
+  const running = (async (): Promise<void> => {
+    while (!signal.aborted) {
+      const either = AbortSignal.any([signal, damage.signal]);
+      if (!either.aborted) await once(either, 'abort');
+      if (signal.aborted) return;
+      const reason = String(damage.signal.reason);
+      problem = `its data folder is damaged (${reason})`;
+      log.error(
+        { event: 'disk.damaged', reason },
+        `${problem}: the node starts again to deal with it`,
+      );
+      await node.stop();
+      await restart();
+    }
+  })();
+
+  return {
+    ...node,
+    async status() {
+      const report = await node.status();
+      return problem === undefined ? report : { ...report, state: 'waiting', reason: problem };
+    },
+    async stop() {
+      stopping.abort();
+      await running;
+      await node.stop();
+    },
+  };
+}
