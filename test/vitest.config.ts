@@ -23,6 +23,8 @@ const SLOW = [
 ];
 /** They need Chromium on the PATH. */
 const BROWSER = ['browser/**/*'];
+/** They need Linux and a C compiler. */
+const DISK = ['disk/**/*'];
 const PROCESSES = ['lint', 'integration/**/*'];
 const FAST = ['{core,coordinator,client,replica,cli,cluster,house,sim}/**/*'];
 
@@ -60,9 +62,10 @@ export default defineConfig({
     projects: [
       project('fast', [FAST, SLOW], { isolate: false }),
       project('processes', [PROCESSES, SLOW], {}),
-      project('rest', [['**/*'], FAST, PROCESSES, SLOW, LONG, BROWSER], { isolate: false }),
+      project('rest', [['**/*'], FAST, PROCESSES, SLOW, LONG, BROWSER, DISK], { isolate: false }),
       project('slow', [SLOW], { ...MINUTES, sequence: { groupOrder: 1 } }),
       project('long', [LONG], { ...MINUTES, maxWorkers: 1, sequence: { groupOrder: 2 } }),
+      project('disk', [DISK], { testTimeout: 300_000, sequence: { groupOrder: 4 } }),
       project('browser', [BROWSER], { maxWorkers: 1, sequence: { groupOrder: 3 } }),
     ],
   },

@@ -5,10 +5,11 @@ import type { HistoryEntry } from '../sim/history.js';
 import type { Surroundings } from '../sim/recorded-client.js';
 import { Recorder } from '../sim/recorder.js';
 import { createStream } from '../sim/seed.js';
+import { writeBulk } from './bulk.js';
 import { ChaosClient } from './client.js';
-import { ChaosCluster, isPassing } from './cluster.js';
+import { ChaosCluster, isPassing, type Disks } from './cluster.js';
 import { evidenceOf } from './evidence.js';
-import { FAULT_NAMES, FAULTS, type Fault, type FaultName } from './faults.js';
+import { faultNames, FAULTS, type Fault, type FaultName } from './faults.js';
 import { act, pickKey, type KeyKind, type KeyPlan } from './workload.js';
 import { ChaosWatcher } from './watcher.js';
 import { Bank } from './bank.js';
@@ -35,6 +36,8 @@ export interface ChaosWish {
   readonly folder?: string;
   /** The `kvctl.js` with which the nodes begin. Default: that of this release. */
   readonly kvctl?: string;
+  /** Adds faults of the disks, and large writes. It needs a C compiler. */
+  readonly disks?: Disks | undefined;
   /** What happens to the cluster instead of faults. */
   readonly play?: Play;
 }
@@ -55,7 +58,8 @@ export interface ChaosResult {
 const MOST_AT_ONCE = 2;
 const LOOK_MS = 25;
 const TELL_MS = 5_000;
-const RECOVER_WITHIN_MS = 90_000;
+/** A node that has lost data waits for a minute before it is rebuilt. */
+const RECOVER_WITHIN_MS = 150_000;
 /** Load goes on for so long when everything is healed. */
 const CALM_MS = 1_000;
 /** After a clock is corrected, pages in flight may carry its wrong times for this long. */
@@ -85,7 +89,7 @@ class Run implements Surroundings {
   readonly #tell: (line: string) => void;
   readonly #startMs = performance.now();
   readonly #problems = new Set<string>();
-  readonly #counts = new Map<FaultName, number>(FAULT_NAMES.map((name) => [name, 0]));
+  readonly #counts = new Map<FaultName, number>();
   readonly #watchers: ChaosWatcher[] = [];
   #clocksRightFromMs = 0;
   #order = 0;
@@ -101,6 +105,7 @@ class Run implements Surroundings {
     this.#cluster = cluster;
     this.#signal = signal;
     this.#tell = tell;
+    for (const name of faultNames(wish.disks !== undefined)) this.#counts.set(name, 0);
     const elapsedMs = (): number => this.#elapsedMs();
     this.recorder = new Recorder({
       get nowMs() {
@@ -139,6 +144,10 @@ class Run implements Surroundings {
       const calm = new AbortController();
       const loads = clients.map((client) => this.#load(client, calm.signal));
       if (bank) loads.push(bank.run(seed, () => !calm.signal.aborted && !this.#signal.aborted));
+      if (this.#wish.disks)
+        loads.push(
+          writeBulk(this.#cluster.endpoints, AbortSignal.any([calm.signal, this.#signal])),
+        );
       const { play } = this.#wish;
       if (play === undefined) await this.#bringFaults();
       else
@@ -231,7 +240,7 @@ class Run implements Surroundings {
       }
       if (nowMs < nextMs || underWay.length >= MOST_AT_ONCE) continue;
       nextMs = nowMs + stream.exponential(gapMs);
-      if (deck.length === 0) deck = stream.shuffled(FAULT_NAMES);
+      if (deck.length === 0) deck = stream.shuffled([...this.#counts.keys()]);
       const name = deck.pop() as FaultName;
       if (name === 'skew') this.#clocksRightFromMs = Infinity;
       const fault = await unlessPassing(FAULTS[name](this.#cluster, stream));

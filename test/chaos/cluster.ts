@@ -2,7 +2,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { placesOf, type Layout, type NodePlace } from '../../cluster/state/layout.js';
+import { dataFolder, placesOf, type Layout, type NodePlace } from '../../cluster/state/layout.js';
 import { down, up, wipe } from '../../cluster/lifecycle.js';
 import { findTakenPort } from '../../cluster/node-process.js';
 import { processOf } from '../../cluster/node-view.js';
@@ -10,6 +10,7 @@ import { Problem } from '../../cluster/problem.js';
 import { existingState, type Workplace } from '../../cluster/state/workplace.js';
 import { KvError } from '../../src/core/errors.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
+import { FaultyDisk, faultyDisksIn } from '../disk/faulty-disk.js';
 import { endAll, type Victims } from './faults.js';
 
 const NODES = 3;
@@ -18,7 +19,11 @@ const PORTS = { from: 12_000, to: 17_000 };
 const RETRY_MS = 250;
 const VERIFY_STALLS_MS = 30_000;
 
+/** `lying`: they also ignore syncs of the log, so that a run must fail. */
+export type Disks = 'faulty' | 'lying';
+
 interface StartWish {
+  readonly disks?: Disks | undefined;
   readonly maxSkewMs: number;
   readonly folder?: string;
   readonly kvctl?: string;
@@ -31,16 +36,26 @@ export class ChaosCluster implements Victims, AsyncDisposable {
     readonly places: readonly NodePlace[],
     readonly maxSkewMs: number,
     readonly isKept: boolean,
+    readonly disks: ReadonlyMap<string, FaultyDisk>,
   ) {}
 
   /** Starts the nodes in `folder`, or else in a temporary one. */
-  static async start({ folder, maxSkewMs, kvctl }: StartWish): Promise<ChaosCluster> {
+  static async start({ folder, maxSkewMs, kvctl, disks }: StartWish): Promise<ChaosCluster> {
     const stateFolder =
       folder === undefined ? mkdtempSync(join(tmpdir(), 'quorate-chaos-')) : resolve(folder);
     const layout = await freeLayout();
     const script = 'npm run cluster --';
     const at = { stateFolder, shownFolder: stateFolder, script, say: () => {} };
-    const cluster = new ChaosCluster(at, placesOf(layout), maxSkewMs, folder !== undefined);
+    const places = placesOf(layout);
+    const faulty = new Map(
+      (disks ? places : []).map(({ id }) => [
+        id,
+        new FaultyDisk(dataFolder(stateFolder, id), disks === 'lying'),
+      ]),
+    );
+    // The nodes inherit this. With the least memory, they begin new logs and tables most often.
+    if (disks) Object.assign(process.env, faultyDisksIn(stateFolder), { QUORATE_MEMORY: '192MiB' });
+    const cluster = new ChaosCluster(at, places, maxSkewMs, folder !== undefined, faulty);
     try {
       await up({ ...at, kvctl }, layout);
       return cluster;

@@ -17,6 +17,8 @@ interface Flags {
   readonly skew: number;
   readonly epoch: number;
   readonly minutes: number;
+  readonly disk: boolean;
+  readonly ignoreSyncs?: boolean;
   readonly upgrade?: string;
   readonly rate: number;
   readonly runs: number;
@@ -45,13 +47,15 @@ const program = new Command('chaos')
   .option('--skew <ms>', 'how far clocks are set off at the most, 100 or more', someSkew, 300_000)
   .option('--epoch <count>', 'for how many operations the same keys are used', wholeNumber, 3_000)
   .option('--minutes <count>', 'faults and load end then at the latest', wholeNumber, 20)
+  .option('--no-disk', 'no faults of the disks, which need Linux and a C compiler')
+  .option('--ignore-syncs', 'the disks ignore syncs of the log; the run must then fail')
   .addOption(
     new Option(
       '--upgrade <ref>',
       'instead of faults: upgrade from the release at this git commit, with --gap between the steps',
     )
       .argParser(someCommit)
-      .implies({ clients: 4, think: 50 }),
+      .implies({ clients: 4, think: 50, disk: false }),
   )
   .option(
     '--rate <count>',
@@ -84,6 +88,7 @@ const wish: ChaosWish = {
   gapMs: flags.gap,
   maxSkewMs: flags.skew,
   keys: { epochOperations: flags.epoch, hotKeys: 2, coolKeys: 30 },
+  disks: flags.ignoreSyncs ? 'lying' : flags.disk ? 'faulty' : undefined,
   withinMs: flags.minutes * 60_000,
   ...(flags.folder === undefined ? {} : { folder: flags.folder }),
 };

@@ -4,6 +4,7 @@ import { checkWatch, eventOf, type WatchEvent, type WatchLog } from '../sim/chec
 import { tokenOf } from '../sim/recorded-client.js';
 import type { Evidence, Violation } from '../sim/check/evidence.js';
 import type { History } from '../sim/history.js';
+import { BULK_PREFIX } from './bulk.js';
 import { BANK_PREFIX } from './bank.js';
 
 const ABOVE_ALL = '~';
@@ -63,9 +64,13 @@ export class ChaosWatcher implements WatchLog {
         tombstone: true,
         value: undefined,
       }));
-    // The history has no transfers, so it cannot tell which values they have written.
+    // The history has no transfers and no bulk writes, so it cannot tell which values they have written.
     return checkWatch(this, history, { stored: [...stored, ...deletes], dropped }).filter(
-      ({ law, key }) => !(law === 'watch-genuine' && key.startsWith(BANK_PREFIX)),
+      ({ law, key }) =>
+        !(
+          law === 'watch-genuine' &&
+          [BANK_PREFIX, BULK_PREFIX].some((prefix) => key.startsWith(prefix))
+        ),
     );
   }
 
