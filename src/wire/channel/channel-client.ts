@@ -7,6 +7,7 @@ import { afterCallback, type CancelTimer } from '../../io/ports/timers.js';
 import { incarnationsFromWire } from '../messages/rpc-fields.js';
 import { CallTable, DEFAULT_CHANNEL_BOUNDS, type ChannelBounds } from './call-table.js';
 import { ClientStream, type ClientStreamListener } from './client-stream.js';
+import type { ConnectStep } from './cuttable-credentials.js';
 import { welcomeFromWire } from '../messages/codec.js';
 import { FrameWriter, LARGE_RECORD_BYTES, type OutgoingMessage } from './frame-writer.js';
 import { checkWelcome } from '../messages/greeting.js';
@@ -17,7 +18,12 @@ import { toKvError } from '../messages/status.js';
 import type { DialOptions } from '../tls/dial.js';
 import { LAST_RETRY_MS, reconnectDelayMs } from './reconnect.js';
 
-const GREETING_TIMEOUT_MS = 5_000;
+/** Each step has a time of its own. A lookup takes 5 s for each name server that is dead. */
+const STEPS = {
+  lookup: { order: 0, timeoutMs: 30_000, failure: 'has a name whose lookup did not end' },
+  dial: { order: 1, timeoutMs: 5_000, failure: 'did not accept a connection' },
+  greeting: { order: 2, timeoutMs: 5_000, failure: 'sent no greeting' },
+} as const satisfies Record<ConnectStep, object>;
 /** A refused channel is tried again, but rarely: the other node may be reconfigured meanwhile. */
 const REFUSED_RETRY_MS = 5_000;
 /**
@@ -78,10 +84,11 @@ export class ChannelClient implements ClientStreamListener {
   #greetedAtMs = 0;
   /** Whether the other side has greeted on the current stream. */
   #greeted = false;
+  #step: ConnectStep = 'lookup';
   #openedAtMs = 0;
   #failures = 0;
   #cancelRetry: CancelTimer | undefined;
-  #cancelGreeting: CancelTimer | undefined;
+  #cancelStep: CancelTimer | undefined;
 
   /** Calls that are not written yet. Settled ones stay in it with id 0. */
   #queue: OutgoingCall[] = [];
@@ -162,6 +169,10 @@ export class ChannelClient implements ClientStreamListener {
     this.#disconnect(message);
   }
 
+  onStep(step: ConnectStep): void {
+    if (STEPS[step].order > STEPS[this.#step].order) this.#begin(step);
+  }
+
   onConnected(): void {
     this.#greetedAtMs = this.options.clock.monotonicMs();
   }
@@ -201,13 +212,21 @@ export class ChannelClient implements ClientStreamListener {
   }
 
   #connect(): void {
-    const { endpoint, path, hello, limits, tls, clock, timers } = this.options;
+    const { endpoint, path, hello, limits, tls, clock } = this.options;
     this.#greeted = false;
     this.#stream = new ClientStream({ endpoint, path, limits, tls, listener: this });
     this.#greetedAtMs = clock.monotonicMs();
     this.#stream.write(new FrameWriter().hello(hello));
-    this.#cancelGreeting = timers.after(GREETING_TIMEOUT_MS, () => {
-      this.#break(`${endpoint} sent no greeting within ${GREETING_TIMEOUT_MS} ms`);
+    this.#begin('lookup');
+  }
+
+  #begin(step: ConnectStep): void {
+    const { endpoint, timers } = this.options;
+    const { timeoutMs, failure } = STEPS[step];
+    this.#step = step;
+    this.#cancelStep?.();
+    this.#cancelStep = timers.after(timeoutMs, () => {
+      this.#break(`${endpoint} ${failure} within ${timeoutMs} ms`);
     });
   }
 
@@ -240,7 +259,7 @@ export class ChannelClient implements ClientStreamListener {
   }
 
   #onWelcome(welcome: v1.Welcome): void {
-    this.#cancelGreeting?.();
+    this.#cancelStep?.();
     this.#greeted = true;
     this.#openedAtMs = this.options.clock.monotonicMs();
     const roundTripMs = this.#openedAtMs - this.#greetedAtMs;
@@ -287,7 +306,7 @@ export class ChannelClient implements ClientStreamListener {
   }
 
   #disconnect(message: string): void {
-    this.#cancelGreeting?.();
+    this.#cancelStep?.();
     this.#stream?.cancel();
     this.#stream = undefined;
     this.#queue = [];

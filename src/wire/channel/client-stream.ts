@@ -1,12 +1,13 @@
 import {
-  Client,
+  connectivityState,
   status as grpcStatus,
+  type Client,
   type ClientDuplexStream,
   type StatusObject,
 } from '@grpc/grpc-js';
 import { KvError, messageOf } from '../../core/errors.js';
 import type { Limits } from '../../core/limits.js';
-import { CuttableCredentials } from './cuttable-credentials.js';
+import { CuttableCredentials, type ConnectStep } from './cuttable-credentials.js';
 import { FrameReader } from './frame-reader.js';
 import { FrameStream } from './frame-stream.js';
 import { http2OfClient } from './http2-streams.js';
@@ -34,6 +35,8 @@ export interface ClientStreamOptions {
 }
 
 export interface ClientStreamListener {
+  /** Called when connecting has come to this step. */
+  onStep(step: ConnectStep): void;
   /** Called when the connection is established. What was written before is sent now. */
   onConnected(): void;
   onFrame(frame: v1.AnswerFrame): void;
@@ -60,15 +63,18 @@ export class ClientStream {
     this.#endpoint = endpoint;
     this.#listener = listener;
     this.#credentials = new CuttableCredentials(endpoint, options.tls);
-    this.#client = new Client(endpoint, this.#credentials, {
-      ...clientOptions(limits),
-      // The channel decides when to connect again. gRPC would repeat a slow attempt at once.
-      'grpc.initial_reconnect_backoff_ms': 10_000,
-      'grpc.max_reconnect_backoff_ms': 10_000,
-    });
-    this.#client.waitForReady(Infinity, (error) => {
-      if (error === undefined && !this.#over) listener.onConnected();
-    });
+    this.#client = this.#credentials.client(
+      {
+        ...clientOptions(limits),
+        // The channel decides when to connect again. gRPC would repeat a slow attempt at once.
+        'grpc.initial_reconnect_backoff_ms': 10_000,
+        'grpc.max_reconnect_backoff_ms': 10_000,
+      },
+      (step) => {
+        if (!this.#over) listener.onStep(step);
+      },
+    );
+    this.#awaitReady();
     this.#stream = this.#client.makeBidiStreamRequest<Buffer, Buffer>(path, asIs, asIs);
     this.#frames = new FrameStream(this.#stream, maxMessageBytes(limits), {
       onFrame: (bytes) => this.#onData(bytes),
@@ -102,6 +108,15 @@ export class ClientStream {
     this.#stream.cancel();
     this.#client.close();
     this.#credentials.cut();
+  }
+
+  /** `waitForReady` of grpc-js would make the client dial again after it has been closed. */
+  #awaitReady(): void {
+    if (this.#over) return;
+    const channel = this.#client.getChannel();
+    const state = channel.getConnectivityState(false);
+    if (state === connectivityState.READY) this.#listener.onConnected();
+    else channel.watchConnectivityState(state, Infinity, () => this.#awaitReady());
   }
 
   #settleFlow(): void {

@@ -1,7 +1,15 @@
+import { setMaxListeners } from 'node:events';
 import type { Socket } from 'node:net';
-import { CallCredentials, ChannelCredentials, type StatusObject } from '@grpc/grpc-js';
+import {
+  CallCredentials,
+  ChannelCredentials,
+  type ChannelOptions,
+  type Client,
+  type StatusObject,
+} from '@grpc/grpc-js';
 import { KvError, type Outcome } from '../../core/errors.js';
 import { systemTimers } from '../../io/ports/timers.js';
+import { abortableClient } from './abortable-dial.js';
 import { fromGrpcStatus } from '../messages/status.js';
 import { dial, sameTarget, type DialOptions, type OwnSocket } from '../tls/dial.js';
 import { peek, refusalIn } from '../tls/refusal.js';
@@ -9,6 +17,9 @@ import { peek, refusalIn } from '../tls/refusal.js';
 type SecureConnector = ReturnType<ChannelCredentials['_createSecureConnector']>;
 
 const ASK_WHY_MS = 2_000;
+
+/** What an attempt to connect waits for: the addresses of a name, a TCP connection, or the node. */
+export type ConnectStep = 'lookup' | 'dial' | 'greeting';
 
 /**
  * TCP or TLS with sockets that can be destroyed. Closing a gRPC client only half-closes its sockets
@@ -19,7 +30,8 @@ export class CuttableCredentials extends ChannelCredentials {
   readonly #sockets = new Set<Socket>();
   readonly #endpoint: string;
   readonly #tls: DialOptions | undefined;
-  #isCut = false;
+  readonly #cut = new AbortController();
+  #onStep: ((step: ConnectStep) => void) | undefined;
   #lastPlain: Socket | undefined;
   /** Finds out whether the last attempt to connect was refused. */
   #findRefusal: (() => Promise<KvError | undefined>) | undefined;
@@ -28,6 +40,15 @@ export class CuttableCredentials extends ChannelCredentials {
     super();
     this.#endpoint = endpoint;
     this.#tls = tls;
+    // A name may have any number of addresses.
+    setMaxListeners(0, this.#cut.signal);
+  }
+
+  /** A client with these credentials. `onStep` is told when an attempt to connect gets further. */
+  client(options: ChannelOptions, onStep?: (step: ConnectStep) => void): Client {
+    this.#onStep = onStep;
+    const dialing = { signal: this.#cut.signal, onLookedUp: () => onStep?.('dial') };
+    return abortableClient(this.#endpoint, this, options, dialing);
   }
 
   /** The error of a failed call. If its connection was refused, this says why; gRPC does not. */
@@ -39,9 +60,9 @@ export class CuttableCredentials extends ChannelCredentials {
 
   /** Destroys all sockets, also those that are still connecting. Close the client first. */
   cut(): void {
-    this.#isCut = true;
     // Newest first, so that TLS ends before the TCP socket below it. `dial` says why.
     for (const socket of [...this.#sockets].reverse()) socket.destroy();
+    this.#cut.abort();
   }
 
   override compose(): never {
@@ -59,7 +80,8 @@ export class CuttableCredentials extends ChannelCredentials {
   override _createSecureConnector(): SecureConnector {
     const none = CallCredentials.createEmpty();
     return {
-      waitForReady: () => Promise.resolve(),
+      // gRPC asks before each dial, also for a client that has been closed.
+      waitForReady: async () => this.#cut.signal.throwIfAborted(),
       getCallCredentials: () => none,
       destroy() {},
       // gRPC destroys the socket if this rejects.
@@ -72,6 +94,7 @@ export class CuttableCredentials extends ChannelCredentials {
 
   async #connect(tcp: Socket): Promise<Socket> {
     this.#findRefusal = undefined;
+    this.#onStep?.('greeting');
     if (this.#tls === undefined) {
       const again = sameTarget(tcp);
       // gRPC repeats a slow attempt at once, before it reports that the attempt has failed.
@@ -108,7 +131,7 @@ export class CuttableCredentials extends ChannelCredentials {
 
   readonly #own: OwnSocket = (socket) => {
     socket.on('error', () => socket.destroy());
-    if (this.#isCut) {
+    if (this.#cut.signal.aborted) {
       socket.destroy();
       throw new Error('The connection has been cut.');
     }

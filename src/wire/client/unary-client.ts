@@ -1,4 +1,3 @@
-import { Client } from '@grpc/grpc-js';
 import { KvError, type Outcome } from '../../core/errors.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
 import type { MemberChange } from '../../core/members/member-change.js';
@@ -105,7 +104,7 @@ export interface UnaryClientOptions {
 export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const { timeoutMs, identity, traceparent, clock = systemClock, timers = systemTimers } = options;
   const credentials = new CuttableCredentials(endpoint, identity && { identity });
-  const client = new Client(endpoint, credentials, clientOptions(DEFAULT_LIMITS));
+  const client = credentials.client(clientOptions(DEFAULT_LIMITS));
   const caller: Caller = { client, credentials, endpoint, timeoutMs, traceparent, clock, timers };
   const plain = async <T>(
     method: RawMethod,

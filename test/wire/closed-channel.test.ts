@@ -1,0 +1,93 @@
+import { spawn } from 'node:child_process';
+import { subscribe, unsubscribe } from 'node:diagnostics_channel';
+import dns from 'node:dns';
+import { once } from 'node:events';
+import { connect, type Socket } from 'node:net';
+import { expect, onTestFinished, test, vi } from 'vitest';
+import { DEFAULT_LIMITS } from '../../src/core/limits.js';
+import type { LinkState } from '../../src/io/messages/link.js';
+import { systemRandom } from '../../src/io/ports/random.js';
+import { ChannelClient } from '../../src/wire/channel/channel-client.js';
+import { KV_SERVICE } from '../../src/wire/messages/services.js';
+import { eventually, freePorts } from '../integration/processes.js';
+import { createVirtualTime } from '../virtual-time.js';
+
+/** A channel with real sockets, whose own timers are virtual. */
+function channelTo(endpoint: string) {
+  const time = createVirtualTime();
+  const sockets: Socket[] = [];
+  const onSocket = (message: unknown) => void sockets.push((message as { socket: Socket }).socket);
+  subscribe('net.client.socket', onSocket);
+  const states: LinkState[] = [];
+  const channel = new ChannelClient({
+    endpoint,
+    path: KV_SERVICE.channel.path,
+    hello: {},
+    onState: (state) => states.push(state),
+    retryRefused: false,
+    limits: DEFAULT_LIMITS,
+    clock: time.clock,
+    timers: time.timers,
+    random: systemRandom,
+  });
+  onTestFinished(async () => {
+    unsubscribe('net.client.socket', onSocket);
+    await channel.close(0);
+  });
+  return { time, sockets, states, channel };
+}
+
+/** The port of a stopped process whose queue of connections is full, so that it drops packets. */
+async function portThatDrops(): Promise<number> {
+  const [port = 0] = await freePorts(1);
+  const code = `require('net').createServer().listen({ host: '127.0.0.1', port: ${port}, backlog: 1 }, () => {
+    console.log('listens');
+    process.kill(process.pid, 'SIGSTOP');
+  })`;
+  const child = spawn(process.execPath, ['-e', code], { stdio: ['ignore', 'pipe', 'ignore'] });
+  onTestFinished(() => void child.kill('SIGKILL'));
+  await once(child.stdout, 'data');
+  for (let i = 0; i < 2; i++) {
+    const filler = connect(port, '127.0.0.1').on('error', () => {});
+    onTestFinished(() => void filler.destroy());
+    await once(filler, 'connect');
+  }
+  return port;
+}
+
+test('each failed attempt to connect dials once', async () => {
+  const { time, sockets, states } = channelTo(`127.0.0.1:${(await freePorts(1))[0]}`);
+  for (let attempts = 1; attempts < 10; attempts++) {
+    await eventually('the attempt fails', () => states.length === attempts);
+    await time.advance(2_000);
+  }
+  await eventually('the last attempt fails', () => states.length === 10);
+  expect(sockets).toHaveLength(10);
+});
+
+test.runIf(process.platform === 'linux')(
+  'a dial that gets no answer is named, and leaves no socket',
+  async () => {
+    const { time, sockets, states, channel } = channelTo(`127.0.0.1:${await portThatDrops()}`);
+    await eventually('it dials', () => sockets.length === 1);
+    await time.advance(5_000);
+    expect(states).toMatchObject([
+      { message: expect.stringContaining('did not accept a connection') },
+    ]);
+    await time.advance(2_000);
+    await eventually('it dials again', () => sockets.length === 2);
+    await channel.close(0);
+    expect(sockets.map(({ destroyed }) => destroyed)).toEqual([true, true]);
+  },
+);
+
+test('a slow lookup does not use up the time for the greeting, and is named if it never ends', async () => {
+  const lookup = vi.spyOn(dns.promises, 'lookup').mockReturnValue(new Promise(() => {}));
+  onTestFinished(() => lookup.mockRestore());
+  const { time, states } = channelTo('slow.invalid:7101');
+  await eventually('it looks the name up', () => lookup.mock.calls.length > 0);
+  await time.advance(15_000);
+  expect(states).toEqual([]);
+  await time.advance(15_000);
+  expect(states).toMatchObject([{ message: expect.stringContaining('lookup did not end') }]);
+});
