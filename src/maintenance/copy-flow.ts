@@ -21,8 +21,8 @@ const MAX_READING = 128;
 const MAX_BYTES = 2 * 1024 * 1024;
 /** With each record, the estimated size shrinks by this factor, unless the record is larger. */
 const FORGETTING = 0.98;
-/** If an answer takes longer than this, the receiver is overloaded. */
-const SLOW_MS = 100;
+/** The receiver is overloaded if an answer takes this much longer than the quickest, which is distance. */
+const QUEUED_MS = 100;
 const TIMEOUT_MS = 5_000;
 /** Reasons to refuse one record, which do not mean that the receiver is overloaded. */
 const OF_THE_KEY: ReadonlySet<ErrorCode> = new Set<ErrorCode>(['REFUSED', 'RECORD_CORRUPT']);
@@ -70,6 +70,7 @@ export class CopyFlow<T> {
   #sendingBytes = 0;
   /** Estimated upper bound on the size of recent records. */
   #recordBytes = 1;
+  #quickestMs = Infinity;
   #isPaused = false;
   #isStopped = false;
 
@@ -84,6 +85,7 @@ export class CopyFlow<T> {
   /** Forgets what was learnt about the speed of the receiver, because it has reconnected. */
   reset(): void {
     this.#window.reset();
+    this.#quickestMs = Infinity;
   }
 
   /** Starts as many copies as allowed. Call it whenever there may be more to copy. */
@@ -138,7 +140,9 @@ export class CopyFlow<T> {
     this.#sending -= 1;
     this.#sendingBytes -= copy.record.length;
     const nowMs = this.options.clock.monotonicMs();
-    const isSlow = nowMs - copy.sentAtMs > SLOW_MS;
+    const tookMs = nowMs - copy.sentAtMs;
+    if (!isReplicaFailure(answer)) this.#quickestMs = Math.min(this.#quickestMs, tookMs);
+    const isSlow = tookMs > this.#quickestMs + QUEUED_MS;
     const isTrouble = isReplicaFailure(answer) && !OF_THE_KEY.has(answer.code);
     if (isSlow || isTrouble) this.#window.cut(copy.sentAtMs, nowMs);
     else this.#window.grow();

@@ -297,14 +297,26 @@ describe('the pace', () => {
     expect(target.most).toBeLessThanOrEqual(512);
   });
 
-  test('stays at the minimum if the target answers slowly', async () => {
+  test('grows as well if the target is far away', async () => {
     const world = await worldOn(memoryStoreOpener());
     const { target, time, replica } = world;
     target.delayMs = () => 300;
+    await miss(world, 2_000);
+    connect(world);
+    await time.until(() => replica.hints.hinted === 0, 20_000);
+    expect(target.most).toBeGreaterThan(100);
+  });
+
+  test('stays at the minimum if the target answers more slowly than it can', async () => {
+    const world = await worldOn(memoryStoreOpener());
+    const { target, time, replica } = world;
+    let calls = 0;
+    target.delayMs = () => (calls++ === 0 ? 2 : 300);
     await miss(world, 200);
     connect(world);
     await time.until(() => replica.hints.hinted === 0, 20_000);
-    expect(target.most).toBeLessThanOrEqual(16);
+    // The quick answer has made room for one more.
+    expect(target.most).toBeLessThanOrEqual(17);
   });
 
   test('includes rests and fewer records in flight while the node serves requests', async () => {
