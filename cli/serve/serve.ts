@@ -14,7 +14,6 @@ import { formatBytes } from '../output/durations.js';
 import { note } from '../output/output.js';
 import type { MetricsServer, StatusSource } from './metrics.js';
 import { systemClock } from '../../src/io/ports/clock.js';
-import { noteBusError } from '../../src/io/level/table-check.js';
 import { memoryLimitBytes } from '../../src/io/resources.js';
 import { EventLog } from '../../src/observe/event-log.js';
 import { collectBuffersEarly } from '../../src/io/level/native-garbage.js';
@@ -73,7 +72,6 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
   const output = createNodeLog(config);
   const log = new EventLog(output, systemClock);
   ignoreSignals(log);
-  reportBusErrors(config.data, log);
   // EventLog would leave out all but five of them.
   for (const line of warnings) output.warn({ event: 'node.settings' }, line);
   logSettings(config, log);
@@ -166,25 +164,6 @@ function ignoreSignals(log: Log): void {
       log.info({ event: 'node.signalled', signal }, `${signal}: ignored`),
     );
   }
-}
-
-/**
- * LevelDB maps its tables, so a sector that cannot be read raises SIGBUS. It does so in one of
- * LevelDB's threads, which then faults again and again. So this thread can still leave word.
- */
-function reportBusErrors(data: string, log: Log): void {
-  if (process.platform !== 'linux') return;
-  process.once('SIGBUS', (signal) => {
-    try {
-      log.error(
-        { event: 'disk.unreadable', signal },
-        `SIGBUS: the disk cannot read a file in ${data}. The node ends; at its next start it checks its tables, and is rebuilt if one is bad`,
-      );
-      noteBusError(data);
-    } finally {
-      process.kill(process.pid, signal);
-    }
-  });
 }
 
 /**

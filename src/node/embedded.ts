@@ -10,6 +10,7 @@ import { silentLog, type Log, type LogFields } from '../io/ports/log.js';
 import { sleep, systemTimers } from '../io/ports/timers.js';
 import { runNode, type RunningNode } from './run-node.js';
 import { camelCase, configFrom, SETTINGS, type NodeConfig, type SettingName } from './settings.js';
+import { FULL_DISK } from './status.js';
 import { openIdentityFile } from './identity-file.js';
 import { refuseUrl } from './paths.js';
 import { warnOfFewReplicas } from './few-replicas.js';
@@ -127,7 +128,8 @@ function embed(node: RunningNode, { members }: NodeConfig): EmbeddedNode {
       for (;;) {
         checkRuns();
         const { state, reason } = await node.status();
-        if (state === 'serving') return;
+        // The program may be the one that deletes keys.
+        if (state === 'serving' || reason === FULL_DISK) return;
         await sleep(systemTimers, POLL_MS, signal).catch((cause: unknown) => {
           throw new KvError('CANCELLED', `The node is still ${state}: ${reason}`, { cause });
         });

@@ -23,6 +23,9 @@ import { pendingOf } from '../core/cluster/features.js';
 import { needsOperator } from '../replica/membership/introduced-peer.js';
 import type { Observer } from '../observe/observer.js';
 
+/** The reason of a `read-only` node that serves all but new data. */
+export const FULL_DISK = 'its disk is full but for a reserve; it takes deletes, and no new data';
+
 export interface StatusSources {
   readonly asked: StatusAsked;
   readonly node: Node;
@@ -165,10 +168,7 @@ function stateOf({
   if (lacksRoles(node)) {
     return { state: 'waiting', reason: 'it has not read the access record from a quorum yet' };
   }
-  if (node.replica.isFull) {
-    const why = 'its disk is full but for a reserve; it takes deletes, and no new data';
-    return { state: 'read-only', reason: why };
-  }
+  if (node.replica.isFull) return { state: 'read-only', reason: FULL_DISK };
   if (node.watch.quarantined()) {
     const offsetMs = Math.round(node.watch.offsetMs());
     return {

@@ -74,6 +74,8 @@ test('a disk that another program has filled serves reads over a restart, and is
   const refused = await failureOf(kv.put('new', randomBytes(10)));
   expect(refused).toBeInstanceOf(KvError);
   expect(refused).toMatchObject(FULL);
+  await kv.atomic(['key/0', 'key/1'], () => [undefined, undefined]);
+  expect(await kv.count('key/')).toBe(26);
   await kv.deletePrefix('key/');
   await untilWritable(kv);
 });

@@ -21,7 +21,6 @@ import { lockFolder } from '../../src/io/level/folder-lock.js';
 import { keepLogs } from '../../src/io/level/kept-logs.js';
 import { levelStoreOpener, openLevelStore } from '../../src/io/level/level-opener.js';
 import { checkTable } from '../../src/io/level/level-table.js';
-import { noteBusError } from '../../src/io/level/table-check.js';
 import { seededRandom } from '../seeded-random.js';
 
 const KEYS = Array.from({ length: 600 }, (_, i) =>
@@ -118,7 +117,7 @@ describe('a folder that a node has', () => {
 
 /** As if the process had died right after an opening that skipped the log. */
 async function skipLog(): Promise<void> {
-  await keepLogs(folder, 0);
+  await keepLogs(folder);
   const log = await fileLike(/\.log$/);
   await rm(log);
   await writeFile(log, '');
@@ -145,7 +144,39 @@ describe('a log that LevelDB has skipped and deleted', () => {
   });
 });
 
+test('a log that got its second name while another node had the store is not replayed', async () => {
+  const store = await openLevelStore(folder);
+  await store
+    .batch()
+    .put(KEYS[0] as Buffer, Buffer.from('old'))
+    .commit({ sync: true });
+  await keepLogs(folder);
+  await store
+    .batch()
+    .put(KEYS[0] as Buffer, VALUES[0] as Buffer)
+    .commit({ sync: true });
+  await store.compact();
+  await store
+    .batch()
+    .put(KEYS[0] as Buffer, Buffer.from('new'))
+    .commit({ sync: true });
+  await store.compact();
+  await store.close();
+  const again = await openLevelStore(folder);
+  expect(String(await again.get(KEYS[0] as Buffer))).toBe('new');
+  await again.close();
+});
+
 describe('a manifest', () => {
+  test('is found if a power failure has kept only the deletion of the old log', async () => {
+    const [current, manifest] = [join(folder, 'CURRENT'), await fileLike(/^MANIFEST/)];
+    const before = [await readFile(current), await readFile(manifest)] as const;
+    await (await openLevelStore(folder)).close();
+    await writeFile(current, before[0]);
+    await writeFile(manifest, before[1]);
+    expect(await rightKeys()).toBe(600);
+  });
+
   test.each([
     [
       'half an edit and more',
@@ -231,12 +262,5 @@ describe('a table', () => {
     await store.close();
     expect(reported).toEqual([expect.stringMatching(/^table \d+\.ldb: its block at byte \d+/)]);
     expect(await rightKeys()).toBe(600);
-  });
-
-  test('that plain reads find sound is given up only after a second SIGBUS', async () => {
-    noteBusError(folder);
-    expect(await rightKeys()).toBe(600);
-    noteBusError(folder);
-    await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
   });
 });

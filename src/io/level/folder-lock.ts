@@ -1,6 +1,6 @@
 import { once } from 'node:events';
 import { constants } from 'node:fs';
-import { mkdir, open, stat, type FileHandle } from 'node:fs/promises';
+import { mkdir, open, rename, stat, type FileHandle } from 'node:fs/promises';
 import { createServer } from 'node:net';
 import { dirname, join, resolve } from 'node:path';
 import { StoreError } from '../ports/store.js';
@@ -16,6 +16,11 @@ const IS_TAKEN = new Set(['EADDRINUSE', 'EAGAIN', 'EBUSY']);
 const SOCKET_NAME_LENGTH = 107;
 
 export interface FolderLock {
+  /**
+   * Earlier releases, and nodes in other containers, hold only LevelDB's lock. Rejects if one of them
+   * has the store open. Call this before its files are changed, and only while it is closed here.
+   */
+  check(): Promise<void>;
   release(): Promise<void>;
 }
 
@@ -35,10 +40,14 @@ export async function lockFolder(folder: string): Promise<FolderLock> {
       throw new StoreError('locked', `${folder} is in use, in this or another process`, { cause });
     }),
   );
-  const locked = await levelLockError(folder);
-  if (locked === undefined) return lock;
-  await lock.release();
-  throw locked;
+  const check = (): Promise<void> => checkLevelLock(folder);
+  try {
+    await check();
+    return { ...lock, check };
+  } catch (error) {
+    await lock.release();
+    throw error;
+  }
 }
 
 /** The error that opening would give, if a node has the folder. Changes no data. */
@@ -56,7 +65,7 @@ export async function lockedError(folder: string): Promise<StoreError | undefine
  * Node.js cannot lock a file on Linux. But an abstract socket has one owner too, and ends with its
  * process or thread. The folder stays open, so that no other can get its inode.
  */
-async function lockByInode(folder: string): Promise<FolderLock> {
+async function lockByInode(folder: string): Promise<Pick<FolderLock, 'release'>> {
   const handle = await open(folder, 'r');
   const server = createServer((socket) => socket.destroy()).unref();
   try {
@@ -75,7 +84,7 @@ async function lockByInode(folder: string): Promise<FolderLock> {
   };
 }
 
-async function lockByFile(folder: string): Promise<FolderLock> {
+async function lockByFile(folder: string): Promise<Pick<FolderLock, 'release'>> {
   const flags = constants.O_RDONLY | constants.O_CREAT | O_EXLOCK;
   // Some network file systems have no such lock. LevelDB's own is left there.
   const handle: FileHandle | undefined = await open(join(folder, 'in-use'), flags).catch(
@@ -87,16 +96,17 @@ async function lockByFile(folder: string): Promise<FolderLock> {
   return { release: async () => handle?.close() };
 }
 
-/** Earlier releases, and nodes in other containers, hold only LevelDB's lock. */
-async function levelLockError(folder: string): Promise<StoreError | undefined> {
-  if ((await sizeOf(join(folder, 'LOCK'))) === undefined) return undefined;
+async function checkLevelLock(folder: string): Promise<void> {
+  if ((await sizeOf(join(folder, 'LOCK'))) === undefined) return;
   // LevelDB takes its lock first. Then these options make it fail, with or without a store.
   const probe = new LevelDB(folder, { createIfMissing: false, errorIfExists: true });
   const error = storeErrorOf(
     await probe.open().catch((cause: unknown) => cause),
     `cannot open ${folder}`,
   );
-  return error.reason === 'locked' ? error : undefined;
+  // The attempt has begun a new text file LOG. Keep that of the last run.
+  await rename(join(folder, 'LOG.old'), join(folder, 'LOG')).catch(() => {});
+  if (error.reason === 'locked') throw error;
 }
 
 /**

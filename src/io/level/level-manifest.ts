@@ -7,6 +7,7 @@ import { cutFile, logsAmong, tablesAmong } from './level-files.js';
 import { readLog } from './level-log.js';
 
 const FIRST_LOG = 2;
+const LAST_SEQUENCE = 4;
 const REMOVED_TABLE = 6;
 const NEW_TABLE = 7;
 /**
@@ -17,7 +18,7 @@ const FIELDS_BY_TAG: Readonly<Record<number, string>> = {
   1: 'b',
   [FIRST_LOG]: 'n',
   3: 'n',
-  4: 'n',
+  [LAST_SEQUENCE]: 'n',
   5: 'nb',
   [REMOVED_TABLE]: 'nn',
   [NEW_TABLE]: 'nnnbb',
@@ -32,6 +33,7 @@ interface Edit {
   /** Its end in the manifest. */
   readonly end: number;
   firstLog: number | undefined;
+  lastSequence: number | undefined;
   readonly removed: number[];
   readonly added: { readonly number: number; readonly range: KeyRange }[];
 }
@@ -41,6 +43,8 @@ export interface LiveFiles {
   readonly tables: ReadonlySet<number>;
   /** This log and all later ones hold writes that no table has. */
   readonly firstLog: number;
+  /** No table holds a write with a higher sequence number. */
+  readonly lastSequence: number;
 }
 
 /** The name of the manifest in use. Every opening of a store begins a new one. */
@@ -58,15 +62,27 @@ export async function rangesOfTables(folder: string): Promise<KeyRange[]> {
 }
 
 /**
- * An opening writes a new manifest, renames a file to CURRENT, and deletes the old manifest, with no
- * sync between the last two. If a power failure has kept only the deletion, this repeats the rename.
+ * An opening writes a new manifest, renames a file to CURRENT, and deletes the old manifest and logs,
+ * with no sync between the last two steps. If a power failure has kept only a deletion, this repeats
+ * the rename.
  */
 export async function finishRename(folder: string): Promise<void> {
   const [names, current] = await Promise.all([readdir(folder), currentManifest(folder)]);
-  const [later, ...others] = names.filter((name) => numberOf(name) > numberOf(current));
-  if (names.includes(current) || later === undefined || others.length > 0) return;
+  const later = names.find((name) => numberOf(name) > numberOf(current));
+  if (later === undefined || (await isWhole(folder, current)) || !(await isWhole(folder, later)))
+    return;
   await writeFile(join(folder, 'CURRENT.new'), `${later}\n`, { flush: true });
   await rename(join(folder, 'CURRENT.new'), join(folder, 'CURRENT'));
+}
+
+async function isWhole(folder: string, manifest: string): Promise<boolean> {
+  try {
+    await filesBy(folder, manifest, false);
+    return true;
+  } catch (error) {
+    if (error instanceof StoreError) return false;
+    throw error;
+  }
 }
 
 /**
@@ -79,8 +95,11 @@ export async function finishRename(folder: string): Promise<void> {
  * tables and the first log of that moment still exist.
  */
 export async function liveFilesOf(folder: string, { cut = false } = {}): Promise<LiveFiles> {
+  return filesBy(folder, await currentManifest(folder), cut);
+}
+
+async function filesBy(folder: string, name: string, cut: boolean): Promise<LiveFiles> {
   const names = await readdir(folder);
-  const name = await currentManifest(folder);
   if (!name.startsWith('MANIFEST-') || !names.includes(name))
     throw new StoreError('corrupt', 'CURRENT names no manifest that exists');
   const manifest = await readFile(join(folder, name));
@@ -113,11 +132,12 @@ function numberOf(name: string): number {
 }
 
 function filesAfter(edits: readonly Edit[]): LiveFiles {
-  const files = { tables: new Set<number>(), firstLog: 0 };
-  for (const { firstLog, removed, added } of edits) {
+  const files = { tables: new Set<number>(), firstLog: 0, lastSequence: 0 };
+  for (const { firstLog, lastSequence, removed, added } of edits) {
     for (const number of removed) files.tables.delete(number);
     for (const { number } of added) files.tables.add(number);
     files.firstLog = firstLog ?? files.firstLog;
+    files.lastSequence = lastSequence ?? files.lastSequence;
   }
   return files;
 }
@@ -125,7 +145,13 @@ function filesAfter(edits: readonly Edit[]): LiveFiles {
 /** The edits up to the first that is incomplete or changed. */
 function editsOf(manifest: Buffer): Edit[] {
   return Array.from(readLog(manifest), ({ pieces, end }) => {
-    const edit: Edit = { end, firstLog: undefined, removed: [], added: [] };
+    const edit: Edit = {
+      end,
+      firstLog: undefined,
+      lastSequence: undefined,
+      removed: [],
+      added: [],
+    };
     for (const reader = new FieldReader(Buffer.concat(pieces)); !reader.isAtEnd;) {
       const tag = reader.varint();
       const numbers: number[] = [];
@@ -136,6 +162,7 @@ function editsOf(manifest: Buffer): Edit[] {
       }
       const [first, number = 0] = numbers;
       if (tag === FIRST_LOG) edit.firstLog = first;
+      if (tag === LAST_SEQUENCE) edit.lastSequence = first;
       if (tag === REMOVED_TABLE) edit.removed.push(number);
       if (tag === NEW_TABLE) edit.added.push({ number, range: keys as KeyRange });
     }

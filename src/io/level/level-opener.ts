@@ -16,7 +16,7 @@ import { finishRename, liveFilesOf } from './level-manifest.js';
 import { LevelStore, SMALL_BUFFER_BYTES } from './level-store.js';
 import { salvageTable } from './level-table.js';
 import { isMarkedDamaged, levelBytes, markDamaged, moveAside, unmarkDamaged } from './set-aside.js';
-import { checkBeforeOpening, forgetBusErrors } from './table-check.js';
+import { checkBeforeOpening } from './table-check.js';
 import { isMarkedOrdered, markOrdered, orderVersions, unmarkOrdered } from './version-order.js';
 
 export interface LevelStoreOptions {
@@ -47,6 +47,7 @@ export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}
     verify: () =>
       attempt(`cannot verify the logs in ${folder}`, async () => {
         if ((await sizeOf(folder)) === undefined) return 'intact';
+        await options.lock?.check();
         if (await isMarkedDamaged(folder)) return 'damaged';
         await removeUnfinished(folder);
         if ((await inspectLogs(folder)) === 'intact') return 'intact';
@@ -64,9 +65,7 @@ export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}
           const needed = `a new store beside the damaged one needs ${bytes} bytes`;
           throw new StoreError('full', `${needed}, but only ${free} are free at ${folder}`);
         }
-        const place = await moveAside(folder, reason);
-        await forgetBusErrors(folder);
-        return place;
+        return moveAside(folder, reason);
       }),
     salvage: () =>
       attempt(`cannot repair ${folder}`, async () => {
@@ -74,7 +73,6 @@ export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}
         for (const { name } of tablesAmong(await readdir(folder)))
           await salvageTable(join(folder, name));
         await LevelDB.repair(folder);
-        await forgetBusErrors(folder);
       }),
     open: () => openLevelStore(folder, options),
     hasRoom: () => makeRoom(folder, 'open').catch(() => false),
@@ -91,12 +89,12 @@ export async function openLevelStore(
 ): Promise<Store> {
   const { log = silentLog, writeBufferBytes = SMALL_BUFFER_BYTES } = options;
   const { onDamage = () => {}, onFull = () => {} } = options;
-  const ownLock = options.lock ? undefined : await lockFolder(folder);
-  const onClosed = async (): Promise<void> => ownLock?.release();
+  const lock = options.lock ?? (await lockFolder(folder));
+  const onClosed = async (): Promise<void> => (options.lock ? undefined : lock.release());
   return attempt(`cannot open ${folder}`, async () => {
     let database: Database | undefined;
     try {
-      const { isOrdered, isChecked } = await prepare(folder, log);
+      const { isOrdered, isChecked } = await prepare(folder, lock, log);
       // One failure may have been one of the moment.
       database =
         (await replay(folder, options, isOrdered)) ?? (await replay(folder, options, isOrdered));
@@ -133,8 +131,10 @@ export async function openLevelStore(
 /** Finds the damage that LevelDB would miss, and mends what it would refuse without need. */
 async function prepare(
   folder: string,
+  lock: FolderLock,
   log: Log,
 ): Promise<{ isOrdered: boolean; isChecked: boolean }> {
+  await lock.check();
   await removeUnfinished(folder);
   const names = await readdir(folder);
   if (hasLostCurrent(names)) throw new StoreError('corrupt', 'CURRENT is missing');
@@ -143,6 +143,8 @@ async function prepare(
   const live = await liveFilesOf(folder, { cut: true });
   const tables = tablesAmong(names).filter(({ number }) => live.tables.has(number));
   const isChecked = await checkBeforeOpening(folder, tables, log);
+  // The check of the tables may have taken long.
+  await lock.check();
   // If there is no room after all, LevelDB says so.
   await makeRoom(folder, 'closed').catch(() => {});
   return { isOrdered: await isMarkedOrdered(folder), isChecked };
@@ -155,7 +157,7 @@ async function replay(
   isOrdered: boolean,
 ): Promise<Database | undefined> {
   const isNew = (await sizeOf(join(folder, 'CURRENT'))) === undefined;
-  const pending = await keepLogs(folder, isNew ? 0 : (await liveFilesOf(folder)).firstLog);
+  const pending = isNew ? { logs: [], areKept: true } : await keepLogs(folder);
   const { writeBufferBytes = SMALL_BUFFER_BYTES } = options;
   // The encoding 'view' passes bytes through unchanged. 'buffer' would wrap every Uint8Array that
   // is not a Buffer.
@@ -184,5 +186,8 @@ async function replay(
     throw error;
   }
   await database.close();
+  // Put them back at once: the next opener may be an earlier release.
+  await keepLogs(folder);
+  await syncFolder(folder);
   return undefined;
 }

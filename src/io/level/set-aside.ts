@@ -13,7 +13,7 @@ export interface SetAsideStore {
 }
 
 /** All files of a LevelDB except LOG, which every attempt to open the store creates anew. */
-const LEVELDB_FILE = /^(?:CURRENT|MANIFEST-\d+|\d+\.(?:ldb|sst|log|kept|dbtmp))$/;
+const LEVELDB_FILE = /^(?:CURRENT|MANIFEST-\d+|\d+\.(?:ldb|sst|log|dbtmp)|\d+-\d+\.kept)$/;
 const SET_ASIDE = /^damaged-(\d{4}-\d\d-\d\d)T(\d\d)-(\d\d)-(\d\d\.\d{3}Z)-/;
 const REASON_NAME = 'reason.txt';
 const MAX_NAME_LENGTH = 100;

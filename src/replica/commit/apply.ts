@@ -1,5 +1,7 @@
 import { invariant } from '../../core/invariant.js';
 import { compareRecords, hasIntent, HEADER_BYTES, isTombstone } from '../../core/records/record.js';
+import { isDecisionKey } from '../../core/transactions/decision.js';
+import { intentIn } from '../../core/transactions/intent.js';
 import { DISK_FULL, NO_ROOM_FOR_REPAIR } from '../failure.js';
 import type { HeldKey } from './held-key.js';
 import type { ApplyAnswer, ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
@@ -36,7 +38,7 @@ export function applyRecord(
     if (holds === undefined || horizons.hides(keyHash, holds)) return 'kept';
   }
   const refusal =
-    horizons.check(call) ?? promises.checkWrite(call, holds) ?? checkSpace(call, space);
+    horizons.check(call) ?? promises.checkWrite(call, holds) ?? checkSpace(call, holds, space);
   if (refusal !== undefined) return refusal;
   horizons.taken(call);
   held.winner = record;
@@ -47,13 +49,22 @@ export function applyRecord(
  * A round may only be finishing a write or a transaction, so its record counts as a repair.
  * Coordinators begin none for new data on full disks.
  */
-function checkSpace({ key, record, source }: ApplyCall, space?: Space): ReplicaFailure | undefined {
+function checkSpace(
+  { key, record, source }: ApplyCall,
+  holds: Uint8Array | undefined,
+  space?: Space,
+): ReplicaFailure | undefined {
   if (space === undefined) return undefined;
-  const isDelete = isTombstone(record) && !hasIntent(record);
-  const kind = isDelete ? 'delete' : source === 'write' ? 'new' : 'repair';
+  const kind = servesDelete(key, record, holds) ? 'delete' : source === 'write' ? 'new' : 'repair';
   // The index of segments has a second copy of the key.
   if (space.admit(2 * key.length + record.length, kind)) return undefined;
   return kind === 'new' ? DISK_FULL : NO_ROOM_FOR_REPAIR;
+}
+
+/** A transaction that only deletes needs intents and a decision, and any must be able to end. */
+function servesDelete(key: Uint8Array, record: Uint8Array, holds?: Uint8Array): boolean {
+  if (hasIntent(record)) return intentIn(record)?.write?.value === undefined;
+  return isTombstone(record) || isDecisionKey(key) || (holds !== undefined && hasIntent(holds));
 }
 
 /** Adds the record and all that depends on it to one batch, so that they change atomically. */
