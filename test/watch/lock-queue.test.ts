@@ -37,7 +37,7 @@ function compete(stage: Stage, rivals: readonly Kv<string>[], forMs: number): Pr
   );
 }
 
-test('a released lock is taken within 20 ms, without polls and without change buffers', () =>
+test('a released lock is taken within 20 ms, without polls, and waiting needs no change buffers', () =>
   onStage(3, {}, async (stage) => {
     const [a, b] = [await stage.connect(), await stage.connect()];
     const nodes = stage.world.nodes.map(({ id }) => stage.node(id));
@@ -51,13 +51,15 @@ test('a released lock is taken within 20 ms, without polls and without change bu
       expect(reads()).toEqual(before);
       await held.release();
       const { wallMs } = stage;
-      await waiting;
+      const next = await waiting;
       expect(stage.wallMs - wallMs).toBeLessThan(20);
+      await next.release();
+      // Only a holder watches, and only after 200 ms.
+      if (holdMs < 200)
+        for (const { replica } of nodes) expect(replica.changes.epoch).toBeUndefined();
     }
     await stage.sleep(1_100);
-    for (const { replica } of nodes) {
-      expect([replica.changes.epoch, replica.changes.listeners.size]).toEqual([undefined, 0]);
-    }
+    for (const { replica } of nodes) expect(replica.changes.listeners.size).toBe(0);
   }));
 
 test.each([
