@@ -69,12 +69,15 @@ const BUILT: Kind<Built, Committed> = {
   },
 };
 
-/** Ends the calls whose check of `key` fails on what it held during this turn. */
+/**
+ * Ends the next calls whose check of `key` fails on what it held during this turn. The first that
+ * may commit ends this: it may make the checks behind it true.
+ */
 function failStale(group: Group<Built, Committed>, key: Uint8Array, found: RecordFields): void {
   for (const call of group.calls) {
     const part = partFor(key, call.task.parts);
     const expect = part && decodeExpectation(part.expect);
-    if (!expect || meets(presentIn(found), found.changed ?? found.version, expect)) continue;
+    if (!expect || meets(presentIn(found), found.changed ?? found.version, expect)) return;
     const requestId = formatRequestId({
       key,
       version: group.retry.connection.stamp(),

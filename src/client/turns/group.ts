@@ -3,7 +3,7 @@ import { KvError } from '../../core/errors.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import { isTransient } from '../patterns/pattern-context.js';
 import type { ClientOperation } from '../requests/operation.js';
-import type { Plan } from '../requests/request-options.js';
+import { BASE_PROFILE, type Plan } from '../requests/request-options.js';
 import { PromisedResult } from '../requests/requests.js';
 import { abortWith, releaseFrom, type Abortable } from '../requests/signals.js';
 import { RetryContext } from './retry-context.js';
@@ -107,7 +107,14 @@ export class Group<T = unknown, R = unknown> {
       if (call.retry.deadlineMs > last.deadlineMs) last = call.retry;
     }
     const { connection, sinceMs, conflicts } = this.first.retry;
-    const plan = { ...last.plan, ttlMs: undefined, signal: this.#cancelled.signal };
+    // No option of one call may change what the shared requests do. A zone only chooses the node.
+    const plan: Plan = {
+      ...BASE_PROFILE.write,
+      level: 'LINEARIZABLE',
+      zone: last.plan.zone,
+      timeoutMs: last.plan.timeoutMs,
+      signal: this.#cancelled.signal,
+    };
     this.retry = new RetryContext(connection, plan, sinceMs, last.deadlineMs);
     this.retry.conflicts = conflicts;
     this.#askedAtMs = connection.nowMs();
