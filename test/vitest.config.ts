@@ -16,7 +16,7 @@ const SLOW = [
   'replica/promise-laws',
   'integration/{bad-input,chaos,cluster,examples,kvctl,linearizable,memory,package,repair}',
   'backup/commands',
-  'storms/rates',
+  'storms/{fitting-work,rates}',
   'observe/{cluster,doctor}',
   'tls/{matrix,renewal,rotation}',
   'watch/processes',

@@ -1,6 +1,11 @@
 import { backoffMs, type Backoff } from '../core/load/backoff.js';
 import { KvError, type ErrorCode } from '../core/errors.js';
-import { REPLICA_DRIFT_FACTOR, type Limits, DEFAULT_LIMITS } from '../core/limits.js';
+import {
+  MAX_TIMEOUT_MS,
+  REPLICA_DRIFT_FACTOR,
+  type Limits,
+  DEFAULT_LIMITS,
+} from '../core/limits.js';
 import { RetryBudget } from '../core/load/retry-budget.js';
 import type { Version } from '../core/records/version.js';
 import type { Clock } from '../io/ports/clock.js';
@@ -11,8 +16,10 @@ import { deadlineTimers, type CancelTimer, type Timers } from '../io/ports/timer
 import { ClusterMap } from './routing/cluster-map.js';
 import { LaggingNodes } from './routing/lagging-nodes.js';
 import { Hedging } from './requests/hedging.js';
-import { LEASE_WAITERS, LeaseTurns } from './locks/lease-turns.js';
-import { KeyAdmissions } from '../core/load/admission.js';
+import { LeaseTurns } from './locks/lease-turns.js';
+import { COMMIT_WINDOW } from '../core/load/tuning.js';
+import { KeyWindows, Window, type Permit } from '../core/load/window.js';
+import { LOCK_WINDOW, RETRY_BACKOFF } from './tuning.js';
 import type { ClusterView } from './options.js';
 import type { NodeState } from './routing/node-state.js';
 import { ServerClock } from './clocks/server-clock.js';
@@ -35,7 +42,6 @@ const PING_TIMEOUT_MS = 1_000;
  * one measurement serves them all.
  */
 const RESYNC_PAUSE_MS = 100;
-const RETRY_BACKOFF = { baseMs: 25, maxMs: 1_000 };
 const CLOSE_GRACE_MS = 5_000;
 
 /**
@@ -49,7 +55,9 @@ export class Connection {
   readonly lagging = new LaggingNodes(this);
   readonly window: RequestWindow;
   readonly leaseTurns = new LeaseTurns();
-  readonly leaseLines = new KeyAdmissions<string>(LEASE_WAITERS);
+  readonly leaseLines = new KeyWindows<string>(LOCK_WINDOW);
+  /** A commit costs as much as thirty puts. A full `window` of them would outlast their timeouts. */
+  readonly commits = new Window(COMMIT_WINDOW);
   readonly watchLinks: WatchLinks;
   readonly timers: Timers;
   readonly sleepClock: SleepClock;
@@ -224,9 +232,8 @@ export class Connection {
 
   /** Starts an operation. An answer, its deadline or its caller will settle it. */
   start(operation: Queued): void {
-    const nowMs = this.nowMs();
-    this.budget.deposit(nowMs);
-    this.window.add(operation, nowMs);
+    this.budget.deposit();
+    this.window.add(operation, this.nowMs());
   }
 
   /** Resolves after `delayMs`, or when one of the signals fires. */
@@ -243,6 +250,14 @@ export class Connection {
       const cancel = this.timers.after(delayMs, waiting.abort);
       for (const signal of signals) if (signal !== undefined) abortWith(signal, waiting);
     });
+  }
+
+  /** Resolves when the permit waits no more, at `untilMs`, or when the signal fires. */
+  async waitFor(permit: Permit, untilMs: number, signal: AbortSignal): Promise<void> {
+    const decided = new AbortController();
+    permit.onDecided = () => decided.abort(permit);
+    while (permit.state === 'waiting' && !signal.aborted && this.nowMs() < untilMs)
+      await this.pause(Math.min(untilMs - this.nowMs(), MAX_TIMEOUT_MS), signal, decided.signal);
   }
 
   /**

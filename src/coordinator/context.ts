@@ -11,7 +11,7 @@ import type { ChangeBuffer } from '../replica/commit/change-buffer.js';
 import type { NodeFeatures } from '../replica/membership/node-features.js';
 import type { InFlight, InFlightBounds } from './in-flight.js';
 import type { IncarnationChanges } from './incarnations.js';
-import type { Patience } from './patience.js';
+import type { HedgePolicy } from './hedge-policy.js';
 import type { PeerStateOptions } from './peer-state.js';
 import type { CoordinatorCounters, Operation } from './request.js';
 import type { Decision } from '../core/transactions/decision.js';
@@ -62,7 +62,7 @@ export interface CoordinatorOptions extends PeerStateOptions {
 export interface Context extends Omit<CoordinatorOptions, 'inFlight'> {
   readonly incarnations: IncarnationChanges;
   readonly inFlight: InFlight;
-  readonly patience: Patience;
+  readonly hedging: HedgePolicy;
   readonly counters: CoordinatorCounters;
   /** The routes of the placement in force. */
   readonly routes: () => RouteTable;

@@ -31,7 +31,7 @@ import { Explanation } from './explain.js';
 import { checkRoom } from './full-disks.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from './in-flight.js';
 import type { Coordinator, CoordinatorCounters, Operation, ReplicaCopy } from './request.js';
-import { Patience } from './patience.js';
+import { HedgePolicy } from './hedge-policy.js';
 import { LinearRounds } from './paxos/linear-rounds.js';
 import { routeOf, Router } from './routes.js';
 import { failureOf, ScanOperation } from './scan-operation.js';
@@ -114,7 +114,7 @@ class Dispatcher {
       ...options,
       incarnations: options.incarnations ?? { version: 0, changedAt: () => 0 },
       inFlight,
-      patience: new Patience(),
+      hedging: new HedgePolicy(),
       counters: countersOf(inFlight),
       routes: () => router.routes(),
       // A stamp from a wrong clock would keep all later versions of the node too high.

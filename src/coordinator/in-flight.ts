@@ -2,7 +2,7 @@ import type { Clock } from '../io/ports/clock.js';
 import type { Timers } from '../io/ports/timers.js';
 
 /** Interval at which deadlines are checked. A request may outlive its deadline by this much. */
-const SWEEP_MS = 5;
+export const SWEEP_MS = 5;
 
 export interface InFlightBounds {
   readonly maxOperations: number;

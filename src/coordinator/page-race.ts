@@ -1,6 +1,6 @@
 import type { ReplicaFailure, ReplicaPage, ReplicaScan } from '../io/messages/peer.js';
 import type { Context } from './context.js';
-import { PROMPT, type PeerState } from './peer-state.js';
+import type { PeerState } from './peer-state.js';
 
 /**
  * Gathers one page of a scan or snapshot. If all nodes that it still waits for are overdue, the page
@@ -10,7 +10,6 @@ export class PageRace<T> {
   readonly result: Promise<T>;
   /** One entry for each call that is not answered. */
   readonly #waiting: PeerState[] = [];
-  readonly #asked = new Set<PeerState>();
   /** For each attempt so far, the names of the nodes that it has left out. */
   readonly #tried = new Set<string>();
   /** The last call or answer. A large page takes long everywhere, so waits count from here. */
@@ -29,7 +28,7 @@ export class PageRace<T> {
       this.#resolve = resolve;
       this.#reject = reject;
     });
-    context.patience.earn();
+    context.hedging.budget.deposit();
     this.#attempt([]);
   }
 
@@ -38,30 +37,24 @@ export class PageRace<T> {
     request: ReplicaScan,
     deadlineMs: number,
   ): Promise<ReplicaPage | ReplicaFailure> {
-    const { clock, patience } = this.context;
+    const { clock, hedging } = this.context;
     const sentAtMs = clock.monotonicMs();
-    this.#sinceMs = patience.runningMs(sentAtMs);
-    this.#asked.add(peer);
+    this.#sinceMs = hedging.runningMs(sentAtMs);
     this.#waiting.push(peer);
     peer.sent(peer.scans, sentAtMs, 0);
     const page = await peer.peer.scan(request, deadlineMs);
     peer.answered(peer.scans, page, 0, sentAtMs);
     this.#waiting.splice(this.#waiting.indexOf(peer), 1);
-    this.#sinceMs = patience.runningMs(clock.monotonicMs());
+    this.#sinceMs = hedging.runningMs(clock.monotonicMs());
     return page;
   }
 
   /** Call this every few milliseconds until there is a result. */
   onTick(nowMs: number): void {
-    const { patience, counters } = this.context;
+    const { hedging, counters } = this.context;
     const late = [...new Set(this.#waiting)];
     if (this.#tried.has(namesOf(late))) return;
-    const spares = this.context
-      .routes()
-      .members.filter((peer) => !this.#asked.has(peer) && peer.obstacle(nowMs) === undefined);
-    const spare = spares.find((peer) => peer.standing(nowMs) === PROMPT) ?? spares[0];
-    if (!late.every(({ scans }) => patience.isOverdue(scans, spare?.scans, this.#sinceMs, nowMs)))
-      return;
+    if (!late.every((peer) => hedging.isOverdue(peer, peer.scans, this.#sinceMs, nowMs))) return;
     const calls = this.#waiting.length;
     this.#attempt(late);
     // If the other nodes do not suffice, the attempt has asked nobody.

@@ -26,17 +26,9 @@ const MAX_OUTSTANDING_BYTES = 64 * 1024 * 1024;
 /** A timeout counts against a peer only if the peer had at least this long to answer. */
 const FAIR_WAIT_MS = 250;
 
-/** How long it is kept which peers lag behind the others. */
-const COMPARE_MS = 50;
 const PROBE_TIMEOUT_MS = 1_000;
 const PROBE_KEY = Buffer.from('probe');
 const PROBE = { key: PROBE_KEY, keyHash: hash32(PROBE_KEY), traceparent: NO_BYTES };
-
-/** Requests prefer peers of a lower standing. */
-export const PROMPT = 0;
-/** It answers, but usually takes longer than the patience with most others. */
-const LAGGING = 1;
-export const SILENT = 2;
 
 const NOT_CONNECTED = unreachable('not connected');
 const DEAD = unreachable('it has stopped answering, and is considered dead');
@@ -60,30 +52,6 @@ export interface PeerStateOptions {
   readonly backlogBytes?: number;
 }
 
-/** Compares the members of one placement. If all of them are slow, none lags. */
-export class Pace {
-  readonly peers: PeerState[] = [];
-  readonly #lagging = new Set<PeerState>();
-  #comparedAtMs = -Infinity;
-
-  lags(peer: PeerState, nowMs: number): boolean {
-    if (nowMs - this.#comparedAtMs >= COMPARE_MS) this.#compare(nowMs);
-    return this.#lagging.size > 0 && this.#lagging.has(peer);
-  }
-
-  #compare(nowMs: number): void {
-    const { peers } = this;
-    this.#comparedAtMs = nowMs;
-    this.#lagging.clear();
-    for (const kind of ['reads', 'writes', 'scans'] as const) {
-      const sorted = peers.map((peer) => peer[kind].patienceMs).sort((a, b) => a - b);
-      const medianMs = sorted[peers.length >> 1] as number;
-      for (const peer of peers)
-        if (peer[kind].isSlowerThan(medianMs, nowMs)) this.#lagging.add(peer);
-    }
-  }
-}
-
 /** What the coordinator knows of one node that stores data. This includes its own node. */
 export class PeerState {
   readonly nodeId: string;
@@ -105,9 +73,7 @@ export class PeerState {
   constructor(
     member: Member,
     private readonly options: PeerStateOptions,
-    private readonly pace: Pace,
   ) {
-    pace.peers.push(this);
     this.nodeId = member.id;
     this.zone = member.zone;
     this.peer = options.peerOf(member.id);
@@ -122,12 +88,11 @@ export class PeerState {
     return this.believed !== 'alive';
   }
 
-  /** {@link PROMPT}, {@link LAGGING} or {@link SILENT}. */
-  standing(nowMs: number): number {
-    const { suspect, reads, writes, scans } = this;
-    if (suspect || reads.isAvoided(nowMs) || writes.isAvoided(nowMs) || scans.isAvoided(nowMs))
-      return SILENT;
-    return this.pace.lags(this, nowMs) ? LAGGING : PROMPT;
+  /** Whether it is silent or suspected. Requests then ask it last, and do not count on it. */
+  isAvoided(nowMs: number): boolean {
+    const { reads, writes, scans } = this;
+    const isSilent = reads.isAvoided(nowMs) || writes.isAvoided(nowMs) || scans.isAvoided(nowMs);
+    return this.suspect || (isSilent && this.peer.isTransferring !== true);
   }
 
   /** Reads a header and ignores it. Silence shows only while a call waits. */

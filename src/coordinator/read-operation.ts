@@ -22,7 +22,7 @@ import {
 } from './answers.js';
 import { answerWith, type Context } from './context.js';
 import { discardEarlierIncarnations } from './incarnations.js';
-import { PROMPT, type PeerState } from './peer-state.js';
+import type { PeerState } from './peer-state.js';
 import { PlainOperation } from './plain-operation.js';
 import type { Operation } from './request.js';
 import { targetOf, type Target } from './validation.js';
@@ -39,7 +39,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   #askedLater: Slots = 0;
   /** When a further read or a repair was last sent. Its latency is counted from then. */
   #askedAgainMs: number;
-  /** When the last call was sent, by the clock of {@link Context.patience}. */
+  /** When the last call was sent, by the clock of {@link Context.hedging}. */
   #waitsSinceMs: number;
   /** Whether a replica refused a repair, or did not answer, because of a promised ballot. */
   #metPromise = false;
@@ -55,7 +55,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const { level, minVersion } = target.operation.options;
     const needsAgreement = level === 'LINEARIZABLE';
     this.#tally = new ReadTally(target.needed, this.#reachable(), minVersion, needsAgreement);
-    this.#waitsSinceMs = context.patience.runningMs(startedMs);
+    this.#waitsSinceMs = context.hedging.runningMs(startedMs);
     this.#askedAgainMs = startedMs;
   }
 
@@ -83,7 +83,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       return;
     }
     this.context.inFlight.add(this);
-    this.context.patience.earn();
+    this.context.hedging.budget.deposit();
     this.#tally.start();
     for (let i = 0; i < this.target.needed; i++) {
       this.#ask(order[i] as number, i === 0 ? 'record' : 'header', this.startedMs);
@@ -126,11 +126,10 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const tally = this.#tally;
     const { expected } = tally;
     const kind = tally.isRepairing ? 'writes' : 'reads';
-    const spare = this.#spare(nowMs)?.[kind];
     for (let slot = 0; slot < this.peers.length; slot++) {
       if (!hasSlot(expected, slot)) continue;
-      const times = (this.peers[slot] as PeerState)[kind];
-      if (this.context.patience.isOverdue(times, spare, this.#waitsSinceMs, nowMs))
+      const peer = this.peers[slot] as PeerState;
+      if (this.context.hedging.isOverdue(peer, peer[kind], this.#waitsSinceMs, nowMs))
         tally.overdue(slot);
     }
     if (tally.expected !== expected) this.#proceed(true);
@@ -161,18 +160,6 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       if (!this.#canAsk(slot)) return order.filter((one) => this.#canAsk(one));
     }
     return order;
-  }
-
-  /** The replica that a hedge would wait for. It does not wait for one that is silent or lags. */
-  #spare(nowMs: number): PeerState | undefined {
-    let first: PeerState | undefined;
-    for (const slot of this.#tally.order) {
-      if (this.answers[slot] !== 'not-asked') continue;
-      const peer = this.peers[slot] as PeerState;
-      if (peer.standing(nowMs) === PROMPT) return peer;
-      first ??= peer;
-    }
-    return first;
   }
 
   #canAsk(slot: number): boolean {
@@ -216,9 +203,9 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const nowMs = this.context.clock.monotonicMs();
     const peer = this.peers[step.slot] as PeerState;
     this.#askedAgainMs = nowMs;
-    this.#waitsSinceMs = this.context.patience.runningMs(nowMs);
+    this.#waitsSinceMs = this.context.hedging.runningMs(nowMs);
     if (this.isHedging) this.context.counters.hedges++;
-    if (peer.standing(nowMs) !== PROMPT) this.#tally.overdue(step.slot);
+    if (peer.isAvoided(nowMs)) this.#tally.overdue(step.slot);
     if (step.kind === 'ask') {
       this.#askedLater |= slotBit(step.slot);
       this.#ask(step.slot, step.part, nowMs);

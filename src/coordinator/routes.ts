@@ -3,7 +3,7 @@ import { invariant } from '../core/invariant.js';
 import { orderPeers } from '../core/load/peer-order.js';
 import { mapShared, partitionOf, type Placement } from '../core/cluster/placement.js';
 import { firstSlots, MAX_SLOTS, NO_SLOTS, slotBit, type Slots } from '../core/quorums/slots.js';
-import { Pace, PeerState, type PeerStateOptions } from './peer-state.js';
+import { PeerState, type PeerStateOptions } from './peer-state.js';
 
 /** How long an order of peers by latency is used before it is computed again. */
 const ORDER_MS = 250;
@@ -30,21 +30,16 @@ export class Route {
       this.#order = orderPeers(this.peers);
       this.#orderedAtMs = nowMs;
     }
-    let highest = 0;
     for (const slot of this.#order) {
-      const standing = this.#standingOf(slot, nowMs);
-      if (standing < highest) return this.#byStanding(nowMs);
-      highest = standing;
+      if (!this.#isAvoided(slot, nowMs)) continue;
+      const rank = (one: number): number => Number(this.#isAvoided(one, nowMs));
+      return this.#order.toSorted((a, b) => rank(a) - rank(b));
     }
     return this.#order;
   }
 
-  #byStanding(nowMs: number): readonly number[] {
-    return this.#order.toSorted((a, b) => this.#standingOf(a, nowMs) - this.#standingOf(b, nowMs));
-  }
-
-  #standingOf(slot: number, nowMs: number): number {
-    return (this.peers[slot] as PeerState).standing(nowMs);
+  #isAvoided(slot: number, nowMs: number): boolean {
+    return (this.peers[slot] as PeerState).isAvoided(nowMs);
   }
 
   inZone(zone: string): Slots {
@@ -97,9 +92,8 @@ export class Router {
   routes(): RouteTable {
     const placement = this.options.placement();
     if (this.#table?.placement !== placement) {
-      const pace = new Pace();
       const members = placement.members.map((member) => {
-        const state = new PeerState(member, this.options, pace);
+        const state = new PeerState(member, this.options);
         state.believed = this.#peers.get(member.id)?.believed ?? 'alive';
         this.#peers.set(member.id, state);
         return state;

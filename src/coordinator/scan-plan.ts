@@ -2,7 +2,7 @@ import { isLocal, neededReplicas, type Consistency } from '../core/quorums/consi
 import { invalidArgument, KvError } from '../core/errors.js';
 import { orderPeers } from '../core/load/peer-order.js';
 import { coverPartitions, type ScanCover } from '../core/scans/scan-cover.js';
-import { PROMPT, type PeerState } from './peer-state.js';
+import type { PeerState } from './peer-state.js';
 import type { RouteTable } from './routes.js';
 import { hasPartition, type PartitionSet } from '../core/cluster/partition-set.js';
 
@@ -55,10 +55,10 @@ export class ScanPlans {
       (peer) =>
         !without.has(peer) && peer.obstacle(nowMs) === undefined && !this.#sheds(peer, nowMs),
     );
-    const standings = this.table.members.map((peer, at) =>
-      usable[at] ? peer.standing(nowMs) : -1,
+    const avoided = this.table.members.map((peer, at) =>
+      usable[at] ? Number(peer.isAvoided(nowMs)) : -1,
     );
-    const name = `${level} ${standings.join('')} ${zone}`;
+    const name = `${level} ${avoided.join('')} ${zone}`;
     const known = this.#plans.get(name);
     if (known !== undefined && nowMs - known.madeAtMs < PLAN_MS) return known.cover;
     const cover = this.#make(level, zone, usable, without, nowMs);
@@ -85,14 +85,13 @@ export class ScanPlans {
     return filled.length >= needed ? filled : replicas;
   }
 
-  /** Leaves out silent and lagging replicas, as far as the others suffice. */
+  /** Leaves out silent replicas, if the others suffice. */
   #promptOf(replicas: number[], needed: number, nowMs: number): number[] {
-    const standingOf = (member: number): number => {
+    const prompt = replicas.filter((member) => {
       const peer = this.table.members[member] as PeerState;
-      return peer.local && this.watched !== undefined ? PROMPT : peer.standing(nowMs);
-    };
-    const worst = replicas.map(standingOf).sort((a, b) => a - b)[needed - 1] ?? Infinity;
-    return replicas.filter((member) => standingOf(member) <= worst);
+      return (peer.local && this.watched !== undefined) || !peer.isAvoided(nowMs);
+    });
+    return prompt.length >= needed ? prompt : replicas;
   }
 
   #make(

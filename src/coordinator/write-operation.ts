@@ -1,7 +1,6 @@
 import type { ErrorCode } from '../core/errors.js';
 import { compareHorizons, NO_HORIZON } from '../core/records/horizon.js';
 import { reachMs } from '../core/clocks/hlc.js';
-import { MIN_PATIENCE_MS } from '../core/load/answer-times.js';
 import type { Receipt } from '../core/quorums/receipt.js';
 import { compareRecords, countsAs, VERSION_AT, versionOf } from '../core/records/record.js';
 import { readWallMs, VERSION_BYTES } from '../core/records/version.js';
@@ -17,9 +16,10 @@ import {
   type SlotAnswer,
 } from './answers.js';
 import type { Context } from './context.js';
+import { SWEEP_MS } from './in-flight.js';
 import { discardEarlierIncarnations } from './incarnations.js';
 import { keepHints } from './keep-hints.js';
-import { PROMPT, type PeerState } from './peer-state.js';
+import type { PeerState } from './peer-state.js';
 import { PlainOperation } from './plain-operation.js';
 import type { Target } from './validation.js';
 
@@ -150,11 +150,11 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
    * waits for are silent, only a round can finish it. This is rare, so it has a timer of its own.
    */
   #roundIfStalled(): void {
-    this.context.timers.after(MIN_PATIENCE_MS, () => {
+    this.context.timers.after(SWEEP_MS, () => {
       if (!this.isInFlight) return;
       const nowMs = this.context.clock.monotonicMs();
       const isExpected = (peer: PeerState, slot: number): boolean =>
-        this.answers[slot] === 'pending' && peer.standing(nowMs) === PROMPT;
+        this.answers[slot] === 'pending' && !peer.isAvoided(nowMs);
       if (this.peers.some(isExpected) || this.isLate) this.#roundIfStalled();
       else this.#continueAsRound();
     });

@@ -60,16 +60,16 @@ describe('an operation', () => {
   test('gives each attempt all the time that is left, and ends at its deadline', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = HANG;
+    cluster.script = [HANG, HANG, HANG];
     const startMs = cluster.time.clock.monotonicMs();
-    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', { timeoutMs: 2_000 }));
+    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', { timeoutMs: 3_000 }));
     const tookMs = cluster.time.clock.monotonicMs() - startMs;
     expect(error).toMatchObject({ code: 'TIMED_OUT', outcome: 'unknown' });
-    expect(tookMs).toBeGreaterThanOrEqual(2_000);
-    expect(tookMs).toBeLessThanOrEqual(2_030);
+    expect(tookMs).toBeGreaterThanOrEqual(3_000);
+    expect(tookMs).toBeLessThanOrEqual(3_030);
     expect(cluster.sent.map(({ node }) => node).slice(0, 3)).toEqual(kv.preferenceOf('k'));
     for (const { timeoutMs, atMs } of cluster.sent) {
-      expect(timeoutMs).toBe(Math.ceil(startMs + 2_000 - atMs));
+      expect(timeoutMs).toBe(Math.ceil(startMs + 3_000 - atMs));
     }
   });
 

@@ -238,6 +238,7 @@ export class FakeLink implements Link {
   /** Drops everything that is sent. */
   isDead = false;
   readonly #pending = new Set<NodeCall>();
+  readonly #hung = new WeakSet<NodeCall>();
 
   constructor(
     readonly endpoint: string,
@@ -283,6 +284,7 @@ export class FakeLink implements Link {
       cluster.time.timers.turn(() => call.onAnswer(refusal('UNAVAILABLE', 'none', 'not open')));
       return;
     }
+    if (call.kind === 'get' && call.key.at(-1) === 0) return this.#probed(call, node);
     cluster.sent.push({
       node: node.member.id,
       kind: call.kind,
@@ -296,11 +298,23 @@ export class FakeLink implements Link {
     cluster.mostUnderWay = Math.max(cluster.mostUnderWay, cluster.underWay);
     const behaviour = cluster.script.shift() ?? node.script.shift() ?? node.behaviour;
     if (behaviour.kind === 'hang') {
+      this.#hung.add(call);
       if (behaviour.stores && call.kind !== 'get') cluster.carryOut(call, this.#wallMs());
       return;
     }
     const delayMs = (behaviour.kind === 'serve' ? behaviour.delayMs : undefined) ?? ROUND_TRIP_MS;
     cluster.time.timers.after(delayMs, () => this.#answer(call, this.#carryOut(call, behaviour)));
+  }
+
+  /** Probes are not logged, and follow no script. A node that hangs on a call hangs on them too. */
+  #probed(call: NodeCall, { behaviour }: FakeNode): void {
+    const { timers } = this.cluster.time;
+    if (behaviour.kind === 'hang' || [...this.#pending].some((one) => this.#hung.has(one))) {
+      timers.after(call.timeoutMs, () => call.onAnswer(refusal('TIMED_OUT', 'none', 'no answer')));
+      return;
+    }
+    const delayMs = (behaviour.kind === 'serve' ? behaviour.delayMs : undefined) ?? ROUND_TRIP_MS;
+    timers.after(delayMs, () => call.onAnswer(this.#carryOut(call, behaviour)));
   }
 
   cancel(call: NodeCall): void {

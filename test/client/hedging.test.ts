@@ -1,6 +1,5 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../src/client/kv.js';
-import { LANE, Pace } from '../../src/client/routing/pace.js';
 import { versionOf } from '../../src/core/records/record.js';
 import { SUCCEEDED } from '../../src/io/messages/link.js';
 import { FakeCluster, SERVE, type Behaviour } from './fake-cluster.js';
@@ -31,7 +30,7 @@ describe('a node that falls silent', () => {
       cluster.sent.splice(0).filter(({ node, key }) => node === 'n1' && KEYS.includes(key));
     cluster.node('n1').behaviour = HANG;
     const gets = Promise.all(KEYS.map((key) => kv.get(key)));
-    await cluster.time.advance(70);
+    await cluster.time.advance(100);
     expect(await Promise.race([gets, Promise.resolve('waiting')])).toHaveLength(KEYS.length);
     expect(kv.cluster().hedgedRequests).toBe(keysAtN1().length);
     for (const behaviour of [HANG, { kind: 'serve', delayMs: 200 } as const]) {
@@ -47,6 +46,13 @@ describe('a node that falls silent', () => {
     await getAll();
     expect(lagging(kv)).toEqual([]);
     expect(keysAtN1().length).toBeGreaterThan(50);
+  });
+
+  test('loses a request to another node while the connection closes', async () => {
+    const { cluster, kv } = await warm();
+    cluster.script = [HANG];
+    const [written] = await resultUnderTime(cluster, Promise.all([kv.put('k', 'v'), kv.close()]));
+    expect(written).toHaveProperty('version');
   });
 
   test('is passed over even if the next replica is silent too', async () => {
@@ -71,31 +77,11 @@ describe('a node that falls silent', () => {
   });
 });
 
-test('when all nodes are slow, only a few trials are sent twice, and no node is left out', async () => {
+test('when all nodes are slow, nothing is sent twice, and no node is left out', async () => {
   const { cluster, kv, getAll } = await warm();
   for (const node of cluster.nodes) node.behaviour = { kind: 'serve', delayMs: 200 };
-  await getAll();
-  const { hedgedRequests } = kv.cluster();
-  expect(hedgedRequests).toBeLessThan(10);
   for (let i = 0; i < 5; i++) await getAll();
-  expect([kv.cluster().hedgedRequests, lagging(kv)]).toEqual([hedgedRequests, []]);
-});
-
-test('when nodes stall briefly again and again, as on a busy machine, under 1 % is sent twice', async () => {
-  const { cluster, kv, getAll } = await warm();
-  const rounds = 200;
-  for (let round = 0; round < rounds; round++) {
-    const node = cluster.node(`n${(round % 3) + 1}`);
-    if (round % 10 === 0) node.behaviour = { kind: 'serve', delayMs: 100 };
-    await getAll();
-    node.behaviour = SERVE;
-    await cluster.time.advance(50);
-  }
-  expect(kv.cluster().hedgedRequests).toBeLessThan((rounds * KEYS.length) / 100);
-  cluster.node('n1').behaviour = HANG;
-  const gets = Promise.all(KEYS.map((key) => kv.get(key)));
-  await cluster.time.advance(400);
-  expect(await Promise.race([gets, Promise.resolve('waiting')])).toHaveLength(KEYS.length);
+  expect([kv.cluster().hedgedRequests, lagging(kv)]).toEqual([0, []]);
 });
 
 test('a node that was silent for long is left as quickly the next time', async () => {
@@ -103,7 +89,7 @@ test('a node that was silent for long is left as quickly the next time', async (
   for (let times = 0; times < 3; times++) {
     cluster.node('n1').behaviour = HANG;
     const gets = Promise.all(KEYS.map((key) => kv.get(key)));
-    await cluster.time.advance(70);
+    await cluster.time.advance(100);
     expect(await Promise.race([gets, Promise.resolve('waiting')])).toHaveLength(KEYS.length);
     await cluster.time.advance(2_000);
     cluster.node('n1').behaviour = SERVE;
@@ -114,18 +100,10 @@ test('a node that was silent for long is left as quickly the next time', async (
   }
 });
 
-test('the trial of a request that waited long does not hold up the trial for a new silence', () => {
-  const pace = new Pace(LANE.read);
-  pace.hedged(0, 5_000);
-  expect(pace.mayTry(5_200)).toBe(false);
-  pace.answered(5_199, 5_200);
-  expect([pace.mayTry(5_210), pace.mayTry(5_240)]).toEqual([false, true]);
-});
-
 async function refused() {
   const { cluster, kv } = await warm();
   cluster.script = [HANG, { kind: 'refuse', code: 'REFUSED', outcome: 'none' }];
-  const put = kv.put('k', 'v', LINEARIZABLE);
+  const put = kv.put('k', 'v', { ...LINEARIZABLE, timeoutMs: 8_000 });
   put.catch(() => {});
   await cluster.time.advance(300);
   expect(cluster.sent).toHaveLength(2);
@@ -134,13 +112,14 @@ async function refused() {
 }
 
 describe('a write whose hedge is refused for good', () => {
-  test('succeeds if the first attempt does', async () => {
+  test('succeeds if the first attempt does, at any time before the deadline', async () => {
     const { cluster, put, link } = await refused();
+    await cluster.time.advance(7_000);
     link.answerPending({ ...SUCCEEDED, result: 1, version: new Uint8Array(16) });
     expect(await outcomeUnderTime(cluster, put)).toHaveProperty('version');
   });
 
-  test('keeps its request id and ends as unknown while the first attempt is open', async () => {
+  test('keeps its request id and ends as unknown if the first attempt stays open', async () => {
     const { cluster, put } = await refused();
     expect(await outcomeUnderTime(cluster, put)).toMatchObject({
       code: 'REFUSED',

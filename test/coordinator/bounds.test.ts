@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { Pace, PeerState } from '../../src/coordinator/peer-state.js';
+import { PeerState } from '../../src/coordinator/peer-state.js';
 import { decodeRecord, encodeRecord } from '../../src/core/records/record.js';
 import type { ApplyAnswer } from '../../src/io/messages/peer.js';
 import { createVirtualTime } from '../virtual-time.js';
@@ -241,23 +241,21 @@ test('a peer that was asked late is not blamed for the time before', async () =>
   expect(stage.coordinator.tripped('n3')).toBe(false);
 });
 
-test('reads that wait for a silent peer follow one that was answered quickly, and later ones avoid it', async () => {
+test('reads that wait for a silent peer are hedged, and later ones avoid it', async () => {
   const stage = createStage();
   const [n1, n2, n3] = stage.peers;
   stage.coordinator.pinged('n2', 1);
   stage.coordinator.pinged('n3', 2);
-  // More than the budget for a peer that is only busy.
   for (let i = 0; i < 30; i++) {
     stage.run(getOf('k', { deadlineMs: Infinity }));
     n1.answer({ kind: 'absent' });
   }
   expect(n2.waiting).toHaveLength(30);
   await stage.time.advance(15);
-  expect(n3.waiting).toHaveLength(1);
-  n3.answer({ kind: 'absent' });
+  expect(n3.waiting).toHaveLength(0);
   await stage.time.advance(5);
-  expect(n3.waiting).toHaveLength(29);
-  for (let i = 0; i < 29; i++) n3.answer({ kind: 'absent' });
+  expect(n3.waiting).toHaveLength(30);
+  for (let i = 0; i < 30; i++) n3.answer({ kind: 'absent' });
   const next = stage.run(getOf('k', { deadlineMs: Infinity }));
   n1.answer({ kind: 'absent' });
   expect(n2.waiting).toHaveLength(30);
@@ -270,7 +268,7 @@ test('lost calls that time out after a later one was answered do not open the ci
   let nowMs = 0;
   const clock = { ...time.clock, monotonicMs: () => nowMs };
   const options = { nodeId: 'n1', peerOf: (id: string) => new ScriptedPeer(id), clock };
-  const peer = new PeerState({ id: 'n2', zone: 'a', address: 'n2:1' }, options, new Pace());
+  const peer = new PeerState({ id: 'n2', zone: 'a', address: 'n2:1' }, options);
   for (let i = 0; i < 10; i++) peer.sent(peer.writes, nowMs, 0);
   nowMs = 1_000;
   peer.sent(peer.writes, nowMs, 0);

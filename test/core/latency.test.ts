@@ -1,7 +1,5 @@
-import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { AnswerTimes } from '../../src/core/load/answer-times.js';
-import { HedgeBudget } from '../../src/core/load/hedge-budget.js';
 import { LatencyEstimate } from '../../src/core/load/latency.js';
 import { orderPeers } from '../../src/core/load/peer-order.js';
 import { seededRandom } from '../seeded-random.js';
@@ -23,24 +21,6 @@ test('about one answer in a hundred takes longer than the p99 estimate, however 
     expect(estimate.typicalMs).toBeGreaterThan(scaleMs / 3);
     expect(estimate.typicalMs).toBeLessThan(scaleMs * 3);
   }
-});
-
-test('hedged requests stay within their share plus the burst, in any pattern of requests', () => {
-  fc.assert(
-    fc.property(fc.array(fc.boolean(), { maxLength: 500 }), (pattern) => {
-      const budget = new HedgeBudget(0.05, 10);
-      let requests = 0;
-      let hedges = 0;
-      for (const isRequest of pattern) {
-        if (isRequest) {
-          requests++;
-          budget.earn();
-        } else if (budget.spend()) hedges++;
-        expect(hedges).toBeLessThanOrEqual(10 + requests * 0.05 + 1e-9);
-      }
-    }),
-    { seed: 8 },
-  );
 });
 
 test('the node itself is asked first, then the fastest, then by preference, and suspects last', () => {

@@ -241,19 +241,23 @@ describe.each<[string, (stage: Stage, at: number) => void]>([
     ['gets and puts', (kv, i) => (i % 2 === 0 ? kv.put(`k${i}`, 'v') : kv.get(`k${i - 99}`))],
     ['LINEARIZABLE puts', (kv, i) => kv.put(`l${i}`, 'v', LINEARIZABLE)],
     ['scans', page],
-  ])('hardly any %s go to one more replica', async (_name, call) => {
+  ])('hardly any %s go to one more replica once that is usual', async (_name, call) => {
     await onStage(async (stage) => {
       const { kernel } = stage.world;
       const kv = await stage.clientOf(0);
       for (let i = 0; i < 50; i++) await call(kv, i);
-      const before = stage.hedges;
       for (const at of [0, 1, 2]) slowDown(stage, at);
       let calls = 50;
-      const callers = Array.from({ length: 50 }, async (_, caller) => {
-        await kernel.sleep(caller / 10);
-        while (calls < 450) await call(kv, calls++);
-      });
-      await Promise.all(callers);
+      const callUpTo = (last: number) =>
+        Promise.all(
+          Array.from({ length: 50 }, async (_, caller) => {
+            await kernel.sleep(caller / 10);
+            while (calls < last) await call(kv, calls++);
+          }),
+        );
+      await callUpTo(200);
+      const before = stage.hedges;
+      await callUpTo(600);
       expect(stage.hedges - before).toBeLessThan(4);
     });
   });

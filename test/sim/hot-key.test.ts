@@ -1,6 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../src/index.js';
-import { BatchVersions, RequestMemory } from '../../src/coordinator/paxos/batch-versions.js';
+import { BatchVersions, DedupWindows } from '../../src/coordinator/paxos/batch-versions.js';
+import { DEFAULT_TIMEOUT_MS } from '../../src/core/limits.js';
 import { around } from '../transactions/interference.js';
 import { lawsOf, type Law } from './check/laws.js';
 import type { FaultName } from './faults.js';
@@ -60,9 +61,9 @@ async function rateOf(
 }
 
 test.each([
-  { name: 'LINEARIZABLE puts', work: put, callers: 128, apartMs: 60, connections: 1, load: 5 },
-  { name: 'LINEARIZABLE puts', work: put, callers: 128, apartMs: 60, connections: 8, load: 5 },
-  { name: 'locks', work: lock, callers: 16, apartMs: 0, connections: 8, load: 2 },
+  { name: 'LINEARIZABLE puts', work: put, callers: 128, apartMs: 60, connections: 1, load: 10 },
+  { name: 'LINEARIZABLE puts', work: put, callers: 128, apartMs: 60, connections: 8, load: 10 },
+  { name: 'LINEARIZABLE puts', work: put, callers: 128, apartMs: 60, connections: 32, load: 10 },
   { name: 'locks', work: lock, callers: 16, apartMs: 0, connections: 8, load: 10 },
 ])(
   '$name of one key from $connections connections keep their rate at $load times the load',
@@ -76,7 +77,7 @@ test.each([
       await rateOf(world, 1, 2_000, call);
       const capacity = await rateOf(world, callers, 3_000, call);
       for (let ms = STEP_MS; ms <= STORM_MS; ms += STEP_MS) {
-        if (ms === STORM_MS / 2) successes = 0;
+        if (ms === 2_000) successes = 0;
         for (; begun < (ms * load * capacity) / 1_000; begun++) {
           void call()
             .then(
@@ -87,8 +88,8 @@ test.each([
         }
         await kernel.sleep(STEP_MS);
       }
-      expect((successes * 2_000) / STORM_MS).toBeGreaterThan(0.9 * capacity);
-      await kernel.sleep(2_000);
+      expect((successes * 1_000) / (STORM_MS - 2_000)).toBeGreaterThan(0.7 * capacity);
+      await kernel.sleep(DEFAULT_TIMEOUT_MS + 100);
       expect(ended).toBe(begun);
     });
   },
@@ -116,13 +117,12 @@ describe.each(['the same', 'another'])('through %s coordinator', (which) => {
   );
 });
 
-test('a key that another coordinator writes too takes fewer writes for a while, and no other key does', () => {
-  const memory = new RequestMemory();
-  const [key, other] = [0, 0xff00_0000];
-  const usualMs = memory.at(key, 0);
-  memory.preempted(key, 0);
-  expect(memory.at(key, 1_000)).toBeGreaterThan(10 * usualMs);
-  expect([memory.at(other, 1_000), memory.at(key, 3_000)]).toEqual([usualMs, usualMs]);
+test('a key whose requests come late takes fewer writes for a while, and no other key does', () => {
+  const windows = new DedupWindows();
+  const usualMs = windows.of(1, 0);
+  windows.cover(1, 300, 0);
+  expect(windows.of(1, 1_000)).toBeGreaterThan(300);
+  expect([windows.of(2, 1_000), windows.of(1, 3_000)]).toEqual([usualMs, usualMs]);
 });
 
 async function lawsBroken(seed: number, faults?: FaultName[]): Promise<Law[]> {

@@ -198,14 +198,11 @@ test('commits whose calls were lost do not hold up their keys for long', async (
   const scene = new Scene(1, defect);
   const { kernel } = scene.world;
   await scene.play(async (kv) => {
-    const commit = () => kv.transaction().put('a', 'v').put('b', 'v').commit();
+    const commit = () => kv.transaction().put('a', 'v').put('b', 'v').commit({ timeoutMs: 1_000 });
     isLosing = true;
     kernel.schedule(100, undefined, () => (isLosing = false));
-    await commit();
-    expect(kv.cluster().hedgedRequests).toBe(1);
-    await kernel.sleep(3_000);
-    await commit();
-    expect(kv.cluster().hedgedRequests).toBe(1);
+    await expect(commit()).rejects.toMatchObject({ code: 'TIMED_OUT' });
+    await expect(commit()).resolves.toMatchObject({ committed: true });
   });
 });
 

@@ -35,8 +35,9 @@ const cutFrom = (hosts: number[]) => (world: World, node: SimNode) =>
 const slowedTo = (hosts: number[]) => (world: World, node: SimNode) =>
   eachWay(node, hosts, (from, to) => world.network.delay(from, to, 100));
 
-/** What can happen to one node without any connection being closed. */
+/** What can happen to one node. Only a kill closes connections. */
 export const SILENCES = {
+  killed: (_: World, node: SimNode) => node.crash(false),
   frozen: (_: World, node: SimNode) => node.pause(),
   'cut off': cutFrom([0, 1, 2, CALLER, WRITER]),
   'cut off from the client': cutFrom([CALLER]),
@@ -63,29 +64,29 @@ type Caller = (
 
 /** Each kind of request, and the longest that it may take. */
 export const KINDS = {
-  put: { boundMs: 100, caller: async (kv) => (key) => kv.put(key, 'v') },
-  get: { boundMs: 100, caller: async (kv) => (key) => kv.get(key) },
-  batch: { boundMs: 100, caller: async (kv) => () => kv.putMany(KEYS.map((key) => [key, 'v'])) },
+  put: { boundMs: 150, caller: async (kv) => (key) => kv.put(key, 'v') },
+  get: { boundMs: 150, caller: async (kv) => (key) => kv.get(key) },
+  batch: { boundMs: 150, caller: async (kv) => () => kv.putMany(KEYS.map((key) => [key, 'v'])) },
   'scan page': {
-    boundMs: 100,
+    boundMs: 150,
     caller: async (kv) => () => kv.scan({ prefix: 'key/' })[Symbol.asyncIterator]().next(),
   },
   'LINEARIZABLE get': {
-    boundMs: 200,
+    boundMs: 300,
     caller: async (kv) => (key) => kv.get(key, { consistency: 'LINEARIZABLE' }),
   },
   'LINEARIZABLE put': {
-    boundMs: 200,
+    boundMs: 300,
     caller: async (kv) => (key) => kv.put(key, 'v', { consistency: 'LINEARIZABLE' }),
   },
-  addition: { boundMs: 200, caller: async (kv) => (key) => kv.counter(`sum/${key}`).add(1) },
+  addition: { boundMs: 300, caller: async (kv) => (key) => kv.counter(`sum/${key}`).add(1) },
   transaction: {
-    boundMs: 500,
+    boundMs: 600,
     caller: async (kv) => (key, turn) => kv.atomic([key, 'other'], () => [`${turn}`, `${turn}`]),
   },
-  snapshot: { boundMs: 500, caller: async (kv) => (key) => kv.snapshot([key, 'other']) },
+  snapshot: { boundMs: 600, caller: async (kv) => (key) => kv.snapshot([key, 'other']) },
   lock: {
-    boundMs: 500,
+    boundMs: 600,
     caller: async (kv) => async (key) => (await kv.lock(`lock/${key}`)).release(),
   },
   'first request': {

@@ -1,9 +1,13 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import fc from 'fast-check';
-import { describe, expect, test } from 'vitest';
+import { describe, expect, test, vi } from 'vitest';
+import { Connection } from '../../src/client/connection.js';
+import { Keyspace } from '../../src/client/keyspace.js';
+import { parseRequestId } from '../../src/core/paxos/request-id.js';
 import { compareVersions, versionBelow, type Version } from '../../src/core/records/version.js';
 import { json, type Kv, type KvError } from '../../src/index.js';
 import { upTo } from '../apps/shared-store.js';
+import { around } from '../transactions/interference.js';
 import { onStage, type Stage } from '../watch/stage.js';
 import { moveClientsAway } from './storm.js';
 
@@ -285,6 +289,120 @@ describe('calls that share a write', () => {
       await Promise.all(upTo(20).map((n) => saga.run(`${n}`, {})));
       expect([await sales.length(), (await mails.stats()).waiting]).toEqual([20, 5]);
     }),
+  );
+});
+
+describe('calls of all kinds, with any options', () => {
+  /** Options that these calls do not take. A program may pass them all the same. */
+  const anyStray = fc.record(
+    {
+      consistency: fc.constant('ONE'),
+      version: fc.constant('used'),
+      minVersion: fc.constant('used'),
+    },
+    { requiredKeys: [] },
+  );
+  const anyCalls = fc.array(
+    fc.record({
+      kind: fc.constantFrom('add', 'add', 'add', 'double', 'commit', 'commit'),
+      number: fc.integer({ min: 1, max: 3 }),
+      stray: anyStray,
+      timeoutMs: fc.constantFrom(undefined, 20_000, 30_000),
+    }),
+    { minLength: 3, maxLength: 8 },
+  );
+
+  /** Whether calls made at once have the results of the same calls made one by one. */
+  async function areAsOneByOne(root: Kv<string>): Promise<boolean> {
+    const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
+    let runs = 0;
+    const law = fc.asyncProperty(anyCalls, async (calls) => {
+      const play = async (isConcurrent: boolean) => {
+        const kv = root.namespace(`${runs++}/`);
+        const { requestId } = await kv.put('k', '1', { consistency: 'LINEARIZABLE' });
+        const used = parseRequestId(requestId as string)?.version;
+        const ends: Promise<unknown>[] = [];
+        for (const { kind, number, stray, timeoutMs } of calls) {
+          const given = Object.entries(stray).map(([name, value]) => [
+            name,
+            value === 'used' ? used : value,
+          ]);
+          const options = { ...(Object.fromEntries(given) as object), timeoutMs };
+          const call = async () => {
+            if (kind === 'add') return kv.counter('k').add(number, options);
+            if (kind === 'double')
+              return (await kv.atomic('k', (n) => `${2 * Number(n)}`, options)).value;
+            const commit = kv
+              .transaction()
+              .check('k', { value: `${number}` })
+              .put('k', `${(number % 3) + 1}`);
+            return (await commit.commit(options)).committed;
+          };
+          ends.push(call().catch((error: KvError) => error.code));
+          if (!isConcurrent) await ends.at(-1);
+        }
+        return [await Promise.all(ends), await kv.get('k', { consistency: 'LINEARIZABLE' })];
+      };
+      expect(await play(true)).toEqual(await play(false));
+    });
+    const commits = [2, 1, 2].map((number) => ({
+      kind: 'commit' as const,
+      number,
+      stray: {},
+      timeoutMs: undefined,
+    }));
+    const { failed: isBroken } = await fc.check(law, {
+      seed: 1,
+      numRuns: 40,
+      endOnFailure: true,
+      examples: [[commits]],
+    });
+    warn.mockRestore();
+    return !isBroken;
+  }
+
+  test(
+    'have the results of the same calls made one by one',
+    scene(async (kv) => expect(await areAsOneByOne(kv)).toBe(true)),
+  );
+
+  test(
+    'are seen to differ if an addition passes on the version that it was given',
+    scene(async (kv) => {
+      let given: Version | undefined;
+      around(Keyspace, 'counter', (counter, [key]) => {
+        const sound = counter(key);
+        const add: typeof sound.add = (delta, options) => {
+          given = (options as { version?: Version }).version;
+          return sound.add(delta, options);
+        };
+        return { ...sound, add };
+      });
+      around(Connection, 'stamp', (stamp) => {
+        const version = given ?? stamp();
+        given = undefined;
+        return version;
+      });
+      expect(await areAsOneByOne(kv)).toBe(false);
+    }),
+  );
+
+  test.each(['crash', 'pause'] as const)(
+    'do not wait for a key of another call, after a %s of its replicas',
+    (fault) =>
+      onStage(5, {}, async (stage) => {
+        const kv = await stage.connect();
+        const [stock, order, lost] = [0, 0, 2].map((down, at) =>
+          upTo(200)
+            .map((n) => `${at}/${n}`)
+            .find((key) => kv.preferenceOf(key).filter((id) => id >= 'n4').length === down),
+        ) as [string, string, string];
+        for (const node of stage.world.nodes.slice(3)) node[fault](false);
+        const ends = [order, lost].map((key) =>
+          settled(kv.atomic([stock, key], () => ['1', '1'], SHARED)),
+        );
+        expect(await Promise.all(ends)).toMatchObject([{ changed: true }, { outcome: 'none' }]);
+      }),
   );
 });
 

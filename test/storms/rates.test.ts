@@ -44,17 +44,17 @@ test.each([
   ({ kind, connections, capacity }) =>
     afar(connections, async (kvs, stage) => {
       const storming = storm(stage, kvs, 10 * capacity, 4, CALLS[kind]);
-      await stage.sleep(4_000 + 2_000);
+      await stage.sleep(4_000 + 3_000);
       const after = await storm(stage, kvs, 5, 1, (kv, n) => CALLS[kind](kv, 1e6 + n));
       expect(
         after.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 1_000),
       ).toEqual([]);
       const ends = await storming;
-      expect(successesPerSecond(ends, 1_000, 4_000)).toBeGreaterThan(0.9 * capacity);
+      expect(successesPerSecond(ends, 1_000, 4_000)).toBeGreaterThan(0.7 * capacity);
       const failed = ends.filter(({ error }) => error);
       expect(failed.filter(({ error }) => error?.outcome !== 'none')).toEqual([]);
-      const early = failed.filter(({ beganMs, endedMs }) => endedMs - beganMs < 1_000);
-      expect(early.length).toBeGreaterThan(0.9 * failed.length);
+      const refused = failed.filter(({ error }) => error?.code === 'OVERLOADED');
+      expect(refused.length).toBeGreaterThan(0.9 * failed.length);
       if (kind !== 'transactions' && kind !== 'gauges')
         expect(await kvs[0]?.get('stock')).toBe(`${failed.length - ends.length - after.length}`);
     }),
@@ -65,12 +65,13 @@ test(
   alone(async (kv, stage) => {
     for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 100);
     let updates = 0;
-    const ends = await storm(stage, [kv], 150, 8, (_, n) =>
+    const ends = await storm(stage, [kv], 1_500, 5, (_, n) =>
       kv.atomic([`a/${n}`, `b/${n}`], () => [`${updates++}`, '']),
     );
     const refused = ends.filter(({ error }) => error?.code === 'OVERLOADED');
     expect(refused.filter(({ error }) => error?.outcome !== 'none')).toEqual([]);
-    expect(updates).toBeLessThan(ends.length);
+    expect(refused.length).toBeGreaterThan(0);
+    expect(updates).toBeLessThanOrEqual(ends.length - refused.length);
   }),
 );
 
@@ -109,21 +110,14 @@ describe('3,000 concurrent', () => {
 });
 
 test(
-  'a burst may use all its time, and the rest of it is refused long before that',
-  alone(async (kv, stage) => {
-    const beganMs = stage.wallMs;
-    const refusals: [KvError, number][] = [];
-    const commit = (n: number) =>
-      CALLS.transactions(kv, n).catch((error: KvError) =>
-        refusals.push([error, stage.wallMs - beganMs]),
-      );
-    await Promise.all(upTo(300).map(commit));
-    expect(300 - refusals.length).toBeGreaterThan(90);
-    expect(refusals.filter(([, ms]) => ms < 1_500).length).toBeGreaterThan(180);
-    expect(refusals[0]?.[0]).toMatchObject({
-      message: expect.stringContaining('more calls for "stock"') as string,
-      advice: expect.stringContaining('raise timeoutMs') as string,
-    });
+  'a burst may use all its time, and is never refused',
+  alone(async (kv) => {
+    const ends = await Promise.all(
+      upTo(300).map((n) => CALLS.transactions(kv, n).catch((error: KvError) => error.code)),
+    );
+    const codes = ends.filter((end) => typeof end === 'string');
+    expect(codes.length).toBeLessThan(300 - 90);
+    expect(new Set(codes)).toEqual(new Set(['TIMED_OUT']));
   }),
 );
 

@@ -41,22 +41,22 @@ async function beginnings(timeoutMs: number, ...commits: [keys: string, takesMs:
 }
 
 test('commits that share a key take turns, and others do not wait', async () => {
-  const began = await beginnings(5_000, ['a b', 10], ['b c', 10], ['d', 10], ['c', 10]);
+  const began = await beginnings(5_000, ['a b', 10], ['b c', 10], ['d', 10], ['b', 10]);
   expect(began).toEqual([0, 10, 0, 20]);
 });
 
-test('a commit that is stuck holds up the next one for half a second', async () => {
-  expect(await beginnings(5_000, ['a', 30_000], ['a', 10], ['a', 10])).toEqual([0, 500, 510]);
+test('a commit that is stuck holds up the next one for a second', async () => {
+  expect(await beginnings(5_000, ['a', 30_000], ['a', 10], ['a', 10])).toEqual([0, 1_000, 1_010]);
 });
 
-test('a commit that has waited for half of its time is refused, and takes no turn', async () => {
+test('a burst of commits may use all its time', async () => {
   const began = await beginnings(500, ['a', 200], ['a', 200], ['a', 200], ['a', 200]);
-  expect(began).toEqual([0, 200, 'OVERLOADED', 'OVERLOADED']);
+  expect(began).toEqual([0, 200, 400, 'TIMED_OUT']);
 });
 
 test('a cancelled commit gives up its place, or its wait for one', async () => {
   const { time, offer } = createQueue(5_000);
-  const stuck = Array.from({ length: 100 }, (_, n) => offer(`${n}`, () => new Promise(() => {})));
+  const stuck = Array.from({ length: 300 }, (_, n) => offer(`${n}`, () => new Promise(() => {})));
   const last = offer('last', async () => {});
   await time.advance(100);
   expect(last.answers).toEqual([]);

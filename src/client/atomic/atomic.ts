@@ -16,9 +16,10 @@ import {
   lifetimeAfter,
   type Applied,
   type Held,
+  type Read,
   type Update,
 } from '../turns/draft.js';
-import type { Kind } from '../turns/group.js';
+import type { Group, Kind } from '../turns/group.js';
 import { RetryContext } from '../turns/retry-context.js';
 import { inTurn } from '../turns/turns.js';
 import { swap } from './swap.js';
@@ -83,11 +84,7 @@ const SWAPS: Kind<KeyUpdate, Applied> = {
     const name = names[0] as string;
     let held = readOf(presentIn(await readRecord(connection, key, group.retry.next())));
     while (group.open > 0) {
-      // A value that has expired since it was read has no expiry to keep. Other calls go by the read.
-      const isExpired = hasExpired(held, connection);
-      const calls = isExpired ? group.calls.slice(0, 1) : group.calls;
-      const found = isExpired && calls[0]?.task.keepTtl ? undefined : held;
-      const draft = new Draft(group, calls, new Map([[name, found]]));
+      const { found, draft } = await Draft.inTime(connection, () => draftOn(group, held));
       const write = draft.writeOf(name);
       if (write === undefined) return;
       const result = await swap(group, draft.writers, key, found?.version, write).catch(
@@ -106,6 +103,15 @@ const SWAPS: Kind<KeyUpdate, Applied> = {
     }
   },
 };
+
+function draftOn(group: Group<KeyUpdate, Applied>, held: Read | undefined) {
+  // A value that has expired since it was read has no expiry to keep. Other calls go by the read.
+  const isExpired = hasExpired(held, group.retry.connection);
+  const calls = isExpired ? group.calls.slice(0, 1) : group.calls;
+  const found = isExpired && calls[0]?.task.keepTtl ? undefined : held;
+  const name = group.first.names[0] as string;
+  return { found, draft: new Draft(group, calls, new Map([[name, found]])) };
+}
 
 /**
  * Whether `update` has left alone the value that it got and returned. The stored bytes cannot tell,

@@ -45,7 +45,11 @@ export function counterOf(
     async add(delta = 1, options = {}) {
       checkInteger('delta', delta, MIN_SAFE_INTEGER, MAX_SAFE_INTEGER);
       checkOptions(connection, 'counter.add', KNOWN.counterAdd, options);
-      const plan = planOf({ ttlMs: options.ttlMs, timeoutMs: options.timeoutMs, signal: options.signal });
+      const plan = planOf({
+        ttlMs: options.ttlMs,
+        timeoutMs: options.timeoutMs,
+        signal: options.signal,
+      });
       const retry = new RetryContext(connection, plan);
       if (delta !== 0 && plan.ttlMs === undefined && connection.map.knows('add')) {
         const adding = () => inTurn(retry, [latin1Of(stored)], ADDITIONS, { key: stored, delta });

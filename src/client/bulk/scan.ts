@@ -11,7 +11,6 @@ import {
 import type { NodePage, NodeScan } from '../../io/messages/link.js';
 import { retryPage, type PageFailure } from '../requests/page-attempts.js';
 import type { Plan } from '../requests/request-options.js';
-import { LANE } from '../routing/pace.js';
 import type { Connection } from '../connection.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { OperationTrace } from '../requests/tracing.js';
@@ -130,7 +129,7 @@ async function fetchPage(
 ): Promise<Page> {
   const { level, zone } = plan;
   const scan = { kind: 'scan', gte, lt, reverse, keysOnly, limit, token, level, zone } as const;
-  const retries = { plan, lane: LANE.scan, key: gte, keyHash: connection.anyHash(), signal };
+  const retries = { plan, key: gte, keyHash: connection.anyHash(), signal };
   const page = await retryPage<Page>(connection, retries, async ({ link }, timeoutMs, unwanted) => {
     const request: NodeScan = { ...scan, timeoutMs, traceparent: NO_BYTES };
     const answer = await link.page(trace?.attempt(link, request) ?? request, unwanted);

@@ -7,9 +7,6 @@ export const LOOK_MS = 200;
  */
 const ALONE_MS = 20;
 
-/** So many waiters of one connection for one lease are in the cluster's queue. */
-export const LEASE_WAITERS = { least: 4, first: 4, most: 4, bytes: Infinity };
-
 /** How a lease was taken. */
 export interface Taking {
   /** When the request was sent that took it. */

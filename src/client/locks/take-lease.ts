@@ -10,8 +10,7 @@ import { LOOK_MS } from './lease-turns.js';
 import { LeaseWatch } from './lease-watch.js';
 import type { Expect } from '../linearizable.js';
 import type { Connection } from '../connection.js';
-import { LocalWaiter } from './local-waiter.js';
-import type { Ending } from '../../core/load/admission.js';
+import { Permit } from '../../core/load/window.js';
 import { FirstOf } from '../requests/signals.js';
 
 /** A lease is only used if its answer came within this share of its `ttlMs`. */
@@ -91,25 +90,22 @@ class Attempt {
     const connection = this.#connection;
     const { key, what, waitMs } = this.#terms;
     if (waitMs === 0) return this.#wait();
-    const ticket = new LocalWaiter(this.#startMs, waitMs);
+    const permit = new Permit(this.#startMs, this.#startMs + waitMs);
     const line = latin1Of(this.#kv.storedKey(key));
-    let ending: Ending = 'failed';
-    connection.leaseLines.enter(line, ticket, this.#startMs);
+    connection.leaseLines.enter(line, permit, this.#startMs);
     try {
-      if (ticket.place !== 'running') {
+      if (permit.state === 'waiting') {
         // Its ticket is drawn now, so that waiters of other connections do not overtake it.
         this.#place = new QueuePlace(connection, this.#kv.storedKey(key));
-        await ticket.called(connection, this.#leaving);
+        await connection.waitFor(permit, permit.deadlineMs, this.#leaving);
       }
-      if (ticket.backlogMs !== undefined) {
-        const message = `The ${what} has too many waiters: about ${Math.round(ticket.backlogMs)} ms would pass before this one's turn.`;
+      if (permit.state === 'outside') {
+        const message = `The ${what} has too many waiters: more keep coming than get it.`;
         throw new HeldByOthers('TIMED_OUT', message, { advice: WAIT_ADVICE });
       }
-      const lease = await this.#wait();
-      ending = 'succeeded';
-      return lease;
+      return await this.#wait();
     } finally {
-      connection.leaseLines.leave(line, ticket, ending, connection.nowMs());
+      connection.leaseLines.leave(line, permit, connection.nowMs());
     }
   }
 

@@ -183,7 +183,10 @@ const HABITS: readonly (readonly [ours: string, theirs: string])[] = [
 /** For habits that no option of the method stands for. */
 const OTHER_WAYS: readonly (readonly [advice: string, theirs: string])[] = [
   ['For a conditional write use cas.', 'nx xx expect expected expectedversion versionstamp if'],
-  ['Only put, delete and cas can be sent again under a version. Ask kv.outcome instead.', 'version'],
+  [
+    'Only put, delete and cas can be sent again under a version. Ask kv.outcome instead.',
+    'version',
+  ],
   ['kv.atomic keeps an expiry with keepTtl.', 'keepttl'],
   ['Use kv.namespace(prefix).', 'prefix keyprefix namespace db'],
   ['Use kv.withCodec(codec).', 'codec valueencoding encoding'],

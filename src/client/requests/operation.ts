@@ -29,11 +29,12 @@ import {
   type PastAttempt,
 } from './attempts.js';
 import type { NodeState } from '../routing/node-state.js';
-import { laneOf, type Lane } from '../routing/pace.js';
+import { classOf, type CallClass } from '../routing/call-class.js';
 import type { Plan } from './request-options.js';
 import type { Connection } from '../connection.js';
 import { abortWith, releaseFrom } from './signals.js';
-import type { Ticket } from '../../core/load/admission.js';
+import { overloaded } from '../../core/load/wait-queue.js';
+import type { Permit, Ticket } from '../../core/load/window.js';
 import type { Queued } from './request-window.js';
 import type { OperationTrace } from './tracing.js';
 
@@ -43,10 +44,10 @@ const NO_ATTEMPTS: readonly PastAttempt[] = [];
 const MIN_ATTEMPT_MS = 5;
 /** Shortest wait after CLOCK_DRIFT. Meanwhile the clocks of the nodes are measured again. */
 const MIN_RESYNC_MS = 20;
-/** After a final refusal by one node, an open attempt at another gets this long to succeed. */
-const LAST_CHANCE_MS = 1_000;
 /** A LINEARIZABLE write that has waited longer for its first attempt is stamped again. */
 const STALE_STAMP_MS = 20;
+const OVERLOAD_ADVICE =
+  'Start fewer requests at once, or retry after a pause. `kvctl top` shows busy nodes, and `kvctl slow` hot keys.';
 const OWN_DELAY_ADVICE =
   'The time was spent in this process. Start fewer requests at once, do not block the event loop, or raise timeoutMs.';
 
@@ -54,14 +55,14 @@ const OWN_DELAY_ADVICE =
  * One get, put, commit or outcome request, until its promise settles. It is also the call object of
  * its first attempt, so a request that succeeds at once costs one object.
  *
- * An attempt that is overdue stays open while another node is asked (`hedging.ts`). It counts as
+ * An attempt at a silent node stays open while another node is asked (`hedging.ts`). It counts as
  * `unknown` until it is answered. The first success ends the operation, and cancels the others.
  */
 export abstract class ClientOperation implements NodeCall, Queued {
   readonly kind: CallKind;
   readonly key: Uint8Array;
   readonly keyHash: number;
-  readonly lane: Lane;
+  readonly callClass: CallClass;
   readonly sharesCoordinator: boolean;
   options: CallOptions;
   /** The record of a put. It may be replaced only if every attempt so far was answered `none`. */
@@ -73,22 +74,22 @@ export abstract class ClientOperation implements NodeCall, Queued {
   wakeAtMs: number;
   previous: Queued | undefined = undefined;
   next: Queued | undefined = undefined;
-  place: Ticket['place'] = 'outside';
-  startedAtMs = 0;
-  firstTicket: Ticket | undefined = undefined;
+  state: Ticket['state'] = 'outside';
+  keyPermit: Permit | undefined = undefined;
   settled = false;
   /** A caller that has stopped waiting was told its version, so that must stay. */
   isPinned = false;
 
   protected readonly connection: Connection;
   readonly deadlineMs: number;
-  readonly wholeMs: number;
+  readonly arrivedMs: number;
   readonly #limitMs: number;
   /** The caller gave the version. So the write was sent before, and may have taken effect. */
   readonly #ownStamp: boolean;
   /** Set if the put expires this long after its version. */
   readonly #ttlMs: number | undefined;
   readonly #signal: AbortSignal | undefined;
+  readonly #onNoQuorum: (() => void) | undefined;
   readonly #trace: OperationTrace | undefined;
   #attempts: readonly PastAttempt[] = NO_ATTEMPTS;
   /** The latest attempt, while it is unanswered. */
@@ -116,16 +117,17 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.kind = kind;
     this.key = key;
     this.keyHash = keyHash;
-    this.lane = laneOf(kind, plan.level);
+    this.callClass = classOf(kind, plan.level);
     this.sharesCoordinator = plan.level === 'LINEARIZABLE' && !plan.isOfLock;
     this.options = plan;
     this.timeoutMs = plan.timeoutMs;
     this.#limitMs = plan.wholeTimeoutMs ?? plan.timeoutMs;
-    this.deadlineMs = connection.nowMs() + plan.timeoutMs;
-    this.wholeMs = plan.timeoutMs;
+    this.arrivedMs = connection.nowMs();
+    this.deadlineMs = this.arrivedMs + plan.timeoutMs;
     this.#ownStamp = plan.version !== undefined;
     this.#ttlMs = plan.ttlMs;
     this.#signal = plan.signal;
+    this.#onNoQuorum = plan.onNoQuorum;
     this.#trace = connection.tracing?.begin(operationName(kind), plan.level);
     this.wakeAtMs = this.deadlineMs;
     if (plan.signal !== undefined) abortWith(plan.signal, this);
@@ -184,16 +186,15 @@ export abstract class ClientOperation implements NodeCall, Queued {
   start(nowMs: number): void {
     this.connection.window.started(this);
     // A key remembers only its latest requests, and refuses an id below those.
-    const hasWaited = nowMs - (this.deadlineMs - this.wholeMs) > STALE_STAMP_MS;
+    const hasWaited = nowMs - this.arrivedMs > STALE_STAMP_MS;
     if (hasWaited && this.needsKeyTurn && !this.keepsStamp) this.#restamp();
     this.attempt(nowMs);
   }
 
-  refuse(backlogMs: number): void {
-    this.connection.window.refuse(this, backlogMs);
-  }
-
-  shed(error: KvError): void {
+  refuse(): void {
+    const waitedMs = Math.round(this.connection.nowMs() - this.arrivedMs);
+    const message = `not sent after a wait of ${waitedMs} ms: this connection is given more than the cluster or one key can take`;
+    const error = overloaded(message, OVERLOAD_ADVICE);
     this.#settle(error.code);
     this.fail(notSent(error, this.#ownStamp && this.kind !== 'get' ? this.version : undefined));
   }
@@ -281,11 +282,10 @@ export abstract class ClientOperation implements NodeCall, Queued {
   wake(nowMs: number): void {
     if (nowMs >= this.deadlineMs) this.#timeOut();
     else if (this.#call !== undefined) this.#hedge(this.#node as NodeState, nowMs);
-    else if (this.#isLastChance) this.#giveUp();
     else this.#retry(nowMs);
   }
 
-  /** Asks another node as well, if the answer of `node` is overdue. */
+  /** Asks another node as well, if `node` is silent. */
   #hedge(node: NodeState, nowMs: number): void {
     const remainingMs = this.deadlineMs - nowMs;
     const other =
@@ -314,8 +314,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
     }
     this.#call = undefined;
     node.answered();
-    node.paceOf(this.lane).answered(sentAtMs, nowMs);
-    if (this.#attempts.length > 0) this.connection.hedging.succeeded(this, node, sentAtMs, nowMs);
+    node.times[this.callClass].measured(nowMs - sentAtMs, nowMs);
     this.#settle();
     this.succeed(answer, fields);
   }
@@ -348,10 +347,17 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.#lastReceipt = answer.receipt;
     if (code === 'QUARANTINED') node.quarantined = true;
     else if (!ofTheNode) node.answered();
-    else if (code !== 'TIMED_OUT' || !this.#waitedMostly) node.failed(nowMs);
+    // A timeout may be that of a busy key. Only a probe can tell.
+    else if (code !== 'TIMED_OUT') node.failed(nowMs);
     // The versions of later writes must be above this one.
     if (answer.version !== undefined) this.connection.observe(readVersion(answer.version, 0));
     this.#goOn(node, nowMs);
+    if (code !== 'NO_QUORUM' || this.settled) return;
+    // It may wait until its deadline, and must not hold up requests whose keys have a majority.
+    this.connection.window.release(this, nowMs);
+    this.#onNoQuorum?.();
+    // The node may be the one that is cut off.
+    this.connection.lagging.suspect(node, this.key);
   }
 
   /** Decides what follows the last refusal, which came from `node`. */
@@ -363,8 +369,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
     if (!mayPass || this.#isStampRefusedAgain(code)) {
       // A node may refuse a hedge only because it is one, or because it runs an earlier release.
       this.#isLastChance = this.#attempts.some(isOpen);
-      const untilMs = Math.min(nowMs + LAST_CHANCE_MS, this.deadlineMs);
-      if (this.#isLastChance) this.connection.window.wakeAt(this, untilMs);
+      if (this.#isLastChance) this.connection.window.wakeAt(this, this.deadlineMs);
       else this.#giveUp();
     } else if (code === 'CLOCK_DRIFT') {
       this.connection.resyncClock();
@@ -424,8 +429,9 @@ export abstract class ClientOperation implements NodeCall, Queued {
       return;
     }
     const stampRefused = this.#lastCode === 'CLOCK_DRIFT' || this.#isStampTooLow(this.#lastCode);
+    const hasWaited = this.#lastCode === 'OVERLOADED' && this.needsKeyTurn;
     if (stampRefused && this.#wasOnlySlow(nowMs)) this.options = { ...this.options, maxLagMs: 0 };
-    else if (stampRefused && this.fresh && !this.keepsStamp) this.#restamp();
+    else if ((stampRefused || hasWaited) && this.fresh && !this.keepsStamp) this.#restamp();
     this.#send(node, nowMs, remainingMs);
   }
 
@@ -435,7 +441,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
    */
   #wasOnlySlow(nowMs: number): boolean {
     const { maxLagMs } = this.options;
-    const ageMs = nowMs - (this.deadlineMs - this.wholeMs);
+    const ageMs = nowMs - this.arrivedMs;
     const clockErrorMs = this.connection.wallMs() - ageMs - this.version.wallMs;
     return (
       maxLagMs > 0 && ageMs > Math.max(maxLagMs, DEFAULT_MAX_DRIFT_MS) && clockErrorMs < ageMs / 2
@@ -475,7 +481,8 @@ export abstract class ClientOperation implements NodeCall, Queued {
   #timeOut(): void {
     // A refusal that concerns the whole cluster says more than the silence of some node.
     const isUnexplained = FAILURES_OF_THE_NODE.has(this.#lastCode) && this.#attempts.some(isOpen);
-    if (this.#call !== undefined || isUnexplained) this.#lastCode = 'TIMED_OUT';
+    if (this.#call !== undefined || isUnexplained || this.#isStampTooLow(this.#lastCode))
+      this.#lastCode = 'TIMED_OUT';
     this.#giveUp();
   }
 
@@ -541,7 +548,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
     if (this.#call !== undefined) this.#node?.link.cancel(this.#call);
     this.#call = undefined;
     if (this.#signal !== undefined) releaseFrom(this.#signal, this);
-    this.connection.window.remove(this, error);
+    this.connection.window.remove(this);
   }
 }
 

@@ -1,9 +1,7 @@
-import { NO_BYTES } from '../../core/bytes.js';
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import { ERROR_CODES, KvError, type ErrorCode } from '../../core/errors.js';
 import type { Connection } from '../connection.js';
 import type { NodeState } from '../routing/node-state.js';
-import type { Lane } from '../routing/pace.js';
 import {
   countAttempts,
   describeAttempts,
@@ -34,7 +32,6 @@ type Ask<T> = (
 interface PageRetries {
   /** `timeoutMs` covers all attempts. The first one is made in any case. */
   readonly plan: Pick<Plan, 'zone' | 'timeoutMs'>;
-  readonly lane: Lane;
   /** The node holds the call open on purpose. So it is not hedged, but left if the node lags. */
   readonly isHeld?: boolean;
   /** Where the range begins. */
@@ -58,13 +55,12 @@ export function retryPage<T extends Paged>(
 
 class PageAttempts<T extends Paged> implements HedgedRequest {
   readonly kind = 'get';
-  readonly record = NO_BYTES;
+  readonly callClass = 'page';
   readonly batchedBytes = 0;
   readonly sharesCoordinator = false;
   readonly options: HedgedRequest['options'];
   readonly key: Uint8Array;
   readonly keyHash: number;
-  readonly lane: Lane;
   readonly tried: PastAttempt[] = [];
   readonly #deadlineMs: number;
   readonly #unwanted = new Cancellation();
@@ -77,7 +73,6 @@ class PageAttempts<T extends Paged> implements HedgedRequest {
     this.options = retries.plan;
     this.key = retries.key;
     this.keyHash = retries.keyHash;
-    this.lane = retries.lane;
     this.#deadlineMs = connection.nowMs() + retries.plan.timeoutMs;
   }
 
@@ -95,7 +90,7 @@ class PageAttempts<T extends Paged> implements HedgedRequest {
   async #untilAnswered(): Promise<T> {
     const { connection, tried } = this;
     const { plan, signal, onFirstRetry } = this.retries;
-    connection.budget.deposit(connection.nowMs());
+    connection.budget.deposit();
     for (let waits = 0; ; waits++) {
       if (signal?.aborted) throw cancelled(signal);
       connection.checkOpen();
@@ -121,7 +116,7 @@ class PageAttempts<T extends Paged> implements HedgedRequest {
     return best && choose ? choose(best) : best;
   }
 
-  /** Asks `node`, and others too while it is overdue. Undefined if all of them have failed. */
+  /** Asks `node`, and others too while it is silent. Undefined if all of them have failed. */
   async #hedged(node: NodeState): Promise<T | undefined> {
     const { connection } = this;
     const { hedging, lagging } = connection;
@@ -162,15 +157,12 @@ class PageAttempts<T extends Paged> implements HedgedRequest {
     const nowMs = connection.nowMs();
     if ('token' in page) {
       node.answered();
-      if (this.retries.isHeld === true) return page;
-      const pace = node.paceOf(this.lane);
-      pace.answered(sentAtMs, nowMs);
-      if (this.tried.includes(attempt)) pace.hedgedNeedlessly();
-      else connection.hedging.succeeded(this, node, sentAtMs, nowMs);
+      if (this.retries.isHeld !== true) node.times.page.measured(nowMs - sentAtMs, nowMs);
       return page;
     }
     const { code, message } = page;
     this.#note(Object.assign(attempt, { code, message }));
+    if (code === 'NO_QUORUM') connection.lagging.suspect(node, this.key);
     if (FAILURES_OF_THE_NODE.has(code)) node.failed(nowMs);
     else if (!ERROR_CODES[code].retryable) throw new KvError(code, message, { node: node.name });
     return undefined;

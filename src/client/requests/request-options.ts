@@ -26,6 +26,8 @@ export interface Plan extends CallOptions {
   /** For messages: the timeout of the user's call, if this request is only a part of it. */
   readonly wholeTimeoutMs?: number;
   readonly signal: AbortSignal | undefined;
+  /** Called when the request begins to wait for a majority of its key. */
+  readonly onNoQuorum?: () => void;
   /** The version that the caller gave, to send a write again. */
   readonly version: Version | undefined;
   /** For a put: milliseconds from its version until it expires. */

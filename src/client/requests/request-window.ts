@@ -1,25 +1,7 @@
-import type { ErrorCode, KvError } from '../../core/errors.js';
-import type { CallKind } from '../../io/messages/link.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
-import { Admission, KeyAdmissions, overloaded, type Ticket } from '../../core/load/admission.js';
-
-/** Requests in flight. The bytes are bounded so that large values do not fill the nodes' memory. */
-const WINDOW = { least: 32, first: 2_048, most: 2_048, bytes: 16 * 1024 * 1024 };
-/**
- * LINEARIZABLE writes of one key in flight. A node decides them in turn, so those of a hot key
- * would fill the window, and requests for all other keys would wait behind them.
- */
-const KEY_WINDOW = { least: 2, first: 32, most: 128, bytes: Infinity };
-/**
- * A commit costs as much as thirty puts, and ten times more on a node whose code is not compiled
- * yet. A full window of them would outlast their timeouts.
- */
-const COMMIT_WINDOW = { least: 4, first: 64, most: 512, bytes: Infinity };
-/** Deadlines and retry times are checked this often. */
-const SWEEP_MS = 10;
-const ADVICE =
-  'Start fewer requests at once, or retry after a pause. `kvctl top` shows busy nodes, and `kvctl slow` hot keys.';
+import { KeyWindows, Permit, Window, type Ticket } from '../../core/load/window.js';
+import { KEY_WINDOW, REQUEST_WINDOW, SWEEP_MS } from '../tuning.js';
 
 /**
  * A request in the window or waiting for it. Its `previous` and `next` fields form the list, so
@@ -29,16 +11,13 @@ export interface Queued extends Ticket {
   readonly keyHash: number;
   /** Whether nodes decide it in turn with the other requests of its key. */
   readonly needsKeyTurn: boolean;
-  readonly kind: CallKind;
-  /** Its place among the commits, or among the writes of its key. */
-  firstTicket: Ticket | undefined;
+  /** Its place among the writes of its key. */
+  keyPermit: Permit | undefined;
   readonly settled: boolean;
   /** When {@link Queued.wake} is due, on the monotonic clock. */
   wakeAtMs: number;
   previous: Queued | undefined;
   next: Queued | undefined;
-  /** Ends it unsent. */
-  shed(error: KvError): void;
   wake(nowMs: number): void;
   abort(cause: unknown, message: string): void;
   clusterReplaced(): void;
@@ -53,16 +32,14 @@ export interface Queued extends Ticket {
 export class RequestWindow {
   readonly #clock: Clock;
   readonly #timers: Timers;
-  readonly #admission = new Admission(WINDOW);
-  readonly #keyAdmissions = new KeyAdmissions<number>(KEY_WINDOW);
-  readonly #commits = new Admission(COMMIT_WINDOW);
+  readonly #window = new Window(REQUEST_WINDOW);
+  /** A node decides the writes of a key in turn, so those of a hot key would fill the window. */
+  readonly #keyWindows = new KeyWindows<number>(KEY_WINDOW);
   /** The list of all requests: those in flight, then those that wait, the oldest first. */
   #first: Queued | undefined;
   #last: Queued | undefined;
   #lastInFlight: Queued | undefined;
   #count = 0;
-  #refused: Queued[] = [];
-  #backlogMs = 0;
   /** No request has to be woken before this time. */
   #wakeAtMs = Infinity;
   /** The same for those that wait. They may be many, and need no look until their deadlines. */
@@ -84,11 +61,13 @@ export class RequestWindow {
     if (operation.wakeAtMs < this.#wakeAtMs) this.#wakeAtMs = operation.wakeAtMs;
     this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, operation.wakeAtMs);
     if (!this.#sweeping) this.#sweepLater();
-    const isCommit = operation.kind === 'commit';
-    if (!isCommit && !operation.needsKeyTurn) return this.#admission.enter(operation, nowMs);
-    const ticket = (operation.firstTicket = new FirstTicket(operation, this.#admission));
-    if (isCommit) this.#commits.enter(ticket, nowMs);
-    else this.#keyAdmissions.enter(operation.keyHash, ticket, nowMs);
+    if (!operation.needsKeyTurn) return this.#window.enter(operation, nowMs);
+    const permit = (operation.keyPermit = new Permit(nowMs, operation.deadlineMs));
+    permit.onDecided = () =>
+      permit.state === 'running'
+        ? this.#window.enter(operation, this.#clock.monotonicMs())
+        : operation.refuse();
+    this.#keyWindows.enter(operation.keyHash, permit, nowMs);
   }
 
   /** Called when a request has its place in the window. */
@@ -100,33 +79,19 @@ export class RequestWindow {
     this.#lastInFlight = operation;
   }
 
-  /**
-   * Ends a request at the next sweep. If it ended at once, a caller that retries in a loop would
-   * never let the event loop read the answers that make room.
-   */
-  refuse(operation: Queued, backlogMs: number): void {
-    this.#refused.push(operation);
-    this.#backlogMs = backlogMs;
+  /** Lets another request have its place. It goes on without one, within the retry budget. */
+  release(operation: Queued, nowMs: number): void {
+    this.#window.leave(operation, nowMs);
   }
 
-  /** Why a commit would be refused now. Making one only to refuse it costs as much as ten puts. */
-  refusalOfCommit(timeoutMs: number): KvError | undefined {
-    const backlogMs = this.#commits.refusal(timeoutMs, this.#clock.monotonicMs());
-    return backlogMs === undefined ? undefined : notAdmitted(backlogMs);
-  }
-
-  /** Called when a request has settled, with the code of its error. */
-  remove(operation: Queued, code: ErrorCode | undefined): void {
+  /** Called when a request has settled. */
+  remove(operation: Queued): void {
     this.#unlink(operation);
     this.#count--;
     const nowMs = this.#clock.monotonicMs();
-    const ending = code === undefined ? 'succeeded' : code === 'TIMED_OUT' ? 'timed out' : 'failed';
-    this.#admission.leave(operation, ending, nowMs);
-    const { firstTicket } = operation;
-    if (firstTicket !== undefined) {
-      if (operation.kind === 'commit') this.#commits.leave(firstTicket, ending, nowMs);
-      else this.#keyAdmissions.leave(operation.keyHash, firstTicket, ending, nowMs);
-    }
+    this.#window.leave(operation, nowMs);
+    const { keyHash, keyPermit } = operation;
+    if (keyPermit !== undefined) this.#keyWindows.leave(keyHash, keyPermit, nowMs);
     this.#tellIdle();
   }
 
@@ -205,13 +170,6 @@ export class RequestWindow {
     if (this.#isIdle) this.#onIdle?.();
   }
 
-  #shedRefused(): void {
-    const refused = this.#refused;
-    this.#refused = [];
-    for (const operation of refused)
-      if (!operation.settled) operation.shed(notAdmitted(this.#backlogMs));
-  }
-
   #sweepLater(): void {
     this.#sweeping = true;
     this.#timers.after(SWEEP_MS, this.#sweep);
@@ -219,7 +177,6 @@ export class RequestWindow {
 
   #sweepNow(): void {
     this.#sweeping = false;
-    if (this.#refused.length > 0) this.#shedRefused();
     const nowMs = this.#clock.monotonicMs();
     if (nowMs >= this.#wakeAtMs) this.#wakeDue(nowMs);
     if (this.#count > 0 && !this.#sweeping) this.#sweepLater();
@@ -234,41 +191,10 @@ export class RequestWindow {
     for (let one = this.#first; one !== undefined && one !== end; one = one.next) {
       if (one.wakeAtMs <= nowMs) due.push(one);
       else if (one.wakeAtMs < nextMs) nextMs = one.wakeAtMs;
-      if (one.place !== 'running')
+      if (one.state !== 'running')
         this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, one.wakeAtMs);
     }
     this.#wakeAtMs = nextMs;
     for (const operation of due) if (!operation.settled) operation.wake(nowMs);
-  }
-}
-
-function notAdmitted(backlogMs: number): KvError {
-  const backlog = `about ${Math.round(backlogMs)} ms of work`;
-  const message = `not sent: this connection is given more than the cluster or one key can take, and has ${backlog} ahead`;
-  return overloaded(message, ADVICE);
-}
-
-/** The place of a request in a queue before the window. When its turn comes, it enters the window. */
-class FirstTicket implements Ticket {
-  place: Ticket['place'] = 'outside';
-  startedAtMs = 0;
-  readonly deadlineMs: number;
-  readonly wholeMs: number;
-  readonly bytes = 0;
-
-  constructor(
-    private readonly operation: Queued,
-    private readonly window: Admission,
-  ) {
-    this.deadlineMs = operation.deadlineMs;
-    this.wholeMs = operation.wholeMs;
-  }
-
-  start(nowMs: number): void {
-    this.window.enter(this.operation, nowMs);
-  }
-
-  refuse(backlogMs: number): void {
-    this.operation.refuse(backlogMs);
   }
 }

@@ -2,25 +2,20 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import { ERROR_CODES } from '../../core/errors.js';
 import { backoffMs } from '../../core/load/backoff.js';
+import { MIN_SILENCE_MS } from '../../core/load/tuning.js';
 import { keyAfter } from '../../core/scans/key-range.js';
 import { PLAIN, type NodeFailure } from '../../io/messages/link.js';
 import type { Timers } from '../../io/ports/timers.js';
+import { HEARTBEAT_MS, PROBE_BACKOFF, SILENCE_MS } from '../tuning.js';
 import type { ClusterMap } from './cluster-map.js';
 import type { NodeState } from './node-state.js';
 
-/** The pause before a probe. It grows while the node fails probes, or lags again soon after one. */
-const PROBE_PAUSE = { baseMs: 100, maxMs: 2_000 };
-/** A node that has not lagged for this long starts with the shortest pause again. */
-const FORGIVEN_MS = 5_000;
-const PROBE_TIMEOUT_MS = 2_000;
 const PROBE_OPTIONS = { ...PLAIN, level: 'QUORUM' } as const;
-/** A node passes a probe if it takes at most twice as long as a healthy one, plus this. */
-const PROBE_MARGIN_MS = 20;
+/** A probe goes to this many other nodes: of five replicas, a second one may be silent. */
+const OTHERS_PROBED = 2;
 
-/** A node that holds calls open is pinged this often. */
-const HEARTBEAT_MS = 100;
-/** Its pong is overdue after this time and three of its usual round trips. */
-const PONG_MS = 50;
+/** Resolves with whether the node has answered it. */
+type Probe = (node: NodeState) => Promise<boolean>;
 
 const LEFT: NodeFailure = {
   kind: 'failure',
@@ -39,15 +34,7 @@ interface Surroundings {
 }
 
 /**
- * Whether a race shows that the node which was asked first lags. If the second answer took nearly as
- * long, all nodes were held up, and chance has picked the winner.
- */
-export function hasOutrun(firstSentAtMs: number, secondSentAtMs: number, nowMs: number): boolean {
-  return nowMs - secondSentAtMs <= 0.75 * (nowMs - firstSentAtMs);
-}
-
-/**
- * Takes nodes out of use that another node has outrun, and finds out when they are well again.
+ * Finds out whether a silent node lags behind the others, and when it is well again.
  *
  * Every verdict compares two nodes. A time limit alone would condemn all of them when the cluster,
  * the network or this process is slow.
@@ -58,12 +45,10 @@ export class LaggingNodes {
 
   constructor(private readonly connection: Surroundings) {}
 
-  /** Routes requests around `node` until it passes a probe. `key` is one that the caller may use. */
-  add(node: NodeState, key: Uint8Array): void {
-    if (node.lagging) return;
-    node.lagging = true;
-    for (const leave of this.#held.get(node) ?? []) leave();
-    void this.#probeUntilWell(node, keyAfter(key));
+  /** Probes `node`, and avoids it for as long as it lags. `key` is one that the caller may use. */
+  suspect(node: NodeState, key: Uint8Array): void {
+    if (this.connection.nowMs() - node.probedAtMs >= SILENCE_MS.plain)
+      void this.#probeUntilWell(node, keyAfter(key));
   }
 
   /**
@@ -113,72 +98,77 @@ export class LaggingNodes {
       await connection.pause(HEARTBEAT_MS, connection.leaving);
       if (held.size === 0 || connection.leaving.aborted) break;
       if (node.lagging) for (const leave of held) leave();
-      else if (await this.#isOutpinged(node)) this.add(node, key);
+      const untilMs = connection.nowMs() + SILENCE_MS.plain + node.distanceMs;
+      if (!(await this.until(untilMs, ping(node)))) this.suspect(node, key);
     }
     this.#held.delete(node);
   }
 
-  async #isOutpinged(node: NodeState): Promise<boolean> {
-    const { connection } = this;
-    const sentAtMs = connection.nowMs();
-    const pong = node.link.ping(PROBE_TIMEOUT_MS);
-    if (await this.until(sentAtMs + PONG_MS + 3 * node.distanceMs, pong)) return false;
-    const other = this.#healthyBesides(node);
-    const otherSentAtMs = connection.nowMs();
-    const first = await Promise.race([
-      pong.then(() => undefined),
-      other?.link.ping(PROBE_TIMEOUT_MS),
-    ]);
-    return (
-      first?.kind === 'pong' &&
-      hasOutrun(sentAtMs, otherSentAtMs, connection.nowMs()) &&
-      // A busy node may answer requests while the ping waits behind others.
-      node.paces.every(({ heardAtMs }) => heardAtMs <= sentAtMs)
-    );
-  }
-
-  /**
-   * A probe is a read at QUORUM of a key that is most likely absent. Unlike a ping, it needs the
-   * node's peers. Unlike a trial with a user's request, it keeps nobody waiting.
-   */
+  /** A read needs the node's peers. A ping tells more if no node finds a majority for the key. */
   async #probeUntilWell(node: NodeState, key: Uint8Array): Promise<void> {
     const { connection } = this;
-    if (connection.nowMs() - node.probedAtMs > FORGIVEN_MS) node.probes = 0;
-    for (;;) {
-      await connection.pause(backoffMs(PROBE_PAUSE, node.probes++, 1), connection.leaving);
-      if (!node.open || connection.leaving.aborted) break;
-      const other = this.#healthyBesides(node);
-      if (other === undefined) break;
-      const [ownMs, otherMs] = await Promise.all([this.#probe(node, key), this.#probe(other, key)]);
-      node.probedAtMs = connection.nowMs();
-      if (ownMs <= 2 * otherMs + PROBE_MARGIN_MS) break;
+    node.probedAtMs = Infinity;
+    for (let probes = 0; node.open; probes++) {
+      const verdicts = [this.#lags(node, (one) => read(one, key)), this.#lags(node, ping)];
+      if (!(await anyOf(verdicts))) break;
+      node.lagging = true;
+      for (const leave of this.#held.get(node) ?? []) leave();
+      await connection.pause(backoffMs(PROBE_BACKOFF, probes, 1), connection.leaving);
+      // The last requests of a connection that closes still go around it.
+      if (connection.leaving.aborted) return;
     }
     node.lagging = false;
+    node.probedAtMs = connection.nowMs();
   }
 
-  /** How long the node took; Infinity if it failed. A refusal of the key itself is an answer. */
-  #probe({ link }: NodeState, key: Uint8Array): Promise<number> {
-    const sentAtMs = this.connection.nowMs();
-    return new Promise((resolve) => {
-      link.send({
-        kind: 'get',
-        key,
-        record: NO_BYTES,
-        options: PROBE_OPTIONS,
-        fresh: false,
-        timeoutMs: PROBE_TIMEOUT_MS,
-        onAnswer: ({ code }) => {
-          const hasFailed = code !== undefined && ERROR_CODES[code].retryable;
-          resolve(hasFailed ? Infinity : this.connection.nowMs() - sentAtMs);
-        },
-      });
+  /** Whether another node answers a probe in less than half of the time that `node` takes. */
+  async #lags(node: NodeState, probe: Probe): Promise<boolean> {
+    const { connection } = this;
+    const sentAtMs = connection.nowMs();
+    const others = connection.map.nodes
+      .filter((other) => other !== node && other.open && !other.lagging)
+      .sort((a, b) => Number(a.silent) - Number(b.silent) || a.distanceMs - b.distanceMs)
+      .slice(0, OTHERS_PROBED);
+    if (others.length === 0) return false;
+    const own = probe(node).then((isAnswered) => {
+      if (isAnswered) node.answeredProbeAtMs = sentAtMs;
+      return isAnswered;
     });
+    if (!(await anyOf([own, ...others.map(probe)]))) return false;
+    const nowMs = connection.nowMs();
+    if (await this.until(nowMs + Math.max(nowMs - sentAtMs, MIN_SILENCE_MS), own)) return false;
+    // The probe of a busy node waits behind other calls.
+    const { plain, page, linear, commit } = node.times;
+    const hasAnswered = [plain, page, linear, commit].some(
+      ({ answeredMs }) => answeredMs > sentAtMs,
+    );
+    return node.lagging || !(hasAnswered || node.link.isTransferring === true);
   }
+}
 
-  #healthyBesides(node: NodeState): NodeState | undefined {
-    const nowMs = this.connection.nowMs();
-    return this.connection.map.nodes
-      .filter((other) => other !== node && other.open && !other.isAvoided(nowMs))
-      .sort((a, b) => a.distanceMs - b.distanceMs)[0];
-  }
+/** True as soon as one of them is. */
+function anyOf(all: readonly Promise<boolean>[]): Promise<boolean> {
+  return new Promise((resolve) => {
+    for (const one of all) void one.then((isTrue) => isTrue && resolve(true));
+    void Promise.all(all).finally(() => resolve(false));
+  });
+}
+
+async function ping({ link }: NodeState): Promise<boolean> {
+  return (await link.ping(PROBE_BACKOFF.maxMs)).kind === 'pong';
+}
+
+/** The key is most likely absent. A refusal of the key itself is an answer. */
+function read({ link }: NodeState, key: Uint8Array): Promise<boolean> {
+  return new Promise((resolve) => {
+    link.send({
+      kind: 'get',
+      key,
+      record: NO_BYTES,
+      options: PROBE_OPTIONS,
+      fresh: false,
+      timeoutMs: PROBE_BACKOFF.maxMs,
+      onAnswer: ({ code }) => resolve(code === undefined || !ERROR_CODES[code].retryable),
+    });
+  });
 }

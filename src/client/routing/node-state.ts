@@ -1,8 +1,10 @@
+import { AnswerTimes } from '../../core/load/answer-times.js';
 import { backoffMs } from '../../core/load/backoff.js';
 import type { ErrorCode } from '../../core/errors.js';
 import type { Link, Welcome } from '../../io/messages/link.js';
 import { OffsetSamples } from '../clocks/server-clock.js';
-import { LANE, Pace, type Lane } from './pace.js';
+import { FAILURE_BACKOFF } from '../tuning.js';
+import type { CallClass } from './call-class.js';
 
 /** Why a link is not open. */
 export interface LinkFailure {
@@ -17,9 +19,6 @@ export interface LinkFailure {
  * a request waited at either end.
  */
 const ROUND_TRIPS = 3;
-
-/** How long other nodes are preferred to one that failed. */
-const AVOIDANCE = { baseMs: 500, maxMs: 8_000 };
 
 /**
  * What this connection knows of one node. Routing reads it for every request, so these are plain
@@ -40,12 +39,21 @@ export class NodeState {
   quarantined = false;
   /** Whether its last ping had no answer in time. */
   silent = false;
-  /** Whether another node has outrun it, and it has passed no probe since (`lagging-nodes.ts`). */
+  /** Whether another node was clearly quicker in its last probe (`lagging-nodes.ts`). */
   lagging = false;
-  /** How often it was probed lately, and when last. */
-  probes = 0;
+  /** When its last probe ended; Infinity while it is being probed. */
   probedAtMs = -Infinity;
-  readonly paces = Object.values(LANE).map((lane) => new Pace(lane));
+  /** When the last probe was sent that it has answered. */
+  answeredProbeAtMs = -Infinity;
+  /** When its link was last seen to move a large frame. */
+  transferredAtMs = -Infinity;
+  readonly times: Readonly<Record<CallClass, AnswerTimes>> = {
+    one: new AnswerTimes(),
+    plain: new AnswerTimes(),
+    page: new AnswerTimes(),
+    linear: new AnswerTimes(),
+    commit: new AnswerTimes(),
+  };
   /** Whether its round trips are much longer than those of the nearest node. */
   slow = false;
   /** The last round trip; undefined until one was measured. */
@@ -116,10 +124,6 @@ export class NodeState {
     this.distanceMs = Math.min(...this.#roundTripsMs);
   }
 
-  paceOf(lane: Lane): Pace {
-    return this.paces[lane] as Pace;
-  }
-
   /** Called for any answer of the node, failures of the request included. */
   answered(): void {
     this.#failures = 0;
@@ -127,13 +131,13 @@ export class NodeState {
   }
 
   /**
-   * Called when the node did not answer in time or could not serve. Other nodes are then preferred
+   * Called when the node could not serve. Other nodes are then preferred
    * for a while, which doubles with each failure. A failure during that time comes from an earlier
    * request, and does not count.
    */
   failed(nowMs: number): void {
     if (this.#avoidUntilMs > nowMs) return;
-    this.#avoidUntilMs = nowMs + backoffMs(AVOIDANCE, this.#failures, 1);
+    this.#avoidUntilMs = nowMs + backoffMs(FAILURE_BACKOFF, this.#failures, 1);
     this.#failures++;
   }
 

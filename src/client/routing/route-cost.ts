@@ -32,6 +32,9 @@ export function costOf(node: NodeState, request: RouteRequest, nowMs: number): n
   if (node.quarantined && request.kind !== 'get') cost += WRONG_CLOCK;
   if (node.isAvoided(nowMs)) cost += AVOIDED;
   for (const attempt of request.tried) {
+    // A busy key is no less busy elsewhere, and two coordinators would preempt each other's rounds.
+    const wasBusy = attempt.code === 'OVERLOADED' || attempt.code === 'TIMED_OUT';
+    if (request.sharesCoordinator && wasBusy) continue;
     if (attempt.node === node) cost += isOpen(attempt) ? Infinity : TRIED;
   }
   return cost;

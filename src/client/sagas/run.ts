@@ -12,7 +12,7 @@ import { updateKeys } from '../transactions/multi-key.js';
 import type { Transactor } from '../transactions/transactor.js';
 import type { Held } from '../turns/draft.js';
 import { exclusively } from '../turns/turns.js';
-import type { Place } from './places.js';
+import type { RunPermit } from './run-limiter.js';
 import {
   leaseIn,
   logIn,
@@ -59,8 +59,6 @@ export class Run<I, V> {
   readonly #lease: Uint8Array;
   /** When `begin` was called, if it has created the run and `advance` has yet to follow. */
   #createdAtMs: number | undefined;
-  /** How often another client has come first on the keys of its steps. */
-  #conflicts = 0;
 
   constructor(
     private readonly saga: Definition<I, V>,
@@ -95,7 +93,7 @@ export class Run<I, V> {
   }
 
   /** Works on the run. Resolves with the log as it was last seen; undefined if another process has it. */
-  async advance(signal: AbortSignal, place: Place): Promise<RunLog | undefined> {
+  async advance(signal: AbortSignal, permit: RunPermit): Promise<RunLog | undefined> {
     const { leases, connection } = this.saga;
     const takenAtMs = this.#createdAtMs ?? connection.nowMs();
     const isHeld = this.#createdAtMs !== undefined || (await this.#take());
@@ -110,11 +108,10 @@ export class Run<I, V> {
       let log = await this.readLog();
       if (log?.isOver !== false) await replaceLease(undefined);
       while (log?.isOver === false && !holding.signal.aborted) {
-        log = await this.#step(log, holding, place);
-        place.hasRivals = this.#conflicts > 0;
+        log = await this.#step(log, holding, permit);
         if (log.failures === 0) continue;
         const pauseMs = Math.min(FIRST_PAUSE_MS * 2 ** (log.failures - 1), LONGEST_PAUSE_MS);
-        await place.lendDuring(() => connection.pause(pauseMs, holding.signal));
+        await permit.releaseWhile(() => connection.pause(pauseMs, holding.signal));
       }
       return log;
     } catch (error) {
@@ -188,7 +185,7 @@ export class Run<I, V> {
   }
 
   /** Tries the next step or undo once, and logs what came of it. */
-  async #step(log: RunLog, holding: AbortController, place: Place): Promise<RunLog> {
+  async #step(log: RunLog, holding: AbortController, permit: RunPermit): Promise<RunLog> {
     const { kv, steps, retries, report } = this.saga;
     const { done, failed } = log;
     const { name } = (failed ? done.at(-1) : this.#nextStep(log)) ?? {};
@@ -210,7 +207,7 @@ export class Run<I, V> {
     const step = steps.find((one) => one.name === name);
     try {
       if (step === undefined) throw new Error(`the saga has no step "${name}" any more`);
-      const result: unknown = await place.lendDuring(() =>
+      const result: unknown = await permit.releaseWhile(() =>
         failed ? step.undo?.(context) : step.run(context),
       );
       return await this.#commit(
@@ -282,9 +279,7 @@ export class Run<I, V> {
     for (let failures = 0; ; failures++) {
       try {
         const { version } = await kv.call({}, (retry) =>
-          updateKeys(retry, [this.#logKey, ...keys], writesOn, { inserts, guard }).finally(
-            () => (this.#conflicts += retry.conflicts),
-          ),
+          updateKeys(retry, [this.#logKey, ...keys], writesOn, { inserts, guard }),
         );
         return version ? (logIn(value) as RunLog) : seen;
       } catch (error) {

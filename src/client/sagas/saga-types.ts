@@ -59,7 +59,7 @@ export interface SagaOptions {
   /**
    * How many calls of `run` this object works on at once, and how many runs each `resume` takes over
    * (1,024 at most). Further calls wait, or reject with OVERLOADED if more keep coming than end.
-   * Default: 40 to 64, not counting runs that wait for a slow step, a retry or another process.
+   * Default: 64, not counting runs that wait for a slow step, a retry or another process.
    */
   readonly concurrency?: number | undefined;
   /** After how much silence of its process a run is taken over. Default: 10,000. */

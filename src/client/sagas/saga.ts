@@ -9,7 +9,7 @@ import { checkFlag, checkInteger, checkObject, checkSignal } from '../requests/r
 import { FirstOf } from '../requests/signals.js';
 import type { Connection } from '../connection.js';
 import type { Transactor } from '../transactions/transactor.js';
-import { Places, type Place } from './places.js';
+import { RunLimiter, type RunPermit } from './run-limiter.js';
 import { endOf, leaseIn, statusOf, UnreadableRun } from './run-log.js';
 import { Run, type Definition } from './run.js';
 import type { Saga, SagaOptions, SagaResult, SagaStep } from './saga-types.js';
@@ -17,7 +17,7 @@ import { copyOfJson } from '../requests/entry.js';
 import { checkOptions, KNOWN, reportExtra, reportUnknown } from '../requests/known-options.js';
 
 const DAY_MS = 86_400_000;
-/** So many runs are taken over at a time, also if they lend their places. */
+/** So many runs are taken over at a time, also if they release their permits. */
 const MAX_RESUMED = 1_024;
 const IDENTITY_PAUSES_MS = [20, 100, 500];
 const GOES_ON = 'The run may still be open. Call run again with its id, or leave it to resume().';
@@ -53,8 +53,8 @@ export function sagaOn<I, V>(
   };
   const { leaving } = saga.connection;
   if (concurrency !== undefined) checkInteger('concurrency', concurrency, 1, 1_000_000);
-  const newPlaces = () => new Places(saga.connection, concurrency);
-  const places = newPlaces();
+  const newLimiter = () => new RunLimiter(saga.connection, concurrency);
+  const limiter = newLimiter();
   for (const step of steps)
     reportUnknown(saga.connection, 'a step of a saga', KNOWN.sagaStep, step);
   return {
@@ -65,8 +65,8 @@ export function sagaOn<I, V>(
       const signals = signal === undefined ? [leaving] : [leaving, checkSignal(signal)];
       const copy = copyOfJson({ input }, saga.connection.strict);
       return untilAny(signals, async (any) => {
-        const place = await places.take(kv.parts.profile.write.timeoutMs, any);
-        return runToEnd(saga, id, copy.input, any, place).finally(() => place.giveBack());
+        const permit = await limiter.take(kv.parts.profile.write.timeoutMs, any);
+        return runToEnd(saga, id, copy.input, any, permit).finally(() => permit.release());
       });
     },
     async status(id, extra?: unknown) {
@@ -81,7 +81,7 @@ export function sagaOn<I, V>(
       const stopping = new AbortController();
       const tasks = new Tasks(saga.connection);
       tasks.start(() =>
-        untilAny([leaving, stopping.signal], (any) => resumeAll(saga, newPlaces(), tasks, any)),
+        untilAny([leaving, stopping.signal], (any) => resumeAll(saga, newLimiter(), tasks, any)),
       );
       const stop = (): Promise<void> => {
         stopping.abort();
@@ -101,7 +101,7 @@ async function runToEnd<I, V>(
   id: string,
   input: I,
   signal: AbortSignal,
-  place: Place,
+  permit: RunPermit,
 ): Promise<SagaResult> {
   const { connection } = saga;
   await learnIdentity(connection, signal);
@@ -114,11 +114,11 @@ async function runToEnd<I, V>(
   for (let looks = 0; !signal.aborted; looks++) {
     const pause = () => connection.pause(connection.backoffMs(looks), signal);
     try {
-      const log = (await run.advance(signal, place)) ?? (await run.readLog());
+      const log = (await run.advance(signal, permit)) ?? (await run.readLog());
       if (log === undefined)
         throw invalidArgument('id', `the log of the run ${id} has been deleted`);
       if (log.isOver) return endOf(log);
-      await place.lendDuring(pause);
+      await permit.releaseWhile(pause);
     } catch (error) {
       if (error instanceof UnreadableRun) throw partlyDone(error, error.advice);
       if (!isTransient(error)) throw partlyDone(error, GOES_ON);
@@ -134,7 +134,7 @@ async function runToEnd<I, V>(
 
 async function resumeAll<I, V>(
   saga: Definition<I, V>,
-  places: Places,
+  limiter: RunLimiter,
   tasks: Tasks,
   signal: AbortSignal,
 ): Promise<void> {
@@ -152,13 +152,13 @@ async function resumeAll<I, V>(
       const isRestored = cluster !== '' && cluster !== identity;
       if (isFresh || isRestored || working.has(id)) continue;
       if (working.size === MAX_RESUMED) return;
-      const place = await places.take(leaseMs, signal).catch(() => undefined);
-      if (place === undefined) return;
+      const permit = await limiter.take(leaseMs, signal).catch(() => undefined);
+      if (permit === undefined) return;
       working.add(id);
       tasks.start(async () => {
-        await new Run(saga, id).advance(signal, place).catch(report);
+        await new Run(saga, id).advance(signal, permit).catch(report);
         working.delete(id);
-        place.giveBack();
+        permit.release();
       });
     }
   };

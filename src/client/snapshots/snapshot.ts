@@ -9,7 +9,6 @@ import { nextTurn, type CancelTimer } from '../../io/ports/timers.js';
 import type { Entry } from '../options.js';
 import { entryOf, keyEntryOf } from '../requests/entry.js';
 import { retryPage } from '../requests/page-attempts.js';
-import { LANE } from '../routing/pace.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Connection } from '../connection.js';
 
@@ -154,7 +153,6 @@ function senderOn(connection: Connection) {
     const isHeld = call.step !== 'page';
     const retries = {
       plan,
-      lane: LANE.snapshot,
       isHeld,
       key: range.gte,
       keyHash,

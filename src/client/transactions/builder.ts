@@ -92,7 +92,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     checkOptions(this.#kv.parts.connection, 'transaction.commit', KNOWN.deadline, options);
     const parts = [...this.#draft.parts.values()];
     const inserts = [...this.#draft.inserts];
-    const { version, requestId, failed } = await this.#kv.admit(options, (retry) =>
+    const { version, requestId, failed } = await this.#kv.call(options, (retry) =>
       commitInTurn(retry, parts, inserts),
     );
     if (failed === undefined) return { committed: true, version: version as Version, requestId };

@@ -41,6 +41,7 @@ export function commitInTurn(
  * the first share what it finds.
  */
 const BUILT: Kind<Built, Committed> = {
+  isCommit: true,
   room: (first) => (next) =>
     next.parts.some((part) => {
       const own = part.expect.length > 0 ? partFor(part.key, first.parts) : undefined;

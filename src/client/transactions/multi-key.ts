@@ -73,6 +73,7 @@ export function updateKeys(
 
 /** Updates that share a key become one transaction, as far as its limits allow. */
 const COMMITS: Kind<KeysUpdate, Applied> = {
+  isCommit: true,
   room(first) {
     const all = new Set<string>();
     let others = 0;
@@ -92,7 +93,10 @@ const COMMITS: Kind<KeysUpdate, Applied> = {
     for (const { task } of group.calls) for (const key of task.keys) keys.set(nameOf(key), key);
     const records = await readSnapshot(group.retry, [...keys.values()]);
     const read = new Map([...keys.keys()].map((name, at) => [name, readOf(records[at])]));
-    const draft = new Draft(group, group.calls, read, MAX_TRANSACTION_BYTES);
+    const draft = await Draft.inTime(
+      group.retry.connection,
+      () => new Draft(group, group.calls, read, MAX_TRANSACTION_BYTES),
+    );
     if (draft.writers.length === 0) return;
     const parts = Array.from(draft.names, (name) => ({
       key: keys.get(name) as Uint8Array,

@@ -1,12 +1,10 @@
 import { invalidArgument } from '../../core/errors.js';
-import { REFUSAL_MS } from '../../core/load/admission.js';
 import type { RecordFields } from '../../core/records/record.js';
 import { checkKeyCount, type Write } from '../../core/transactions/transaction.js';
 import { checkSynchronous, typeOf } from '../codec.js';
 import { ownKey, storedKey } from '../keys.js';
 import type { Entry, Key } from '../options.js';
 import type { KeyspaceParts } from '../patterns/session-kv.js';
-import { rethrowWithCallerStack } from '../requests/caller-stack.js';
 import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
 import { named } from '../requests/items.js';
 import { checkFlag, checkFunction, checkObject, planRequest } from '../requests/request-options.js';
@@ -42,17 +40,6 @@ export class Transactor<V> {
     return connection.window.during(() => work(new RetryContext(connection, plan)));
   }
 
-  /** As {@link call}, for a transaction of the user. Under overload it is refused before any work. */
-  admit<T>(options: TransactionOptions, work: (retry: RetryContext) => Promise<T>): Promise<T> {
-    return this.call(options, async (retry) => {
-      const { connection, plan } = retry;
-      const refusal = connection.window.refusalOfCommit(plan.timeoutMs);
-      if (refusal === undefined) return work(retry);
-      await connection.pause(REFUSAL_MS);
-      return rethrowWithCallerStack(refusal);
-    });
-  }
-
   async snapshot(
     keys: readonly Key[],
     options: TransactionOptions,
@@ -75,7 +62,7 @@ export class Transactor<V> {
     checkFlag('shareCommit', shareCommit);
     checkFlag('keepTtl', keepTtl);
     let values: (V | undefined)[] = [];
-    const { version, versions } = await this.admit(options, (retry) =>
+    const { version, versions } = await this.call(options, (retry) =>
       updateKeys(
         retry,
         stored,

@@ -1,9 +1,12 @@
 import { compareVersions, versionBelow, type Version } from '../../core/records/version.js';
 import type { Write } from '../../core/transactions/transaction.js';
+import { nextTurn } from '../../io/ports/timers.js';
+import type { Connection } from '../connection.js';
+import { FUNCTIONS_MS } from '../tuning.js';
 import type { Call, Group } from './group.js';
 
-/** After so long in the functions of callers, the rest of a group waits for the next turn. */
-const LONGEST_MS = 50;
+/** Until when the functions of a connection may run in this pass of the event loop. */
+const functionsUntilMs = new WeakMap<Connection, number>();
 
 /** What keys hold, in their order; undefined where one is absent. */
 export type Held = readonly (Write | undefined)[];
@@ -50,7 +53,18 @@ export class Draft<T extends Update> {
   readonly #last = new Map<string, Step>();
   readonly #endings: ((version: Version | undefined) => void)[] = [];
 
-  /** Takes calls until their new values would exceed `maxBytes`. */
+  /** Runs `make`, which makes a draft, when that does not block the event loop for too long. */
+  static async inTime<D>(connection: Connection, make: () => D): Promise<D> {
+    while (connection.nowMs() > (functionsUntilMs.get(connection) ?? Infinity))
+      await nextTurn(connection.timers);
+    if (!functionsUntilMs.has(connection)) {
+      functionsUntilMs.set(connection, connection.nowMs() + FUNCTIONS_MS);
+      connection.timers.turn(() => functionsUntilMs.delete(connection));
+    }
+    return make();
+  }
+
+  /** Takes calls until their time is used up, or their new values would exceed `maxBytes`. */
   constructor(
     { retry: { connection } }: Group<T, Applied>,
     calls: readonly Call<T, Applied>[],
@@ -58,7 +72,10 @@ export class Draft<T extends Update> {
     maxBytes = Infinity,
   ) {
     this.#read = read;
-    const untilMs = connection.nowMs() + LONGEST_MS;
+    const untilMs = Math.min(
+      functionsUntilMs.get(connection) ?? Infinity,
+      connection.nowMs() + (calls[0]?.functionsMs ?? 0),
+    );
     for (const call of calls) {
       if (call.isOver) continue;
       if (!this.#apply(call, maxBytes)) break;

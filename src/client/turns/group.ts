@@ -1,5 +1,8 @@
 import { AsyncResource } from 'node:async_hooks';
 import { KvError } from '../../core/errors.js';
+import { COMMIT_HOLD_MS } from '../../core/load/tuning.js';
+import { overloaded, type Waiter } from '../../core/load/wait-queue.js';
+import { Permit } from '../../core/load/window.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import { isTransient } from '../patterns/pattern-context.js';
 import type { ClientOperation } from '../requests/operation.js';
@@ -10,11 +13,13 @@ import { RetryContext } from './retry-context.js';
 
 /** A call whose deadline is so near that of its group waits for the request's own, better error. */
 const SAME_DEADLINE_MS = 20;
-/** No write begins that is unlikely to be answered in time, within this last share of a call's time. */
-const LAST_SHARE = 0.05;
+const OVERLOAD_ADVICE =
+  'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.';
 
 /** How calls with tasks of type `T` are carried out together. */
 export interface Kind<T, R> {
+  /** Whether a group needs a place among the commits of its connection. */
+  readonly isCommit?: boolean;
   /** Begins a group with `first`. The result says of each further task whether it fits, and adds it. */
   room(first: T): (next: T) => boolean;
   /** Ends calls, or throws. Calls that it leaves open keep their places, and get another turn. */
@@ -22,13 +27,17 @@ export interface Kind<T, R> {
 }
 
 /** One call of the user. It waits for its turn, and ends at its own deadline and by its own signal. */
-export class Call<T = unknown, R = unknown> implements Abortable {
+export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
   readonly result = new PromisedResult<R>();
   /** The caller's AsyncLocalStorage and active span. */
   readonly scope = new AsyncResource('QuorateCall');
   isOver = false;
   /** Whether it must not share a turn. */
   isAlone = false;
+  /** For how long functions may run in a group that it leads: see {@link Group.lost}. */
+  functionsMs = Infinity;
+  readonly arrivedMs: number;
+  readonly deadlineMs: number;
   group: Group<T, R> | undefined;
   /** The write that contains its change, unless that is known to have had no effect. */
   write: ClientOperation | undefined;
@@ -42,6 +51,8 @@ export class Call<T = unknown, R = unknown> implements Abortable {
     private readonly onOver: () => void,
   ) {
     const { connection, plan, leftMs } = retry;
+    this.arrivedMs = connection.nowMs();
+    this.deadlineMs = retry.deadlineMs;
     this.#cancelTimer = connection.deadlines.after(leftMs, () => {
       if (this.group?.retry.isOver(SAME_DEADLINE_MS) !== true) this.leave();
     });
@@ -60,6 +71,16 @@ export class Call<T = unknown, R = unknown> implements Abortable {
 
   fail(error: unknown): void {
     if (this.#end()) this.result.failed(0, error as KvError, true);
+  }
+
+  refuse(): void {
+    const keys = this.names.map((name) => JSON.stringify(Buffer.from(name, 'latin1').toString()));
+    const what = this.group
+      ? 'transactions than the cluster'
+      : `calls for ${keys.join(', ')} than one key`;
+    const waitedMs = Math.round(this.retry.connection.nowMs() - this.arrivedMs);
+    const message = `this connection keeps getting more ${what} can take; this one waited ${waitedMs} ms, and nothing was written`;
+    this.fail(overloaded(message, OVERLOAD_ADVICE));
   }
 
   /** Stops waiting. A write that it shares goes on for the others. */
@@ -95,7 +116,9 @@ export class Group<T = unknown, R = unknown> {
   readonly #cancelled = new AbortController();
   /** Those whose changes are being written; undefined while the group reads. */
   #writers: readonly Call<T, R>[] | undefined;
-  #askedAtMs: number;
+  #writtenAtMs = 0;
+  #permit: Permit | undefined;
+  #isDissolved = false;
 
   constructor(calls: readonly Call<T, R>[]) {
     this.#all = calls;
@@ -114,10 +137,13 @@ export class Group<T = unknown, R = unknown> {
       zone: last.plan.zone,
       timeoutMs: last.plan.timeoutMs,
       signal: this.#cancelled.signal,
+      onNoQuorum: () => {
+        this.#release();
+        this.#dissolve();
+      },
     };
     this.retry = new RetryContext(connection, plan, sinceMs, last.deadlineMs);
     this.retry.conflicts = conflicts;
-    this.#askedAtMs = connection.nowMs();
   }
 
   /** Those that have not ended, in the order in which they came. */
@@ -132,10 +158,11 @@ export class Group<T = unknown, R = unknown> {
   /** Never rejects. */
   async run(): Promise<void> {
     const { first } = this;
+    const work = () => first.scope.runInAsyncScope(() => first.kind.run(this));
     try {
-      await first.scope.runInAsyncScope(() => first.kind.run(this));
+      await (first.kind.isCommit === true ? this.#asCommit(work) : work());
     } catch (error) {
-      this.#failed(error);
+      if (!this.#isDissolved) this.#failed(error);
     }
     for (const call of this.calls) {
       call.group = call.write = undefined;
@@ -143,23 +170,54 @@ export class Group<T = unknown, R = unknown> {
     }
   }
 
+  /** Does `work` when the connection has room for another commit. */
+  async #asCommit(work: () => Promise<void>): Promise<void> {
+    const { connection, deadlineMs } = this.retry;
+    const permit = (this.#permit = new Permit(connection.nowMs(), deadlineMs));
+    connection.commits.enter(permit, permit.arrivedMs);
+    if (permit.state === 'waiting')
+      await connection.waitFor(permit, deadlineMs, this.#cancelled.signal);
+    if (permit.state === 'outside') return this.calls.forEach((call) => call.refuse());
+    const timers = [connection.timers.after(COMMIT_HOLD_MS, () => this.#release())];
+    if (this.open > 1)
+      timers.push(connection.timers.after(this.retry.leftMs / 2, () => this.#dissolve()));
+    try {
+      this.retry.next();
+      await work();
+    } finally {
+      for (const cancel of timers) cancel();
+      this.#release();
+    }
+  }
+
+  #release(): void {
+    const { connection } = this.retry;
+    if (this.#permit !== undefined) connection.commits.leave(this.#permit, connection.nowMs());
+  }
+
+  /** A key that cannot be read must not hold up calls that do not name it. So each goes on alone. */
+  #dissolve(): void {
+    const { calls } = this;
+    const names = new Set(calls.flatMap((call) => call.names));
+    if (this.#writers !== undefined || calls.every((call) => call.names.length === names.size))
+      return;
+    for (const call of calls) call.isAlone = true;
+    this.#isDissolved = true;
+    this.cancel(undefined);
+  }
+
   /**
-   * Sends one write with the changes of `writers`. If one of them has ended or has too little time
-   * left, its change must not be written: then nothing is sent, and the result is undefined.
+   * Sends one write with the changes of `writers`. If one of them has ended, its change must not be written: then nothing is sent, and the result is undefined.
    */
   async write<A>(
     writers: readonly Call<T, R>[],
     make: (plan: Plan, result: PromisedResult<A>) => ClientOperation,
   ): Promise<A | undefined> {
     const { connection } = this.retry;
-    const tookMs = connection.nowMs() - this.#askedAtMs;
-    for (const call of writers) {
-      const neededMs = Math.min(tookMs, LAST_SHARE * call.retry.plan.timeoutMs);
-      if (!call.isOver && call.retry.isOver(neededMs)) call.leave();
-    }
+    for (const call of writers) if (!call.isOver && call.retry.isOver()) call.leave();
     if (writers.some(({ isOver }) => isOver)) return undefined;
     this.#writers = writers;
-    this.#askedAtMs = connection.nowMs();
+    this.#writtenAtMs = connection.nowMs();
     const result = new PromisedResult<A>();
     const request = make(this.retry.next(), result);
     for (const call of writers) call.write = request;
@@ -167,12 +225,17 @@ export class Group<T = unknown, R = unknown> {
     return result.promise;
   }
 
-  /** The write has had no effect, because another client came first. */
+  /**
+   * The write has had no effect, because another client came first. The longer functions run, the
+   * likelier that is. So from now on they add at most half of the time that the write took.
+   */
   lost(): void {
+    const functionsMs = (this.retry.connection.nowMs() - this.#writtenAtMs) / 2;
     this.#writers = undefined;
     for (const call of this.#all) {
       call.write = undefined;
       call.retry.conflicts++;
+      call.functionsMs = functionsMs;
     }
   }
 
@@ -180,6 +243,7 @@ export class Group<T = unknown, R = unknown> {
   async backOff(): Promise<void> {
     if (this.#writers === undefined) return;
     this.lost();
+    this.#release();
     await this.retry.backOff();
   }
 

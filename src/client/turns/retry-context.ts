@@ -1,9 +1,7 @@
 import { KvError, type KvErrorDetails } from '../../core/errors.js';
-import type { Backoff } from '../../core/load/backoff.js';
 import type { Plan } from '../requests/request-options.js';
 import type { Connection } from '../connection.js';
-
-const PAUSE: Backoff = { baseMs: 8, maxMs: 250 };
+import { CONFLICT_BACKOFF } from '../tuning.js';
 
 /** One call of the user, which may take many requests. They share its deadline and its age. */
 export class RetryContext {
@@ -54,7 +52,7 @@ export class RetryContext {
   backOff(): Promise<void> {
     const { connection, plan, leftMs } = this;
     return connection.pause(
-      Math.min(connection.backoffMs(this.conflicts++, PAUSE), leftMs),
+      Math.min(connection.backoffMs(this.conflicts++, CONFLICT_BACKOFF), leftMs),
       plan.signal,
     );
   }

@@ -1,17 +1,7 @@
-import type { KvError } from '../../core/errors.js';
+import { WaitQueue } from '../../core/load/wait-queue.js';
 import type { Connection } from '../connection.js';
-import { overloaded } from '../../core/load/admission.js';
 import { Call, Group, type Kind } from './group.js';
 import type { RetryContext } from './retry-context.js';
-
-/** A call that finds a backlog is refused if it would wait for more than this share of its timeout. */
-const WAITING_SHARE = 0.25;
-/** The first turns may be small and slow. So a burst is judged by its pace only after this time. */
-const BURST_MS = 1_000;
-/** So many turns of a key tell how long the next ones will take. */
-const TURNS_TIMED = 8;
-/** The calls that wait for a key are counted at most this often. */
-const COUNT_MS = 20;
 
 const byConnection = new WeakMap<Connection, Turns>();
 
@@ -59,16 +49,21 @@ class Turns {
   constructor(private readonly connection: Connection) {}
 
   add<T, R>(retry: RetryContext, names: string[], kind: Kind<T, R>, task: T): Promise<R> {
-    const queues = names.map((name) => this.#queues.get(name) ?? new Queue(name));
+    const { connection } = this;
+    const queues = names.map(
+      (name) => this.#queues.get(name) ?? new Queue(name, connection.nowMs()),
+    );
     const call: Call<T, R> = new Call(retry, names, kind, task, () => {
+      const wasServed = call.group !== undefined && retry.leftMs > 0;
       for (const queue of queues) {
-        queue.calls.delete(call as Call);
+        queue.delete(call as Call);
+        queue.countEnd(wasServed, connection.nowMs());
         this.#look(queue);
       }
     });
     for (const queue of queues) {
       this.#queues.set(queue.name, queue);
-      queue.calls.add(call as Call);
+      queue.add(call as Call);
       this.#look(queue);
     }
     return call.result.promise;
@@ -82,12 +77,14 @@ class Turns {
   }
 
   #beginTurns(): void {
+    // A refusal changes the other queues of its call. A Set also iterates over those.
+    for (const queue of this.#changed) if (!queue.isBusy) queue.refuseLate(this.connection.nowMs());
     const changed = [...this.#changed];
     this.#changed.clear();
     const turns: [Call[], Queue[]][] = [];
     for (const queue of changed) {
       if (queue.isBusy) continue;
-      if (queue.calls.size === 0) this.#queues.delete(queue.name);
+      if (queue.size === 0) this.#queues.delete(queue.name);
       else turns.push(this.#takeFrom(queue));
     }
     for (const [calls, queues] of turns) if (calls.length > 0) void this.#run(calls, queues);
@@ -113,16 +110,14 @@ class Turns {
       }
     }
     const queues = calls.length > 0 ? [...fronts.keys()] : [];
-    for (const queue of queues) queue.begin(this.connection.nowMs());
+    for (const queue of queues) queue.isBusy = true;
     return [calls, queues];
   }
 
   async #run(calls: readonly Call[], queues: readonly Queue[]): Promise<void> {
-    const group = new Group(calls);
-    await group.run();
-    const ended = calls.length - group.open;
+    await new Group(calls).run();
     for (const queue of queues) {
-      queue.end(this.connection.nowMs(), ended, group.open === 0);
+      queue.isBusy = false;
       this.#look(queue);
     }
   }
@@ -140,7 +135,7 @@ class Front {
   readonly #rest: Iterator<Call, undefined>;
 
   constructor(readonly queue: Queue) {
-    this.#rest = queue.calls.values();
+    this.#rest = queue.values();
     this.next();
   }
 
@@ -150,83 +145,14 @@ class Front {
   }
 }
 
-/**
- * The calls for one name, also those that have the turn.
- *
- * If more come than the key can take, all would wait until their time is nearly over, and then use
- * their turn to time out. So after each turn, those are refused that would wait too long.
- */
-class Queue {
-  readonly calls = new Set<Call>();
+/** The calls for one name, also those that have the turn. */
+class Queue extends WaitQueue<Call> {
   isBusy = false;
-  /** How long the last turns took. Turns in which no call ended count with the next one. */
-  readonly #turnsMs: number[] = [];
-  #beganMs: number | undefined;
-  #mostInTurn = Infinity;
-  #countedMs = -Infinity;
-  /** Since when more has been waiting than one turn can take. */
-  #backlogSinceMs: number | undefined;
 
-  constructor(readonly name: string) {}
-
-  begin(nowMs: number): void {
-    this.isBusy = true;
-    this.#beganMs ??= nowMs;
+  constructor(
+    readonly name: string,
+    nowMs: number,
+  ) {
+    super(nowMs);
   }
-
-  /** `ended` calls have ended in this turn. Unless these are all, a turn cannot take more. */
-  end(nowMs: number, ended: number, areAll: boolean): void {
-    this.isBusy = false;
-    const tookMs = nowMs - (this.#beganMs ?? nowMs);
-    if (ended > 0) {
-      if (this.#turnsMs.push(tookMs) > TURNS_TIMED) this.#turnsMs.shift();
-      this.#beganMs = undefined;
-      this.#mostInTurn = areAll ? Infinity : ended;
-    }
-    if (nowMs - this.#countedMs < COUNT_MS) return;
-    this.#countedMs = nowMs;
-    // While other clients keep coming first, the wait for this success is all that is known.
-    this.#refuseLate(nowMs, Math.max(this.#turnMs, ended > 0 ? 0 : tookMs / 2));
-  }
-
-  /** The mean without the longest, since one stall says nothing about the next turn. */
-  get #turnMs(): number {
-    const all = this.#turnsMs;
-    return (
-      (all.reduce((sum, ms) => sum + ms, 0) - Math.max(0, ...all)) / Math.max(all.length - 1, 1)
-    );
-  }
-
-  /**
-   * The burst that began a backlog may use all its time. Later calls may use only a share of it, so
-   * that the queue is short, and soon gone when the storm is over.
-   */
-  #refuseLate(nowMs: number, turnMs: number): void {
-    const sinceMs = this.#backlogSinceMs ?? nowMs;
-    let turnsAhead = -1;
-    let sharing = 0;
-    let fits: ((call: Call) => boolean) | undefined;
-    for (const call of this.calls) {
-      const isNextTurn = sharing >= this.#mostInTurn || fits?.(call) !== true;
-      const waitMs = (turnsAhead + Number(isNextTurn)) * turnMs;
-      const { deadlineMs, plan } = call.retry;
-      const isOfBurst = deadlineMs - plan.timeoutMs <= sinceMs;
-      const isLate =
-        nowMs + (isOfBurst && nowMs - sinceMs < BURST_MS ? 0 : waitMs) + 2 * turnMs > deadlineMs ||
-        (!isOfBurst && waitMs > WAITING_SHARE * plan.timeoutMs);
-      if (waitMs > 0 && isLate) call.fail(refusal(this.name, waitMs, plan.timeoutMs));
-      else if (isNextTurn) [turnsAhead, sharing, fits] = [turnsAhead + 1, 1, roomOf(call)];
-      else sharing++;
-    }
-    this.#backlogSinceMs = turnsAhead > 0 ? sinceMs : undefined;
-  }
-}
-
-function refusal(name: string, waitMs: number, timeoutMs: number): KvError {
-  const key = JSON.stringify(Buffer.from(name, 'latin1').toString());
-  return overloaded(
-    `this connection has more calls for ${key} than one key can take: this one would wait about ` +
-      `${Math.ceil(waitMs)} ms, too much of its timeout of ${timeoutMs} ms; nothing was written`,
-    'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.',
-  );
 }

@@ -1,15 +1,6 @@
-import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
+import { DEDUP_HOLD_MS, LEAST_DEDUP_MS, MOST_DEDUP_MS } from '../../core/load/tuning.js';
 import { MAX_REMEMBERED } from '../../core/paxos/dedup-table.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
-
-/** A key remembers its requests for at least this long, however many writes wait. */
-const LEAST_MEMORY_MS = 45;
-/** At this memory a round takes about one write anyway. */
-const MOST_MEMORY_MS = 1_000;
-/** For so long a request that came too late lengthens the memory. */
-const HOLD_MS = 10_000;
-/** For so long after a preempted round, the keys of its partition have the longest memory. */
-const RIVAL_MS = 2_000;
 
 /**
  * The versions for the writes of one round. A round chooses one record, at its ballot. But each
@@ -26,8 +17,8 @@ export class BatchVersions {
    * ballot are not used: the moment of a snapshot could fall between them, and no replica would have
    * the record of that moment (replica/snapshots/known-changes.ts).
    */
-  constructor(stamps: readonly Version[], ballot: Version, found: Version, memoryMs: number) {
-    const most = Math.floor(((ballot.wallMs - found.wallMs) * MAX_REMEMBERED) / memoryMs) - 1;
+  constructor(stamps: readonly Version[], ballot: Version, found: Version, dedupMs: number) {
+    const most = Math.floor(((ballot.wallMs - found.wallMs) * MAX_REMEMBERED) / dedupMs) - 1;
     this.#versions = stamps
       .filter((stamp) => stamp.wallMs === ballot.wallMs && compareVersions(stamp, ballot) < 0)
       .sort(compareVersions)
@@ -62,32 +53,28 @@ export class BatchVersions {
 }
 
 /**
- * For how long keys should remember requests. A key remembers {@link MAX_REMEMBERED} of them, and
- * refuses ids below those. So near clients that write at full speed would shut out a far one, whose
- * ids are always older when they arrive. Rounds therefore take fewer writes once a request came too
- * late, and its next attempt finds the key slow enough.
+ * For how long each key should remember requests. A key remembers {@link MAX_REMEMBERED} of them, and
+ * refuses ids below those. So near clients that write at full speed would shut out a far one, or
+ * hedges, whose ids are older when they arrive. Rounds of such a key take fewer writes for a while.
  */
-export class RequestMemory {
-  #memoryMs = LEAST_MEMORY_MS;
-  #untilMs = -Infinity;
-  readonly #rivalUntilMs = new Float64Array(PARTITIONS).fill(-Infinity);
+export class DedupWindows {
+  /** By the hash of the key, in the order of `untilMs`. */
+  readonly #longer = new Map<number, { readonly windowMs: number; readonly untilMs: number }>();
 
-  at(keyHash: number, nowMs: number): number {
-    const hasRival = nowMs < (this.#rivalUntilMs[partitionOf(keyHash)] as number);
-    return hasRival ? MOST_MEMORY_MS : this.#usualAt(nowMs);
+  of(keyHash: number, nowMs: number): number {
+    const longer = this.#longer.get(keyHash);
+    return longer !== undefined && nowMs < longer.untilMs ? longer.windowMs : LEAST_DEDUP_MS;
   }
 
-  /** Another coordinator writes the key too. This one cannot see how late its requests come. */
-  preempted(keyHash: number, nowMs: number): void {
-    this.#rivalUntilMs[partitionOf(keyHash)] = nowMs + RIVAL_MS;
-  }
-
-  cameTooLate(ageMs: number, nowMs: number): void {
-    this.#memoryMs = Math.min(Math.max(this.#usualAt(nowMs), 2 * ageMs), MOST_MEMORY_MS);
-    this.#untilMs = nowMs + HOLD_MS;
-  }
-
-  #usualAt(nowMs: number): number {
-    return nowMs < this.#untilMs ? this.#memoryMs : LEAST_MEMORY_MS;
+  /** Requests of the key arrive at this age. Infinity: another coordinator has them, so it is unknown. */
+  cover(keyHash: number, ageMs: number, nowMs: number): void {
+    const windowMs = Math.min(2 * ageMs, MOST_DEDUP_MS);
+    if (windowMs < this.of(keyHash, nowMs)) return;
+    this.#longer.delete(keyHash);
+    this.#longer.set(keyHash, { windowMs, untilMs: nowMs + DEDUP_HOLD_MS });
+    for (const [other, { untilMs }] of this.#longer) {
+      if (nowMs < untilMs) break;
+      this.#longer.delete(other);
+    }
   }
 }

@@ -1,10 +1,16 @@
 import { HashChains, type Chained } from '../../core/hash-chains.js';
+import { WaitQueue, type Waiter } from '../../core/load/wait-queue.js';
+import { compareVersions, type Version } from '../../core/records/version.js';
+import type { Clock } from '../../io/ports/clock.js';
 
 /** A request that waits for its turn on a key. */
-export interface TurnTaker {
+export interface TurnTaker extends Waiter {
   readonly keyHash: number;
   /** The key as a string. */
   readonly turnKey: string;
+  readonly id: Version;
+  /** Whether it is a write that another coordinator may have had before. */
+  readonly isRetry: boolean;
   /** Called when the turn has come. Nobody else has the turn on this key until it is released. */
   onTurn(): void;
 }
@@ -17,28 +23,54 @@ export interface TurnTaker {
 export class KeyTurns<T extends TurnTaker> {
   readonly #queues = new HashChains<Queue<T>>();
 
+  constructor(private readonly clock: Clock) {}
+
   take(one: T): void {
     const queue = this.#queueOf(one);
     if (queue === undefined) {
       const { keyHash, turnKey } = one;
-      this.#queues.add({ keyHash, turnKey, waiting: [one], next: undefined });
+      this.#queues.add({
+        keyHash,
+        turnKey,
+        holder: one,
+        waiting: undefined,
+        hasRetries: false,
+        next: undefined,
+      });
       one.onTurn();
-    } else queue.waiting.push(one);
+      return;
+    }
+    (queue.waiting ??= new WaitQueue(this.clock.monotonicMs())).add(one);
+    queue.hasRetries ||= one.isRetry;
   }
 
   /** Ends the turn of `one`, or its wait for a turn. Does nothing if it has neither. */
   release(one: T): void {
     const queue = this.#queueOf(one);
-    const place = queue?.waiting.indexOf(one) ?? -1;
-    if (queue === undefined || place === -1) return;
-    queue.waiting.splice(place, 1);
-    if (queue.waiting.length === 0) this.#queues.delete(queue);
-    else if (place === 0) queue.waiting[0]?.onTurn();
+    if (queue === undefined) return;
+    const { holder, waiting } = queue;
+    if (waiting !== undefined && (one === holder || waiting.delete(one))) {
+      const nowMs = this.clock.monotonicMs();
+      waiting.countEnd(nowMs < one.deadlineMs, nowMs);
+      if (one === holder) waiting.refuseLate(nowMs);
+    }
+    if (one !== holder) return;
+    // A key forgets the lowest ids first. Retries from many clients would push each other out.
+    if (queue.hasRetries) waiting?.sort((a, b) => compareVersions(a.id, b.id));
+    queue.hasRetries = false;
+    const next = queue.waiting?.first;
+    if (next === undefined) return this.#queues.delete(queue);
+    queue.waiting?.delete(next);
+    queue.holder = next;
+    next.onTurn();
   }
 
   /** Up to `most` requests that wait behind `one`, which has the turn. */
   behind(one: T, most: number): readonly T[] {
-    return this.#queueOf(one)?.waiting.slice(1, 1 + most) ?? [];
+    const behind: T[] = [];
+    for (const other of this.#queueOf(one)?.waiting?.values() ?? [])
+      if (behind.push(other) === most) break;
+    return behind;
   }
 
   #queueOf({ keyHash, turnKey }: T): Queue<T> | undefined {
@@ -48,8 +80,10 @@ export class KeyTurns<T extends TurnTaker> {
   }
 }
 
-interface Queue<T> extends Chained<Queue<T>> {
+interface Queue<T extends Waiter> extends Chained<Queue<T>> {
   readonly turnKey: string;
-  /** The first has the turn. */
-  readonly waiting: T[];
+  holder: T;
+  hasRetries: boolean;
+  /** Most keys never have a second request. */
+  waiting: WaitQueue<T> | undefined;
 }

@@ -49,15 +49,9 @@ import {
   type Intent,
 } from '../../core/transactions/intent.js';
 import { decideWithIntents, onlyReads, type Step } from '../../core/transactions/proposals.js';
-import { BatchVersions, type RequestMemory } from './batch-versions.js';
+import { BatchVersions, type DedupWindows } from './batch-versions.js';
 import { backoffOf, ballotFrom } from './ballots.js';
 import { answerWith, INTENT_WAIT_MS, type Context, type Scope } from '../context.js';
-
-/**
- * In a long queue each request would get its turn just before its deadline, and waste it. So a
- * request that has waited begins a round only with this share of its time left.
- */
-const ROUND_SHARE = 0.1;
 
 /** Maximum number of requests that one ballot decides: half of what a key remembers. */
 const MAX_BATCH = 64;
@@ -97,7 +91,7 @@ export interface RoundState {
   readonly context: Context;
   readonly turns: KeyTurns<LinearOperation>;
   readonly chosen: ChosenRecords;
-  readonly memory: RequestMemory;
+  readonly dedup: DedupWindows;
   /** The time until a majority has promised. */
   readonly prepareLatency: LatencyEstimate;
   /** The calls for stamps. Now and then they wait for this node's disk. */
@@ -117,6 +111,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   override readonly operation: Operation;
   readonly turnKey: string;
   readonly keyHash: number;
+  readonly arrivedMs: number;
   readonly deadlineMs: number;
   readonly bytes: number;
   readonly #request: LinearRequest;
@@ -138,8 +133,6 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   #preemptedBy: Uint8Array;
   #resolved: ResolvedAttempts | undefined;
   #blockedMs: number | undefined;
-  /** If it has to wait for its turn, the latest time at which it takes it. */
-  #lastTurnMs = Infinity;
   #retries = 0;
   #cancelPause: CancelTimer = () => {};
   #preparedMs = 0;
@@ -155,6 +148,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     this.operation = target.operation;
     this.keyHash = target.keyHash;
     this.turnKey = latin1Of(key);
+    this.arrivedMs = shared.context.clock.monotonicMs();
     this.deadlineMs = deadlineMs;
     this.bytes = key.length + record.length;
     const mayBeStored = outcome === 'unknown';
@@ -175,12 +169,28 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     this.#resolved = transaction?.resolved;
   }
 
+  get id(): Version {
+    return this.task.id;
+  }
+
+  get isRetry(): boolean {
+    return this.task.change.kind === 'write' && !this.operation.fresh;
+  }
+
   start(): void {
     this.shared.context.inFlight.add(this);
+    // A retry or hedge seldom comes alone: all requests of a failed coordinator are on their way.
+    if (this.isRetry) this.#cameLate();
     this.shared.turns.take(this);
-    if (this.#hasTurn) return;
-    const leftMs = this.deadlineMs - this.shared.context.clock.monotonicMs();
-    this.#lastTurnMs = this.deadlineMs - leftMs * ROUND_SHARE;
+  }
+
+  #cameLate(): void {
+    const { clock } = this.shared.context;
+    this.shared.dedup.cover(
+      this.keyHash,
+      clock.wallMs() - this.task.id.wallMs,
+      clock.monotonicMs(),
+    );
   }
 
   onTurn(): void {
@@ -267,7 +277,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     }
     this.#round = undefined;
     this.#goAbove(readVersion(by, 0));
-    this.shared.memory.preempted(this.keyHash, this.shared.context.clock.monotonicMs());
+    this.shared.dedup.cover(this.keyHash, Infinity, this.shared.context.clock.monotonicMs());
     const backoff = backoffOf(this.#resolved !== undefined, this.shared.prepareLatency);
     const pauseMs = backoffMs(backoff, this.#retries, this.shared.context.random.fraction());
     this.#retries += 1;
@@ -289,6 +299,12 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     this.#fail('TIMED_OUT', this.#describeMiss());
   }
 
+  refuse(): void {
+    this.#noteOutcome();
+    this.shared.context.counters.shed++;
+    this.#fail('OVERLOADED', 'it waited too long for other requests of the key');
+  }
+
   cancel(): void {
     this.#noteOutcome();
     this.#fail('CANCELLED', 'the caller cancelled it');
@@ -304,10 +320,6 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     this.#awaitsStamp = false;
     this.#noteOutcome();
     const { context, chosen } = this.shared;
-    if (this.#retries === 0 && context.clock.monotonicMs() > this.#lastTurnMs) {
-      context.counters.shed++;
-      return this.#fail('OVERLOADED', 'it waited too long for other requests of the key');
-    }
     const { target, transaction } = this.task;
     const intent = this.#intentInTheWay();
     if (intent) return void this.#waitFor(intent).catch((error) => this.#failWith(error));
@@ -398,7 +410,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
    * undefined if this request proposes nothing.
    */
   #decideBatch(round: Round, prepared: Prepared): Uint8Array | undefined {
-    const { context, turns, memory } = this.shared;
+    const { context, turns, dedup } = this.shared;
     const { ballot, horizon, record: found } = prepared;
     const base = found === undefined ? horizon : higherVersion(horizon, versionOf(found));
     const stamps = this.#stamps.filter((stamp) => compareVersions(stamp, this.#above) > 0);
@@ -407,7 +419,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
       stamps,
       ballot,
       base,
-      memory.at(this.keyHash, context.clock.monotonicMs()),
+      dedup.of(this.keyHash, context.clock.monotonicMs()),
     );
     const decided: LinearOperation[] = [];
     let record: Uint8Array | undefined;
@@ -452,8 +464,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
       return undefined;
     }
     if (decision.kind === 'forgotten') {
-      const { context, memory } = this.shared;
-      memory.cameTooLate(prepared.nowMs - this.task.id.wallMs, context.clock.monotonicMs());
+      this.#cameLate();
       const version = encodeVersion(decision.floor);
       this.#end({ ...failure('REFUSED', this.#outcome, FORGOTTEN), version });
       return undefined;

@@ -6,7 +6,7 @@ import { LatencyEstimate } from '../../core/load/latency.js';
 import { decodeRecord, versionOf, type RecordFields } from '../../core/records/record.js';
 import { encodeVersion, ZERO_VERSION, type Version } from '../../core/records/version.js';
 import type { Target } from '../validation.js';
-import { RequestMemory } from './batch-versions.js';
+import { DedupWindows } from './batch-versions.js';
 import { ChosenRecords } from './chosen-records.js';
 import type { Context, Rounds, Scope } from '../context.js';
 import { KeyTurns } from './key-turns.js';
@@ -25,8 +25,8 @@ export class LinearRounds implements Rounds {
   constructor(context: Context) {
     this.#shared = {
       context,
-      turns: new KeyTurns(),
-      memory: new RequestMemory(),
+      turns: new KeyTurns(context.clock),
+      dedup: new DedupWindows(),
       chosen: new ChosenRecords(context.answers?.limit),
       prepareLatency: new LatencyEstimate(),
       stamps: new AnswerTimes(),

@@ -22,7 +22,7 @@ import { CORRUPT, type SlotAnswer } from '../answers.js';
 import type { Context } from '../context.js';
 import { discardEarlierIncarnations } from '../incarnations.js';
 import { keepHints } from '../keep-hints.js';
-import { PROMPT, type PeerState } from '../peer-state.js';
+import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
 import type { Target } from '../validation.js';
 
@@ -63,7 +63,7 @@ export class Round implements PrepareCall, ApplyCall {
   #asked: Slots = NO_SLOTS;
   /** The slots that the present phase no longer counts on. Their answers count if they come. */
   #overdue: Slots = NO_SLOTS;
-  /** When the last call was sent, by the clock of {@link Context.patience}. */
+  /** When the last call was sent, by the clock of {@link Context.hedging}. */
   #waitsSinceMs = 0;
   #wasChosen = false;
   #preparedMs = 0;
@@ -99,7 +99,7 @@ export class Round implements PrepareCall, ApplyCall {
   /** Asks the nearest majority, and one more replica for each that does not promise. */
   prepare(): void {
     this.#preparedMs = this.context.clock.monotonicMs();
-    this.context.patience.earn();
+    this.context.hedging.budget.deposit();
     for (let i = 0; i < this.prepared.needed; i++) this.#askAnother();
     // If too few replicas can be asked, no answer will come to trigger this.
     this.#checkPrepared();
@@ -110,13 +110,13 @@ export class Round implements PrepareCall, ApplyCall {
     const isPreparing = this.#phase === 'prepare';
     // An accept has gone to all replicas, so only a preempted one has an alternative.
     if (!isPreparing && (this.#phase === 'left' || this.accepted.preemptedBy === undefined)) return;
-    const { patience, counters } = this.context;
+    const { hedging, counters } = this.context;
     const sinceMs = this.#waitsSinceMs;
     const { peers } = this.#route;
-    const spare = isPreparing ? this.#spare(nowMs)?.writes : undefined;
     for (let slot = 0; slot < peers.length; slot++) {
       if (this.answers[slot] !== 'pending' || hasSlot(this.#overdue, slot)) continue;
-      if (!patience.isOverdue((peers[slot] as PeerState).writes, spare, sinceMs, nowMs)) continue;
+      const peer = peers[slot] as PeerState;
+      if (!hedging.isOverdue(peer, peer.writes, sinceMs, nowMs)) continue;
       this.#overdue |= slotBit(slot);
       if (!isPreparing || !this.#askAnother()) continue;
       counters.hedges++;
@@ -137,7 +137,7 @@ export class Round implements PrepareCall, ApplyCall {
     this.record = record;
     const nowMs = this.context.clock.monotonicMs();
     this.#proposedMs = nowMs;
-    this.#waitsSinceMs = this.context.patience.runningMs(nowMs);
+    this.#waitsSinceMs = this.context.hedging.runningMs(nowMs);
     this.#overdue = NO_SLOTS;
     const { peers } = this.#route;
     for (let slot = 0; slot < peers.length; slot++) {
@@ -252,21 +252,10 @@ export class Round implements PrepareCall, ApplyCall {
     if (preemptedBy === undefined || this.#phase === 'left') return;
     const nowMs = this.context.clock.monotonicMs();
     const isExpected = (peer: PeerState, slot: number): boolean =>
-      this.answers[slot] === 'pending' &&
-      !hasSlot(this.#overdue, slot) &&
-      peer.standing(nowMs) === PROMPT;
+      this.answers[slot] === 'pending' && !hasSlot(this.#overdue, slot) && !peer.isAvoided(nowMs);
     if (this.#route.peers.some(isExpected)) return;
     this.#phase = 'left';
     this.events.onQuorumMissed(preemptedBy);
-  }
-
-  /** The replica that would be asked next. */
-  #spare(nowMs: number): PeerState | undefined {
-    for (const slot of this.#route.readOrder(nowMs)) {
-      const peer = this.#route.peers[slot] as PeerState;
-      if (!hasSlot(this.#asked, slot) && peer.obstacle(nowMs) === undefined) return peer;
-    }
-    return undefined;
   }
 
   /** False if no replica is left that can be asked. */
@@ -280,7 +269,7 @@ export class Round implements PrepareCall, ApplyCall {
       this.answers[slot] = obstacle ?? 'pending';
       if (obstacle !== undefined) continue;
       this.prepared.asked(slot);
-      this.#waitsSinceMs = this.context.patience.runningMs(nowMs);
+      this.#waitsSinceMs = this.context.hedging.runningMs(nowMs);
       peer.sent(peer.writes, nowMs, this.key.length);
       peer.peer.prepare(this, slot);
       return true;

@@ -9,7 +9,6 @@ import {
 } from '../../core/transactions/decision.js';
 import { sleep } from '../../io/ports/timers.js';
 import type { Context, Scope } from '../context.js';
-import { SILENT } from '../peer-state.js';
 import type { KeyCalls } from './key-calls.js';
 
 /** Between two polls. A transaction that is alive is decided within a few milliseconds. */
@@ -84,8 +83,7 @@ export class Decisions {
     const nowMs = this.context.clock.monotonicMs();
     const { members } = this.context.routes();
     return members.some(
-      (peer) =>
-        !peer.local && (peer.standing(nowMs) === SILENT || peer.obstacle(nowMs) !== undefined),
+      (peer) => !peer.local && (peer.isAvoided(nowMs) || peer.obstacle(nowMs) !== undefined),
     );
   }
 }

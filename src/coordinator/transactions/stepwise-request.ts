@@ -19,8 +19,8 @@ export class StepwiseRequest extends InFlightRequest implements Scope {
   /** The outcome that a failure reports. After `none` is reported, the work must have no effect. */
   outcome: Outcome = 'none';
   abandonAtMs = Infinity;
-  /** Called when it is answered, with the code of its failure. */
-  onEnd: ((code: ErrorCode | undefined) => void) | undefined;
+  /** Called when it is answered. */
+  onEnd: (() => void) | undefined;
 
   constructor(
     private readonly context: Pick<Context, 'inFlight' | 'clock'>,
@@ -62,7 +62,7 @@ export class StepwiseRequest extends InFlightRequest implements Scope {
   #answer(answer: NodeAnswer): void {
     if (!this.isInFlight) return;
     this.context.inFlight.remove(this);
-    this.onEnd?.(answer.code);
+    this.onEnd?.();
     this.operation.onAnswer(answer);
   }
 }

@@ -137,7 +137,8 @@ export class Transactions implements Intents {
 
   /**
    * Two transactions may each hold a key that the other wants. So the older one does not wait, and
-   * aborts the other at once (wound-wait, Rosenkrantz et al. 1978).
+   * aborts the other at once (wound-wait, Rosenkrantz et al. 1978). A hedge waits for the first
+   * attempt of its own transaction.
    */
   waitFor(intent: Intent, waiter: Waiter, scope: Scope): Promise<Decision> {
     const { own, sinceMs, roundTripMs } = waiter;
@@ -149,7 +150,7 @@ export class Transactions implements Intents {
     if (own !== undefined) {
       const order =
         own.sinceMs - intent.sinceMs || Buffer.compare(own.decisionKey, intent.decisionKey);
-      untilMs = nowMs + (order <= 0 ? 0 : Math.max(INTENT_WAIT_MS, tripsMs));
+      untilMs = nowMs + (order < 0 ? 0 : Math.max(INTENT_WAIT_MS, tripsMs));
     }
     return this.decisions
       .waitFor(intent.decisionKey, untilMs, soonMs, scope)

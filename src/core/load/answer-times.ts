@@ -1,35 +1,24 @@
 import { LatencyEstimate } from './latency.js';
-
-/** No call is overdue sooner than this, however fast its peer usually is. */
-export const MIN_PATIENCE_MS = 10;
-/** Healthy processes stand still for a moment too: for a garbage collection, or a busy core. */
-const MIN_SILENCE_MS = 20;
-/** A peer that was slow is asked less, so its estimate may be out of date after this time. */
-const FRESH_MS = 2_000;
-/** A peer that is not asked cannot end its silence, so it gets another chance after this time. */
-const AVOID_MS = 1_000;
+import { AVOID_MS, MIN_SILENCE_MS, SILENCE_FACTOR } from './tuning.js';
 
 /**
- * How long a peer usually takes for one kind of call, and whether it has fallen silent. A frozen
- * peer, a cut link and a hung disk report no error, so silence is the only sign of them. Callers
+ * How long a node usually takes for one class of calls, and whether it has fallen silent. A frozen
+ * node, a cut link and a hung disk report no error, so silence is the only sign of them. Callers
  * pass the time of a monotonic clock.
  */
 export class AnswerTimes extends LatencyEstimate {
+  /** When it last answered. */
+  answeredMs = -Infinity;
   #waiting = 0;
   /** Since when calls have waited without any answer. */
   #sinceMs = Infinity;
   #sentMs = -Infinity;
-  #answeredMs = -Infinity;
   /** When the latest of the answered calls was sent. */
   #answeredSentMs = -Infinity;
 
-  /**
-   * After how long a call is overdue: twice the p99. The late answers after a freeze raise the p99
-   * for thousands of calls, so it is bounded by the mean, which recovers within dozens.
-   */
-  get patienceMs(): number {
-    const { typicalMs, p99Ms } = this;
-    return Math.max(2 * typicalMs, 2 * Math.min(p99Ms, 4 * typicalMs), MIN_PATIENCE_MS);
+  /** After how long without an answer the node is silent. */
+  silenceMs(leastMs = MIN_SILENCE_MS): number {
+    return Math.max(SILENCE_FACTOR * this.typicalMs, leastMs);
   }
 
   sent(nowMs: number): void {
@@ -53,31 +42,21 @@ export class AnswerTimes extends LatencyEstimate {
 
   measured(elapsedMs: number, nowMs: number): void {
     this.observe(elapsedMs);
-    this.#answeredMs = nowMs;
+    this.answeredMs = nowMs;
   }
 
   /** Whether calls wait, and none was answered for longer than usual and than `leastMs`. */
   isSilent(nowMs: number, leastMs = MIN_SILENCE_MS): boolean {
-    const silentMs = nowMs - this.#sinceMs;
-    return silentMs >= leastMs && silentMs >= this.patienceMs;
+    return nowMs - this.#sinceMs >= this.silenceMs(leastMs);
   }
 
-  /** Whether calls wait, and it has been asked lately. Older calls may be lost. */
-  isAwaited(nowMs: number): boolean {
-    return this.#sinceMs !== Infinity && nowMs - this.#sentMs < AVOID_MS;
-  }
-
+  /** Whether it is silent, and has been asked lately. Older calls may be lost. */
   isAvoided(nowMs: number): boolean {
-    return this.isSilent(nowMs) && this.isAwaited(nowMs);
+    return this.isSilent(nowMs) && nowMs - this.#sentMs < AVOID_MS;
   }
 
   /** Whether it has answered a call that was sent at this time or later. */
   hasAnsweredCallSince(sentAtMs: number): boolean {
     return this.#answeredSentMs >= sentAtMs;
-  }
-
-  /** Whether recent answers have usually taken longer than `limitMs`. */
-  isSlowerThan(limitMs: number, nowMs: number): boolean {
-    return this.typicalMs > limitMs && nowMs - this.#answeredMs < FRESH_MS;
   }
 }

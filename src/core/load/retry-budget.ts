@@ -1,77 +1,26 @@
-export interface RetryBudgetOptions {
-  /** How long a deposit or a withdrawal counts. */
-  readonly windowMs: number;
-  /**
-   * How many first attempts allow one retry. 5 means that retries add at most a fifth to the load.
-   */
-  readonly attemptsPerRetry: number;
-  /**
-   * How many retries a second are always allowed. Over the window these are more than one
-   * connection can have under way. So when a node dies, all its requests can move to other nodes
-   * at once.
-   */
-  readonly retriesPerSecond: number;
-}
-
-const DEFAULT_RETRY_BUDGET: RetryBudgetOptions = {
-  windowMs: 10_000,
-  attemptsPerRetry: 5,
-  retriesPerSecond: 250,
-};
-
-const SLICES = 10;
+import { RETRIES_PER_SECOND, RETRY_BURST, RETRY_SHARE } from './tuning.js';
 
 /**
- * Limits retries to a share of the requests. If every failed request were retried, an overloaded
- * cluster would get even more load, and would not recover.
- *
- * This is a leaky token bucket, as in Finagle's RetryBudget. A first attempt deposits one token, a
- * retry withdraws several, and both expire after the window. Callers pass the time of a monotonic
- * clock.
+ * Limits retries and hedges to a share of the requests, by a token bucket. If every failed request
+ * were retried, an overloaded cluster would get even more load, and would not recover. Callers pass
+ * the time of a monotonic clock.
  */
 export class RetryBudget {
-  readonly #sliceMs: number;
-  readonly #price: number;
-  readonly #reserve: number;
-  readonly #slices = new Float64Array(SLICES);
-  #slice = 0;
-  #balance = 0;
-
-  constructor(options: RetryBudgetOptions = DEFAULT_RETRY_BUDGET) {
-    this.#sliceMs = options.windowMs / SLICES;
-    this.#price = options.attemptsPerRetry;
-    this.#reserve = (options.retriesPerSecond * options.windowMs * this.#price) / 1_000;
-  }
+  #tokens = RETRY_BURST;
+  #filledMs = -Infinity;
 
   /** Call this for each first attempt. */
-  deposit(nowMs: number): void {
-    this.#add(nowMs, 1);
+  deposit(): void {
+    this.#tokens += RETRY_SHARE;
   }
 
-  /** Whether a retry may be made now. If so, its tokens are withdrawn. */
+  /** Whether a retry may be made now. If so, it is counted. */
   withdraw(nowMs: number): boolean {
-    this.#leak(nowMs);
-    if (this.#reserve + this.#balance < this.#price) return false;
-    this.#add(nowMs, -this.#price);
+    const earned = ((nowMs - this.#filledMs) * RETRIES_PER_SECOND) / 1_000;
+    this.#tokens = Math.min(this.#tokens + earned, RETRY_BURST);
+    this.#filledMs = nowMs;
+    if (this.#tokens < 1) return false;
+    this.#tokens--;
     return true;
-  }
-
-  #add(nowMs: number, tokens: number): void {
-    this.#leak(nowMs);
-    const at = this.#slice % SLICES;
-    this.#slices[at] = (this.#slices[at] as number) + tokens;
-    this.#balance += tokens;
-  }
-
-  #leak(nowMs: number): void {
-    const slice = Math.floor(nowMs / this.#sliceMs);
-    if (slice === this.#slice) return;
-    const passed = Math.min(slice - this.#slice, SLICES);
-    for (let i = 1; i <= passed; i++) {
-      const at = (this.#slice + i) % SLICES;
-      this.#balance -= this.#slices[at] as number;
-      this.#slices[at] = 0;
-    }
-    this.#slice = slice;
   }
 }

@@ -12,6 +12,8 @@ export interface Link {
   readonly endpoint: string;
   /** What the node said when the channel opened; undefined while the channel is not open. */
   readonly welcome: Welcome | undefined;
+  /** Whether a large frame is moving over a slow link, so that answers are late for that reason. */
+  readonly isTransferring?: boolean | undefined;
   /**
    * Sends the call, together with others from the same turn of the event loop. `call.onAnswer` is
    * called exactly once, and never before this returns.

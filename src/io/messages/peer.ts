@@ -16,6 +16,8 @@ export interface Peer {
   readonly connected: boolean;
   /** Why it is not `connected`, if more is known than that. */
   readonly unavailable?: ReplicaFailure | undefined;
+  /** Whether a large frame is moving over a slow link, so that answers are late for that reason. */
+  readonly isTransferring?: boolean | undefined;
   /** Sends the record to the replica. */
   apply(call: ApplyCall, slot: number): void;
   /** Asks for the whole record or for its header. */
@@ -39,6 +41,10 @@ export interface Peer {
 export abstract class ForwardingPeer implements Peer {
   protected abstract readonly inner: Peer;
   abstract readonly nodeId: string;
+
+  get isTransferring(): boolean | undefined {
+    return this.inner.isTransferring;
+  }
 
   get connected(): boolean {
     return this.inner.connected;

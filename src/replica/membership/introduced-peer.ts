@@ -130,6 +130,10 @@ export class IntroducedPeer implements Peer {
     return this.#peer;
   }
 
+  get isTransferring(): boolean | undefined {
+    return this.#peer.isTransferring;
+  }
+
   get connected(): boolean {
     return this.#incarnation !== undefined && this.#peer.connected;
   }

@@ -1,4 +1,5 @@
 import type { ErrorCode, KvError } from '../../core/errors.js';
+import { TRANSFER_GAP_MS } from '../../core/load/tuning.js';
 import { FRAME_CUT_BYTES, type Limits } from '../../core/limits.js';
 import type { LinkState, Welcome } from '../../io/messages/link.js';
 import type { Incarnations } from '../../io/messages/peer.js';
@@ -86,6 +87,8 @@ export class ChannelClient implements ClientStreamListener {
   #greeted = false;
   #step: ConnectStep = 'lookup';
   #openedAtMs = 0;
+  /** When a frame that is still incomplete last moved, in either direction. */
+  #movedAtMs = -Infinity;
   #failures = 0;
   #cancelRetry: CancelTimer | undefined;
   #cancelStep: CancelTimer | undefined;
@@ -109,6 +112,13 @@ export class ChannelClient implements ClientStreamListener {
   /** Whether calls can be sent now. */
   get open(): boolean {
     return this.#state?.kind === 'open' && !this.#closed;
+  }
+
+  get isTransferring(): boolean {
+    return (
+      this.#movedAtMs > -Infinity &&
+      this.options.clock.monotonicMs() - this.#movedAtMs < TRANSFER_GAP_MS
+    );
   }
 
   get inFlight(): number {
@@ -177,11 +187,18 @@ export class ChannelClient implements ClientStreamListener {
     this.#greetedAtMs = this.options.clock.monotonicMs();
   }
 
+  onPart(): void {
+    this.#movedAtMs = this.options.clock.monotonicMs();
+  }
+
   onFrame(frame: v1.AnswerFrame): void {
     if (!this.#greeted && !this.#isWelcome(frame)) return;
     if (!this.#readSender(frame)) return;
     if (!this.#greeted) this.#onWelcome(frame.welcome as v1.Welcome);
     const { answers } = frame;
+    // With an empty frame the other side says that it has received a part of one.
+    if (answers.length === 0 && !frame.welcome) this.onPart();
+    else this.#movedAtMs = -Infinity;
     let answered = 0;
     for (let i = 0; i < answers.length; i++) {
       const answer = answers[i] as v1.Answer;

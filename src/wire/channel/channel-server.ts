@@ -2,6 +2,7 @@ import type { ServerDuplexStream } from '@grpc/grpc-js';
 import { ByteAccount, SMALL_BYTES } from '../../core/byte-budget.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError, messageOf, type ErrorCode } from '../../core/errors.js';
+import { SLOW_FRAME_MS } from '../../core/load/tuning.js';
 import type { Incarnations } from '../../io/messages/peer.js';
 import { DEFAULT_TIMEOUT_MS } from '../../core/limits.js';
 import { afterCallback } from '../../io/ports/timers.js';
@@ -102,6 +103,8 @@ export class ServerChannel {
   /** What the calls that were settled since the last flush hold of the two budgets. */
   #settledWriteBytes = 0;
   #settledReadBytes = 0;
+  #hasPart = false;
+  #isReportDue = false;
 
   constructor(
     private readonly stream: ChannelStream,
@@ -118,6 +121,7 @@ export class ServerChannel {
     this.#frames = new FrameStream(stream, ports.maxMessageBytes, {
       onFrameBegins: (bytes) => this.#onFrameBegins(bytes),
       onFrame: (bytes) => this.#onFrame(bytes),
+      onPart: () => this.#onPart(),
       onTooLarge: (problem) => this.#refuse(new KvError('OVERLOADED', problem)),
     });
     this.#frames.bypass(http2OfServer(stream));
@@ -236,7 +240,23 @@ export class ServerChannel {
     });
   }
 
+  /**
+   * A sender cannot see its bytes leave the buffers on the way. On a slow link it would take this
+   * node for silent, and send them again. So an empty frame tells it that they arrive.
+   */
+  #onPart(): void {
+    this.#hasPart = true;
+    if (this.#isReportDue || !this.#greeted) return;
+    this.#isReportDue = true;
+    this.ports.timers.after(SLOW_FRAME_MS, () => {
+      this.#isReportDue = false;
+      if (this.#hasPart && !this.#ended && this.#unwrittenBytes === 0)
+        this.#write(this.#newFrame(undefined));
+    });
+  }
+
   #onFrame(bytes: Uint8Array): void {
+    this.#hasPart = false;
     if (this.#ended) return;
     let frame: v1.CallFrame;
     try {

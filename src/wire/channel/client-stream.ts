@@ -40,6 +40,8 @@ export interface ClientStreamListener {
   /** Called when the connection is established. What was written before is sent now. */
   onConnected(): void;
   onFrame(frame: v1.AnswerFrame): void;
+  /** A part of a frame has come, and the rest has not. */
+  onPart(): void;
   /** Called when the stream takes frames again after pushing back. */
   onWritable(): void;
   /** Called when the stream has ended. No other call follows. */
@@ -78,6 +80,7 @@ export class ClientStream {
     this.#stream = this.#client.makeBidiStreamRequest<Buffer, Buffer>(path, asIs, asIs);
     this.#frames = new FrameStream(this.#stream, maxMessageBytes(limits), {
       onFrame: (bytes) => this.#onData(bytes),
+      onPart: () => listener.onPart(),
       onTooLarge: (problem) => this.#end(this.#failure(`sent ${problem}`)),
     });
     // Only the greeting is written before the node has answered, so no frame overtakes another.

@@ -14,6 +14,8 @@ interface GrpcCall {
 
 export interface FrameListener {
   onFrame(bytes: Uint8Array): void;
+  /** A part of a frame has come, and the rest has not. */
+  onPart?(): void;
   /** A frame exceeds the limit. No further frame follows. */
   onTooLarge(problem: string): void;
   /** A frame of this size is next. If this pauses the stream, no more of the frame is read. */
@@ -96,6 +98,7 @@ export class FrameStream {
     if (rest.length === 0) return;
     this.#parts.push(rest);
     this.#partsBytes += rest.length;
+    this.listener.onPart?.();
   };
 
   /** The parts so far and the first `bytes` of `rest`. Without parts, nothing is copied. */

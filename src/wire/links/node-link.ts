@@ -76,6 +76,10 @@ class ChannelLink implements Link {
     });
   }
 
+  get isTransferring(): boolean {
+    return this.#channel.isTransferring;
+  }
+
   get welcome(): Welcome | undefined {
     const { state } = this.#channel;
     return state?.kind === 'open' ? state.welcome : undefined;

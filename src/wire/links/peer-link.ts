@@ -121,6 +121,10 @@ class ChannelPeer implements PeerLink, AnsweringPeer {
     return this.#address;
   }
 
+  get isTransferring(): boolean {
+    return this.#channel.isTransferring;
+  }
+
   get connected(): boolean {
     return this.#channel.open;
   }

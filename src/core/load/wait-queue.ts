@@ -1,0 +1,99 @@
+import { KvError } from '../errors.js';
+import { GROWTH, OVERLOAD_SLICES, SLICE_MS, WAITING_SHARE } from './tuning.js';
+
+/** Times are those of a monotonic clock. */
+export interface Waiter {
+  readonly arrivedMs: number;
+  readonly deadlineMs: number;
+  /** It has been taken out of its queue, and will not be served. */
+  refuse(): void;
+}
+
+/**
+ * Calls that wait, first come, first served.
+ *
+ * If more arrive than end, a plain queue grows until each call spends its whole timeout in it, and
+ * none succeeds. But calls differ too much to predict the wait. So a queue is overloaded only when
+ * it has seen more arrive than end, slice after slice. It then refuses those that have waited for a
+ * share of their timeout, until a slice has neither growth nor a refusal.
+ */
+export class WaitQueue<T extends Waiter> {
+  readonly #calls = new Set<T>();
+  /** A new iterator would pass all deleted entries again, for each call of a long queue. */
+  readonly #rest = this.#calls.values();
+  #first: T | undefined;
+  #sliceStartMs: number;
+  #arrived = 0;
+  #served = 0;
+  #hasRefused = false;
+  #growingSlices = 0;
+
+  constructor(nowMs: number) {
+    this.#sliceStartMs = nowMs;
+  }
+
+  get size(): number {
+    return this.#calls.size;
+  }
+
+  get first(): T | undefined {
+    if (this.#calls.size === 0) return undefined;
+    while (!this.#calls.has(this.#first as T)) this.#first = this.#rest.next().value;
+    return this.#first;
+  }
+
+  values(): IterableIterator<T, undefined> {
+    return this.#calls.values();
+  }
+
+  add(call: T): void {
+    this.#calls.add(call);
+    this.#arrived++;
+  }
+
+  delete(call: T): boolean {
+    return this.#calls.delete(call);
+  }
+
+  sort(compare: (a: T, b: T) => number): void {
+    const sorted = [...this.#calls].sort(compare);
+    this.#calls.clear();
+    this.#first = undefined;
+    for (const call of sorted) this.#calls.add(call);
+  }
+
+  /**
+   * Counts a call that has ended; one that timed out was not served. Only an end closes a slice, so a
+   * stall is one slice, however long it lasts.
+   */
+  countEnd(wasServed: boolean, nowMs: number): void {
+    if (nowMs - this.#sliceStartMs >= SLICE_MS) {
+      const hasGrown = this.#arrived > GROWTH * this.#served;
+      this.#growingSlices = hasGrown || this.#hasRefused ? this.#growingSlices + 1 : 0;
+      this.#sliceStartMs = nowMs;
+      this.#arrived = this.#served = 0;
+      this.#hasRefused = false;
+    }
+    if (wasServed) this.#served++;
+  }
+
+  /** Call this before the first call is served. */
+  refuseLate(nowMs: number): void {
+    for (let call; (call = this.first) && this.#growingSlices >= OVERLOAD_SLICES;) {
+      if (nowMs - call.arrivedMs <= WAITING_SHARE * (call.deadlineMs - call.arrivedMs)) return;
+      this.#calls.delete(call);
+      this.#hasRefused = true;
+      call.refuse();
+    }
+  }
+}
+
+/** The error of a refused call. It has no stack, which would cost as much as to serve the call. */
+export function overloaded(message: string, advice: string): KvError {
+  const limit = Error.stackTraceLimit;
+  // Unlike an assignment, this does not throw under --frozen-intrinsics.
+  Reflect.set(Error, 'stackTraceLimit', 0);
+  const error = new KvError('OVERLOADED', message, { advice });
+  Reflect.set(Error, 'stackTraceLimit', limit);
+  return error;
+}
