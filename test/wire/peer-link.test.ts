@@ -1,4 +1,4 @@
-import { afterEach, describe, expect, test } from 'vitest';
+import { afterEach, describe, expect, test, vi } from 'vitest';
 import { hash32 } from '../../src/core/records/hash.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import type { Rumour } from '../../src/core/cluster/membership.js';
@@ -16,13 +16,14 @@ import type {
   ReplicaScan,
 } from '../../src/io/messages/peer.js';
 import { systemRandom } from '../../src/io/ports/random.js';
-import { systemTimers } from '../../src/io/ports/timers.js';
+import { systemTimers, type Timers } from '../../src/io/ports/timers.js';
 import { InjectedFaults } from '../../src/wire/links/link-faults.js';
 import {
   createPeerLink,
   type PeerLink,
   type PeerLinkOptions,
 } from '../../src/wire/links/peer-link.js';
+import { askSeed } from '../../src/wire/links/seed.js';
 import {
   recordOf,
   startFakeNode,
@@ -102,6 +103,23 @@ async function pair(
   await until(() => peer.connected);
   return { peer, remote };
 }
+
+test('a node that is stopping asks no seed, and starts no timer for it', async () => {
+  const remote = await node();
+  const after = vi.fn<Timers['after']>((delayMs, action) => systemTimers.after(delayMs, action));
+  const options = {
+    address: remote.endpoint,
+    selfId: 'n2',
+    facts: welcomeOf(),
+    limits: DEFAULT_LIMITS,
+    clock: systemClock,
+    timers: { ...systemTimers, after },
+    random: systemRandom,
+  };
+  const answer = await askSeed(options, systemClock.monotonicMs() + 5_000, AbortSignal.abort());
+  expect(after).not.toHaveBeenCalled();
+  expect(answer).toMatchObject({ kind: 'unreachable' });
+});
 
 describe('a replica over the wire', () => {
   test('applies a record as it was given', async () => {

@@ -12,6 +12,13 @@ export function askSeed(
   signal: AbortSignal,
 ): Promise<RpcReply<'members'> | ReplicaFailure> {
   const { address, selfId, clock, timers } = options;
+  const unreachable = (reason: string): ReplicaFailure => ({
+    kind: 'unreachable',
+    code: 'UNAVAILABLE',
+    message: `the seed ${address}: ${reason}`,
+  });
+  // A node closes its links before its gossip stops, so a last round may still ask.
+  if (signal.aborted) return Promise.resolve(unreachable('this node is stopping'));
   return new Promise((resolve) => {
     const settle = (answer: RpcReply<'members'> | ReplicaFailure): void => {
       cancel();
@@ -19,10 +26,7 @@ export function askSeed(
       void link.close(0);
       resolve(answer);
     };
-    const giveUp = (): void => {
-      const message = `the seed ${address}: ${link.state.reason}`;
-      settle({ kind: 'unreachable', code: 'UNAVAILABLE', message });
-    };
+    const giveUp = (): void => settle(unreachable(link.state.reason));
     const link = createPeerLink({
       ...options,
       nodeId: ANY_NODE,
