@@ -30,12 +30,14 @@ function shifted({ clock, timers }: Time, shift: { wallMs: number; monotonicMs: 
 /** A client whose two clocks the test can set, each on its own. */
 async function clientWithClocks(stage: Stage) {
   const shift = { wallMs: 0, monotonicMs: 0, delayMs: 0 };
+  const hooks: { onCommit?: () => void } = {};
   const { kv, process } = await clientOn(
     stage,
     'wrong',
     (call, link) => {
       if (shift.delayMs === 0) link.send(call);
       else void stage.sleep(shift.delayMs).then(() => link.send(call));
+      if (call.kind === 'commit') hooks.onCommit?.();
     },
     undefined,
     (time) => shifted(time, shift),
@@ -49,7 +51,7 @@ async function clientWithClocks(stage: Stage) {
     if (running !== 'wall') shift.wallMs -= durationMs;
     process.resume();
   };
-  return { kv, shift, suspend, process };
+  return { kv, shift, suspend, process, hooks };
 }
 
 const TTL = { ttlMs: 2_000 };
@@ -129,6 +131,26 @@ describe('after a sleep that only the wall clock shows', () => {
       await stage.sleep(20_000);
       shift.wallMs += 3_600_000;
       expect([await lock.release(), lock.signal.aborted]).toEqual([true, false]);
+    }));
+
+  test('the signal of a saga fires at once if the sleep began while its lease was being taken', () =>
+    onStage(3, {}, async (stage) => {
+      const { kv, suspend, hooks } = await clientWithClocks(stage);
+      const committing = new Promise<void>((resolve) => (hooks.onCommit = resolve));
+      const signals: AbortSignal[] = [];
+      const run = ({ signal }: { signal: AbortSignal }) => new Promise(() => signals.push(signal));
+      const begin = (on: Kv<string>) =>
+        void on.saga('s', [{ name: 'wait', run }], { leaseMs: 30_000 }).run('r', 1);
+      begin(kv);
+      await committing;
+      await stage.sleep(0.1);
+      const asleep = suspend(45_000, 'wall');
+      await stage.sleep(1_000);
+      begin(await stage.connect());
+      await asleep;
+      expect(signals).toHaveLength(1);
+      await stage.sleep(200);
+      expect(signals.filter(({ aborted }) => !aborted)).toEqual([signals[0]]);
     }));
 
   /** Each begins work under a lease of 30 s, and resolves with its signal. */

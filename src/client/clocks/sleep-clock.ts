@@ -29,7 +29,7 @@ export class SleepClock {
   #inDoubt = new Set<GuardedLease>();
   #wallAheadMs = Infinity;
   #sleptMs = 0;
-  #wokeAtMs = 0;
+  #wokeAtMs = -Infinity;
   #stopLooking: CancelTimer | undefined;
 
   constructor(
@@ -54,6 +54,11 @@ export class SleepClock {
   /** Renews the lease after each sleep, and loses it if that comes too late. Returns how to stop. */
   guard(lease: GuardedLease): () => void {
     this.#leases.add(lease);
+    // The machine may have slept while the lease was being taken.
+    if (lease.confirmedAtMs() < this.#wokeAtMs) {
+      this.#inDoubt.add(lease);
+      this.timers.turn(() => this.#inDoubt.has(lease) && lease.renew());
+    }
     this.#stopLooking ??= this.timers.every(LOOK_MS, () => this.#look());
     return () => {
       this.#leases.delete(lease);

@@ -37,10 +37,11 @@ const TAKEN_ADVICE =
 /** Those that waited behind this holder are taken to be there still for so long. */
 const STILL_WAITING_MS = 1_000;
 /**
- * A holder watches its key, to hear at once if that is deleted. A watch costs more than a short
- * lock, and a connection has a limited number. The other holders find out by their next renewal.
+ * A holder watches its key, to hear at once if that is deleted. Opening a watch costs more than a
+ * short lock does, so it waits this long.
  */
 const WATCH_AFTER_MS = 200;
+/** Nodes feed a limited number of watches. Further holders find out by their next renewal. */
 const MAX_WATCHED = 256;
 
 /**
@@ -122,7 +123,7 @@ export class Lease {
     this.#lost.abort(reason);
   }
 
-  /** How long the lease lasts, unless the machine has slept. */
+  /** How long the lease lasts by the monotonic clock, which does not count a sleep. */
   #leftMs(): number {
     return this.#renewedAtMs + this.#terms.ttlMs * HOLD_SHARE - this.#connection.nowMs();
   }

@@ -57,7 +57,10 @@ export class Run<I, V> {
   readonly #holder: string;
   /** The lease while this process has it. */
   readonly #lease: Uint8Array;
-  /** When `begin` was called, if it has created the run and `advance` has yet to follow. */
+  /**
+   * When `begin` was called, by the clock that counts sleep. Set if it has created the run, until
+   * `advance` follows.
+   */
   #createdAtMs: number | undefined;
 
   constructor(
@@ -85,7 +88,7 @@ export class Run<I, V> {
     const startedAtMs = Math.floor(this.saga.connection.wallMs());
     const log: RunLog = { input, startedAtMs, revision: 0, done: [], failures: 0, isOver: false };
     const writes = [{ value: toBytes(log) }, { value: this.#lease }];
-    const beganMs = this.saga.connection.nowMs();
+    const beganMs = this.saga.connection.sleepClock.nowMs();
     const { version } = await this.saga.kv.call({ signal }, (retry) =>
       updateKeys(retry, [this.#logKey, this.#leaseKey], ([held]) => (held ? [] : writes)),
     );
@@ -95,7 +98,7 @@ export class Run<I, V> {
   /** Works on the run. Resolves with the log as it was last seen; undefined if another process has it. */
   async advance(signal: AbortSignal, permit: RunPermit): Promise<RunLog | undefined> {
     const { leases, connection } = this.saga;
-    const takenAtMs = this.#createdAtMs ?? connection.nowMs();
+    const takenAtMs = this.#createdAtMs ?? connection.sleepClock.nowMs();
     const isHeld = this.#createdAtMs !== undefined || (await this.#take());
     this.#createdAtMs = undefined;
     if (!isHeld || signal.aborted) return undefined;
@@ -155,7 +158,7 @@ export class Run<I, V> {
   async #renew(holding: AbortController, takenAtMs: number): Promise<void> {
     const { kv, leases, connection, leaseMs, report } = this.saga;
     const { sleepClock } = connection;
-    let confirmedAtMs = sleepClock.nowMs() - (connection.nowMs() - takenAtMs);
+    let confirmedAtMs = takenAtMs;
     const renew = async (): Promise<void> => {
       if (holding.signal.aborted) return;
       const sentAtMs = sleepClock.nowMs();
@@ -176,10 +179,10 @@ export class Run<I, V> {
       lose: () => holding.abort(),
     });
     for (let sentMs = takenAtMs; ;) {
-      const tookMs = connection.nowMs() - sentMs;
+      const tookMs = sleepClock.nowMs() - sentMs;
       await connection.pause(Math.max(0.3 * leaseMs - tookMs, 0.05 * leaseMs), holding.signal);
       if (holding.signal.aborted) return stopGuard();
-      sentMs = connection.nowMs();
+      sentMs = sleepClock.nowMs();
       await renewInTurn();
     }
   }
