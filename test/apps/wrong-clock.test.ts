@@ -106,6 +106,24 @@ test('a write with a time to live that is merely slow does not overtake a later 
     expect(await kv.get('k')).toBe('second');
   }));
 
+test.each([true, false])(
+  'a cached copy keeps its values although the clock was set ahead for a moment (onChange: %s)',
+  (listens) =>
+    onStage(3, {}, async (stage) => {
+      const { kv, shift } = await clientWithClocks(stage);
+      const other = await stage.connect();
+      await other.put('early', 'v', { ttlMs: 60_000 });
+      const known = new Map<string, string | undefined>([['early', 'v']]);
+      await using copy = await kv.cached(listens ? { onChange: (k, v) => known.set(k, v) } : {});
+      shift.wallMs += 3_600_000;
+      await other.put('late', 'v', { ttlMs: 60_000 });
+      await stage.until(() => copy.size === 0);
+      await stage.sleep(5_000);
+      expect([copy.size, Object.fromEntries(copy)]).toEqual([2, { early: 'v', late: 'v' }]);
+      if (listens) expect(known).toEqual(new Map(copy));
+    }),
+);
+
 describe('after a sleep that only the wall clock shows', () => {
   test.each([
     ['lock', (kv: Kv<string>) => kv.lock('l')],

@@ -19,6 +19,8 @@ const MAX_START_MS = 86_400_000;
 interface Held<V> {
   readonly bytes: Uint8Array;
   readonly expiresAtMs: number | undefined;
+  /** Whether `onChange` takes it to be there. That follows its expiry at the next sweep. */
+  isKnown: boolean;
   /** Kept only if it is no object. A caller that changed an object would change the copy. */
   decoded?: V;
 }
@@ -52,10 +54,13 @@ export async function cachedOf<V>(
 
 class Cache<V> implements Cached<V> {
   resolved = 0;
-  /** What `onChange` knows of. It includes values that have expired since the last sweep. */
+  /**
+   * The local clock may be ahead for a while. So a value that has expired is only hidden, until the
+   * time of the nodes (`resolved`) has passed its expiry too.
+   */
   #entries = new Map<string, Held<V>>();
-  /** No entry expires before this. */
-  #soonestMs = Infinity;
+  /** A sweep before this time would find nothing to do. */
+  #sweepAtMs = Infinity;
   /** Why it has ended, unless that was by `close`. */
   #failure: KvError | undefined;
   readonly #ended = guardedController();
@@ -79,22 +84,16 @@ class Cache<V> implements Cached<V> {
         if (change.type === 'reset') {
           entries = new Map();
         } else if (change.type === 'resolved') {
-          const before = this.#entries;
           const isStart = this.resolved === 0;
-          this.#entries = entries;
           this.resolved = change.atMs;
-          if (before !== entries) this.#dropExpired();
-          if (!isStart && before !== entries) {
-            for (const key of new Set([...before.keys(), ...entries.keys()]))
-              this.#tell(key, before.get(key));
-          }
+          if (entries !== this.#entries) this.#replaceAll(entries, isStart);
           onResolved();
         } else {
           const key = decodeText(change.key);
           if (key === undefined) continue;
           const held =
             change.type === 'put'
-              ? this.#alive({ bytes: change.value, expiresAtMs: change.expiresAtMs })
+              ? { bytes: change.value, expiresAtMs: change.expiresAtMs, isKnown: false }
               : undefined;
           if (!this.#alive(entries.get(key))) this.#set(entries, key, undefined);
           this.#set(entries, key, held);
@@ -115,12 +114,10 @@ class Cache<V> implements Cached<V> {
 
   get size(): number {
     this.#checkFollows();
-    if (this.#onChange === undefined) this.#sweep();
-    let { size } = this.#entries;
     const nowMs = this.#parts.connection.wallMs();
-    if (nowMs < this.#soonestMs) return size;
+    let size = 0;
     for (const { expiresAtMs = Infinity } of this.#entries.values())
-      if (expiresAtMs <= nowMs) size--;
+      if (expiresAtMs > nowMs) size++;
     return size;
   }
 
@@ -161,11 +158,23 @@ class Cache<V> implements Cached<V> {
     if (this.#failure !== undefined) throw this.#failure;
   }
 
+  #replaceAll(entries: Map<string, Held<V>>, isStart: boolean): void {
+    const before = this.#entries;
+    this.#entries = entries;
+    this.#sweepAtMs = 0;
+    if (isStart) {
+      for (const held of entries.values()) held.isKnown = this.#alive(held) !== undefined;
+      return;
+    }
+    for (const key of new Set([...before.keys(), ...entries.keys()]))
+      this.#tell(key, before.get(key));
+  }
+
   #set(entries: Map<string, Held<V>>, key: string, held: Held<V> | undefined): void {
     const before = entries.get(key);
     if (held === undefined) entries.delete(key);
     else entries.set(key, held);
-    this.#soonestMs = Math.min(this.#soonestMs, held?.expiresAtMs ?? Infinity);
+    if (held !== undefined) this.#sweepInTimeFor(held, this.#parts.connection.wallMs());
     if (entries === this.#entries) this.#tell(key, before);
   }
 
@@ -173,8 +182,10 @@ class Cache<V> implements Cached<V> {
   #tell(key: string, before: Held<V> | undefined): void {
     const onChange = this.#onChange;
     if (onChange === undefined || this.signal.aborted) return;
-    const old = before?.bytes;
-    const now = this.#entries.get(key)?.bytes;
+    const old = before?.isKnown === true ? before.bytes : undefined;
+    const held = this.#entries.get(key);
+    const now = this.#alive(held)?.bytes;
+    if (held !== undefined) held.isKnown = now !== undefined;
     if (old === now || (old && now && Buffer.compare(old, now) === 0)) return;
     callGuarded(() => onChange(key, this.get(key)), 'An onChange');
   }
@@ -187,21 +198,21 @@ class Cache<V> implements Cached<V> {
   }
 
   #sweep(): void {
-    if (this.#parts.connection.wallMs() < this.#soonestMs) return;
-    for (const [key, held] of this.#dropExpired()) this.#tell(key, held);
-  }
-
-  #dropExpired(): [string, Held<V>][] {
     const nowMs = this.#parts.connection.wallMs();
-    const dropped: [string, Held<V>][] = [];
-    this.#soonestMs = Infinity;
+    if (nowMs < this.#sweepAtMs) return;
+    this.#sweepAtMs = Infinity;
     this.#entries.forEach((held, key) => {
       const { expiresAtMs = Infinity } = held;
-      if (expiresAtMs <= nowMs) dropped.push([key, held]);
-      else this.#soonestMs = Math.min(this.#soonestMs, expiresAtMs);
+      const isAlive = expiresAtMs > nowMs;
+      if (!isAlive && expiresAtMs <= this.resolved) this.#entries.delete(key);
+      else this.#sweepInTimeFor(held, nowMs);
+      if (held.isKnown !== isAlive) this.#tell(key, held);
     });
-    for (const [key] of dropped) this.#entries.delete(key);
-    return dropped;
+  }
+
+  /** A hidden value needs every sweep, since a correction of the clock would bring it back. */
+  #sweepInTimeFor({ expiresAtMs = Infinity }: Held<V>, nowMs: number): void {
+    this.#sweepAtMs = Math.min(this.#sweepAtMs, expiresAtMs > nowMs ? expiresAtMs : 0);
   }
 }
 
