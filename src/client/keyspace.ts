@@ -12,6 +12,7 @@ import { checkCodec, decodeValue, encodeValue, entryOf, keyEntryOf } from './req
 import { expectationBytes } from './requests/expect.js';
 import { ItemIterator } from './bulk/item-iterator.js';
 import { iterable, named, throwFirst } from './requests/items.js';
+import { inBatchOrder } from './clocks/stamp-lag.js';
 import { keyBytes, ownKey, storedKey } from './keys.js';
 import type { Kv } from './kv.js';
 import { withLossCheck } from './lossy-json.js';
@@ -229,9 +230,10 @@ export class Keyspace<V> implements Kv<V> {
       }),
     );
     const itemPlan: Plan = { ...plan, signal: undefined };
+    const ordered = inBatchOrder(() => prepared.map(({ key }) => key));
     const start: ItemStarter<Written> = (index, outlet) => {
       const { key, value } = prepared[index] as { key: Uint8Array; value: Uint8Array };
-      return new Write(this.#connection, key, value, itemPlan, outlet, index);
+      return ordered(new Write(this.#connection, key, value, itemPlan, outlet, index), index);
     };
     const outcome = await runBatch(this.#connection, prepared.length, start, true, plan.signal);
     throwFirst(outcome, 'entries', true);
@@ -254,13 +256,18 @@ export class Keyspace<V> implements Kv<V> {
     const prepared = list.map((operation, index) =>
       prepareItem(operation, `operations[${index}]`, { read, write }, keyOf, encode),
     );
+    const ordered = inBatchOrder(() =>
+      prepared.map((item, at) =>
+        item instanceof KvError || list[at]?.type === 'get' ? undefined : item.key,
+      ),
+    );
     const start: ItemStarter<Entry<V> | Written | undefined> = (index, outlet) => {
       const item = prepared[index] as PreparedItem | KvError;
       if (item instanceof KvError) return item;
       const { key, value, plan } = item;
       return list[index]?.type === 'get'
         ? new Get(this.#connection, key, plan, this.#entries, outlet, index)
-        : new Write(this.#connection, key, value, plan, outlet, index);
+        : ordered(new Write(this.#connection, key, value, plan, outlet, index), index);
     };
     const { results, begun } = await runBatch(this.#connection, list.length, start, false, signal);
     return batchResults(list, results, begun);

@@ -124,6 +124,32 @@ test.each([true, false])(
     }),
 );
 
+describe('after a pause of both clocks, the last write of a key wins', () => {
+  test('in a batch', () =>
+    onStage(3, {}, async (stage) => {
+      const { kv, suspend } = await clientWithClocks(stage);
+      await suspend(10_000);
+      await kv.batch([
+        { type: 'put', key: 'deleted', value: 'v', ...TTL },
+        { type: 'delete', key: 'deleted' },
+        { type: 'put', key: 'read', value: 'v', ...TTL },
+        { type: 'get', key: 'read' },
+      ]);
+      expect(await kv.getMany(['deleted', 'read'])).toEqual([undefined, 'v']);
+    }));
+
+  test('in putMany', () =>
+    onStage(3, {}, async (stage) => {
+      const { kv, suspend } = await clientWithClocks(stage);
+      await suspend(10_000);
+      await kv.putMany(
+        Array.from({ length: 20 }, (_, at) => ['k', `${at}`] as const),
+        TTL,
+      );
+      expect(await kv.get('k')).toBe('19');
+    }));
+});
+
 describe('after a sleep that only the wall clock shows', () => {
   test.each([
     ['lock', (kv: Kv<string>) => kv.lock('l')],
