@@ -113,7 +113,7 @@ describe('a node with a damaged data folder', () => {
       return report?.state === 'serving';
     });
     const { setAside } = await toN2.status();
-    expect(setAside).toMatchObject([{ reason: 'CURRENT file does not end with newline' }]);
+    expect(setAside).toMatchObject([{ reason: 'CURRENT names no manifest that exists' }]);
     expect(n2.log).toContain(setAside[0]?.folder);
     expect(await toN2.get(bytes('k'), { consistency: 'ONE' })).toMatchObject({ found: true });
     toN1.close();
