@@ -387,23 +387,42 @@ describe('calls of all kinds, with any options', () => {
     }),
   );
 
-  test.each(['crash', 'pause'] as const)(
-    'do not wait for a key of another call, after a %s of its replicas',
-    (fault) =>
+  describe.each(['crash', 'pause'] as const)('after a %s of the replicas of one key', (fault) => {
+    type Keys = [stock: string, order: string, lost: string];
+    const withLostKey = (play: (kv: Kv<string>, keys: Keys) => Promise<void>) => () =>
       onStage(5, {}, async (stage) => {
         const kv = await stage.connect();
-        const [stock, order, lost] = [0, 0, 2].map((down, at) =>
+        const keys = [0, 0, 2].map((down, at) =>
           upTo(200)
             .map((n) => `${at}/${n}`)
             .find((key) => kv.preferenceOf(key).filter((id) => id >= 'n4').length === down),
-        ) as [string, string, string];
-        for (const node of stage.world.nodes.slice(3)) node[fault](false);
-        const ends = [order, lost].map((key) =>
-          settled(kv.atomic([stock, key], () => ['1', '1'], SHARED)),
         );
-        expect(await Promise.all(ends)).toMatchObject([{ changed: true }, { outcome: 'none' }]);
+        for (const node of stage.world.nodes.slice(3)) node[fault](false);
+        await play(kv, keys as Keys);
+      });
+
+    test.each([5_000, 1])('do not wait for it with a call that has %i ms', (timeoutMs) =>
+      withLostKey(async (kv, [stock, order, lost]) => {
+        const ends = await Promise.all([
+          settled(kv.atomic([stock, order], () => ['1', '1'], SHARED)),
+          settled(kv.atomic([stock, lost], () => ['1', '1'], { ...SHARED, timeoutMs })),
+        ]);
+        expect(ends).toMatchObject([{ changed: true }, { outcome: 'none' }]);
+      })(),
+    );
+
+    test(
+      'do not wait for the commit of a call that has ended',
+      withLostKey(async (kv, [stock, , lost]) => {
+        const sale = () => kv.transaction().check(stock, undefined).put(stock, 'sold');
+        const ends = await Promise.all([
+          settled(sale().put(lost, 'order').commit({ timeoutMs: 200 })),
+          settled(sale().commit()),
+        ]);
+        expect(ends).toMatchObject([{ name: 'KvError' }, { committed: true }]);
       }),
-  );
+    );
+  });
 });
 
 test('a version below another one borrows from its higher fields', () => {

@@ -91,7 +91,7 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
       retry.connection.changeWriter();
     }
     this.fail(retry.failure(write && { version: write.version, requestId: write.requestId }));
-    if (group?.open === 0) group.cancel(undefined);
+    group?.stopIfUnwanted();
   }
 
   #end(): boolean {
@@ -118,7 +118,7 @@ export class Group<T = unknown, R = unknown> {
   #writers: readonly Call<T, R>[] | undefined;
   #writtenAtMs = 0;
   #permit: Permit | undefined;
-  #isDissolved = false;
+  #isStopped = false;
 
   constructor(calls: readonly Call<T, R>[]) {
     this.#all = calls;
@@ -155,6 +155,18 @@ export class Group<T = unknown, R = unknown> {
     this.#cancelled.abort(cause);
   }
 
+  /** Stops a read if all calls have ended, and a write if all have whose changes it carries. */
+  stopIfUnwanted(): void {
+    // From the end, because the oldest calls end first.
+    if ((this.#writers ?? this.#all).findLast(({ isOver }) => !isOver) === undefined) this.#stop();
+  }
+
+  /** Ends the turn without failing its calls. Those that are open get another one. */
+  #stop(): void {
+    this.#isStopped = true;
+    this.cancel(undefined);
+  }
+
   /** Never rejects. */
   async run(): Promise<void> {
     const { first } = this;
@@ -162,7 +174,7 @@ export class Group<T = unknown, R = unknown> {
     try {
       await (first.kind.isCommit === true ? this.#asCommit(work) : work());
     } catch (error) {
-      if (!this.#isDissolved) this.#failed(error);
+      if (!this.#isStopped) this.#failed(error);
     }
     for (const call of this.calls) {
       call.group = call.write = undefined;
@@ -179,7 +191,7 @@ export class Group<T = unknown, R = unknown> {
       await connection.waitFor(permit, deadlineMs, this.#cancelled.signal);
     if (permit.state === 'outside') return this.calls.forEach((call) => call.refuse());
     const timers = [connection.timers.after(COMMIT_HOLD_MS, () => this.#release())];
-    if (this.open > 1)
+    if (this.#all.length > 1)
       timers.push(connection.timers.after(this.retry.leftMs / 2, () => this.#dissolve()));
     try {
       this.retry.next();
@@ -198,12 +210,12 @@ export class Group<T = unknown, R = unknown> {
   /** A key that cannot be read must not hold up calls that do not name it. So each goes on alone. */
   #dissolve(): void {
     const { calls } = this;
-    const names = new Set(calls.flatMap((call) => call.names));
+    // The keys of calls that have ended are still being read.
+    const names = new Set(this.#all.flatMap((call) => call.names));
     if (this.#writers !== undefined || calls.every((call) => call.names.length === names.size))
       return;
     for (const call of calls) call.isAlone = true;
-    this.#isDissolved = true;
-    this.cancel(undefined);
+    this.#stop();
   }
 
   /**
