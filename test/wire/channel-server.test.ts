@@ -51,6 +51,32 @@ beforeEach(() => {
   node.coordinator.held.length = 0;
 });
 
+/** A channel whose host never answers by itself. */
+function channelOn(stream: unknown, timers: Timers): ServerChannel {
+  const host: ChannelHost = {
+    nodeId: 'n1',
+    greet: () => ({}),
+    start: () => undefined,
+  };
+  return new ServerChannel(
+    stream as ChannelStream,
+    host,
+    {
+      clock: systemClock,
+      budgets: {
+        requests: new ByteBudget(1, timers),
+        answers: new ByteBudget(1, timers),
+        sizes: NO_SIZES,
+      },
+      timers,
+      log: silentLog,
+      refusals: new RefusalLog(silentLog, timers),
+      maxMessageBytes: 1_024,
+    },
+    () => {},
+  );
+}
+
 describe('a channel of a node', () => {
   test('receives up to 1 MiB before the sender must wait, on a stream and on the connection', async () => {
     const mebibyte = 1024 * 1024;
@@ -97,28 +123,7 @@ describe('a channel of a node', () => {
     const write = (bytes: Buffer): number => frames.push(bytes);
     const turns: (() => void)[] = [];
     const timers: Timers = { ...systemTimers, turn: (action) => turns.push(action) };
-    const host: ChannelHost = {
-      nodeId: 'n1',
-      greet: () => ({}),
-      start: () => undefined,
-    };
-    const channel = new ServerChannel(
-      Object.assign(stream, { write }) as unknown as ChannelStream,
-      host,
-      {
-        clock: systemClock,
-        budgets: {
-          requests: new ByteBudget(1, timers),
-          answers: new ByteBudget(1, timers),
-          sizes: NO_SIZES,
-        },
-        timers,
-        log: silentLog,
-        refusals: new RefusalLog(silentLog, timers),
-        maxMessageBytes: 1_024,
-      },
-      () => {},
-    );
+    const channel = channelOn(Object.assign(stream, { write }), timers);
     const frame = new FrameWriter();
     for (const id of [1, 2, 3]) frame.call({ ...GET, id });
     stream.emit('data', new FrameWriter().hello(HELLO).finish());
@@ -136,6 +141,33 @@ describe('a channel of a node', () => {
     channel.answer({ id: 3 });
     await callbackEnd();
     expect([answered(), turns.length]).toEqual([[1, 2, 3], 0]);
+  });
+
+  test('reports progress for a frame that is slow, and not for quick ones that follow each other', () => {
+    const http2 = new PassThrough();
+    const written: Buffer[] = [];
+    const stream = Object.assign(new PassThrough(), {
+      call: { incomingEncoding: 'identity', stream: http2 },
+      write: (bytes: Buffer, done: () => void) => (written.push(bytes), done()),
+    });
+    const due: (() => void)[] = [];
+    const timers: Timers = { ...systemTimers, after: (_, action) => (due.push(action), () => {}) };
+    channelOn(stream, timers);
+    const receive = (bytes: Uint8Array) => http2.emit('data', bytes);
+    receive(Buffer.concat(new FrameWriter().hello(HELLO).asMessage()));
+    const frame = new FrameWriter();
+    frame.call({ ...GET, id: 1 });
+    const message = Buffer.concat(frame.asMessage());
+    const reportsAfter = (...parts: Uint8Array[]): number => {
+      written.length = due.length = 0;
+      parts.forEach(receive);
+      for (const action of due) action();
+      return written.length;
+    };
+
+    const [head, tail] = [message.subarray(0, 6), message.subarray(6)];
+    expect(reportsAfter(head, tail, head)).toBe(0);
+    expect(reportsAfter(tail.subarray(0, 1))).toBe(1);
   });
 
   test('answers calls that came before the client ended its side', async () => {

@@ -103,7 +103,7 @@ export class ServerChannel {
   /** What the calls that were settled since the last flush hold of the two budgets. */
   #settledWriteBytes = 0;
   #settledReadBytes = 0;
-  #hasPart = false;
+  #receivedFrames = 0;
   #isReportDue = false;
 
   constructor(
@@ -245,18 +245,19 @@ export class ServerChannel {
    * node for silent, and send them again. So an empty frame tells it that they arrive.
    */
   #onPart(): void {
-    this.#hasPart = true;
     if (this.#isReportDue || !this.#greeted) return;
     this.#isReportDue = true;
+    const frames = this.#receivedFrames;
     this.ports.timers.after(SLOW_FRAME_MS, () => {
       this.#isReportDue = false;
-      if (this.#hasPart && !this.#ended && this.#unwrittenBytes === 0)
+      const isSameFrame = this.#receivedFrames === frames;
+      if (isSameFrame && !this.#ended && this.#unwrittenBytes === 0)
         this.#write(this.#newFrame(undefined));
     });
   }
 
   #onFrame(bytes: Uint8Array): void {
-    this.#hasPart = false;
+    this.#receivedFrames++;
     if (this.#ended) return;
     let frame: v1.CallFrame;
     try {
