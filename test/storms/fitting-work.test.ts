@@ -1,5 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { RequestWindow } from '../../src/client/requests/request-window.js';
+import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { WaitQueue } from '../../src/core/load/wait-queue.js';
 import { Window } from '../../src/core/load/window.js';
 import type { Kv } from '../../src/index.js';
@@ -119,4 +120,19 @@ test('no write of a hot key fails or waits for a coordinator that freezes', () =
     stage.machine(receipt?.coordinator as string).pause();
     await Promise.all(callers);
     expect(stage.wallMs - untilMs).toBeLessThan(1_500);
+  }));
+
+test('a commit of the longest key leaves a coordinator that is cut off from its peers', () =>
+  onStage(3, {}, async (stage) => {
+    const kv = await stage.connect();
+    const key = 'k'.repeat(DEFAULT_LIMITS.maxKeyBytes);
+    const { receipt } = await kv.put(key, 'v', { ...LINEARIZABLE, receipt: true });
+    const cut = stage.world.nodes.indexOf(stage.machine(receipt?.coordinator as string));
+    for (const peer of upTo(3).filter((node) => node !== cut)) {
+      stage.world.network.delay(peer, cut, 60_000);
+      stage.world.network.delay(cut, peer, 60_000);
+    }
+    const beganMs = stage.wallMs;
+    await kv.transaction().put(key, 'w').commit();
+    expect(stage.wallMs - beganMs).toBeLessThan(600);
   }));

@@ -1,6 +1,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import { ERROR_CODES } from '../../core/errors.js';
+import type { Limits } from '../../core/limits.js';
 import { backoffMs } from '../../core/load/backoff.js';
 import { MIN_SILENCE_MS } from '../../core/load/tuning.js';
 import { keyAfter } from '../../core/scans/key-range.js';
@@ -27,6 +28,7 @@ const LEFT: NodeFailure = {
 /** The parts of a `Connection` that are needed here. */
 interface Surroundings {
   readonly map: ClusterMap;
+  readonly limits: Limits;
   readonly deadlines: Timers;
   readonly leaving: AbortSignal;
   nowMs(): number;
@@ -47,8 +49,12 @@ export class LaggingNodes {
 
   /** Probes `node`, and avoids it for as long as it lags. `key` is one that the caller may use. */
   suspect(node: NodeState, key: Uint8Array): void {
-    if (this.connection.nowMs() - node.probedAtMs >= SILENCE_MS.plain)
-      void this.#probeUntilWell(node, keyAfter(key));
+    const { connection } = this;
+    if (connection.nowMs() - node.probedAtMs < SILENCE_MS.plain) return;
+    // The next key is most likely absent, so cheap to read. But a node refuses too long a key
+    // without asking its peers, and would seem well.
+    const hasNext = key.length < connection.limits.maxKeyBytes;
+    void this.#probeUntilWell(node, hasNext ? keyAfter(key) : key);
   }
 
   /**
@@ -158,7 +164,7 @@ async function ping({ link }: NodeState): Promise<boolean> {
   return (await link.ping(PROBE_BACKOFF.maxMs)).kind === 'pong';
 }
 
-/** The key is most likely absent. A refusal of the key itself is an answer. */
+/** A refusal that no retry would change counts as an answer. */
 function read({ link }: NodeState, key: Uint8Array): Promise<boolean> {
   return new Promise((resolve) => {
     link.send({
