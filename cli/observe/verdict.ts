@@ -1,3 +1,4 @@
+import { FULL_DISK } from '../../src/io/observations.js';
 import { createPlacement } from '../../src/core/cluster/placement.js';
 import { majority } from '../../src/core/quorums/consistency.js';
 import { running, type Look, type Running, type Seen } from './look.js';
@@ -87,6 +88,9 @@ export function verdictOf(look: Look): string {
   const fewest = Math.min(...groups.map(mostOf));
   const replicas = groups[0]?.length ?? 0;
   const count = `${fewest} of ${replicas} replicas ${fewest === 1 ? 'serves' : 'serve'}`;
+  const isFull = running(look).some(({ report }) => report.reason === FULL_DISK);
+  if (fewest < majority(replicas) && isFull)
+    return `Puts at QUORUM fail: ${fewest} of ${replicas} replicas take new data. Full ones still serve reads and deletes.`;
   if (fewest < majority(replicas)) return `Requests at QUORUM fail: ${count}.`;
   const then = fewest > majority(replicas) ? 'also' : 'but not';
   return `Requests at QUORUM work, ${then} after one more failure: ${count}.`;

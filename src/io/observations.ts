@@ -147,3 +147,6 @@ export interface DiskMeter {
   ended(hasSynced: boolean): void;
   read<T>(reading: Promise<T>): Promise<T>;
 }
+
+/** The reason of a `read-only` node that serves all but new data. */
+export const FULL_DISK = 'its disk is full but for a reserve; it takes deletes, and no new data';

@@ -3,6 +3,7 @@ import { hexOf } from '../core/bytes.js';
 import { allPartitions } from '../core/cluster/partition-set.js';
 import { partitionOf } from '../core/cluster/placement.js';
 import { hash32 } from '../core/records/hash.js';
+import { FULL_DISK } from '../io/observations.js';
 import type { Clock } from '../io/ports/clock.js';
 import { anonymousMemoryBytes, readResources } from '../io/resources.js';
 import { listSetAside } from '../io/level/set-aside.js';
@@ -22,9 +23,6 @@ import type {
 import { pendingOf } from '../core/cluster/features.js';
 import { needsOperator } from '../replica/membership/introduced-peer.js';
 import type { Observer } from '../observe/observer.js';
-
-/** The reason of a `read-only` node that serves all but new data. */
-export const FULL_DISK = 'its disk is full but for a reserve; it takes deletes, and no new data';
 
 export interface StatusSources {
   readonly asked: StatusAsked;

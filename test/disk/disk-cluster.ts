@@ -57,8 +57,8 @@ export class DiskCluster implements AsyncDisposable {
     });
   }
 
-  launch({ process }: DiskNode): void {
-    process.launch(this.script);
+  launch({ process }: DiskNode, flags = ''): void {
+    process.launch(`${this.script} ${flags}`);
   }
 
   /** Starts the nodes, and waits until they are in that state. */

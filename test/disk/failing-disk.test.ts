@@ -141,3 +141,21 @@ test('a running node that reads a hidden record refuses it, corrects its table a
   expect(Buffer.from((await kv.get(key, { consistency: 'ONE' })) ?? []).equals(value)).toBe(true);
   expect(node.process.log).toContain('disk.corrected');
 });
+
+test('if all replicas are damaged at once, a trusted node takes its files back and keeps the rest', async () => {
+  await using cluster = await DiskCluster.start(2);
+  const [node] = cluster.nodes;
+  await using kv = await cluster.connect();
+  await fill(kv, 'key/', 500, 1_000);
+  await cluster.restart();
+  for (const { process, disk } of cluster.nodes) {
+    await process.stop();
+    const table = join(disk.folder, disk.files('.ldb')[0] ?? '');
+    writeFileSync(table, readFileSync(table).fill(0, 200_000, 200_512), { flag: 'r+' });
+  }
+  await cluster.start(cluster.nodes, 'refilling');
+  await node.process.stop();
+  cluster.launch(node, '--trust-folder');
+  await cluster.until(node, 'serving');
+  expect(await kv.count('key/', { consistency: 'ONE' })).toBeGreaterThan(480);
+});

@@ -235,6 +235,16 @@ describe('a table', () => {
     await fc.assert(isCorrected, { seed: 1, numRuns: 30 });
   });
 
+  test('in whose footer a bit has flipped is corrected', async () => {
+    for (const byte of [0, 1, 3, 4, 6, 40, 47]) {
+      await restore();
+      await change(await fileLike(/\.ldb$/), (bytes) =>
+        flip(bytes, 8 * (bytes.length - FOOTER_BYTES + byte) + (byte % 8)),
+      );
+      expect(await rightKeys()).toBe(600);
+    }
+  });
+
   test.each([
     ['a sector of data', 10_000, 10_512],
     ['its index', -300, -100],

@@ -12,10 +12,10 @@ const BUFFERS_IN_A_COMPACTION = 15;
 /** The room for deletes and repairs: this much, and a quarter of a write buffer or a smaller store. */
 const LEAST_HEADROOM_BYTES = 2 * MIB;
 /** An opening writes the logs again as tables, and needs this much for its other files. */
-const OPENING_BYTES = MIB;
+const OPENING_BYTES = MIB / 4;
 /**
  * Other programs can fill the disk too. So this file holds the room that an opening and some deletes
- * need. It is removed when the store cannot be opened otherwise.
+ * need. It gives way when the store cannot be opened otherwise.
  */
 const BALLAST_NAME = 'ballast';
 const PROBE_NAME = 'write-probe';
@@ -130,11 +130,17 @@ export class DiskSpace implements Space {
  */
 export async function makeRoom(folder: string, store: 'open' | 'closed'): Promise<boolean> {
   const names = await readdir(folder);
-  const needed = OPENING_BYTES + (await bytesOf(folder, logsAmong(names)));
+  // A table also has an index, a filter, and a sequence number for each entry.
+  const needed = OPENING_BYTES + 1.25 * (await bytesOf(folder, logsAmong(names)));
   const fits = async () => (await freeBytes(folder)) >= needed && (await canWrite(folder));
   if (await fits()) return true;
-  await rm(join(folder, BALLAST_NAME), { force: true });
-  if (await fits()) return true;
+  // Whatever has filled the disk may take what is freed, so part of the ballast stays if it can.
+  const ballast = join(folder, BALLAST_NAME);
+  for (let bytes = (await sizeOf(ballast)) ?? 0; bytes > 0;) {
+    bytes = bytes > OPENING_BYTES ? Math.floor(bytes / 2) : 0;
+    await truncate(ballast, bytes);
+    if (await fits()) return true;
+  }
   // LevelDB keeps what a failed compaction has written, until it has been opened again.
   const dead = tablesBeside((await liveFilesOf(folder)).tables, names);
   if (store === 'open')

@@ -15,7 +15,14 @@ import { inspectLogs } from './level-log.js';
 import { finishRename, liveFilesOf } from './level-manifest.js';
 import { LevelStore, SMALL_BUFFER_BYTES } from './level-store.js';
 import { salvageTable } from './level-table.js';
-import { isMarkedDamaged, levelBytes, markDamaged, moveAside, unmarkDamaged } from './set-aside.js';
+import {
+  isMarkedDamaged,
+  levelBytes,
+  markDamaged,
+  moveAside,
+  moveBack,
+  unmarkDamaged,
+} from './set-aside.js';
 import { checkBeforeOpening } from './table-check.js';
 import { isMarkedOrdered, markOrdered, orderVersions, unmarkOrdered } from './version-order.js';
 
@@ -67,6 +74,8 @@ export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}
         }
         return moveAside(folder, reason);
       }),
+    takeBack: () =>
+      attempt(`cannot put back the damaged store in ${folder}`, () => moveBack(folder)),
     salvage: () =>
       attempt(`cannot repair ${folder}`, async () => {
         await unmarkOrdered(folder);

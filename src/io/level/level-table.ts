@@ -37,9 +37,30 @@ export function checkTable(path: string): Promise<string | undefined> {
   });
 }
 
-/** Corrects the blocks in which one bit has flipped. Returns what is still wrong, if anything. */
-export function correctTable(path: string): Promise<string | undefined> {
+/** Corrects the blocks, and a footer, in which one bit has flipped. Returns what is still wrong, if anything. */
+export async function correctTable(path: string): Promise<string | undefined> {
+  await withFile(path, 'r+', correctFooter);
   return mend(path, correct);
+}
+
+/** A footer has no CRC. It is right if the blocks that it names are sound. */
+async function correctFooter(file: FileHandle): Promise<void> {
+  const at = (await file.stat()).size - FOOTER_BYTES;
+  const footer = at < 0 ? undefined : await read(file, at, FOOTER_BYTES);
+  if (footer === undefined || listsIn(footer, at) !== undefined) return;
+  for (let bit = 0; bit < 8 * FOOTER_BYTES; bit++) {
+    const guess = flip(Buffer.from(footer), bit);
+    const lists = (listsIn(guess, at) ?? []).map((list) => read(file, list.at, list.length));
+    if (lists.length === 0 || !(await Promise.all(lists)).every((list) => list && isSound(list)))
+      continue;
+    await file.write(guess, 0, FOOTER_BYTES, at);
+    return file.sync();
+  }
+}
+
+function flip(bytes: Buffer, bit: number): Buffer {
+  bytes.writeUInt8(bytes.readUInt8(bit >>> 3) ^ (1 << (bit & 7)), bit >>> 3);
+  return bytes;
 }
 
 /**
@@ -71,7 +92,7 @@ function correct(block: Buffer): boolean {
   const crcAt = block.length - CRC_BYTES;
   const bit = findFlippedBit(block.subarray(0, crcAt), block.readUInt32LE(crcAt));
   if (bit === undefined) return false;
-  if (bit >= 0) block.writeUInt8(block.readUInt8(bit >>> 3) ^ (1 << (bit & 7)), bit >>> 3);
+  if (bit >= 0) flip(block, bit);
   block.writeUInt32LE(checksumOf(block), crcAt);
   return true;
 }

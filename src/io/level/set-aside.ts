@@ -1,4 +1,4 @@
-import { mkdir, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises';
+import { copyFile, link, mkdir, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { systemClock } from '../ports/clock.js';
 import { sumOfSizes } from './file-sizes.js';
@@ -53,7 +53,7 @@ export function levelBytes(folder: string): Promise<number> {
 export async function moveAside(folder: string, failure: string): Promise<string> {
   // Keep only the message of LevelDB itself, which comes last.
   const reason = failure.replace(/^.*(?:Corruption|IO error): /s, '');
-  const files = (await readdir(folder)).filter((name) => LEVELDB_FILE.test(name));
+  const files = await levelFiles(folder);
   const unfinished = (await readMark(folder)) ?? '';
   const isContinued =
     SET_ASIDE.test(unfinished) && (await hasNoneOf(join(folder, unfinished), files));
@@ -70,6 +70,26 @@ export async function moveAside(folder: string, failure: string): Promise<string
   await syncFolder(path);
   await syncFolder(folder);
   return path;
+}
+
+/** Replaces the closed store by the one that was set aside last. False if there is none. */
+export async function moveBack(folder: string): Promise<boolean> {
+  const last = (await listSetAside(folder)).at(-1)?.folder;
+  if (last === undefined) return false;
+  await markDamaged(folder);
+  for (const name of await levelFiles(folder)) await rm(join(folder, name));
+  // They keep their old names until all are back, so that an interruption loses none.
+  for (const name of await levelFiles(last))
+    await link(join(last, name), join(folder, name)).catch(() =>
+      copyFile(join(last, name), join(folder, name)),
+    );
+  await syncFolder(folder);
+  await rm(last, { recursive: true });
+  return true;
+}
+
+async function levelFiles(folder: string): Promise<string[]> {
+  return (await readdir(folder)).filter((name) => LEVELDB_FILE.test(name));
 }
 
 /** The damaged stores that are kept in the folder, oldest first. */

@@ -67,6 +67,11 @@ export interface StoreOpener {
    */
   setAside(reason: string): Promise<string>;
   /**
+   * Discards the closed store, and puts back the one that was set aside last, to be salvaged. Returns
+   * false, and changes nothing, if there is none. Absent if stores that are set aside are not kept.
+   */
+  takeBack?(): Promise<boolean>;
+  /**
    * Repairs a closed, damaged store, so that it holds what can still be read. Rejects with a
    * {@link StoreError}.
    */

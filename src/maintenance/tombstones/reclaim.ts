@@ -42,7 +42,7 @@ export function createReclaim(options: ReclaimOptions): Part {
   const reclaim = new Reclaim(options);
   return createLoop({
     name: 'freeing the disk space of deleted keys',
-    everyMs: () => (replica.space?.isFull ? Math.min(everyMs, FULL_EVERY_MS) : everyMs),
+    everyMs: () => (replica.space ? Math.min(everyMs, FULL_EVERY_MS) : everyMs),
     work: (signal) => reclaim.check(signal),
     timers,
     log,
@@ -62,11 +62,15 @@ class Reclaim {
   /** The bytes as they are noted on disk, for the next start. */
   #noted: number | undefined;
   #wasFull = false;
+  #checkedAtMs = -Infinity;
 
   constructor(private readonly options: ReclaimOptions) {}
 
   async check(signal: AbortSignal): Promise<void> {
-    const { replica } = this.options;
+    const { replica, clock, everyMs } = this.options;
+    const isEarly = clock.monotonicMs() < this.#checkedAtMs + everyMs;
+    if (isEarly && replica.space?.isFull === false && !this.#wasFull) return;
+    this.#checkedAtMs = clock.monotonicMs();
     if (this.#noted === undefined) {
       this.#noted = Number(Buffer.from((await replica.loadMeta(RELEASED_KEY)) ?? []).toString());
       replica.releasedBytes += this.#noted;

@@ -2,6 +2,7 @@ import { KvError } from '../../core/errors.js';
 import type { Log } from '../../io/ports/log.js';
 import { StoreError, type StoreOpener } from '../../io/ports/store.js';
 import {
+  awaitsFirstRecord,
   nameSalvaged,
   openDataFolder,
   type DataFolder,
@@ -37,6 +38,14 @@ export async function openOrReplaceFolder(
     if (needsPerson && (await opener.verify()) === 'damaged') {
       throw new StoreError('corrupt', 'its log has lost what was written');
     }
+    // If no other node could rebuild this one, the store that it has set aside is all there is.
+    if (
+      trustFolder &&
+      opener.takeBack &&
+      (await awaitsFirstRecord(opener)) &&
+      (await opener.takeBack())
+    )
+      throw new StoreError('corrupt', 'the files that were set aside have been put back');
     return await openDataFolder(opener, options);
   } catch (error) {
     const failure = storeFailure(error, nodeId);

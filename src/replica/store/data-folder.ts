@@ -7,7 +7,13 @@ import {
   INCARNATION_CHANCE_BYTES,
 } from '../../core/cluster/incarnation.js';
 import type { ReplicaState } from '../../io/messages/peer-rpcs.js';
-import { StoreError, type Store, type StoreBatch, type StoreOpener } from '../../io/ports/store.js';
+import {
+  StoreError,
+  type Store,
+  type StoreBatch,
+  type StoreOpener,
+  type StoreRange,
+} from '../../io/ports/store.js';
 import {
   identityAtStart,
   sealIdentity,
@@ -15,7 +21,7 @@ import {
 } from '../membership/cluster-identity.js';
 import { storeFailure } from '../failure.js';
 import { loadHorizons } from '../tombstones/horizon-table.js';
-import { WHOLE_STORE } from './layout.js';
+import { ALL_RECORDS, WHOLE_STORE } from './layout.js';
 import {
   CLEAN_STOP_KEY,
   CLOCK_BOUND_KEY,
@@ -146,6 +152,21 @@ export async function closeDataFolder(
     }
   } finally {
     await folder.store.close();
+  }
+}
+
+/** Whether the folder waits to be rebuilt, and has not got any record yet. It changes nothing. */
+export async function awaitsFirstRecord(opener: StoreOpener): Promise<boolean> {
+  // Damage to the log must be noted before any opening.
+  await opener.verify();
+  const store = await opener.open();
+  try {
+    if (await isEmpty(store)) return false;
+    return (
+      (await readServingState(store)).state === 'refilling' && (await isEmpty(store, ALL_RECORDS))
+    );
+  } finally {
+    await store.close();
   }
 }
 
@@ -284,8 +305,8 @@ function newIncarnation(before: Uint8Array | undefined, options: FolderOptions):
   return incarnationAfter(before, options.clock.wallMs(), chance);
 }
 
-async function isEmpty(store: Store): Promise<boolean> {
-  const cursor = store.cursor(WHOLE_STORE);
+async function isEmpty(store: Store, range: StoreRange = WHOLE_STORE): Promise<boolean> {
+  const cursor = store.cursor(range);
   try {
     return (await cursor.next(1)).length === 0;
   } finally {
