@@ -102,8 +102,11 @@ static long room(const File *file) {
   DIR *folder = left > 0 ? opendir(file->folder) : NULL;
   if (folder == NULL) return LONG_MAX;
   struct stat facts;
-  for (struct dirent *entry; (entry = readdir(folder)) != NULL;)
+  for (struct dirent *entry; (entry = readdir(folder)) != NULL;) {
+    // The second name of a log takes no room.
+    if (strstr(entry->d_name, ".kept") != NULL) continue;
     if (fstatat(dirfd(folder), entry->d_name, &facts, 0) == 0 && S_ISREG(facts.st_mode)) left -= facts.st_size;
+  }
   closedir(folder);
   return left > 0 ? left : 0;
 }

@@ -26,7 +26,7 @@ describe('the package that npm pack makes', () => {
   test('contains only code, the proto file, pages, files to deploy, licence and manifest', () => {
     const superfluous = files.filter(
       (file) =>
-        !/^dist\/(?:src|cli|cluster|bundle)\/.*\.(?:js|js\.map|d\.ts)$|\.md$/.test(file) &&
+        !/^dist\/(?:src|cli|cluster|bundle)\/.*\.(?:c?js|c?js\.map|d\.c?ts)$|\.md$/.test(file) &&
         !/^(?:cluster\/deploy\/|dist\/bundle\/ui\/)/.test(file) &&
         !/^(?:cli\/ui\/console\.png|test\/bench\/\w+\.svg)$/.test(file) &&
         !['dist/proto/quorate.proto', 'dist/bundle/LICENSES', 'LICENSE', 'package.json'].includes(

@@ -81,6 +81,13 @@ export class DiskSpace implements Space {
       .finally(() => (this.#measuring = undefined)));
   }
 
+  /** If another program has taken the reserve, a compaction needs the room of the ballast. */
+  async lendBallast(): Promise<void> {
+    if (this.#left > -this.#headroom) return;
+    const path = join(this.options.folder, BALLAST_NAME);
+    if (((await sizeOf(path)) ?? 0) > 2 * OPENING_BYTES) await truncate(path, 2 * OPENING_BYTES);
+  }
+
   async stop(): Promise<void> {
     this.#isStopped = true;
     await this.#measuring;

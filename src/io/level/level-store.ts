@@ -129,7 +129,10 @@ export class LevelStore implements Store {
 
   compact(from?: Uint8Array): Promise<Uint8Array | undefined> {
     return attempt('a compaction failed', async () => {
-      if (from === undefined) await this.#flush();
+      if (from === undefined) {
+        await this.space.lendBallast();
+        await this.#flush();
+      }
       const next = await this.#merger.step(from ?? FIRST_KEY);
       if (next === undefined) await this.space.measure({ trim: true });
       return next;

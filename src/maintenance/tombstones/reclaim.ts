@@ -85,11 +85,12 @@ class Reclaim {
 
   /**
    * The disk may be full of overwritten values, which nobody has counted. But if another program has
-   * taken the reserve, a compaction fits only where keys were deleted.
+   * taken the reserve, a compaction fits only where keys were deleted, so it waits for all deletes.
    */
   #isNeeded(gone: Gone): boolean {
-    if (gone.bytes > (this.#lastTry?.bytes ?? 0)) return true;
-    return !this.#wasFull && this.options.replica.space?.admit(0, 'repair') === true;
+    const areMoreGone = gone.bytes > (this.#lastTry?.bytes ?? 0);
+    if (this.options.replica.space?.admit(0, 'repair')) return areMoreGone || !this.#wasFull;
+    return areMoreGone && gone.bytes === this.#lastCheck.bytes;
   }
 
   async #isWorthwhile(gone: Gone): Promise<boolean> {
