@@ -173,7 +173,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'reads skip the repair of replicas that lag',
     laws: ['fresh-reads'],
-    shownBy: 76,
+    shownBy: 102,
     nodes: 3,
     faults: ['isolate', 'halves', 'drop', 'pause'],
     workloads: ['quorum', 'quorum', 'ones'],
@@ -374,7 +374,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'an unreadable record is taken for absent, and overwritten',
     laws: ['no-lost-writes', 'fresh-reads', 'genuine-reads', 'equal-replicas'],
-    shownBy: 16,
+    shownBy: 20,
     nodes: 3,
     workloads: ['late', 'levels'],
     shape: { ...BUSY, faultGapMs: 50 },
@@ -439,7 +439,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'scans ask one replica of each partition',
     laws: ['fresh-reads'],
-    shownBy: 3,
+    shownBy: 5,
     workloads: ['scans', 'deletes', 'batches'],
     coordinator: (coordinator) => ({
       ...wrapCoordinator(coordinator, () => ({})),

@@ -93,7 +93,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a promise is not on disk',
     laws: ['linearizable'],
-    shownBy: 151,
+    shownBy: 173,
     nodes: 3,
     // A node must restart between the prepare and the accept of one round, so it must be quick.
     faults: ['quick-crash'],
@@ -122,6 +122,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   },
   {
     name: 'a replica promises every ballot and keeps to none',
+    shownBy: 19,
     laws: ['linearizable'],
     workloads: ['linear'],
     shape: CROWDED,
@@ -150,7 +151,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'what is below a promise is applied, unless a round proposes it',
     laws: ['linearizable'],
-    shownBy: 4,
+    shownBy: 5,
     workloads: ['mixed'],
     shape: CROWDED,
     node({ replica: { promises } }) {
@@ -162,7 +163,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a LINEARIZABLE read does not write back what it answers',
     laws: ['linearizable'],
-    shownBy: 8,
+    shownBy: 14,
     workloads: ['linear'],
     ...LOSSY,
     peer: (peer) => withoutApplying(peer, ({ source }) => source === 'copy'),
@@ -174,7 +175,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a read takes a newer record of a round for what it has found',
     laws: ['monotonic-reads'],
-    shownBy: 34,
+    shownBy: 35,
     workloads: ['linear', 'mixed', 'observers'],
     ...LOSSY,
     peer: (peer) =>
@@ -201,7 +202,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'ballots are used again',
     laws: ['linearizable'],
-    shownBy: 150,
+    shownBy: 173,
     workloads: ['linear'],
     shape: CROWDED,
     node({ replica }) {
@@ -215,7 +216,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     // needs no prepare, and is still promised to that writer.
     name: 'ballots are used again after a restart',
     laws: ['linearizable'],
-    shownBy: 38,
+    shownBy: 39,
     nodes: 3,
     faults: ['quick-crash'],
     workloads: ['linear'],
@@ -258,7 +259,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'the id of a request is forgotten with its first attempt',
     laws: ['linearizable'],
-    shownBy: 3,
+    shownBy: 7,
     workloads: ['linear'],
     shape: CROWDED,
     linker(linker) {
