@@ -43,6 +43,15 @@ describe('a LINEARIZABLE write', () => {
     expect(cluster.sent).toHaveLength(2);
   });
 
+  test('that its key has forgotten goes to the same coordinator again', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    cluster.script = [{ kind: 'refuse', code: 'REFUSED', outcome: 'none' }];
+    await resultUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
+    const [first, second] = cluster.sent;
+    expect([cluster.sent.length, second?.node]).toEqual([2, first?.node]);
+  });
+
   test('whose version is too low keeps it if an earlier attempt may have taken effect', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();

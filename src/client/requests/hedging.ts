@@ -51,9 +51,10 @@ export class Hedging {
     if (node.link.isTransferring === true) node.transferredAtMs = nowMs;
     const silentMs = nowMs - heardAtMs(node, callClass, sentAtMs);
     if (silentMs < silenceMs(node, callClass)) return undefined;
-    this.lagging.suspect(node, request.key);
+    // A second coordinator preempts the rounds of the first, so a moment's delay is no reason for one.
+    this.lagging.suspect(node, request.key, isRound(callClass) ? SILENCE_MS.linear : undefined);
     const mayBeLost =
-      silentMs >= LOST_CALL_MS && node.answeredProbeAtMs > sentAtMs && callClass !== 'commit';
+      silentMs >= LOST_CALL_MS && node.answeredProbeAtMs > sentAtMs && !isRound(callClass);
     const other = node.lagging || mayBeLost ? this.map.route(request, nowMs, node) : undefined;
     if (other === undefined || !this.budget.withdraw(nowMs)) return undefined;
     this.count++;
@@ -61,13 +62,16 @@ export class Hedging {
   }
 }
 
+function isRound(callClass: CallClass): callClass is 'linear' | 'commit' {
+  return callClass === 'linear' || callClass === 'commit';
+}
+
 function heardAtMs(node: NodeState, callClass: CallClass, sentAtMs: number): number {
   return Math.max(sentAtMs, node.times[callClass].answeredMs, node.transferredAtMs);
 }
 
 function silenceMs(node: NodeState, callClass: CallClass): number {
-  const isRound = callClass === 'linear' || callClass === 'commit';
   return node.times[callClass].silenceMs(
-    SILENCE_MS[isRound ? callClass : 'plain'] + node.distanceMs,
+    SILENCE_MS[isRound(callClass) ? callClass : 'plain'] + node.distanceMs,
   );
 }

@@ -47,14 +47,17 @@ export class LaggingNodes {
 
   constructor(private readonly connection: Surroundings) {}
 
-  /** Probes `node`, and avoids it for as long as it lags. `key` is one that the caller may use. */
-  suspect(node: NodeState, key: Uint8Array): void {
+  /**
+   * Probes `node`, and avoids it for as long as it lags by `leastMs` or more. `key` is one that the
+   * caller may use.
+   */
+  suspect(node: NodeState, key: Uint8Array, leastMs = MIN_SILENCE_MS): void {
     const { connection } = this;
     if (connection.nowMs() - node.probedAtMs < SILENCE_MS.plain) return;
     // The next key is most likely absent, so cheap to read. But a node refuses too long a key
     // without asking its peers, and would seem well.
     const hasNext = key.length < connection.limits.maxKeyBytes;
-    void this.#probeUntilWell(node, hasNext ? keyAfter(key) : key);
+    void this.#probeUntilWell(node, hasNext ? keyAfter(key) : key, leastMs);
   }
 
   /**
@@ -111,11 +114,13 @@ export class LaggingNodes {
   }
 
   /** A read needs the node's peers. A ping tells more if no node finds a majority for the key. */
-  async #probeUntilWell(node: NodeState, key: Uint8Array): Promise<void> {
+  async #probeUntilWell(node: NodeState, key: Uint8Array, leastMs: number): Promise<void> {
     const { connection } = this;
     node.probedAtMs = Infinity;
     for (let probes = 0; node.open; probes++) {
-      const verdicts = [this.#lags(node, (one) => read(one, key)), this.#lags(node, ping)];
+      const verdicts = [(one: NodeState) => read(one, key), ping].map((probe) =>
+        this.#lags(node, probe, leastMs),
+      );
       if (!(await anyOf(verdicts))) break;
       node.lagging = true;
       for (const leave of this.#held.get(node) ?? []) leave();
@@ -128,7 +133,7 @@ export class LaggingNodes {
   }
 
   /** Whether another node answers a probe in less than half of the time that `node` takes. */
-  async #lags(node: NodeState, probe: Probe): Promise<boolean> {
+  async #lags(node: NodeState, probe: Probe, leastMs: number): Promise<boolean> {
     const { connection } = this;
     const sentAtMs = connection.nowMs();
     const others = connection.map.nodes
@@ -142,7 +147,7 @@ export class LaggingNodes {
     });
     if (!(await anyOf([own, ...others.map(probe)]))) return false;
     const nowMs = connection.nowMs();
-    if (await this.until(nowMs + Math.max(nowMs - sentAtMs, MIN_SILENCE_MS), own)) return false;
+    if (await this.until(nowMs + Math.max(nowMs - sentAtMs, leastMs), own)) return false;
     // The probe of a busy node waits behind other calls.
     const { plain, page, linear, commit } = node.times;
     const hasAnswered = [plain, page, linear, commit].some(

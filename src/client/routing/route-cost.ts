@@ -1,3 +1,4 @@
+import type { ErrorCode } from '../../core/errors.js';
 import type { CallKind, CallOptions } from '../../io/messages/link.js';
 import { isOpen, type PastAttempt } from '../requests/attempts.js';
 import type { NodeState } from './node-state.js';
@@ -9,6 +10,9 @@ export const NO_REPLICA = 4;
 const WRONG_CLOCK = 8;
 const AVOIDED = 16;
 const TRIED = 32;
+
+/** With REFUSED, the key has taken so many other requests that it has forgotten those of that time. */
+const KEY_IS_BUSY: ReadonlySet<ErrorCode> = new Set(['OVERLOADED', 'TIMED_OUT', 'REFUSED']);
 
 /** What routing needs to know of a request. */
 export interface RouteRequest {
@@ -33,7 +37,7 @@ export function costOf(node: NodeState, request: RouteRequest, nowMs: number): n
   if (node.isAvoided(nowMs)) cost += AVOIDED;
   for (const attempt of request.tried) {
     // A busy key is no less busy elsewhere, and two coordinators would preempt each other's rounds.
-    const wasBusy = attempt.code === 'OVERLOADED' || attempt.code === 'TIMED_OUT';
+    const wasBusy = attempt.code !== undefined && KEY_IS_BUSY.has(attempt.code);
     if (request.sharesCoordinator && wasBusy) continue;
     if (attempt.node === node) cost += isOpen(attempt) ? Infinity : TRIED;
   }
