@@ -228,6 +228,8 @@ describe('a lock', () => {
     const left = kv.lock('jobs', { ttlMs: 60_000, signal: controller.signal });
     expect(await outcomeUnderTime(cluster, left)).toMatchObject({ code: 'CANCELLED' });
     allNodes(cluster, SERVE);
+    // A node loses a call only together with its connection.
+    for (const isUp of [false, true]) for (const node of cluster.nodes) node.setUp(isUp);
     const startMs = cluster.time.clock.monotonicMs();
     await resultUnderTime(cluster, kv.lock('jobs'));
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(10_000);
