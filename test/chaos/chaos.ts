@@ -155,7 +155,7 @@ class Run implements Surroundings {
           this.problem(String(error)),
         );
       this.#tell(`${this.recorder.begun} operations; waiting for all nodes to be well`);
-      await this.#note(this.#cluster.recover(RECOVER_WITHIN_MS));
+      const isWell = await this.#note(this.#cluster.recover(RECOVER_WITHIN_MS));
       this.#clocksRightFromMs = Math.min(
         this.#clocksRightFromMs,
         this.#elapsedMs() + SKEW_LINGERS_MS,
@@ -166,6 +166,8 @@ class Run implements Surroundings {
       calm.abort();
       await Promise.all(loads);
       this.#signal.throwIfAborted();
+      // Each last read would fail only after all its timeouts. Without them, all writes look lost.
+      if (!isWell) return { ...this.#judged(), violations: [] };
       await this.#readAll(clients);
       await bank?.judge(this.#tell);
       await this.#note(this.#cluster.untilEqual(RECOVER_WITHIN_MS));
@@ -191,13 +193,15 @@ class Run implements Surroundings {
     for (const watcher of this.#watchers) await watcher.start(this.#cluster.endpoints, startWallMs);
   }
 
-  /** Records a failure of the nodes for the verdict, and lets the run continue. */
-  async #note(action: Promise<void>): Promise<void> {
+  /** Records a failure of the nodes for the verdict, and lets the run continue. False after one. */
+  async #note(action: Promise<void>): Promise<boolean> {
     try {
       await action;
+      return true;
     } catch (error) {
       if (!isPassing(error)) throw error;
       this.problem(String(error));
+      return false;
     }
   }
 
