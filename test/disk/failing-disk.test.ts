@@ -129,6 +129,8 @@ test('a running node that reads a hidden record refuses it, corrects its table a
   const key = 'key/with-a-name-of-its-own';
   const value = randomBytes(2_000);
   for (const written of [randomBytes(2_000), value]) {
+    // It ends the block before the key, which a start reads into LevelDB's cache.
+    await kv.put('filler', randomBytes(10_000));
     await kv.put(key, written);
     await cluster.restart();
   }
