@@ -1,4 +1,3 @@
-import { setMaxListeners } from 'node:events';
 import type { Socket } from 'node:net';
 import {
   CallCredentials,
@@ -40,8 +39,6 @@ export class CuttableCredentials extends ChannelCredentials {
     super();
     this.#endpoint = endpoint;
     this.#tls = tls;
-    // A name may have any number of addresses.
-    setMaxListeners(0, this.#cut.signal);
   }
 
   /** A client with these credentials. `onStep` is told when an attempt to connect gets further. */
