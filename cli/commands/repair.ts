@@ -49,7 +49,7 @@ A damaged record is repaired from other replicas, usually within a minute. If th
 are gone or damaged too, it stays damaged, and holds up rebuilds and member changes. --accept-loss
 replaces each such record by the newest copy that can be read now, or removes it. The last writes of
 the keys that it prints may be lost, so start all nodes that still exist first. Only replicas that
-serve are asked. cluster/recovery.md says what this means for locks and transactions.
+serve are asked. cluster/docs/recovery.md says what this means for locks and transactions.
 
 Examples:
   kvctl repair

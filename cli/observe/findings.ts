@@ -45,7 +45,7 @@ function silence({ id, address, reason, failure }: Seen, look: Look): Finding {
     return found(
       'wrong-address',
       `${reason}, not ${id}.`,
-      `Correct DNS or the member list. If ${id} lost its folder and began a new cluster, see cluster/recovery.md.`,
+      `Correct DNS or the member list. If ${id} lost its folder and began a new cluster, see cluster/docs/recovery.md.`,
     );
   }
   if (failure?.code === 'UNAUTHENTICATED') {

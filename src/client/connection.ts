@@ -327,7 +327,7 @@ export class Connection {
     });
   }
 
-  /** Ends what belonged to the old cluster. See "A cluster that is set up anew" in guarantees.md. */
+  /** Ends what belonged to the old cluster. See "A cluster that is set up anew" in docs/guarantees.md. */
   #changeCluster(welcome: Welcome): void {
     process.emitWarning(
       `The endpoints of a Quorate connection now belong to another cluster, "${welcome.clusterName}" ` +

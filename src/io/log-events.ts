@@ -1,4 +1,4 @@
-/** The names of log lines (cluster/log-events.md). Operators filter by them, so none is renamed. */
+/** The names of log lines (cluster/docs/log-events.md). Operators filter by them, so none is renamed. */
 interface Events {
   access: 'changed' | 'invalid';
   channel: 'refused';

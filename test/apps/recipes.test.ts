@@ -15,7 +15,7 @@ const at = sharedStore({ heals: false });
 beforeEach(() => at.store.kill('n2'));
 
 test('the page shows exactly the files that are run here', () => {
-  const shown = readFileSync('src/client/recipes.md', 'utf8').matchAll(/```ts\n(.*?)```/gs);
+  const shown = readFileSync('src/client/docs/recipes.md', 'utf8').matchAll(/```ts\n(.*?)```/gs);
   const files = readdirSync('test/apps/recipes').filter((name) => name.endsWith('.ts'));
   const texts = files.map((name) => readFileSync(`test/apps/recipes/${name}`, 'utf8'));
   expect(new Set([...shown].map(([, code]) => code))).toEqual(new Set(texts));

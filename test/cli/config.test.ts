@@ -155,7 +155,10 @@ describe('the configuration of a node', () => {
   });
 
   test('the reference page has every setting, in the words of the help', () => {
-    const page = readFileSync(new URL('../../../cluster/settings.md', import.meta.url), 'utf8');
+    const page = readFileSync(
+      new URL('../../../cluster/docs/settings.md', import.meta.url),
+      'utf8',
+    );
     const rows = page.matchAll(/^\| `([a-z-]+)` +\| (?:`(.+?)`)? *\| (.+?) +\|$/gm);
     const listed = Array.from(rows, ([, name, placeholder = '', help]) => ({
       name,

@@ -295,7 +295,7 @@ describe('the follower of a stream', () => {
 });
 
 test('the guide lists every error code, and whether it is retryable', () => {
-  const rows = readFileSync('src/client/guide.md', 'utf8').matchAll(
+  const rows = readFileSync('src/client/docs/guide.md', 'utf8').matchAll(
     /^\| `([A-Z_]+)` +\| (yes|no) /gm,
   );
   expect(Object.fromEntries([...rows].map(([, code, word]) => [code, word === 'yes']))).toEqual(

@@ -14,8 +14,8 @@ function declaredEvents(): string[] {
 }
 
 describe('the log events', () => {
-  test('are those that cluster/log-events.md lists, each once', () => {
-    const [page] = readPages(['cluster/log-events.md']);
+  test('are those that cluster/docs/log-events.md lists, each once', () => {
+    const [page] = readPages(['cluster/docs/log-events.md']);
     const listed = page?.text.match(/(?<=^\| `)[^`]+/gm);
     expect(listed?.toSorted()).toEqual(declaredEvents().sort());
   });

@@ -53,7 +53,7 @@ describe('the examples of the SDK print what their comments say', () => {
     const texts = readdirSync(EXAMPLES)
       .filter((file) => file.endsWith('.ts'))
       .map(exampleText);
-    const shown = shownIn('src/client/guide.md');
+    const shown = shownIn('src/client/docs/guide.md');
     expect(shown.length).toBeGreaterThan(5);
     expect(shown.filter((part) => !texts.some((text) => text.includes(`\n${part}`)))).toEqual([]);
   });
