@@ -59,9 +59,9 @@ export type {
   ResolvedChange,
   WatchOptions,
 } from './client/watch/change.js';
-export type * from './client/patterns/patterns.js';
-export type * from './client/patterns/queue-types.js';
-export type * from './client/patterns/stream-types.js';
-export type * from './client/patterns/merging-types.js';
+export type * from './client/patterns.js';
+export type * from './client/queues/queue-types.js';
+export type * from './client/streams/stream-types.js';
+export type * from './client/merging/merging-types.js';
 export type * from './client/transactions/transaction-types.js';
 export * from './client/sagas/saga-types.js';

@@ -63,22 +63,22 @@ import {
 import { rangeOf } from './bulk/scan-range.js';
 import { scanRecords, type ScannedRecord } from './bulk/scan.js';
 import { throwIfFired } from './requests/signals.js';
-import { mergingCounterOn } from './patterns/merging-counter.js';
-import { mergingMapOn, mergingSetOn } from './patterns/merging-map.js';
-import type { MergingCounter, MergingMap, MergingSet } from './patterns/merging-types.js';
-import { prefixOf, type PatternContext } from './patterns/pattern-context.js';
+import { mergingCounterOn } from './merging/merging-counter.js';
+import { mergingMapOn, mergingSetOn } from './merging/merging-map.js';
+import type { MergingCounter, MergingMap, MergingSet } from './merging/merging-types.js';
+import { prefixOf, type PatternContext } from './pattern-context.js';
 import type {
   KvSession,
   PrefixOptions,
   SessionOptions,
   TouchOptions,
-} from './patterns/patterns.js';
-import { countPrefix, deletePrefix } from './patterns/prefixes.js';
-import { queueOn } from './patterns/queue.js';
-import type { Queue } from './patterns/queue-types.js';
-import { SessionKv } from './patterns/session-kv.js';
-import { EventStream } from './patterns/stream.js';
-import type { Stream } from './patterns/stream-types.js';
+} from './patterns.js';
+import { countPrefix, deletePrefix } from './bulk/prefixes.js';
+import { queueOn } from './queues/queue.js';
+import type { Queue } from './queues/queue-types.js';
+import { SessionKv } from './sessions/session-kv.js';
+import { EventStream } from './streams/stream.js';
+import type { Stream } from './streams/stream-types.js';
 import { sagaOn } from './sagas/saga.js';
 import type { Saga, SagaOptions, SagaStep } from './sagas/saga-types.js';
 import { TransactionBuilder } from './transactions/builder.js';

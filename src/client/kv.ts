@@ -25,7 +25,7 @@ import type {
   RequestOutcome,
   Updated,
 } from './linearizable.js';
-import type { Patterns } from './patterns/patterns.js';
+import type { Patterns } from './patterns.js';
 import type { Cached, CachedOptions, Change, WatchOptions } from './watch/change.js';
 import type { Saga, SagaOptions, SagaStep } from './sagas/saga-types.js';
 import type {

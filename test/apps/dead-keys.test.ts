@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { prefixOf } from '../../src/client/patterns/pattern-context.js';
+import { prefixOf } from '../../src/client/pattern-context.js';
 import type { Kv, ScanOptions } from '../../src/index.js';
 import { connectTo } from '../watch/sim-watcher.js';
 import { onStage } from '../watch/stage.js';

@@ -5,7 +5,7 @@ import { checkValue } from '../../core/limits.js';
 import type { Write } from '../../core/transactions/transaction.js';
 import { checkSynchronous, isThenable, type Codec } from '../codec.js';
 import type { AtomicOptions, Updated } from '../linearizable.js';
-import type { KeyspaceParts } from '../patterns/session-kv.js';
+import type { KeyspaceParts } from '../sessions/session-kv.js';
 import { decodeValue, encodeValue } from '../requests/entry.js';
 import { checkFlag, checkFunction, isObject, type Plan } from '../requests/request-options.js';
 import type { Connection } from '../connection.js';

@@ -19,9 +19,9 @@ import type {
   SessionOptions,
   SessionReadOptions,
   TouchOptions,
-} from '../patterns/patterns.js';
-import type { AddOptions, StopOptions, WorkOptions } from '../patterns/queue-types.js';
-import type { AppendOptions, StreamReadOptions, StreamSnapshot } from '../patterns/stream-types.js';
+} from '../patterns.js';
+import type { AddOptions, StopOptions, WorkOptions } from '../queues/queue-types.js';
+import type { AppendOptions, StreamReadOptions, StreamSnapshot } from '../streams/stream-types.js';
 import type { Saga, SagaOptions, SagaStep } from '../sagas/saga-types.js';
 import type {
   AtomicTogetherOptions,

@@ -3,7 +3,7 @@ import { encodeExpectation } from '../../core/paxos/expectation.js';
 import type { Part } from '../../core/transactions/transaction.js';
 import type { Kv } from '../kv.js';
 import { lockAgeOf } from '../locks/lease-record.js';
-import { isTransient } from '../patterns/pattern-context.js';
+import { isTransient } from '../pattern-context.js';
 import { guardedController, reasonOf } from '../reason.js';
 import { copyOfJson, encodeJson } from '../requests/entry.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';

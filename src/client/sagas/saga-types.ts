@@ -1,7 +1,7 @@
 import { recognizeInAllCopies } from '../../core/realms.js';
 import type { Key } from '../options.js';
-import type { AddOptions, Queue } from '../patterns/queue-types.js';
-import type { Stream } from '../patterns/stream-types.js';
+import type { AddOptions, Queue } from '../queues/queue-types.js';
+import type { Stream } from '../streams/stream-types.js';
 import type { KvOf, Lifetime } from '../transactions/transaction-types.js';
 
 /** A step throws this to give up at once. The steps before it are then undone. */

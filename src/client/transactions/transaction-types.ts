@@ -1,8 +1,8 @@
 import type { Version } from '../../core/records/version.js';
 import type { AtomicOptions, Expect } from '../linearizable.js';
 import type { Entry, Key, PutOptions } from '../options.js';
-import type { AddOptions, Queue } from '../patterns/queue-types.js';
-import type { AppendOptions, Stream } from '../patterns/stream-types.js';
+import type { AddOptions, Queue } from '../queues/queue-types.js';
+import type { AppendOptions, Stream } from '../streams/stream-types.js';
 
 /** `timeoutMs` covers all attempts together. */
 export type TransactionOptions = Pick<PutOptions, 'timeoutMs' | 'signal'>;

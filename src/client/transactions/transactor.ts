@@ -4,7 +4,7 @@ import { checkKeyCount, type Write } from '../../core/transactions/transaction.j
 import { checkSynchronous, typeOf } from '../codec.js';
 import { ownKey, storedKey } from '../keys.js';
 import type { Entry, Key } from '../options.js';
-import type { KeyspaceParts } from '../patterns/session-kv.js';
+import type { KeyspaceParts } from '../sessions/session-kv.js';
 import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
 import { named } from '../requests/items.js';
 import { checkFlag, checkFunction, checkObject, planRequest } from '../requests/request-options.js';

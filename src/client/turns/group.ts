@@ -4,7 +4,7 @@ import { COMMIT_HOLD_MS } from '../../core/load/tuning.js';
 import { overloaded, type Waiter } from '../../core/load/wait-queue.js';
 import { Permit } from '../../core/load/window.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
-import { isTransient } from '../patterns/pattern-context.js';
+import { isTransient } from '../pattern-context.js';
 import type { ClientOperation } from '../requests/operation.js';
 import { BASE_PROFILE, type Plan } from '../requests/request-options.js';
 import { PromisedResult } from '../requests/requests.js';

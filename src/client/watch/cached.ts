@@ -2,7 +2,7 @@ import { KvError, messageOf } from '../../core/errors.js';
 import { decodeText } from '../codec.js';
 import { keyBytes } from '../keys.js';
 import type { Kv } from '../kv.js';
-import type { KeyspaceParts } from '../patterns/session-kv.js';
+import type { KeyspaceParts } from '../sessions/session-kv.js';
 import { callGuarded, guardedController } from '../reason.js';
 import { decodeValue } from '../requests/entry.js';
 import { checkOptions, KNOWN } from '../requests/known-options.js';

@@ -5,7 +5,7 @@ import type { Kv } from '../kv.js';
 import { checkInteger } from '../requests/request-options.js';
 import type { Connection } from '../connection.js';
 import { ABANDONED_AFTER_MS, exact, readCounter } from './counter-total.js';
-import { partlyDone, type PatternContext } from './pattern-context.js';
+import { partlyDone, type PatternContext } from '../pattern-context.js';
 import type { MergingCounter } from './merging-types.js';
 
 /** Beyond this, a connection forgets its least recently used share, and later begins a new one. */

@@ -1,13 +1,13 @@
 import { hexOf, NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import { keyAfter, prefixEnd } from '../../core/scans/key-range.js';
-import { DEFAULT_PAGE_SIZE } from '../bulk/scan.js';
+import { DEFAULT_PAGE_SIZE } from './scan.js';
 import { keyBytes } from '../keys.js';
 import type { Kv } from '../kv.js';
 import type { BatchOptions, Key } from '../options.js';
 import { checkInteger, checkObject } from '../requests/request-options.js';
-import { partlyDone } from './pattern-context.js';
-import type { PrefixOptions, PrefixProgress } from './patterns.js';
+import { partlyDone } from '../pattern-context.js';
+import type { PrefixOptions, PrefixProgress } from '../patterns.js';
 
 type BytesKv = Kv<Uint8Array>;
 

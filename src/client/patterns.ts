@@ -7,10 +7,10 @@ import type {
   ScanOptions,
   WriteOptions,
   Written,
-} from '../options.js';
-import type { MergingCounter, MergingMap, MergingSet } from './merging-types.js';
-import type { Queue } from './queue-types.js';
-import type { Stream } from './stream-types.js';
+} from './options.js';
+import type { MergingCounter, MergingMap, MergingSet } from './merging/merging-types.js';
+import type { Queue } from './queues/queue-types.js';
+import type { Stream } from './streams/stream-types.js';
 
 /**
  * The methods of a Kv that are built on its other methods. A `name` is any text without `#`. Jobs,

@@ -10,7 +10,7 @@ import {
   type JobRecord,
   type QueueKeys,
 } from './job-record.js';
-import { isTransient } from './pattern-context.js';
+import { isTransient } from '../pattern-context.js';
 import type { Job, JobHandler } from './queue-types.js';
 
 /** What the attempts of one worker share. */

@@ -20,7 +20,7 @@ import {
   type JobRecord,
   type QueueKeys,
 } from './job-record.js';
-import { partlyDone, partOf, sortable, type PatternContext } from './pattern-context.js';
+import { partlyDone, partOf, sortable, type PatternContext } from '../pattern-context.js';
 import type { AddOptions, DeadLetter, Queue, QueueStats } from './queue-types.js';
 import { startWorker } from './worker.js';
 import { checkOptions, KNOWN, reportExtra } from '../requests/known-options.js';

@@ -3,7 +3,7 @@ import { encodeText } from '../codec.js';
 import { json } from '../json.js';
 import type { Entry } from '../options.js';
 import { copyOfJson } from '../requests/entry.js';
-import { partlyDone, type PatternContext } from './pattern-context.js';
+import { partlyDone, type PatternContext } from '../pattern-context.js';
 import type { MergingMap, MergingSet } from './merging-types.js';
 
 /**

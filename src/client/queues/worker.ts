@@ -14,9 +14,9 @@ import {
   type QueueKeys,
 } from './job-record.js';
 import { JobSharding } from './job-sharding.js';
-import { isTransient } from './pattern-context.js';
+import { isTransient } from '../pattern-context.js';
 import type { Job, JobHandler, QueueWorker, StopOptions, WorkOptions } from './queue-types.js';
-import { Tasks } from './tasks.js';
+import { Tasks } from '../tasks.js';
 import { checkOptions, KNOWN, reportUnknown } from '../requests/known-options.js';
 
 /** The wall clock may be set, so a worker looks at it this often. That sends nothing. */

@@ -13,7 +13,7 @@ import { ABSENT, INSERT, storedKeyIn, partFor, transactorOf } from '../transacti
 import type { Kind } from '../turns/group.js';
 import { inTurn } from '../turns/turns.js';
 import type { Change } from '../watch/change.js';
-import { partOf, sortable, type PatternContext } from './pattern-context.js';
+import { partOf, sortable, type PatternContext } from '../pattern-context.js';
 import type {
   Appended,
   AppendOptions,

@@ -16,7 +16,7 @@ import {
 import { Get, PromisedResult, type Reader } from '../requests/requests.js';
 import { throwIfFired } from '../requests/signals.js';
 import type { Connection } from '../connection.js';
-import type { KvSession, SessionOptions, SessionReadOptions } from './patterns.js';
+import type { KvSession, SessionOptions, SessionReadOptions } from '../patterns.js';
 import { isOnMajority, SeenVersions, type Seen } from './seen-versions.js';
 import { checkOptions, KNOWN } from '../requests/known-options.js';
 

@@ -1,8 +1,8 @@
-import { invalidArgument, KvError } from '../../core/errors.js';
-import { encodeText } from '../codec.js';
-import { json } from '../json.js';
-import type { Kv } from '../kv.js';
-import type { Connection } from '../connection.js';
+import { invalidArgument, KvError } from '../core/errors.js';
+import { encodeText } from './codec.js';
+import { json } from './json.js';
+import type { Kv } from './kv.js';
+import type { Connection } from './connection.js';
 
 /** What one queue, stream or merging type is built on. */
 export interface PatternContext {

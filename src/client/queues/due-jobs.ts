@@ -14,7 +14,7 @@ import {
 } from './job-record.js';
 import { JobRuns, STEAL_AFTER_MS } from './job-runs.js';
 import { hashOfJob, type JobSharding } from './job-sharding.js';
-import { sortable } from './pattern-context.js';
+import { sortable } from '../pattern-context.js';
 
 /** How many jobs a worker keeps in view, and how many keys it scans at a time. */
 const MAX_JOBS = 768;

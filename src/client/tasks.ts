@@ -1,4 +1,4 @@
-import type { Connection } from '../connection.js';
+import type { Connection } from './connection.js';
 
 /** How often a waiting `ended` looks who awaits it. */
 const LOOK_MS = 50;

@@ -5,7 +5,7 @@ import { json } from '../json.js';
 import type { Kv } from '../kv.js';
 import type { Entry } from '../options.js';
 import type { Connection } from '../connection.js';
-import type { PatternContext } from './pattern-context.js';
+import type { PatternContext } from '../pattern-context.js';
 
 /** A connection never writes again to a share that it has not written for so long. */
 export const ABANDONED_AFTER_MS = 600_000;

@@ -3,7 +3,7 @@ import type { Version } from '../../core/records/version.js';
 import { jsonCodec, objectIn, type Codec } from '../codec.js';
 import type { Kv } from '../kv.js';
 import type { Connection } from '../connection.js';
-import { isTransient, sortable } from './pattern-context.js';
+import { isTransient, sortable } from '../pattern-context.js';
 
 /** What a queue stores. Workers of all releases share it, and drop fields that they do not know. */
 export interface QueueKeys<T> {
