@@ -4,7 +4,7 @@ const { createRequire } = process.getBuiltinModule('node:module');
 const { Script } = process.getBuiltinModule('node:vm');
 
 /**
- * Runs kvctl from the one file that the build makes of it (cluster/bundle.ts).
+ * Runs kvctl from the one file that the build makes of it (cluster/build/bundle.ts).
  *
  * Finding and compiling some 300 modules takes several times as long as a request. So they are
  * joined, and what V8 has compiled is kept beside the bundle for the next run. Whoever can write

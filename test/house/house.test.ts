@@ -19,7 +19,7 @@ function complaints(rule: Rule, path: string, text: string): string[] {
 
 test('the checks read the source tree', () => {
   expect(src.map(({ path }) => path)).toContain('src/core/records/version.ts');
-  expect(cluster.map(({ path }) => path)).toContain('cluster/prepare.cjs');
+  expect(cluster.map(({ path }) => path)).toContain('cluster/build/prepare.cjs');
   expect(all.map(({ path }) => path)).toContain('test/house/house.test.ts');
   expect(all.some(({ path }) => path.includes('generated'))).toBe(false);
 });

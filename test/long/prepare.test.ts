@@ -36,10 +36,10 @@ const TSC = `
 const fs = require('fs');
 let sources = '';
 for (const folder of ['src', 'cli', 'cluster', 'test']) {
-  for (const file of fs.readdirSync(folder)) {
+  for (const file of fs.readdirSync(folder, { recursive: true })) {
     if (!file.endsWith('.ts')) continue;
     sources += fs.readFileSync(folder + '/' + file);
-    fs.mkdirSync('dist/' + folder, { recursive: true });
+    fs.mkdirSync(require('path').dirname('dist/' + folder + '/' + file), { recursive: true });
     fs.copyFileSync(folder + '/' + file, 'dist/' + folder + '/' + file.replace('.ts', '.js'));
   }
 }
@@ -84,8 +84,8 @@ beforeEach(async () => {
     ]),
   );
   write('package-lock.json', '{}');
-  write('cluster/bundle.ts', BUNDLE);
-  copyFileSync('cluster/prepare.cjs', join(house, 'cluster', 'prepare.cjs'));
+  write('cluster/build/bundle.ts', BUNDLE);
+  copyFileSync('cluster/build/prepare.cjs', join(house, 'cluster', 'build', 'prepare.cjs'));
   const { code, stdout } = await prepare();
   if (code !== 0 || stdout !== '') throw new Error(`exit code ${code}, stdout: ${stdout}`);
   firstRuns = runs();
@@ -158,7 +158,7 @@ test.each(['18.20.4', '20.18.3', '21.7.3', '22.2.0', '22.11.0'])(
   async (version) => {
     const old = `Object.defineProperty(process, 'versions', { value: { node: '${version}' } });
     Object.defineProperty(process, 'version', { value: 'v${version}' });
-    require('./cluster/prepare.cjs');`;
+    require('./cluster/build/prepare.cjs');`;
     expect(await node(['-e', old])).toEqual({
       code: 1,
       stdout: '',
@@ -168,7 +168,7 @@ test.each(['18.20.4', '20.18.3', '21.7.3', '22.2.0', '22.11.0'])(
 );
 
 function prepare(): Promise<Run> {
-  return node(['cluster/prepare.cjs']);
+  return node(['cluster/build/prepare.cjs']);
 }
 
 interface Run {

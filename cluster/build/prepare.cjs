@@ -20,7 +20,7 @@ const { spawnSync } = require('node:child_process');
 const fs = require('node:fs');
 const path = require('node:path');
 
-process.chdir(path.dirname(__dirname));
+process.chdir(path.join(__dirname, '..', '..'));
 
 const INSTALLED = 'node_modules/.package-lock.json';
 const PROTO = 'proto/quorate.proto';
@@ -54,7 +54,7 @@ const consoleFiles = filesIn('cli/ui');
 if (isOlder(BUNDLE, ...consoleFiles)) runTool('typescript', 'tsc', '--project', 'cli/ui/page');
 if (isOlder(BUNDLE, 'dist/.tsbuildinfo', SHIPPED_PROTO, ...consoleFiles)) {
   fs.chmodSync('dist/cli/kvctl.js', 0o755);
-  run('the bundler', process.execPath, ['dist/cluster/bundle.js']);
+  run('the bundler', process.execPath, ['dist/cluster/build/bundle.js']);
 }
 
 /** The rule of make: whether the output is missing, or older than one of its inputs. */

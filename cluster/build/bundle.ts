@@ -16,7 +16,7 @@ import { dirname, isAbsolute, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { build, type Plugin } from 'rolldown';
 
-const DIST = fileURLToPath(new URL('..', import.meta.url));
+const DIST = fileURLToPath(new URL('../..', import.meta.url));
 const FOLDER = join(DIST, 'bundle');
 const LONG = join(FOLDER, 'long');
 const PAGE = join(DIST, '..', 'cli', 'ui', 'page');
