@@ -4,9 +4,9 @@ import { memoryStoreOpener } from '../src/io/memory-store.js';
 import type { Peer, PeerEvents, PingAnswer, ReplicaFailure } from '../src/io/messages/peer.js';
 import { DONE, type IntroductionReply } from '../src/io/messages/peer-rpcs.js';
 import { createNode } from '../src/node/create-node.js';
-import { seededRandom } from './seeded-random.js';
-import { createVirtualTime } from './virtual-time.js';
-import { onStage } from './watch/stage.js';
+import { seededRandom } from './support/seeded-random.js';
+import { createVirtualTime } from './support/virtual-time.js';
+import { onStage } from './sim/stage.js';
 
 const introduced: IntroductionReply = {
   kind: 'reply',

@@ -2,25 +2,11 @@ import { availableParallelism } from 'node:os';
 import { defineConfig, type TestProjectInlineConfiguration } from 'vitest/config';
 import { CountReporter } from './count-reporter.js';
 
-// Each test file belongs to one project. README.md says which command runs which.
+// The path of a test file tells its project. README.md says which command runs which.
 
 const LONG = ['long/**/*'];
 /** Slow by nature: many seeds, many starts of kvctl, or real nodes that must recover. */
-const SLOW = [
-  'sim/{around,pauses,seeds,defects}',
-  'sim/hot-key',
-  'apps/queue-law',
-  'client/overload',
-  'growth/defects',
-  'released/folders',
-  'replica/promise-laws',
-  'integration/{bad-input,chaos,cluster,examples,kvctl,linearizable,memory,package,repair}',
-  'backup/commands',
-  'storms/{fitting-work,rates}',
-  'observe/{cluster,doctor}',
-  'tls/{matrix,renewal,rotation}',
-  'watch/processes',
-];
+const SLOW = ['**/*.slow'];
 /** They need Chromium on the PATH. */
 const BROWSER = ['browser/**/*'];
 /** They need Linux and a C compiler. */

@@ -67,12 +67,7 @@ import { mergingCounterOn } from './merging/merging-counter.js';
 import { mergingMapOn, mergingSetOn } from './merging/merging-map.js';
 import type { MergingCounter, MergingMap, MergingSet } from './merging/merging-types.js';
 import { prefixOf, type PatternContext } from './pattern-context.js';
-import type {
-  KvSession,
-  PrefixOptions,
-  SessionOptions,
-  TouchOptions,
-} from './patterns.js';
+import type { KvSession, PrefixOptions, SessionOptions, TouchOptions } from './patterns.js';
 import { countPrefix, deletePrefix } from './bulk/prefixes.js';
 import { queueOn } from './queues/queue.js';
 import type { Queue } from './queues/queue-types.js';

@@ -5,8 +5,8 @@ import { encodeRecord } from '../../src/core/records/record.js';
 import { SUCCEEDED, type NodeAnswer } from '../../src/io/messages/link.js';
 import { silentLog } from '../../src/io/ports/log.js';
 import { AccessWatch } from '../../src/maintenance/access-watch.js';
-import { createVirtualTime } from '../virtual-time.js';
-import { text, version } from '../wire/fake-node.js';
+import { createVirtualTime } from '../support/virtual-time.js';
+import { text, version } from '../support/fake-node.js';
 
 const NO_QUORUM: NodeAnswer = { ...SUCCEEDED, code: 'NO_QUORUM' };
 

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { AuditLog } from '../../src/io/audit-log.js';
 import { silentLog } from '../../src/io/ports/log.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 const principal = { role: 'orders', name: 'shop', serial: '4F14D465AA', notBeforeMs: 0 };
 

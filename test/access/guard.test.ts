@@ -12,8 +12,8 @@ import { Guard } from '../../src/wire/access/guard.js';
 import { GuardedBackend } from '../../src/wire/access/guarded-backend.js';
 import { KV_RIGHTS } from '../../src/wire/access/method-rules.js';
 import { KV_SERVICE } from '../../src/wire/messages/services.js';
-import { createVirtualTime } from '../virtual-time.js';
-import { FakeCoordinator, recordOf, text, welcomeOf } from '../wire/fake-node.js';
+import { createVirtualTime } from '../support/virtual-time.js';
+import { FakeCoordinator, recordOf, text, welcomeOf } from '../support/fake-node.js';
 
 const { clock, timers } = createVirtualTime();
 const reading = (prefix: string): Roles =>

@@ -3,11 +3,11 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { connect } from '../../src/index.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
-import { eventually } from '../integration/processes.js';
-import { days } from '../tls/identities.js';
-import { askAs, SecureNodes } from '../tls/secure-nodes.js';
-import { text } from '../wire/fake-node.js';
-import { codeOf, collect, setAccess } from './set-access.js';
+import { eventually } from '../support/processes.js';
+import { days } from '../support/identities.js';
+import { askAs, SecureNodes } from '../support/secure-nodes.js';
+import { text } from '../support/fake-node.js';
+import { codeOf, collect, setAccess } from '../support/set-access.js';
 
 // The tests tell one story, on one cluster.
 const roles = { orders: { write: ['orders/'] } };

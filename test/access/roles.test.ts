@@ -13,10 +13,10 @@ import { v1 } from '../../src/wire/messages/messages.js';
 import { PEER_SERVICE } from '../../src/wire/messages/services.js';
 import { codeFromWire } from '../../src/wire/messages/status.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
-import { askAs, SecureNodes } from '../tls/secure-nodes.js';
-import { text, until } from '../wire/fake-node.js';
+import { askAs, SecureNodes } from '../support/secure-nodes.js';
+import { text, until } from '../support/fake-node.js';
 import { endOf, GET, greet, HELLO, openRaw, send } from '../wire/raw-client.js';
-import { accessBytes, codeOf, collect, setAccess } from './set-access.js';
+import { accessBytes, codeOf, collect, setAccess } from '../support/set-access.js';
 import { connectionOf } from '../../src/client/connect-through.js';
 import { QueuePlace } from '../../src/client/locks/lease-queue.js';
 

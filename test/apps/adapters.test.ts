@@ -4,7 +4,7 @@ import { expect, test, vi } from 'vitest';
 import { quorateStore } from '../../src/adapters/express-session.js';
 import { KeyvQuorate } from '../../src/adapters/keyv.js';
 import { quorateDriver } from '../../src/adapters/unstorage.js';
-import { all, HOUR_MS, sharedStore } from './shared-store.js';
+import { all, HOUR_MS, sharedStore } from '../support/shared-store.js';
 
 const at = sharedStore();
 

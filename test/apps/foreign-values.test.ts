@@ -6,7 +6,7 @@ import { runInNewContext } from 'node:vm';
 import { afterAll, afterEach, describe, expect, test, vi } from 'vitest';
 import { quorateDriver } from '../../src/adapters/unstorage.js';
 import * as own from '../../src/index.js';
-import { all, INVALID, sharedStore } from './shared-store.js';
+import { all, INVALID, sharedStore } from '../support/shared-store.js';
 
 const at = sharedStore();
 const { bytesCodec, json, jsonCodec, KvError, SagaAbort } = own;

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { jsonCodec, type PrefixProgress } from '../../src/index.js';
-import { HOUR_MS, INVALID, sharedStore, upTo } from './shared-store.js';
+import { HOUR_MS, INVALID, sharedStore, upTo } from '../support/shared-store.js';
 
 const at = sharedStore();
 const expiryOf = async (key: string) => (await at.kv.getEntry(key))?.expiresAtMs;

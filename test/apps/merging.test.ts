@@ -2,7 +2,7 @@ import fc from 'fast-check';
 import { expect, test, vi } from 'vitest';
 import { Keyspace } from '../../src/client/keyspace.js';
 import { KvError } from '../../src/index.js';
-import { HOUR_MS, sharedStore, upTo } from './shared-store.js';
+import { HOUR_MS, sharedStore, upTo } from '../support/shared-store.js';
 
 const at = sharedStore();
 

@@ -4,8 +4,8 @@ import { expect, onTestFinished, test, vi } from 'vitest';
 import type { Job, Kv, QueueWorker } from '../../src/index.js';
 import { callLike } from '../sim/wrap.js';
 import { connectTo } from '../watch/sim-watcher.js';
-import { onStage, type Stage } from '../watch/stage.js';
-import { all, upTo } from './shared-store.js';
+import { onStage, type Stage } from '../sim/stage.js';
+import { all, upTo } from '../support/shared-store.js';
 import { clientOn } from './sim-client.js';
 
 function scene(play: (kv: Kv<string>, stage: Stage) => Promise<void>): Promise<void> {

@@ -1,8 +1,8 @@
 import type { Link, NodeCall } from '../../src/io/messages/link.js';
 import type { Violation } from '../sim/check/evidence.js';
 import { createStream, type Stream } from '../sim/seed.js';
-import { onStage, type Stage } from '../watch/stage.js';
-import { all, upTo } from './shared-store.js';
+import { onStage, type Stage } from '../sim/stage.js';
+import { all, upTo } from '../support/shared-store.js';
 import { clientOn, type Client } from './sim-client.js';
 
 export interface QueueRun {

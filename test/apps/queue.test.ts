@@ -1,8 +1,8 @@
 import { once } from 'node:events';
 import { expect, test } from 'vitest';
 import type { Job, Queue } from '../../src/index.js';
-import { eventually } from '../integration/processes.js';
-import { all, HOUR_MS, INVALID, sharedStore, upTo } from './shared-store.js';
+import { eventually } from '../support/processes.js';
+import { all, HOUR_MS, INVALID, sharedStore, upTo } from '../support/shared-store.js';
 
 const at = sharedStore();
 const LONG_LEASE = { leaseMs: HOUR_MS };

@@ -1,6 +1,6 @@
 import { readdirSync, readFileSync } from 'node:fs';
 import { beforeEach, expect, test, vi } from 'vitest';
-import { eventually } from '../integration/processes.js';
+import { eventually } from '../support/processes.js';
 import { account } from './recipes/account.js';
 import { remember } from './recipes/cache.js';
 import { featureFlags } from './recipes/flags.js';
@@ -8,7 +8,7 @@ import { inventory } from './recipes/inventory.js';
 import { logins } from './recipes/logins.js';
 import { mailer } from './recipes/mailer.js';
 import { isAllowed } from './recipes/rate-limiter.js';
-import { HOUR_MS, sharedStore, upTo } from './shared-store.js';
+import { HOUR_MS, sharedStore, upTo } from '../support/shared-store.js';
 
 // All recipes run with one of three nodes down.
 const at = sharedStore({ heals: false });

@@ -1,6 +1,6 @@
 import { beforeAll, expect, test } from 'vitest';
 import type { Kv } from '../../src/index.js';
-import { HOUR_MS, INVALID, sharedStore, upTo } from './shared-store.js';
+import { HOUR_MS, INVALID, sharedStore, upTo } from '../support/shared-store.js';
 
 const at = sharedStore();
 const BRIEFLY = { timeoutMs: 100 };

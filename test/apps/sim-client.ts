@@ -6,7 +6,7 @@ import { createSimLinker } from '../sim/link-port.js';
 import { SimProcess } from '../sim/process.js';
 import { createStream } from '../sim/seed.js';
 import { wrapLinker } from '../sim/wrap.js';
-import type { Stage } from '../watch/stage.js';
+import type { Stage } from '../sim/stage.js';
 
 export type Time = Pick<SystemPorts, 'clock' | 'timers'>;
 

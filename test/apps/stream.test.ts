@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { all, INVALID, sharedStore, upTo } from './shared-store.js';
+import { all, INVALID, sharedStore, upTo } from '../support/shared-store.js';
 
 const at = sharedStore();
 

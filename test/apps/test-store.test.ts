@@ -1,7 +1,7 @@
 import { expect, test, vi } from 'vitest';
 import { connect } from '../../src/index.js';
 import { startTestStore } from '../../src/testing/test-store.js';
-import { HOUR_MS, INVALID, sharedStore } from './shared-store.js';
+import { HOUR_MS, INVALID, sharedStore } from '../support/shared-store.js';
 
 const at = sharedStore();
 

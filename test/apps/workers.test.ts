@@ -9,8 +9,8 @@ import { KvError } from '../../src/core/errors.js';
 import { ZERO_VERSION, type Version } from '../../src/core/records/version.js';
 import { sleep } from '../../src/io/ports/timers.js';
 import type { ScanOptions } from '../../src/index.js';
-import { createVirtualTime } from '../virtual-time.js';
-import { upTo } from './shared-store.js';
+import { createVirtualTime } from '../support/virtual-time.js';
+import { upTo } from '../support/shared-store.js';
 
 type Stored = JobRecord<number>;
 const TRIP_MS = 10;

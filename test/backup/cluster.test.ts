@@ -4,10 +4,10 @@ import { connectionOf } from '../../src/client/connect-through.js';
 import type { Kv } from '../../src/client/kv.js';
 import type { Snapshot } from '../../src/client/snapshots/snapshot.js';
 import { recordKey } from '../../src/replica/store/layout.js';
-import { collect } from '../access/set-access.js';
+import { collect } from '../support/set-access.js';
 import type { Defect } from '../sim/defect.js';
 import { wrapPeer, wrapStore } from '../sim/wrap.js';
-import { NO_BYTES, type Stage } from '../watch/stage.js';
+import { NO_BYTES, type Stage } from '../sim/stage.js';
 import { contentsOf, holdOn, onQuietCluster, restoreInto } from './quiet-cluster.js';
 import { SimBackups } from './sim-backups.js';
 

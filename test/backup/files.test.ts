@@ -7,7 +7,7 @@ import { keyOf, mergeKeys } from '../../cli/backup/key-merge.js';
 import { timeArgument } from '../../cli/backup/restore-command.js';
 import { jsonToBytes } from '../../cli/output/byte-text.js';
 import { hash32 } from '../../src/core/records/hash.js';
-import { collect } from '../access/set-access.js';
+import { collect } from '../support/set-access.js';
 import { MemoryFolder } from './memory-folder.js';
 import { latin1Of } from '../../src/core/bytes.js';
 

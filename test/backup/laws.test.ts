@@ -10,7 +10,7 @@ import type { Node } from '../../src/node/create-node.js';
 import type { HistoryEntry } from '../sim/history.js';
 import type { SimProcess } from '../sim/process.js';
 import { wrapPeer, wrapStore } from '../sim/wrap.js';
-import type { Stage } from '../watch/stage.js';
+import type { Stage } from '../sim/stage.js';
 import { onQuietCluster } from './quiet-cluster.js';
 import { SimBackups, type BackupDefect } from './sim-backups.js';
 import { lawsOf, type Law } from '../sim/check/laws.js';

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { Pace, type AskedNode } from '../../cli/backup/pace.js';
 import { connectionOf } from '../../src/client/connect-through.js';
 import { holdSnapshot } from '../../src/client/snapshots/snapshot.js';
-import { NO_BYTES } from '../watch/stage.js';
+import { NO_BYTES } from '../sim/stage.js';
 import { onQuietCluster } from './quiet-cluster.js';
 
 /** Has answered `more` requests each time it is asked. */

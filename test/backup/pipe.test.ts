@@ -7,7 +7,7 @@ import { backUpToPipe } from '../../cli/backup/back-up.js';
 import { readChain } from '../../cli/backup/chain.js';
 import { ABANDONED } from '../../cli/backup/file-format.js';
 import { withSingleFile } from '../../cli/backup/single-file.js';
-import { collect } from '../access/set-access.js';
+import { collect } from '../support/set-access.js';
 import { contentsOf, holdOn, onQuietCluster } from './quiet-cluster.js';
 
 const folder = mkdtempSync(join(tmpdir(), 'quorate-pipe-'));

@@ -9,7 +9,7 @@ import type { Defect } from '../sim/defect.js';
 import { drawShape } from '../sim/shape.js';
 import { Trace } from '../sim/trace.js';
 import { World } from '../sim/world.js';
-import { Stage } from '../watch/stage.js';
+import { Stage } from '../sim/stage.js';
 
 interface Wish {
   readonly nodes?: number;

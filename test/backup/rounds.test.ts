@@ -2,8 +2,8 @@ import { expect, test } from 'vitest';
 import { decide, type Change, type Proposal } from '../../src/core/paxos/linear-decision.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { ZERO_VERSION } from '../../src/core/records/version.js';
-import { collect } from '../access/set-access.js';
-import { NO_BYTES, type Stage } from '../watch/stage.js';
+import { collect } from '../support/set-access.js';
+import { NO_BYTES, type Stage } from '../sim/stage.js';
 import { holdOn, onQuietCluster } from './quiet-cluster.js';
 
 const key = Buffer.from('k');

@@ -6,7 +6,7 @@ import { momentMarginMs } from '../../src/core/scans/moment.js';
 import type { NodeSnapshot } from '../../src/io/messages/link.js';
 import { SILENCES } from '../sim/pauses.js';
 import { connectTo } from '../watch/sim-watcher.js';
-import { NO_BYTES, type Stage } from '../watch/stage.js';
+import { NO_BYTES, type Stage } from '../sim/stage.js';
 import { onQuietCluster } from './quiet-cluster.js';
 
 /** So long that no timeout can be what ends a pause. */

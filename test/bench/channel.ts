@@ -12,7 +12,7 @@ import { clientOptions } from '../../src/wire/client/grpc-options.js';
 import { v1 } from '../../src/wire/messages/messages.js';
 import { createPeerLink, type PeerLink } from '../../src/wire/links/peer-link.js';
 import { asBuffer, asIs, KV_SERVICE } from '../../src/wire/messages/services.js';
-import { startFakeNode, welcomeOf } from '../wire/fake-node.js';
+import { startFakeNode, welcomeOf } from '../support/fake-node.js';
 
 // What a call costs on a channel beside a unary call, in the same run: `node
 // dist/test/bench/channel.js [in flight] [calls]`. The server runs in a process of its own and

@@ -15,7 +15,7 @@ import { join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { connect } from '../../src/index.js';
-import { eventually, freePorts, ProcessCluster } from '../integration/processes.js';
+import { eventually, freePorts, ProcessCluster } from '../support/processes.js';
 
 interface Contender {
   add(): Promise<unknown>;

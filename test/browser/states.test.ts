@@ -1,8 +1,8 @@
 import type { Browser } from 'playwright-core';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { setAccess } from '../access/set-access.js';
-import { KVCTL } from '../integration/processes.js';
-import { SecureNodes } from '../tls/secure-nodes.js';
+import { setAccess } from '../support/set-access.js';
+import { KVCTL } from '../support/processes.js';
+import { SecureNodes } from '../support/secure-nodes.js';
 import { launchBrowser, openPage, runConsole, shows } from './browser.js';
 
 let browser: Browser;

@@ -1,5 +1,5 @@
 import { connect, formatVersion, type Kv } from '../../src/index.js';
-import { eventually } from '../integration/processes.js';
+import { eventually } from '../support/processes.js';
 import { checkWatch, eventOf, type WatchEvent, type WatchLog } from '../sim/check/watches.js';
 import { tokenOf } from '../sim/recorded-client.js';
 import type { Evidence, Violation } from '../sim/check/evidence.js';

@@ -2,7 +2,7 @@ import { expect, onTestFinished, test } from 'vitest';
 import { acceptLoss } from '../../cli/commands/accept-loss.js';
 import type { Settings } from '../../cli/settings.js';
 import { KvError } from '../../src/core/errors.js';
-import { NO_REPAIRS, startFakeNode } from '../wire/fake-node.js';
+import { NO_REPAIRS, startFakeNode } from '../support/fake-node.js';
 
 test.each([
   [[], 'none'],

@@ -12,7 +12,7 @@ import { KvError } from '../../src/core/errors.js';
 import { defaultMemoryBytes, planMemory } from '../../src/core/memory-plan.js';
 import { memoryLimitBytes } from '../../src/io/resources.js';
 import { DEFAULT_TEMPO } from '../../src/core/tempo.js';
-import { TestCa } from '../tls/identities.js';
+import { TestCa } from '../support/identities.js';
 
 const MEMBERS = 'n1=127.0.0.1:7101/z1,n2=127.0.0.1:7102/z2';
 const COMPLETE = { node: 'n1', members: MEMBERS, data: 'data' };

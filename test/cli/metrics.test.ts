@@ -1,7 +1,7 @@
 import { afterEach, describe, expect, test } from 'vitest';
 import { metricsText, serveMetrics, type MetricsServer } from '../../cli/serve/metrics.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
-import { STATUS } from '../wire/fake-node.js';
+import { STATUS } from '../support/fake-node.js';
 
 function linesOf(text: string): string[] {
   return text.split('\n').filter((line) => line !== '' && !line.startsWith('#'));

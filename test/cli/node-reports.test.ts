@@ -3,7 +3,7 @@ import { createServer, type AddressInfo, type Server } from 'node:net';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { askForMost, bestConnected, reportNodes, withNode } from '../../cli/output/node-reports.js';
 import type { Settings } from '../../cli/settings.js';
-import { startFakeNode, type FakeNode } from '../wire/fake-node.js';
+import { startFakeNode, type FakeNode } from '../support/fake-node.js';
 
 /** Longer than a test may take, so a test that waits for this timeout fails. */
 const FOR_EVER_MS = 60_000;

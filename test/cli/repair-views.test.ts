@@ -18,7 +18,7 @@ import type {
   ExplainedReplica,
   NodeStatusReport,
 } from '../../src/wire/messages/reports.js';
-import { STATUS } from '../wire/fake-node.js';
+import { STATUS } from '../support/fake-node.js';
 
 function copy(
   node: string,

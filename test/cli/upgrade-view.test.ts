@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { upgradeLines } from '../../cli/output/upgrade-view.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
-import { STATUS as OLD } from '../wire/fake-node.js';
+import { STATUS as OLD } from '../support/fake-node.js';
 
 const NAMES = ['finalize'];
 const OPEN = { ...OLD, upgrade: { knows: NAMES, needs: [], final: [], pending: NAMES } };

@@ -6,7 +6,7 @@ import { RateMeter } from '../../cli/output/progress.js';
 import { parseEndpoints } from '../../cli/settings.js';
 import { createPlacement } from '../../src/core/cluster/placement.js';
 import type { ExplainedReplica, NodeStatusReport } from '../../src/wire/messages/reports.js';
-import { STATUS } from '../wire/fake-node.js';
+import { STATUS } from '../support/fake-node.js';
 
 function replica(node: string, rest: Partial<ExplainedReplica>): ExplainedReplica {
   return {

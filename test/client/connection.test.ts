@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import type { KvError } from '../../src/core/errors.js';
 import { connectThrough } from '../../src/client/connect-through.js';
 import { FakeCluster } from './fake-cluster.js';
-import { seededRandom } from '../seeded-random.js';
+import { seededRandom } from '../support/seeded-random.js';
 import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
 
 function portsOf(cluster: FakeCluster) {

@@ -22,9 +22,9 @@ import {
 import { connectThrough } from '../../src/client/connect-through.js';
 import type { Kv } from '../../src/client/kv.js';
 import type { ConnectOptions } from '../../src/client/options.js';
-import { seededRandom } from '../seeded-random.js';
+import { seededRandom } from '../support/seeded-random.js';
 import { askedBy, FakeRegister, nameOf, readAt, refusal } from './fake-register.js';
-import { createVirtualTime, type VirtualClock, type VirtualTime } from '../virtual-time.js';
+import { createVirtualTime, type VirtualClock, type VirtualTime } from '../support/virtual-time.js';
 
 /** What a fake node does with a call. */
 export type Behaviour =

@@ -3,8 +3,8 @@ import * as v from 'valibot';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
 import { bytesCodec, ERROR_CODES, json, type Kv, type ScanOptions } from '../../src/index.js';
 import { startTestStore, type TestStore } from '../../src/testing/test-store.js';
-import { all } from '../apps/shared-store.js';
-import { onStage } from '../watch/stage.js';
+import { all } from '../support/shared-store.js';
+import { onStage } from '../sim/stage.js';
 
 let store: TestStore;
 let spaces = 0;

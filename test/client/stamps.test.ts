@@ -2,7 +2,7 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { compareVersions, formatVersion, type Version } from '../../src/core/records/version.js';
 import { Stamps } from '../../src/client/clocks/stamps.js';
-import { seededRandom } from '../seeded-random.js';
+import { seededRandom } from '../support/seeded-random.js';
 
 const MAX_DRIFT_MS = 1_500;
 

@@ -13,7 +13,7 @@ import {
   type NodeScan,
 } from '../../src/io/messages/link.js';
 import type { ChannelBounds } from '../../src/wire/channel/call-table.js';
-import { recordOf, text } from '../wire/fake-node.js';
+import { recordOf, text } from '../support/fake-node.js';
 import { CLUSTER_IDENTITY, WELCOME, type OnStage, type Stage } from './stage.js';
 
 const EMPTY = new Uint8Array(0);

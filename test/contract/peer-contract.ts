@@ -18,7 +18,7 @@ import type {
   ReplicaScan,
 } from '../../src/io/messages/peer.js';
 import type { ChannelBounds } from '../../src/wire/channel/call-table.js';
-import { recordOf, text } from '../wire/fake-node.js';
+import { recordOf, text } from '../support/fake-node.js';
 import { CLUSTER_IDENTITY, type OnStage, type Stage } from './stage.js';
 
 const EMPTY = new Uint8Array(0);

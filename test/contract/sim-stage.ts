@@ -4,7 +4,7 @@ import { Network } from '../sim/network.js';
 import { createSimPeer, greetingOf, isOfPeer, servePeerCall } from '../sim/peer-port.js';
 import { MachineClock, SimProcess } from '../sim/process.js';
 import { createStream } from '../sim/seed.js';
-import { FakeCoordinator, FakeReplica } from '../wire/fake-node.js';
+import { FakeCoordinator, FakeReplica } from '../support/fake-node.js';
 import { WELCOME, type OnStage, type Stage } from './stage.js';
 
 /** Each seed gives other delays, and reorders messages differently. */

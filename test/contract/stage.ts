@@ -2,7 +2,7 @@ import type { Clock } from '../../src/io/ports/clock.js';
 import type { Link, LinkState, Welcome } from '../../src/io/messages/link.js';
 import type { Peer, PeerEvents } from '../../src/io/messages/peer.js';
 import type { ChannelBounds } from '../../src/wire/channel/call-table.js';
-import { welcomeOf, type FakeCoordinator, type FakeReplica } from '../wire/fake-node.js';
+import { welcomeOf, type FakeCoordinator, type FakeReplica } from '../support/fake-node.js';
 
 /** The cluster identity of the fake node. */
 export const CLUSTER_IDENTITY = '00112233445566778899aabbccddeeff';

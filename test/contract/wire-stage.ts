@@ -6,7 +6,7 @@ import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers, type Timers } from '../../src/io/ports/timers.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
 import { createPeerLink } from '../../src/wire/links/peer-link.js';
-import { startFakeNode, until, welcomeOf } from '../wire/fake-node.js';
+import { startFakeNode, until, welcomeOf } from '../support/fake-node.js';
 import { CLUSTER_IDENTITY, type OnStage } from './stage.js';
 
 /** The ports as they are in production: gRPC, on this machine alone. */

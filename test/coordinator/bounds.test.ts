@@ -3,7 +3,7 @@ import { expect, test } from 'vitest';
 import { PeerState } from '../../src/coordinator/peer-state.js';
 import { decodeRecord, encodeRecord } from '../../src/core/records/record.js';
 import type { ApplyAnswer } from '../../src/io/messages/peer.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 import {
   bytes,
   createWorld,

@@ -1,5 +1,5 @@
 import type { IncarnationChanges } from '../../src/coordinator/incarnations.js';
-import { seededRandom } from '../seeded-random.js';
+import { seededRandom } from '../support/seeded-random.js';
 import { createCoordinator, type NodeCoordinator } from '../../src/coordinator/coordinator.js';
 import type { InFlightBounds } from '../../src/coordinator/in-flight.js';
 import type { Operation } from '../../src/coordinator/request.js';
@@ -14,7 +14,7 @@ import {
   type CallOptions,
 } from '../../src/io/messages/link.js';
 import type { Peer } from '../../src/io/messages/peer.js';
-import { createVirtualTime, type VirtualTime } from '../virtual-time.js';
+import { createVirtualTime, type VirtualTime } from '../support/virtual-time.js';
 
 export const START_MS = 1_700_000_000_000;
 export const NO_BYTES = new Uint8Array(0);

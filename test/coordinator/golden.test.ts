@@ -1,4 +1,4 @@
-import { testNarratives } from '../golden.js';
+import { testNarratives } from '../support/golden.js';
 import { ScriptedStage } from './narrative.js';
 import { RoundsStage } from './rounds-narrative.js';
 

@@ -2,8 +2,8 @@ import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import type { Consistency } from '../../src/core/quorums/consistency.js';
 import { compareRecords } from '../../src/core/records/record.js';
-import { seededRandom } from '../seeded-random.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { seededRandom } from '../support/seeded-random.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 import {
   createWorld,
   getOf,

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { DEFAULT_IN_FLIGHT, InFlight, InFlightRequest } from '../../src/coordinator/in-flight.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 test('one timer serves all requests, also those that begin during a sweep', async () => {
   const time = createVirtualTime();

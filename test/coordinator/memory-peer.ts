@@ -16,7 +16,7 @@ import type {
   ReplicaScan,
 } from '../../src/io/messages/peer.js';
 import { bytes } from './fixture.js';
-import type { VirtualTime } from '../virtual-time.js';
+import type { VirtualTime } from '../support/virtual-time.js';
 
 /** What happens to a call: it is carried out and answered, or fails on the way. */
 export type Fate = 'works' | 'refuses' | 'is lost before' | 'is lost after';

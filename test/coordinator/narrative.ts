@@ -4,7 +4,7 @@ import { decodeRecord, headerOf, versionOf } from '../../src/core/records/record
 import { encodeVersion, readVersion, type Version } from '../../src/core/records/version.js';
 import type { NodeAnswer } from '../../src/io/messages/link.js';
 import type { ApplyAnswer, ReadAnswer } from '../../src/io/messages/peer.js';
-import type { Stage } from '../golden.js';
+import type { Stage } from '../support/golden.js';
 import {
   bytes,
   createWorld,

@@ -15,8 +15,8 @@ import type {
 } from '../../src/io/messages/peer.js';
 import type { LocalReplica } from '../../src/replica/local-replica.js';
 import { IDENTITY, openTestReplica, readOne, START_WALL_MS } from '../replica/fixtures.js';
-import { seededRandom } from '../seeded-random.js';
-import { createVirtualTime, type VirtualClock } from '../virtual-time.js';
+import { seededRandom } from '../support/seeded-random.js';
+import { createVirtualTime, type VirtualClock } from '../support/virtual-time.js';
 import { bytes, createWorld, getOf, NO_BYTES, operationOf, placementOf, putOf } from './fixture.js';
 
 export const NODES = ['n1', 'n2', 'n3'].map((id) => ({ id, zone: 'a' }));

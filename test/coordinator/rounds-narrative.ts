@@ -10,8 +10,8 @@ import type {
   ReadAnswer,
   ReplicaFailure,
 } from '../../src/io/messages/peer.js';
-import { Conversation } from '../conversation.js';
-import type { Stage } from '../golden.js';
+import { Conversation } from '../support/conversation.js';
+import type { Stage } from '../support/golden.js';
 import { readOne } from '../replica/fixtures.js';
 import { wrapPeer } from '../sim/wrap.js';
 import { getOf, NO_BYTES } from './fixture.js';

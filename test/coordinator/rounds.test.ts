@@ -11,7 +11,7 @@ import { encodeVersion, readVersion, type Version } from '../../src/core/records
 import type { NodeAnswer } from '../../src/io/messages/link.js';
 import type { LocalReplica } from '../../src/replica/local-replica.js';
 import { applyCall, applyOne } from '../replica/fixtures.js';
-import { type VirtualClock } from '../virtual-time.js';
+import { type VirtualClock } from '../support/virtual-time.js';
 import { bytes, getOf, NO_BYTES, operationOf, putOf } from './fixture.js';
 import { Cluster, KEY, NODES, recordFor, valueOf } from './rounds-cluster.js';
 

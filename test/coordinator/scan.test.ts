@@ -10,7 +10,7 @@ import {
 } from '../../src/core/records/record.js';
 import { encodeScanToken } from '../../src/core/scans/scan-token.js';
 import type { NodeFailure, NodePage, NodeScan } from '../../src/io/messages/link.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 import { bytes, createWorld, NO_BYTES, recordAt, START_MS, type World } from './fixture.js';
 import { MemoryPeer } from './memory-peer.js';
 

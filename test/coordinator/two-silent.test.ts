@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { createPlacement } from '../../src/core/cluster/placement.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 import { createWorld, getOf, NO_BYTES, START_MS, type World } from './fixture.js';
 import { MemoryPeer } from './memory-peer.js';
 

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { AnswerTimes } from '../../src/core/load/answer-times.js';
 import { LatencyEstimate } from '../../src/core/load/latency.js';
 import { orderPeers } from '../../src/core/load/peer-order.js';
-import { seededRandom } from '../seeded-random.js';
+import { seededRandom } from '../support/seeded-random.js';
 
 test('about one answer in a hundred takes longer than the p99 estimate, however fast the peer is', () => {
   for (const scaleMs of [0.2, 5, 400]) {

@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { bytesCodec, connect } from '../../src/index.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { eventually, freePorts, NodeProcess } from '../integration/processes.js';
+import { eventually, freePorts, NodeProcess } from '../support/processes.js';
 import { FaultyDisk, faultyDisksIn } from './faulty-disk.js';
 
 export interface DiskNode {

@@ -4,7 +4,7 @@ import { constants } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import type { Kv } from '../../src/index.js';
-import { eventually } from '../integration/processes.js';
+import { eventually } from '../support/processes.js';
 import { createStream } from '../sim/seed.js';
 import { DiskCluster } from './disk-cluster.js';
 

@@ -4,7 +4,7 @@ import { statSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { KvError, type Kv } from '../../src/index.js';
-import { eventually, KVCTL } from '../integration/processes.js';
+import { eventually, KVCTL } from '../support/processes.js';
 import { DiskCluster } from './disk-cluster.js';
 
 const MIB = 1024 * 1024;

@@ -14,7 +14,7 @@ import { drawShape } from '../sim/shape.js';
 import { SortedEntries } from '../sim/sorted-entries.js';
 import { Trace } from '../sim/trace.js';
 import { World } from '../sim/world.js';
-import { Stage } from '../watch/stage.js';
+import { Stage } from '../sim/stage.js';
 export const KEY = Buffer.from('key');
 export const PARTITION = partitionOf(hash32(KEY));
 

@@ -6,7 +6,7 @@ import { findTakenPort, startNodeProcess } from '../../cluster/node-process.js';
 import { withClient } from '../../cluster/node-view.js';
 import { withRecord, writeState } from '../../cluster/state/state.js';
 import { existingState, type Workplace } from '../../cluster/state/workplace.js';
-import { eventually } from '../integration/processes.js';
+import { eventually } from '../support/processes.js';
 
 const STANDBY = fileURLToPath(new URL('standby.js', import.meta.url));
 

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import type { Readable, Writable } from 'node:stream';
 import { fileURLToPath } from 'node:url';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
-import { eventually } from './processes.js';
+import { eventually } from '../support/processes.js';
 
 // Tests how a command and all its processes end. No cluster is needed: `held-command.ts` fakes the
 // lock.

@@ -8,7 +8,7 @@ import { afterAll, expect, test } from 'vitest';
 import { startNode } from '../../src/node/embedded.js';
 import { connect } from '../../src/index.js';
 import { silentLog } from '../../src/io/ports/log.js';
-import { freePorts, KVCTL } from './processes.js';
+import { freePorts, KVCTL } from '../support/processes.js';
 
 const folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
 const PATIENT = { timeoutMs: 40_000, connectTimeoutMs: 40_000 };

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
 import { connect } from '../../src/index.js';
 import { memoryLimitBytes } from '../../src/io/resources.js';
-import { eventually, freePorts, NodeProcess, ProcessCluster } from './processes.js';
+import { eventually, freePorts, NodeProcess, ProcessCluster } from '../support/processes.js';
 
 test('a node that waits for its seeds answers health checks, and stops on SIGTERM', async () => {
   const data = mkdtempSync(join(tmpdir(), 'quorate-serve-'));

@@ -2,7 +2,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect, type Kv, type KvError } from '../../src/index.js';
 import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
 import { NO_FAULT_SETTINGS } from '../../src/wire/messages/reports.js';
-import { eventually, ProcessCluster } from './processes.js';
+import { eventually, ProcessCluster } from '../support/processes.js';
 
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 

@@ -6,7 +6,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { crc32c } from '../../src/io/level/crc32c.js';
 import { inspectLog } from '../../src/io/level/level-log.js';
 import { levelStoreOpener } from '../../src/io/level/level-opener.js';
-import { seededRandom } from '../seeded-random.js';
+import { seededRandom } from '../support/seeded-random.js';
 
 const SEED = { seed: 4, numRuns: 300 };
 

@@ -21,7 +21,7 @@ import { lockFolder } from '../../src/io/level/folder-lock.js';
 import { keepLogs } from '../../src/io/level/kept-logs.js';
 import { levelStoreOpener, openLevelStore } from '../../src/io/level/level-opener.js';
 import { checkTable } from '../../src/io/level/level-table.js';
-import { seededRandom } from '../seeded-random.js';
+import { seededRandom } from '../support/seeded-random.js';
 
 const KEYS = Array.from({ length: 600 }, (_, i) =>
   Buffer.from(`key/${String(i).padStart(5, '0')}`),

@@ -6,7 +6,7 @@ import { expect } from 'vitest';
 import { rangesOfTables } from '../../src/io/level/level-manifest.js';
 import { openLevelStore } from '../../src/io/level/level-opener.js';
 import type { Store, StoreCursor, StoreEntry } from '../../src/io/ports/store.js';
-import { seededRandom } from '../seeded-random.js';
+import { seededRandom } from '../support/seeded-random.js';
 
 /** The smallest sizes that LevelDB takes, so that a short run has many compactions. */
 const SIZES = { writeBufferBytes: 256 * 1024, fileBytes: 1024 * 1024 };

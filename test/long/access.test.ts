@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { eventually, freePorts, KVCTL, NodeProcess } from '../integration/processes.js';
+import { eventually, freePorts, KVCTL, NodeProcess } from '../support/processes.js';
 
 // The tests tell one story, on one cluster.
 const MARK = 'hunter2marked';

@@ -7,7 +7,7 @@ import { connect } from '../../src/index.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { NO_FAULT_SETTINGS } from '../../src/wire/messages/reports.js';
 import { resultOf, startKvctl } from '../backup/kvctl.js';
-import { eventually, ProcessCluster } from '../integration/processes.js';
+import { eventually, ProcessCluster } from '../support/processes.js';
 
 const KEYS = 20_000;
 const PATIENCE_MS = 60_000;

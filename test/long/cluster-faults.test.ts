@@ -12,7 +12,7 @@ import {
   succeed,
   withClient,
 } from '../integration/cluster-script.js';
-import { eventually } from '../integration/processes.js';
+import { eventually } from '../support/processes.js';
 
 beforeAll(async () => {
   await succeed('up', '--base-port', String(layout.basePort));

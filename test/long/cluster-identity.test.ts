@@ -5,7 +5,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect } from '../../src/index.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { eventually, freePorts, NodeProcess } from '../integration/processes.js';
+import { eventually, freePorts, NodeProcess } from '../support/processes.js';
 
 let folder: string;
 let ports: number[];

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { expect, test } from 'vitest';
-import { eventually, freePorts } from '../integration/processes.js';
+import { eventually, freePorts } from '../support/processes.js';
 
 /**
  * V8 logs each collection and its reason, and its memory reducer would start after 100 ms, not 8 s.

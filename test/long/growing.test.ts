@@ -4,13 +4,7 @@ import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { expect, onTestFinished, test } from 'vitest';
 import type * as sdk from '../../src/index.js';
-import {
-  eventually,
-  freePorts,
-  KVCTL,
-  NodeProcess,
-  ProcessCluster,
-} from '../integration/processes.js';
+import { eventually, freePorts, KVCTL, NodeProcess, ProcessCluster } from '../support/processes.js';
 import { builtCheckout, kvctlOf } from '../released/checkout.js';
 
 const RELEASE = '4bc9043';

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { eventually, freePorts } from '../integration/processes.js';
+import { eventually, freePorts } from '../support/processes.js';
 import { ROOT } from '../released/releases.js';
 
 const PROGRAM = `

@@ -4,8 +4,8 @@ import { join } from 'node:path';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { connect } from '../../src/index.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { eventually, freePorts, NodeProcess } from '../integration/processes.js';
-import { kvctl } from '../observe/stage.js';
+import { eventually, freePorts, NodeProcess } from '../support/processes.js';
+import { kvctl } from '../support/observed-cluster.js';
 
 let folder: string;
 let ports: number[];

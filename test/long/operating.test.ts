@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
-import { eventually, freePorts, NodeProcess, ProcessCluster } from '../integration/processes.js';
+import { eventually, freePorts, NodeProcess, ProcessCluster } from '../support/processes.js';
 
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, expect, test, vi, type MockInstance } from 'vitest';
 import { connect, type ConnectOptions } from '../../src/index.js';
-import { eventually, freePorts, KVCTL } from '../integration/processes.js';
+import { eventually, freePorts, KVCTL } from '../support/processes.js';
 
 const PATIENT = { timeoutMs: 60_000, connectTimeoutMs: 60_000 };
 const running = new Set<ChildProcess>();

@@ -5,11 +5,11 @@ import { expect, test } from 'vitest';
 import { CaFolder } from '../../cli/cert/ca-folder.js';
 import { parseSetting } from '../../src/node/settings.js';
 import * as today from '../../src/index.js';
-import { eventually, KVCTL, ProcessCluster, type NodeProcess } from '../integration/processes.js';
+import { eventually, KVCTL, ProcessCluster, type NodeProcess } from '../support/processes.js';
 import { builtCheckout, kvctlOf } from '../released/checkout.js';
 import { loadModule } from '../released/releases.js';
 import { Load } from '../tls/load.js';
-import { askAs } from '../tls/secure-nodes.js';
+import { askAs } from '../support/secure-nodes.js';
 
 type Stage = 'released' | 'mixed' | 'secure';
 

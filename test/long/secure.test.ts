@@ -7,11 +7,11 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { placesOf } from '../../cluster/state/layout.js';
 import { findTakenPort } from '../../cluster/node-process.js';
 import { connect } from '../../src/index.js';
-import { eventually, freePorts, KVCTL, NodeProcess } from '../integration/processes.js';
+import { eventually, freePorts, KVCTL, NodeProcess } from '../support/processes.js';
 import { ROOT } from '../released/releases.js';
 import { Load } from '../tls/load.js';
 import { openTcp } from '../tls/raw-sockets.js';
-import { askAs, SecureNodes } from '../tls/secure-nodes.js';
+import { askAs, SecureNodes } from '../support/secure-nodes.js';
 
 const PYTHON = process.env['PYTHON'] ?? '/usr/bin/python3';
 const PYTHON_CLIENT = String.raw`

@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from 'vitest';
 import { PASSED_ON } from '../../src/client/locks/lease-record.js';
 import { connect } from '../../src/index.js';
-import { KVCTL, ProcessCluster } from '../integration/processes.js';
+import { KVCTL, ProcessCluster } from '../support/processes.js';
 import { builtCheckout, kvctlOf } from '../released/checkout.js';
 
 const checkout = builtCheckout('4bc9043');

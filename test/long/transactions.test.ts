@@ -5,8 +5,8 @@ import { loadSync } from '@grpc/proto-loader';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { Decisions } from '../../src/coordinator/transactions/decisions.js';
 import { connect, KvError, SagaAbort, type Kv } from '../../src/index.js';
-import { eventually } from '../integration/processes.js';
-import { SecureNodes } from '../tls/secure-nodes.js';
+import { eventually } from '../support/processes.js';
+import { SecureNodes } from '../support/secure-nodes.js';
 import { around } from '../transactions/interference.js';
 
 // Transactions as scripts, operators and other languages see them, on a real node in this process.

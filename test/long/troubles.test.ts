@@ -12,18 +12,12 @@ import type { Settings } from '../../cli/settings.js';
 import { connect } from '../../src/index.js';
 import { memoryStoreOpener } from '../../src/io/memory-store.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
-import {
-  eventually,
-  freePorts,
-  KVCTL,
-  NodeProcess,
-  ProcessCluster,
-} from '../integration/processes.js';
+import { eventually, freePorts, KVCTL, NodeProcess, ProcessCluster } from '../support/processes.js';
 import { DEPLOY, emptyQueries, panelQueries, promtool } from '../observe/promtool.js';
-import { kvctl, settingsFor, startStage, type Stage } from '../observe/stage.js';
+import { kvctl, settingsFor, startStage, type Stage } from '../support/observed-cluster.js';
 import { builtCheckout, kvctlOf } from '../released/checkout.js';
-import { days } from '../tls/identities.js';
-import { askAs, SecureNodes } from '../tls/secure-nodes.js';
+import { days } from '../support/identities.js';
+import { askAs, SecureNodes } from '../support/secure-nodes.js';
 
 /** These also depend on how busy the machine is. */
 const BY_TIMING = ['Slow', 'DiskSlow', 'Overloaded'];

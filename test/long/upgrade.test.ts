@@ -2,7 +2,7 @@ import { spawnSync } from 'node:child_process';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
-import { eventually, KVCTL, ProcessCluster, type NodeProcess } from '../integration/processes.js';
+import { eventually, KVCTL, ProcessCluster, type NodeProcess } from '../support/processes.js';
 import { builtCheckout, kvctlOf } from '../released/checkout.js';
 import { RELEASED, RELEASES, ROOT } from '../released/releases.js';
 

@@ -8,8 +8,8 @@ import { CatchUp } from '../../src/maintenance/anti-entropy/catch-up.js';
 import { ExchangeTurns } from '../../src/maintenance/anti-entropy/exchange-turns.js';
 import { Foreground } from '../../src/maintenance/foreground.js';
 import { DEFAULT_TEMPO } from '../../src/core/tempo.js';
-import { seededRandom } from '../seeded-random.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { seededRandom } from '../support/seeded-random.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 import type { FarPeer } from './far-peer.js';
 import { ALL_PARTITIONS, merged, NODES, put, ThreeReplicas, type Held } from './three-replicas.js';
 

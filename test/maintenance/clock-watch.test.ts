@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { silentLog } from '../../src/io/ports/log.js';
 import { createClockWatch, type ClockWatch } from '../../src/maintenance/gossip/clock-watch.js';
-import { createVirtualTime, type VirtualClock, type VirtualTime } from '../virtual-time.js';
+import { createVirtualTime, type VirtualClock, type VirtualTime } from '../support/virtual-time.js';
 
 /** A peer that answers pings by its own clock, with a delay in each direction. */
 class ClockPeer {

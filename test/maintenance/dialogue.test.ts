@@ -4,7 +4,7 @@ import { expect, test } from 'vitest';
 import type { Peer } from '../../src/io/messages/peer.js';
 import { Dialogue } from '../../src/maintenance/anti-entropy/dialogue.js';
 import { Pace } from '../../src/maintenance/pace.js';
-import { createVirtualTime, type VirtualTime } from '../virtual-time.js';
+import { createVirtualTime, type VirtualTime } from '../support/virtual-time.js';
 
 /** Answers each `keys` request with a different key. */
 function answering(nodeId: string, answer: () => object | Promise<object>): Peer {

@@ -7,7 +7,7 @@ import type {
   ReplicaFailure,
 } from '../../src/io/messages/peer.js';
 import type { RpcKind, RpcReply, RpcRequest } from '../../src/io/messages/peer-rpcs.js';
-import type { VirtualTime } from '../virtual-time.js';
+import type { VirtualTime } from '../support/virtual-time.js';
 
 const CUT_OFF: ReplicaFailure = { kind: 'failed', code: 'UNAVAILABLE', message: 'channel broken' };
 

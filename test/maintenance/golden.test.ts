@@ -1,4 +1,4 @@
-import { testNarratives } from '../golden.js';
+import { testNarratives } from '../support/golden.js';
 import { ClusterStage } from './narrative.js';
 
 testNarratives('maintenance/golden', () => new ClusterStage());

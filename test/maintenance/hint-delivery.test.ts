@@ -21,7 +21,7 @@ import {
   START_WALL_MS,
   type TestReplica,
 } from '../replica/fixtures.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 const POLL_MS = 500;
 

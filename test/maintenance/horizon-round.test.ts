@@ -12,7 +12,7 @@ import {
   type HorizonRounds,
 } from '../../src/maintenance/tombstones/horizon-round.js';
 import { bytes } from '../replica/fixtures.js';
-import { seededRandom } from '../seeded-random.js';
+import { seededRandom } from '../support/seeded-random.js';
 import type { FarPeer } from './far-peer.js';
 import { NODES, put, ThreeReplicas, type Held } from './three-replicas.js';
 

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { silentLog } from '../../src/io/ports/log.js';
 import { sleep } from '../../src/io/ports/timers.js';
 import { createLoop, untilAborted, type LoopOptions } from '../../src/maintenance/loop.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 const EVERY_MS = 100;
 

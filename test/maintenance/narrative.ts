@@ -3,8 +3,8 @@ import { partitionOf } from '../../src/core/cluster/placement.js';
 import { decodeRecord } from '../../src/core/records/record.js';
 import type { RpcKind, RpcReply, RpcRequest } from '../../src/io/messages/peer-rpcs.js';
 import { isReplicaFailure, type ApplyAnswer, type Peer } from '../../src/io/messages/peer.js';
-import { Conversation } from '../conversation.js';
-import type { Stage } from '../golden.js';
+import { Conversation } from '../support/conversation.js';
+import type { Stage } from '../support/golden.js';
 import { termsOf, wrapPeer } from '../sim/wrap.js';
 import { createDisk, NodeCluster } from './node-cluster.js';
 

@@ -17,8 +17,8 @@ import { WHOLE_STORE } from '../../src/replica/store/layout.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { DEFAULT_TEMPO } from '../../src/core/tempo.js';
 import { getOf, putOf, recordAt, START_MS } from '../coordinator/fixture.js';
-import { seededRandom } from '../seeded-random.js';
-import { createVirtualTime, type VirtualTime } from '../virtual-time.js';
+import { seededRandom } from '../support/seeded-random.js';
+import { createVirtualTime, type VirtualTime } from '../support/virtual-time.js';
 import { KNOWS } from '../../src/io/messages/link.js';
 
 const DELAY_MS = 1;

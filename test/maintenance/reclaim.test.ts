@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { silentLog } from '../../src/io/ports/log.js';
 import { createReclaim } from '../../src/maintenance/tombstones/reclaim.js';
 import type { ReplicaStatus } from '../../src/replica/replica-status.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 const EVERY_MS = 1_000;
 const MB = 1024 * 1024;

@@ -28,8 +28,8 @@ import {
   type TestReplica,
 } from '../replica/fixtures.js';
 import { said, treesOnDisk } from '../replica/tree-fixtures.js';
-import { seededRandom } from '../seeded-random.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { seededRandom } from '../support/seeded-random.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 import { FarPeer } from './far-peer.js';
 
 const KEY = bytes('key');

@@ -7,7 +7,7 @@ import { recordKey, segmentEntryKey } from '../../src/replica/store/layout.js';
 import { createFaultyDisk } from '../replica/faulty-disk.js';
 import { applyOne, bytes, closeReplica, openTestReplica, recordOf } from '../replica/fixtures.js';
 import { said, treesOnDisk } from '../replica/tree-fixtures.js';
-import { seededRandom } from '../seeded-random.js';
+import { seededRandom } from '../support/seeded-random.js';
 
 const KEY = bytes('key');
 const KEY_HASH = hash32(KEY);

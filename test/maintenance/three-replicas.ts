@@ -17,7 +17,7 @@ import {
   scanOf,
   START_WALL_MS,
 } from '../replica/fixtures.js';
-import { createVirtualTime, type VirtualTime } from '../virtual-time.js';
+import { createVirtualTime, type VirtualTime } from '../support/virtual-time.js';
 import { FarPeer } from './far-peer.js';
 
 export const NODES = ['n1', 'n2', 'n3'] as const;

@@ -3,7 +3,7 @@ import { findingsOf } from '../../cli/observe/findings.js';
 import type { Look, Running } from '../../cli/observe/look.js';
 import { reportNodes } from '../../cli/output/node-reports.js';
 import type { PeerStatusReport } from '../../src/wire/messages/reports.js';
-import { startStage } from './stage.js';
+import { startStage } from '../support/observed-cluster.js';
 
 const IDS = Array.from({ length: 100 }, (_, at) => `n${100 + at}`);
 

@@ -16,7 +16,7 @@ import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers, type Timers } from '../../src/io/ports/timers.js';
 import { OtlpExporter } from '../../src/observe/otlp.js';
 import { otlpSettings } from '../../src/node/otlp-settings.js';
-import { TestCa } from '../tls/identities.js';
+import { TestCa } from '../support/identities.js';
 import { startCollector } from './collector.js';
 
 const SPAN: Span = {

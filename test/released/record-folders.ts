@@ -6,7 +6,7 @@ import { pathToFileURL } from 'node:url';
 import { Level } from 'level';
 import type * as Sdk from 'quorate';
 import { NO_FAULT_SETTINGS } from '../../src/wire/messages/reports.js';
-import { eventually } from '../integration/processes.js';
+import { eventually } from '../support/processes.js';
 import { contentsOf } from './contents.js';
 import { ReleasedCluster } from './released-cluster.js';
 

@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { eventually, freePorts, NodeProcess } from '../integration/processes.js';
+import { eventually, freePorts, NodeProcess } from '../support/processes.js';
 import { kvctlOf } from './checkout.js';
 import { archiveFolders } from './record-folders.js';
 

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { NO_FAULT_SETTINGS, type FaultSettings } from '../../src/wire/messages/reports.js';
-import { eventually } from '../integration/processes.js';
+import { eventually } from '../support/processes.js';
 import { ReleasedCluster } from './released-cluster.js';
 import type { TappedStream } from './wire-tap.js';
 

@@ -1,7 +1,7 @@
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
-import { eventually, freePorts, NodeProcess } from '../integration/processes.js';
+import { eventually, freePorts, NodeProcess } from '../support/processes.js';
 import { WireTap } from './wire-tap.js';
 
 /**

@@ -2,9 +2,9 @@ import { execFileSync } from 'node:child_process';
 import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
-import { codeOf } from '../access/set-access.js';
-import { askAs, SecureNodes } from '../tls/secure-nodes.js';
-import { text } from '../wire/fake-node.js';
+import { codeOf } from '../support/set-access.js';
+import { askAs, SecureNodes } from '../support/secure-nodes.js';
+import { text } from '../support/fake-node.js';
 import { pathOfReleased, RELEASES } from './releases.js';
 
 const archiveOf = (release: string): string => pathOfReleased(release, 'secured.tar.gz');

@@ -4,7 +4,7 @@ import type { Introduction } from '../../src/io/messages/peer-rpcs.js';
 import { Claims } from '../../src/replica/membership/claims.js';
 import { PeerMemory } from '../../src/replica/membership/peer-memory.js';
 import type { Recognition } from '../../src/replica/membership/recognition.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 const incarnation = (wallMs: number): Uint8Array => {
   const bytes = Buffer.alloc(8);

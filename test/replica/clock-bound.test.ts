@@ -8,7 +8,7 @@ import {
   START_WALL_MS,
   type TestReplica,
 } from './fixtures.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 async function stampOf({ replica, time }: TestReplica) {
   const stamping = replica.stamp();

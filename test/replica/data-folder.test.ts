@@ -20,8 +20,8 @@ import {
 import { HorizonTable } from '../../src/replica/tombstones/horizon-table.js';
 import { RangeScans } from '../../src/replica/reads/range-scan.js';
 import { Trees } from '../../src/replica/merkle/trees.js';
-import { seededRandom } from '../seeded-random.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { seededRandom } from '../support/seeded-random.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 import { bytes, IDENTITY, recordOf, scanOf } from './fixtures.js';
 import { FOLDER_FORMAT } from '../../src/replica/store/folder-format.js';
 

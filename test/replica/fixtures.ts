@@ -17,8 +17,8 @@ import type {
 import type { StoreOpener } from '../../src/io/ports/store.js';
 import type { LocalReplica } from '../../src/replica/local-replica.js';
 import { openLocalReplica } from '../../src/replica/open-replica.js';
-import { seededRandom } from '../seeded-random.js';
-import { createVirtualTime, type VirtualTime } from '../virtual-time.js';
+import { seededRandom } from '../support/seeded-random.js';
+import { createVirtualTime, type VirtualTime } from '../support/virtual-time.js';
 import type { LocalReplicaOptions } from '../../src/replica/replica-options.js';
 
 export const START_WALL_MS = 1_700_000_000_000;

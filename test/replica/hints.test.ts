@@ -7,7 +7,7 @@ import type { Store, StoreBatch } from '../../src/io/ports/store.js';
 import { Hints, type HintBounds } from '../../src/replica/hints/hints.js';
 import { ALL_HINTS, hintKey, partsOfHint, PRESENT } from '../../src/replica/store/layout.js';
 import { markOf } from '../../src/replica/hints/hinted-keys.js';
-import { createVirtualTime, type VirtualTime } from '../virtual-time.js';
+import { createVirtualTime, type VirtualTime } from '../support/virtual-time.js';
 import { bytes } from './fixtures.js';
 
 const SAVED_MS = 20;

@@ -30,7 +30,7 @@ import { HorizonTable } from '../../src/replica/tombstones/horizon-table.js';
 import { PromisedBallots } from '../../src/replica/paxos/promised-ballots.js';
 import { Horizons, type HorizonsOptions } from '../../src/replica/tombstones/horizons.js';
 import { recordKey } from '../../src/replica/store/layout.js';
-import { seededRandom } from '../seeded-random.js';
+import { seededRandom } from '../support/seeded-random.js';
 import { applyCall } from './fixtures.js';
 
 /**

@@ -8,8 +8,8 @@ import type { ReplicaFailure } from '../../src/io/messages/peer.js';
 import { StoreError } from '../../src/io/ports/store.js';
 import { encodeHorizonEntry } from '../../src/replica/tombstones/horizon-table.js';
 import { horizonKey, recordKey, segmentEntryKey } from '../../src/replica/store/layout.js';
-import { seededRandom } from '../seeded-random.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { seededRandom } from '../support/seeded-random.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 import { closeGate, createFaultyDisk, type FaultyDisk } from './faulty-disk.js';
 import {
   applyCall,

@@ -3,7 +3,7 @@ import type { Peer, PeerEvents, ReadAnswer, ReadCall } from '../../src/io/messag
 import type { Introduction, IntroductionReply } from '../../src/io/messages/peer-rpcs.js';
 import { IntroducedPeer } from '../../src/replica/membership/introduced-peer.js';
 import { PeerMemory } from '../../src/replica/membership/peer-memory.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 const incarnation = (wallMs: number): Uint8Array => {
   const bytes = Buffer.alloc(8);

@@ -5,7 +5,7 @@ import { encodeRecord, versionOf } from '../../src/core/records/record.js';
 import { encodeVersion, ZERO_VERSION, type Version } from '../../src/core/records/version.js';
 import { memoryStoreOpener } from '../../src/io/memory-store.js';
 import { LockAges } from '../../src/replica/paxos/lock-ages.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 import {
   applyOne,
   bytes,

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { partitionOf } from '../../src/core/cluster/placement.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import type { ReadCall, ReplicaPage, ReplicaScan } from '../../src/io/messages/peer.js';
-import { seededRandom } from '../seeded-random.js';
+import { seededRandom } from '../support/seeded-random.js';
 import { closeGate, createFaultyDisk } from './faulty-disk.js';
 import {
   applyCall,

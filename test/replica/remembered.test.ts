@@ -19,8 +19,8 @@ import { KnownRecords } from '../../src/replica/commit/known-records.js';
 import { NewKeys } from '../../src/replica/commit/new-keys.js';
 import { RangeScans } from '../../src/replica/reads/range-scan.js';
 import { Trees } from '../../src/replica/merkle/trees.js';
-import { seededRandom } from '../seeded-random.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { seededRandom } from '../support/seeded-random.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 import { closeGate, createFaultyDisk, type FaultyDisk } from './faulty-disk.js';
 import {
   applyCall,

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import type { ReplicaPage } from '../../src/io/messages/peer.js';
 import { ScanQueue } from '../../src/replica/reads/scan-queue.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 const PAGE: ReplicaPage = { kind: 'page', entries: [], corrupt: [] };
 const AT_ONCE = 8;

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { SettledWall } from '../../src/replica/membership/settled-wall.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 const HOUR_MS = 3_600_000;
 

@@ -6,9 +6,9 @@ import { Keyspace } from '../../src/client/keyspace.js';
 import { parseRequestId } from '../../src/core/paxos/request-id.js';
 import { compareVersions, versionBelow, type Version } from '../../src/core/records/version.js';
 import { json, type Kv, type KvError } from '../../src/index.js';
-import { upTo } from '../apps/shared-store.js';
+import { upTo } from '../support/shared-store.js';
 import { around } from '../transactions/interference.js';
-import { onStage, type Stage } from '../watch/stage.js';
+import { onStage, type Stage } from '../sim/stage.js';
 import { moveClientsAway } from './storm.js';
 
 const KEYS = ['a', 'b', 'c'];

@@ -1,8 +1,8 @@
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { TestCa } from './identities.js';
-import { SecureNodes } from './secure-nodes.js';
+import { TestCa } from '../support/identities.js';
+import { SecureNodes } from '../support/secure-nodes.js';
 
 const urlOf = (file: string) => JSON.stringify(new URL(`../../src/${file}`, import.meta.url));
 

@@ -6,8 +6,8 @@ import { reconnectDelayMs } from '../../src/wire/channel/reconnect.js';
 import { CONNECTION_LIMITS as limits } from '../../src/wire/tls/connection-limits.js';
 import { Connections } from '../../src/wire/tls/connections.js';
 import { Strangers } from '../../src/wire/tls/strangers.js';
-import { seededRandom } from '../seeded-random.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { seededRandom } from '../support/seeded-random.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 function openConnections() {
   const time = createVirtualTime();

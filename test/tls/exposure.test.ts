@@ -3,8 +3,8 @@ import { identityNotes } from '../../cli/cert/identity-notes.js';
 import { serveMetrics } from '../../cli/serve/metrics.js';
 import { reportWithoutIdentity, warnOfExposure } from '../../src/node/exposure.js';
 import { silentLog } from '../../src/io/ports/log.js';
-import { days } from './identities.js';
-import { askAs, SecureNodes } from './secure-nodes.js';
+import { days } from '../support/identities.js';
+import { askAs, SecureNodes } from '../support/secure-nodes.js';
 
 describe('a node', () => {
   test.each([

@@ -20,7 +20,7 @@ import { connect } from '../../src/index.js';
 import { isSignedBy } from '../../src/wire/tls/certificate.js';
 import { endpointsOf, parseIdentity, type Identity } from '../../src/wire/tls/identity.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
-import { DAY_MS, TestCa } from './identities.js';
+import { DAY_MS, TestCa } from '../support/identities.js';
 
 const MEMBERS = parseSetting('members', 'n1=127.0.0.1:1/a,n2=[::1]:2/b,n3=localhost:3', 'members');
 let home: string;

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { parseIdentity, problemOf } from '../../src/wire/tls/identity.js';
-import { days, TestCa } from './identities.js';
-import { askAs, SecureNodes } from './secure-nodes.js';
+import { days, TestCa } from '../support/identities.js';
+import { askAs, SecureNodes } from '../support/secure-nodes.js';
 
 test('identities of different intermediate CAs accept each other while their chain is valid', async () => {
   const root = await TestCa.ofCompany();

@@ -3,9 +3,9 @@ import { connect as connectHttp2, constants, type ClientHttp2Session } from 'nod
 import { Duplex } from 'node:stream';
 import { describe, expect, test } from 'vitest';
 import { connect } from '../../src/index.js';
-import { eventually } from '../integration/processes.js';
+import { eventually } from '../support/processes.js';
 import { openTcp, openTls, verdictOn } from './raw-sockets.js';
-import { askAs, SecureNodes } from './secure-nodes.js';
+import { askAs, SecureNodes } from '../support/secure-nodes.js';
 
 async function connectAs(nodes: SecureNodes, name: string) {
   const identity = await nodes.ca.identity('writer', name);

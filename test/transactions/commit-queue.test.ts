@@ -7,7 +7,7 @@ import type { Part } from '../../src/core/transactions/transaction.js';
 import { SUCCEEDED } from '../../src/io/messages/link.js';
 import { sleep } from '../../src/io/ports/timers.js';
 import { getOf } from '../coordinator/fixture.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 function createQueue(timeoutMs: number) {
   const time = createVirtualTime();

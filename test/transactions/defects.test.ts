@@ -16,7 +16,7 @@ import { HeldMoment } from '../../src/replica/snapshots/held-moment.js';
 import { recordKey } from '../../src/replica/store/layout.js';
 import { SimBackups } from '../backup/sim-backups.js';
 import { SortedEntries } from '../sim/sorted-entries.js';
-import { onStage, type Stage } from '../watch/stage.js';
+import { onStage, type Stage } from '../sim/stage.js';
 import {
   around,
   beforeDecision,

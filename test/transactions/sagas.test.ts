@@ -5,7 +5,7 @@ import { hotel, type Partner } from '../apps/recipes/hotel.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
 import { clientOn, type Client } from '../apps/sim-client.js';
 import { callLike } from '../sim/wrap.js';
-import { onStage, type Stage } from '../watch/stage.js';
+import { onStage, type Stage } from '../sim/stage.js';
 import { Gate, losingAnswer } from './interference.js';
 
 function scene(

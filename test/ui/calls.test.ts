@@ -13,8 +13,8 @@ import { partitionOf } from '../../src/core/cluster/placement.js';
 import type { Consistency } from '../../src/core/quorums/consistency.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { connect, type Kv } from '../../src/index.js';
-import { eventually } from '../integration/processes.js';
-import { kvctl, startStage, type Stage } from '../observe/stage.js';
+import { eventually } from '../support/processes.js';
+import { kvctl, startStage, type Stage } from '../support/observed-cluster.js';
 import { openConsole, type ConsoleClient } from './console-client.js';
 
 const PATIENT = { timeout: 30_000 };

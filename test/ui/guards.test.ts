@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
-import { settingsFor } from '../observe/stage.js';
-import { SecureNodes } from '../tls/secure-nodes.js';
+import { settingsFor } from '../support/observed-cluster.js';
+import { SecureNodes } from '../support/secure-nodes.js';
 import { openConsole, type ConsoleClient } from './console-client.js';
 
 const TARGET = { key: 'guarded', level: 'QUORUM', via: '' } as const;

@@ -4,7 +4,7 @@ import { FakeCluster } from '../client/fake-cluster.js';
 import { outcomeUnderTime } from '../client/outcome-under-time.js';
 import type { SimNode } from '../sim/node.js';
 import { connectTo } from './sim-watcher.js';
-import { onStage } from './stage.js';
+import { onStage } from '../sim/stage.js';
 
 /** Follows a watch in the background. */
 class Seen<V> {

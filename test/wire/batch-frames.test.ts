@@ -16,7 +16,7 @@ import { v1 } from '../../src/wire/messages/messages.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
 import type { OutgoingCall } from '../../src/wire/channel/outgoing-call.js';
 import { RestOfBatch } from '../../src/wire/channel/batch-frame.js';
-import { recordOf, startFakeNode, text, until, type FakeNode } from './fake-node.js';
+import { recordOf, startFakeNode, text, until, type FakeNode } from '../support/fake-node.js';
 import { endOf, greet, openRaw, send } from './raw-client.js';
 import { startRawServer, type RawServer } from './raw-server.js';
 

@@ -7,7 +7,7 @@ import { FrameWriter } from '../../src/wire/channel/frame-writer.js';
 import { v1 } from '../../src/wire/messages/messages.js';
 import { KV_SERVICE } from '../../src/wire/messages/services.js';
 import { codeFromWire } from '../../src/wire/messages/status.js';
-import { recordOf, startFakeNode, text, until } from './fake-node.js';
+import { recordOf, startFakeNode, text, until } from '../support/fake-node.js';
 import { GET, greet, HELLO, openRaw, send, type RawChannel } from './raw-client.js';
 
 const VALUE_BYTES = 500_000;

@@ -11,7 +11,7 @@ import { ChannelClient, type ChannelClientOptions } from '../../src/wire/channel
 import { PROTOCOL_VERSION, v1 } from '../../src/wire/messages/messages.js';
 import { OutgoingCall } from '../../src/wire/channel/outgoing-call.js';
 import { KV_SERVICE } from '../../src/wire/messages/services.js';
-import { text, until } from './fake-node.js';
+import { text, until } from '../support/fake-node.js';
 import { startRawServer, type RawServer, type RawServerOptions } from './raw-server.js';
 
 class TestCall extends OutgoingCall {

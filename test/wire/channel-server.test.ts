@@ -25,7 +25,7 @@ import {
   until,
   welcomeOf,
   type FakeNode,
-} from './fake-node.js';
+} from '../support/fake-node.js';
 import { endOf, GET, greet, HELLO, openRaw, send } from './raw-client.js';
 import { ByteBudget } from '../../src/core/byte-budget.js';
 import { NO_SIZES } from '../../src/core/record-sizes.js';

@@ -9,8 +9,8 @@ import type { LinkState } from '../../src/io/messages/link.js';
 import { systemRandom } from '../../src/io/ports/random.js';
 import { ChannelClient } from '../../src/wire/channel/channel-client.js';
 import { KV_SERVICE } from '../../src/wire/messages/services.js';
-import { eventually, freePorts } from '../integration/processes.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { eventually, freePorts } from '../support/processes.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 /** A channel with real sockets, whose own timers are virtual. */
 function channelTo(endpoint: string) {

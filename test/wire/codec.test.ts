@@ -32,7 +32,7 @@ import {
   toGrpcStatus,
   WIRE_STATUS,
 } from '../../src/wire/messages/status.js';
-import { text } from './fake-node.js';
+import { text } from '../support/fake-node.js';
 import { written } from './written.js';
 
 const OPTIONS = { numRuns: 200, seed: 11 };

@@ -5,7 +5,7 @@ import { Client, compressionAlgorithms, credentials } from '@grpc/grpc-js';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { FrameStream } from '../../src/wire/channel/frame-stream.js';
 import { http2OfClient } from '../../src/wire/channel/http2-streams.js';
-import { startFakeNode, until, type FakeNode } from './fake-node.js';
+import { startFakeNode, until, type FakeNode } from '../support/fake-node.js';
 import { GET, greet, openRaw, send } from './raw-client.js';
 
 const MAX_BYTES = 20;

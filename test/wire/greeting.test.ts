@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { checkHello, helloOfClient, helloOfNode } from '../../src/wire/messages/greeting.js';
 import { v1 } from '../../src/wire/messages/messages.js';
-import { welcomeOf } from './fake-node.js';
+import { welcomeOf } from '../support/fake-node.js';
 
 const OWN = '00112233445566778899aabbccddeeff';
 const OTHER = 'ffeeddccbbaa99887766554433221100';

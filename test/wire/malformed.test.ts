@@ -6,7 +6,7 @@ import { v1 } from '../../src/wire/messages/messages.js';
 import { asIs, KV_SERVICE } from '../../src/wire/messages/services.js';
 import { fromGrpcStatus } from '../../src/wire/messages/status.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { recordOf, startFakeNode, text, type FakeNode } from './fake-node.js';
+import { recordOf, startFakeNode, text, type FakeNode } from '../support/fake-node.js';
 import { endOf, GET, greet, HELLO, openRaw, send } from './raw-client.js';
 
 let node: FakeNode;

@@ -25,7 +25,7 @@ import {
   version,
   welcomeOf,
   type FakeNode,
-} from './fake-node.js';
+} from '../support/fake-node.js';
 
 const EMPTY = new Uint8Array(0);
 const linker = createGrpcLinker({

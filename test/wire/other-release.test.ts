@@ -7,7 +7,7 @@ import { v1 } from '../../src/wire/messages/messages.js';
 import { statusFromWire, statusToWire } from '../../src/wire/messages/reports.js';
 import { PEER_SERVICE } from '../../src/wire/messages/services.js';
 import { codeFromWire, outcomeFromWire } from '../../src/wire/messages/status.js';
-import { startFakeNode, STATUS, until, welcomeOf, type FakeNode } from './fake-node.js';
+import { startFakeNode, STATUS, until, welcomeOf, type FakeNode } from '../support/fake-node.js';
 import { endOf, greet, openRaw, send, type RawChannel } from './raw-client.js';
 
 /** Field 99, of no bytes. No message has it. */

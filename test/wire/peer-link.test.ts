@@ -33,7 +33,7 @@ import {
   welcomeOf,
   type FakeNode,
   type FakeNodeOptions,
-} from './fake-node.js';
+} from '../support/fake-node.js';
 
 const PING = { from: 'n9', rumours: [] };
 

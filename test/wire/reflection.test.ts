@@ -6,7 +6,7 @@ import descriptor, {
   type IFileDescriptorProto,
 } from 'protobufjs-8/ext/descriptor.js';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { startFakeNode } from './fake-node.js';
+import { startFakeNode } from '../support/fake-node.js';
 
 const SOURCES = {
   'quorate.v1.Kv': 'proto/quorate.proto',

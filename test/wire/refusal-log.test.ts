@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { silentLog } from '../../src/io/ports/log.js';
 import { RefusalLog } from '../../src/wire/channel/refusal-log.js';
-import { createVirtualTime } from '../virtual-time.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 test('a client that is refused repeatedly is logged once, and again after a pause', async () => {
   const time = createVirtualTime();

@@ -20,7 +20,7 @@ import {
   encodeRpcReply,
 } from '../../src/wire/messages/rpc-codecs.js';
 import { v1 } from '../../src/wire/messages/messages.js';
-import { text } from './fake-node.js';
+import { text } from '../support/fake-node.js';
 
 const OPTIONS = { numRuns: 100, seed: 404 };
 

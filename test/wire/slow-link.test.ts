@@ -8,7 +8,7 @@ import { systemClock as clock } from '../../src/io/ports/clock.js';
 import { systemRandom as random } from '../../src/io/ports/random.js';
 import { systemTimers as timers } from '../../src/io/ports/timers.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
-import { recordOf, startFakeNode, text, until } from './fake-node.js';
+import { recordOf, startFakeNode, text, until } from '../support/fake-node.js';
 
 test('a link says that it is transferring while a large value trickles up or down', async () => {
   const node = await startFakeNode();

@@ -26,7 +26,7 @@ import {
   version,
   welcomeOf,
   type FakeNode,
-} from './fake-node.js';
+} from '../support/fake-node.js';
 
 let node: FakeNode;
 let client: UnaryClient;

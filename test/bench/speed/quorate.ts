@@ -7,7 +7,7 @@ import { isListening } from '../../../cluster/node-process.js';
 import { connect, type Kv } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
-import { eventually, freePorts, KVCTL } from '../../integration/processes.js';
+import { eventually, freePorts, KVCTL } from '../../support/processes.js';
 import { kvctlOf } from '../../released/checkout.js';
 import type { Launched, Processes } from './processes.js';
 

@@ -3,7 +3,7 @@ import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
 import { createClient, RESP_TYPES } from '@redis/client';
 import { isListening } from '../../../cluster/node-process.js';
-import { eventually, freePorts } from '../../integration/processes.js';
+import { eventually, freePorts } from '../../support/processes.js';
 import { below, keyOf, mustExist, putAll, runCallers, someValue } from './callers.js';
 import type { Processes } from './processes.js';
 import type { Store } from './task.js';

@@ -9,7 +9,7 @@ import { levelStoreOpener } from '../../src/io/level/level-opener.js';
 import { recordKey } from '../../src/replica/store/layout.js';
 import { NO_FAULT_SETTINGS, type NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { eventually, ProcessCluster } from './processes.js';
+import { eventually, ProcessCluster } from '../support/processes.js';
 
 // Checks that three real nodes find, report and repair differences.
 

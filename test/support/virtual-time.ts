@@ -1,5 +1,5 @@
-import type { Clock } from '../src/io/ports/clock.js';
-import type { Timers } from '../src/io/ports/timers.js';
+import type { Clock } from '../../src/io/ports/clock.js';
+import type { Timers } from '../../src/io/ports/timers.js';
 
 /** A wall clock that a test may set wrong. */
 export interface VirtualClock extends Clock {

@@ -1,4 +1,4 @@
-import type { Random } from '../src/io/ports/random.js';
+import type { Random } from '../../src/io/ports/random.js';
 
 /** The same random numbers on every run: mulberry32, with 32 bits of state. */
 export function seededRandom(seed: number): Random {

@@ -12,7 +12,7 @@ import { StoreError, type StoreBatch, type StoreOpener } from '../../src/io/port
 import { runNode, type NodeOptions, type RunningNode } from '../../src/node/run-node.js';
 import { InjectedFaults } from '../../src/wire/links/link-faults.js';
 import type { FaultSettings } from '../../src/wire/messages/reports.js';
-import { eventually, freePorts, KVCTL } from '../integration/processes.js';
+import { eventually, freePorts, KVCTL } from './processes.js';
 
 /** A node in this process. Its disk is in memory, and can be made slow, hung or full. */
 class StageNode {

@@ -8,7 +8,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { loadConfig } from '../../cli/serve/config.js';
 import { runNode, type RunningNode } from '../../src/node/run-node.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { eventually, freePorts } from '../integration/processes.js';
+import { eventually, freePorts } from '../support/processes.js';
 import { answerFactsOf } from './answer-facts.js';
 import { contentsOf, keyOfLine, readOneByOne } from './contents.js';
 import { pathOfReleased, readReleased, RELEASED, RELEASES, ROOT } from './releases.js';

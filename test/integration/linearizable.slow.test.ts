@@ -9,7 +9,7 @@ import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect, type Kv, type KvError } from '../../src/index.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { eventually, ProcessCluster } from './processes.js';
+import { eventually, ProcessCluster } from '../support/processes.js';
 
 // Uses LINEARIZABLE commands on three real nodes, from several processes at once.
 

@@ -10,10 +10,10 @@ import { systemTimers } from '../../src/io/ports/timers.js';
 import { createPeerLink, type PeerLinkState } from '../../src/wire/links/peer-link.js';
 import { dial } from '../../src/wire/tls/dial.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
-import { eventually } from '../integration/processes.js';
-import { days, TestCa, type IdentityOptions } from './identities.js';
+import { eventually } from '../support/processes.js';
+import { days, TestCa, type IdentityOptions } from '../support/identities.js';
 import { listening, openTcp, openTls, verdictOn } from './raw-sockets.js';
-import { askAs, SecureNodes } from './secure-nodes.js';
+import { askAs, SecureNodes } from '../support/secure-nodes.js';
 
 const ADMITTED = ['admitted', 'admitted', 'admitted'];
 

@@ -8,7 +8,7 @@ import { CaFolder } from '../../cli/cert/ca-folder.js';
 import { loadConfig } from '../../cli/serve/config.js';
 import { runNode, type RunningNode } from '../../src/node/run-node.js';
 import { parseIdentity } from '../../src/wire/tls/identity.js';
-import { eventually, freePorts, KVCTL } from '../integration/processes.js';
+import { eventually, freePorts, KVCTL } from '../support/processes.js';
 
 // The tests tell one story, on one folder.
 const cwd = mkdtempSync(join(tmpdir(), 'quorate-renewal-'));

@@ -3,10 +3,10 @@ import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { diagnose } from '../../cli/observe/doctor.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
-import { eventually } from '../integration/processes.js';
-import { TestCa } from '../tls/identities.js';
-import { askAs, SecureNodes } from '../tls/secure-nodes.js';
-import { kvctl, settingsFor } from './stage.js';
+import { eventually } from '../support/processes.js';
+import { TestCa } from '../support/identities.js';
+import { askAs, SecureNodes } from '../support/secure-nodes.js';
+import { kvctl, settingsFor } from '../support/observed-cluster.js';
 
 const KEY = Buffer.from('key');
 

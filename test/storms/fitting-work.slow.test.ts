@@ -4,9 +4,9 @@ import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { WaitQueue } from '../../src/core/load/wait-queue.js';
 import { Window } from '../../src/core/load/window.js';
 import type { Kv } from '../../src/index.js';
-import { upTo } from '../apps/shared-store.js';
+import { upTo } from '../support/shared-store.js';
 import { around } from '../transactions/interference.js';
-import { onStage } from '../watch/stage.js';
+import { onStage } from '../sim/stage.js';
 import { drawMix, failuresOf, type Mix } from './fitting-work.js';
 
 const SEEDS = Number(process.env['FITTING_SEEDS'] ?? 16);

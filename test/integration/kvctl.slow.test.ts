@@ -9,7 +9,7 @@ import { fileURLToPath } from 'node:url';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { runCommand } from '../../cli/run-command.js';
 import { connect, type Kv } from '../../src/index.js';
-import { eventually, freePorts, ProcessCluster } from './processes.js';
+import { eventually, freePorts, ProcessCluster } from '../support/processes.js';
 
 // Runs the built kvctl as people do, on three real nodes, and checks its output and exit codes.
 

@@ -6,11 +6,11 @@ import { DEFAULT_TEMPO, type Tempo } from '../../src/core/tempo.js';
 import type { ApplyAnswer } from '../../src/io/messages/peer.js';
 import type { Node } from '../../src/node/create-node.js';
 import { recordKey } from '../../src/replica/store/layout.js';
-import type { SimNode } from '../sim/node.js';
-import { drawShape } from '../sim/shape.js';
-import { Trace } from '../sim/trace.js';
-import { World } from '../sim/world.js';
-import { connectTo } from './sim-watcher.js';
+import type { SimNode } from './node.js';
+import { drawShape } from './shape.js';
+import { Trace } from './trace.js';
+import { World } from './world.js';
+import { connectTo } from '../watch/sim-watcher.js';
 
 export const NO_BYTES = new Uint8Array(0);
 

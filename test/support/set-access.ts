@@ -1,8 +1,8 @@
 import { ACCESS_KEY } from '../../src/core/access/access-record.js';
 import { formatVersion, type Version } from '../../src/core/records/version.js';
 import { KvError } from '../../src/index.js';
-import { eventually } from '../integration/processes.js';
-import { askAs, type SecureNodes } from '../tls/secure-nodes.js';
+import { eventually } from './processes.js';
+import { askAs, type SecureNodes } from './secure-nodes.js';
 
 export function accessBytes(fields: object): Uint8Array {
   return Buffer.from(JSON.stringify({ format: 1, ...fields }));

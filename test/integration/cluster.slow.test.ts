@@ -18,7 +18,7 @@ import {
   succeed,
   withClient,
 } from './cluster-script.js';
-import { kvctl } from '../observe/stage.js';
+import { kvctl } from '../support/observed-cluster.js';
 
 afterAll(cleanUp);
 

@@ -3,11 +3,11 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { identityNotes } from '../../cli/cert/identity-notes.js';
 import { serveMetrics } from '../../cli/serve/metrics.js';
 import { connect } from '../../src/index.js';
-import { eventually } from '../integration/processes.js';
-import { days, TestCa, type IdentityOptions } from './identities.js';
+import { eventually } from '../support/processes.js';
+import { days, TestCa, type IdentityOptions } from '../support/identities.js';
 import { Load } from './load.js';
 import { openTls, verdictOn } from './raw-sockets.js';
-import { askAs, SecureNodes } from './secure-nodes.js';
+import { askAs, SecureNodes } from '../support/secure-nodes.js';
 
 describe('three nodes under load', () => {
   let nodes: SecureNodes;

@@ -18,11 +18,11 @@ import { v1 } from '../../src/wire/messages/messages.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { asBuffer, asIs, KV_SERVICE } from '../../src/wire/messages/services.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
-import { eventually } from '../integration/processes.js';
-import { days } from '../tls/identities.js';
-import { SecureNodes } from '../tls/secure-nodes.js';
+import { eventually } from '../support/processes.js';
+import { days } from '../support/identities.js';
+import { SecureNodes } from '../support/secure-nodes.js';
 import { startCollector } from './collector.js';
-import { kvctl, settingsFor, startStage, type Stage } from './stage.js';
+import { kvctl, settingsFor, startStage, type Stage } from '../support/observed-cluster.js';
 
 let collector: Awaited<ReturnType<typeof startCollector>>;
 let stage: Stage;

@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs';
 import { expect, test } from 'vitest';
 import { bytesCodec, connect } from '../../src/index.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { ProcessCluster } from './processes.js';
+import { ProcessCluster } from '../support/processes.js';
 
 const KEYS = 150;
 const VALUE = randomBytes(1_000_000);

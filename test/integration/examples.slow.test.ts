@@ -3,7 +3,7 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { ProcessCluster } from './processes.js';
+import { ProcessCluster } from '../support/processes.js';
 
 const run = promisify(execFile);
 

@@ -6,7 +6,7 @@ import { runNode, type RunningNode } from '../../src/node/run-node.js';
 import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
 import { CONNECTION_LIMITS, type ConnectionLimits } from '../../src/wire/tls/connection-limits.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
-import { eventually, freePorts } from '../integration/processes.js';
+import { eventually, freePorts } from './processes.js';
 import { TestCa } from './identities.js';
 
 type Flags = Readonly<Record<string, unknown>>;
