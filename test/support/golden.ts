@@ -28,7 +28,7 @@ async function retell(text: string, stage: Stage): Promise<string> {
  * tree, not from dist. UPDATE_GOLDEN=1 rewrites them; review every line that changes.
  */
 export function testNarratives(folder: string, stageOf: (name: string) => Stage): void {
-  const url = new URL(`../../test/${folder}/`, import.meta.url);
+  const url = new URL(`../../../test/${folder}/`, import.meta.url);
   const names = readdirSync(url).filter((name) => name.endsWith('.txt'));
   test.for(names.sort())('%s is told as it happened', async (name) => {
     const file = new URL(name, url);
