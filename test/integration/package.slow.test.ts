@@ -27,7 +27,7 @@ describe('the package that npm pack makes', () => {
     const superfluous = files.filter(
       (file) =>
         !/^dist\/(?:src|cli|cluster|bundle)\/.*\.(?:c?js|c?js\.map|d\.c?ts)$|\.md$/.test(file) &&
-        !/^(?:cluster\/deploy\/|dist\/bundle\/ui\/)/.test(file) &&
+        !/^(?:cluster\/deploy\/|proto\/examples\/|dist\/bundle\/ui\/)/.test(file) &&
         !/^(?:cli\/ui\/console\.png|test\/bench\/\w+\.svg)$/.test(file) &&
         !['dist/proto/quorate.proto', 'dist/bundle/LICENSES', 'LICENSE', 'package.json'].includes(
           file,

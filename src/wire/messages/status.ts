@@ -63,6 +63,7 @@ const CODE_OF_GRPC: Readonly<Partial<Record<grpc, ErrorCode>>> = {
 
 const TRAILER_CODE = 'quorate-code';
 const TRAILER_OUTCOME = 'quorate-outcome';
+const TRAILER_RETRYABLE = 'quorate-retryable';
 const TRAILER_NODE = 'quorate-node';
 const TRAILER_RECEIPT = 'quorate-receipt-bin';
 const TRAILER_ADVICE = 'quorate-advice-bin';
@@ -105,6 +106,7 @@ export function toGrpcStatus(error: KvError, node: string): StatusObject {
   const metadata = new Metadata();
   metadata.set(TRAILER_CODE, error.code);
   metadata.set(TRAILER_OUTCOME, error.outcome);
+  metadata.set(TRAILER_RETRYABLE, String(error.retryable));
   metadata.set(TRAILER_NODE, (error.node ?? node).replace(/[^ -~]/g, '?'));
   if (error.receipt !== undefined) {
     const bytes = v1.Receipt.encode(receiptToWire(error.receipt)).finish();

@@ -1,0 +1,20 @@
+import { readFileSync } from 'node:fs';
+import { status } from '@grpc/grpc-js';
+import { expect, test } from 'vitest';
+import { ERROR_CODES, KvError, type ErrorCode } from '../../src/core/errors.js';
+import { toGrpcStatus } from '../../src/wire/messages/status.js';
+
+test('proto/README.md gives each error code the status and the trailer that a node sends', () => {
+  const rows = readFileSync('proto/README.md', 'utf8').matchAll(
+    /^\| `([A-Z_]+)` +\|(.*)\|(.*)\|$/gm,
+  );
+  const listed = [...rows].flatMap(([, name, retryable = '', final = '']) => [
+    ...(retryable.match(/\w+/g) ?? []).map((code) => `${code} ${name} true`),
+    ...(final.match(/\w+/g) ?? []).map((code) => `${code} ${name} false`),
+  ]);
+  const sent = Object.keys(ERROR_CODES).map((code) => {
+    const error = toGrpcStatus(new KvError(code as ErrorCode, ''), 'n1');
+    return `${code} ${status[error.code]} ${error.metadata.get('quorate-retryable').join()}`;
+  });
+  expect(listed.sort()).toEqual(sent.sort());
+});
