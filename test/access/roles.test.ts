@@ -7,7 +7,6 @@ import { ZERO_VERSION } from '../../src/core/records/version.js';
 import { reservedKey } from '../../src/core/reserved-keys.js';
 import { encodeScanToken } from '../../src/core/scans/scan-token.js';
 import { connect } from '../../src/index.js';
-import { CuttableCredentials } from '../../src/wire/channel/cuttable-credentials.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { v1 } from '../../src/wire/messages/messages.js';
 import { PEER_SERVICE } from '../../src/wire/messages/services.js';
@@ -39,13 +38,11 @@ beforeAll(async () => {
   for (const role of [...CALLERS, 'slow', 'unknown'].filter((each) => each !== 'plain')) {
     const identity = await nodes.ca.identity(role, `a-${role}`);
     identities.set(role, identity);
-    rawClients.set(
-      role,
-      new Client(
-        endpoint,
-        new CuttableCredentials(endpoint, { identity: new IdentitySource(identity) }),
-      ),
-    );
+    const { context } = new IdentitySource(identity).identity;
+    const tls = credentials.createFromSecureContext(context, {
+      checkServerIdentity: () => undefined,
+    });
+    rawClients.set(role, new Client(endpoint, tls, { 'grpc.ssl_target_name_override': 'n1' }));
   }
   await setAccess(nodes, { roles: ROLES });
 });

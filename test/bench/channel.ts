@@ -8,7 +8,6 @@ import { systemClock } from '../../src/io/ports/clock.js';
 import type { ApplyAnswer, ApplyCall, ApplySource } from '../../src/io/messages/peer.js';
 import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
-import { clientOptions } from '../../src/wire/client/grpc-options.js';
 import { v1 } from '../../src/wire/messages/messages.js';
 import { createPeerLink, type PeerLink } from '../../src/wire/links/peer-link.js';
 import { asBuffer, asIs, KV_SERVICE } from '../../src/wire/messages/services.js';
@@ -77,7 +76,11 @@ async function measure(): Promise<void> {
     };
   };
   const unaryCalls = Math.ceil(callCount / 20);
-  const unary = new Client(endpoint, credentials.createInsecure(), clientOptions(DEFAULT_LIMITS));
+  const unary = new Client(endpoint, credentials.createInsecure(), {
+    'grpc.enable_channelz': 0,
+    'grpc.enable_retries': 0,
+    'grpc.enable_http_proxy': 0,
+  });
   await runUnary(unary, 2_000);
   print('unary  ', await cost(unaryCalls, () => runUnary(unary, unaryCalls)));
   const peer = createPeerLink({

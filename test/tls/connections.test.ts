@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { Revocations } from '../../src/core/access/revocations.js';
 import { AuditLog } from '../../src/io/audit-log.js';
 import { silentLog } from '../../src/io/ports/log.js';
-import { reconnectDelayMs } from '../../src/wire/channel/reconnect.js';
+import { reconnectDelayMs } from '../../src/wire/connection/link-life.js';
 import { CONNECTION_LIMITS as limits } from '../../src/wire/tls/connection-limits.js';
 import { Connections } from '../../src/wire/tls/connections.js';
 import { Strangers } from '../../src/wire/tls/strangers.js';

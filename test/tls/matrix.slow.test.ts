@@ -165,7 +165,15 @@ describe.each([
     const next = await (await TestCa.create()).identity('admin', 'a');
     const tcp = openTcp(n1);
     await once(tcp, 'connect');
-    const dialled = resultOf(dial(tcp, n1, { identity }, (socket) => socket));
+    const dialled = resultOf(
+      dial(
+        tcp,
+        n1,
+        { identity },
+        (socket) => socket,
+        () => Promise.reject(new Error('unused')),
+      ),
+    );
     nodes.write('a', next);
     identity.refresh();
     expect(await dialled).toContain('replaced during the handshake');

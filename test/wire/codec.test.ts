@@ -264,23 +264,6 @@ describe('the numbers of error codes', () => {
     expect(codeFromWire(4_711 as v1.ErrorCode)).toBe('INTERNAL');
   });
 
-  test('a status of gRPC itself becomes a plain message that names the endpoint once', () => {
-    const refused = 'Error: connect ECONNREFUSED 127.0.0.1:1';
-    const told: Readonly<Record<string, string>> = {
-      [`No connection established. Last error: ${refused}. Resolution note: `]:
-        'connection refused',
-      'No connection established. Last error: Error: odd. Resolution note: none': 'odd',
-      'Name resolution failed for target dns:host:1': 'its name cannot be resolved',
-      'No connection established. Last error: Protocol error (2026-01-02T03:04:05.678Z). Resolution note: ':
-        'Protocol error',
-      'Connection dropped': 'Connection dropped',
-    };
-    for (const [details, words] of Object.entries(told)) {
-      const failure = { code: grpcStatus.UNAVAILABLE, details, metadata: new Metadata() };
-      expect(fromGrpcStatus(failure, 'host:1', 'none').message).toBe(`host:1: ${words}`);
-    }
-  });
-
   test('a status of gRPC itself has the outcome that the caller assumes', () => {
     const failure = { code: grpcStatus.UNAVAILABLE, details: 'gone', metadata: new Metadata() };
     expect(fromGrpcStatus(failure, 'host:1', 'unknown')).toMatchObject({

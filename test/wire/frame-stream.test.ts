@@ -4,7 +4,6 @@ import { PassThrough } from 'node:stream';
 import { Client, compressionAlgorithms, credentials } from '@grpc/grpc-js';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { FrameStream } from '../../src/wire/channel/frame-stream.js';
-import { http2OfClient } from '../../src/wire/channel/http2-streams.js';
 import { startFakeNode, until, type FakeNode } from '../support/fake-node.js';
 import { GET, greet, openRaw, send } from './raw-client.js';
 
@@ -58,7 +57,7 @@ describe('the HTTP/2 stream below a channel', () => {
   afterAll(() => node.server.close(500));
 
   test.each([
-    ['is found on both sides', compressionAlgorithms.identity, true],
+    ['is found by the server', compressionAlgorithms.identity, true],
     ['is left to grpc-js if the client compresses', compressionAlgorithms.gzip, false],
   ])('%s', async (_, algorithm, isBypassed) => {
     const bypass = vi.spyOn(FrameStream.prototype, 'bypass');
@@ -66,13 +65,10 @@ describe('the HTTP/2 stream below a channel', () => {
       'grpc.default_compression_algorithm': algorithm,
     });
     const channel = openRaw(client);
-    let wasRead: boolean | undefined;
-    channel.stream.on('metadata', () => (wasRead = http2OfClient(channel.stream)?.readableDidRead));
     greet(channel);
     await once(channel.stream, 'data');
     send(channel, { ...GET, id: 1 });
     await until(() => channel.answers.length === 1);
-    expect(wasRead).toBe(false);
     expect(bypass.mock.calls.map(([http2]) => http2 !== undefined)).toEqual([isBypassed]);
     bypass.mockRestore();
     channel.stream.cancel();

@@ -1,14 +1,15 @@
-import type { ErrorCode, KvError } from '../../core/errors.js';
+import { KvError, type ErrorCode } from '../../core/errors.js';
 import { TRANSFER_GAP_MS } from '../../core/load/tuning.js';
 import { FRAME_CUT_BYTES, type Limits } from '../../core/limits.js';
 import type { LinkState, Welcome } from '../../io/messages/link.js';
 import type { Incarnations } from '../../io/messages/peer.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
-import { afterCallback, type CancelTimer } from '../../io/ports/timers.js';
+import { afterCallback } from '../../io/ports/timers.js';
 import { incarnationsFromWire } from '../messages/rpc-fields.js';
 import { CallTable, DEFAULT_CHANNEL_BOUNDS, type ChannelBounds } from './call-table.js';
 import { ClientStream, type ClientStreamListener } from './client-stream.js';
-import type { ConnectStep } from './cuttable-credentials.js';
+import { isForeign, LinkLife, type LinkUser } from '../connection/link-life.js';
+import type { NodeConnection } from '../connection/node-connection.js';
 import { welcomeFromWire } from '../messages/codec.js';
 import { FrameWriter, LARGE_RECORD_BYTES, type OutgoingMessage } from './frame-writer.js';
 import { checkWelcome } from '../messages/greeting.js';
@@ -17,16 +18,7 @@ import type { OutgoingCall } from './outgoing-call.js';
 import { MAX_BATCH_CALLS, takeRest } from './batch-frame.js';
 import { toKvError } from '../messages/status.js';
 import type { DialOptions } from '../tls/dial.js';
-import { LAST_RETRY_MS, reconnectDelayMs } from './reconnect.js';
 
-/** Each step has a time of its own. A lookup takes 5 s for each name server that is dead. */
-const STEPS = {
-  lookup: { order: 0, timeoutMs: 30_000, failure: 'has a name whose lookup did not end' },
-  dial: { order: 1, timeoutMs: 5_000, failure: 'did not accept a connection' },
-  greeting: { order: 2, timeoutMs: 5_000, failure: 'sent no greeting' },
-} as const satisfies Record<ConnectStep, object>;
-/** A refused channel is tried again, but rarely: the other node may be reconfigured meanwhile. */
-const REFUSED_RETRY_MS = 5_000;
 /**
  * The timeout sent with a call is shorter than the caller's by up to this much. So the other side's
  * own timeout error, which says more, arrives in time.
@@ -67,31 +59,22 @@ export interface ChannelClientOptions extends Omit<SystemPorts, 'log'> {
 }
 
 /**
- * A long-lived stream to one node that carries many calls at once, and reconnects when it breaks.
+ * A long-lived stream to one node that carries many calls at once, over the connections of a `LinkLife`.
  * Each call is written at most once. If the stream breaks before the answer, the caller gets an
  * error. Only the caller knows whether the call may be repeated.
  */
-export class ChannelClient implements ClientStreamListener {
+export class ChannelClient implements ClientStreamListener, LinkUser {
   readonly #calls: CallTable;
+  readonly #life: LinkLife;
+  /** The stream in use. One that waits for its greeting is not. */
   #stream: ClientStream | undefined;
   #state: LinkState | undefined;
   #closed = false;
 
-  /**
-   * When the greeting was sent. It is written before the connection is established, and waits for
-   * it. That wait must not count as part of the round trip, which is used to measure the other
-   * side's clock.
-   */
+  /** When the latest greeting was sent. Its round trip measures the other side's clock. */
   #greetedAtMs = 0;
-  /** Whether the other side has greeted on the current stream. */
-  #greeted = false;
-  #step: ConnectStep = 'lookup';
-  #openedAtMs = 0;
   /** When a frame that is still incomplete last moved, in either direction. */
   #movedAtMs = -Infinity;
-  #failures = 0;
-  #cancelRetry: CancelTimer | undefined;
-  #cancelStep: CancelTimer | undefined;
 
   /** Calls that are not written yet. Settled ones stay in it with id 0. */
   #queue: OutgoingCall[] = [];
@@ -101,7 +84,9 @@ export class ChannelClient implements ClientStreamListener {
   constructor(private readonly options: ChannelClientOptions) {
     const { endpoint, bounds = DEFAULT_CHANNEL_BOUNDS, clock, timers } = options;
     this.#calls = new CallTable({ endpoint, bounds, clock, timers });
-    this.#connect();
+    const redials = options.retryRefused ? 'always' : 'unless-foreign';
+    this.#life = new LinkLife({ ...options, redials }, this);
+    this.#life.connect();
   }
 
   /** Undefined until the first attempt to connect has ended. */
@@ -174,27 +159,37 @@ export class ChannelClient implements ClientStreamListener {
     this.#closed = true;
     const message = `the channel to ${this.options.endpoint} was closed`;
     this.#state = closedState('UNAVAILABLE', message, true);
-    this.#cancelRetry?.();
+    this.#life.stop();
     await this.#calls.idle(graceMs);
-    this.#disconnect(message);
+    this.#life.close(new KvError('UNAVAILABLE', message));
   }
 
-  onStep(step: ConnectStep): void {
-    if (STEPS[step].order > STEPS[this.#step].order) this.#begin(step);
+  isWaiting(): boolean {
+    return this.#calls.size > 0;
   }
 
-  onConnected(): void {
+  onConnected(connection: NodeConnection): void {
     this.#greetedAtMs = this.options.clock.monotonicMs();
+    new ClientStream(connection, this.options, this).write(
+      new FrameWriter().hello(this.options.hello),
+    );
+  }
+
+  onDown(why: KvError): void {
+    this.#stream = undefined;
+    this.#queue = [];
+    this.#cancelledIds = [];
+    this.#calls.failAll('UNAVAILABLE', why.message);
+    const code = isForeign(why) || why.code === 'UNAUTHENTICATED' ? why.code : 'UNAVAILABLE';
+    this.#setState(closedState(code, why.message, isForeign(why) && !this.options.retryRefused));
   }
 
   onPart(): void {
     this.#movedAtMs = this.options.clock.monotonicMs();
   }
 
-  onFrame(frame: v1.AnswerFrame): void {
-    if (!this.#greeted && !this.#isWelcome(frame)) return;
-    if (!this.#readSender(frame)) return;
-    if (!this.#greeted) this.#onWelcome(frame.welcome as v1.Welcome);
+  onFrame(frame: v1.AnswerFrame, from: ClientStream): void {
+    if (!(from === this.#stream ? this.#readSender(frame, from) : this.#greet(frame, from))) return;
     const { answers } = frame;
     // With an empty frame the other side says that it has received a part of one.
     if (answers.length === 0 && !frame.welcome) this.onPart();
@@ -204,7 +199,7 @@ export class ChannelClient implements ClientStreamListener {
       const answer = answers[i] as v1.Answer;
       answered += 1 + answer.more;
       if (answer.more >= MAX_BATCH_CALLS || answered > MAX_ANSWERED_CALLS) {
-        this.#break(`${this.options.endpoint} answered ${answered} calls in a frame`);
+        from.connection.end(`answered ${answered} calls in a frame`);
         return;
       }
       for (let id = answer.id; id <= answer.id + answer.more; id++) {
@@ -222,65 +217,38 @@ export class ChannelClient implements ClientStreamListener {
     this.#scheduleFlush();
   }
 
-  onEnd(why: KvError): void {
-    if (why.code === 'WRONG_CLUSTER' || why.code === 'INCOMPATIBLE') this.#refuse(why);
-    // A refused identity is not final, because its file may be replaced at any time.
-    else this.#break(why.message, why.code);
-  }
-
-  #connect(): void {
-    const { endpoint, path, hello, limits, tls, clock } = this.options;
-    this.#greeted = false;
-    this.#stream = new ClientStream({ endpoint, path, limits, tls, listener: this });
-    this.#greetedAtMs = clock.monotonicMs();
-    this.#stream.write(new FrameWriter().hello(hello));
-    this.#begin('lookup');
-  }
-
-  #begin(step: ConnectStep): void {
-    const { endpoint, timers } = this.options;
-    const { timeoutMs, failure } = STEPS[step];
-    this.#step = step;
-    this.#cancelStep?.();
-    this.#cancelStep = timers.after(timeoutMs, () => {
-      this.#break(`${endpoint} ${failure} within ${timeoutMs} ms`);
-    });
-  }
-
-  /** Checks the first frame. False if the channel was closed because of it. */
-  #isWelcome(frame: v1.AnswerFrame): boolean {
-    const { endpoint, checkPeer } = this.options;
+  /** Takes the first frame of a stream. False if the stream has ended because of it. */
+  #greet(frame: v1.AnswerFrame, stream: ClientStream): boolean {
+    const { endpoint, checkPeer, clock } = this.options;
+    const { connection } = stream;
     if (!frame.welcome) {
-      this.#break(`${endpoint} sent no greeting in its first frame`);
+      connection.end('sent no greeting in its first frame');
       return false;
     }
-    const refusal =
-      checkWelcome(frame.welcome, endpoint) ?? checkPeer?.(welcomeFromWire(frame.welcome));
-    if (refusal !== undefined) this.#refuse(refusal);
-    return refusal === undefined;
+    const roundTripMs = clock.monotonicMs() - this.#greetedAtMs;
+    const welcome = welcomeFromWire(frame.welcome);
+    const refusal = checkWelcome(frame.welcome, endpoint) ?? checkPeer?.(welcome);
+    if (refusal !== undefined) connection.end(refusal);
+    if (refusal !== undefined || !this.#life.accept(connection, roundTripMs)) return false;
+    if (!this.#readSender(frame, stream)) return false;
+    this.#stream = stream;
+    this.#setState({ kind: 'open', welcome, roundTripMs });
+    return true;
   }
 
   /** Reads what the frame tells about its sender. False if the channel was closed because of it. */
-  #readSender(frame: v1.AnswerFrame): boolean {
-    const { endpoint, onSender } = this.options;
+  #readSender(frame: v1.AnswerFrame, from: ClientStream): boolean {
+    const { onSender } = this.options;
     if (onSender === undefined) return true;
     let incarnations: Incarnations | undefined;
     try {
       incarnations = incarnationsFromWire(frame);
     } catch (error) {
-      this.#break(`${endpoint} sent a malformed frame (${toKvError(error).message})`);
+      from.connection.end(`sent a malformed frame (${toKvError(error).message})`);
       return false;
     }
     onSender(incarnations, frame.commitCounter);
     return true;
-  }
-
-  #onWelcome(welcome: v1.Welcome): void {
-    this.#cancelStep?.();
-    this.#greeted = true;
-    this.#openedAtMs = this.options.clock.monotonicMs();
-    const roundTripMs = this.#openedAtMs - this.#greetedAtMs;
-    this.#setState({ kind: 'open', welcome: welcomeFromWire(welcome), roundTripMs });
   }
 
   /**
@@ -293,42 +261,6 @@ export class ChannelClient implements ClientStreamListener {
     }
     this.#queue = [];
     this.#setState(closedState('UNAVAILABLE', message, false));
-  }
-
-  #refuse({ code, message }: KvError): void {
-    const { retryRefused } = this.options;
-    this.#disconnect(message);
-    this.#setState(closedState(code, message, !retryRefused));
-    if (retryRefused) this.#retryAfter(REFUSED_RETRY_MS);
-  }
-
-  #break(message: string, cause?: ErrorCode): void {
-    const { clock, random } = this.options;
-    // A stream that was open for a while resets the backoff. One that breaks right after opening
-    // does not.
-    const stable = this.#greeted && clock.monotonicMs() - this.#openedAtMs > LAST_RETRY_MS;
-    this.#failures = stable ? 0 : this.#failures + 1;
-    this.#disconnect(message);
-    const code = cause === 'UNAUTHENTICATED' ? cause : 'UNAVAILABLE';
-    this.#setState(closedState(code, message, false));
-    const isFull = cause === 'OVERLOADED' && !this.#greeted;
-    this.#retryAfter(reconnectDelayMs(this.#failures, isFull, random.fraction()));
-  }
-
-  #retryAfter(delayMs: number): void {
-    if (this.#closed) return;
-    this.#cancelRetry = this.options.timers.after(delayMs, () => {
-      if (!this.#closed) this.#connect();
-    });
-  }
-
-  #disconnect(message: string): void {
-    this.#cancelStep?.();
-    this.#stream?.cancel();
-    this.#stream = undefined;
-    this.#queue = [];
-    this.#cancelledIds = [];
-    this.#calls.failAll('UNAVAILABLE', message);
   }
 
   #setState(state: LinkState): void {
@@ -397,6 +329,7 @@ export class ChannelClient implements ClientStreamListener {
       frame.call(message);
     }
     if (!frame.empty) stream.write(frame);
+    this.#life.expectAnswer();
     this.#queue = next === queue.length ? [] : queue.slice(next);
   };
 }

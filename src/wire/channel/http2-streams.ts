@@ -1,5 +1,5 @@
 import type { Http2Session, Http2Stream } from 'node:http2';
-import type { ClientDuplexStream, ServerDuplexStream, ServerUnaryCall } from '@grpc/grpc-js';
+import type { ServerDuplexStream, ServerUnaryCall } from '@grpc/grpc-js';
 import { FLOW_CONTROL_WINDOW_BYTES } from '../client/grpc-options.js';
 
 // grpc-js keeps the HTTP/2 stream of a call in private fields. Only this file knows them. If a
@@ -9,17 +9,6 @@ type ServerCall = ServerDuplexStream<Buffer, Buffer>;
 
 interface OfServer {
   readonly call?: { readonly stream?: Http2Stream; readonly incomingEncoding?: string };
-}
-
-/** From the outside in: interceptors, name resolution, retries, load balancing, the connection. */
-const PATH_OF_CLIENT = 'call.call.child.underlyingCalls.0.call.child.http2Stream';
-
-/** Undefined until the call has a connection. */
-export function http2OfClient(call: ClientDuplexStream<Buffer, Buffer>): Http2Stream | undefined {
-  return PATH_OF_CLIENT.split('.').reduce<unknown>(
-    (outer, field) => Reflect.get(Object(outer) as object, field),
-    call,
-  ) as Http2Stream | undefined;
 }
 
 /** Undefined if the client compresses its messages: those are left to grpc-js. */

@@ -3,13 +3,12 @@ import type { Limits } from '../../core/limits.js';
 
 /** Room in a message for everything besides its records. */
 const MESSAGE_SLACK_BYTES = 64 * 1024;
-/**
- * Bytes that may be sent before the receiver has read any of them: a few frames. For servers
- * `channel/http2-streams.ts` sets it.
- */
+/** Bytes that may be sent before the receiver has read any of them: a few frames. */
 export const FLOW_CONTROL_WINDOW_BYTES = 1024 * 1024;
+/** The same for a link that needs more. A link carries at most a window in each round trip. */
+export const MAX_WINDOW_BYTES = 8 * 1024 * 1024;
 
-/** A peer that hangs without closing its connection is noticed after at most the sum of the two. */
+/** A client that hangs without closing its connection is noticed after at most the sum of the two. */
 const KEEPALIVE_EVERY_MS = 5_000;
 const KEEPALIVE_TIMEOUT_MS = 4_000;
 
@@ -17,7 +16,7 @@ const KEEPALIVE_TIMEOUT_MS = 4_000;
  * Memory that HTTP/2 may use for one connection, in MB: several windows of frames in both
  * directions.
  */
-const SESSION_MEMORY_MB = 64;
+export const SESSION_MEMORY_MB = 64;
 /** Our clients open one channel and a few unary calls on a connection. */
 const MAX_CONCURRENT_STREAMS = 1_024;
 
@@ -25,7 +24,11 @@ export function maxMessageBytes(limits: Limits): number {
   return limits.maxFrameBytes + MESSAGE_SLACK_BYTES;
 }
 
-function messageOptions(limits: Limits): ChannelOptions {
+/**
+ * Sets no maximum connection age, because it would cut channels in use. Leaves channelz on, because
+ * forceShutdown of grpc-js finds only connections that channelz counts.
+ */
+export function serverOptions(limits: Limits): ChannelOptions {
   const bytes = maxMessageBytes(limits);
   return {
     'grpc.max_receive_message_length': bytes,
@@ -33,35 +36,6 @@ function messageOptions(limits: Limits): ChannelOptions {
     'grpc.keepalive_time_ms': KEEPALIVE_EVERY_MS,
     'grpc.keepalive_timeout_ms': KEEPALIVE_TIMEOUT_MS,
     'grpc-node.max_session_memory': SESSION_MEMORY_MB,
-  };
-}
-
-/**
- * Sets no maximum connection age, because it would cut channels in use. Leaves channelz on, because
- * forceShutdown of grpc-js finds only connections that channelz counts.
- */
-export function serverOptions(limits: Limits): ChannelOptions {
-  return {
-    ...messageOptions(limits),
     'grpc.max_concurrent_streams': MAX_CONCURRENT_STREAMS,
-  };
-}
-
-/**
- * Gives each client its own connection. Turns off retries, proxies and service configurations from
- * DNS.
- */
-export function clientOptions(limits: Limits): ChannelOptions {
-  return {
-    ...messageOptions(limits),
-    'grpc-node.flow_control_window': FLOW_CONTROL_WINDOW_BYTES,
-    'grpc.enable_channelz': 0,
-    'grpc.use_local_subchannel_pool': 1,
-    'grpc.enable_retries': 0,
-    // By default the pause grows to two minutes, during which calls fail although the node is back.
-    'grpc.initial_reconnect_backoff_ms': 200,
-    'grpc.max_reconnect_backoff_ms': 1_000,
-    'grpc.enable_http_proxy': 0,
-    'grpc.service_config_disable_resolution': 1,
   };
 }

@@ -1,26 +1,20 @@
-import {
-  Metadata,
-  status as grpcStatus,
-  type Client,
-  type ServiceError,
-  type StatusObject,
-} from '@grpc/grpc-js';
-import { KvError, type Outcome } from '../../core/errors.js';
+import { constants, type ClientHttp2Stream, type OutgoingHttpHeaders } from 'node:http2';
+import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
+import { DEFAULT_LIMITS } from '../../core/limits.js';
+import { FrameStream } from '../channel/frame-stream.js';
+import { MESSAGE_PREFIX_BYTES } from '../channel/frame-writer.js';
+import { beginCall } from '../connection/grpc-call.js';
+import { LinkLife, type LinkLifeOptions, type LinkUser } from '../connection/link-life.js';
+import type { NodeConnection } from '../connection/node-connection.js';
 import protobuf from '../messages/protobuf.js';
-import { asBuffer, asIs, type HealthService, type RawMethod } from '../messages/services.js';
+import type { HealthService, RawMethod } from '../messages/services.js';
 import { toKvError } from '../messages/status.js';
-import type { CuttableCredentials } from '../channel/cuttable-credentials.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import { maxMessageBytes } from './grpc-options.js';
 
 export type HealthAnswer = 'SERVING' | 'NOT_SERVING' | 'UNKNOWN';
 
-export interface Caller extends Pick<SystemPorts, 'clock' | 'timers'> {
-  readonly client: Client;
-  readonly credentials: CuttableCredentials;
-  readonly endpoint: string;
-  readonly timeoutMs: number;
-  readonly traceparent: string | undefined;
-}
+/** The header `grpc-timeout` has at most eight digits. */
+const MAX_SENT_TIMEOUT_MS = 99_999_999;
 
 export interface Encoded {
   finish(): Uint8Array;
@@ -30,106 +24,193 @@ export interface Decoder<T> {
   decode(bytes: Uint8Array): T;
 }
 
+interface Request {
+  readonly path: string;
+  readonly bytes: Uint8Array;
+  /** Assumed for a failure if the node did not report one. */
+  readonly outcome: Outcome;
+  /** Whether many messages answer it. The timeout then applies to each. */
+  readonly isStream: boolean;
+  /** If it throws, the call is cancelled and the error passed on. */
+  onMessage(bytes: Uint8Array): void;
+}
+
+interface RunningCall {
+  /** Does nothing if the call has been sent. */
+  send(connection: NodeConnection): void;
+  /** Does nothing if the call is under way on a connection that lives. */
+  lose(why: KvError): void;
+}
+
+/** Makes the calls to one node. It connects when a call needs that, and keeps no idle process alive. */
+export class Caller implements LinkUser {
+  readonly #life: LinkLife;
+  readonly #calls = new Set<RunningCall>();
+  #closed: KvError | undefined;
+
+  constructor(
+    readonly target: Omit<LinkLifeOptions, 'redials'>,
+    private readonly timeoutMs: number,
+    private readonly traceparent: string | undefined,
+  ) {
+    this.#life = new LinkLife({ ...target, redials: 'on-demand', patienceMs: timeoutMs }, this);
+  }
+
+  isWaiting(): boolean {
+    return this.#calls.size > 0;
+  }
+
+  onConnected(connection: NodeConnection): void {
+    // The timers of the calls hold the process.
+    connection.session.unref();
+    if (this.#life.accept(connection, 0)) for (const one of this.#calls) one.send(connection);
+  }
+
+  onDown(why: KvError): void {
+    for (const one of this.#calls) one.lose(why);
+  }
+
+  close(): void {
+    this.#closed = new KvError('CANCELLED', `the connection to ${this.target.endpoint} was closed`);
+    this.#life.close(this.#closed);
+    this.onDown(this.#closed);
+  }
+
+  /** Resolves when the call has ended without error. */
+  run(request: Request): Promise<void> {
+    const { endpoint: node, clock, timers } = this.target;
+    const { path, outcome, isStream } = request;
+    const deadlineMs = clock.monotonicMs() + this.timeoutMs;
+    return new Promise((resolve, reject) => {
+      let stream: ClientHttp2Stream | undefined;
+      let sentOn: NodeConnection | undefined;
+      const end = (failure: KvError | undefined): void => {
+        if (!this.#calls.delete(running)) return;
+        cancelTimer();
+        if (failure === undefined) return resolve();
+        stream?.close(constants.NGHTTP2_CANCEL);
+        reject(failure);
+      };
+      const fail = (code: ErrorCode, message: string, socketError?: string): void =>
+        end(new KvError(code, message, { outcome, node, socketError }));
+      const wait = () =>
+        timers.after(this.timeoutMs, () => fail('TIMED_OUT', this.#silence(stream !== undefined)));
+      let cancelTimer = wait();
+      const onFrame = (bytes: Uint8Array): void => {
+        if (!this.#calls.has(running)) return;
+        if (isStream) cancelTimer();
+        if (isStream) cancelTimer = wait();
+        try {
+          request.onMessage(bytes);
+        } catch (error) {
+          end(toKvError(error));
+        }
+      };
+      const running: RunningCall = {
+        send: (connection) => {
+          if (sentOn !== undefined) return;
+          sentOn = connection;
+          const headers = isStream ? {} : this.#headers(deadlineMs - clock.monotonicMs());
+          const sentBytes = () => request.bytes.length;
+          stream = beginCall(connection, { path, headers, outcome, sentBytes, onEnd: end });
+          new FrameStream(stream, maxMessageBytes(DEFAULT_LIMITS), {
+            onFrame,
+            onTooLarge: (problem) => fail('OVERLOADED', `${node} sent ${problem}`),
+          }).bypass(stream);
+          stream.end(asMessage(request.bytes));
+          this.#life.expectAnswer();
+        },
+        lose: (why) => {
+          if (sentOn !== undefined && sentOn.failure === undefined) return;
+          // A node that refuses the connection has seen no call.
+          if (why.code === 'UNAUTHENTICATED' || why.code === 'OVERLOADED') end(why);
+          else fail(why.code, why.message, why.socketError);
+        },
+      };
+      this.#calls.add(running);
+      if (this.#closed !== undefined) return running.lose(this.#closed);
+      const connection = this.#life.connect();
+      if (connection !== undefined) running.send(connection);
+    });
+  }
+
+  #headers(leftMs: number): OutgoingHttpHeaders {
+    const { traceparent } = this;
+    const timeout = `${Math.min(Math.max(Math.ceil(leftMs), 1), MAX_SENT_TIMEOUT_MS)}m`;
+    return { 'grpc-timeout': timeout, ...(traceparent === undefined ? {} : { traceparent }) };
+  }
+
+  #silence(wasSent: boolean): string {
+    const { step } = this.#life;
+    const to = wasSent || step === 'greeting' ? '' : ` to the ${step}`;
+    return `${this.target.endpoint}: no answer${to} within ${Math.round(this.timeoutMs) / 1_000} s`;
+  }
+}
+
+function asMessage(bytes: Uint8Array): Buffer {
+  const prefix = Buffer.alloc(MESSAGE_PREFIX_BYTES);
+  prefix.writeUInt32BE(bytes.length, 1);
+  return Buffer.concat([prefix, bytes]);
+}
+
 /** `outcome` is assumed for a failure if the node did not report one. */
 export async function call<T>(
   caller: Caller,
-  method: RawMethod,
+  { path }: Pick<RawMethod, 'path'>,
   request: Encoded,
   response: Decoder<T>,
   outcome: Outcome = 'none',
 ): Promise<T> {
-  const bytes = await unary(caller, method.path, asBuffer(request.finish()), outcome);
-  return decodeAnswer(caller, response, bytes, outcome);
+  let answer: Uint8Array | undefined;
+  const onMessage = (bytes: Uint8Array) => (answer = bytes);
+  await caller.run({ path, bytes: request.finish(), outcome, isStream: false, onMessage });
+  return decodeAnswer(caller, response, answer, outcome);
 }
 
-function decodeAnswer<T>(
-  { endpoint }: Caller,
-  response: Decoder<T>,
-  bytes: Buffer,
-  outcome: Outcome,
-): T {
-  try {
-    return response.decode(bytes);
-  } catch (cause) {
-    throw new KvError('INCOMPATIBLE', `${endpoint} sent an answer that cannot be decoded`, {
-      outcome,
-      node: endpoint,
-      cause,
-    });
-  }
-}
-
-/**
- * Resolves when the stream has ended without error. If `onMessage` throws, the stream is cancelled
- * and the error passed on.
- */
+/** Resolves when the stream has ended. If `onMessage` throws, the stream is cancelled. */
 export function eachMessage<T>(
   caller: Caller,
-  method: RawMethod,
+  { path }: RawMethod,
   request: Encoded,
   response: Decoder<T>,
   onMessage: (message: T) => void,
 ): Promise<void> {
-  const { client, endpoint, timeoutMs, timers } = caller;
-  const bytes = asBuffer(request.finish());
-  return new Promise((resolve, reject) => {
-    const stream = client.makeServerStreamRequest<Buffer, Buffer>(method.path, asIs, asIs, bytes);
-    const fail = (error: Error): void => {
-      cancelTimer();
-      reject(error);
-      stream.cancel();
-    };
-    const waitAgain = (): (() => void) =>
-      timers.after(timeoutMs, () => {
-        const message = `${endpoint} sent nothing for ${timeoutMs} ms`;
-        fail(new KvError('TIMED_OUT', message, { outcome: 'unknown', node: endpoint }));
-      });
-    let cancelTimer = waitAgain();
-    stream.on('data', (part: Buffer) => {
-      cancelTimer();
-      cancelTimer = waitAgain();
-      try {
-        onMessage(decodeAnswer(caller, response, part, 'unknown'));
-      } catch (error) {
-        fail(toKvError(error));
-      }
-    });
-    // Errors also arrive as a status.
-    stream.on('error', () => {});
-    stream.on('status', (status: StatusObject) => {
-      cancelTimer();
-      if (status.code === grpcStatus.OK) resolve();
-      else void caller.credentials.explain(status, 'unknown').then(reject);
-    });
+  return caller.run({
+    path,
+    bytes: request.finish(),
+    outcome: 'unknown',
+    isStream: true,
+    onMessage: (bytes) => onMessage(decodeAnswer(caller, response, bytes, 'unknown')),
   });
 }
 
-function unary(caller: Caller, path: string, bytes: Buffer, outcome: Outcome): Promise<Buffer> {
-  const { client, credentials, clock, timeoutMs, traceparent } = caller;
-  const metadata = new Metadata();
-  if (traceparent !== undefined) metadata.set('traceparent', traceparent);
-  // gRPC expects the deadline as a time of the wall clock.
-  const deadline = clock.wallMs() + timeoutMs;
-  return new Promise((resolve, reject) => {
-    const fail = (status: StatusObject): void =>
-      void credentials.explain(status, outcome).then(reject);
-    const settle = (error: ServiceError | null, answer?: Buffer): void => {
-      if (error !== null) fail(error);
-      else resolve(answer ?? Buffer.alloc(0));
-    };
-    client.makeUnaryRequest(path, asIs, asIs, bytes, metadata, { deadline }, settle);
-  });
+function decodeAnswer<T>(
+  caller: Caller,
+  response: Decoder<T>,
+  bytes: Uint8Array | undefined,
+  outcome: Outcome,
+): T {
+  const node = caller.target.endpoint;
+  try {
+    if (bytes === undefined) throw new Error('The call ended without a message.');
+    return response.decode(bytes);
+  } catch (cause) {
+    const message = `${node} sent an answer that cannot be decoded`;
+    throw new KvError('INCOMPATIBLE', message, { outcome, node, cause });
+  }
 }
 
+const HEALTH_CHECK = { path: '/grpc.health.v1.Health/Check' };
 const HEALTH_ANSWERS: readonly HealthAnswer[] = ['UNKNOWN', 'SERVING', 'NOT_SERVING'];
 
-/**
- * `grpc.health.v1.Health/Check`. Its two messages have one field each, so they are encoded by hand.
- */
-export async function health(caller: Caller, service: HealthService): Promise<HealthAnswer> {
-  const request = protobuf.Writer.create().uint32(10).string(service).finish();
-  const path = '/grpc.health.v1.Health/Check';
-  const reader = protobuf.Reader.create(await unary(caller, path, asBuffer(request), 'none'));
+/** The two messages of the health check have one field each, so they are encoded by hand. */
+export function health(caller: Caller, service: HealthService): Promise<HealthAnswer> {
+  const request = protobuf.Writer.create().uint32(10).string(service);
+  return call(caller, HEALTH_CHECK, request, { decode: decodeHealth });
+}
+
+function decodeHealth(bytes: Uint8Array): HealthAnswer {
+  const reader = protobuf.Reader.create(bytes);
   let status = 0;
   while (reader.pos < reader.len) {
     const tag = reader.uint32();

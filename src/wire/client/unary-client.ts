@@ -1,5 +1,4 @@
 import { KvError, type Outcome } from '../../core/errors.js';
-import { DEFAULT_LIMITS } from '../../core/limits.js';
 import type { MemberChange } from '../../core/members/member-change.js';
 import { systemClock, type Clock } from '../../io/ports/clock.js';
 import type { Version } from '../../core/records/version.js';
@@ -7,7 +6,6 @@ import type { Welcome } from '../../io/messages/link.js';
 import type { ChangeBegun, ChangeProgress } from '../../io/messages/member-rpcs.js';
 import { systemTimers, type Timers } from '../../io/ports/timers.js';
 import { versionToWire, welcomeFromWire } from '../messages/codec.js';
-import { clientOptions } from './grpc-options.js';
 import { v1 } from '../messages/messages.js';
 import {
   differenceFromWire,
@@ -54,7 +52,7 @@ import {
   type UnaryWriteOptions,
   type UnaryWritten,
 } from '../messages/unary-messages.js';
-import { CuttableCredentials } from '../channel/cuttable-credentials.js';
+import { systemRandom } from '../../io/ports/random.js';
 import type { IdentitySource } from '../tls/identity-source.js';
 import type { LoggedEvent, SlowResponse, Span } from '../../io/observations.js';
 import { plainMessage } from '../messages/plain-message.js';
@@ -62,7 +60,7 @@ import {
   call,
   eachMessage,
   health,
-  type Caller,
+  Caller,
   type Decoder,
   type Encoded,
   type HealthAnswer,
@@ -103,9 +101,8 @@ export interface UnaryClientOptions {
 /** Returns at once. The first call connects. */
 export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const { timeoutMs, identity, traceparent, clock = systemClock, timers = systemTimers } = options;
-  const credentials = new CuttableCredentials(endpoint, identity && { identity });
-  const client = credentials.client(clientOptions(DEFAULT_LIMITS));
-  const caller: Caller = { client, credentials, endpoint, timeoutMs, traceparent, clock, timers };
+  const target = { endpoint, tls: identity && { identity }, clock, timers, random: systemRandom };
+  const caller = new Caller(target, timeoutMs, traceparent);
   const plain = async <T>(
     method: RawMethod,
     request: Encoded,
@@ -270,9 +267,6 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
     },
     /** The standard gRPC health check. */
     health: (service: HealthService): Promise<HealthAnswer> => health(caller, service),
-    close(): void {
-      client.close();
-      credentials.cut();
-    },
+    close: (): void => caller.close(),
   };
 }

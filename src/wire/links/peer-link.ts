@@ -274,10 +274,7 @@ class ChannelPeer implements PeerLink, AnsweringPeer {
       this.#state = CONNECTED;
       this.#roundTripMs = state.roundTripMs;
     } else {
-      const refused =
-        state.code === 'UNAUTHENTICATED' ||
-        state.code === 'WRONG_CLUSTER' ||
-        state.code === 'INCOMPATIBLE';
+      const refused = state.code !== 'UNAVAILABLE';
       this.#state = { kind: refused ? 'refused' : 'connecting', reason: state.message };
     }
     this.options.onState?.(this.#state);

@@ -9,7 +9,6 @@ import {
 import type { Receipt } from '../../core/quorums/receipt.js';
 import { receiptFromWire, receiptToWire } from './codec.js';
 import { v1 } from './messages.js';
-import { plainDetails, socketErrorIn } from '../client/grpc-details.js';
 import { asBuffer } from './services.js';
 
 interface WireStatus {
@@ -135,19 +134,14 @@ export function fromGrpcStatus(
   failure: Pick<ServiceError, 'code' | 'details' | 'metadata'>,
   endpoint: string,
   outcome: Outcome,
+  proxy?: string,
 ): KvError {
   const { metadata } = failure;
   const code = textTrailer(metadata, TRAILER_CODE);
   if (code === undefined || !Object.hasOwn(WIRE_STATUS, code)) {
-    return new KvError(
-      CODE_OF_GRPC[failure.code] ?? 'INTERNAL',
-      `${endpoint}: ${plainDetails(failure.details)}`,
-      {
-        outcome,
-        node: endpoint,
-        socketError: socketErrorIn(failure.details),
-      },
-    );
+    const message = `${endpoint}: ${failure.details}${proxy ? ` (through ${proxy})` : ''}`;
+    const details = { outcome, node: endpoint };
+    return new KvError(CODE_OF_GRPC[failure.code] ?? 'INTERNAL', message, details);
   }
   const told = textTrailer(metadata, TRAILER_OUTCOME);
   const receipt = receiptTrailer(metadata);

@@ -1,5 +1,5 @@
 import { once } from 'node:events';
-import { connect as connectTcp, type Socket } from 'node:net';
+import type { Socket } from 'node:net';
 import { connect as connectTls, type TLSSocket } from 'node:tls';
 import { KvError } from '../../core/errors.js';
 import { systemClock } from '../../io/ports/clock.js';
@@ -36,8 +36,8 @@ export async function dial(
   endpoint: string,
   options: DialOptions,
   own: OwnSocket,
+  dialAgain: () => Promise<Socket>,
 ): Promise<Socket> {
-  const again = sameTarget(tcp);
   const { context, holder: self } = options.identity.refresh();
   const refuse = (why: string): KvError =>
     new KvError('UNAUTHENTICATED', `${endpoint} is not trusted: ${why}`, { node: endpoint });
@@ -80,16 +80,6 @@ export async function dial(
         'it answers without TLS. Start that node with --identity, or connect without one',
       );
     }
-    const plain = own(again());
-    await once(plain, 'connect');
-    return plain;
+    return dialAgain();
   }
-}
-
-/**
- * Returns a function that opens another connection to the address that `socket` is connected to.
- */
-export function sameTarget({ remoteAddress: host, remotePort: port }: Socket): () => Socket {
-  if (host === undefined || port === undefined) throw new Error('it closed the connection');
-  return () => connectTcp({ host, port, noDelay: true });
 }

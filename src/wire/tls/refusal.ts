@@ -26,10 +26,20 @@ export function refusalLine(nodeId: string, { kind, why }: Refusal): string {
 
 /** The error for the first bytes from a node; undefined if they are no refusal. */
 export function refusalIn(bytes: Buffer, endpoint: string): KvError | undefined {
-  const match = LINE.exec(bytes.toString('latin1'));
-  if (match === null) return undefined;
+  const text = bytes.toString('latin1');
+  const match = LINE.exec(text);
+  if (match === null) return http1In(text, endpoint);
   const code = match[1] === 'refused' ? 'UNAUTHENTICATED' : 'OVERLOADED';
   return new KvError(code, match[0], { node: endpoint });
+}
+
+/** A web server or proxy that does not speak HTTP/2 on this port. */
+function http1In(text: string, endpoint: string): KvError | undefined {
+  const status = /^HTTP\/1\.[01] ([ -~]{3,60})/.exec(text)?.[1];
+  if (status === undefined) return undefined;
+  const server = /^server: *([ -~]{1,60})/im.exec(text)?.[1] ?? 'a web server or proxy';
+  const message = `${endpoint}: ${server} answered HTTP ${status} in HTTP/1; it must pass on TCP or gRPC`;
+  return new KvError('UNAVAILABLE', message, { node: endpoint });
 }
 
 /** The first bytes that arrive, which stay there to be read. Rejects if the socket ends before. */

@@ -1,0 +1,88 @@
+import { STATUS_CODES } from 'node:http';
+import type { ClientHttp2Stream, IncomingHttpHeaders, OutgoingHttpHeaders } from 'node:http2';
+import { unescape } from 'node:querystring';
+import { Metadata } from '@grpc/grpc-js';
+import { KvError, type Outcome } from '../../core/errors.js';
+import { fromGrpcStatus } from '../messages/status.js';
+import type { NodeConnection } from './node-connection.js';
+
+/** The default of nginx's `client_max_body_size`. To a proxy, a whole channel is one body. */
+const USUAL_BODY_LIMIT_BYTES = 1024 * 1024;
+const BODY_LIMIT_ADVICE = 'it must not limit the size of a body (nginx: client_max_body_size 0)';
+
+export interface GrpcCallOptions {
+  readonly path: string;
+  readonly headers?: OutgoingHttpHeaders;
+  /** Assumed for a failure if the node did not report one. */
+  readonly outcome: Outcome;
+  /** The bytes of the request so far. */
+  sentBytes(): number;
+  /** Called once, after the last message. Data that follows a failure is not from a node. */
+  onEnd(failure: KvError | undefined): void;
+}
+
+/**
+ * Begins a gRPC call (grpc/doc/PROTOCOL-HTTP2.md). The caller writes and reads its messages. The
+ * client of grpc-js is not used: it dials by rules of its own, and hides what a proxy has answered.
+ */
+export function beginCall(connection: NodeConnection, call: GrpcCallOptions): ClientHttp2Stream {
+  const { endpoint: node, tls } = connection.target;
+  const { outcome } = call;
+  const stream = connection.session.request({
+    ':method': 'POST',
+    ':scheme': tls === undefined ? 'http' : 'https',
+    ':authority': node,
+    ':path': call.path,
+    'content-type': 'application/grpc',
+    te: 'trailers',
+    ...call.headers,
+  });
+  /** Nodes send no `server` header. */
+  let proxy: string | undefined;
+  let trailers: IncomingHttpHeaders | undefined;
+  let hasEnded = false;
+  const end = (failure: KvError | undefined): void => {
+    if (!hasEnded) call.onEnd(failure);
+    hasEnded = true;
+  };
+  const fail = (what: string): void =>
+    end(new KvError('UNAVAILABLE', `${node}: ${what}`, { outcome, node }));
+
+  stream.on('response', (headers) => {
+    const { ':status': status = 0, server } = headers;
+    if (server !== undefined) proxy = `the proxy ${String(server)}`;
+    if (headers['grpc-status'] !== undefined) trailers = headers;
+    else if (status !== 200 || !headers['content-type']?.startsWith('application/grpc')) {
+      const answer = `${proxy ?? 'a proxy'} answered HTTP ${status} ${STATUS_CODES[status] ?? ''}`;
+      fail(`${answer}; ${status === 413 ? BODY_LIMIT_ADVICE : 'it has reached no node'}`);
+    }
+  });
+  stream.on('trailers', (headers: IncomingHttpHeaders) => (trailers = headers));
+  const onOver = (): void => {
+    if (trailers !== undefined) return end(failureIn(trailers, node, proxy, outcome));
+    if (connection.session.destroyed || connection.failure !== undefined)
+      return fail('the connection broke');
+    const sent = call.sentBytes();
+    const guess = `, probably as too large (HTTP 413): ${BODY_LIMIT_ADVICE}`;
+    const isAtLimit = proxy !== undefined && sent > USUAL_BODY_LIMIT_BYTES;
+    fail(`${proxy ?? 'it'} cut the call after ${sent} bytes${isAtLimit ? guess : ''}`);
+  };
+  // An error is followed by `close`.
+  return stream
+    .on('error', () => {})
+    .on('end', onOver)
+    .on('close', onOver);
+}
+
+function failureIn(
+  trailers: IncomingHttpHeaders,
+  endpoint: string,
+  proxy: string | undefined,
+  outcome: Outcome,
+): KvError | undefined {
+  const code = Number(trailers['grpc-status']);
+  if (code === 0) return undefined;
+  const details = unescape(String(trailers['grpc-message'] ?? `gRPC status ${code}`));
+  const status = { code, details, metadata: Metadata.fromHttp2Headers(trailers) };
+  return fromGrpcStatus(status, endpoint, outcome, proxy);
+}
