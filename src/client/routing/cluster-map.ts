@@ -17,8 +17,10 @@ import { costOf, NO_REPLICA, type RouteRequest } from './route-cost.js';
 const SLOW_FACTOR = 3;
 const SLOW_MARGIN_MS = 10;
 
-/** A node that leaves the cluster gets this long to answer what it has been sent. */
+/** A link that is no longer needed gets this long for the answers to what it has sent. */
 const LEAVE_MS = 1_000;
+/** Links to one endpoint that may be connecting at once. A balancer may give one to a frozen node. */
+const MAX_PENDING_LINKS = 2;
 /** Pause before asking again whether unconnected members have moved to other addresses. */
 const READ_LIST_AGAIN = { baseMs: 2_000, maxMs: 30_000 };
 /** Pause before asking again for the identity of a cluster that is still choosing it. */
@@ -35,8 +37,10 @@ export interface ClusterEvents {
 
 /**
  * Knows the nodes of the cluster: which are connected, which replicate a key, and which to ask.
- * Starts from the endpoints that the user named. The first node that answers names the other
- * members.
+ *
+ * The endpoints that the user named are only a way in: each may be a name for several nodes, a
+ * balancer or a tunnel. The first node that answers names the members, and each gets a link to its
+ * own address. A link to another endpoint stands in for its node until that one is open.
  */
 export class ClusterMap {
   readonly #linker: Linker;
@@ -98,6 +102,21 @@ export class ClusterMap {
   open(endpoints: readonly string[]): void {
     this.#endpoints = endpoints;
     for (const endpoint of endpoints) this.#openLink(endpoint);
+  }
+
+  /** The endpoints that may lead to a member that is not connected. */
+  get waysIn(): readonly string[] {
+    if (this.#closed || this.#isComplete) return [];
+    return this.#endpoints.filter((at) => !this.#isMemberAddress(at) && !this.#isGivenUp(at));
+  }
+
+  /** Opens one more link to each of {@link waysIn}. It stays if it reaches a further node. */
+  dialAgain(): void {
+    for (const endpoint of this.waysIn) {
+      const pending = this.#nodes.filter((node) => node.endpoint === endpoint && !node.open);
+      if (pending.length >= MAX_PENDING_LINKS) this.#drop(pending[0] as NodeState);
+      this.#add(endpoint);
+    }
   }
 
   /** The ids of a key's replicas, in the order of the preference list. */
@@ -219,12 +238,10 @@ export class ClusterMap {
    * closes the link.
    */
   lookForMoved(nowMs: number): void {
+    this.#linkMembers();
     if (nowMs < this.#readListAgainMs || this.#listLink !== undefined) return;
-    if (this.#byMember.every((node) => node?.open === true)) {
-      this.#listReads = 0;
-      return;
-    }
-    this.greetAgain(nowMs);
+    if (this.#isComplete) this.#listReads = 0;
+    else this.greetAgain(nowMs);
   }
 
   /** Reads a new greeting of a connected node, with the member list and the identity. */
@@ -258,10 +275,25 @@ export class ClusterMap {
     await Promise.all(this.#nodes.map((node) => node.link.close(0)));
   }
 
+  get #isComplete(): boolean {
+    return this.#byMember.every((node) => node?.open === true);
+  }
+
+  #isMemberAddress(endpoint: string): boolean {
+    return this.#welcome?.members.some(({ address }) => address === endpoint) === true;
+  }
+
+  #isGivenUp(endpoint: string): boolean {
+    return this.#givenUp.some((refused) => refused.endpoint === endpoint);
+  }
+
   /** `memberId` is the member that is expected at this endpoint. */
   #openLink(endpoint: string, memberId?: string): void {
     if (this.#nodes.some((node) => node.endpoint === endpoint)) return;
-    if (this.#givenUp.some((refused) => refused.endpoint === endpoint)) return;
+    if (!this.#isGivenUp(endpoint)) this.#add(endpoint, memberId);
+  }
+
+  #add(endpoint: string, memberId?: string): void {
     const node = new NodeState(endpoint, memberId);
     this.#nodes.push(node);
     this.#connect(node);
@@ -281,10 +313,10 @@ export class ClusterMap {
       this.#onGreeting(node, state.welcome, state.roundTripMs);
     } else {
       node.closed(state);
-      if (state.fatal) {
-        this.#givenUp.push({ endpoint: node.endpoint, code: state.code, message: state.message });
-        this.#drop(node);
-      }
+      const { endpoint } = node;
+      if (state.fatal) this.#givenUp.push({ endpoint, code: state.code, message: state.message });
+      const isSpare = this.#nodes.some((other) => other !== node && other.endpoint === endpoint);
+      if (state.fatal || (isSpare && node.isUnreachable)) this.#drop(node);
     }
     if (this.#welcome !== undefined && !this.#nodes.some(({ open }) => open)) {
       // Endpoints that were dropped as second names of a node may lead elsewhere by now.
@@ -342,20 +374,19 @@ export class ClusterMap {
       node.refused(welcome, foreign.code, `${node.endpoint} ${foreign.why}`);
       return;
     }
-    const twin = this.#nodes.find((other) => other !== node && other.nodeId === welcome.nodeId);
-    if (twin?.open === true) {
-      // Two names of one node, such as localhost and 127.0.0.1. One link is enough.
+    const others = this.#nodes.filter(
+      (other) => other !== node && (other.nodeId ?? other.memberId) === welcome.nodeId,
+    );
+    const twin = others.find(({ open }) => open);
+    // One link to a node is enough, and its own address is the best way to it.
+    if (twin !== undefined && (twin.isDirect || !node.isAddressOf(welcome))) {
       this.#drop(node);
       return;
     }
-    if (twin !== undefined) this.#drop(twin);
     node.opened(welcome);
     node.measured(roundTripMs);
-    // Stop looking for this member at other addresses.
-    for (const other of this.#nodes) {
-      const isElsewhere = other.nodeId === undefined && other.memberId === welcome.nodeId;
-      if (other !== node && isElsewhere) this.#drop(other);
-    }
+    for (const other of others)
+      if (other === twin || !this.#isMemberAddress(other.endpoint)) this.#drop(other, LEAVE_MS);
     this.#learnFrom(welcome);
     this.#markSlowNodes();
     this.#events.onOpen(node, welcome, roundTripMs);
@@ -365,17 +396,9 @@ export class ClusterMap {
     if (this.#identity === '') this.#identity = welcome.clusterIdentity ?? '';
     const known = this.#welcome;
     if (known === undefined || hasNewerList(welcome, known)) this.#adopt(welcome);
-    else if (
-      this.#nodes.some((node) => node.open && known.members.every(({ id }) => id !== node.name))
-    )
-      this.#adopt(known);
-    else this.#matchMembers();
+    else this.#linkMembers();
   }
 
-  /**
-   * Adopts the member list of `welcome`: connects to members that are new or have moved, and drops
-   * nodes that are no longer members.
-   */
   #adopt(welcome: Welcome): void {
     this.#welcome = welcome;
     this.#placement = createPlacement(
@@ -384,26 +407,34 @@ export class ClusterMap {
       welcome.placementVersion,
     );
     this.#coordinators = coordinatorsOf(this.#placement);
-    const ids = new Set(welcome.members.map((member) => member.id));
+    this.#linkMembers();
+  }
+
+  /** Gives each member its own link. Drops those to former members and to former addresses. */
+  #linkMembers(): void {
+    const members = this.#placement?.members ?? [];
+    const ids = new Set(members.map((member) => member.id));
     const hasOpenMember = this.#nodes.some((node) => node.open && ids.has(node.name));
     for (const node of this.#nodes) {
       const id = node.nodeId ?? node.memberId;
       // A node that has left still tells the list, so it is kept until a member is connected.
-      if (id !== undefined && !ids.has(id) && (hasOpenMember || !node.open))
-        this.#drop(node, LEAVE_MS);
+      const hasLeft = id !== undefined && !ids.has(id) && (hasOpenMember || !node.open);
+      const hasMoved = node.memberId !== undefined && !this.#isMemberAddress(node.endpoint);
+      if (hasLeft || (hasMoved && !node.open)) this.#drop(node, LEAVE_MS);
     }
     this.#matchMembers();
-    this.#placement.members.forEach((member, index) => {
-      if (this.#byMember[index]?.open !== true) this.#openLink(member.address, member.id);
+    members.forEach((member, index) => {
+      const node = this.#byMember[index];
+      if (node?.open !== true || !node.isDirect) this.#openLink(member.address, member.id);
     });
   }
 
   #matchMembers(): void {
     const members = this.#placement?.members ?? [];
     this.#byMember = members.map((member) => {
-      const node = this.#nodes.find((candidate) => candidate.nodeId === member.id);
-      if (node !== undefined) node.zone = member.zone;
-      return node;
+      const known = this.#nodes.filter((candidate) => candidate.nodeId === member.id);
+      for (const node of known) node.zone = member.zone;
+      return known.find(({ open }) => open) ?? known[0];
     });
   }
 

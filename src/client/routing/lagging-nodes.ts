@@ -14,6 +14,8 @@ import type { NodeState } from './node-state.js';
 const PROBE_OPTIONS = { ...PLAIN, level: 'QUORUM' } as const;
 /** A probe goes to this many other nodes: of five replicas, a second one may be silent. */
 const OTHERS_PROBED = 2;
+/** Between the dials for another node. Several fit into the usual timeout of a request. */
+const DIAL_BACKOFF = { baseMs: 100, maxMs: 1_000 };
 
 /** Resolves with whether the node has answered it. */
 type Probe = (node: NodeState) => Promise<boolean>;
@@ -44,6 +46,8 @@ interface Surroundings {
 export class LaggingNodes {
   /** For each node that holds calls open: what each of them does when the node lags. */
   readonly #held = new Map<NodeState, Set<() => void>>();
+  #isLookingForOther = false;
+  #dials = 0;
 
   constructor(private readonly connection: Surroundings) {}
 
@@ -53,11 +57,14 @@ export class LaggingNodes {
    */
   suspect(node: NodeState, key: Uint8Array, leastMs = MIN_SILENCE_MS): void {
     const { connection } = this;
-    if (connection.nowMs() - node.probedAtMs < SILENCE_MS.plain) return;
+    const mayProbe = connection.nowMs() - node.probedAtMs >= SILENCE_MS.plain;
+    const mayLook = !this.#isLookingForOther && connection.map.waysIn.length > 0;
+    if (!mayProbe && !mayLook) return;
     // The next key is most likely absent, so cheap to read. But a node refuses too long a key
     // without asking its peers, and would seem well.
-    const hasNext = key.length < connection.limits.maxKeyBytes;
-    void this.#probeUntilWell(node, hasNext ? keyAfter(key) : key, leastMs);
+    const probed = key.length < connection.limits.maxKeyBytes ? keyAfter(key) : key;
+    if (mayProbe) void this.#probeUntilWell(node, probed, leastMs);
+    if (mayLook) void this.#lookForOther(node, probed);
   }
 
   /**
@@ -111,6 +118,22 @@ export class LaggingNodes {
       if (!(await this.until(untilMs, ping(node)))) this.suspect(node, key);
     }
     this.#held.delete(node);
+  }
+
+  /**
+   * Behind a balancer there may be no other node to compare with or to ask. So if no connected node
+   * serves a read in the usual time, the endpoints are dialled again. They may lead to one that does.
+   */
+  async #lookForOther(node: NodeState, key: Uint8Array): Promise<void> {
+    const { connection } = this;
+    this.#isLookingForOther = true;
+    const reads = connection.map.nodes.filter(({ open }) => open).map((one) => read(one, key));
+    const usualMs = node.times.plain.silenceMs(SILENCE_MS.linear + 2 * node.distanceMs);
+    const isServed = await this.until(connection.nowMs() + usualMs, anyOf(reads));
+    if (isServed === true || node.link.isTransferring === true) this.#dials = 0;
+    else connection.map.dialAgain();
+    await connection.pause(backoffMs(DIAL_BACKOFF, this.#dials++, 1), connection.leaving);
+    this.#isLookingForOther = false;
   }
 
   /** A read needs the node's peers. A ping tells more if no node finds a majority for the key. */

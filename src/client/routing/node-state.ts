@@ -34,6 +34,8 @@ export class NodeState {
   name: string;
   /** The id of the node behind the link; undefined until it has greeted. */
   nodeId: string | undefined;
+  /** Whether this is the node's own address, and not only a way in, such as a balancer. */
+  isDirect = false;
   zone = '';
   open = false;
   quarantined = false;
@@ -95,9 +97,16 @@ export class NodeState {
     this.silent = false;
     this.nodeId = welcome.nodeId;
     this.name = welcome.nodeId;
+    this.isDirect = this.isAddressOf(welcome);
     this.quarantined = welcome.quarantined;
     this.#failures = 0;
     this.#avoidUntilMs = 0;
+  }
+
+  /** Whether the endpoint is the own address of the node that sent `welcome`. */
+  isAddressOf({ nodeId, members }: Welcome): boolean {
+    const own = members.find(({ id }) => id === nodeId);
+    return this.memberId === nodeId || own?.address === this.endpoint;
   }
 
   closed(failure: LinkFailure): void {
