@@ -11,6 +11,8 @@ const SLOW = ['**/*.slow'];
 const BROWSER = ['browser/**/*'];
 /** They need Linux and a C compiler. */
 const DISK = ['disk/**/*'];
+/** They need Linux, root, and the programs that hosts/README.md names. */
+const HOSTS = ['hosts/**/*'];
 const PROCESSES = ['lint', 'integration/**/*'];
 const FAST = ['{core,coordinator,client,replica,cli,cluster,house,sim}/**/*'];
 
@@ -48,10 +50,11 @@ export default defineConfig({
     projects: [
       project('fast', [FAST, SLOW], { isolate: false }),
       project('processes', [PROCESSES, SLOW], {}),
-      project('rest', [['**/*'], FAST, PROCESSES, SLOW, LONG, BROWSER, DISK], { isolate: false }),
+      project('rest', [['**/*'], FAST, PROCESSES, SLOW, LONG, BROWSER, DISK, HOSTS], { isolate: false }),
       project('slow', [SLOW], { ...MINUTES, sequence: { groupOrder: 1 } }),
       project('long', [LONG], { ...MINUTES, maxWorkers: 1, sequence: { groupOrder: 2 } }),
       project('disk', [DISK], { testTimeout: 300_000, sequence: { groupOrder: 4 } }),
+      project('hosts', [HOSTS], { testTimeout: 180_000, sequence: { groupOrder: 5 } }),
       project('browser', [BROWSER], { maxWorkers: 1, sequence: { groupOrder: 3 } }),
     ],
   },

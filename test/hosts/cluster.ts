@@ -1,0 +1,88 @@
+import { join } from 'node:path';
+import { eventually, KVCTL } from '../support/processes.js';
+import type { Host } from './host.js';
+import type { Network } from './network.js';
+import type { Program } from './program.js';
+
+export const PORT = 7101;
+const METRICS_PORT = 9101;
+const IDS = ['n1', 'n2', 'n3'];
+export const MEMBERS = IDS.map((id, index) => `${id}=${id}:${PORT}/z${index + 1}`).join(',');
+
+/** A node on a host of the same name. */
+export class HostedNode {
+  /** Its latest process. */
+  program: Program | undefined;
+
+  constructor(
+    readonly host: Host,
+    readonly folder: string,
+    /** Its settings, which may be changed before a start. */
+    readonly env: NodeJS.ProcessEnv,
+  ) {}
+
+  get id(): string {
+    return this.host.name;
+  }
+
+  get endpoint(): string {
+    return `${this.id}:${PORT}`;
+  }
+
+  start(): Program {
+    return (this.program = this.host.start([process.execPath, KVCTL, 'serve'], {
+      QUORATE_NODE: this.id,
+      QUORATE_MEMBERS: MEMBERS,
+      QUORATE_DATA: this.folder,
+      QUORATE_LISTEN: `[::]:${PORT}`,
+      QUORATE_METRICS_PORT: `[::]:${METRICS_PORT}`,
+      ...this.env,
+    }));
+  }
+
+  async stop(signal?: NodeJS.Signals): Promise<void> {
+    await this.program?.stop(signal);
+  }
+
+  async isReady(): Promise<boolean> {
+    return (await this.host.httpStatus(`http://localhost:${METRICS_PORT}/health/ready`)) === 200;
+  }
+
+  async ready(withinMs?: number): Promise<void> {
+    const isReady = async () => this.host.listensOn(METRICS_PORT) && this.isReady();
+    await eventually(`${this.id} is ready`, isReady, withinMs).catch((cause: unknown) => {
+      throw new Error(`${this.id} is not ready:\n${this.program?.output.slice(-3_000)}`, { cause });
+    });
+  }
+
+  /** The sum of a metric over all its labels. */
+  async metric(name: string): Promise<number> {
+    const text = await this.host.sh(`curl --silent http://localhost:${METRICS_PORT}/metrics`);
+    const samples = text.matchAll(new RegExp(`^${name}(?:\\{.*\\})? (\\S+)$`, 'gm'));
+    return [...samples].reduce((sum, [, value]) => sum + Number(value), 0);
+  }
+}
+
+export type ThreeNodes = readonly [HostedNode, HostedNode, HostedNode];
+
+/** Makes the hosts n1, n2 and n3, with their data in `folder`. The name `nodes` stands for all. */
+export async function addNodes(network: Network, folder = network.folder): Promise<ThreeNodes> {
+  const add = async (id: string) => new HostedNode(await network.add(id), join(folder, id), {});
+  const nodes = [await add('n1'), await add('n2'), await add('n3')] as const;
+  await network.name(
+    'nodes',
+    nodes.map(({ host }) => host),
+  );
+  return nodes;
+}
+
+/** As {@link addNodes}, and waits until all three serve. */
+export async function startNodes(network: Network, env = {}): Promise<ThreeNodes> {
+  const nodes = await addNodes(network);
+  for (const node of nodes) {
+    Object.assign(node.env, env);
+    node.start();
+  }
+  for (const node of nodes) await node.ready();
+  return nodes;
+}

@@ -1,0 +1,102 @@
+import { readFileSync } from 'node:fs';
+import { KVCTL } from '../support/processes.js';
+import { Program } from './program.js';
+
+/** The command that runs the rest of its line in new namespaces for the network and for mounts. */
+export const UNSHARE = ['unshare', '--net', '--mount'] as const;
+/** The state of a listening socket in /proc/net/tcp. */
+const LISTEN = '0A';
+
+/**
+ * A machine of its own, as far as programs can tell: a network namespace and a mount namespace.
+ * They have no name, so the kernel removes them with their last process, even after a crash.
+ */
+export class Host {
+  /** Empty until it is plugged into a network. */
+  address = '';
+  readonly #programs: Program[];
+
+  private constructor(
+    readonly name: string,
+    /** A process in its namespaces. */
+    readonly pid: number,
+    ...programs: Program[]
+  ) {
+    this.#programs = programs;
+  }
+
+  static async create(name: string): Promise<Host> {
+    const keeper = new Program([...UNSHARE, 'sh', '-c', 'echo ready; exec cat']);
+    await keeper.says('ready').catch((cause: unknown) => {
+      throw new Error('Hosts in network namespaces need Linux and root.', { cause });
+    });
+    return new Host(name, keeper.pid, keeper);
+  }
+
+  /** The host of this process, which must have been started with {@link UNSHARE}. */
+  static ofThisProcess(name: string): Host {
+    const routes = readFileSync('/proc/self/net/route', 'utf8').trim().split('\n').slice(1);
+    if (routes.length > 0) throw new Error('This process has no network namespace of its own.');
+    return new Host(name, process.pid);
+  }
+
+  /** The program gets no environment but `PATH` and `env`. */
+  start(command: readonly string[], env?: NodeJS.ProcessEnv): Program {
+    const enter = ['nsenter', `--target=${this.pid}`, '--net', '--mount'];
+    const program = new Program([...enter, ...command], env);
+    this.#programs.push(program);
+    return program;
+  }
+
+  /** Runs lines of `sh`, and returns their output. Throws if one fails. */
+  sh(script: string): Promise<string> {
+    return this.start(['sh', '-ec', script]).result();
+  }
+
+  /** Runs kvctl to its end. */
+  async kvctl(...args: string[]): Promise<{ code: number | null; output: string }> {
+    const program = this.start([process.execPath, KVCTL, ...args]);
+    await program.result().catch(() => {});
+    return { code: await program.ended, output: program.output };
+  }
+
+  /** The status of an HTTP request from this host; 0 if there was no answer. */
+  async httpStatus(url: string): Promise<number> {
+    const curl = `curl --silent --globoff --max-time 2 --output /dev/null --write-out '%{http_code}'`;
+    return Number(await this.sh(`${curl} '${url}' || true`));
+  }
+
+  /** TCP connections that its programs hold open, or are dialling. */
+  get sockets(): number {
+    return this.#tcp().filter(({ state, inode }) => state !== LISTEN && inode !== '0').length;
+  }
+
+  listensOn(port: number): boolean {
+    return this.#tcp().some((socket) => socket.state === LISTEN && socket.port === port);
+  }
+
+  /** TCP connections that it has dialled and accepted so far. */
+  get connections(): { readonly dialled: number; readonly accepted: number } {
+    const [names = [], values = []] = this.#table('snmp').filter(([kind]) => kind === 'Tcp:');
+    const count = (name: string): number => Number(values[names.indexOf(name)]);
+    return { dialled: count('ActiveOpens'), accepted: count('PassiveOpens') };
+  }
+
+  /** Ends all that was started on it. */
+  async remove(): Promise<void> {
+    await Promise.all(this.#programs.map((program) => program.stop()));
+  }
+
+  #tcp(): { port: number; state: string | undefined; inode: string | undefined }[] {
+    return [...this.#table('tcp').slice(1), ...this.#table('tcp6').slice(1)].map((row) => ({
+      port: Number.parseInt(row[1]?.split(':')[1] ?? '', 16),
+      state: row[3],
+      inode: row[9],
+    }));
+  }
+
+  #table(name: string): string[][] {
+    const lines = readFileSync(`/proc/${this.pid}/net/${name}`, 'utf8').trim().split('\n');
+    return lines.map((line) => line.trim().split(/\s+/));
+  }
+}
