@@ -50,7 +50,9 @@ export default defineConfig({
     projects: [
       project('fast', [FAST, SLOW], { isolate: false }),
       project('processes', [PROCESSES, SLOW], {}),
-      project('rest', [['**/*'], FAST, PROCESSES, SLOW, LONG, BROWSER, DISK, HOSTS], { isolate: false }),
+      project('rest', [['**/*'], FAST, PROCESSES, SLOW, LONG, BROWSER, DISK, HOSTS], {
+        isolate: false,
+      }),
       project('slow', [SLOW], { ...MINUTES, sequence: { groupOrder: 1 } }),
       project('long', [LONG], { ...MINUTES, maxWorkers: 1, sequence: { groupOrder: 2 } }),
       project('disk', [DISK], { testTimeout: 300_000, sequence: { groupOrder: 4 } }),

@@ -7,14 +7,14 @@ import { Recorder } from '../sim/recorder.js';
 import { createStream } from '../sim/seed.js';
 import { writeBulk } from './bulk.js';
 import { ChaosClient } from './client.js';
-import { ChaosCluster, isPassing, type Disks } from './cluster.js';
+import { isPassing, recover, untilEqual, type ChaosCluster, type ClusterWish } from './cluster.js';
 import { evidenceOf } from './evidence.js';
-import { faultNames, FAULTS, type Fault, type FaultName } from './faults.js';
+import type { Fault } from './faults.js';
 import { act, pickKey, type KeyKind, type KeyPlan } from './workload.js';
 import { ChaosWatcher } from './watcher.js';
 import { Bank } from './bank.js';
 
-export interface ChaosWish {
+export interface ChaosWish extends ClusterWish {
   readonly seed: number;
   /** The run has at least this many operations, and at least `rounds` faults of every kind. */
   readonly operations: number;
@@ -27,29 +27,23 @@ export interface ChaosWish {
   /** Mean times: how long a fault lasts, and how long it is from one to the next. */
   readonly faultMs: number;
   readonly gapMs: number;
-  /** The largest clock skew, in either direction. At least 100. */
-  readonly maxSkewMs: number;
   readonly keys: KeyPlan;
   /** Faults end then, whatever has been reached. */
   readonly withinMs: number;
-  /** Where nodes keep data and logs. Default: a temporary folder that is removed afterwards. */
-  readonly folder?: string;
-  /** The `kvctl.js` with which the nodes begin. Default: that of this release. */
-  readonly kvctl?: string;
-  /** Adds faults of the disks, and large writes. It needs a C compiler. */
-  readonly disks?: Disks | undefined;
   /** What happens to the cluster instead of faults. */
   readonly play?: Play;
 }
 
-export type Play = (cluster: ChaosCluster, problem: (text: string) => void) => Promise<void>;
+export type Play = (problem: (text: string) => void) => Promise<void>;
 
 export interface ChaosResult {
   readonly history: readonly HistoryEntry[];
   readonly violations: readonly Violation[];
   /** Failures that no law covers, such as a node that exited or an unexpected error. */
   readonly problems: readonly string[];
-  readonly faults: ReadonlyMap<FaultName, number>;
+  readonly faults: ReadonlyMap<string, number>;
+  /** In a run on hosts: how many there were. */
+  readonly sockets?: string | undefined;
   /** Without the start and the end of the nodes. */
   readonly elapsedMs: number;
   readonly judgedMs: number;
@@ -71,14 +65,13 @@ const KINDS: readonly KeyKind[] = ['lin', 'lin', 'mix', 'mix', 'key'];
  * One run on real processes: load and faults, then recovery, then a last read of every key, and
  * judgement.
  */
-export async function chaos(
+export function chaos(
   wish: ChaosWish,
+  cluster: ChaosCluster,
   signal: AbortSignal,
   tell: (line: string) => void,
 ): Promise<ChaosResult> {
-  await using cluster = await ChaosCluster.start(wish);
-  // The `await` keeps the cluster from being disposed of before the run ends.
-  return await new Run(wish, cluster, signal, tell).live();
+  return new Run(wish, cluster, signal, tell).live();
 }
 
 class Run implements Surroundings {
@@ -89,7 +82,7 @@ class Run implements Surroundings {
   readonly #tell: (line: string) => void;
   readonly #startMs = performance.now();
   readonly #problems = new Set<string>();
-  readonly #counts = new Map<FaultName, number>();
+  readonly #counts = new Map<string, number>();
   readonly #watchers: ChaosWatcher[] = [];
   #clocksRightFromMs = 0;
   #order = 0;
@@ -105,7 +98,7 @@ class Run implements Surroundings {
     this.#cluster = cluster;
     this.#signal = signal;
     this.#tell = tell;
-    for (const name of faultNames(wish.disks !== undefined)) this.#counts.set(name, 0);
+    for (const name of cluster.faults.keys()) this.#counts.set(name, 0);
     const elapsedMs = (): number => this.#elapsedMs();
     this.recorder = new Recorder({
       get nowMs() {
@@ -135,7 +128,10 @@ class Run implements Surroundings {
     });
     let bank: Bank | undefined;
     try {
-      await Promise.all(clients.map((client) => client.connect(this.#cluster.endpoints)));
+      const { entrances } = this.#cluster;
+      await Promise.all(
+        clients.map((client, i) => client.connect(entrances[i % entrances.length]!)),
+      );
       // An upgrade begins on a release without watches and transactions.
       if (this.#wish.play === undefined) {
         await this.#startWatchers();
@@ -151,11 +147,11 @@ class Run implements Surroundings {
       const { play } = this.#wish;
       if (play === undefined) await this.#bringFaults();
       else
-        await play(this.#cluster, (text) => this.problem(text)).catch((error: unknown) =>
+        await play((text) => this.problem(text)).catch((error: unknown) =>
           this.problem(String(error)),
         );
       this.#tell(`${this.recorder.begun} operations; waiting for all nodes to be well`);
-      const isWell = await this.#note(this.#cluster.recover(RECOVER_WITHIN_MS));
+      const isWell = await this.#note(recover(this.#cluster, RECOVER_WITHIN_MS));
       this.#clocksRightFromMs = Math.min(
         this.#clocksRightFromMs,
         this.#elapsedMs() + SKEW_LINGERS_MS,
@@ -170,7 +166,7 @@ class Run implements Surroundings {
       if (!isWell) return { ...this.#judged(), violations: [] };
       await this.#readAll(clients);
       await bank?.judge(this.#tell);
-      await this.#note(this.#cluster.untilEqual(RECOVER_WITHIN_MS));
+      await this.#note(untilEqual(this.#cluster, RECOVER_WITHIN_MS));
       await Promise.all(this.#watchers.map((watcher) => watcher.finish(RECOVER_WITHIN_MS))).catch(
         (error: unknown) => this.problem(String(error)),
       );
@@ -179,7 +175,13 @@ class Run implements Surroundings {
       await bank?.close();
       await Promise.all([...clients, ...this.#watchers].map((client) => client.close()));
     }
-    return this.#judged();
+    // Beside the clients, there were two watchers, the bank and the writer of large values.
+    const judging = this.#cluster.judgeSockets?.(clients.length + 4);
+    const sockets = await judging?.catch((error: unknown) => {
+      this.problem(String(error));
+      return 'too many';
+    });
+    return { ...this.#judged(), sockets };
   }
 
   async #startWatchers(): Promise<void> {
@@ -218,7 +220,7 @@ class Run implements Surroundings {
   async #bringFaults(): Promise<void> {
     const { seed, gapMs, faultMs } = this.#wish;
     const stream = createStream(seed, 'faults');
-    let deck: FaultName[] = [];
+    let deck: string[] = [];
     const skews = new Set<Fault>();
     let underWay: { readonly fault: Fault; readonly endMs: number }[] = [];
     let nextMs = this.#elapsedMs() + gapMs;
@@ -245,9 +247,9 @@ class Run implements Surroundings {
       if (nowMs < nextMs || underWay.length >= MOST_AT_ONCE) continue;
       nextMs = nowMs + stream.exponential(gapMs);
       if (deck.length === 0) deck = stream.shuffled([...this.#counts.keys()]);
-      const name = deck.pop() as FaultName;
+      const name = deck.pop() as string;
       if (name === 'skew') this.#clocksRightFromMs = Infinity;
-      const fault = await unlessPassing(FAULTS[name](this.#cluster, stream));
+      const fault = await unlessPassing(this.#cluster.faults.get(name)!(stream));
       if (fault === FAILED || fault === undefined) {
         // Its turn comes again, after all others.
         deck.unshift(name);
@@ -266,7 +268,8 @@ class Run implements Surroundings {
   }
 
   #watch(): void {
-    for (const id of this.#cluster.died()) this.problem(`${id} ended by itself`);
+    for (const id of this.#cluster.ids)
+      if (this.#cluster.conditionOf(id) === 'died') this.problem(`${id} ended by itself`);
   }
 
   /** Every key as it is in the end, each read until it succeeds. */
@@ -285,7 +288,7 @@ class Run implements Surroundings {
   #judged(): ChaosResult {
     const elapsedMs = this.#elapsedMs();
     const history = this.recorder.history();
-    const evidence = evidenceOf(history, this.#cluster.places);
+    const evidence = evidenceOf(history, this.#cluster.members);
     const violations = [
       ...judge(history, evidence),
       ...this.#watchers.flatMap((watcher) => watcher.judge(history, evidence)),

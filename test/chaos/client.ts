@@ -6,6 +6,7 @@ import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
 import { optionsOf, RecordedClient, tokenOf, type Ask } from '../sim/recorded-client.js';
+import { clientIdentity } from './cluster.js';
 import { witnessed } from './witnessed-link.js';
 
 /** What a client last saw under a key. */
@@ -22,7 +23,9 @@ export class ChaosClient extends RecordedClient {
 
   async connect(endpoints: readonly string[]): Promise<void> {
     const system = { clock: systemClock, timers: systemTimers, random: systemRandom };
-    const linker = witnessed(createGrpcLinker(system), this.witness);
+    const identity = clientIdentity();
+    const links = createGrpcLinker({ ...system, tls: identity && { identity } });
+    const linker = witnessed(links, this.witness);
     this.kv = await connectThrough({ endpoints }, { ...system, linker });
   }
 

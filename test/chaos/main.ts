@@ -1,7 +1,10 @@
 import { writeFileSync } from 'node:fs';
 import { Command, InvalidArgumentError, Option } from 'commander';
 import { toJsonLines } from '../sim/history.js';
-import { chaos, type ChaosWish } from './chaos.js';
+import { Host, runAgainOnOwnHost } from '../hosts/host.js';
+import { chaos, type ChaosResult, type ChaosWish } from './chaos.js';
+import { HostedCluster } from './hosted-cluster.js';
+import { startLocalCluster } from './local-cluster.js';
 import { describeFailures, describeRun, isClean } from './report.js';
 import { builtCheckout, commitOf } from '../released/checkout.js';
 import { upgrade } from './upgrade.js';
@@ -19,6 +22,8 @@ interface Flags {
   readonly minutes: number;
   readonly disk: boolean;
   readonly ignoreSyncs?: boolean;
+  readonly hosts?: boolean;
+  readonly tls?: boolean;
   readonly upgrade?: string;
   readonly rate: number;
   readonly runs: number;
@@ -51,6 +56,13 @@ const program = new Command('chaos')
   .option('--ignore-syncs', 'the disks ignore syncs of the log; the run must then fail')
   .addOption(
     new Option(
+      '--hosts',
+      'nodes, clients and a balancer in network namespaces; needs root',
+    ).conflicts(['upgrade', 'runs']),
+  )
+  .addOption(new Option('--tls', 'nodes and clients have identities').conflicts('upgrade'))
+  .addOption(
+    new Option(
       '--upgrade <ref>',
       'instead of faults: upgrade from the release at this git commit, with --gap between the steps',
     )
@@ -78,6 +90,8 @@ const program = new Command('chaos')
   .exitOverride(({ exitCode }) => process.exit(exitCode === 0 ? 0 : ASKED_WRONGLY));
 
 const flags = program.parse().opts<Flags>();
+const ownHost = flags.hosts ? Host.ofThisProcess('clients') : undefined;
+if (flags.hosts && ownHost === undefined) process.exit(await runAgainOnOwnHost());
 const wish: ChaosWish = {
   seed: flags.seed,
   operations: flags.operations,
@@ -89,6 +103,7 @@ const wish: ChaosWish = {
   maxSkewMs: flags.skew,
   keys: { epochOperations: flags.epoch, hotKeys: 2, coolKeys: 30 },
   disks: flags.ignoreSyncs ? 'lying' : flags.disk ? 'faulty' : undefined,
+  tls: flags.tls,
   withinMs: flags.minutes * 60_000,
   ...(flags.folder === undefined ? {} : { folder: flags.folder }),
 };
@@ -99,7 +114,7 @@ try {
   const checkout = flags.upgrade === undefined ? undefined : builtCheckout(flags.upgrade);
   for (let seed = flags.seed; seed < flags.seed + flags.runs; seed++) {
     const result = await (checkout === undefined
-      ? chaos({ ...wish, seed }, interrupt.signal, tell)
+      ? withFaults(seed)
       : upgrade({ ...wish, seed, checkout, perSecond: flags.rate }, interrupt.signal, tell));
     if (flags.history !== undefined) writeFileSync(flags.history, toJsonLines(result.history));
     console.log(describeRun(result));
@@ -112,6 +127,14 @@ try {
 } catch (error) {
   if (!interrupt.signal.aborted) throw error;
   process.exitCode = INTERRUPTED;
+}
+
+async function withFaults(seed: number): Promise<ChaosResult> {
+  await using cluster = await (ownHost
+    ? HostedCluster.start(wish, ownHost)
+    : startLocalCluster(wish));
+  // The `await` keeps the cluster from being disposed of before the run ends.
+  return await chaos({ ...wish, seed }, cluster, interrupt.signal, tell);
 }
 
 function tell(line: string): void {

@@ -23,6 +23,7 @@ export function describeRun(result: ChaosResult | UpgradeResult): string {
     ...countsByKind(history),
     ['retried writes', `${history.filter(({ attempts = 0 }) => attempts > 1).length}`],
     'quiet' in result ? ['steady load', describeLoad(result)] : ['faults', injected],
+    ...(result.sockets === undefined ? [] : [['sockets', result.sockets] as const]),
     ['keys', `${new Set(history.map(({ key }) => key)).size}`],
     ['judged in', `${(judgedMs / 1_000).toFixed(1)} s`],
     ['illegal', `${violations.length - undecided}`],

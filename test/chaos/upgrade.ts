@@ -8,6 +8,7 @@ import { kvctlOf } from '../released/checkout.js';
 import { loadModule, ROOT } from '../released/releases.js';
 import { createStream } from '../sim/seed.js';
 import { chaos, type ChaosResult, type ChaosWish, type Play } from './chaos.js';
+import { startLocalCluster } from './local-cluster.js';
 import { SteadyLoad } from './steady-load.js';
 import { runClosedLoop } from '../../cli/bench/load.js';
 
@@ -38,7 +39,9 @@ export async function upgrade(
   const [quiet, upgrading] = [new Latencies(), new Latencies()];
   const pause = () => sleep(gapMs, undefined, { signal });
 
-  const play: Play = async ({ at, ids, endpoints }, problem) => {
+  await using cluster = await startLocalCluster(wish, kvctlOf(checkout));
+  const { at, ids, endpoints } = cluster;
+  const play: Play = async (problem) => {
     await using oldSdk = await earlier.connect({ endpoints });
     await using newSdk = await today.connect({ endpoints });
     const load = new SteadyLoad([oldSdk, newSdk], problem);
@@ -77,6 +80,6 @@ export async function upgrade(
     }
   };
 
-  const result = await chaos({ ...wish, kvctl: kvctlOf(checkout), play }, signal, tell);
+  const result = await chaos({ ...wish, play }, cluster, signal, tell);
   return { ...result, quiet: quiet.summary(), upgrading: upgrading.summary() };
 }

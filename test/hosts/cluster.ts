@@ -2,7 +2,7 @@ import { join } from 'node:path';
 import { eventually, KVCTL } from '../support/processes.js';
 import type { Host } from './host.js';
 import type { Network } from './network.js';
-import type { Program } from './program.js';
+import { Program } from './program.js';
 
 export const PORT = 7101;
 const METRICS_PORT = 9101;
@@ -42,6 +42,10 @@ export class HostedNode {
 
   async stop(signal?: NodeJS.Signals): Promise<void> {
     await this.program?.stop(signal);
+  }
+
+  get isListening(): boolean {
+    return this.host.listensOn(PORT);
   }
 
   async isReady(): Promise<boolean> {
@@ -85,4 +89,16 @@ export async function startNodes(network: Network, env = {}): Promise<ThreeNodes
   }
   for (const node of nodes) await node.ready();
   return nodes;
+}
+
+/** Turns TLS on for the next start of the nodes. Returns the identity file of an admin. */
+export async function issueIdentities(
+  nodes: readonly HostedNode[],
+  folder: string,
+): Promise<string> {
+  const identities = join(folder, 'identities');
+  const init = ['cert', 'init', 'quorate', '--in', identities, '--members', MEMBERS];
+  await new Program([process.execPath, KVCTL, ...init]).result();
+  for (const { id, env } of nodes) env['QUORATE_IDENTITY'] = join(identities, `${id}.pem`);
+  return join(identities, 'admin.pem');
 }

@@ -1,9 +1,13 @@
-import { readFileSync } from 'node:fs';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { readFileSync, readlinkSync } from 'node:fs';
 import { KVCTL } from '../support/processes.js';
 import { Program } from './program.js';
 
 /** The command that runs the rest of its line in new namespaces for the network and for mounts. */
-export const UNSHARE = ['unshare', '--net', '--mount'] as const;
+const UNSHARE = ['unshare', '--net', '--mount'] as const;
+/** Set for a program that runs again. It names the mount namespace that the program has left. */
+const LEFT_VARIABLE = 'HOST_LEFT_MOUNTS';
 /** The state of a listening socket in /proc/net/tcp. */
 const LISTEN = '0A';
 
@@ -33,11 +37,10 @@ export class Host {
     return new Host(name, keeper.pid, keeper);
   }
 
-  /** The host of this process, which must have been started with {@link UNSHARE}. */
-  static ofThisProcess(name: string): Host {
-    const routes = readFileSync('/proc/self/net/route', 'utf8').trim().split('\n').slice(1);
-    if (routes.length > 0) throw new Error('This process has no network namespace of its own.');
-    return new Host(name, process.pid);
+  /** The host of this process. Undefined unless {@link runAgainOnOwnHost} has started it. */
+  static ofThisProcess(name: string): Host | undefined {
+    const left = process.env[LEFT_VARIABLE];
+    return left === undefined || left === ownMounts() ? undefined : new Host(name, process.pid);
   }
 
   /** The program gets no environment but `PATH` and `env`. */
@@ -99,4 +102,20 @@ export class Host {
     const lines = readFileSync(`/proc/${this.pid}/net/${name}`, 'utf8').trim().split('\n');
     return lines.map((line) => line.trim().split(/\s+/));
   }
+}
+
+/** Runs this program once more in namespaces of its own, and returns its exit code. */
+export async function runAgainOnOwnHost(): Promise<number> {
+  const command = [...UNSHARE, process.execPath, ...process.execArgv, ...process.argv.slice(1)];
+  const child = spawn('setpriv', ['--pdeathsig=TERM', ...command], {
+    stdio: 'inherit',
+    env: { ...process.env, [LEFT_VARIABLE]: ownMounts() },
+  });
+  for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => child.kill(signal));
+  await once(child, 'exit');
+  return child.exitCode ?? 1;
+}
+
+function ownMounts(): string {
+  return readlinkSync('/proc/self/ns/mnt');
 }

@@ -37,7 +37,7 @@ describe.each([4, 6] as const)('on IPv%i', (family) => {
   });
 
   test('a cut in one direction lets the other pass', async () => {
-    const mend = await network.drop(b, [a]);
+    const mend = await network.deafen(a, [b]);
     expect(await echoOf('one-way')).toBe('');
     await echo.says('one-way');
     await mend();

@@ -93,6 +93,16 @@ export class Network implements AsyncDisposable {
     return host;
   }
 
+  /** Lays a cable between two hosts, which no fault touches. Returns the address of `to` on it. */
+  async cable(from: Host, to: Host): Promise<string> {
+    const subnet = this.#subnetOf(to);
+    await from.sh(`
+      ip link add to${subnet} up type veth peer name cable netns ${to.pid}
+      ip address add 10.78.${subnet}.1/24 dev to${subnet}`);
+    await to.sh(`ip address add 10.78.${subnet}.2/24 dev cable; ip link set cable up`);
+    return `10.78.${subnet}.2`;
+  }
+
   /** Replaces the host's /etc/resolv.conf. */
   setResolver(host: Host, ...lines: string[]): void {
     writeFileSync(this.#resolverFile(host), `${lines.join('\n')}\n`);
@@ -110,9 +120,9 @@ export class Network implements AsyncDisposable {
     await this.#publishNames();
   }
 
-  /** Silently drops all packets from one host to others, but not those that come back. */
-  drop(from: Host, to: readonly Host[]): Promise<Mend> {
-    return this.#addRule(`${this.#match('saddr', [from])} ${this.#match('daddr', to)} drop`);
+  /** Silently drops all packets from others to a host, but not those that it sends. */
+  deafen(host: Host, others: readonly Host[]): Promise<Mend> {
+    return this.#addRule(`${this.#match('saddr', others)} ${this.#match('daddr', [host])} drop`);
   }
 
   /** Silently drops all packets between a host and others. Default: all others. */
@@ -133,14 +143,15 @@ export class Network implements AsyncDisposable {
   }
 
   /** Adds to the round trip between a host and others. Default: all others. */
-  async delay(host: Host, roundTripMs: number, others = this.#hosts): Promise<Mend> {
+  async delay(
+    host: Host,
+    roundTripMs: number,
+    others = this.#hosts.filter((other) => other !== host),
+  ): Promise<Mend> {
     const table = await this.#delayTable(roundTripMs / 2);
-    const rules = others
-      .filter((other) => other !== host)
-      .flatMap((other) => [
-        `iif host${this.#subnetOf(host)} to ${this.#prefixOf(other)} lookup ${table}`,
-        `iif host${this.#subnetOf(other)} to ${this.#prefixOf(host)} lookup ${table}`,
-      ]);
+    const way = (from: Host, to: Host): string =>
+      `iif host${this.#subnetOf(from)} to ${this.#prefixOf(to)} lookup ${table}`;
+    const rules = others.flatMap((other) => [way(host, other), way(other, host)]);
     const change = async (verb: string): Promise<void> => {
       await this.router.sh(rules.map((rule) => `${this.family.ip} rule ${verb} ${rule}`).join(';'));
     };

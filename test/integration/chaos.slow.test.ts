@@ -1,6 +1,7 @@
 import { beforeAll, describe, expect, test } from 'vitest';
 import { chaos, type ChaosResult } from '../chaos/chaos.js';
 import { evidenceOf } from '../chaos/evidence.js';
+import { startLocalCluster } from '../chaos/local-cluster.js';
 import { lawsOf, type Law } from '../sim/check/laws.js';
 import type { HistoryEntry } from '../sim/history.js';
 import { judge } from '../sim/run.js';
@@ -30,7 +31,8 @@ beforeAll(async () => {
     keys: { epochOperations: 500, hotKeys: 2, coolKeys: 6 },
     withinMs: 150_000,
   };
-  result = await chaos(wish, new AbortController().signal, () => {});
+  await using cluster = await startLocalCluster(wish);
+  result = await chaos(wish, cluster, new AbortController().signal, () => {});
 }, 300_000);
 
 describe('three real nodes that are killed, paused, cut off, slowed down and given wrong clocks', () => {
