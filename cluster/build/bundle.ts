@@ -15,6 +15,7 @@ import {
 import { dirname, isAbsolute, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { build, type Plugin } from 'rolldown';
+import { chooseShippedFiles } from './shipped.js';
 
 const DIST = fileURLToPath(new URL('../..', import.meta.url));
 const FOLDER = join(DIST, 'bundle');
@@ -86,6 +87,7 @@ await build({
   },
 });
 writeFileSync(join(FOLDER, 'LICENSES'), licencesOf([...moduleIds, ...(await bundlePage())]));
+chooseShippedFiles(DIST);
 writeFileSync(join(FOLDER, 'kvctl.js'), `(function (require, bundleUrl) {${asAscii(code)}\n})`);
 
 /** Writes the files that cli/ui/server.ts serves, and returns the modules in them. */

@@ -52,7 +52,7 @@ runTool('typescript', 'tsc', script === 'precluster' ? '--build' : '--project', 
 // The console's page has the types of a browser, and none of Node.js, so it is checked apart.
 const consoleFiles = filesIn('cli/ui');
 if (isOlder(BUNDLE, ...consoleFiles)) runTool('typescript', 'tsc', '--project', 'cli/ui/page');
-if (isOlder(BUNDLE, 'dist/.tsbuildinfo', SHIPPED_PROTO, ...consoleFiles)) {
+if (isOlder(BUNDLE, 'dist/.tsbuildinfo', SHIPPED_PROTO, 'package.json', ...consoleFiles)) {
   fs.chmodSync('dist/cli/kvctl.js', 0o755);
   run('the bundler', process.execPath, ['dist/cluster/build/bundle.js']);
 }
@@ -93,7 +93,8 @@ function generateMessages() {
     .replace('import Long = require("long");\n', '')
     // Encoders only read their input, so callers need not copy readonly arrays.
     .replace(/\?: \(([\w.$]+\[\])\|/g, '?: (readonly $1|');
-  writeModule(file, read(`${file}.js`), types);
+  // pbts has made the types from the comments, which are most of the file.
+  writeModule(file, read(`${file}.js`).replace(/^ *\/\*\*[^]*?\*\/\n/gm, ''), types);
 }
 
 /**

@@ -1,17 +1,21 @@
 import { execFileSync, spawnSync } from 'node:child_process';
-import { readFileSync } from 'node:fs';
+import { cpSync, mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
+import { tmpdir } from 'node:os';
 import { dirname, join, normalize } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { beforeAll, describe, expect, test } from 'vitest';
 
 const ROOT = fileURLToPath(new URL('../../../', import.meta.url));
 const MANIFEST = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as {
-  exports: Record<string, { types: string }>;
+  exports: Record<string, { types: string; default: string }>;
 };
 const ENTRIES = Object.values(MANIFEST.exports).map(({ types }) => normalize(types));
 
 describe('the package that npm pack makes', () => {
   let files: string[];
+let bytes: number;
+/** A folder with only these files, and the dependencies. */
+let copy: string;
 
   beforeAll(() => {
     const json = execFileSync('npm', ['pack', '--dry-run', '--json', '--ignore-scripts'], {
@@ -19,14 +23,20 @@ describe('the package that npm pack makes', () => {
       encoding: 'utf8',
       stdio: ['ignore', 'pipe', 'ignore'],
     });
-    const [pack] = Object.values(JSON.parse(json) as Record<string, { files: { path: string }[] }>);
-    files = pack?.files.map(({ path }) => path) ?? [];
-  });
+    type Pack = { files: { path: string }[]; unpackedSize: number };
+const [pack] = Object.values(JSON.parse(json) as Record<string, Pack>) as [Pack];
+files = pack.files.map(({ path }) => path);
+bytes = pack.unpackedSize;
+copy = mkdtempSync(join(tmpdir(), 'quorate-package-'));
+for (const file of files) cpSync(join(ROOT, file), join(copy, file));
+symlinkSync(join(ROOT, 'node_modules'), join(copy, 'node_modules'), 'junction');
+return () => rmSync(copy, { recursive: true });
+});
 
   test('contains only code, the proto file, pages, files to deploy, licence and manifest', () => {
     const superfluous = files.filter(
       (file) =>
-        !/^dist\/(?:src|cli|cluster|bundle)\/.*\.(?:c?js|c?js\.map|d\.c?ts)$|\.md$/.test(file) &&
+        !/^dist\/(?:src|cli|cluster|bundle)\/.*\.(?:js|d\.ts)$|\.md$/.test(file) &&
         !/^(?:cluster\/deploy\/|proto\/examples\/|dist\/bundle\/ui\/)/.test(file) &&
         !/^(?:cli\/ui\/console\.png|test\/bench\/\w+\.svg)$/.test(file) &&
         !['dist/proto/quorate.proto', 'dist/bundle/LICENSES', 'LICENSE', 'package.json'].includes(
@@ -46,7 +56,22 @@ describe('the package that npm pack makes', () => {
     expect(files).toEqual(expect.arrayContaining(needed));
   });
 
-  test('has a kvctl whose bundle loads no library at its start', () => {
+  test('has at most 1,000 files and 9 MB', () => {
+expect(files.length).toBeLessThanOrEqual(1_000);
+expect(bytes).toBeLessThanOrEqual(9_000_000);
+});
+
+test.each([
+['kvctl', ['dist/cli/kvctl.js', '--help']],
+['a long command', ['dist/cli/kvctl.js', 'serve', '--help']],
+['the local cluster', ['dist/cli/kvctl.js', 'dev', 'cluster', 'help']],
+...Object.values(MANIFEST.exports).map((entry) => [entry.default, [entry.default]] as const),
+])('has all modules of %s', (_, args) => {
+const { status, stderr } = spawnSync(process.execPath, args, { cwd: copy, encoding: 'utf8' });
+expect({ status, stderr }).toEqual({ status: 0, stderr: '' });
+});
+
+test('has a kvctl whose bundle loads no library at its start', () => {
     const bundle = readFileSync(join(ROOT, 'dist/bundle/kvctl.js'), 'latin1');
     const loaded = bundle.match(/(?<=^(?:let \w+ = )?require\(")[^"]+/gm);
     expect(loaded?.filter((name) => !name.startsWith('node:'))).toEqual([]);
@@ -71,7 +96,7 @@ describe('the package that npm pack makes', () => {
     const project = ['--strict', '--target', 'es2022', '--module', 'nodenext', '--types', ''];
     const check = ['--ignoreConfig', '--noEmit', ...project, ...ENTRIES];
     const { status, stdout } = spawnSync(join(ROOT, 'node_modules/.bin/tsc'), check, {
-      cwd: ROOT,
+cwd: copy,
       encoding: 'utf8',
     });
     expect({ status, stdout }).toEqual({ status: 0, stdout: '' });
