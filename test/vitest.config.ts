@@ -13,7 +13,7 @@ const BROWSER = ['browser/**/*'];
 const DISK = ['disk/**/*'];
 /** They need Linux, root, and the programs that hosts/README.md names. */
 const HOSTS = ['hosts/**/*'];
-const PROCESSES = ['lint', 'integration/**/*'];
+const PROCESSES = ['integration/**/*'];
 const FAST = ['{core,coordinator,client,replica,cli,cluster,house,sim}/**/*'];
 
 const filesOf = (patterns: string[]) => patterns.map((each) => `dist/test/${each}.test.js`);

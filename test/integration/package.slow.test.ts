@@ -61,7 +61,7 @@ expect(files.length).toBeLessThanOrEqual(1_000);
 expect(bytes).toBeLessThanOrEqual(9_000_000);
 });
 
-test.each([
+test.each<readonly [string, readonly string[]]>([
 ['kvctl', ['dist/cli/kvctl.js', '--help']],
 ['a long command', ['dist/cli/kvctl.js', 'serve', '--help']],
 ['the local cluster', ['dist/cli/kvctl.js', 'dev', 'cluster', 'help']],

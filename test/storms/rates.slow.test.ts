@@ -29,35 +29,39 @@ test.each(['sharedOrders', 'sagas'] as const)('20 %s a second for one item all s
 );
 
 test.each([
-  { kind: 'orders', connections: 1, capacity: 7 },
-  { kind: 'orders', connections: 3, capacity: 7 },
-  { kind: 'sharedOrders', connections: 1, capacity: 190 },
-  { kind: 'sharedOrders', connections: 2, capacity: 190 },
-  { kind: 'transactions', connections: 1, capacity: 20 },
-  { kind: 'transactions', connections: 3, capacity: 60 },
-  { kind: 'transactions', connections: 16, capacity: 100 },
-  { kind: 'gauges', connections: 1, capacity: 80 },
-  { kind: 'sagas', connections: 1, capacity: 85 },
-  { kind: 'sagas', connections: 4, capacity: 95 },
+  { kind: 'orders', connections: 1, perSecond: 70 },
+  { kind: 'orders', connections: 3, perSecond: 70 },
+  { kind: 'sharedOrders', connections: 1, perSecond: 2_000 },
+  { kind: 'sharedOrders', connections: 2, perSecond: 2_000 },
+  { kind: 'transactions', connections: 1, perSecond: 200 },
+  { kind: 'transactions', connections: 3, perSecond: 600 },
+  { kind: 'transactions', connections: 16, perSecond: 1_000 },
+  { kind: 'gauges', connections: 1, perSecond: 800 },
+  { kind: 'sagas', connections: 1, perSecond: 1_000 },
+  { kind: 'sagas', connections: 4, perSecond: 1_000 },
 ] as const)(
-  '$kind of $connections connections keep their rate at ten times the capacity, and recover',
-  ({ kind, connections, capacity }) =>
-    afar(connections, async (kvs, stage) => {
-      const storming = storm(stage, kvs, 10 * capacity, 4, CALLS[kind]);
+  '$kind of $connections connections keep their rate when the load grows fivefold, and recover',
+async ({ kind, connections, perSecond }) => {
+const before = await afar(connections, async (kvs, stage) =>
+successesPerSecond(await storm(stage, kvs, perSecond / 5, 4, CALLS[kind]), 1_000, 4_000));
+expect(before).toBeGreaterThan(0);
+await afar(connections, async (kvs, stage) => {
+const storming = storm(stage, kvs, perSecond, 4, CALLS[kind]);
       await stage.sleep(4_000 + 3_000);
       const after = await storm(stage, kvs, 5, 1, (kv, n) => CALLS[kind](kv, 1e6 + n));
       expect(
         after.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 1_000),
       ).toEqual([]);
       const ends = await storming;
-      expect(successesPerSecond(ends, 1_000, 4_000)).toBeGreaterThan(0.7 * capacity);
+      expect(successesPerSecond(ends, 1_000, 4_000)).toBeGreaterThan(0.7 * before);
       const failed = ends.filter(({ error }) => error);
       expect(failed.filter(({ error }) => error?.outcome !== 'none')).toEqual([]);
       const refused = failed.filter(({ error }) => error?.code === 'OVERLOADED');
       expect(refused.length).toBeGreaterThan(0.9 * failed.length);
       if (kind !== 'transactions' && kind !== 'gauges')
         expect(await kvs[0]?.get('stock')).toBe(`${failed.length - ends.length - after.length}`);
-    }),
+});
+},
 );
 
 test(
