@@ -10,6 +10,8 @@ import { v1 } from '../messages/messages.js';
 import {
   differenceFromWire,
   localKeyFromWire,
+  explainFromWire,
+  statusFromWire,
   type DifferenceReport,
   type LocalKeyReport,
   type PeerRepairReport,
@@ -17,8 +19,6 @@ import {
   type DiskCheckReport,
   type VerifyProgressReport,
   type VerifySummaryReport,
-  explainFromWire,
-  statusFromWire,
   type ExplainReport,
   type FaultSettings,
   type NodeStatusReport,
@@ -103,14 +103,19 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const { timeoutMs, identity, traceparent, clock = systemClock, timers = systemTimers } = options;
   const target = { endpoint, tls: identity && { identity }, clock, timers, random: systemRandom };
   const caller = new Caller(target, timeoutMs, traceparent);
-  const plain = async <T>(
-    method: RawMethod,
-    request: Encoded,
-    response: Decoder<object>,
-    outcome?: Outcome,
-  ) => plainMessage(await call(caller, method, request, response, outcome)) as T;
   return {
     endpoint,
+    ...inspectionCalls(caller),
+    ...maintenanceCalls(caller),
+    ...keyCalls(caller),
+    /** The standard gRPC health check. */
+    health: (service: HealthService): Promise<HealthAnswer> => health(caller, service),
+    close: (): void => caller.close(),
+  };
+}
+
+function inspectionCalls(caller: Caller) {
+  return {
     async describe(): Promise<Welcome> {
       return welcomeFromWire(
         await call(caller, CLUSTER_SERVICE.describe, v1.DescribeRequest.encode({}), v1.Welcome),
@@ -125,7 +130,7 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
      * it waits for four fifths of the timeout, or for `mostWaitMs` if that is less.
      */
     async explain(key: Uint8Array, mostWaitMs = Infinity): Promise<ExplainReport> {
-      const waitMs = Math.ceil(Math.min(mostWaitMs, 0.8 * timeoutMs));
+      const waitMs = Math.ceil(Math.min(mostWaitMs, 0.8 * caller.timeoutMs));
       const request = v1.ExplainRequest.encode({ key, waitMs });
       return explainFromWire(
         await call(caller, CLUSTER_SERVICE.explain, request, v1.ExplainResponse),
@@ -137,6 +142,18 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
       const { local } = await call(caller, CLUSTER_SERVICE.explain, request, v1.ExplainResponse);
       return localKeyFromWire(local);
     },
+    trace: (traceId: string): Promise<{ spans: Span[] }> =>
+      plain(caller, CLUSTER_SERVICE.trace, v1.TraceRequest.encode({ traceId }), v1.TraceResponse),
+    slow: (): Promise<SlowResponse> =>
+      plain(caller, CLUSTER_SERVICE.slow, v1.SlowRequest.encode({}), v1.SlowResponse),
+    events: (after = 0): Promise<{ events: LoggedEvent[] }> =>
+      plain(caller, CLUSTER_SERVICE.events, v1.EventsRequest.encode({ after }), v1.EventsResponse),
+  };
+}
+
+function maintenanceCalls(caller: Caller) {
+  const { endpoint, timeoutMs } = caller;
+  return {
     /** Compares all replicas of all keys. May take any time, as long as the node reports progress. */
     async verify({
       limit = 0,
@@ -189,7 +206,13 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
     async changeMembers(change: MemberChange, dryRun = false): Promise<ChangeBegun> {
       const fields = { ...change, ...('by' in change && { nodes: [change.by] }), dryRun };
       const request = v1.ChangeMembersRequest.encode(fields);
-      return plain(CLUSTER_SERVICE.changeMembers, request, v1.ChangeMembersResponse, 'unknown');
+      return plain(
+        caller,
+        CLUSTER_SERVICE.changeMembers,
+        request,
+        v1.ChangeMembersResponse,
+        'unknown',
+      );
     },
     /** Reports until no change is under way, or only `once`. */
     followChange(onProgress: (progress: ChangeProgress) => void, once = false): Promise<void> {
@@ -202,19 +225,18 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
         (event) => onProgress(plainMessage(event) as ChangeProgress),
       );
     },
-    trace: (traceId: string): Promise<{ spans: Span[] }> =>
-      plain(CLUSTER_SERVICE.trace, v1.TraceRequest.encode({ traceId }), v1.TraceResponse),
-    slow: (): Promise<SlowResponse> =>
-      plain(CLUSTER_SERVICE.slow, v1.SlowRequest.encode({}), v1.SlowResponse),
-    events: (after = 0): Promise<{ events: LoggedEvent[] }> =>
-      plain(CLUSTER_SERVICE.events, v1.EventsRequest.encode({ after }), v1.EventsResponse),
     getFaults: (): Promise<FaultSettings> =>
-      plain(ADMIN_SERVICE.getFaults, v1.GetFaultsRequest.encode({}), v1.Faults),
+      plain(caller, ADMIN_SERVICE.getFaults, v1.GetFaultsRequest.encode({}), v1.Faults),
     /**
      * Replaces all injected faults and resolves with the new ones. REFUSED unless the node allows it.
      */
     setFaults: (faults: FaultSettings): Promise<FaultSettings> =>
-      plain(ADMIN_SERVICE.setFaults, v1.Faults.encode(faults), v1.Faults, 'unknown'),
+      plain(caller, ADMIN_SERVICE.setFaults, v1.Faults.encode(faults), v1.Faults, 'unknown'),
+  };
+}
+
+function keyCalls(caller: Caller) {
+  return {
     async get(key: Uint8Array, read: UnaryReadOptions = {}): Promise<UnaryEntry> {
       const request = v1.GetRequest.encode({
         key,
@@ -265,8 +287,15 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
       });
       return pageOf(await call(caller, KV_SERVICE.scan, request, v1.ScanResponse));
     },
-    /** The standard gRPC health check. */
-    health: (service: HealthService): Promise<HealthAnswer> => health(caller, service),
-    close: (): void => caller.close(),
   };
+}
+
+async function plain<T>(
+  caller: Caller,
+  method: RawMethod,
+  request: Encoded,
+  response: Decoder<object>,
+  outcome?: Outcome,
+): Promise<T> {
+  return plainMessage(await call(caller, method, request, response, outcome)) as T;
 }
