@@ -93,8 +93,8 @@ function generateMessages() {
     .replace('import Long = require("long");\n', '')
     // Encoders only read their input, so callers need not copy readonly arrays.
     .replace(/\?: \(([\w.$]+\[\])\|/g, '?: (readonly $1|');
-  // pbts has made the types from the comments, which are most of the file.
-  writeModule(file, read(`${file}.js`).replace(/^ *\/\*\*[^]*?\*\/\n/gm, ''), types);
+  // Comments, from which pbts has made the types, and indentation are most of the file.
+  writeModule(file, read(`${file}.js`).replace(/^ *\/\*\*[^]*?\*\/\n|^ +/gm, ''), types);
 }
 
 /**

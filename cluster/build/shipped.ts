@@ -1,7 +1,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join, posix } from 'node:path';
 
-const RELATIVE_IMPORT = /(?:from |import\(|import )['"](\.[^'"]*)\.js['"]/g;
+const RELATIVE_IMPORT = /(?:from |import\(|import )['"](\.[^'"]*\.c?js)['"]/g;
 
 /**
  * Writes the .npmignore of `dist`. Of the compiled files, the package gets only the modules that a
@@ -16,9 +16,9 @@ export function chooseShippedFiles(dist: string): void {
   // `kvctl dev cluster` starts cluster/main.js as a process.
   const reached = new Set(['cluster/main.js', ...entries.map((to) => posix.relative('dist', to))]);
   for (const file of reached) {
-    const ending = file.endsWith('.d.ts') ? '.d.ts' : '.js';
-    for (const [, module] of readFileSync(join(dist, file), 'utf8').matchAll(RELATIVE_IMPORT))
-      reached.add(posix.join(file, '..', `${module}${ending}`));
+    const isDeclaration = /\.d\.c?ts$/.test(file);
+    for (const [, to = ''] of readFileSync(join(dist, file), 'utf8').matchAll(RELATIVE_IMPORT))
+      reached.add(posix.join(file, '..', isDeclaration ? to.replace(/(c?)js$/, 'd.$1ts') : to));
   }
   const kept = ['proto/*', 'bundle/**', ...reached].map((file) => `!/${file}`);
   writeFileSync(join(dist, '.npmignore'), ['*', '!*/', ...kept, '*.map', '*.cache*'].join('\n'));

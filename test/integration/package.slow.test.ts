@@ -13,9 +13,9 @@ const ENTRIES = Object.values(MANIFEST.exports).map(({ types }) => normalize(typ
 
 describe('the package that npm pack makes', () => {
   let files: string[];
-let bytes: number;
-/** A folder with only these files, and the dependencies. */
-let copy: string;
+  let bytes: number;
+  /** A folder with only these files, and the dependencies. */
+  let copy: string;
 
   beforeAll(() => {
     const json = execFileSync('npm', ['pack', '--dry-run', '--json', '--ignore-scripts'], {
@@ -24,19 +24,19 @@ let copy: string;
       stdio: ['ignore', 'pipe', 'ignore'],
     });
     type Pack = { files: { path: string }[]; unpackedSize: number };
-const [pack] = Object.values(JSON.parse(json) as Record<string, Pack>) as [Pack];
-files = pack.files.map(({ path }) => path);
-bytes = pack.unpackedSize;
-copy = mkdtempSync(join(tmpdir(), 'quorate-package-'));
-for (const file of files) cpSync(join(ROOT, file), join(copy, file));
-symlinkSync(join(ROOT, 'node_modules'), join(copy, 'node_modules'), 'junction');
-return () => rmSync(copy, { recursive: true });
-});
+    const [pack] = Object.values(JSON.parse(json) as Record<string, Pack>) as [Pack];
+    files = pack.files.map(({ path }) => path);
+    bytes = pack.unpackedSize;
+    copy = mkdtempSync(join(tmpdir(), 'quorate-package-'));
+    for (const file of files) cpSync(join(ROOT, file), join(copy, file));
+    symlinkSync(join(ROOT, 'node_modules'), join(copy, 'node_modules'), 'junction');
+    return () => rmSync(copy, { recursive: true });
+  });
 
   test('contains only code, the proto file, pages, files to deploy, licence and manifest', () => {
     const superfluous = files.filter(
       (file) =>
-        !/^dist\/(?:src|cli|cluster|bundle)\/.*\.(?:js|d\.ts)$|\.md$/.test(file) &&
+        !/^dist\/(?:src|cli|cluster|bundle)\/.*\.(?:c?js|d\.c?ts)$|\.md$/.test(file) &&
         !/^(?:cluster\/deploy\/|proto\/examples\/|dist\/bundle\/ui\/)/.test(file) &&
         !/^(?:cli\/ui\/console\.png|test\/bench\/\w+\.svg)$/.test(file) &&
         !['dist/proto/quorate.proto', 'dist/bundle/LICENSES', 'LICENSE', 'package.json'].includes(
@@ -57,21 +57,21 @@ return () => rmSync(copy, { recursive: true });
   });
 
   test('has at most 1,000 files and 9 MB', () => {
-expect(files.length).toBeLessThanOrEqual(1_000);
-expect(bytes).toBeLessThanOrEqual(9_000_000);
-});
+    expect(files.length).toBeLessThanOrEqual(1_000);
+    expect(bytes).toBeLessThanOrEqual(9_000_000);
+  });
 
-test.each<readonly [string, readonly string[]]>([
-['kvctl', ['dist/cli/kvctl.js', '--help']],
-['a long command', ['dist/cli/kvctl.js', 'serve', '--help']],
-['the local cluster', ['dist/cli/kvctl.js', 'dev', 'cluster', 'help']],
-...Object.values(MANIFEST.exports).map((entry) => [entry.default, [entry.default]] as const),
-])('has all modules of %s', (_, args) => {
-const { status, stderr } = spawnSync(process.execPath, args, { cwd: copy, encoding: 'utf8' });
-expect({ status, stderr }).toEqual({ status: 0, stderr: '' });
-});
+  test.each<readonly [string, readonly string[]]>([
+    ['kvctl', ['dist/cli/kvctl.js', '--help']],
+    ['a long command', ['dist/cli/kvctl.js', 'serve', '--help']],
+    ['the local cluster', ['dist/cli/kvctl.js', 'dev', 'cluster', 'help']],
+    ...Object.values(MANIFEST.exports).map((entry) => [entry.default, [entry.default]] as const),
+  ])('has all modules of %s', (_, args) => {
+    const { status, stderr } = spawnSync(process.execPath, args, { cwd: copy, encoding: 'utf8' });
+    expect({ status, stderr }).toEqual({ status: 0, stderr: '' });
+  });
 
-test('has a kvctl whose bundle loads no library at its start', () => {
+  test('has a kvctl whose bundle loads no library at its start', () => {
     const bundle = readFileSync(join(ROOT, 'dist/bundle/kvctl.js'), 'latin1');
     const loaded = bundle.match(/(?<=^(?:let \w+ = )?require\(")[^"]+/gm);
     expect(loaded?.filter((name) => !name.startsWith('node:'))).toEqual([]);
@@ -96,7 +96,7 @@ test('has a kvctl whose bundle loads no library at its start', () => {
     const project = ['--strict', '--target', 'es2022', '--module', 'nodenext', '--types', ''];
     const check = ['--ignoreConfig', '--noEmit', ...project, ...ENTRIES];
     const { status, stdout } = spawnSync(join(ROOT, 'node_modules/.bin/tsc'), check, {
-cwd: copy,
+      cwd: copy,
       encoding: 'utf8',
     });
     expect({ status, stdout }).toEqual({ status: 0, stdout: '' });

@@ -41,12 +41,13 @@ test.each([
   { kind: 'sagas', connections: 4, perSecond: 1_000 },
 ] as const)(
   '$kind of $connections connections keep their rate when the load grows fivefold, and recover',
-async ({ kind, connections, perSecond }) => {
-const before = await afar(connections, async (kvs, stage) =>
-successesPerSecond(await storm(stage, kvs, perSecond / 5, 4, CALLS[kind]), 1_000, 4_000));
-expect(before).toBeGreaterThan(0);
-await afar(connections, async (kvs, stage) => {
-const storming = storm(stage, kvs, perSecond, 4, CALLS[kind]);
+  async ({ kind, connections, perSecond }) => {
+    const before = await afar(connections, async (kvs, stage) =>
+      successesPerSecond(await storm(stage, kvs, perSecond / 5, 4, CALLS[kind]), 1_000, 4_000),
+    );
+    expect(before).toBeGreaterThan(0);
+    await afar(connections, async (kvs, stage) => {
+      const storming = storm(stage, kvs, perSecond, 4, CALLS[kind]);
       await stage.sleep(4_000 + 3_000);
       const after = await storm(stage, kvs, 5, 1, (kv, n) => CALLS[kind](kv, 1e6 + n));
       expect(
@@ -60,8 +61,8 @@ const storming = storm(stage, kvs, perSecond, 4, CALLS[kind]);
       expect(refused.length).toBeGreaterThan(0.9 * failed.length);
       if (kind !== 'transactions' && kind !== 'gauges')
         expect(await kvs[0]?.get('stock')).toBe(`${failed.length - ends.length - after.length}`);
-});
-},
+    });
+  },
 );
 
 test(

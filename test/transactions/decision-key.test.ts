@@ -15,6 +15,6 @@ test('the key of a decision ends with the lowest number that puts it beside the 
       while (partitionOf(hash32(searched)) !== partitionOf(hash32(first)));
       expect(Buffer.from(key)).toEqual(searched);
     }),
-{ seed: 1 },
-);
+    { seed: 1 },
+  );
 });

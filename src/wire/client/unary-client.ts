@@ -105,8 +105,8 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const caller = new Caller(target, timeoutMs, traceparent);
   return {
     endpoint,
-    ...inspectionCalls(caller),
-    ...maintenanceCalls(caller),
+    ...inspectionCalls(caller, timeoutMs),
+    ...maintenanceCalls(caller, endpoint, timeoutMs),
     ...keyCalls(caller),
     /** The standard gRPC health check. */
     health: (service: HealthService): Promise<HealthAnswer> => health(caller, service),
@@ -114,7 +114,7 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   };
 }
 
-function inspectionCalls(caller: Caller) {
+function inspectionCalls(caller: Caller, timeoutMs: number) {
   return {
     async describe(): Promise<Welcome> {
       return welcomeFromWire(
@@ -130,7 +130,7 @@ function inspectionCalls(caller: Caller) {
      * it waits for four fifths of the timeout, or for `mostWaitMs` if that is less.
      */
     async explain(key: Uint8Array, mostWaitMs = Infinity): Promise<ExplainReport> {
-      const waitMs = Math.ceil(Math.min(mostWaitMs, 0.8 * caller.timeoutMs));
+      const waitMs = Math.ceil(Math.min(mostWaitMs, 0.8 * timeoutMs));
       const request = v1.ExplainRequest.encode({ key, waitMs });
       return explainFromWire(
         await call(caller, CLUSTER_SERVICE.explain, request, v1.ExplainResponse),
@@ -151,8 +151,7 @@ function inspectionCalls(caller: Caller) {
   };
 }
 
-function maintenanceCalls(caller: Caller) {
-  const { endpoint, timeoutMs } = caller;
+function maintenanceCalls(caller: Caller, endpoint: string, timeoutMs: number) {
   return {
     /** Compares all replicas of all keys. May take any time, as long as the node reports progress. */
     async verify({
