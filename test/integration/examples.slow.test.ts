@@ -44,9 +44,14 @@ describe('the examples of the SDK print what their comments say', () => {
     expect({ stdout: stdout.trimEnd().split('\n'), stderr }).toEqual({ stdout: lines, stderr: '' });
   });
 
-  test('and README.md shows the first of them', () => {
-    const [shown] = shownIn('README.md');
-    expect(shown).toBe(exampleText('first-steps.ts').slice('\n'.length));
+  test('and the program of README.md prints what the page shows', async () => {
+    const blocks = /```js\n(.*?)```\s+```text\n(.*?)```/s.exec(readFileSync('README.md', 'utf8'));
+    const [, shown = '', output] = blocks ?? [];
+    const program = shown.replace('127.0.0.1:7101', cluster.endpoints.join(','));
+    const printed = await run(process.execPath, ['--input-type=module', '--eval', program], {
+      env: { ...process.env, NO_COLOR: '1' },
+    });
+    expect(printed).toEqual({ stdout: output, stderr: '' });
   });
 
   test('and the guide of the SDK shows parts of them', () => {
