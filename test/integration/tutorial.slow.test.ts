@@ -14,7 +14,10 @@ const VARYING: readonly (readonly [RegExp, string])[] = [
   [/ in [\d.]+ m?s\b/g, ' in <duration>'],
   [/ +/g, ' '],
   // Either of the two nodes may begin the comparison, and may do so for one key at a time.
-  [/n[23] (info repair.done repaired:) [12] (keys differed from) n[23]/g, '<node> $1 <keys> $2 <node>'],
+  [
+    /n[23] (info repair.done repaired:) [12] (keys differed from) n[23]/g,
+    '<node> $1 <keys> $2 <node>',
+  ],
 ];
 
 const steady = (text: string) =>
@@ -23,7 +26,10 @@ const steady = (text: string) =>
 /** Matches the whole of an output. In `shown`, `…` stands for any text. */
 function patternOf(shown: string): RegExp {
   const parts = steady(shown).split(/\s*…\s*/);
-  return new RegExp(`^${parts.map((part) => part.replaceAll(/[^\w\s<>]/g, '\\$&')).join('.*')}$`, 's');
+  return new RegExp(
+    `^${parts.map((part) => part.replaceAll(/[^\w\s<>]/g, '\\$&')).join('.*')}$`,
+    's',
+  );
 }
 
 async function freeBasePort(): Promise<number> {
@@ -61,9 +67,14 @@ test('each command of the tutorial prints what the page shows', async () => {
   const steps = [...page.matchAll(/^\$ (.*)\n([^]*?)(?=^\$ |^```)/gm)];
   expect(steps.length).toBeGreaterThan(15);
   for (const [, line = '', shown = ''] of steps) {
-    const expected = { failure: undefined, output: expect.stringMatching(patternOf(shown)) as unknown };
+    const expected = {
+      failure: undefined,
+      output: expect.stringMatching(patternOf(shown)) as unknown,
+    };
     if (line.includes('# repeat until')) {
-      await expect.poll(() => run(line), { timeout: 60_000, interval: 500, message: line }).toEqual(expected);
+      await expect
+        .poll(() => run(line), { timeout: 60_000, interval: 500, message: line })
+        .toEqual(expected);
     } else {
       expect(await run(line), line).toEqual(expected);
     }
