@@ -33,7 +33,7 @@ export interface MemoryPlan {
   readonly callBytes: number;
   /** Writes that may wait for one replica. More than the budgets admit, so only a slow one has so many. */
   readonly backlogBytes: number;
-  /** How many channels of clients may each send 1 MiB ahead of what the node has read. */
+  /** How many channels may each send 1 MiB ahead of what the node has read. Far ones borrow the rest. */
   readonly wideChannels: number;
   /** Whether it saves memory at a cost in CPU: it maps no tables, and collects buffers early. */
   readonly isTight: boolean;

@@ -313,6 +313,7 @@ export interface FakeNodeOptions {
   readonly faults?: InjectedFaults;
   readonly limits?: Limits;
   readonly listen?: string;
+  readonly wideChannels?: number;
   readonly repairs?: NodeRepairs;
 }
 
@@ -368,6 +369,7 @@ export async function startFakeNode(options: FakeNodeOptions = {}): Promise<Fake
     repairs: options.repairs ?? NO_REPAIRS,
     ...(options.faults === undefined ? {} : { faults: options.faults }),
     ...(options.budgets === undefined ? {} : { budgets: options.budgets }),
+    wideChannels: options.wideChannels,
     limits: options.limits ?? DEFAULT_LIMITS,
     clock: systemClock,
     timers: systemTimers,

@@ -14,7 +14,8 @@ import { FrameWriter } from '../../src/wire/channel/frame-writer.js';
 import { helloOfNode } from '../../src/wire/messages/greeting.js';
 import { v1 } from '../../src/wire/messages/messages.js';
 import { RefusalLog } from '../../src/wire/channel/refusal-log.js';
-import { widenReceiveWindow } from '../../src/wire/channel/http2-streams.js';
+import { sessionOfServer } from '../../src/wire/channel/http2-streams.js';
+import { ReceiveWindows } from '../../src/wire/channel/receive-windows.js';
 import { KV_SERVICE, PEER_SERVICE, type RawMethod } from '../../src/wire/messages/services.js';
 import { codeFromWire } from '../../src/wire/messages/status.js';
 import {
@@ -95,7 +96,9 @@ describe('a channel of a node', () => {
 
   test('survives a stream whose connection is closed already', () => {
     const gone = { call: { stream: { session: undefined } } } as unknown as ChannelStream;
-    expect(() => widenReceiveWindow(gone)).not.toThrow();
+    const windows = new ReceiveWindows(1, systemTimers);
+    windows.stop();
+    expect(() => windows.add(sessionOfServer(gone), false)).not.toThrow();
   });
 
   test('greets, and answers several calls in one frame', async () => {

@@ -3,9 +3,7 @@ import type { Limits } from '../../core/limits.js';
 
 /** Room in a message for everything besides its records. */
 const MESSAGE_SLACK_BYTES = 64 * 1024;
-/** Bytes that may be sent before the receiver has read any of them: a few frames. */
-export const FLOW_CONTROL_WINDOW_BYTES = 1024 * 1024;
-/** The same for a link that needs more. A link carries at most a window in each round trip. */
+/** The most that may be sent before the receiver has read any of it. TCP's buffers hold no more. */
 export const MAX_WINDOW_BYTES = 8 * 1024 * 1024;
 
 /** A client that hangs without closing its connection is noticed after at most the sum of the two. */

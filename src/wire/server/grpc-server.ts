@@ -25,7 +25,8 @@ import { ServerChannel, type ChannelHost, type ChannelStream } from '../channel/
 import { maxMessageBytes, serverOptions } from '../client/grpc-options.js';
 import { listenOn, openPort } from './listen.js';
 import { addReflection } from './reflection.js';
-import { widenReceiveWindow } from '../channel/http2-streams.js';
+import { sessionOfServer } from '../channel/http2-streams.js';
+import { ReceiveWindows } from '../channel/receive-windows.js';
 import { RefusalLog } from '../channel/refusal-log.js';
 import {
   ADMIN_SERVICE,
@@ -60,7 +61,7 @@ export interface GrpcServerOptions extends Omit<GateOptions<Services>, 'callerOf
   /** For the calls of clients, and for those of other nodes. */
   readonly budgets: CallBudgets;
   readonly peerBudgets: CallBudgets;
-  /** Clients get a wide receive window while there are fewer channels than this. Default: always. */
+  /** The memory for receive windows, in places of 1 MiB. Default: no bound. */
   readonly wideChannels?: number | undefined;
   readonly timers: Timers;
   readonly log: Log;
@@ -102,14 +103,13 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
       for (const [channel, from] of channels) if (from === drained) channel.drain();
     });
   const refusals = new RefusalLog(log, timers);
+  const windows = new ReceiveWindows(options.wideChannels ?? Infinity, timers);
   const ports = { clock, timers, log, refusals, maxMessageBytes: maxMessageBytes(limits) };
   const forget = (channel: ServerChannel): void => void channels.delete(channel);
   const serve =
     (host: ChannelHost, budgets: CallBudgets): handleBidiStreamingCall<Buffer, Buffer> =>
     (stream: ChannelStream) => {
-      // A channel that waits for its budget still receives a window. So only some get a wide one.
-      const isAffordable = channels.size < (options.wideChannels ?? Infinity);
-      if (isAffordable || host.sender !== undefined) widenReceiveWindow(stream);
+      windows.add(sessionOfServer(stream), host.sender !== undefined);
       channels.set(
         new ServerChannel(stream, host, { ...ports, budgets }, forget),
         stream.getPeer(),
@@ -157,6 +157,7 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
   try {
     port = await listenOn(tcp.bind, listen);
   } catch (error) {
+    windows.stop();
     tcp.stop();
     listener?.stop();
     server.forceShutdown();
@@ -181,6 +182,7 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
     async close(graceMs) {
       for (const service of HEALTH_SERVICES) setServing(service, false);
       refusals.stop();
+      windows.stop();
       tcp.stop();
       listener?.stop();
       for (const channel of channels.keys()) channel.drain();

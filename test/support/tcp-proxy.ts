@@ -1,0 +1,80 @@
+import { once } from 'node:events';
+import { connect, createServer, type AddressInfo, type Socket } from 'node:net';
+
+/** One connection through the proxy. */
+interface Flow {
+  readonly target: string;
+  readonly sockets: readonly Socket[];
+  isForgotten: boolean;
+}
+
+/** A TCP balancer on 127.0.0.1 that can do what networks do: delay, forget, and meet frozen nodes. */
+export class TcpProxy implements Disposable {
+  endpoint = '';
+  /** The connections that it has accepted. */
+  dials = 0;
+  /** Each way. */
+  delayMs = 0;
+  readonly #flows = new Set<Flow>();
+  readonly #frozen = new Set<string>();
+  readonly #server = createServer({ noDelay: true }, (near) => this.#accept(near));
+
+  /** New connections go to the `targets` in turn. */
+  private constructor(public targets: readonly string[]) {}
+
+  static async start(...targets: string[]): Promise<TcpProxy> {
+    const proxy = new TcpProxy(targets);
+    await once(proxy.#server.listen(0, '127.0.0.1'), 'listening');
+    proxy.endpoint = `127.0.0.1:${(proxy.#server.address() as AddressInfo).port}`;
+    return proxy;
+  }
+
+  /** Connections that neither side has closed. */
+  get open(): number {
+    return this.#flows.size;
+  }
+
+  /** Swallows all bytes of the present connections from now on, as a NAT that has forgotten them. */
+  forget(): void {
+    for (const flow of this.#flows) flow.isForgotten = true;
+  }
+
+  /** Connections to the target are still accepted, but their bytes wait until `thaw`. */
+  freeze(target: string): void {
+    this.#frozen.add(target);
+    for (const flow of this.#flows)
+      if (flow.target === target) for (const socket of flow.sockets) socket.pause();
+  }
+
+  thaw(): void {
+    this.#frozen.clear();
+    for (const { sockets } of this.#flows) for (const socket of sockets) socket.resume();
+  }
+
+  [Symbol.dispose](): void {
+    this.#server.close();
+    for (const { sockets } of this.#flows) for (const socket of sockets) socket.destroy();
+  }
+
+  #accept(near: Socket): void {
+    const target = this.targets[this.dials++ % this.targets.length] ?? '';
+    const far = connect({ host: '127.0.0.1', port: Number(target.split(':')[1]), noDelay: true });
+    const flow: Flow = { target, sockets: [near, far], isForgotten: false };
+    this.#flows.add(flow);
+    this.#pass(flow, near, far);
+    this.#pass(flow, far, near);
+    if (this.#frozen.has(target)) this.freeze(target);
+  }
+
+  #pass(flow: Flow, from: Socket, to: Socket): void {
+    const later = (action: () => void) =>
+      this.delayMs === 0 ? action() : setTimeout(action, this.delayMs);
+    from.on('error', () => {});
+    from.on('data', (bytes) => flow.isForgotten || later(() => to.write(bytes)));
+    from.on('close', () => {
+      if (flow.isForgotten && from !== flow.sockets[0]) return;
+      this.#flows.delete(flow);
+      later(() => to.destroySoon());
+    });
+  }
+}
