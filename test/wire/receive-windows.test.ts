@@ -33,7 +33,10 @@ async function channelTo(endpoint: string) {
       stream.write(Buffer.concat(frame.asMessage()), resolve);
     });
   await write(new FrameWriter().hello(HELLO));
-  await once(stream.on('error', () => {}), 'data');
+  await once(
+    stream.on('error', () => {}),
+    'data',
+  );
   let id = 0;
   const channel = {
     window: () => session.remoteSettings.initialWindowSize,

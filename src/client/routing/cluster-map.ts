@@ -104,9 +104,9 @@ export class ClusterMap {
     for (const endpoint of endpoints) this.#openLink(endpoint);
   }
 
-  /** The endpoints that may lead to a member that is not connected. */
+  /** The endpoints that may lead to a further member. While none is connected, they are dialled anyway. */
   get waysIn(): readonly string[] {
-    if (this.#closed || this.#isComplete) return [];
+    if (this.#closed || this.#isComplete || !this.#nodes.some(({ open }) => open)) return [];
     return this.#endpoints.filter((at) => !this.#isMemberAddress(at) && !this.#isGivenUp(at));
   }
 

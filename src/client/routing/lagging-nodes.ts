@@ -58,13 +58,18 @@ export class LaggingNodes {
   suspect(node: NodeState, key: Uint8Array, leastMs = MIN_SILENCE_MS): void {
     const { connection } = this;
     const mayProbe = connection.nowMs() - node.probedAtMs >= SILENCE_MS.plain;
-    const mayLook = !this.#isLookingForOther && connection.map.waysIn.length > 0;
+    const mayLook = this.#mayLook;
     if (!mayProbe && !mayLook) return;
     // The next key is most likely absent, so cheap to read. But a node refuses too long a key
     // without asking its peers, and would seem well.
     const probed = key.length < connection.limits.maxKeyBytes ? keyAfter(key) : key;
     if (mayProbe) void this.#probeUntilWell(node, probed, leastMs);
-    if (mayLook) void this.#lookForOther(node, probed);
+    if (mayLook) void this.#lookUnless(this.#isServed(node, probed));
+  }
+
+  /** For a caller that none of the connected nodes can serve. See `ClusterMap.dialAgain`. */
+  lookForOther(): void {
+    if (this.#mayLook) void this.#lookUnless(false);
   }
 
   /**
@@ -120,20 +125,27 @@ export class LaggingNodes {
     this.#held.delete(node);
   }
 
-  /**
-   * Behind a balancer there may be no other node to compare with or to ask. So if no connected node
-   * serves a read in the usual time, the endpoints are dialled again. They may lead to one that does.
-   */
-  async #lookForOther(node: NodeState, key: Uint8Array): Promise<void> {
+  get #mayLook(): boolean {
+    return !this.#isLookingForOther && this.connection.map.waysIn.length > 0;
+  }
+
+  /** Behind a balancer there may be no other node to compare with or to ask, until one is dialled. */
+  async #lookUnless(isServed: boolean | Promise<boolean>): Promise<void> {
     const { connection } = this;
     this.#isLookingForOther = true;
-    const reads = connection.map.nodes.filter(({ open }) => open).map((one) => read(one, key));
-    const usualMs = node.times.plain.silenceMs(SILENCE_MS.linear + 2 * node.distanceMs);
-    const isServed = await this.until(connection.nowMs() + usualMs, anyOf(reads));
-    if (isServed === true || node.link.isTransferring === true) this.#dials = 0;
+    if (await isServed) this.#dials = 0;
     else connection.map.dialAgain();
     await connection.pause(backoffMs(DIAL_BACKOFF, this.#dials++, 1), connection.leaving);
     this.#isLookingForOther = false;
+  }
+
+  /** Whether any connected node serves a read in the time that is usual for `node`. */
+  async #isServed(node: NodeState, key: Uint8Array): Promise<boolean> {
+    const { connection } = this;
+    const reads = connection.map.nodes.filter(({ open }) => open).map((one) => read(one, key));
+    const usualMs = node.times.plain.silenceMs(SILENCE_MS.linear + 2 * node.distanceMs);
+    const isServed = await this.until(connection.nowMs() + usualMs, anyOf(reads));
+    return isServed ?? node.link.isTransferring === true;
   }
 
   /** A read needs the node's peers. A ping tells more if no node finds a majority for the key. */

@@ -73,6 +73,7 @@ export async function nextPage(
   for (let attempt = 0; ; attempt++, node = undefined) {
     if (attempt > 1) await sleep(connection.timers, connection.backoffMs(attempt - 2), signal);
     signal.throwIfAborted();
+    if (attempt > 1) connection.lagging.lookForOther();
     if (node === undefined) {
       if (search === undefined || search.welcome !== connection.map.welcome)
         search = new Search(connection, part);

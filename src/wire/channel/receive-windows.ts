@@ -41,7 +41,12 @@ export class ReceiveWindows {
     // The client may have disconnected already.
     if (session === undefined || session.destroyed || this.#wide.has(session)) return;
     if (!isPeer && this.#wide.size >= this.wideChannels) return;
-    this.#wide.set(session, { bytes: WIDE_BYTES, mostBytes: 0, receivedBytes: 0, isPinging: false });
+    this.#wide.set(session, {
+      bytes: WIDE_BYTES,
+      mostBytes: 0,
+      receivedBytes: 0,
+      isPinging: false,
+    });
     session.once('close', () => this.#wide.delete(session));
     // Only the windows of streams bound the memory. That of the connection opens as bytes arrive.
     session.setLocalWindowSize(MAX_WINDOW_BYTES);

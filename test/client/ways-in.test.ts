@@ -1,0 +1,68 @@
+import { describe, expect, test } from 'vitest';
+import { FakeCluster, type Behaviour } from './fake-cluster.js';
+import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+
+const BALANCER = 'balancer:7101';
+const FROZEN: Behaviour = { kind: 'hang', stores: false };
+const CUT_OFF: Behaviour = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' };
+
+/** A client whose balancer leads to n1. With `isHidden`, the members' addresses lead nowhere. */
+async function throughBalancer(isHidden: boolean) {
+  const cluster = new FakeCluster();
+  if (isHidden) cluster.members = cluster.members.map((m) => ({ ...m, address: `${m.id}.lan:1` }));
+  cluster.aliases.set(BALANCER, 'n1:7101');
+  const kv = await cluster.connect({ endpoints: BALANCER });
+  const dials = () => cluster.opened.filter((endpoint) => endpoint === BALANCER).length;
+  const links = () => cluster.openLinks.map(({ endpoint }) => endpoint).sort();
+  return { cluster, kv, dials, links };
+}
+
+test('the link through an endpoint gives way to the own link of its node', async () => {
+  const { links } = await throughBalancer(false);
+  expect(links()).toEqual(['n1:7101', 'n2:7101', 'n3:7101']);
+});
+
+test('a member gets its link again after its address has led to another member', async () => {
+  const cluster = new FakeCluster();
+  cluster.aliases.set('n2:7101', 'n1:7101');
+  const kv = await cluster.connect();
+  const connected = () => kv.cluster().members.map((member) => member.connected);
+  expect(connected()).toEqual([true, false, true]);
+  cluster.aliases.clear();
+  await cluster.time.advance(2_100);
+  expect(connected()).toEqual([true, true, true]);
+});
+
+describe('a client that reaches only a balancer', () => {
+  test.each([
+    ['is frozen', FROZEN],
+    ['has no majority', CUT_OFF],
+  ])('is served by another node within half a second if its node %s', async (_, behaviour) => {
+    const { cluster, kv } = await throughBalancer(true);
+    cluster.node('n1').behaviour = behaviour;
+    cluster.aliases.set(BALANCER, 'n2:7101');
+    await resultUnderTime(cluster, kv.put('k', 'v', { timeoutMs: 500 }));
+    expect(cluster.route.at(-1)).toBe('n2');
+  });
+
+  test('dials with backoff and keeps no further link, if the balancer has only that node', async () => {
+    const { cluster, kv, dials, links } = await throughBalancer(true);
+    cluster.node('n1').behaviour = FROZEN;
+    const puts = Array.from({ length: 100 }, (_, i) => kv.put(`k${i}`, 'v', { timeoutMs: 10_000 }));
+    await outcomeUnderTime(cluster, Promise.allSettled(puts));
+    expect(dials()).toBeLessThan(20);
+    await cluster.time.advance(100);
+    expect(links().filter((endpoint) => endpoint === BALANCER)).toHaveLength(1);
+  });
+
+  test('does not dial for a node that is only far away', async () => {
+    const { cluster, kv, dials } = await throughBalancer(true);
+    cluster.node('n1').roundTripMs = 400;
+    cluster.node('n1').behaviour = { kind: 'serve', delayMs: 400 };
+    // By then the client knows the distance, and rereads the member list only every 30 s.
+    await cluster.time.advance(33_000);
+    const before = dials();
+    for (let i = 0; i < 20; i++) await resultUnderTime(cluster, kv.put('k', 'v'));
+    expect(dials()).toBe(before);
+  });
+});

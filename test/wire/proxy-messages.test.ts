@@ -1,0 +1,95 @@
+import { once } from 'node:events';
+import { createServer as createHttp2Server, constants, type ServerHttp2Stream } from 'node:http2';
+import { createServer, type AddressInfo, type Server } from 'node:net';
+import { expect, onTestFinished, test } from 'vitest';
+import { NO_BYTES } from '../../src/core/bytes.js';
+import { PLAIN, type LinkState } from '../../src/io/messages/link.js';
+import { systemClock as clock } from '../../src/io/ports/clock.js';
+import { systemRandom as random } from '../../src/io/ports/random.js';
+import { systemTimers as timers } from '../../src/io/ports/timers.js';
+import { FrameWriter } from '../../src/wire/channel/frame-writer.js';
+import { openUnaryClient } from '../../src/wire/client/unary-client.js';
+import { createGrpcLinker } from '../../src/wire/links/node-link.js';
+import { PROTOCOL_VERSION } from '../../src/wire/messages/messages.js';
+import { until } from '../support/fake-node.js';
+
+const NGINX = 'nginx/1.22.1';
+
+async function listen(server: Server): Promise<string> {
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  onTestFinished(() => void server.close());
+  return `127.0.0.1:${(server.address() as AddressInfo).port}`;
+}
+
+function proxyThat(answers: (stream: ServerHttp2Stream) => void): Promise<string> {
+  const server = createHttp2Server();
+  return listen(server.on('stream', (stream) => answers(stream.on('error', () => {}))));
+}
+
+function linkTo(endpoint: string) {
+  const states: LinkState[] = [];
+  const link = createGrpcLinker({ clock, timers, random }).open(endpoint, (s) => states.push(s));
+  onTestFinished(() => link.close(0));
+  return { link, states };
+}
+
+/** Expects that a link and a unary call both fail with this text, and that the link tries again. */
+async function expectTold(endpoint: string, text: string): Promise<void> {
+  const told = { code: 'UNAVAILABLE', message: `${endpoint}: ${text}` };
+  const { states } = linkTo(endpoint);
+  await until(() => states.length > 0);
+  expect(states[0]).toMatchObject({ ...told, fatal: false });
+  const client = openUnaryClient(endpoint, { timeoutMs: 30_000 });
+  onTestFinished(() => client.close());
+  await expect(client.status()).rejects.toMatchObject(told);
+}
+
+test.each([
+  [502, { server: NGINX }, `the proxy ${NGINX} answered HTTP 502 Bad Gateway`],
+  [404, {}, 'a proxy answered HTTP 404 Not Found'],
+  [200, { server: 'Caddy' }, 'the proxy Caddy answered HTTP 200 OK'],
+])('a page with status %i is not taken for a frame', async (status, headers, text) => {
+  const endpoint = await proxyThat((stream) => {
+    stream.respond({ ':status': status, 'content-type': 'text/html', ...headers });
+    stream.end('<html><body>Sorry</body></html>');
+  });
+  await expectTold(endpoint, `${text}; it has reached no node`);
+});
+
+test('a gRPC status that a proxy has made names the proxy', async () => {
+  const status = { 'grpc-status': '14', 'grpc-message': 'no%20healthy upstream', server: 'envoy' };
+  const endpoint = await proxyThat((stream) => stream.respond(status, { endStream: true }));
+  await expectTold(endpoint, 'no healthy upstream (through the proxy envoy)');
+});
+
+test('a server that speaks only HTTP/1 is named', async () => {
+  const page = `HTTP/1.1 400 Bad Request\r\nServer: ${NGINX}\r\nContent-Length: 0\r\n\r\n`;
+  const endpoint = await listen(
+    createServer((socket) => socket.on('error', () => {}).once('data', () => socket.end(page))),
+  );
+  const text = `${NGINX} answered HTTP 400 Bad Request in HTTP/1; it must pass on TCP or gRPC`;
+  await expectTold(endpoint, text);
+});
+
+test('a proxy that cuts the channel after 1 MiB is named, with its setting', async () => {
+  const endpoint = await proxyThat((stream) => {
+    stream.respond({ 'content-type': 'application/grpc', server: NGINX });
+    const welcome = new FrameWriter().welcome({ protocol: PROTOCOL_VERSION, nodeId: 'n1' });
+    for (const piece of welcome.asMessage()) stream.write(piece);
+    let bytes = 0;
+    stream.on('data', ({ length }: Buffer) => {
+      if ((bytes += length) > 1024 * 1024) stream.close(constants.NGHTTP2_INTERNAL_ERROR);
+    });
+  });
+  const { link } = linkTo(endpoint);
+  await until(() => link.welcome !== undefined);
+  const put = { kind: 'put', key: NO_BYTES, record: new Uint8Array(1024 * 1024) } as const;
+  const options = { ...PLAIN, level: 'ONE' } as const;
+  const answer = await new Promise((onAnswer) => {
+    link.send({ ...put, options, fresh: true, timeoutMs: 30_000, onAnswer });
+  });
+  expect(answer).toMatchObject({
+    outcome: 'unknown',
+    message: expect.stringMatching(/the proxy nginx.*HTTP 413.*client_max_body_size 0/),
+  });
+});
