@@ -29,6 +29,35 @@ test('a record is unchanged or gone, and the last one is found by its header', (
   );
 });
 
+test('a header finds its own record or none, however records replace each other', () => {
+  const writes = fc.array(fc.tuple(fc.nat(3), fc.nat(60)), { maxLength: 80 });
+  fc.assert(
+    fc.property(writes, (steps) => {
+      const ring = new RecordRing(600);
+      const latest = new Map<number, Uint8Array>();
+      const all: Uint8Array[] = [];
+      for (const [i, [key, length]] of steps.entries()) {
+        const [earlier, record] = [latest.get(key), recordAt(i, length)];
+        if (!earlier || !ring.replace(earlier, record, 4)) ring.add(record, 4);
+        latest.set(key, record);
+        all.push(record);
+        expect(ring.find(record)).not.toBe(NOWHERE);
+        for (const one of all) expect(Buffer.compare(ring.get(ring.find(one)) ?? one, one)).toBe(0);
+      }
+    }),
+    { seed: 7, numRuns: 100 },
+  );
+});
+
+test('a key that is written again and again pushes no other record out', () => {
+  const ring = new RecordRing(2 ** 12);
+  const other = recordAt(0, 50);
+  for (const record of [other, recordAt(1, 50)]) ring.add(record, 2);
+  for (let i = 1; i < 1_000; i++)
+    expect(ring.replace(recordAt(i, 50), recordAt(i + 1, 50), 2)).toBe(true);
+  expect(ring.find(other)).not.toBe(NOWHERE);
+});
+
 test('an empty ring returns nothing, and a record that is too long is not kept', () => {
   const ring = new RecordRing(2 ** 16);
   expect(ring.get(NOWHERE)).toBeUndefined();

@@ -116,7 +116,7 @@ test('the record of a round is not read from the disk for the next round', async
 });
 
 describe('a record that has been read', () => {
-  test('is read again without the disk, until it is replaced', async () => {
+  test('is read again without the disk, and so is the record that replaces it', async () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     await applyOne(node, KEY, recordOf(KEY, 1));
@@ -128,6 +128,7 @@ describe('a record that has been read', () => {
     expect(await readOne(node, KEY)).toMatchObject({
       header: Uint8Array.from(headerOf(recordOf(KEY, 2))),
     });
+    expect(disk.keysRead).toBe(before);
   });
 
   test('need not be read for the next write, even after a restart', async () => {
@@ -181,7 +182,7 @@ describe('a page that is read repeatedly', () => {
     const [changed, other] = keys as [Buffer, Buffer];
     await applyOne(node, changed, recordOf(changed, 2));
     expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
-    expect(await node.replica.status()).toMatchObject({ storeReads: storeReads + 1 });
+    expect(await node.replica.status()).toMatchObject({ storeReads });
     const between = Buffer.concat([other, bytes('+')]);
     await applyOne(node, between, recordOf(between, 1));
     expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));

@@ -14,6 +14,7 @@ const SET_BYTES = WAYS * Float64Array.BYTES_PER_ELEMENT;
 
 /** The place of a record that was not kept. */
 export const NOWHERE = 0;
+const NO_WAY = -1;
 
 /**
  * A ring buffer of records. A record stays at its place until newer ones have overwritten it, so
@@ -45,31 +46,29 @@ export class RecordRing {
     const left = this.#slab.length - (this.#end % this.#slab.length);
     // A record does not wrap around the end.
     if (bytes >= left) this.#endRound(left, keys);
-    const at = this.#end % this.#slab.length;
-    writeU16(this.#slab, at, record.length);
-    this.#slab.set(record, at + LENGTH_BYTES);
-    const places = this.#places;
-    const first = this.#setOf(record);
-    let oldest = first;
-    for (let way = first + 1; way < first + WAYS; way++) {
-      if ((places[way] as number) < (places[oldest] as number)) oldest = way;
-    }
-    places[oldest] = this.#end;
+    this.#put(this.#end, record);
     this.#end += bytes;
     this.#addedInRound += 1;
   }
 
+  /**
+   * If the record with this header is kept, keeps `record` instead, and returns true. It takes the
+   * same place if it fits, so that writes do not push the records of other keys out.
+   */
+  replace(header: Uint8Array, record: Uint8Array, keys: number): boolean {
+    const way = this.#wayOf(header);
+    if (way === NO_WAY) return false;
+    const place = this.#places[way] as number;
+    this.#places[way] = NOWHERE;
+    if (record.length > readU16(this.#slab, place % this.#slab.length)) this.add(record, keys);
+    else this.#put(place, record);
+    return true;
+  }
+
   /** The place of the record with this header, or {@link NOWHERE}. */
   find(header: Uint8Array): number {
-    const slab = this.#slab;
-    const first = this.#setOf(header);
-    for (let way = first; way < first + WAYS; way++) {
-      const place = this.#places[way] as number;
-      if (place < this.#end - slab.length) continue;
-      const at = (place % slab.length) + LENGTH_BYTES;
-      if (compareBytesAt(slab, at, header, 0, HEADER_BYTES) === 0) return place;
-    }
-    return NOWHERE;
+    const way = this.#wayOf(header);
+    return way === NO_WAY ? NOWHERE : (this.#places[way] as number);
   }
 
   /**
@@ -81,6 +80,31 @@ export class RecordRing {
     if (place < this.#end - slab.length) return undefined;
     const at = place % slab.length;
     return new Uint8Array(slab.buffer, at + LENGTH_BYTES, readU16(slab, at));
+  }
+
+  #put(place: number, record: Uint8Array): void {
+    const at = place % this.#slab.length;
+    writeU16(this.#slab, at, record.length);
+    this.#slab.set(record, at + LENGTH_BYTES);
+    const places = this.#places;
+    const first = this.#setOf(record);
+    let oldest = first;
+    for (let way = first + 1; way < first + WAYS; way++) {
+      if ((places[way] as number) < (places[oldest] as number)) oldest = way;
+    }
+    places[oldest] = place;
+  }
+
+  #wayOf(header: Uint8Array): number {
+    const slab = this.#slab;
+    const first = this.#setOf(header);
+    for (let way = first; way < first + WAYS; way++) {
+      const place = this.#places[way] as number;
+      if (place < this.#end - slab.length) continue;
+      const at = (place % slab.length) + LENGTH_BYTES;
+      if (compareBytesAt(slab, at, header, 0, HEADER_BYTES) === 0) return way;
+    }
+    return NO_WAY;
   }
 
   #setOf(header: Uint8Array): number {

@@ -239,7 +239,10 @@ export class KnownRecords {
       const record = winner as Uint8Array;
       // If the index does not have the earlier record, it was read.
       this.#release(this.index.set(key, record) ?? (storedBytes ?? record.length) - record.length);
-      if (isReadByNextRound(key, record)) this.#records.add(record, this.index.size);
+      // A key that is read stays in memory. Reads of freshly written tables make LevelDB compact them.
+      const keys = this.index.size;
+      const isKept = stored !== undefined && this.#records.replace(stored, record, keys);
+      if (!isKept && isReadByNextRound(key, record)) this.#records.add(record, keys);
       this.#changes.changed(keyHash);
     }
     this.newKeys.settle();
