@@ -95,12 +95,20 @@ describe('writes that are made in one turn', () => {
     },
   );
 
-  test('go to replicas of their keys, and in a larger cluster to no more nodes than these need', async () => {
+  test('go to one node in a larger cluster too, and each node gets its share', async () => {
+    const cluster = new FakeCluster(9, 3);
+    const kv = await cluster.connect();
+    const led = await leaders(cluster, kv, 90, { count: 60 });
+    for (const { id } of cluster.members)
+      expect(led.filter((one) => one === id).length).toBeGreaterThan(7);
+  });
+
+  test('go to replicas of their keys if they are large, and to no more nodes than these need', async () => {
     const cluster = new FakeCluster(9, 3);
     const kv = await cluster.connect();
     const led = new Map<string, number>();
     for (let turn = 0; turn < 60; turn++) {
-      const calls = await putTogether(cluster, kv, { count: 60, from: 60 * turn });
+      const calls = await putTogether(cluster, kv, { count: 60, from: 60 * turn, value: 'v'.repeat(2_000) });
       const used: string[] = [];
       for (const { key, node } of calls) {
         const replicas = kv.preferenceOf(key);
@@ -114,7 +122,7 @@ describe('writes that are made in one turn', () => {
       }
       expect(used.length).toBeLessThanOrEqual(7);
     }
-    // An even share is 3,600.
+    // An even share is 400.
     expect(led.size).toBe(9);
     for (const count of led.values()) expect(count).toBeGreaterThan(300);
   });

@@ -1,3 +1,4 @@
+import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { FRAME_CUT_BYTES } from '../../core/limits.js';
 import type { Timers } from '../../io/ports/timers.js';
 import type { NodeState } from './node-state.js';
@@ -5,15 +6,15 @@ import type { NodeState } from './node-state.js';
 /**
  * Chooses the node for writes that are made in the same turn of the event loop.
  *
- * A message, a wakeup and a group commit cost about the same for one write as for many. Any replica
- * of a key may coordinate its writes. So the writes of a turn go to as few nodes as possible, up to
- * a full message for each, and from there together to the other replicas. If several nodes are
- * equally good, the turn starts with the one that has had the fewest bytes.
+ * A message, a wakeup and a group commit cost about the same for one write as for many, and any node
+ * may coordinate a write. So the writes of a turn go to one node, up to a full message, and from
+ * there together to the replicas. A turn starts with the replica that has had the fewest bytes.
  */
 export class WriteBatching {
   readonly #timers: Timers;
   #turn = 1;
   #ending = false;
+  #latest: NodeState | undefined;
   /** The bytes that the busiest node has had so far. */
   #mostBytes = 0;
 
@@ -26,6 +27,15 @@ export class WriteBatching {
     return this.#rank(node) < this.#rank(other);
   }
 
+  /**
+   * The node whose message a write of this size may join, even if it is no replica of the key. Such
+   * a node must send one more copy, which is cheaper than more messages only for a small write.
+   */
+  joinable(bytes: number): NodeState | undefined {
+    const node = this.#latest;
+    return bytes > 0 && bytes <= SMALL_BYTES && node && this.#rank(node) < 0 ? node : undefined;
+  }
+
   /** Notes that a write of this size is sent to `node`. */
   add(node: NodeState, bytes: number): void {
     if (node.batchedTurn !== this.#turn) {
@@ -34,6 +44,7 @@ export class WriteBatching {
       // A node that was away must not get all the writes until it has caught up.
       node.batchedBytes = Math.max(node.batchedBytes, this.#mostBytes - FRAME_CUT_BYTES);
     }
+    this.#latest = node;
     node.turnBytes += bytes;
     node.batchedBytes += bytes;
     this.#mostBytes = Math.max(this.#mostBytes, node.batchedBytes);
