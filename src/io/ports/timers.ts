@@ -75,14 +75,16 @@ export function deadlineTimers(timers: Timers, clock: Clock): Timers {
   };
 }
 
+const RESOLVED = Promise.resolve();
+
 /**
  * Calls `action` after the current callback has returned and the promises that it settled have
  * been handled. This is earlier than {@link Timers.turn}, and no time passes.
  */
 export function afterCallback(action: () => void): void {
   // process.nextTick alone would run before the promises of this callback. From within a
-  // microtask, it runs after all of them.
-  queueMicrotask(() => process.nextTick(action));
+  // microtask, it runs after all of them. queueMicrotask would cost an AsyncResource.
+  void RESOLVED.then(() => process.nextTick(action));
 }
 
 /** Resolves after `delayMs`. If `signal` is aborted, rejects at once with its reason. */

@@ -1,4 +1,5 @@
 import type { ErrorCode } from '../../core/errors.js';
+import type { CancelTimer } from '../../io/ports/timers.js';
 import { CallsById } from './calls-by-id.js';
 import type { OutgoingCall } from './outgoing-call.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
@@ -11,7 +12,7 @@ export interface ChannelBounds {
 
 export const DEFAULT_CHANNEL_BOUNDS: ChannelBounds = { calls: 16_384, bytes: 64 * 1024 * 1024 };
 
-/** Deadlines are checked this often. So a call fails at most twice this long after its deadline. */
+/** Deadlines are checked at most this often, so a call may fail this long after its own. */
 const SWEEP_EVERY_MS = 10;
 const MAX_ID = 0xffff_ffff;
 
@@ -33,8 +34,9 @@ export class CallTable {
   readonly #calls = new CallsById<OutgoingCall>();
   #bytes = 0;
   #lastId = 0;
-  #sweeping = false;
+  /** No call has an earlier deadline. A sweep is due then. */
   #earliestDeadlineMs = Infinity;
+  #cancelSweep: CancelTimer | undefined;
   #late: LateFailure[] = [];
   #onIdle: (() => void) | undefined;
 
@@ -65,8 +67,7 @@ export class CallTable {
     call.id = id;
     this.#calls.add(call);
     this.#bytes += call.frameBytes;
-    if (call.deadlineMs < this.#earliestDeadlineMs) this.#earliestDeadlineMs = call.deadlineMs;
-    if (!this.#sweeping) this.#scheduleSweep();
+    if (call.deadlineMs < this.#earliestDeadlineMs) this.#sweepAt(call.deadlineMs);
     return true;
   }
 
@@ -95,6 +96,7 @@ export class CallTable {
 
   failAll(code: ErrorCode, message: string): void {
     for (const call of this.#calls.list()) this.fail(call, code, message);
+    this.#sweepAt(Infinity);
   }
 
   /**
@@ -124,21 +126,19 @@ export class CallTable {
     for (const { call, code, message, sent } of late) call.failed(code, message, sent);
   };
 
-  #scheduleSweep(): void {
-    this.#sweeping = true;
-    this.options.timers.after(SWEEP_EVERY_MS, this.#sweep);
+  /** One timer serves all calls. It outlasts their answers, so that a call seldom costs a timer. */
+  #sweepAt(deadlineMs: number): void {
+    this.#earliestDeadlineMs = deadlineMs;
+    this.#cancelSweep?.();
+    if (deadlineMs === Infinity) return;
+    const { clock, timers } = this.options;
+    const delayMs = Math.max(Math.ceil(deadlineMs - clock.monotonicMs()), SWEEP_EVERY_MS);
+    this.#cancelSweep = timers.after(delayMs, this.#sweep);
   }
 
-  /** One timer checks all calls. It runs only while there are any. */
   readonly #sweep = (): void => {
-    const nowMs = this.options.clock.monotonicMs();
-    if (nowMs >= this.#earliestDeadlineMs) this.#expire(nowMs);
-    if (this.#calls.size > 0) this.#scheduleSweep();
-    else this.#sweeping = false;
-  };
-
-  #expire(nowMs: number): void {
-    const { endpoint } = this.options;
+    const { endpoint, clock } = this.options;
+    const nowMs = clock.monotonicMs();
     let earliestMs = Infinity;
     for (const call of this.#calls.list()) {
       if (call.deadlineMs <= nowMs) {
@@ -146,6 +146,6 @@ export class CallTable {
         this.fail(call, 'TIMED_OUT', `${what} ${endpoint} by the deadline`);
       } else if (call.deadlineMs < earliestMs) earliestMs = call.deadlineMs;
     }
-    this.#earliestDeadlineMs = earliestMs;
-  }
+    this.#sweepAt(earliestMs);
+  };
 }

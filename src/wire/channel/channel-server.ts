@@ -446,8 +446,9 @@ export class ServerChannel {
     this.#reads.take(size);
     this.#frames.write(frame, () => {
       this.#unwrittenBytes -= size;
+      // That may start calls which wait for memory. Their answers leave in a later flush.
       this.#reads.giveBack(size);
-      if (this.#paused) this.#settleFlow();
+      if (this.#paused) afterCallback(() => this.#settleFlow());
     });
   }
 

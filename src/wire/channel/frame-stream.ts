@@ -1,7 +1,6 @@
 import type { Http2Stream } from 'node:http2';
 import { NO_BYTES } from '../../core/bytes.js';
 import { readU32 } from '../../core/records/version.js';
-import { afterCallback } from '../../io/ports/timers.js';
 import { MESSAGE_PREFIX_BYTES, type FrameWriter } from './frame-writer.js';
 
 /** What the duplex calls of clients and servers share. */
@@ -52,7 +51,10 @@ export class FrameStream {
     http2.removeAllListeners('data').on('data', this.#onChunk);
   }
 
-  /** Unless the call has ended, `onWritten` follows when the frame has left this process. */
+  /**
+   * Unless the call has ended, `onWritten` follows when the frame has left this process. It must not
+   * use the stream at once: Node.js may crash then (nodejs/node issue 49147).
+   */
   write(frame: FrameWriter, onWritten: () => void): void {
     const http2 = this.#http2;
     // grpc-js sends the headers with the first message.
@@ -61,11 +63,10 @@ export class FrameStream {
     } else if (http2.writable) {
       const pieces = frame.asMessage();
       const last = pieces.pop();
-      http2.cork();
+      if (pieces.length > 0) http2.cork();
       for (const piece of pieces) http2.write(piece);
-      // Node.js may crash if a stream is used within a write callback (nodejs/node issue 49147).
-      http2.write(last, () => afterCallback(onWritten));
-      http2.uncork();
+      http2.write(last, onWritten);
+      if (pieces.length > 0) http2.uncork();
     }
   }
 
