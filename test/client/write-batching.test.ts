@@ -108,7 +108,11 @@ describe('writes that are made in one turn', () => {
     const kv = await cluster.connect();
     const led = new Map<string, number>();
     for (let turn = 0; turn < 60; turn++) {
-      const calls = await putTogether(cluster, kv, { count: 60, from: 60 * turn, value: 'v'.repeat(2_000) });
+      const calls = await putTogether(cluster, kv, {
+        count: 60,
+        from: 60 * turn,
+        value: 'v'.repeat(2_000),
+      });
       const used: string[] = [];
       for (const { key, node } of calls) {
         const replicas = kv.preferenceOf(key);

@@ -159,7 +159,8 @@ export class ClusterMap {
     }
     if (bestCost < NO_REPLICA) {
       const joined = this.#batching.joinable(batchedBytes);
-      const isAsGood = joined?.open === true && joined !== except && costOf(joined, request, nowMs) <= bestCost;
+      const isAsGood =
+        joined?.open === true && joined !== except && costOf(joined, request, nowMs) <= bestCost;
       return isAsGood ? joined : best;
     }
     // No good replica is left. Start at a node chosen by the key, so that such requests are spread.

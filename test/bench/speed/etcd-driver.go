@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// On a small machine, more do not make etcd faster: each write to a socket then carries less.
-	connections = 2
+	// In place of one. On a small machine, more do not make etcd faster: each write to a socket then carries less.
+	leastConnections = 2
 	// What etcd accepts in one transaction.
 	batchPuts  = 128
 	batchBytes = 1 << 20
@@ -34,6 +34,7 @@ const (
 type request struct {
 	Operation, Level                 string
 	InFlight, Keys, ValueBytes, From int
+	Connections                      int
 	DurationMs, AttemptMs, PauseMs   float64
 	// Indexes of the endpoints that are asked. The client takes them in turn.
 	Through []int
@@ -98,7 +99,10 @@ func value(dice *rand.Rand, bytes int) string {
 	return pool[at : at+bytes]
 }
 
-func clientsOf(through ...int) []*clientv3.Client {
+func clientsOf(connections int, through ...int) []*clientv3.Client {
+	if connections < leastConnections {
+		connections = leastConnections
+	}
 	name := fmt.Sprint(through)
 	for len(connected[name]) < connections {
 		var config clientv3.Config
@@ -109,14 +113,14 @@ func clientsOf(through ...int) []*clientv3.Client {
 		check(err)
 		connected[name] = append(connected[name], client)
 	}
-	return connected[name]
+	return connected[name][:connections]
 }
 
 // The index of the endpoint that says it leads, or -1.
 func leader() int {
 	for at, endpoint := range endpoints {
 		ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
-		status, err := clientsOf(at)[0].Status(ctx, endpoint)
+		status, err := clientsOf(1, at)[0].Status(ctx, endpoint)
 		cancel()
 		if err == nil && status.Leader == status.Header.MemberId {
 			return at
@@ -131,7 +135,7 @@ func leader() int {
 func shrink(r request) {
 	// The first lease may share its commit with the last puts.
 	for lease := 0; lease < 2; lease++ {
-		_, err := clientsOf(r.Through...)[0].Grant(context.Background(), 24*60*60)
+		_, err := clientsOf(1, r.Through...)[0].Grant(context.Background(), 24*60*60)
 		check(err)
 		time.Sleep(150 * time.Millisecond)
 	}
@@ -139,14 +143,14 @@ func shrink(r request) {
 
 // Runs `work` once for each caller, all at the same time.
 func together(r request, work func(caller int, kv clientv3.KV, dice *rand.Rand)) {
-	clients := clientsOf(r.Through...)
+	clients := clientsOf(r.Connections, r.Through...)
 	var group sync.WaitGroup
 	for caller := 0; caller < r.InFlight; caller++ {
 		group.Add(1)
 		go func(caller int) {
 			defer group.Done()
 			dice := rand.New(rand.NewSource(time.Now().UnixNano() + int64(caller)))
-			work(caller, clients[caller%connections], dice)
+			work(caller, clients[caller%len(clients)], dice)
 		}(caller)
 	}
 	group.Wait()
@@ -237,6 +241,12 @@ func operation(r request, caller int, kv clientv3.KV, dice *rand.Rand) func(cont
 			}
 			return err
 		}
+	case "mix":
+		var both []func(context.Context) error
+		for _, r.Operation = range []string{"put", "get"} {
+			both = append(both, operation(r, caller, kv, dice))
+		}
+		return func(ctx context.Context) error { return both[dice.Intn(2)](ctx) }
 	case "cas":
 		return swapping(kv, key(caller), func(string) string { return value(dice, r.ValueBytes) })
 	case "increment":

@@ -7,6 +7,7 @@ import type { Data, Store, Task } from './task.js';
 const TIMEOUT_MS = 60_000;
 
 export function quorateStore(name: string, cluster: QuorateCluster): Store {
+  const kvs = [cluster.kv];
   return {
     name,
     get pids() {
@@ -20,21 +21,37 @@ export function quorateStore(name: string, cluster: QuorateCluster): Store {
       return putAll(data, from, (key, value) => kv.put(key, value));
     },
     async run(task, data, durationMs) {
-      if (task.operation === 'increment') return increment(cluster, task.inFlight, durationMs);
-      const kv = cluster.kv.with({ consistency: task.level, timeoutMs: TIMEOUT_MS });
-      return runCallers(task.inFlight, durationMs, operationOf(kv, task, data));
+      await Promise.all(kvs.splice(task.connections).map((kv) => kv.close()));
+      while (kvs.length < task.connections) kvs.push(await cluster.connect());
+      const options = { consistency: task.level, timeoutMs: TIMEOUT_MS };
+      const operations = kvs.map((kv) => operationOf(kv.with(options), task, data));
+      return runCallers(task.inFlight, durationMs, (caller) =>
+        (operations[caller % kvs.length] as Operation)(caller),
+      );
     },
-    stop: () => cluster.stop(),
+    async stop() {
+      await Promise.all(kvs.map((kv) => kv.close()));
+      await cluster.stop();
+    },
   };
 }
+
+type Operation = (caller: number) => Promise<unknown>;
 
 function operationOf(
   kv: Kv<Uint8Array>,
   { operation }: Task,
   { keys, valueBytes }: Data,
-): (caller: number) => Promise<unknown> {
-  if (operation === 'put') return () => kv.put(keyOf(below(keys)), someValue(valueBytes));
-  if (operation === 'get') return () => kv.get(keyOf(below(keys))).then(mustExist);
+): Operation {
+  const put = () => kv.put(keyOf(below(keys)), someValue(valueBytes));
+  const get = () => kv.get(keyOf(below(keys))).then(mustExist);
+  if (operation === 'put') return put;
+  if (operation === 'get') return get;
+  if (operation === 'mix') return () => (below(2) === 0 ? put() : get());
+  if (operation === 'increment') {
+    const counts = kv.withCodec(json<number>());
+    return () => counts.atomic('hot', (count = 0) => count + 1);
+  }
   if (operation === 'transaction') {
     return () => {
       const numbers = new Set<number>();
@@ -84,15 +101,4 @@ function checkingThree(kv: Kv<Uint8Array>, valueBytes: number): (caller: number)
       versions.delete(caller);
     }
   };
-}
-
-/** One SDK would put its callers in a queue, and they would not compete as etcd's do. */
-async function increment(cluster: QuorateCluster, callers: number, durationMs: number) {
-  const kvs = await Promise.all(Array.from({ length: callers }, () => cluster.connect()));
-  const counts = kvs.map((kv) => kv.withCodec(json<number>()).with({ timeoutMs: TIMEOUT_MS }));
-  const seen = await runCallers(callers, durationMs, (caller) =>
-    (counts[caller] as Kv<number>).atomic('hot', (count = 0) => count + 1),
-  );
-  await Promise.all(kvs.map((kv) => kv.close()));
-  return seen;
 }

@@ -61,7 +61,7 @@ export async function startRedis(processes: Processes): Promise<Store> {
     load: (data, from) => putAll(data, from, (key, value) => client.set(key, value)),
     run: ({ operation, inFlight }, { keys, valueBytes }, durationMs) =>
       runCallers(inFlight, durationMs, () =>
-        operation === 'get'
+        operation === 'get' || (operation === 'mix' && below(2) === 0)
           ? binary.get(keyOf(below(keys))).then(mustExist)
           : client.set(keyOf(below(keys)), someValue(valueBytes)),
       ),

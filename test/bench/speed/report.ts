@@ -1,18 +1,25 @@
 import { formatCount, formatItems } from '../../../cli/output/durations.js';
 import { ratioChart } from './chart.js';
-import { QUIET_CORES } from './measured.js';
+import { QUIET_CORES, sum } from './measured.js';
 import { markdownTable } from './page.js';
+import type { Row } from './rows.js';
 import type { Figures, Result } from './turns.js';
 
-const OWN = ['work', 'keys', 'in flight', 'a second', 'p50 / p99, ms'];
+const OWN = ['work', 'keys', 'connections', 'in flight', 'a second', 'p50 / p99, ms'];
 const OTHER = ['beside', 'a second', 'p50 / p99, ms', 'ratio', 'of single turns'];
 
 /** One line for each row and each store that Quorate is compared with, then the doubts. */
 export function resultsText(results: readonly Result[]): string {
   const isAlone = results.every(({ figures }) => figures.length === 1);
-  const lines = results.flatMap(({ row, figures: [own, ...others] }) => {
+  const lines = pooled(results).flatMap(({ row, figures: [own, ...others] }) => {
     if (own === undefined) return [];
-    const cells = [row.work, formatCount(own.keys), `${row.inFlight}`, ...cellsOf(own)];
+    const cells = [
+      row.work,
+      formatCount(own.keys),
+      `${row.connections}`,
+      `${row.inFlight}`,
+      ...cellsOf(own),
+    ];
     if (others.length === 0) return [cells];
     return others.map((other) => [...cells, other.store, ...cellsOf(other), ...ratios(own, other)]);
   });
@@ -37,13 +44,33 @@ export function resultsText(results: readonly Result[]): string {
 }
 
 export function resultsChart(results: readonly Result[], rival: string): string {
-  const bars = results.flatMap(({ row, figures: [own, ...others] }) => {
+  const bars = pooled(results).flatMap(({ row, figures: [own, ...others] }) => {
     const other = others.find(({ store }) => store === rival);
     if (own === undefined || other === undefined) return [];
     const label = `${row.work.replaceAll('`', '')}${row.inFlight === 1 ? ', alone' : ''}`;
-    return { label, note: `${formatCount(own.keys)} keys`, ratio: own.perSecond / other.perSecond };
+    const note =
+      row.connections > 1 ? `${row.connections} clients` : `${formatCount(own.keys)} keys`;
+    return { label, note, ratio: own.perSecond / other.perSecond };
   });
   return ratioChart(`Operations a second: Quorate divided by ${rival}`, bars);
+}
+
+/** etcd does the same work for `QUORUM` and `LINEARIZABLE`. Such rows get the mean of its rates. */
+function pooled(results: readonly Result[]): Result[] {
+  const pool = (row: Row, its: Figures): Figures => {
+    const rates = results.flatMap((other) =>
+      other.figures.filter((one) => workOf(other.row, one) === workOf(row, its)),
+    );
+    return { ...its, perSecond: sum(rates.map(({ perSecond }) => perSecond)) / rates.length };
+  };
+  return results.map(({ row, figures }) => ({
+    row,
+    figures: figures.map((its) => (its.store === 'etcd' ? pool(row, its) : its)),
+  }));
+}
+
+function workOf({ operation, level, connections, inFlight }: Row, its: Figures): string {
+  return [operation, level === 'ONE', connections, inFlight, its.store, its.keys].join();
 }
 
 function cellsOf({ perSecond, p50Ms, p99Ms }: Figures): string[] {

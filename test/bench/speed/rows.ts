@@ -18,12 +18,16 @@ export const VALUE_BYTES = 256;
 export const FEW_KEYS = 10_000;
 
 function row(name: string, level: Task['level'], operation: Task['operation'], more = {}): Row {
-  const work = `\`${level}\` ${operation}`;
-  return { name, work, level, operation, inFlight: 256, length: 1, ...more };
+  const work = `\`${level}\` ${operation === 'mix' ? 'get and put, half each' : operation}`;
+  return { name, work, level, operation, connections: 1, inFlight: 256, length: 1, ...more };
 }
 
 export const PUT = row('put-256', 'QUORUM', 'put', { length: 9 });
 export const GET = row('get-256', 'QUORUM', 'get');
+const MIX = row('mix-256', 'QUORUM', 'mix', { length: 6 });
+/** As applications call: many processes, with one request each. */
+const MANY = { connections: 64, inFlight: 64 };
+export const MANY_MIX = row('mix-64', 'QUORUM', 'mix', MANY);
 const ONE_KEY = row('one-key', 'LINEARIZABLE', 'put', { inFlight: 64 });
 
 export function stagesOf(keys: number): Stage[] {
@@ -34,15 +38,20 @@ export function stagesOf(keys: number): Stage[] {
   });
   const rows = [
     row('linearizable-get', 'LINEARIZABLE', 'get'),
-    row('linearizable-put', 'LINEARIZABLE', 'put', { length: 2 }),
     GET,
-    PUT,
     row('get-one-256', 'ONE', 'get'),
     row('get-1', 'QUORUM', 'get', { inFlight: 1 }),
+    MIX,
+    PUT,
+    row('linearizable-put', 'LINEARIZABLE', 'put', { length: 2 }),
     row('put-1', 'QUORUM', 'put', { inFlight: 1 }),
     row('linearizable-put-1', 'LINEARIZABLE', 'put', { inFlight: 1 }),
     row('cas', 'LINEARIZABLE', 'cas', { work: 'compare-and-set' }),
-    row('hot', 'LINEARIZABLE', 'increment', { work: 'read and change one key', inFlight: 16 }),
+    row('hot', 'LINEARIZABLE', 'increment', {
+      work: 'read and change one key',
+      connections: 16,
+      inFlight: 16,
+    }),
     row('transaction', 'LINEARIZABLE', 'transaction', { work: 'transaction of 3 puts' }),
     row('transaction-checks', 'LINEARIZABLE', 'checked-transaction', {
       work: 'transaction of 3 checks and puts',
@@ -56,7 +65,15 @@ export function stagesOf(keys: number): Stage[] {
     { ...GET, name: 'get-few' },
     { ...PUT, name: 'put-few', length: 2 },
   ];
+  const many = [
+    MANY_MIX,
+    row('linearizable-get-64', 'LINEARIZABLE', 'get', MANY),
+    row('linearizable-put-64', 'LINEARIZABLE', 'put', MANY),
+    row('get-64', 'QUORUM', 'get', MANY),
+    row('put-64', 'QUORUM', 'put', MANY),
+  ];
   return [
+    { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: many },
     { keys, valueBytes: VALUE_BYTES, rows },
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: few, hasRedis: true },
     { keys: 1, valueBytes: VALUE_BYTES, rows: [ONE_KEY] },

@@ -2,15 +2,19 @@
 export interface Task {
   /**
    * - `put`, `get`: of a key that is drawn uniformly.
+   * - `mix`: a put or a get, with equal chances.
    * - `cas`: each caller swaps a key of its own, and expects the version that it wrote last.
    * - `increment`: all callers add 1 to one key, each as a client of its own.
    * - `transaction`: puts three keys, drawn uniformly.
    * - `checked-transaction`: as `cas`, but each caller checks and puts three keys in one step.
    */
-  readonly operation: 'put' | 'get' | 'cas' | 'increment' | 'transaction' | 'checked-transaction';
+  readonly operation:
+    'put' | 'get' | 'mix' | 'cas' | 'increment' | 'transaction' | 'checked-transaction';
   /** etcd reads serializably for `ONE`, and is linearizable in all else. */
   readonly level: 'LINEARIZABLE' | 'QUORUM' | 'ONE';
   readonly inFlight: number;
+  /** How many clients share the callers, each with connections of its own. */
+  readonly connections: number;
 }
 
 /** What a store holds before it is measured. */

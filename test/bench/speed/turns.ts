@@ -52,6 +52,8 @@ interface Turn extends Seen {
 }
 
 const MOST_WARM_UPS = 6;
+/** With many connections, the code for a frame must be compiled too, and the rate rises slowly. */
+const STEPS_FOR_MANY = 6;
 const QUIET_STEPS = 2;
 const MOST_MERGING_MS = 300_000;
 const MOST_BACKLOG = 0.2;
@@ -104,6 +106,7 @@ export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Pr
 
 /** Until its code is compiled, a node does a fraction of what it can. Runs while the rate rises. */
 async function warmUp(row: Row, { store, data }: Entrant, stepMs: number): Promise<void> {
+  if (row.connections > 1 && store.hasLevelDb) await store.run(row, data, STEPS_FOR_MANY * stepMs);
   for (let [step, best] = [0, 0]; step < MOST_WARM_UPS; step++) {
     const { operations, durationMs } = await store.run(row, data, stepMs);
     if (operations / durationMs < best * 1.05) break;
