@@ -25,8 +25,8 @@ export interface Settings {
   readonly consistency: Consistency | undefined;
   readonly timeoutMs: number;
   /**
-   * For status requests, which a node answers from memory. It is shorter than `timeoutMs`, so that
-   * a hung node delays the report only a little. An explicit --timeout replaces it.
+   * How long to wait for a member that no other node hears, so that a hung node delays a report only
+   * a little. An explicit --timeout replaces it.
    */
   readonly statusTimeoutMs: number;
   /** Undefined: the command's own default. */

@@ -129,14 +129,15 @@ async function store(kv: Kv<Uint8Array>, { edit }: AccessChange, nowMs: number) 
 
 /** Resolves with undefined once the node follows this version or a later one, or with why not. */
 function untilInForce(
-  { id, endpoint, report }: NodeReport,
+  { id, endpoint, report, isOutOfReach, reason: why }: NodeReport,
   version: string,
   settings: Settings,
   { revokes }: AccessChange,
 ): Promise<string | undefined> {
+  if (isOutOfReach) return Promise.resolve(why);
   const deadlineMs = performance.now() + IN_FORCE_WITHIN_MS;
   const isOwn = revokes !== undefined && revokes === settings.identity?.identity.holder.name;
-  return withNode(endpoint, { ...settings, timeoutMs: settings.statusTimeoutMs }, async (node) => {
+  return withNode(endpoint, settings, async (node) => {
     for (;;) {
       let reason = 'it has not read the change, or cannot write it to its disk';
       try {
@@ -147,7 +148,12 @@ function untilInForce(
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
         // An admin that revokes its own name sees the effect: a node that has answered it refuses it.
-        if (isOwn && report !== undefined && error.code === 'UNAUTHENTICATED') return undefined;
+        if (isOwn && report !== undefined && error.code === 'UNAUTHENTICATED') {
+          const isEntry = error.node === id || !endpoint.includes('/');
+          return isEntry
+            ? undefined
+            : `${error.node} refuses this identity now, so it cannot be asked`;
+        }
         reason = error.message;
       }
       if (performance.now() > deadlineMs) return reason;

@@ -13,7 +13,12 @@ import { isoTime } from '../output/entry-view.js';
 import { EXIT } from '../exit-code.js';
 import { warnOfFewReplicas } from '../../src/node/few-replicas.js';
 import { CommandFailure } from '../failure.js';
-import { describeCluster, reportNodes, type NodeReport } from '../output/node-reports.js';
+import {
+  adviceOnSilent,
+  describeCluster,
+  reportNodes,
+  type NodeReport,
+} from '../output/node-reports.js';
 import {
   note,
   printFields,
@@ -22,15 +27,15 @@ import {
   writeData,
   type Column,
 } from '../output/output.js';
-import { repairNotes, REPAIR_COLUMNS } from '../output/repair-view.js';
+import { REPAIR_COLUMNS, repairNotes } from '../output/repair-view.js';
 import { keyArgument, keyHexOption, settingsOf } from '../settings.js';
 import { membersCommand } from './members.js';
 import { upgradeLines } from '../output/upgrade-view.js';
 import { finalizeCommand } from './finalize.js';
 import { identityNotes } from '../cert/identity-notes.js';
 import { majority } from '../../src/core/quorums/consistency.js';
-import { reachesMajority } from '../members/majority.js';
 import { changeCommands, seedsWarning } from '../members/change-commands.js';
+import { reachesMajority } from '../observe/peers.js';
 
 export function clusterCommand(): Command {
   const command = new Command('cluster')
@@ -107,7 +112,7 @@ function statusCommand(): Command {
     .addHelpText(
       'after',
       `
-RTT        round trip from here to the node
+RTT        round trip from here to the node, through another one if its address does not work from here
 OFFSET     the node's clock minus the median of its peers
 KEYS       keys it stores, without deleted ones; expired ones count until they are removed
 WRITES, READS, REPAIRS, SHED
@@ -174,7 +179,10 @@ export function unreachableFailure(nodes: readonly NodeReport[]): CommandFailure
     EXIT.unavailable,
     'UNAVAILABLE',
     `${missing.length} of ${nodes.length} nodes did not answer: ${missing.join(', ')}`,
-    'If the connection was refused, the node is not running: start it. If there was no answer, it is paused, overloaded or unreachable from here.',
+    adviceOnSilent(
+      nodes,
+      'If the connection was refused, the node is not running: start it. If there was no answer, it is paused, overloaded or cut off.',
+    ),
   );
 }
 

@@ -1,7 +1,6 @@
 import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import { formatVersion, type Version } from '../../src/core/records/version.js';
-import type { Welcome } from '../../src/io/messages/link.js';
 import type {
   LocalKeyReport,
   ExplainedReplica,
@@ -11,7 +10,7 @@ import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { isoTime, writtenAt } from '../output/entry-view.js';
 import { EXIT } from '../exit-code.js';
 import { CommandFailure } from '../failure.js';
-import { askForMost, withNode } from '../output/node-reports.js';
+import { askForMost, withMembers } from '../output/node-reports.js';
 import { jsonText, renderTable, writeData, type Column } from '../output/output.js';
 import { roundText } from '../output/repair-view.js';
 import { copyView } from '../output/replica-copies.js';
@@ -69,7 +68,7 @@ interface Aside {
   readonly reason?: string;
 }
 
-/** A frozen node holds up both steps. So the copies get half of the timeout, and the asides the rest. */
+/** A frozen node holds up both steps. So the copies get half of the timeout, and the asides then the rest. */
 export async function gatherCopies(key: Uint8Array, settings: Settings) {
   let endMs = Infinity;
   const { report, cluster } = await askForMost(
@@ -83,32 +82,23 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
     (answer) => silentReplicas(answer.report),
   );
   const leftMs = Math.max(Math.floor(endMs - performance.now()), 1);
-  const timeoutMs = Math.min(settings.statusTimeoutMs, leftMs);
-  return {
-    report,
+  const timeoutMs = silentReplicas(report) > 0 ? leftMs : settings.timeoutMs;
+  const ids = report.replicas.map(({ node }) => node);
+  const asides = await withMembers(
+    { ...settings, timeoutMs },
     cluster,
-    asides: await asidesOf(key, report, cluster, { ...settings, timeoutMs }),
-  };
-}
-
-function asidesOf(
-  key: Uint8Array,
-  { replicas }: ExplainReport,
-  { members }: Welcome,
-  settings: Settings,
-): Promise<Aside[]> {
-  return Promise.all(
-    replicas.map(async ({ node }): Promise<Aside> => {
-      const address = members.find(({ id }) => id === node)?.address ?? '';
+    ids.filter((id) => cluster.members.some((member) => member.id === id)),
+    async ({ id: node, reason }, client): Promise<Aside> => {
+      if (reason !== undefined) return { node, local: undefined, reason };
       try {
-        const local = await withNode(address, settings, (client) => client.explainLocal(key));
-        return { node, local };
+        return { node, local: await client.explainLocal(key) };
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
         return { node, local: undefined, reason: error.message };
       }
-    }),
+    },
   );
+  return { report, cluster, asides };
 }
 
 const ASIDE_COLUMNS: readonly Column<Aside>[] = [

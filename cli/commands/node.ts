@@ -8,7 +8,7 @@ import type {
 import { printable } from '../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatMs } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
-import { endpointOf, withNode } from '../output/node-reports.js';
+import { statusOf } from '../output/node-reports.js';
 import { printFields, renderTable, writeData, type Column } from '../output/output.js';
 import { hintedText, roundText } from '../output/repair-view.js';
 import { notServingFailure } from './cluster.js';
@@ -33,8 +33,10 @@ export function nodeCommand(): Command {
       .argument('[node]', 'id or HOST:PORT (default: the first endpoint)')
       .action(async (name: string | undefined, _options: unknown, command: Command) => {
         const settings = settingsOf(command);
-        const endpoint = await endpointOf(name, settings);
-        const status = await withNode(endpoint, settings, (node) => node.status());
+        const { endpoint, status } = await statusOf(
+          name ?? (settings.endpoints[0] as string),
+          settings,
+        );
         const format = settings.output ?? 'table';
         const { peers, faults } = status;
         await printFields(

@@ -4,7 +4,7 @@ import type { PeerRepairReport } from '../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatDuration } from '../output/durations.js';
 import { EXIT } from '../exit-code.js';
 import { CommandFailure, usageError } from '../failure.js';
-import { reportNodes, withNode } from '../output/node-reports.js';
+import { adviceOnSilent, reportNodes, withNode, type NodeReport } from '../output/node-reports.js';
 import { withoutName } from '../output/repair-view.js';
 import { note, printRows, type Column } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
@@ -71,6 +71,8 @@ Examples:
         throw usageError(`--node: there is no node "${only}"`, `The cluster has ${known}.`);
       }
       if (accepts === true && named !== undefined) {
+        if (named.report === undefined)
+          throw new KvError('UNAVAILABLE', `${named.id} cannot be reached: ${named.reason}`);
         await acceptLoss(named.id, named.endpoint, settings);
         return;
       }
@@ -94,7 +96,7 @@ Examples:
       const format = settings.output ?? 'table';
       await printRows(format, COLUMNS, rows, viewOf);
       if (format === 'table') note(`\n${summaryOf(rows)}`);
-      const failure = failureOf(rows);
+      const failure = failureOf(rows, nodes);
       if (failure !== undefined) throw failure;
     });
 }
@@ -151,7 +153,10 @@ export function summaryOf(rows: readonly RepairRow[]): string {
  * Undefined if every pair of nodes was compared. Both nodes of a pair try it, and one success is
  * enough.
  */
-export function failureOf(rows: readonly RepairRow[]): CommandFailure | undefined {
+export function failureOf(
+  rows: readonly RepairRow[],
+  nodes: readonly NodeReport[] = [],
+): CommandFailure | undefined {
   const silent = rows.filter((row) => row.unreachable).map(({ node }) => node);
   const pairs = rows
     .filter((row) => !row.unreachable)
@@ -166,7 +171,10 @@ export function failureOf(rows: readonly RepairRow[]): CommandFailure | undefine
     EXIT.unavailable,
     'UNAVAILABLE',
     `could not be compared: ${missing.join(', ')}`,
-    'They are not running, or cannot reach each other; see `kvctl cluster status`. They repair the rest by themselves once they are connected.',
+    adviceOnSilent(
+      nodes,
+      'They are not running, or cannot reach each other; see `kvctl cluster status`. They repair the rest by themselves once they are connected.',
+    ),
   );
 }
 

@@ -234,7 +234,7 @@ export function verdictOn(found: Verification): CommandFailure | undefined {
     if (unread.length === 0) return undefined;
     return unavailable(
       `${namesOf(unread)} could not read all records`,
-      'The node must be up, and of release 0.3.0 or later; see `kvctl cluster status`.',
+      'The node must be up, within reach, and of release 0.3.0 or later; see `kvctl cluster status`.',
     );
   }
   return unavailable(

@@ -59,7 +59,7 @@ export function doctorCommand(): Command {
 
 /** Looks at all members twice, a second apart. Rejects with UNAVAILABLE if no endpoint answers. */
 export async function diagnose(given: Settings, probes = false): Promise<Diagnosis> {
-  const settings = { ...given, timeoutMs: given.statusTimeoutMs };
+  const settings = { ...given, timeoutMs: Math.max(given.timeoutMs, given.statusTimeoutMs) };
   const slow = new Map<string, SlowResponse | KvError>();
   const welcomes = new Map<string, Welcome>();
   const probed = new Map<string, KvError | undefined>();
@@ -84,6 +84,8 @@ export async function diagnose(given: Settings, probes = false): Promise<Diagnos
   const notes = running(look)
     .filter(({ report }) => !report.load)
     .map(({ id, report }) => `${id} runs ${report.release}, which cannot tell about its load.`);
+  for (const { id, reason, isOutOfReach } of nodes)
+    if (isOutOfReach) notes.push(`${id} was not examined: ${reason}.`);
   if (isLocalCluster(look) && running(look).some(({ report }) => report.conditions?.unsafeFaults))
     notes.push('This local cluster runs with --unsafe-faults, so that you can try failures.');
   if ([...slow.values()].some(isForbidden)) {

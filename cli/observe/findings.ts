@@ -4,7 +4,8 @@ import { linkFindings } from './link-findings.js';
 import { loadFindings } from './load-findings.js';
 import { settingFindings } from './setting-findings.js';
 import { running, type Look, type Running, type Seen } from './look.js';
-import { reaches, replicaSets, witnessesOf, type Finding } from './verdict.js';
+import { replicaSets, witnessesOf, type Finding } from './verdict.js';
+import { reaches } from './peers.js';
 
 const CLOCK_OFF_MS = 100;
 const NOT_REPAIRED_MS = 10 * 60_000;
@@ -15,7 +16,7 @@ export function findingsOf(look: Look): Finding[] {
   const rules = [state, clock, hints, differences, certificates];
   const links = [...linkFindings(look)];
   const all = [
-    ...look.nodes.filter(({ report }) => !report).map((node) => silence(node, look)),
+    ...look.nodes.filter((node) => isSilent(node, look)).map((node) => silence(node, look)),
     ...links,
     ...running(look).flatMap((node) => rules.flatMap((rule) => [...rule(node, look, links)])),
     ...releases(look),
@@ -32,7 +33,12 @@ export function findingsOf(look: Look): Finding[] {
   return [...new Set(ordered)];
 }
 
-function silence({ id, address, reason, failure }: Seen, look: Look): Finding {
+/** A node that only this machine cannot reach is no trouble of the cluster. */
+function isSilent({ id, report, isOutOfReach }: Seen, look: Look): boolean {
+  return !report && !(isOutOfReach && witnessesOf(look, id).length > 0);
+}
+
+function silence({ id, address, reason = '', failure, isOutOfReach }: Seen, look: Look): Finding {
   const found = (trouble: string, sentence: string, advice: string): Finding => ({
     trouble,
     node: id,
@@ -62,7 +68,7 @@ function silence({ id, address, reason, failure }: Seen, look: Look): Finding {
       'If its log says that too many files are open, raise LimitNOFILE. Else check its disk, and the way to it.',
     );
   }
-  if (failure?.socketError === 'ECONNREFUSED') {
+  if (!isOutOfReach && reason.includes('connection refused')) {
     return found(
       'node-down',
       `${id} does not run: ${address} refuses connections.`,
@@ -76,8 +82,8 @@ function silence({ id, address, reason, failure }: Seen, look: Look): Finding {
   );
 }
 
-function ifSilent({ nodes }: Look, nodeId: string): string | undefined {
-  return nodes.find(({ id, report }) => id === nodeId && !report)?.id;
+function ifSilent(look: Look, nodeId: string): string | undefined {
+  return look.nodes.find((node) => node.id === nodeId && isSilent(node, look))?.id;
 }
 
 /** A silent member without which too few replicas of some partition are left to rebuild `id`. */
@@ -236,7 +242,9 @@ function* releases(look: Look): Iterable<Finding> {
 function* memberChange(look: Look): Iterable<Finding> {
   const node = running(look).find(({ report }) => report.memberChange?.change);
   if (node === undefined) return;
-  const awaited = look.nodes.filter(({ report }) => !report || report.memberChange?.obstacle);
+  const awaited = look.nodes.filter(
+    (each) => isSilent(each, look) || each.report?.memberChange?.obstacle,
+  );
   const names = formatNames(awaited.map(({ id }) => id)) || 'the nodes that join or leave';
   yield {
     trouble: 'member-change',

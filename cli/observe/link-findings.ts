@@ -1,10 +1,14 @@
+import { DEFAULT_TIMEOUT_MS } from '../../src/core/limits.js';
 import { formatDuration, formatNames } from '../output/durations.js';
-import { busyShare, lagMs, running, type Look, type Running } from './look.js';
+import { addressIn, running, type Look, type Running } from './look.js';
 import { isLocalCluster } from './setting-findings.js';
-import { heardAgoMs, reaches, type Finding } from './verdict.js';
+import type { Finding } from './verdict.js';
+import { heardAgoMs, reaches } from './peers.js';
 
-const SLOW_NETWORK_MS = 50;
+/** Round trips of the longest request, an `atomic` of several keys. */
+const MOST_ROUND_TRIPS = 6;
 const SILENT_MS = 3_000;
+const INJECTED = 'This fault was injected, and lasts until it is healed.';
 
 /** For each node, the others with which its calls fail. */
 type Cuts = Map<Running, Set<Running>>;
@@ -13,6 +17,12 @@ type Cuts = Map<Running, Set<Running>>;
 export function* linkFindings(look: Look): Iterable<Finding> {
   const nodes = new Map(running(look).map((node) => [node.id, node]));
   const cuts: Cuts = new Map(running(look).map((node) => [node, new Set()]));
+  // Behind port mappings, nodes reach each other at other addresses than this machine does.
+  const isElsewhere = ({ nodeId, address }: { nodeId: string; address: string }) =>
+    address !== addressIn(nodes.get(nodeId)?.endpoint ?? address);
+  const isMapped = running(look).some(({ report }) =>
+    report.peers.some((link) => link.state === 'connected' && isElsewhere(link)),
+  );
   for (const node of nodes.values()) {
     for (const link of node.report.peers) {
       const peer = nodes.get(link.nodeId);
@@ -25,37 +35,34 @@ export function* linkFindings(look: Look): Iterable<Finding> {
           sentence: `${node.id} does not work with ${peer.id}: ${link.reason}.`,
           advice: 'Compare their settings, releases and identities.',
         };
-      } else if (link.state === 'connecting' && link.address !== peer.endpoint) {
+      } else if (link.state === 'connecting' && isElsewhere(link) && !isMapped) {
         yield {
           trouble: 'wrong-address',
           node: node.id,
           fails: true,
-          sentence: `${node.id} looks for ${peer.id} at ${link.address}, but ${peer.id} answers at ${peer.endpoint}.`,
+          sentence: `${node.id} looks for ${peer.id} at ${link.address}, but ${peer.id} answers at ${addressIn(peer.endpoint)}.`,
           advice: `If ${peer.id} has moved, start ${node.id} with that address in --members or --seeds.`,
         };
       } else if (!reaches(node, peer.id)) {
         if ([node, peer].some(({ report }) => report.state !== 'serving')) continue;
         cuts.get(node)?.add(peer);
         cuts.get(peer)?.add(node);
-      } else if (node.id < peer.id && isSlow(link.roundTripMs, node, peer)) {
+      } else if (node.id < peer.id) {
+        // Distance is no fault, until requests do not fit their timeout.
+        const isInjected = [node, peer].some(({ report }) => report.conditions?.injected.delayMs);
+        if (!isInjected && MOST_ROUND_TRIPS * link.roundTripMs < DEFAULT_TIMEOUT_MS) continue;
         yield {
           trouble: 'network-slow',
           node: node.id,
-          sentence: `Calls between ${node.id} and ${peer.id} take ${formatDuration(link.roundTripMs)}, though neither is busy.`,
-          advice: 'Check the network between them.',
+          sentence: `Calls between ${node.id} and ${peer.id} take ${formatDuration(link.roundTripMs)}.`,
+          advice: isInjected
+            ? INJECTED
+            : 'Check the network between them. If they are that far apart, give clients a longer timeout.',
         };
       }
     }
   }
   yield* cutFindings(cuts, look);
-}
-
-function isSlow(roundTripMs: number, a: Running, b: Running): boolean {
-  return (
-    roundTripMs > SLOW_NETWORK_MS &&
-    roundTripMs > SLOW_NETWORK_MS + lagMs(a) + lagMs(b) &&
-    [a, b].every((each) => (busyShare(each) ?? 0) <= 0.8)
-  );
 }
 
 /** Each cut is told once, at the end that has more of them. So a node that is alone is one finding. */
@@ -66,7 +73,7 @@ function* cutFindings(cuts: Cuts, look: Look): Iterable<Finding> {
       if (peers.length === 0) return [];
       const names = formatNames(peers.map(({ id }) => id).sort());
       const advice = peers.some((peer) => isDropped(node, peer) || isDropped(peer, node))
-        ? 'This fault was injected, and lasts until it is healed.'
+        ? INJECTED
         : isLocalCluster(look)
           ? 'No fault is injected, so they should connect again within seconds.'
           : `Check firewall and routes between ${node.id} and ${names}.`;

@@ -6,7 +6,10 @@ import { formatBytes, formatCount, formatDuration, formatItems } from '../output
 import { lagMs, lately, running, type Look, type Running } from './look.js';
 import { diskHangs, type Finding } from './verdict.js';
 
-const SLOW_SYNC_MS = 50;
+/** A disk is slow if it takes this many times as long as the cluster's best one usually does. */
+const SLOW_SYNC_TIMES = 4;
+/** Shorter syncs are not worth a finding, however quick the others are. */
+const HARMLESS_SYNC_MS = 50;
 const LONG_COMMIT_MS = 1_000;
 /** Replicas settle an intent within seconds, unless they cannot reach its decision. */
 const OLD_INTENT_MS = 10_000;
@@ -20,12 +23,15 @@ const HOT_SAMPLES = 50;
 
 /** What is wrong with the load and the resources of the nodes. */
 export function* loadFindings(look: Look): Iterable<Finding> {
+  const usualSyncsMs = running(look).map(({ report: { load } }) => load && meanMs(load.disk.sync));
+  const bestSyncMs = Math.min(...usualSyncsMs.map((ms) => ms || Infinity));
+  const slowSyncMs = Math.max(SLOW_SYNC_TIMES * bestSyncMs, HARMLESS_SYNC_MS);
   for (const node of running(look)) {
     const { load } = node.report;
     yield* shedding(node);
     yield* oldIntents(node);
     if (load === undefined) continue;
-    yield* delays(node, load);
+    yield* delays(node, load, slowSyncMs);
     yield* shortages(node, load);
     yield* memorySetting(node, load);
   }
@@ -59,7 +65,7 @@ function* oldIntents({ id, report: { transactions } }: Running): Iterable<Findin
   };
 }
 
-function* delays(node: Running, { disk, loop }: LoadStatus): Iterable<Finding> {
+function* delays(node: Running, { disk, loop }: LoadStatus, slowSyncMs: number): Iterable<Finding> {
   const { id } = node;
   const isLong = disk.committingMs > LONG_COMMIT_MS + loop.worstMs;
   const syncMs = isLong ? disk.committingMs : meanMs(lately(node, (load) => [load.disk.sync]));
@@ -71,7 +77,7 @@ function* delays(node: Running, { disk, loop }: LoadStatus): Iterable<Finding> {
       sentence: `The disk of ${id} has not answered for ${formatDuration(syncMs)}. It takes no writes.`,
       advice: 'Check the volume, and the log of the kernel.',
     };
-  } else if (syncMs > SLOW_SYNC_MS + lagMs(node)) {
+  } else if (syncMs > slowSyncMs + lagMs(node)) {
     yield {
       trouble: 'disk-slow',
       node: id,

@@ -26,9 +26,14 @@ export function running({ nodes }: Look): Running[] {
   return nodes.filter((node): node is Running => node.report !== undefined);
 }
 
+/** The `HOST:PORT` of an endpoint, which may also name a member to forward to. */
+export function addressIn(endpoint: string): string {
+  return endpoint.replace(/\/.*/, '');
+}
+
 /** Asks all members, also if the node at --endpoints has gone since the earlier look. */
 export async function lookAgain(settings: Settings, earlier: Look): Promise<Look> {
-  const known = running(earlier).map(({ endpoint }) => endpoint);
+  const known = running(earlier).map(({ endpoint }) => addressIn(endpoint));
   const { cluster, nodes } = await reportNodes({
     ...settings,
     endpoints: [...new Set([...known, ...settings.endpoints])],
@@ -81,12 +86,11 @@ export async function askEach<T>(
   ask: (client: UnaryClient, id: string) => Promise<T>,
 ): Promise<Answers<T>> {
   const found: Answers<T> = { answers: new Map(), failures: new Map() };
-  const quick = { ...settings, timeoutMs: settings.statusTimeoutMs };
   const askOne = async ({ id, endpoint, report, reason }: Seen): Promise<void> => {
     try {
       if (report === undefined) throw new KvError('UNAVAILABLE', reason ?? 'no answer');
       if (!report.load) throw new KvError('NOT_SUPPORTED', `release ${report.release} cannot tell`);
-      found.answers.set(id, await withNode(endpoint, quick, (client) => ask(client, id)));
+      found.answers.set(id, await withNode(endpoint, settings, (client) => ask(client, id)));
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
       found.failures.set(id, error);

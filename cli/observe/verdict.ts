@@ -1,10 +1,9 @@
 import { FULL_DISK } from '../../src/io/observations.js';
 import { createPlacement } from '../../src/core/cluster/placement.js';
 import { majority } from '../../src/core/quorums/consistency.js';
-import { running, type Look, type Running, type Seen } from './look.js';
+import { running, type Look, type Running } from './look.js';
+import { hears, reaches } from './peers.js';
 
-/** Members ping each other every second. */
-const HEARD_WITHIN_MS = 1_400;
 /** By then, writes with the default timeout have failed. */
 const HUNG_MS = 5_000;
 
@@ -20,32 +19,6 @@ export interface Finding {
   readonly because?: string | undefined;
 }
 
-/** How long ago `node` was pinged by a peer. Undefined if its release cannot tell. */
-export function heardAgoMs({ report }: Running, peerId: string): number | undefined {
-  return report.load?.peers.find(({ nodeId }) => nodeId === peerId)?.heardAgoMs;
-}
-
-/** Each of 100 nodes is asked about each other one, so a status is searched only once. */
-const reached = new WeakMap<object, ReadonlySet<string>>();
-
-/** A node takes seconds to notice a cut. One that was injected is known at once. */
-export function reachedBy({ report }: Seen): ReadonlySet<string> {
-  if (report === undefined) return new Set();
-  const known = reached.get(report);
-  if (known) return known;
-  const ids = new Set(
-    report.peers.flatMap(({ nodeId, state }) => (state === 'connected' ? nodeId : [])),
-  );
-  const { dropTo = [], dropFrom = [] } = report.conditions?.injected ?? {};
-  for (const id of [...dropTo, ...dropFrom]) ids.delete(id);
-  reached.set(report, ids);
-  return ids;
-}
-
-export function reaches(node: Seen, peerId: string): boolean {
-  return reachedBy(node).has(peerId);
-}
-
 /** Whether a commit hangs, not counting pauses of the process. The node still says `serving`. */
 export function diskHangs({ load }: Running['report']): boolean {
   return load !== undefined && load.disk.committingMs > HUNG_MS + load.loop.worstMs;
@@ -54,7 +27,7 @@ export function diskHangs({ load }: Running['report']): boolean {
 /** The members that work with this one right now. */
 export function witnessesOf(look: Look, id: string): string[] {
   return running(look)
-    .filter((node) => reaches(node, id) && (heardAgoMs(node, id) ?? 0) < HEARD_WITHIN_MS)
+    .filter((node) => hears(node, id))
     .map((node) => node.id);
 }
 

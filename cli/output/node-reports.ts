@@ -1,34 +1,18 @@
 import { setTimeout as sleep } from 'node:timers/promises';
+import type { Member } from '../../src/core/cluster/placement.js';
 import { KvError } from '../../src/core/errors.js';
+import { idsOf } from '../../src/core/members/member-list.js';
 import type { Welcome } from '../../src/io/messages/link.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { usageError } from '../failure.js';
+import { MemberSearch, noAnswer, type NodeReport } from '../observe/member-search.js';
 import type { Settings } from '../settings.js';
 
 /** After a first, incomplete answer, how long to wait for a better one. */
 const MORE_WITHIN_MS = 300;
 
-/** A member of the cluster and its status, or why there is none. */
-export interface NodeReport {
-  readonly id: string;
-  readonly address: string;
-  readonly zone: string;
-  /** The address at which it answered, or else its address in the member list. */
-  readonly endpoint: string;
-  readonly report: NodeStatusReport | undefined;
-  /** An earlier status. Undefined if there is none, or the node has been restarted since. */
-  readonly before?: NodeStatusReport | undefined;
-  /** Round trip of the status request. */
-  readonly roundTripMs: number | undefined;
-  /** Why there is no report. */
-  readonly reason?: string | undefined;
-  /** The same for programs: the error of the request, or that another node has answered. */
-  readonly failure?: KvError | 'other-node' | undefined;
-}
-
-/** What was heard at one address. */
-export type StatusAnswer = Omit<NodeReport, 'id' | 'zone' | 'endpoint'>;
+export type { NodeReport };
 
 type Between = (node: UnaryClient, first: NodeStatusReport) => Promise<unknown>;
 
@@ -120,100 +104,99 @@ export function describeCluster(settings: Settings): Promise<Welcome> {
 }
 
 /**
- * The status of every member, in the order of the member list. Members are asked at their addresses
- * and at --endpoints, because their addresses may not be reachable from here.
- *
- * With `between`, each report also has the status `before` it ran. A node has one connection for
- * all that, since handshakes are slow under load, and does not wait for the others.
+ * Finds the members with these ids, and runs `use` for each as soon as it is found or given up.
+ * Handshakes are slow under load, so `node` is the connection on which the member has answered.
+ */
+export async function withMembers<T>(
+  settings: Settings,
+  cluster: Welcome,
+  ids: readonly string[],
+  use: (found: NodeReport, node: UnaryClient) => Promise<T> | T,
+): Promise<T[]> {
+  const { openUnaryClient } = await import('../../src/wire/client/unary-client.js');
+  const opened = new Map<string, UnaryClient>();
+  const nodeAt = (endpoint: string): UnaryClient => {
+    if (settings.kept) return settings.kept(endpoint, settings.timeoutMs);
+    const node = opened.get(endpoint) ?? openUnaryClient(endpoint, settings);
+    opened.set(endpoint, node);
+    return node;
+  };
+  const search = new MemberSearch(cluster, settings, (endpoint) =>
+    nodeAt(endpoint)
+      .status()
+      .then(
+        (report) => ({ endpoint, report, roundTripMs: undefined }),
+        (error: unknown) => noAnswer(endpoint, error),
+      ),
+  );
+  const results = ids.map(async (id) => {
+    const found = await search.find(memberNamed(id, cluster.members));
+    return use(found, nodeAt(found.endpoint));
+  });
+  try {
+    return await Promise.all(results);
+  } finally {
+    for (const node of opened.values()) node.close();
+  }
+}
+
+export function memberNamed<M extends Member>(id: string, members: readonly M[]): M {
+  const member = members.find((each) => each.id === id);
+  if (member !== undefined) return member;
+  throw usageError(`there is no node "${id}"`, `The cluster has ${idsOf(members).join(', ')}.`);
+}
+
+/**
+ * The status of every member, in the order of the member list. With `between`, each report also has
+ * the status `before` it ran.
  */
 export async function reportNodes(
   settings: Settings,
   between?: Between,
 ): Promise<{ readonly cluster: Welcome; readonly nodes: readonly NodeReport[] }> {
   const cluster = await describeCluster(settings);
-  const addresses = new Set([...cluster.members.map((m) => m.address), ...settings.endpoints]);
-  const answers = await Promise.all(
-    [...addresses].map((address) => askStatus(address, settings, cluster, between)),
+  const nodes = await withMembers(
+    settings,
+    cluster,
+    idsOf(cluster.members),
+    async (found, node) => {
+      const { report: first, endpoint } = found;
+      if (first === undefined) return found;
+      try {
+        await between?.(node, first);
+        // The first call has included the time to connect, so a second one is measured.
+        const askedMs = performance.now();
+        const report = await node.status();
+        const earlier = between && first.writer === report.writer && { before: first };
+        return { ...found, report, ...earlier, roundTripMs: performance.now() - askedMs };
+      } catch (error) {
+        return { ...found, ...noAnswer(endpoint, error) };
+      }
+    },
   );
-  return { cluster, nodes: membersAmong(answers, cluster) };
+  return { cluster, nodes };
 }
 
-/** Finds the status of each member among the answers. */
-export function membersAmong(answers: readonly StatusAnswer[], cluster: Welcome): NodeReport[] {
-  return cluster.members.map(({ id, address, zone }): NodeReport => {
-    const found = answers.find(
-      ({ report }) => report?.nodeId === id && isOfCluster(report, cluster),
-    );
-    if (found !== undefined) return { ...found, endpoint: found.address, id, address, zone };
-    const own = answers.find((answer) => answer.address === address);
-    const reason =
-      own?.report === undefined
-        ? own?.reason
-        : `${address} is ${own.report.nodeId} of ${clusterNameOf(own.report, cluster)}`;
-    return {
-      id,
-      address,
-      zone,
-      endpoint: address,
-      report: undefined,
-      roundTripMs: undefined,
-      reason,
-      failure: own?.report === undefined ? own?.failure : 'other-node',
-    };
-  });
+/** The status of a node, given by id or endpoint. Throws if it does not answer. */
+export async function statusOf(name: string, settings: Settings) {
+  if (name.includes(':'))
+    return { endpoint: name, status: await withNode(name, settings, (node) => node.status()) };
+  const cluster = await describeCluster(settings);
+  const patient = { ...settings, statusTimeoutMs: settings.timeoutMs };
+  const [found] = await withMembers(patient, cluster, [name], (each) => each);
+  const { endpoint, report, failure, reason, isOutOfReach } = found as NodeReport;
+  if (report !== undefined) return { endpoint, status: report };
+  if (failure instanceof KvError) throw failure;
+  const advice = isOutOfReach && { advice: OUT_OF_REACH_ADVICE };
+  throw new KvError('UNAVAILABLE', `${name} cannot be reached: ${reason}`, { ...advice });
 }
 
-/**
- * Two clusters may have the same name and id, so the identity decides. Nodes of older releases do
- * not report one. Then the id alone decides.
- */
-function isOfCluster(
-  report: NodeStatusReport,
-  { clusterId, clusterIdentity = '' }: Welcome,
-): boolean {
-  const isTold = report.clusterIdentity !== '' && clusterIdentity !== '';
-  return report.clusterId === clusterId && (!isTold || report.clusterIdentity === clusterIdentity);
-}
+export const OUT_OF_REACH_ADVICE =
+  'The cluster works with such a node. Add a way to it to --endpoints, run kvctl beside the nodes, or upgrade them.';
 
-function clusterNameOf(report: NodeStatusReport, cluster: Welcome): string {
-  return report.clusterName === cluster.clusterName && !isOfCluster(report, cluster)
-    ? `another cluster with the name ${report.clusterName}`
-    : `cluster ${report.clusterName}`;
-}
-
-/** The address of a node, given by id or address. Without a name, the first of --endpoints. */
-export async function endpointOf(name: string | undefined, settings: Settings): Promise<string> {
-  if (name === undefined) return settings.endpoints[0] as string;
-  if (name.includes(':')) return name;
-  const { members } = await describeCluster(settings);
-  const member = members.find(({ id }) => id === name);
-  if (member !== undefined) return member.address;
-  throw usageError(
-    `there is no node "${name}"`,
-    `The cluster has ${members.map(({ id }) => id).join(', ')}.`,
-  );
-}
-
-async function askStatus(
-  address: string,
-  { statusTimeoutMs, identity }: Settings,
-  cluster: Welcome,
-  between?: Between,
-): Promise<StatusAnswer> {
-  const beganMs = performance.now();
-  try {
-    return await withNode(address, { timeoutMs: statusTimeoutMs, identity }, async (node) => {
-      // The first call includes the time to connect, so only the second one is measured.
-      const first = await node.status();
-      if (isOfCluster(first, cluster)) await between?.(node, first);
-      const askedMs = performance.now();
-      const report = await node.status();
-      const earlier = between && first.writer === report.writer && { before: first };
-      return { address, report, ...earlier, roundTripMs: performance.now() - askedMs };
-    });
-  } catch (error) {
-    if (!(error instanceof KvError)) throw error;
-    const roundTripMs = performance.now() - beganMs;
-    return { address, report: undefined, roundTripMs, reason: error.message, failure: error };
-  }
+/** `advice`, unless all nodes without a status are only out of reach from here. */
+export function adviceOnSilent(nodes: readonly NodeReport[], advice: string): string {
+  const silent = nodes.filter(({ report }) => report === undefined);
+  const isHealthy = silent.length > 0 && silent.every(({ isOutOfReach }) => isOutOfReach);
+  return isHealthy ? OUT_OF_REACH_ADVICE : advice;
 }

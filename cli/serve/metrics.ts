@@ -1,8 +1,8 @@
 import { createServer, type Server, type ServerResponse } from 'node:http';
 import { NODE_STATES, type NodeStatusReport } from '../../src/wire/messages/reports.js';
-import { PROMETHEUS_TEXT, prometheusText, metric, type Metric } from './prometheus-text.js';
-import { reachesMajority } from '../members/majority.js';
+import { metric, PROMETHEUS_TEXT, prometheusText, type Metric } from './prometheus-text.js';
 import { loadMetrics } from './load-metrics.js';
+import { reachesMajority } from '../observe/peers.js';
 
 /** Serves the status of a node to Prometheus. Each scrape reads the current status. */
 export interface MetricsServer {

@@ -2,10 +2,11 @@ import { deltaOf, quantileMs, sum } from '../../src/observe/histogram.js';
 import { findingsOf } from '../observe/findings.js';
 import { lately, running, type Look, type Seen } from '../observe/look.js';
 import { rowOf } from '../observe/top.js';
-import { reaches, verdictOf } from '../observe/verdict.js';
+import { verdictOf } from '../observe/verdict.js';
 import { formatItems, formatNames } from '../output/durations.js';
 import { upgradeLines } from '../output/upgrade-view.js';
 import type { ClusterState, NodeRow, Partition, Sample } from './api.js';
+import { reaches } from '../observe/peers.js';
 
 /** What `doctor`, `top` and `cluster status` say about this look. */
 export function clusterState(

@@ -3,18 +3,14 @@ import { KvError } from '../../src/core/errors.js';
 import type { Welcome } from '../../src/io/messages/link.js';
 import { usageError } from '../failure.js';
 import { running, type Look, type Seen } from '../observe/look.js';
+import { MemberSearch, noAnswer, type StatusAnswer } from '../observe/member-search.js';
 import { servingAmong } from '../observe/replicas.js';
-import { reachedBy } from '../observe/verdict.js';
-import {
-  describeCluster,
-  membersAmong,
-  withNode,
-  type StatusAnswer,
-} from '../output/node-reports.js';
+import { describeCluster, withNode } from '../output/node-reports.js';
 import type { Settings } from '../settings.js';
 import { EVERY_MS, type Partition, type Sample } from './api.js';
 import { sampleOf } from './cluster-state.js';
 import { comparePartitions } from './partition-map.js';
+import { reachedBy } from '../observe/peers.js';
 
 /** A node that has not answered by then is shown as before, so that it holds up no other. */
 const WAIT_MS = 200;
@@ -37,16 +33,11 @@ export class ClusterWatch {
   #last: Watched | undefined;
   #looking: Promise<Watched> | undefined;
   #isExpired = false;
-  /** By address. */
+  /** By endpoint. */
   readonly #heard = new Map<string, Heard>();
-  readonly #asking = new Map<string, Promise<void>>();
+  readonly #asking = new Map<string, Promise<Heard>>();
 
   constructor(readonly settings: Settings) {}
-
-  /** The same, for calls that a node answers from memory. */
-  get quick(): Settings {
-    return { ...this.settings, timeoutMs: this.settings.statusTimeoutMs };
-  }
 
   /** The last look, unless no page has asked for some time. */
   get current(): Watched | undefined {
@@ -76,19 +67,23 @@ export class ClusterWatch {
     const atMs = performance.now();
     const earlier = this.current;
     if (earlier === undefined) this.#heard.clear();
-    const known = this.#newestList() ?? (await describeCluster(this.quick));
-    const addresses = new Set([...known.members.map((m) => m.address), ...this.settings.endpoints]);
-    for (const address of this.#heard.keys())
-      if (!addresses.has(address)) this.#heard.delete(address);
-    const asked = [...addresses].map((address) => ({ address, answered: this.#ask(address) }));
-    const unheard = asked.filter(({ address }) => !this.#heard.has(address));
-    await Promise.race([Promise.all(asked.map(({ answered }) => answered)), sleep(WAIT_MS)]);
-    await Promise.all(unheard.map(({ answered }) => answered));
-    const cluster = { ...(this.#newestList() ?? known), wallMs: Date.now() };
+    const known = this.#newestList() ?? (await describeCluster(this.settings));
+    const asked = new Map<string, Promise<Heard>>();
+    const find = (cluster: Welcome) => {
+      const search = new MemberSearch(cluster, this.settings, (endpoint) => {
+        const answer = asked.get(endpoint) ?? this.#ask(endpoint);
+        asked.set(endpoint, answer);
+        return answer;
+      });
+      return Promise.all(cluster.members.map((member) => search.find(member)));
+    };
+    const found = await find(known);
     // The answers may have named a new member.
-    const added = cluster.members.filter(({ address }) => !this.#heard.has(address));
-    await Promise.all(added.map(({ address }) => this.#ask(address)));
-    const look = { cluster, nodes: membersAmong([...this.#heard.values()], cluster) };
+    const newest = this.#newestList() ?? known;
+    const nodes = newest === known ? found : await find(newest);
+    for (const endpoint of this.#heard.keys())
+      if (!asked.has(endpoint)) this.#heard.delete(endpoint);
+    const look = { cluster: { ...newest, wallMs: Date.now() }, nodes };
     if (running(look).length === 0) {
       const refused = look.nodes.find(
         ({ failure }) => failure instanceof KvError && !failure.retryable,
@@ -112,26 +107,30 @@ export class ClusterWatch {
     return newestFirst[0] ?? last;
   }
 
-  #ask(address: string): Promise<void> {
+  #ask(endpoint: string): Promise<Heard> {
     const asking =
-      this.#asking.get(address) ??
-      this.#hear(address)
-        .then((heard) => void this.#heard.set(address, heard))
-        .finally(() => this.#asking.delete(address));
-    this.#asking.set(address, asking);
-    return asking;
+      this.#asking.get(endpoint) ??
+      this.#hear(endpoint)
+        .then((heard) => {
+          this.#heard.set(endpoint, heard);
+          return heard;
+        })
+        .finally(() => this.#asking.delete(endpoint));
+    this.#asking.set(endpoint, asking);
+    const old = this.#heard.get(endpoint);
+    return old ? Promise.race([asking, sleep(WAIT_MS, old)]) : asking;
   }
 
-  async #hear(address: string): Promise<Heard> {
-    const old = this.#heard.get(address);
+  async #hear(endpoint: string): Promise<Heard> {
+    const old = this.#heard.get(endpoint);
     const nowMs = performance.now();
     try {
-      return await withNode(address, this.quick, async (node) => {
+      return await withNode(endpoint, this.settings, async (node) => {
         const report = await node.status({ partitionDigests: true, brief: true });
         const before = old?.report?.writer === report.writer ? old.report : undefined;
         const heard = {
           ...(before && old),
-          address,
+          endpoint,
           report,
           before,
           roundTripMs: performance.now() - nowMs,
@@ -148,9 +147,7 @@ export class ClusterWatch {
         return { ...heard, welcome, slow, describedAtMs: nowMs };
       });
     } catch (error) {
-      if (!(error instanceof KvError)) throw error;
-      const failed = { reason: error.message, failure: error };
-      return { address, report: undefined, roundTripMs: undefined, ...failed };
+      return noAnswer(endpoint, error);
     }
   }
 }

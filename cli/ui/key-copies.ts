@@ -8,12 +8,12 @@ import type { ExplainedReplica } from '../../src/wire/messages/reports.js';
 import { verdictOnCopies } from '../commands/explain.js';
 import type { Seen } from '../observe/look.js';
 import { replicasOf } from '../observe/replicas.js';
-import { reaches } from '../observe/verdict.js';
 import { withNode } from '../output/node-reports.js';
 import type { Settings } from '../settings.js';
 import type { Copies, Copy, Input, Output, VersionParts } from './api.js';
 import { chooseNode, type ClusterWatch } from './cluster-watch.js';
 import { keyBytes } from './key-text.js';
+import { reaches } from '../observe/peers.js';
 
 /**
  * A node that has not noticed a cut yet would wait for the other side until the call's deadline. So

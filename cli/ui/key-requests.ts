@@ -77,7 +77,7 @@ async function write(
   if (problem !== undefined) throw problem;
   const seen = parseVersion(input.seen.version ?? '');
   const replicas = replicasOf(await watch.recent(), key);
-  const held = await askReplicas(watch.quick, replicas, (node) =>
+  const held = await askReplicas(watch.settings, replicas, (node) =>
     node.get(key, { consistency: 'ONE' }),
   );
   const isUnseen = ({ found, version }: UnaryEntry) =>

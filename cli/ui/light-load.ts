@@ -26,14 +26,14 @@ export class LightLoad {
   }
 
   #send(): void {
-    const { current, quick } = this.watch;
+    const { current, settings } = this.watch;
     const nodes = current ? running(current) : [];
     const node = nodes[++this.#sent % nodes.length];
     if (node === undefined || this.#inFlight >= MAX_IN_FLIGHT) return;
     const key = Buffer.from(`demo/load/${String(randomInt(KEYS)).padStart(3, '0')}`);
     const value = Buffer.from(JSON.stringify({ request: this.#sent, through: node.id }));
     this.#inFlight++;
-    withNode<unknown>(node.endpoint, quick, (client) =>
+    withNode<unknown>(node.endpoint, settings, (client) =>
       randomInt(2) === 0 ? client.get(key) : client.put(key, value, { ttlMs: TTL_MS }),
     )
       // The nodes count failures, and the page shows them.

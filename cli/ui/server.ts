@@ -65,10 +65,16 @@ export async function startServer(port: number, dispatch: Dispatch) {
     }),
   );
   const answer = async (request: IncomingMessage, response: ServerResponse): Promise<void> => {
-    checkSite(request);
     const [path = ''] = (request.url ?? '').split('?');
     const file = request.method === 'GET' ? files.get(path) : undefined;
-    if (file !== undefined) return send(response, 200, file.type, file.body);
+    // Under another Origin the files are still sent, so that the page can show why its calls fail.
+    if (file !== undefined && isLocal(request)) return send(response, 200, file.type, file.body);
+    if (file !== undefined) {
+      const { message, advice } = otherSite(request);
+      return send(response, 403, 'text/plain; charset=utf-8', `Refused: ${message}.\n${advice}\n`);
+    }
+    const { host, origin = `http://${host}` } = request.headers;
+    if (!isLocal(request) || origin !== `http://${host}`) throw otherSite(request);
     if (!path.startsWith('/api/')) throw refusal('NOT_FOUND', 'there is no such page');
     if (request.method !== 'POST') throw refusal('NOT_POST', 'calls must use POST');
     checkToken(request, token);
@@ -97,10 +103,16 @@ export function refusal(code: string, message: string, advice = ''): CommandFail
 }
 
 /** Any port is accepted, because an SSH tunnel may end at another one. */
-function checkSite({ headers: { host = '', origin } }: IncomingMessage): void {
-  const isLocal = /^(?:127\.0\.0\.1|localhost)(?::\d+)?$/.test(host);
-  if (isLocal && (origin === undefined || origin === `http://${host}`)) return;
-  throw refusal('OTHER_SITE', 'the console answers only its own page, at 127.0.0.1');
+function isLocal({ headers: { host = '' } }: IncomingMessage): boolean {
+  return /^(?:127\.0\.0\.1|localhost)(?::\d+)?$/.test(host);
+}
+
+function otherSite({ headers: { host, origin = host } }: IncomingMessage): CommandFailure {
+  return refusal(
+    'OTHER_SITE',
+    `the console answers only its own page at 127.0.0.1 or localhost, and this request comes from ${origin}`,
+    'It acts with your identity, so it does not work behind an HTTP proxy. Forward its port instead, as with ssh -L PORT:127.0.0.1:PORT, and open the address that the command has printed.',
+  );
 }
 
 function checkToken({ headers }: IncomingMessage, token: string): void {

@@ -202,6 +202,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       security,
       access: security && accessControlOf(node, { revocations, audit }, limited),
       listen: `${options.listen.host}:${options.listen.port}`,
+      links: links.all,
       coordinator: node.coordinator,
       replica: node.replica,
       budgets: node.budgets,

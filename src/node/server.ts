@@ -17,6 +17,7 @@ import {
   type NodeRepairs,
   observationCalls,
 } from '../wire/server/cluster-service.js';
+import type { ForwarderOptions } from '../wire/server/forwarder.js';
 import { startGrpcServer, type GrpcServer, type Services } from '../wire/server/grpc-server.js';
 import { KvChannelHost } from '../wire/server/kv-channel.js';
 import { createKvService } from '../wire/server/kv-service.js';
@@ -28,7 +29,8 @@ import { ObservedBackend } from '../observe/observed-backend.js';
 import type { Observer } from '../observe/observer.js';
 import { memberCalls, type MemberChanges } from '../wire/server/member-calls.js';
 
-export interface ServerOptions extends Omit<SystemPorts, 'random'> {
+export interface ServerOptions
+  extends Omit<SystemPorts, 'random'>, Pick<ForwarderOptions, 'links'> {
   /** `host:port`; port 0 takes a free one. */
   readonly listen: string;
   /** Without it, the node accepts every connection, and none has TLS. */

@@ -28,13 +28,16 @@ function guardOf(role: string, roles: () => Roles | undefined): Guard {
 
 test('a call on a connection that the node does not know reaches no handler', () => {
   const [get, callback] = [vi.fn(), vi.fn()];
-  const gate = new Gate({
-    nodeId: 'n1',
-    callerOf: () => undefined,
-    access: undefined,
-    servicesFor: () => ({ get }),
-    clock,
-  });
+  const gate = new Gate(
+    {
+      nodeId: 'n1',
+      callerOf: () => undefined,
+      access: undefined,
+      servicesFor: () => ({ get }),
+      clock,
+    },
+    {} as never,
+  );
   const handlers = gate.before(KV_SERVICE, KV_RIGHTS, (kv) => kv);
   handlers['get']?.({ getPeer: () => 'a:1' } as never, callback);
   expect(callback.mock.calls).toMatchObject([[{ code: status.UNAUTHENTICATED }]]);

@@ -94,6 +94,8 @@ describe('each method of the proto', () => {
     'Cluster/Trace': from('admin'),
     'Cluster/Slow': from('admin'),
     'Cluster/Events': from('admin'),
+    // The call that it carries is judged, as forwarding.slow.test.ts shows.
+    'Cluster/Forward': CALLERS,
     'Admin/GetFaults': from('admin'),
     'Admin/SetFaults': from('admin'),
   };
@@ -109,6 +111,8 @@ describe('each method of the proto', () => {
         // So many callers would exceed the limit of snapshots, so they only let go of one.
         if (name === 'Kv/Hold') call.write({ momentMs: 1, letGo: true });
         else if (name === 'Cluster/ChangeMembers') call.write({ kind: 'abort' });
+        else if (name === 'Cluster/Forward')
+          call.write({ node: 'n1', method: '/quorate.v1.Cluster/Describe' });
         else if (name === 'Kv/Commit')
           call.write({ items: [{ key: text(`stock/${role}`), delete: true }] });
         else if (!requestStream)

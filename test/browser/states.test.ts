@@ -1,3 +1,6 @@
+import { once } from 'node:events';
+import { createServer, request } from 'node:http';
+import type { AddressInfo } from 'node:net';
 import type { Browser } from 'playwright-core';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { setAccess } from '../support/set-access.js';
@@ -43,6 +46,24 @@ test('a role sees what it may, and is told what it may not', async () => {
   await tab.page.getByLabel('Prefix').fill('orders/');
   await shows(tab.page, 'Keys', 'No keys here');
   expect(tab.problems).toEqual([]);
+});
+
+test('behind a proxy that rewrites Host, the page says why it refuses and what to do', async () => {
+  await using served = await consoleAs('admin');
+  const { host, origin, hash } = new URL(served.address);
+  const proxy = createServer((asked, answer) => {
+    const options = { method: asked.method, path: asked.url, headers: { ...asked.headers, host } };
+    const passed = request(origin, options, (got) =>
+      got.pipe(answer.writeHead(got.statusCode as number, got.headers)),
+    );
+    asked.pipe(passed.on('error', () => answer.destroy()));
+  });
+  await once(proxy.listen(0, '127.0.0.1'), 'listening');
+  const { port } = proxy.address() as AddressInfo;
+  await using tab = await openPage(browser, `http://127.0.0.1:${port}/${hash}`);
+  await tab.page.getByText('The console does not work at this address').waitFor();
+  await tab.page.getByText('ssh -L').waitFor();
+  proxy.close();
 });
 
 test('a read-only page offers no change', async () => {

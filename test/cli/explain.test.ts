@@ -9,6 +9,7 @@ test('behind a frozen replica, the waits of explain add up to no more than its t
   clock.mockImplementation(() => nowMs);
   const kept = (_: string, timeoutMs: number) => ({
     describe: () => Promise.resolve({ nodeId: 'n1', members: [{ id: 'n2', address: 'n2:1' }] }),
+    status: () => Promise.resolve({ nodeId: 'n2', peers: [] }),
     explain(_key: Uint8Array, waitMs = timeoutMs) {
       nowMs += waitMs;
       return Promise.resolve({ replicas: [{ node: 'n2', result: 'failed' }] });

@@ -1,6 +1,6 @@
-import { cpSync, existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
+import { chmodSync, statSync, cpSync, existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { expect, test } from 'vitest';
+import { expect, test, vi } from 'vitest';
 import { diagnose } from '../../cli/observe/doctor.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
 import { eventually } from '../support/processes.js';
@@ -88,4 +88,19 @@ test('doctor names a role whose rate limit refuses calls', async () => {
     ),
   );
   expect(await troubles(nodes)).toContain('rate-limited n1');
+});
+
+test('a key that this process can read only through its group is not exposed', async () => {
+  await using nodes = await SecureNodes.start(1);
+  const file = nodes.write('mounted', await nodes.ca.identity('admin', 'mounted'));
+  const exposedAt = (mode: number) => {
+    chmodSync(file, mode);
+    return new IdentitySource(file).exposedFile();
+  };
+  expect(exposedAt(0o440)).toBe(file);
+  // As in a pod, where the secret belongs to root and to the pod's fsGroup.
+  using user = vi.spyOn(process as { geteuid(): number }, 'geteuid');
+  user.mockReturnValue(statSync(file).uid + 1);
+  expect(exposedAt(0o440)).toBeUndefined();
+  expect(exposedAt(0o444)).toBe(file);
 });

@@ -64,6 +64,22 @@ test('the same write from the page itself is taken', async () => {
   expect(await admin.call('get', { ...TARGET, key: 'allowed' })).toMatchObject({ preview: 'x' });
 });
 
+test('behind a proxy, the page or its place says why the console refuses', async () => {
+  const origin = 'https://console.test';
+  // The proxy rewrites Host. Browsers send an Origin when they load a module.
+  expect(await admin.send('/main.js', { method: 'GET', headers: { origin } })).toMatchObject({
+    status: 200,
+  });
+  const call = await admin.send('/api/cluster', { headers: { origin } });
+  const page = await admin.send('/', { method: 'GET', headers: { host: 'console.test' } });
+  expect(page.headers['content-type']).toMatch(/^text\/plain/);
+  for (const { status, body } of [call, page])
+    expect([status, body]).toEqual([
+      403,
+      expect.stringMatching(/comes from .*console\.test.*ssh -L/s),
+    ]);
+});
+
 test('the page comes with a policy that allows only its own files', async () => {
   const { status, headers } = await admin.send('/', { method: 'GET' });
   expect(status).toBe(200);

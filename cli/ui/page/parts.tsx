@@ -100,6 +100,7 @@ export function Loading() {
 const TROUBLES: Readonly<Record<string, readonly [Tone, title: string, advice?: string]>> = {
   FORBIDDEN: ['idle', 'Your role does not allow this', 'For more, use another --identity.'],
   UNAUTHENTICATED: ['bad', 'The nodes do not accept this identity'],
+  OTHER_SITE: ['warn', 'The console does not work at this address'],
   NO_TOKEN: ['idle', 'This page needs its token'],
   NO_CONSOLE: ['bad', 'The console has stopped'],
   NOT_SUPPORTED: ['idle', 'These nodes are too old for this'],

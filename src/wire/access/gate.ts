@@ -1,9 +1,13 @@
 import type { EventEmitter } from 'node:events';
 import type { ServiceDefinition, StatusObject, UntypedServiceImplementation } from '@grpc/grpc-js';
 import type { Caller, CallerOf } from '../../core/access/caller.js';
-import { KvError } from '../../core/errors.js';
+import { invalidArgument, KvError } from '../../core/errors.js';
 import type { Clock } from '../../io/ports/clock.js';
-import { toGrpcStatus } from '../messages/status.js';
+import { v1 } from '../messages/messages.js';
+import { decodeBody } from '../messages/range-codec.js';
+import { asBuffer, CLUSTER_SERVICE } from '../messages/services.js';
+import { toGrpcStatus, toKvError } from '../messages/status.js';
+import type { ForwardCall, Forwarder } from '../server/forwarder.js';
 import { Guard, type AccessControl } from './guard.js';
 import type { Right, Rights } from './method-rules.js';
 
@@ -19,8 +23,15 @@ export interface GateOptions<Services> {
 /** What all kinds of gRPC handlers share. Only those with a single answer have a callback. */
 type Handler = (
   call: EventEmitter & { getPeer(): string },
-  callback?: (error: StatusObject) => void,
+  callback?: (error: StatusObject | null, answer?: Buffer) => void,
 ) => void;
+
+interface Method<Services> {
+  /** As the audit log has it. */
+  readonly name: string;
+  readonly right: Right;
+  readonly handlerOf: (services: Services) => Handler;
+}
 
 interface Admitted<Services> {
   readonly guard: Guard;
@@ -30,8 +41,13 @@ interface Admitted<Services> {
 /** Stands before each gRPC method: finds the caller, checks its right, and passes the call on. */
 export class Gate<Services> {
   readonly #admitted = new WeakMap<Caller, Admitted<Services>>();
+  /** By path. */
+  readonly #forwardable = new Map<string, Method<Services>>();
 
-  constructor(private readonly options: GateOptions<Services>) {}
+  constructor(
+    private readonly options: GateOptions<Services>,
+    private readonly forwarder: Forwarder,
+  ) {}
 
   /** The handlers to register for a service. */
   before<Service extends ServiceDefinition>(
@@ -40,39 +56,87 @@ export class Gate<Services> {
     handlersOf: (services: Services) => UntypedServiceImplementation,
   ): UntypedServiceImplementation {
     const gated: UntypedServiceImplementation = {};
-    for (const [name, { path }] of Object.entries(service)) {
-      const method = path.slice(path.lastIndexOf('.') + 1).replace('/', '.');
-      const right = rights[name as keyof Service];
-      gated[name] = this.#gated(method, right, (services) => handlersOf(services)[name] as Handler);
+    for (const [key, { path, requestStream }] of Object.entries(service)) {
+      const method: Method<Services> = {
+        name: path.slice(path.lastIndexOf('.') + 1).replace('/', '.'),
+        right: rights[key as keyof Service],
+        handlerOf: (services) => handlersOf(services)[key] as Handler,
+      };
+      const isForward = path === CLUSTER_SERVICE.forward.path;
+      if (!requestStream && !isForward) this.#forwardable.set(path, method);
+      const handler: Handler = (call, callback) => {
+        try {
+          const caller = this.#callerOf(call.getPeer());
+          if (isForward) this.#forward(call as ForwardCall, caller);
+          else this.#admit(caller, method)(call, callback);
+        } catch (error) {
+          const status = toGrpcStatus(toKvError(error), this.options.nodeId);
+          if (callback === undefined) call.emit('error', status);
+          else callback(status);
+        }
+      };
+      gated[key] = handler;
     }
     return gated;
   }
 
-  #gated(method: string, right: Right, handlerOf: (services: Services) => Handler): Handler {
-    return (call, callback) => {
-      const refuse = (error: KvError): void => {
-        const status = toGrpcStatus(error, this.options.nodeId);
-        if (callback === undefined) call.emit('error', status);
-        else callback(status);
-      };
-      const caller = this.options.callerOf(call.getPeer());
-      // An unknown caller must not count as a client without TLS, which may use all methods.
-      if (caller === undefined) {
-        refuse(new KvError('UNAUTHENTICATED', 'the node does not know this connection'));
-        return;
-      }
-      const { guard, services } = this.#admitted.get(caller) ?? this.#admit(caller);
-      const refusal = guard.checkMethod(method, right);
-      if (refusal === undefined) handlerOf(services)(call, callback);
-      else refuse(refusal);
-    };
+  /** An unknown caller must not count as a client without TLS, which may use all methods. */
+  #callerOf(from: string): Caller {
+    const caller = this.options.callerOf(from);
+    if (caller !== undefined) return caller;
+    throw new KvError('UNAUTHENTICATED', 'the node does not know this connection');
   }
 
-  #admit(caller: Caller): Admitted<Services> {
-    const { access, clock, servicesFor } = this.options;
-    const guard = new Guard(caller, access, clock);
-    const admitted = { guard, services: servicesFor(guard) };
-    this.#admitted.set(caller, admitted);
-    return admitted;
+  /** Throws unless the caller may use the method. */
+  #admit(caller: Caller, { name, right, handlerOf }: Method<Services>): Handler {
+    let admitted = this.#admitted.get(caller);
+    if (admitted === undefined) {
+      const guard = this.#guardOf(caller);
+      admitted = { guard, services: this.options.servicesFor(guard) };
+      this.#admitted.set(caller, admitted);
+    }
+    const refusal = admitted.guard.checkMethod(name, right);
+    if (refusal !== undefined) throw refusal;
+    return handlerOf(admitted.services);
+  }
+
+  #guardOf(caller: Caller): Guard {
+    return new Guard(caller, this.options.access, this.options.clock);
+  }
+
+  /** `Cluster.Forward`. The member that it names judges the call as if it had come directly. */
+  #forward(call: ForwardCall, sender: Caller): void {
+    const request = decodeBody(() => v1.ForwardRequest.decode(call.request), 'ForwardRequest');
+    const caller = request.caller ? this.#vouchedFor(request.caller, sender) : sender;
+    const method = this.#forwardable.get(request.method);
+    if (method === undefined) throw invalidArgument('method', 'is none that can be forwarded');
+    const { nodeId } = this.options;
+    if (request.node === nodeId) {
+      Object.assign(call, { request: asBuffer(request.request) });
+      const handler = this.#admit(caller, method);
+      handler(call, (error, answer) => {
+        if (error) return void call.emit('error', error);
+        call.write(answer as Buffer);
+        call.end();
+      });
+    } else if (request.caller) {
+      throw new KvError('UNAVAILABLE', `${nodeId} answers at the address of another member`);
+    } else this.forwarder.forward(call, request, caller);
+  }
+
+  /**
+   * The caller for whom `sender` forwards. Only a node's certificate is believed: it has all rights
+   * itself, so it gains none by naming another caller. The audit log names both.
+   */
+  #vouchedFor(told: v1.IForwardedCaller, sender: Caller): Caller {
+    if (sender.principal === undefined) return sender;
+    const forbidden = this.#guardOf(sender).checkMethod('Cluster.Forward for others', 'node');
+    if (forbidden !== undefined) throw forbidden;
+    const { from, role, name, serial, notBeforeMs } = told as v1.ForwardedCaller;
+    const principal = { role, name, serial, notBeforeMs };
+    // The forwarding node may not have read a revocation yet.
+    const revoked = this.options.access?.revocations.refusalOf(principal);
+    if (revoked !== undefined) throw new KvError('UNAUTHENTICATED', revoked);
+    return { from: `${from} through ${sender.principal.name}`, principal };
   }
 }

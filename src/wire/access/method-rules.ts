@@ -49,6 +49,8 @@ export const CLUSTER_RIGHTS: Rights<typeof CLUSTER_SERVICE> = {
   trace: 'admin',
   slow: 'admin',
   events: 'admin',
+  // The member that answers checks the right of the forwarded method.
+  forward: 'any',
 };
 
 export const ADMIN_RIGHTS: Rights<typeof ADMIN_SERVICE> = {

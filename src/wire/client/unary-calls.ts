@@ -6,8 +6,9 @@ import { MESSAGE_PREFIX_BYTES } from '../channel/frame-writer.js';
 import { beginCall } from '../connection/grpc-call.js';
 import { LinkLife, type LinkLifeOptions, type LinkUser } from '../connection/link-life.js';
 import type { NodeConnection } from '../connection/node-connection.js';
+import { v1 } from '../messages/messages.js';
 import protobuf from '../messages/protobuf.js';
-import type { HealthService, RawMethod } from '../messages/services.js';
+import { CLUSTER_SERVICE, type HealthService, type RawMethod } from '../messages/services.js';
 import { toKvError } from '../messages/status.js';
 import { maxMessageBytes } from './grpc-options.js';
 
@@ -31,6 +32,10 @@ interface Request {
   readonly outcome: Outcome;
   /** Whether many messages answer it. The timeout then applies to each. */
   readonly isStream: boolean;
+  /** Replace those of the caller. */
+  readonly timeoutMs?: number;
+  readonly traceparent?: string | undefined;
+  readonly signal?: AbortSignal;
   /** If it throws, the call is cancelled and the error passed on. */
   onMessage(bytes: Uint8Array): void;
 }
@@ -51,7 +56,9 @@ export class Caller implements LinkUser {
   constructor(
     readonly target: Omit<LinkLifeOptions, 'redials'>,
     private readonly timeoutMs: number,
-    private readonly traceparent: string | undefined,
+    private readonly traceparent?: string,
+    /** The member to which the node forwards all calls. */
+    private readonly member?: string,
   ) {
     this.#life = new LinkLife({ ...target, redials: 'on-demand', patienceMs: timeoutMs }, this);
   }
@@ -79,8 +86,14 @@ export class Caller implements LinkUser {
   /** Resolves when the call has ended without error. */
   run(request: Request): Promise<void> {
     const { endpoint: node, clock, timers } = this.target;
-    const { path, outcome, isStream } = request;
-    const deadlineMs = clock.monotonicMs() + this.timeoutMs;
+    const {
+      outcome,
+      isStream,
+      timeoutMs = this.timeoutMs,
+      traceparent = this.traceparent,
+    } = request;
+    const { path, bytes: body } = this.#routed(request);
+    const deadlineMs = clock.monotonicMs() + timeoutMs;
     return new Promise((resolve, reject) => {
       let stream: ClientHttp2Stream | undefined;
       let sentOn: NodeConnection | undefined;
@@ -94,7 +107,9 @@ export class Caller implements LinkUser {
       const fail = (code: ErrorCode, message: string, socketError?: string): void =>
         end(new KvError(code, message, { outcome, node, socketError }));
       const wait = () =>
-        timers.after(this.timeoutMs, () => fail('TIMED_OUT', this.#silence(stream !== undefined)));
+        timers.after(timeoutMs, () =>
+          fail('TIMED_OUT', this.#silence(stream !== undefined, timeoutMs)),
+        );
       let cancelTimer = wait();
       const onFrame = (bytes: Uint8Array): void => {
         if (!this.#calls.has(running)) return;
@@ -110,14 +125,14 @@ export class Caller implements LinkUser {
         send: (connection) => {
           if (sentOn !== undefined) return;
           sentOn = connection;
-          const headers = isStream ? {} : this.#headers(deadlineMs - clock.monotonicMs());
-          const sentBytes = () => request.bytes.length;
+          const headers = isStream ? {} : headersOf(deadlineMs - clock.monotonicMs(), traceparent);
+          const sentBytes = () => body.length;
           stream = beginCall(connection, { path, headers, outcome, sentBytes, onEnd: end });
           new FrameStream(stream, maxMessageBytes(DEFAULT_LIMITS), {
             onFrame,
             onTooLarge: (problem) => fail('OVERLOADED', `${node} sent ${problem}`),
           }).bypass(stream);
-          stream.end(asMessage(request.bytes));
+          stream.end(asMessage(body));
           this.#life.expectAnswer();
         },
         lose: (why) => {
@@ -128,23 +143,30 @@ export class Caller implements LinkUser {
         },
       };
       this.#calls.add(running);
+      request.signal?.addEventListener('abort', () => fail('CANCELLED', 'the caller has gone'));
       if (this.#closed !== undefined) return running.lose(this.#closed);
       const connection = this.#life.connect();
       if (connection !== undefined) running.send(connection);
     });
   }
 
-  #headers(leftMs: number): OutgoingHttpHeaders {
-    const { traceparent } = this;
-    const timeout = `${Math.min(Math.max(Math.ceil(leftMs), 1), MAX_SENT_TIMEOUT_MS)}m`;
-    return { 'grpc-timeout': timeout, ...(traceparent === undefined ? {} : { traceparent }) };
+  /** `Forward` answers with a stream. With one message, that is a unary answer on the wire. */
+  #routed({ path, bytes }: Request): Pick<Request, 'path' | 'bytes'> {
+    if (this.member === undefined) return { path, bytes };
+    const forward = v1.ForwardRequest.encode({ node: this.member, method: path, request: bytes });
+    return { path: CLUSTER_SERVICE.forward.path, bytes: forward.finish() };
   }
 
-  #silence(wasSent: boolean): string {
+  #silence(wasSent: boolean, timeoutMs: number): string {
     const { step } = this.#life;
     const to = wasSent || step === 'greeting' ? '' : ` to the ${step}`;
-    return `${this.target.endpoint}: no answer${to} within ${Math.round(this.timeoutMs) / 1_000} s`;
+    return `${this.target.endpoint}: no answer${to} within ${Math.round(timeoutMs) / 1_000} s`;
   }
+}
+
+function headersOf(leftMs: number, traceparent: string | undefined): OutgoingHttpHeaders {
+  const timeout = `${Math.min(Math.max(Math.ceil(leftMs), 1), MAX_SENT_TIMEOUT_MS)}m`;
+  return { 'grpc-timeout': timeout, ...(traceparent === undefined ? {} : { traceparent }) };
 }
 
 function asMessage(bytes: Uint8Array): Buffer {

@@ -98,11 +98,22 @@ export interface UnaryClientOptions {
   readonly timers?: Timers;
 }
 
-/** Returns at once. The first call connects. */
+/**
+ * Returns at once. The first call connects. With the endpoint `HOST:PORT/ID`, the node at that
+ * address forwards each call to the member ID; if either is older than 0.4.0, calls fail with
+ * INCOMPATIBLE.
+ */
 export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const { timeoutMs, identity, traceparent, clock = systemClock, timers = systemTimers } = options;
-  const target = { endpoint, tls: identity && { identity }, clock, timers, random: systemRandom };
-  const caller = new Caller(target, timeoutMs, traceparent);
+  const [address = '', member] = endpoint.split('/');
+  const target = {
+    endpoint: address,
+    tls: identity && { identity },
+    clock,
+    timers,
+    random: systemRandom,
+  };
+  const caller = new Caller(target, timeoutMs, traceparent, member);
   return {
     endpoint,
     ...inspectionCalls(caller, timeoutMs),

@@ -53,6 +53,7 @@ export const CLUSTER_SERVICE = {
   trace: method('/quorate.v1.Cluster/Trace'),
   slow: method('/quorate.v1.Cluster/Slow'),
   events: method('/quorate.v1.Cluster/Events'),
+  forward: method('/quorate.v1.Cluster/Forward', 'answers'),
 };
 
 export const ADMIN_SERVICE = {

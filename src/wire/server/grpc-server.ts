@@ -23,6 +23,7 @@ import {
 import type { CallBudgets } from '../channel/call-budgets.js';
 import { ServerChannel, type ChannelHost, type ChannelStream } from '../channel/channel-server.js';
 import { maxMessageBytes, serverOptions } from '../client/grpc-options.js';
+import { Forwarder, type ForwarderOptions } from './forwarder.js';
 import { listenOn, openPort } from './listen.js';
 import { addReflection } from './reflection.js';
 import { sessionOfServer } from '../channel/http2-streams.js';
@@ -52,7 +53,8 @@ export interface Services {
   readonly admin: UntypedServiceImplementation;
 }
 
-export interface GrpcServerOptions extends Omit<GateOptions<Services>, 'callerOf'> {
+export interface GrpcServerOptions
+  extends Omit<GateOptions<Services>, 'callerOf'>, ForwarderOptions {
   /** `host:port`; port 0 takes a free one. */
   readonly listen: string;
   /** Without it, the node accepts every connection, and none has TLS. */
@@ -115,10 +117,9 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
         stream.getPeer(),
       );
     };
-  const gate = new Gate({
-    ...options,
-    callerOf: (from) => (listener ? listener.callerOf(from) : ANYBODY),
-  });
+  const forwarder = new Forwarder(options, options.budgets.answers);
+  const callerOf = (from: string) => (listener ? listener.callerOf(from) : ANYBODY);
+  const gate = new Gate({ ...options, callerOf }, forwarder);
   const add = <S extends ServiceDefinition>(
     service: S,
     rights: Rights<S>,
@@ -187,6 +188,7 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
       listener?.stop();
       for (const channel of channels.keys()) channel.drain();
       await shutDown(server, timers, graceMs);
+      forwarder.close();
       listener?.destroy();
     },
   };

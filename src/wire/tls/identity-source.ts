@@ -69,7 +69,10 @@ export class IdentitySource {
     const file = statSync(this.#path).isDirectory()
       ? join(this.#path, FOLDER_FILES[0])
       : this.#path;
-    return (statSync(file).mode & 0o044) === 0 ? undefined : file;
+    const { mode, uid, gid } = statSync(file);
+    // Kubernetes mounts secrets as root's, so a process can read them only through its group.
+    const needsGroup = uid !== process.geteuid?.() && process.getgroups?.().includes(gid) === true;
+    return (mode & (needsGroup ? 0o004 : 0o044)) === 0 ? undefined : file;
   }
 
   #take(text: string): void {

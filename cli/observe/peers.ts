@@ -1,0 +1,54 @@
+// What the status of a node says about its peers.
+
+import { majority } from '../../src/core/quorums/consistency.js';
+import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
+
+/** Members ping each other every second. A lost packet adds round trips to that. */
+const HEARD_WITHIN_MS = 1_400;
+
+type Running = { readonly report: NodeStatusReport };
+type Seen = { readonly report: NodeStatusReport | undefined };
+
+/** How long ago `node` was pinged by a peer. Undefined if its release cannot tell. */
+export function heardAgoMs({ report }: Running, peerId: string): number | undefined {
+  return report.load?.peers.find(({ nodeId }) => nodeId === peerId)?.heardAgoMs;
+}
+
+/** Each of 100 nodes is asked about each other one, so a status is searched only once. */
+const reached = new WeakMap<object, ReadonlySet<string>>();
+
+/** A node takes seconds to notice a cut. One that was injected is known at once. */
+export function reachedBy({ report }: Seen): ReadonlySet<string> {
+  if (report === undefined) return new Set();
+  const known = reached.get(report);
+  if (known) return known;
+  const ids = new Set(
+    report.peers.flatMap(({ nodeId, state }) => (state === 'connected' ? nodeId : [])),
+  );
+  const { dropTo = [], dropFrom = [] } = report.conditions?.injected ?? {};
+  for (const id of [...dropTo, ...dropFrom]) ids.delete(id);
+  reached.set(report, ids);
+  return ids;
+}
+
+export function reaches(node: Seen, peerId: string): boolean {
+  return reachedBy(node).has(peerId);
+}
+
+/** Whether the node works with this peer right now. */
+export function hears(node: Running, peerId: string): boolean {
+  const { roundTripMs = 0 } = node.report.peers.find(({ nodeId }) => nodeId === peerId) ?? {};
+  const agoMs = heardAgoMs(node, peerId) ?? 0;
+  return reachedBy(node).has(peerId) && agoMs < HEARD_WITHIN_MS + 2 * roundTripMs;
+}
+
+/** Whether the node works with a majority of the members, itself included. */
+export function reachesMajority({ peers, members, memberChange }: NodeStatusReport): boolean {
+  // A connection can stay open although nothing passes. Gossip notices that.
+  const live = peers.filter(
+    ({ nodeId, state }) =>
+      (state === 'connected' || state === 'tripped') &&
+      !members.some((member) => member.nodeId === nodeId && member.status === 'dead'),
+  );
+  return live.length + 1 >= majority(memberChange?.members ?? peers.length + 1);
+}

@@ -1,0 +1,108 @@
+import { status as grpcStatus, type ServerWritableStream } from '@grpc/grpc-js';
+import type { Caller } from '../../core/access/caller.js';
+import { ByteAccount, type ByteBudget } from '../../core/byte-budget.js';
+import { KvError } from '../../core/errors.js';
+import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
+import { systemClock } from '../../io/ports/clock.js';
+import { systemRandom } from '../../io/ports/random.js';
+import { systemTimers } from '../../io/ports/timers.js';
+import { http2OfServer } from '../channel/http2-streams.js';
+import { Caller as Connection } from '../client/unary-calls.js';
+import type { PeerLink } from '../links/peer-link.js';
+import { v1 } from '../messages/messages.js';
+import { asBuffer, CLUSTER_SERVICE } from '../messages/services.js';
+import { toGrpcStatus } from '../messages/status.js';
+import type { NodeSecurity } from '../tls/node-security.js';
+
+const SYSTEM = { clock: systemClock, timers: systemTimers, random: systemRandom };
+
+export type ForwardCall = ServerWritableStream<Buffer, Buffer>;
+
+export interface ForwarderOptions {
+  readonly nodeId: string;
+  /** The links to the other members, as of now. */
+  readonly links?: readonly Pick<PeerLink, 'nodeId' | 'address' | 'state'>[];
+  readonly security?: NodeSecurity | undefined;
+}
+
+/**
+ * Passes calls on to other members, for callers who cannot reach them.
+ *
+ * The caller names a member, never an address. The address is that of this node's own link, and
+ * only while that is connected: the old address of a member that is down may belong to anybody.
+ */
+export class Forwarder {
+  /** At most two for a member: with TLS, and without. */
+  readonly #connections = new Map<string, Connection>();
+
+  /** `answers` counts what callers have not read yet. */
+  constructor(
+    private readonly options: ForwarderOptions,
+    private readonly answers: ByteBudget,
+  ) {}
+
+  /** Throws a KvError if nothing was sent. */
+  forward(call: ForwardCall, request: v1.ForwardRequest, { from, principal }: Caller): void {
+    const { node, method } = request;
+    const connection = this.#connectionTo(node, principal !== undefined);
+    const forwarded = { node, method, request: request.request, caller: { from, ...principal } };
+    const leftMs = Number(call.getDeadline()) - systemClock.wallMs();
+    const unread = new ByteAccount(this.answers, () => http2OfServer(call)?.destroy());
+    const gone = new AbortController();
+    call.on('cancelled', () => {
+      unread.close();
+      gone.abort();
+    });
+    const answered = connection.run({
+      path: CLUSTER_SERVICE.forward.path,
+      bytes: v1.ForwardRequest.encode(forwarded).finish(),
+      outcome: 'unknown',
+      isStream: leftMs === Infinity,
+      timeoutMs: Math.min(leftMs, MAX_TIMEOUT_MS),
+      traceparent: call.metadata.get('traceparent')[0]?.toString(),
+      signal: gone.signal,
+      onMessage(answer) {
+        unread.take(answer.length);
+        call.write(asBuffer(answer), () => unread.giveBack(answer.length));
+      },
+    });
+    answered.then(
+      () => call.end(),
+      (error: KvError) => {
+        const isOnTheWay = error.node === connection.target.endpoint;
+        call.emit('error', isOnTheWay ? this.#statusOnTheWay(error) : toGrpcStatus(error, node));
+      },
+    );
+  }
+
+  close(): void {
+    for (const connection of this.#connections.values()) connection.close();
+  }
+
+  /** It states no outcome, because only the caller knows whether its call changes anything. */
+  #statusOnTheWay({ code, message }: KvError) {
+    return {
+      code: code === 'INCOMPATIBLE' ? grpcStatus.UNIMPLEMENTED : grpcStatus.UNAVAILABLE,
+      details: `from ${this.options.nodeId} to ${message}`,
+    };
+  }
+
+  /** A caller without an identity must not borrow this node's, so its calls travel without TLS. */
+  #connectionTo(member: string, hasIdentity: boolean): Connection {
+    const { nodeId, links, security } = this.options;
+    const link = links?.find((each) => each.nodeId === member);
+    if (link?.state.kind !== 'connected') {
+      const why = link?.state.reason ?? 'it is no member';
+      throw new KvError('UNAVAILABLE', `${nodeId} cannot reach ${member.slice(0, 64)}: ${why}`);
+    }
+    const name = `${member} ${hasIdentity}`;
+    const known = this.#connections.get(name);
+    if (known?.target.endpoint === link.address) return known;
+    known?.close();
+    const tls =
+      hasIdentity && security ? { ...security.dialOptions(member), allowPlain: false } : undefined;
+    const made = new Connection({ ...SYSTEM, endpoint: link.address, tls }, DEFAULT_TIMEOUT_MS);
+    this.#connections.set(name, made);
+    return made;
+  }
+}
