@@ -36,7 +36,8 @@ export interface ClientPorts extends Omit<SystemPorts, 'log'> {
 }
 
 const PING_INTERVAL_MS = 2_000;
-const PING_TIMEOUT_MS = 1_000;
+/** A node that needs this much longer than its usual round trip is avoided. */
+const PING_MARGIN_MS = 1_000;
 /**
  * Shortest time between two measurements of all clocks. Many versions may be refused at once, and
  * one measurement serves them all.
@@ -363,13 +364,14 @@ export class Connection {
 
   async #ping(node: NodeState): Promise<void> {
     const sentMs = this.nowMs();
-    const answer = await node.link.ping(PING_TIMEOUT_MS);
+    const timeoutMs = Math.ceil(node.distanceMs) + PING_MARGIN_MS;
+    const answer = await node.link.ping(timeoutMs);
     if (answer.kind === 'pong') {
       const roundTripMs = this.nowMs() - sentMs;
       this.#measured(node, answer.wallMs, roundTripMs);
       this.map.heard(node, answer, roundTripMs);
       this.#settleClock();
-    } else if (this.nowMs() - sentMs < 2 * PING_TIMEOUT_MS) {
+    } else if (this.nowMs() - sentMs < 2 * timeoutMs) {
       // A failure that comes later shows only that this process was blocked.
       node.silent = node.open;
     }

@@ -2,7 +2,12 @@ import type { Member } from '../core/cluster/placement.js';
 import type { Log } from '../io/ports/log.js';
 import type { Peer, PeerEvents } from '../io/messages/peer.js';
 import type { NodePorts } from '../maintenance/node-ports.js';
-import { createPeerLink, type PeerLink, type PeerLinkState } from '../wire/links/peer-link.js';
+import {
+  createPeerLink,
+  type PeerLink,
+  type PeerLinkOptions,
+  type PeerLinkState,
+} from '../wire/links/peer-link.js';
 import { askSeed } from '../wire/links/seed.js';
 import type { NodeSecurity } from '../wire/tls/node-security.js';
 
@@ -11,7 +16,7 @@ export const FLUSH_MS = 1_000;
 
 /** What all links of a node have in common. */
 type Shared = Pick<
-  Parameters<typeof createPeerLink>[0],
+  PeerLinkOptions,
   'selfId' | 'facts' | 'limits' | 'faults' | 'clock' | 'timers' | 'random'
 >;
 

@@ -3,12 +3,16 @@ import { TRANSFER_GAP_MS } from '../../core/load/tuning.js';
 import { FRAME_CUT_BYTES, type Limits } from '../../core/limits.js';
 import type { LinkState, Welcome } from '../../io/messages/link.js';
 import type { Incarnations } from '../../io/messages/peer.js';
-import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { afterCallback } from '../../io/ports/timers.js';
 import { incarnationsFromWire } from '../messages/rpc-fields.js';
 import { CallTable, DEFAULT_CHANNEL_BOUNDS, type ChannelBounds } from './call-table.js';
 import { ClientStream, type ClientStreamListener } from './client-stream.js';
-import { isForeign, LinkLife, type LinkUser } from '../connection/link-life.js';
+import {
+  isForeign,
+  LinkLife,
+  type LinkLifeOptions,
+  type LinkUser,
+} from '../connection/link-life.js';
 import type { NodeConnection } from '../connection/node-connection.js';
 import { welcomeFromWire } from '../messages/codec.js';
 import { FrameWriter, LARGE_RECORD_BYTES, type OutgoingMessage } from './frame-writer.js';
@@ -17,7 +21,6 @@ import type { v1 } from '../messages/messages.js';
 import type { OutgoingCall } from './outgoing-call.js';
 import { MAX_BATCH_CALLS, takeRest } from './batch-frame.js';
 import { toKvError } from '../messages/status.js';
-import type { DialOptions } from '../tls/dial.js';
 
 /**
  * The timeout sent with a call is shorter than the caller's by up to this much. So the other side's
@@ -32,9 +35,7 @@ const MAX_ANSWERED_CALLS = 65_536;
  */
 const MAX_SETTLED_QUEUED = 1_024;
 
-export interface ChannelClientOptions extends Omit<SystemPorts, 'log'> {
-  /** `host:port`. */
-  readonly endpoint: string;
+export interface ChannelClientOptions extends Omit<LinkLifeOptions, 'redials'> {
   /** The gRPC path of the channel. */
   readonly path: string;
   readonly hello: v1.Hello.$Properties;
@@ -53,8 +54,6 @@ export interface ChannelClientOptions extends Omit<SystemPorts, 'log'> {
    */
   readonly retryRefused: boolean;
   readonly limits: Limits;
-  /** Without it, the connection has no TLS. */
-  readonly tls?: DialOptions | undefined;
   readonly bounds?: ChannelBounds;
 }
 

@@ -58,11 +58,12 @@ export interface LinkUser {
  * the old one stays silent. There is at most one attempt at a time, and none after `stop`.
  */
 export class LinkLife {
+  /** What the latest attempt is waiting for. */
+  step: ConnectStep = 'lookup';
   #inUse: NodeConnection | undefined;
   #attempt: NodeConnection | undefined;
   /** Also those that only finish their calls, because the node takes no new ones on them. */
   readonly #all = new Set<NodeConnection>();
-  #step: ConnectStep = 'lookup';
   #isStopped = false;
   #failures = 0;
   #openedAtMs = 0;
@@ -88,11 +89,6 @@ export class LinkLife {
     if (session?.closed === true || session?.destroyed === true) this.#release();
     if (this.#inUse === undefined) this.#dial();
     return this.#inUse;
-  }
-
-  /** What the attempt under way is waiting for. */
-  get step(): ConnectStep {
-    return this.#step;
   }
 
   /** The node has greeted on this connection. Returns whether it is the one to use from now on. */
@@ -147,7 +143,7 @@ export class LinkLife {
   #begin(attempt: NodeConnection, step: ConnectStep): void {
     const { timers, patienceMs = 0 } = this.options;
     const timeoutMs = Math.max(STEPS[step].timeoutMs, patienceMs);
-    this.#step = step;
+    this.step = step;
     this.#cancelWait?.();
     this.#cancelWait = timers.after(timeoutMs, () => {
       attempt.end(`${STEPS[step].failure} within ${timeoutMs} ms`);
@@ -174,16 +170,15 @@ export class LinkLife {
   #pause(why: KvError, wasOpen: boolean): void {
     const { redials, timers, random } = this.options;
     this.#endWait();
-    if (this.#isStopped) return;
-    // While a connection is in use, the next silent check dials.
-    const isDown = this.#inUse === undefined;
-    if (isDown && (redials === 'on-demand' || (redials !== 'always' && isForeign(why)))) return;
+    const mayRedial = redials === 'always' || (redials === 'unless-foreign' && !isForeign(why));
+    if (this.#isStopped || (this.#inUse === undefined && !mayRedial)) return;
     const delayMs = isForeign(why)
       ? IF_FOREIGN_MS
       : reconnectDelayMs(this.#failures, why.code === 'OVERLOADED' && !wasOpen, random.fraction());
     this.#cancelWait = timers.after(delayMs, () => {
       this.#cancelWait = undefined;
-      if (isDown) this.#dial();
+      // While a connection is in use, the next silent check dials.
+      if (this.#inUse === undefined) this.#dial();
     });
   }
 

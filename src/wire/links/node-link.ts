@@ -4,13 +4,11 @@ import { IN_TURN, isAnsweredCode } from '../../core/paxos/dedup-table.js';
 import { DEFAULT_LIMITS, type Limits } from '../../core/limits.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import { VERSION_BYTES } from '../../core/records/version.js';
-import type { Clock } from '../../io/ports/clock.js';
 import {
   SUCCEEDED,
   type CallKind,
   type Link,
   type Linker,
-  type LinkState,
   type NodeAnswer,
   type NodeCall,
   type NodeFailure,
@@ -19,9 +17,9 @@ import {
   type PageRequest,
   type Welcome,
 } from '../../io/messages/link.js';
+import type { Clock } from '../../io/ports/clock.js';
 import { deadlineTimers } from '../../io/ports/timers.js';
-import type { ChannelBounds } from '../channel/call-table.js';
-import { ChannelClient } from '../channel/channel-client.js';
+import { ChannelClient, type ChannelClientOptions } from '../channel/channel-client.js';
 import type { OutgoingMessage } from '../channel/frame-writer.js';
 import { OutgoingCall } from '../channel/outgoing-call.js';
 import { hasRareOptions, isPlainPut } from '../messages/call-options.js';
@@ -31,97 +29,87 @@ import { v1 } from '../messages/messages.js';
 import { decodeNodePage, encodePageRequest, PAGE_CALLS } from '../messages/range-codec.js';
 import { KV_SERVICE } from '../messages/services.js';
 import { codeFromWire, outcomeFromWire } from '../messages/status.js';
-import type { DialOptions } from '../tls/dial.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
 
-export interface GrpcLinkerOptions extends Pick<SystemPorts, 'clock' | 'timers' | 'random'> {
+export interface GrpcLinkerOptions extends Pick<
+  ChannelClientOptions,
+  'clock' | 'timers' | 'random' | 'tls' | 'bounds'
+> {
   readonly limits?: Limits;
-  /** Without it, the connection has no TLS. */
-  readonly tls?: DialOptions | undefined;
-  readonly bounds?: ChannelBounds;
 }
 
 /** Connects the SDK to nodes over gRPC, with a channel to each. */
 export function createGrpcLinker(options: GrpcLinkerOptions): Linker {
+  const { clock, limits = DEFAULT_LIMITS } = options;
+  const timers = deadlineTimers(options.timers, clock);
+  const shared = { ...options, timers, limits, path: KV_SERVICE.channel.path, retryRefused: false };
   return {
-    open: (endpoint, onState, clusterIdentity) =>
-      new ChannelLink(endpoint, onState, clusterIdentity, options),
+    open(endpoint, onState, clusterIdentity) {
+      const hello = helloOfClient(clusterIdentity);
+      const channel = new ChannelClient({ ...shared, endpoint, hello, onState });
+      return new ChannelLink(endpoint, channel, clock);
+    },
   };
 }
 
 class ChannelLink implements Link {
-  readonly #channel: ChannelClient;
-  readonly #clock: Clock;
-
   constructor(
     readonly endpoint: string,
-    onState: (state: LinkState) => void,
-    clusterIdentity: (() => string) | undefined,
-    options: GrpcLinkerOptions,
-  ) {
-    const { clock, timers, random, limits = DEFAULT_LIMITS, bounds } = options;
-    this.#clock = clock;
-    this.#channel = new ChannelClient({
-      endpoint,
-      path: KV_SERVICE.channel.path,
-      hello: helloOfClient(clusterIdentity),
-      onState,
-      retryRefused: false,
-      tls: options.tls,
-      limits,
-      ...(bounds === undefined ? {} : { bounds }),
-      clock,
-      timers: deadlineTimers(timers, clock),
-      random,
-    });
-  }
+    private readonly channel: ChannelClient,
+    private readonly clock: Clock,
+  ) {}
 
   get isTransferring(): boolean {
-    return this.#channel.isTransferring;
+    return this.channel.isTransferring;
   }
 
   get welcome(): Welcome | undefined {
-    const { state } = this.#channel;
+    const { state } = this.channel;
     return state?.kind === 'open' ? state.welcome : undefined;
   }
 
   send(call: NodeCall): void {
-    this.#channel.send(new OutgoingOperation(call, this.#deadlineIn(call.timeoutMs)));
+    this.channel.send(new OutgoingOperation(call, this.#deadlineIn(call.timeoutMs)));
   }
 
   cancel(call: NodeCall): void {
-    const outgoing = this.#channel.find(
+    const outgoing = this.channel.find(
       (one) => one instanceof OutgoingOperation && one.call === call,
     );
-    if (outgoing !== undefined) this.#channel.cancel(outgoing);
+    if (outgoing !== undefined) this.channel.cancel(outgoing);
   }
 
   page(request: PageRequest, signal?: CallSignal): Promise<NodePage | NodeFailure> {
+    const { kind, level, zone, traceparent, timeoutMs } = request;
+    const body = encodePageRequest(request);
+    const consistency = consistencyToWire(level);
+    const fields = { kind: PAGE_CALLS[kind], consistency, zone, traceparent, body };
     return new Promise((resolve) => {
-      const deadlineMs = this.#deadlineIn(request.timeoutMs);
-      const call = new OutgoingPageRequest(request, deadlineMs, (answer) => {
+      const deadlineMs = this.#deadlineIn(timeoutMs);
+      const call = new OutgoingQuestion(fields, decodeNodePage, deadlineMs, (answer) => {
         signal?.removeEventListener('abort', onAbort);
         resolve(answer);
       });
-      const onAbort = (): void => this.#channel.cancel(call);
+      const onAbort = (): void => this.channel.cancel(call);
       signal?.addEventListener('abort', onAbort);
-      this.#channel.send(call);
+      this.channel.send(call);
       if (signal?.aborted === true) onAbort();
     });
   }
 
   ping(timeoutMs: number): Promise<NodePong | NodeFailure> {
     return new Promise((resolve) => {
-      this.#channel.send(new OutgoingNodePing(this.#deadlineIn(timeoutMs), resolve));
+      this.channel.send(
+        new OutgoingQuestion(PING, decodePong, this.#deadlineIn(timeoutMs), resolve),
+      );
     });
   }
 
   close(graceMs: number): Promise<void> {
-    return this.#channel.close(graceMs);
+    return this.channel.close(graceMs);
   }
 
   #deadlineIn(timeoutMs: number): number {
-    return this.#clock.monotonicMs() + timeoutMs;
+    return this.clock.monotonicMs() + timeoutMs;
   }
 }
 
@@ -240,31 +228,28 @@ function failedAnswer(code: ErrorCode, outcome: Outcome, message: string): NodeA
 }
 
 /** A call that changes nothing, so a failure has the outcome `none`. */
-abstract class OutgoingQuestion<T> extends OutgoingCall {
+class OutgoingQuestion<T> extends OutgoingCall {
   constructor(
+    private readonly fields: v1.Call.$Properties,
+    private readonly decode: (body: Uint8Array) => T,
     deadlineMs: number,
-    payloadBytes: number,
-    protected readonly resolve: (answer: T | NodeFailure) => void,
+    private readonly resolve: (answer: T | NodeFailure) => void,
   ) {
-    super(deadlineMs, payloadBytes);
+    super(deadlineMs, (fields.body?.length ?? 0) + (fields.zone?.length ?? 0) * 3);
   }
 
-  protected abstract decode(body: Uint8Array): T;
+  message(id: number, timeoutMs: number): v1.Call.$Properties {
+    return { id, timeoutMs, ...this.fields };
+  }
 
   answered(answer: v1.Answer): void {
     const code = codeFromWire(answer.code);
-    if (code !== undefined) {
-      this.failed(code, answer.message);
-      return;
-    }
-    let decoded: T;
+    if (code !== undefined) return this.failed(code, answer.message);
     try {
-      decoded = this.decode(answer.body);
+      this.resolve(this.decode(answer.body));
     } catch (error) {
       this.failed('INTERNAL', `the node sent an answer that cannot be decoded (${String(error)})`);
-      return;
     }
-    this.resolve(decoded);
   }
 
   failed(code: ErrorCode, message: string): void {
@@ -272,48 +257,9 @@ abstract class OutgoingQuestion<T> extends OutgoingCall {
   }
 }
 
-class OutgoingPageRequest extends OutgoingQuestion<NodePage> {
-  readonly #body: Uint8Array;
+const PING = { kind: v1.CallKind.CALL_PING };
 
-  constructor(
-    readonly request: PageRequest,
-    deadlineMs: number,
-    resolve: (answer: NodePage | NodeFailure) => void,
-  ) {
-    const body = encodePageRequest(request);
-    super(deadlineMs, body.length + request.zone.length * 3, resolve);
-    this.#body = body;
-  }
-
-  message(id: number, timeoutMs: number): v1.Call.$Properties {
-    const { level, zone, traceparent } = this.request;
-    return {
-      id,
-      kind: PAGE_CALLS[this.request.kind],
-      timeoutMs,
-      consistency: consistencyToWire(level),
-      zone,
-      traceparent,
-      body: this.#body,
-    };
-  }
-
-  protected decode(body: Uint8Array): NodePage {
-    return decodeNodePage(body);
-  }
-}
-
-class OutgoingNodePing extends OutgoingQuestion<NodePong> {
-  constructor(deadlineMs: number, resolve: (answer: NodePong | NodeFailure) => void) {
-    super(deadlineMs, 0, resolve);
-  }
-
-  message(id: number, timeoutMs: number): v1.Call.$Properties {
-    return { id, kind: v1.CallKind.CALL_PING, timeoutMs };
-  }
-
-  protected decode(body: Uint8Array): NodePong {
-    const { wallMs, quarantined, placementVersion } = v1.Pong.decode(body);
-    return { kind: 'pong', wallMs, quarantined, placementVersion };
-  }
+function decodePong(body: Uint8Array): NodePong {
+  const { wallMs, quarantined, placementVersion } = v1.Pong.decode(body);
+  return { kind: 'pong', wallMs, quarantined, placementVersion };
 }

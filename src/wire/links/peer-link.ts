@@ -1,5 +1,4 @@
 import { KvError } from '../../core/errors.js';
-import type { Limits } from '../../core/limits.js';
 import type { LinkState } from '../../io/messages/link.js';
 import type {
   ApplyCall,
@@ -15,9 +14,7 @@ import type {
   ReplicaScan,
 } from '../../io/messages/peer.js';
 import type { RpcKind, RpcReply, RpcRequest } from '../../io/messages/peer-rpcs.js';
-import type { SystemPorts } from '../../io/ports/system-ports.js';
-import type { ChannelBounds } from '../channel/call-table.js';
-import { ChannelClient } from '../channel/channel-client.js';
+import { ChannelClient, type ChannelClientOptions } from '../channel/channel-client.js';
 import { rumoursToWire } from '../messages/rpc-fields.js';
 import { decodeRpcReply, encodeRpc } from '../messages/rpc-codecs.js';
 import { helloOfNode, type ClusterFacts } from '../messages/greeting.js';
@@ -35,9 +32,13 @@ import {
   type Question,
 } from './replica-calls.js';
 import { PEER_SERVICE } from '../messages/services.js';
-import type { DialOptions } from '../tls/dial.js';
 
-export interface PeerLinkOptions extends Omit<SystemPorts, 'log'> {
+type Passed = Pick<
+  ChannelClientOptions,
+  'clock' | 'timers' | 'random' | 'limits' | 'tls' | 'bounds'
+>;
+
+export interface PeerLinkOptions extends Passed {
   /** The id of the other node in the member list, or {@link ANY_NODE} to accept any node. */
   readonly nodeId: string;
   /** `host:port`. */
@@ -50,11 +51,7 @@ export interface PeerLinkOptions extends Omit<SystemPorts, 'log'> {
    * empty.
    */
   readonly clusterIdentity?: () => string;
-  readonly limits: Limits;
-  /** Without it, the connection has no TLS. */
-  readonly tls?: DialOptions | undefined;
   readonly faults?: LinkFaults;
-  readonly bounds?: ChannelBounds;
   readonly onState?: (state: PeerLinkState) => void;
   readonly onGreeted?: PeerEvents['onGreeted'];
   readonly onIncarnations?: PeerEvents['onIncarnations'];
@@ -71,21 +68,6 @@ export interface PeerLinkState {
   readonly reason: string;
 }
 
-/** Another node's replica, over a channel that stays open until it is closed. */
-export interface PeerLink extends Peer {
-  /** The present `host:port`. */
-  readonly address: string;
-  readonly state: PeerLinkState;
-  /** The round trip of the last ping or of the greeting; undefined before the first connection. */
-  readonly roundTripMs: number | undefined;
-  /** Calls sent and not yet answered. */
-  readonly inFlight: number;
-  /** Connects to the node's new address. Calls in flight fail as if the channel had broken. */
-  moveTo(address: string): void;
-  /** Waits up to `graceMs` for calls in flight, then closes. */
-  close(graceMs: number): Promise<void>;
-}
-
 /** Stands for any node. No node has this id. */
 export const ANY_NODE = '';
 
@@ -94,31 +76,30 @@ export const ANY_NODE = '';
  * copy what is kept for long.
  */
 export function createPeerLink(options: PeerLinkOptions): PeerLink {
-  return new ChannelPeer(options);
+  return new PeerLink(options);
 }
 
 const CONNECTING: PeerLinkState = { kind: 'connecting', reason: 'it is still connecting' };
 const CONNECTED: PeerLinkState = { kind: 'connected', reason: '' };
 
-class ChannelPeer implements PeerLink, AnsweringPeer {
+/** Another node's replica, over a channel that stays open until it is closed. */
+export class PeerLink implements Peer, AnsweringPeer {
   readonly nodeId: string;
-  #address: string;
+  /** The present `host:port`. */
+  address: string;
+  state = CONNECTING;
+  /** The round trip of the last ping or of the greeting; undefined before the first connection. */
+  roundTripMs: number | undefined;
   #channel: ChannelClient;
   readonly #faults: LinkFaults;
-  #state: PeerLinkState = CONNECTING;
-  #roundTripMs: number | undefined;
   #closed = false;
   #unheardIncarnations: Incarnations | undefined;
 
   constructor(private readonly options: PeerLinkOptions) {
     this.nodeId = options.nodeId;
     this.#faults = options.faults ?? NO_FAULTS;
-    this.#address = options.address;
+    this.address = options.address;
     this.#channel = this.#connect();
-  }
-
-  get address(): string {
-    return this.#address;
   }
 
   get isTransferring(): boolean {
@@ -129,14 +110,7 @@ class ChannelPeer implements PeerLink, AnsweringPeer {
     return this.#channel.open;
   }
 
-  get state(): PeerLinkState {
-    return this.#state;
-  }
-
-  get roundTripMs(): number | undefined {
-    return this.#roundTripMs;
-  }
-
+  /** Calls sent and not yet answered. */
   get inFlight(): number {
     return this.#channel.inFlight;
   }
@@ -172,7 +146,7 @@ class ChannelPeer implements PeerLink, AnsweringPeer {
       decode: (pong) => pongFromWire(v1.Pong.decode(pong)),
       unreadable: 'a ping that cannot be read',
     });
-    if (answer.kind === 'pong') this.#roundTripMs = clock.monotonicMs() - startedMs;
+    if (answer.kind === 'pong') this.roundTripMs = clock.monotonicMs() - startedMs;
     return answer;
   }
 
@@ -188,15 +162,17 @@ class ChannelPeer implements PeerLink, AnsweringPeer {
     });
   }
 
+  /** Connects to the node's new address. Calls in flight fail as if the channel had broken. */
   moveTo(address: string): void {
-    if (address === this.#address || this.#closed) return;
+    if (address === this.address || this.#closed) return;
     void this.#channel.close(0);
-    this.#address = address;
+    this.address = address;
     this.#channel = this.#connect();
-    this.#state = CONNECTING;
-    this.options.onState?.(this.#state);
+    this.state = CONNECTING;
+    this.options.onState?.(this.state);
   }
 
+  /** Waits up to `graceMs` for calls in flight, then closes. */
   close(graceMs: number): Promise<void> {
     this.#closed = true;
     return this.#channel.close(graceMs);
@@ -210,10 +186,10 @@ class ChannelPeer implements PeerLink, AnsweringPeer {
   }
 
   #connect(): ChannelClient {
-    const { nodeId, selfId, facts, bounds, limits, clock, timers, random } = this.options;
-    const { clusterIdentity, onGreeted } = this.options;
-    const address = this.#address;
+    const { nodeId, selfId, facts, clusterIdentity, onGreeted } = this.options;
+    const { address } = this;
     return new ChannelClient({
+      ...this.options,
       endpoint: address,
       path: PEER_SERVICE.channel.path,
       hello: helloOfNode(selfId, facts, clusterIdentity),
@@ -227,12 +203,6 @@ class ChannelPeer implements PeerLink, AnsweringPeer {
       onState: (state) => this.#onState(state),
       onSender: (incarnations, commitCounter) => this.#onSender(incarnations, commitCounter),
       retryRefused: true,
-      tls: this.options.tls,
-      limits,
-      ...(bounds === undefined ? {} : { bounds }),
-      clock,
-      timers,
-      random,
     });
   }
 
@@ -271,12 +241,12 @@ class ChannelPeer implements PeerLink, AnsweringPeer {
 
   #onState(state: LinkState): void {
     if (state.kind === 'open') {
-      this.#state = CONNECTED;
-      this.#roundTripMs = state.roundTripMs;
+      this.state = CONNECTED;
+      this.roundTripMs = state.roundTripMs;
     } else {
       const refused = state.code !== 'UNAVAILABLE';
-      this.#state = { kind: refused ? 'refused' : 'connecting', reason: state.message };
+      this.state = { kind: refused ? 'refused' : 'connecting', reason: state.message };
     }
-    this.options.onState?.(this.#state);
+    this.options.onState?.(this.state);
   }
 }
