@@ -10,11 +10,11 @@ import { isBytes } from '../core/realms.js';
 export interface Codec<V> {
   readonly name: string;
   /**
-   * May return memory that belongs to the value. The bytes are copied before the call that writes
-   * them returns.
+   * The bytes of a value. They may be memory of the value itself, because they are copied before
+   * the call that writes them returns.
    */
   encode(value: V): Uint8Array;
-  /** `bytes` is valid only during this call. Copy what you keep. */
+  /** The value of some bytes. They are valid only during this call, so copy what you keep. */
   decode(bytes: Uint8Array): V;
 }
 

@@ -45,15 +45,22 @@ import type {
  * applies once, however many attempts it takes.
  */
 export interface Kv<V> extends Patterns<V>, AsyncDisposable {
-  /** The value. Undefined if the key was never written, was deleted or has expired. */
+  /**
+   * The value. Undefined if the key was never written, was deleted or has expired.
+   * @throws STALE if no replica that answers has `minVersion`.
+   */
   get(key: Key, options?: ReadOptions): Promise<V | undefined>;
-  /** The value with its version, and with a receipt if `receipt` asks for one. */
+  /** As `get`, but gives the value with its version, its expiry and, if asked for, a receipt. */
   getEntry(key: Key, options?: ReadOptions): Promise<Entry<V> | undefined>;
   /**
    * The values, in the order of the keys. Rejects with the first error. {@link Kv.batch} reports a
    * result for each key.
    */
   getMany(keys: Iterable<Key>, options?: ReadOptions): Promise<(V | undefined)[]>;
+  /**
+   * Stores a value of up to 1 MiB, or the cluster's own limit. It replaces the earlier expiry too.
+   * @throws CLOCK_DRIFT or REFUSED if a `version` that you give is too old.
+   */
   put(key: Key, value: V, options?: PutOptions): Promise<Written>;
   /**
    * Writes many keys. Not a transaction: after the first error it rejects and starts no more puts,
@@ -72,6 +79,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * the write.
    *
    * If the key holds something else, the call resolves with `swapped: false` and what it found.
+   * @throws REFUSED, with the outcome `unknown`, if a retry came after a busy key had forgotten it.
    */
   cas(key: Key, options: CasOptions<V>, next: V | undefined): Promise<CasResult<V>>;
   /**
@@ -114,8 +122,8 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * result or its error. A Kv of any namespace may ask.
    *
    * If the write has not taken effect by now, it never will: asking rules that out. A key remembers
-   * its last 127 LINEARIZABLE requests for about a minute. It forgets them when a write at another
-   * level replaces the value.
+   * its last 127 LINEARIZABLE requests for at most about a minute, so a busy key forgets far
+   * sooner. It also forgets them when a write at another level replaces the value.
    */
   outcome(
     requestId: string,
@@ -127,6 +135,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
   /**
    * Waits for the lock `name`, and holds it until it is released or lost. The lock is stored under
    * the key `lock/NAME`.
+   * @throws TIMED_OUT if `waitMs` is over, or more waiters keep coming than the lock can serve.
    */
   lock(name: string, options?: LockOptions): Promise<Lock>;
 
@@ -135,9 +144,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * cannot tell.
    */
   tryLock(name: string, options?: Omit<LockOptions, 'waitMs'>): Promise<Lock | undefined>;
-  /**
-   * The election `name`, stored under the key `election/NAME`. For `ttlMs` see {@link LockOptions}.
-   */
+  /** The election `name`, under the key `election/NAME`. `ttlMs` is as in {@link LockOptions}. */
   election(name: string, options?: { readonly ttlMs?: number | undefined }): Election;
   /** A counter stored under `key`. */
   counter(key: Key): Counter;
@@ -157,6 +164,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * Entries in the order of their keys' bytes. Fetches the next page while you read this one.
    * Writes made during the scan may or may not be included. A Kv whose default is LINEARIZABLE
    * scans at QUORUM.
+   * @throws NOT_SUPPORTED at LINEARIZABLE, and WRONG_CLUSTER if the cluster is replaced meanwhile.
    */
   scan(options?: ScanOptions & { readonly keysOnly?: false | undefined }): AsyncIterable<Entry<V>>;
   scan(options: ScanOptions & { readonly keysOnly: true }): AsyncIterable<Entry<undefined>>;

@@ -15,6 +15,7 @@ export type Expect<V> =
   | 'absent';
 
 export interface CasOptions<V> extends Omit<PutOptions, 'consistency' | 'zone'> {
+  /** What the key must hold for the write to take place. */
   readonly expect: Expect<V>;
 }
 
@@ -47,7 +48,7 @@ export type CasResult<V> =
  * same. Without `ttlMs` and `keepTtl` a changed value does not expire.
  */
 export interface AtomicOptions extends Pick<PutOptions, 'timeoutMs' | 'signal' | 'ttlMs'> {
-  /** Keeps the expiry of the present value. `ttlMs` then counts only if there is none. */
+  /** Keeps the present expiry; `ttlMs` then counts only if there is none. Default: false. */
   readonly keepTtl?: boolean | undefined;
 }
 
@@ -86,7 +87,7 @@ export interface LockOptions {
   readonly ttlMs?: number | undefined;
   /**
    * Describes this holder to others while it holds the lock, for example by its address. `kvctl
-   * lock` shows it to those that wait.
+   * lock` shows it to those that wait. Default: no description.
    */
   readonly as?: string | undefined;
   /**
@@ -100,7 +101,7 @@ export interface LockOptions {
   readonly waitMs?: number | undefined;
   /**
    * Stops waiting: the call rejects with CANCELLED. If the lock was taken just before, it is
-   * released. The signal has no effect once the lock is held.
+   * released. The signal has no effect once the lock is held. Default: none.
    */
   readonly signal?: AbortSignal | undefined;
 }
@@ -185,7 +186,7 @@ export interface Election {
  * within what a JavaScript number represents exactly.
  */
 export interface Counter {
-  /** The number, read at LINEARIZABLE. */
+  /** The number, read at LINEARIZABLE. Rejects with INVALID_ARGUMENT if the key holds none. */
   get(options?: Pick<PutOptions, 'timeoutMs' | 'signal'>): Promise<number>;
   /**
    * Adds `delta`, which may be negative, and resolves with the sum. Default: 1. Adds it once,

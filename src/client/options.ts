@@ -10,44 +10,40 @@ import type { Codec } from './codec.js';
  */
 export type Key = string | Uint8Array;
 
-/**
- * Options of every request. Those left out come from {@link KvDefaults}. In every options object
- * undefined means left out.
- */
+/** Options of every request. Those left out come from {@link KvDefaults}. */
 interface RequestOptions {
+  /** How many replicas must answer. Default: that of the Kv, or else QUORUM. */
   readonly consistency?: Consistency | undefined;
   /**
-   * The zone whose replicas the LOCAL levels count. Requests also prefer the nodes of this zone.
+   * The zone whose replicas the LOCAL levels count, 1 to 64 characters. Requests also prefer the
+   * nodes of this zone. Default: that of the Kv, or else none.
    */
   readonly zone?: string | undefined;
   /**
    * How long the operation may take with all its retries, 1 to 60,000. In a batch or a scan it
-   * applies to each item or page.
+   * applies to each item or page. Default: that of the Kv, or else 5,000.
    */
   readonly timeoutMs?: number | undefined;
-  /** Cancels the request: it rejects with CANCELLED. The error's `cause` is the signal's reason. */
+  /** Makes the call reject with CANCELLED, whose `cause` is the reason. Default: none. */
   readonly signal?: AbortSignal | undefined;
 }
 
 export interface ReadOptions extends RequestOptions {
   /**
    * Rejects with STALE if no version at least as new is found. Use it to never read older data than
-   * you have seen.
+   * you have seen. Default: any version will do.
    */
   readonly minVersion?: Version | undefined;
-  /** Asks for a receipt that says which replicas answered; see {@link Entry.receipt}. */
+  /** Asks which replicas answered; see {@link Entry.receipt}. Default: false. */
   readonly receipt?: boolean | undefined;
 }
 
 export interface WriteOptions extends RequestOptions {
-  /**
-   * Asks for a receipt that says which replicas acknowledged the write; see {@link
-   * Written.receipt}.
-   */
+  /** Asks which replicas acknowledged the write; see {@link Written.receipt}. Default: false. */
   readonly receipt?: boolean | undefined;
   /**
-   * Sends a write again whose outcome is unknown. Give the `version` that the error named, and the
-   * same value: then the write applies only once.
+   * Sends a write again whose outcome is unknown. Give the `version` that the error named, within
+   * 60 seconds, and the same value: then the write applies only once. Default: a new version.
    *
    * If it fails again, the outcome stays `unknown`, since the first try may have taken effect. It
    * is `none` only if the arguments were refused before anything was sent, or if the store knows
@@ -65,7 +61,7 @@ interface Lifetime {
   readonly ttlMs?: number | undefined;
   /**
    * When the value expires, in milliseconds since 1970. Use either this or `ttlMs`. Refused if that
-   * time has passed.
+   * time has passed. Default: the value does not expire.
    */
   readonly expiresAtMs?: number | undefined;
 }
@@ -73,22 +69,22 @@ interface Lifetime {
 export interface PutOptions extends WriteOptions, Lifetime {}
 
 export interface ScanOptions extends RequestOptions {
-  /** Only keys that start with this. Cannot be combined with `gte` or `lt`. */
+  /** Only keys that start with this. Cannot be combined with `gte` or `lt`. Default: all keys. */
   readonly prefix?: Key | undefined;
-  /** The lowest key, inclusive. */
+  /** The lowest key, inclusive. Default: no bound. */
   readonly gte?: Key | undefined;
-  /** The upper bound of the keys, exclusive. */
+  /** The upper bound of the keys, exclusive. Default: no bound. */
   readonly lt?: Key | undefined;
   /**
    * Continues after this key, in the direction of the scan: give the last key of the page before,
-   * and the same other options. The key need not exist. An empty one means from the beginning.
+   * and the same other options. The key need not exist. Default, or if empty: from the beginning.
    */
   readonly after?: Key | undefined;
-  /** Scans from the last key to the first. */
+  /** Scans from the last key to the first. Default: false. */
   readonly reverse?: boolean | undefined;
-  /** The maximum number of entries, over all pages. Default: no limit. */
+  /** The most entries over all pages, 1 or more. Default: no limit. */
   readonly limit?: number | undefined;
-  /** Returns entries without values. The values are not sent over the network. */
+  /** Returns entries without values, which are then not sent either. Default: false. */
   readonly keysOnly?: boolean | undefined;
   /**
    * The most entries that one request fetches, 1 to 10,000. Deleted and expired keys count. Default:
@@ -104,11 +100,13 @@ export interface ScanOptions extends RequestOptions {
 export interface KvDefaults {
   /** Default: QUORUM. */
   readonly consistency?: Consistency | undefined;
+  /** One level for reads and one for writes. Default: `consistency` for both. */
   readonly profile?:
     | { readonly read?: Consistency | undefined; readonly write?: Consistency | undefined }
     | undefined;
+  /** The zone for the LOCAL levels, whose nodes are also preferred. Default: none. */
   readonly zone?: string | undefined;
-  /** As in a request. Default: 5,000. */
+  /** How long a request may take with all its retries, 1 to 60,000. Default: 5,000. */
   readonly timeoutMs?: number | undefined;
 }
 
@@ -129,11 +127,11 @@ export interface ConnectOptions<V = string> extends KvDefaults {
   readonly connectTimeoutMs?: number | undefined;
   /** Turns values into bytes and back. Default: `textCodec`, for strings. */
   readonly codec?: Codec<V> | undefined;
-  /** Cancels connecting. Has no effect once connected; each request takes its own signal. */
+  /** Cancels connecting, but no later request: each takes its own signal. Default: none. */
   readonly signal?: AbortSignal | undefined;
   /**
    * The export `trace` of your `@opentelemetry/api`. A request is then traced, through all nodes,
-   * whenever your active span is sampled.
+   * whenever your active span is sampled. Default: no tracing.
    */
   readonly trace?: TraceApi | undefined;
   /**
@@ -222,6 +220,7 @@ export type BatchResult<V> =
  * and writes the default for writes.
  */
 export interface BatchOptions extends RequestOptions {
+  /** Asks for a receipt for each operation. Default: false. */
   readonly receipt?: boolean | undefined;
 }
 

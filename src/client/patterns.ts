@@ -49,6 +49,7 @@ export interface Patterns<V> {
 }
 
 export interface TouchOptions extends Pick<ReadOptions, 'timeoutMs' | 'signal'> {
+  /** The new time to live, 1 to 315,360,000,000 (3,650 days). */
   readonly ttlMs: number;
 }
 
@@ -59,9 +60,9 @@ export interface PrefixOptions extends Pick<
   ScanOptions,
   'consistency' | 'zone' | 'timeoutMs' | 'signal' | 'pageSize'
 > {
-  /** Called after each page. The next page waits for a promise that it returns. */
+  /** Called after each page. The next page waits for a promise that it returns. Default: none. */
   readonly onProgress?: ((progress: PrefixProgress) => unknown) | undefined;
-  /** Continues after this progress of an earlier call. The result includes its `count`. */
+  /** Continues after this progress of an earlier call, and its `count`. Default: from the start. */
   readonly from?: PrefixProgress | undefined;
 }
 
@@ -75,14 +76,14 @@ export interface PrefixProgress {
 
 interface Staleness {
   /**
-   * Reads also see what anybody wrote at QUORUM or above more than this long before. For that, a
-   * key is read at QUORUM once in this time. Default: no bound.
+   * Reads also see what anybody wrote at QUORUM or above more than this long before, 0 to 3,650
+   * days. For that, a key is read at QUORUM once in this time. Default: no bound.
    */
   readonly maxStaleMs?: number | undefined;
 }
 
 export interface SessionOptions extends Staleness {
-  /** From {@link KvSession.token}, for the same cluster and namespace. */
+  /** From {@link KvSession.token}, for the same cluster and namespace. Default: a new session. */
   readonly token?: string | undefined;
 }
 
@@ -94,9 +95,13 @@ export interface SessionReadOptions
  * reach has such a version, the read rejects with STALE. Writes have the defaults of the Kv.
  */
 export interface KvSession<V> {
+  /** As {@link Kv.put}. Later reads of the session see this value, or a newer one. */
   put(key: Key, value: V, options?: PutOptions): Promise<Written>;
+  /** As {@link Kv.delete}. Later reads of the session see the delete, or a newer value. */
   delete(key: Key, options?: WriteOptions): Promise<Written>;
+  /** As {@link Kv.get}. Rejects with STALE if no replica in reach is new enough. */
   get(key: Key, options?: SessionReadOptions): Promise<V | undefined>;
+  /** As `get`, but gives the value with its version and expiry. */
   getEntry(key: Key, options?: SessionReadOptions): Promise<Entry<V> | undefined>;
   /**
    * The session as at most 1,024 characters that are safe in URLs and cookies. They contain keys,

@@ -17,13 +17,15 @@ import { warnOfFewReplicas } from './few-replicas.js';
 
 /** The settings of `kvctl serve`, with the same bounds and defaults. No environment is read. */
 export interface EmbeddedNodeOptions {
-  /** The node's identity file. Turns TLS on, and gives `cluster`, `node` and `members`. */
+  /**
+   * The node's identity file. It gives `cluster`, `node` and `members`. Default: none, and no TLS.
+   */
   readonly identity?: string | undefined;
-  /** Accepts connections without TLS on purpose. */
+  /** Accepts connections without TLS on purpose. Default: false. */
   readonly insecure?: boolean | undefined;
-  /** The id of this node in `members`. */
+  /** The id of this node in `members`. Default: the name in the identity file. */
   readonly node?: string | undefined;
-  /** All nodes as `ID=HOST:PORT` or `ID=HOST:PORT/ZONE`, the same on every node. */
+  /** All nodes as `ID=HOST:PORT[/ZONE]`, the same on each. Default: those in the identity file. */
   readonly members?: string | readonly string[] | undefined;
   /** The data folder. It is created if missing, and must outlive the process. */
   readonly data: string;
@@ -31,16 +33,22 @@ export interface EmbeddedNodeOptions {
   readonly cluster?: string | undefined;
   /** `HOST:PORT`. Default: this node's address in `members`. */
   readonly listen?: string | undefined;
-  /** Addresses of running nodes, needed if all members have new addresses. */
+  /** Addresses of running nodes, needed if all members have new addresses. Default: none. */
   readonly seeds?: string | readonly string[] | undefined;
   /** Replicas of each key, 1 to 5. Default: 3. */
   readonly replication?: number | undefined;
-  /** Bytes, or a size such as `256MB`. The program's own memory comes on top. */
+  /**
+   * Bytes, or a size such as `256MB`, from 192 MiB to 64 GiB. The program's own memory comes on
+   * top. Default: half of the container or machine, from 192 MiB to 1 GiB.
+   */
   readonly memory?: number | string | undefined;
+  /** The tolerated clock drift, 10 to 60,000. Default: 500. */
   readonly maxDriftMs?: number | undefined;
+  /** The largest value, 1 to 2,097,152. Default: 1,048,576. */
   readonly maxValueBytes?: number | undefined;
+  /** How often the node compares its data with one peer, 100 to 86,400,000. Default: 1,000. */
   readonly antiEntropyMs?: number | undefined;
-  /** How long `stop` waits for requests under way. Default: 10,000. */
+  /** How long `stop` waits for requests under way, 0 to 600,000. Default: 10,000. */
   readonly graceMs?: number | undefined;
   /** A logger such as pino's, or `console`. Default: nothing is logged. */
   readonly log?: Log | undefined;
@@ -67,6 +75,7 @@ export interface EmbeddedNodeStatus {
 export interface EmbeddedNode extends AsyncDisposable {
   /** The `host:port` that it listens on. */
   readonly endpoint: string;
+  /** The state of this node and of its connections to the others. */
   status(): Promise<EmbeddedNodeStatus>;
   /**
    * Waits until the node serves. A new node waits for other members, and one that has lost its data

@@ -27,14 +27,14 @@ export interface TestStoreOptions {
   readonly nodes?: number | undefined;
   /** Gets the logs of the nodes. Default: nothing is logged. */
   readonly log?: Log | undefined;
-  /** The default of `strict` for its connections, `kv` included. */
+  /** The `strict` of {@link ConnectOptions} for its connections, `kv` included. Default: false. */
   readonly strict?: boolean | undefined;
 }
 
 export interface TestConnectOptions extends KvDefaults {
   /** The only nodes that the connection reaches, as on one side of a partition. Default: all. */
   readonly nodes?: readonly string[] | undefined;
-  /** Refuses unknown options, as in `connect`. */
+  /** Refuses unknown options, as in `connect`. Default: as the store was started. */
   readonly strict?: boolean | undefined;
 }
 

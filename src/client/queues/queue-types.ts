@@ -5,7 +5,10 @@
  * stays until a handler has succeeded, or until it becomes a dead letter.
  */
 export interface Queue<T> {
-  /** Adds a job, and resolves with its id once a majority has it on disk. */
+  /**
+   * Adds a job, and resolves with its id once a majority has it on disk.
+   * @throws NOT_SUPPORTED with an `id`, until the upgrade of the cluster is final.
+   */
   add(data: T, options?: AddOptions): Promise<string>;
   /** Starts a worker. An attempt has failed if `handler` throws or rejects. */
   work(handler: JobHandler<T>, options?: WorkOptions): QueueWorker;
@@ -23,6 +26,7 @@ export interface Queue<T> {
 }
 
 export interface AddOptions {
+  /** How long until the job is due, 0 to 315,360,000,000 (3,650 days). Default: 0. */
   readonly delayMs?: number | undefined;
   /**
    * The id of the job, 1 to 256 bytes. While a job or a dead letter has it, adding again changes
@@ -46,11 +50,11 @@ export interface WorkOptions {
   /** Jobs at a time, 1 to 1,000. Default: 1. */
   readonly concurrency?: number | undefined;
   /**
-   * Attempts after the first. One whose worker died counts too, so with 0 no job runs twice.
-   * Default: 3.
+   * Attempts after the first, 0 or more. One whose worker died counts too, so with 0 no job runs
+   * twice. Default: 3.
    */
   readonly retries?: number | undefined;
-  /** The pause before the first retry. It doubles each time, up to an hour. Default: 1,000. */
+  /** The pause before the first retry, 0 to 3,600,000. It doubles up to that. Default: 1,000. */
   readonly backoffMs?: number | undefined;
   /**
    * How long after its worker has died a job comes back, 100 to 86,400,000. A handler may take

@@ -15,7 +15,9 @@ recognizeInAllCopies(SagaAbort, 'SagaAbort');
 export interface SagaChanges<V> {
   /** The same changes, with the namespace and codec of another Kv of this connection. */
   in<T>(kv: KvOf<T>): SagaChanges<T>;
+  /** Stores the value when the step has returned. */
   put(key: Key, value: V, options?: Lifetime): void;
+  /** Deletes the key when the step has returned. */
   delete(key: Key): void;
   /** As `kv.atomic`: `update` may run many times. If it throws, the step has failed. */
   update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void;
@@ -54,17 +56,20 @@ export interface SagaStep<I, V> {
 }
 
 export interface SagaOptions {
-  /** How often a step that throws is tried again. Default: 5. */
+  /** How often a step that throws is tried again, 0 to 1,000,000. Default: 5. */
   readonly retries?: number | undefined;
   /**
-   * How many calls of `run` this object works on at once, and how many runs each `resume` takes over
-   * (1,024 at most). Further calls wait, or reject with OVERLOADED if more keep coming than end.
-   * Default: 64, not counting runs that wait for a slow step, a retry or another process.
+   * How many calls of `run` this object works on at once, 1 to 1,000,000, and how many runs each
+   * `resume` takes over (1,024 at most). Further calls wait, or reject with OVERLOADED if more keep
+   * coming than end. Default: 64, not counting runs that wait for a slow step, a retry or a
+   * process.
    */
   readonly concurrency?: number | undefined;
-  /** After how much silence of its process a run is taken over. Default: 10,000. */
+  /**
+   * After how much silence of its process a run is taken over, 100 ms to a day. Default: 10,000.
+   */
   readonly leaseMs?: number | undefined;
-  /** How long a run is remembered after its end. Default: 7 days. */
+  /** How long a run is remembered after its end, a minute to 3,650 days. Default: 7 days. */
   readonly keepMs?: number | undefined;
   /** Told of each failure after which the saga goes on. Default: unreadable runs become warnings. */
   readonly onError?: ((error: unknown) => void) | undefined;
@@ -99,6 +104,7 @@ export interface Saga<I> {
   /**
    * Resolves when the run `id` has ended. If it exists already, this joins it and ignores `input`.
    * After a rejection the run may still be open: call this again, or leave it to `resume`.
+   * @throws NOT_SUPPORTED until the upgrade of the cluster is final. A failed step is a result.
    */
   run(
     id: string,

@@ -14,6 +14,7 @@ export interface Stream<E, S = unknown> {
   watch(options?: StreamReadOptions): AsyncIterable<StreamEvent<E>>;
   /** Keeps the snapshot, unless one of more events is there. */
   saveSnapshot(snapshot: StreamSnapshot<S>): Promise<void>;
+  /** The saved snapshot with the most events; undefined if there is none. */
   loadSnapshot(): Promise<StreamSnapshot<S> | undefined>;
 }
 
@@ -22,9 +23,10 @@ export interface AppendOptions {
   readonly expected?: number | undefined;
   /**
    * Names this append; needs `expected`. If the same call is made again, as after an unknown
-   * outcome, it reports success and appends nothing more.
+   * outcome, it reports success and appends nothing more. Default: none.
    */
   readonly id?: string | undefined;
+  /** Makes the call reject with CANCELLED. Default: none. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -38,6 +40,7 @@ export interface Appended {
 export interface StreamReadOptions {
   /** The position of the first event. Default: 0. */
   readonly from?: number | undefined;
+  /** Ends the iteration with CANCELLED. Default: none. */
   readonly signal?: AbortSignal | undefined;
 }
 

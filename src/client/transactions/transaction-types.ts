@@ -9,6 +9,7 @@ export type TransactionOptions = Pick<PutOptions, 'timeoutMs' | 'signal'>;
 
 /** A Kv with values of this type. */
 export interface KvOf<V> {
+  /** As {@link Kv.getEntry}. */
   getEntry(key: Key): Promise<Entry<V> | undefined>;
 }
 
@@ -25,7 +26,9 @@ export interface Transaction<V, Found = V> {
   check(entry: Entry<unknown>): this;
   /** The key must hold this. `undefined` means `'absent'`, so any result of a snapshot will do. */
   check(key: Key, expected: Version | Expect<V> | Entry<unknown> | undefined): this;
+  /** Stores the value, if the transaction commits. */
   put(key: Key, value: V, options?: Lifetime): this;
+  /** Deletes the key, if the transaction commits. */
   delete(key: Key): this;
   /** As `queue.add`, if the transaction commits. Counts as one key, or as two with an `id`. */
   add<T>(queue: Queue<T>, data: T, options?: AddOptions): this;
@@ -40,6 +43,7 @@ export interface Transaction<V, Found = V> {
    *
    * Retries never apply it twice. If it rejects with an unknown outcome, `kv.outcome` takes the
    * error's `requestId`. Calling `commit` again begins another transaction.
+   * @throws NOT_SUPPORTED until the upgrade of the cluster is final.
    */
   commit(options?: TransactionOptions): Promise<CommitResult<Found>>;
 }

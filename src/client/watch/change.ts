@@ -2,13 +2,13 @@ import type { Version } from '../../core/records/version.js';
 import type { Entry, Key } from '../options.js';
 
 export interface WatchOptions {
-  /** The keys that start with this. Without `prefix`, `gte`, `lt` and `key`: all keys. */
+  /** The keys that start with this. Default, without `gte`, `lt` and `key`: all keys. */
   readonly prefix?: Key | undefined;
-  /** Instead of `prefix`: the lowest key. */
+  /** Instead of `prefix`: the lowest key. Default: no bound. */
   readonly gte?: Key | undefined;
-  /** Instead of `prefix`: the first key after the range. */
+  /** Instead of `prefix`: the first key after the range. Default: no bound. */
   readonly lt?: Key | undefined;
-  /** Instead of a range: one key. */
+  /** Instead of a range: one key. Default: none. */
   readonly key?: Key | undefined;
   /**
    * - `'everything'`, the default: a `reset`, the keys that are there, and then changes.
@@ -23,7 +23,7 @@ export interface WatchOptions {
    * Default: QUORUM, whatever the defaults of the Kv are.
    */
   readonly consistency?: 'QUORUM' | 'ONE' | undefined;
-  /** Ends the watch, which then rejects with CANCELLED. */
+  /** Ends the watch, which then rejects with CANCELLED. Default: none. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -67,16 +67,16 @@ export interface CachedOptions<V = unknown> extends Omit<
   'from' | 'keysOnly' | 'signal'
 > {
   /**
-   * How long to wait for the copy to be complete. Then the call rejects with TIMED_OUT. It has no
-   * effect later. Default: no limit.
+   * How long to wait for the copy to be complete, 1 to 86,400,000. Then the call rejects with
+   * TIMED_OUT. It has no effect later. Default: no limit.
    */
   readonly timeoutMs?: number | undefined;
-  /** Ends the copy, also long after its start. To bound only the start, use `timeoutMs`. */
+  /** Ends the copy, also long after its start, which `timeoutMs` does not. Default: none. */
   readonly signal?: AbortSignal | undefined;
   /**
-   * Called when the copy has got a new value of `key`, or with undefined when the key is deleted or,
-   * within 100 ms, has expired. Not called for the keys of the start. If it fails, the process emits
-   * a warning, and the copy goes on.
+   * Called when the copy has got a new value of `key`, or with undefined when the key is deleted
+   * or, within 100 ms, has expired. Not called for the keys of the start. If it fails, the process
+   * emits a warning, and the copy goes on. Default: none.
    */
   readonly onChange?: ((key: string, value: V | undefined) => unknown) | undefined;
 }
@@ -90,7 +90,9 @@ export interface CachedOptions<V = unknown> extends Omit<
  * KvError. After its own `close` it keeps its last state.
  */
 export interface Cached<V> extends Iterable<[string, V]>, AsyncDisposable {
+  /** The value in the copy; undefined if the key is absent. Asks no node. */
   get(key: string): V | undefined;
+  /** Whether the copy has the key. Asks no node. */
   has(key: string): boolean;
   /** Counts the keys one by one. */
   readonly size: number;
