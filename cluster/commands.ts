@@ -17,8 +17,18 @@ import {
   placesOf,
   type Layout,
 } from './state/layout.js';
-import { down, kill, pause, restart, resume, start, up, wipe } from './lifecycle.js';
-import { showLogs } from './logs.js';
+import {
+  down,
+  kill,
+  pause,
+  restart,
+  resume,
+  start,
+  up,
+  wipe,
+  restartRolling,
+} from './lifecycle.js';
+import { showLogs } from './log-reader.js';
 import { addNodes, removeNodes, replaceNodes } from './members.js';
 import { delay, heal, partition, skew } from './network.js';
 import { Problem } from './problem.js';
@@ -26,7 +36,6 @@ import { withStateLock } from './state/state-lock.js';
 import { readState, type ClusterState } from './state/state.js';
 import { showStatus, watchStatus } from './status.js';
 import { existingState, SCRIPT, type Workplace } from './state/workplace.js';
-import { restartRolling } from './rolling.js';
 
 const DEFAULT_STATE_FOLDER = '.quorate';
 const EXAMPLES = `
@@ -81,23 +90,21 @@ function addLifecycle(program: Command): void {
       countArgument(1_024, 65_536 - MAX_NODES),
     )
     .option('--secure', 'with TLS, and an identity for each node and for you')
-    .action(
-      async (options: { nodes?: number; basePort?: number; secure?: true }, self: Command) => {
-        const at = workplaceOf(self);
-        const wanted: Partial<Layout> = {
-          ...(options.nodes !== undefined && { nodeCount: options.nodes }),
-          ...(options.basePort !== undefined && { basePort: options.basePort }),
-          ...(options.secure && { identities: identitiesFolder(at.stateFolder) }),
-        };
-        const state = await withStateLock(at.stateFolder, () => up(at, wanted));
-        at.say(summary(at, state));
-      },
-    );
+    .action(async (options: { nodes?: number; basePort?: number; secure?: true }) => {
+      const at = workplaceOf(program);
+      const wanted: Partial<Layout> = {
+        ...(options.nodes !== undefined && { nodeCount: options.nodes }),
+        ...(options.basePort !== undefined && { basePort: options.basePort }),
+        ...(options.secure && { identities: identitiesFolder(at.stateFolder) }),
+      };
+      const state = await withStateLock(at.stateFolder, () => up(at, wanted));
+      at.say(summary(at, state));
+    });
   program
     .command('down')
     .description('stop all nodes; their data stays')
-    .action(async (_options: unknown, self: Command) => {
-      const at = workplaceOf(self);
+    .action(async () => {
+      const at = workplaceOf(program);
       await changeIfThere(at, () => down(at));
     });
   program
@@ -111,8 +118,8 @@ function addLifecycle(program: Command): void {
       10,
     )
     .description('stop nodes and start them again')
-    .action(async (ids: string[], options: { rolling?: true; pause: number }, self: Command) => {
-      await change(self, (at) =>
+    .action(async (ids: string[], options: { rolling?: true; pause: number }) => {
+      await change(program, (at) =>
         options.rolling ? restartRolling(at, ids, options.pause * 1_000) : restart(at, ids),
       );
     });
@@ -120,9 +127,7 @@ function addLifecycle(program: Command): void {
     .command('add')
     .argument('[count]', 'how many nodes', countArgument(1, MAX_NODES - 1), 1)
     .description('start more nodes, and make them members')
-    .action(async (count: number, _options: unknown, self: Command) => {
-      await change(self, (at) => addNodes(at, count));
-    });
+    .action((count: number) => change(program, (at) => addNodes(at, count)));
   addForNodes(
     program,
     'remove',
@@ -138,8 +143,8 @@ function addLifecycle(program: Command): void {
     .command('wipe')
     .description('stop all nodes and delete their data, logs and state')
     .option('-y, --yes', 'do not ask')
-    .action(async (options: { yes?: true }, self: Command) => {
-      const at = workplaceOf(self);
+    .action(async (options: { yes?: true }) => {
+      const at = workplaceOf(program);
       if (options.yes !== true && readState(at.stateFolder) !== undefined) await confirmWipe(at);
       await changeIfThere(at, () => wipe(at));
     });
@@ -151,8 +156,8 @@ function addViews(program: Command): void {
     .description('show every node; exit code 5 unless all of them serve')
     .option('-w, --watch', 'refresh every second, until interrupted')
     .addOption(new Option('-o, --output <format>').choices(['table', 'json']).default('table'))
-    .action(async (options: { watch?: true; output: 'table' | 'json' }, self: Command) => {
-      const at = workplaceOf(self);
+    .action(async (options: { watch?: true; output: 'table' | 'json' }) => {
+      const at = workplaceOf(program);
       if (options.watch === true) await watchStatus(at);
       if (!(await showStatus(at, options.output))) process.exitCode = 5;
     });
@@ -162,22 +167,22 @@ function addViews(program: Command): void {
     .description('show the logs of nodes, merged by time')
     .option('-f, --follow', 'keep printing new lines, until interrupted')
     .option('-n, --lines <n>', 'how many of the last lines', countArgument(0, 1_000_000), 200)
-    .action(async (ids: string[], options: { follow?: true; lines: number }, self: Command) => {
+    .action(async (ids: string[], options: { follow?: true; lines: number }) => {
       const follow = options.follow === true;
-      await showLogs(workplaceOf(self), ids, { lines: options.lines, follow });
+      await showLogs(workplaceOf(program), ids, { lines: options.lines, follow });
     });
   withConsoleOptions(program.command('ui'))
     .description('serve a console for the browser: watch the cluster, and make it fail')
-    .action(async (flags: ConsoleFlags, self: Command) => {
+    .action(async (flags: ConsoleFlags) => {
       const { serveLocalConsole } = await import('./ui.js');
-      await serveLocalConsole(workplaceOf(self), flags);
+      await serveLocalConsole(workplaceOf(program), flags);
     });
   program
     .command('demo')
     .description('cut a node off while keys are written, and watch it catch up again')
     .option('--growth', 'instead: grow from one node to five and back, under load')
-    .action(async ({ growth }: { growth?: true }, self: Command) => {
-      const at = workplaceOf(self);
+    .action(async ({ growth }: { growth?: true }) => {
+      const at = workplaceOf(program);
       await (growth ? growthDemo(at) : withStateLock(at.stateFolder, () => demo(at)));
     });
   program
@@ -185,8 +190,8 @@ function addViews(program: Command): void {
     .description(
       `print shell settings with which kvctl finds this cluster: eval "$(${SCRIPT.replace('run', 'run -s')} env)"`,
     )
-    .action(async (_options: unknown, self: Command) => {
-      const state = existingState(workplaceOf(self));
+    .action(async () => {
+      const state = existingState(workplaceOf(program));
       await writeData(`export KVCTL_ENDPOINTS=${endpointsOf(state)}\n`);
       const quoted = identityFile(state, 'admin')?.replaceAll("'", String.raw`'\''`);
       if (quoted !== undefined) await writeData(`export QUORATE_IDENTITY='${quoted}'\n`);
@@ -202,16 +207,14 @@ function addFaults(program: Command): void {
       text.split(','),
     )
     .option('--one-way', 'the nodes can send to the others, but receive nothing')
-    .action(async (ids: string[], options: { from?: string[]; oneWay?: true }, self: Command) => {
+    .action(async (ids: string[], options: { from?: string[]; oneWay?: true }) => {
       const { from = [], oneWay = false } = options;
-      await change(self, (at) => partition(at, ids, { from, oneWay }));
+      await change(program, (at) => partition(at, ids, { from, oneWay }));
     });
   program
     .command('heal')
     .description('end all network partitions and delays; clocks stay as they are')
-    .action(async (_options: unknown, self: Command) => {
-      await change(self, (at) => heal(at));
-    });
+    .action(() => change(program, (at) => heal(at)));
   program
     .command('skew')
     .argument('<node>', 'for example n2')
@@ -219,18 +222,18 @@ function addFaults(program: Command): void {
     .description('make the clock of a node wrong')
     // Otherwise commander would take -2s for an option.
     .allowUnknownOption()
-    .action(async (id: string, by: string, _options: unknown, self: Command) => {
+    .action(async (id: string, by: string) => {
       const skewMs = parseSkewMs(by);
-      await change(self, (at) => skew(at, id, skewMs));
+      await change(program, (at) => skew(at, id, skewMs));
     });
   program
     .command('delay')
     .argument('<node>', 'for example n2')
     .argument('<by>', 'for example 50ms; 0ms ends it')
     .description('delay all messages of a node')
-    .action(async (id: string, by: string, _options: unknown, self: Command) => {
+    .action(async (id: string, by: string) => {
       const delayMs = parseDelayMs(by);
-      await change(self, (at) => delay(at, id, delayMs));
+      await change(program, (at) => delay(at, id, delayMs));
     });
 }
 
@@ -244,9 +247,7 @@ function addForNodes(
     .command(name)
     .argument('<nodes...>', 'for example n2')
     .description(description)
-    .action(async (ids: string[], _options: unknown, self: Command) => {
-      await change(self, async (at) => act(at, ids));
-    });
+    .action((ids: string[]) => change(program, async (at) => act(at, ids)));
 }
 
 function workplaceOf(command: Command): Workplace {

@@ -6,6 +6,7 @@ import {
   logFile,
   placesOf,
   selectPlaces,
+  memberAt,
   type Layout,
   type NodePlace,
 } from './state/layout.js';
@@ -16,7 +17,7 @@ import {
   stopProcess,
   type StartedNode,
 } from './node-process.js';
-import { notServing, processOf } from './node-view.js';
+import { notServing, processOf, isThere } from './node-view.js';
 import { signalOwn } from './state/own-process.js';
 import { Problem } from './problem.js';
 import { waitUntilReady } from './readiness.js';
@@ -30,6 +31,7 @@ import {
   type ClusterState,
 } from './state/state.js';
 import { existingState, SCRIPT, type Workplace } from './state/workplace.js';
+import { setTimeout as sleep } from 'node:timers/promises';
 
 /**
  * Starts all nodes that are not running, and waits until the cluster is ready. What `wanted` leaves
@@ -98,16 +100,18 @@ export function resume(at: Workplace, ids: readonly string[]): void {
 export async function wipe(at: Workplace): Promise<void> {
   const state = existingState(at);
   await down(at);
-  for (const { id } of placesOf(state)) {
-    const log = logFile(at.stateFolder, id);
-    for (const path of [dataFolder(at.stateFolder, id), log, `${log}.1`]) {
-      rmSync(path, { recursive: true, force: true });
-    }
-  }
+  for (const { id } of placesOf(state)) removeFiles(at, id);
   if (state.identities !== undefined) rmSync(state.identities, { recursive: true, force: true });
   // The state comes last, so that an interrupted wipe can be run again.
   rmSync(`${at.stateFolder}/${STATE_FILE}`, { force: true });
   at.say(`Deleted all data of the cluster in ${at.shownFolder}.`);
+}
+
+/** Deletes the data and the logs of a node. */
+export function removeFiles({ stateFolder }: Workplace, id: string): void {
+  const log = logFile(stateFolder, id);
+  for (const path of [dataFolder(stateFolder, id), log, `${log}.1`])
+    rmSync(path, { recursive: true, force: true });
 }
 
 function refuseOtherLayout(at: Workplace, state: ClusterState, wanted: Partial<Layout>): void {
@@ -166,11 +170,7 @@ async function startMissing(
 async function issueIdentities(layout: Layout): Promise<void> {
   if (layout.identities === undefined || existsSync(layout.identities)) return;
   const { CaFolder } = await import('../cli/cert/ca-folder.js');
-  const members = placesOf(layout).map(({ id, endpoint, zone }) => ({
-    id,
-    address: endpoint,
-    zone,
-  }));
+  const members = placesOf(layout).map(memberAt);
   await CaFolder.init(layout.identities, CLUSTER_NAME, members, 3_650 * 86_400_000);
 }
 
@@ -213,7 +213,34 @@ function signalEach(
   }
 }
 
-function isThere(state: ClusterState, id: string): boolean {
-  const process = processOf(state, id);
-  return process === 'running' || process === 'paused';
+/**
+ * Restarts one node after the other, and stops a node only when all that run are ready. Nodes that
+ * are down or paused come first: with one of them away, stopping another would cost the majority.
+ *
+ * During the pause between two nodes, hints are delivered, and watches learn a position on the
+ * restarted node. A watch without a position on any running node would have to begin anew.
+ */
+export async function restartRolling(
+  at: Workplace,
+  ids: readonly string[],
+  pauseMs: number,
+): Promise<void> {
+  const state = existingState(at);
+  const chosen = selectPlaces(state, ids).map(({ id }) => id);
+  const away = placesOf(state)
+    .map(({ id }) => id)
+    .filter((id) => processOf(state, id) !== 'running');
+  for (const id of away.filter((one) => !chosen.includes(one))) {
+    at.say(`${id} does not run, so requests may fail while another node restarts.`);
+  }
+  const first = away.filter((id) => chosen.includes(id));
+  if (first.length > 0) await restart(at, first);
+  for (const [turn, id] of chosen.filter((one) => !away.includes(one)).entries()) {
+    if (pauseMs > 0 && turn + first.length > 0) {
+      at.say(`Waiting ${pauseMs / 1_000} s before ${id} is stopped (--pause).`);
+      await sleep(pauseMs);
+    }
+    await waitUntilReady(existingState(at), at, []);
+    await restart(at, [id]);
+  }
 }

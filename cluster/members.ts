@@ -1,4 +1,4 @@
-import { existsSync, rmSync } from 'node:fs';
+import { existsSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { ChangeClient } from '../cli/members/follow-change.js';
 import type { Member } from '../src/core/cluster/placement.js';
@@ -6,17 +6,10 @@ import type { MemberChange } from '../src/core/members/member-change.js';
 import { idsOf } from '../src/core/members/member-list.js';
 import type { ChangeProgress } from '../src/io/messages/member-rpcs.js';
 import { IdentitySource } from '../src/wire/tls/identity-source.js';
-import {
-  dataFolder,
-  identityFile,
-  logFile,
-  MAX_NODES,
-  placesOf,
-  selectPlaces,
-} from './state/layout.js';
-import { down, start } from './lifecycle.js';
+import { identityFile, MAX_NODES, placesOf, selectPlaces, memberAt } from './state/layout.js';
+import { down, start, removeFiles } from './lifecycle.js';
 import { findTakenPort } from './node-process.js';
-import { processOf, viewNodes } from './node-view.js';
+import { viewNodes, isThere } from './node-view.js';
 import { Problem } from './problem.js';
 import { Progress } from './progress.js';
 import { writeState, type ClusterState } from './state/state.js';
@@ -84,7 +77,7 @@ export async function startSpares(at: Workplace, count: number): Promise<Member[
   const taken = await findTakenPort(places);
   if (taken !== undefined)
     throw new Problem(`Port ${taken.port}, which ${taken.id} needs, is in use by another process.`);
-  const nodes = places.map(({ id, endpoint, zone }) => ({ id, address: endpoint, zone }));
+  const nodes = places.map(memberAt);
   for (const node of nodes) {
     if (state.identities === undefined || existsSync(identityFile(state, node.id) ?? '')) continue;
     const { CaFolder } = await import('../cli/cert/ca-folder.js');
@@ -138,15 +131,13 @@ async function carryOut(at: Workplace, change: MemberChange): Promise<ChangeProg
 
 async function deleteNode(at: Workplace, id: string): Promise<void> {
   await down(at, [id]);
-  const log = logFile(at.stateFolder, id);
-  for (const path of [dataFolder(at.stateFolder, id), log, `${log}.1`])
-    rmSync(path, { recursive: true, force: true });
+  removeFiles(at, id);
   const state = existingState(at);
   writeState(at.stateFolder, { ...state, numbers: numbersOf(state).filter((n) => `n${n}` !== id) });
 }
 
 function deadOf(at: Workplace, id: string): string[] {
-  return ['running', 'paused'].includes(processOf(existingState(at), id)) ? [] : [id];
+  return isThere(existingState(at), id) ? [] : [id];
 }
 
 function numbersOf(state: ClusterState): number[] {

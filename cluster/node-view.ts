@@ -27,6 +27,11 @@ export function processOf(state: ClusterState, nodeId: string): NodeView['proces
   return condition === 'gone' ? 'died' : condition;
 }
 
+/** Whether the node has a process, running or paused. */
+export function isThere(state: ClusterState, nodeId: string): boolean {
+  return ['running', 'paused'].includes(processOf(state, nodeId));
+}
+
 /** Asks all running nodes at once. The port of any other node may belong to another process now. */
 export function viewNodes(
   state: ClusterState,
@@ -35,8 +40,10 @@ export function viewNodes(
   return Promise.all(
     places.map(async (place): Promise<NodeView> => {
       const process = processOf(state, place.id);
-      const isThere = process === 'running' || process === 'paused';
-      const pid = isThere ? recordOf(state, place.id).process?.pid : undefined;
+      const pid =
+        process === 'running' || process === 'paused'
+          ? recordOf(state, place.id).process?.pid
+          : undefined;
       const view: NodeView = { place, process, pid, isHealthy: false, report: undefined };
       return process === 'running' ? { ...view, ...(await askNode(place)) } : view;
     }),

@@ -1,5 +1,5 @@
 import { KvError } from '../../src/core/errors.js';
-import type { GivenUpRecord } from '../../src/io/messages/given-up.js';
+import type { GivenUpRecord } from '../../src/io/observations.js';
 import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { formatItems } from '../output/durations.js';
 import { withNode } from '../output/node-reports.js';

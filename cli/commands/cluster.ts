@@ -11,7 +11,7 @@ import { bytesToDisplay, bytesToJson, printable } from '../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatMs } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
 import { EXIT } from '../exit-code.js';
-import { warnOfFewReplicas } from '../../src/node/few-replicas.js';
+import { warnOfFewReplicas } from '../../src/node/settings.js';
 import { CommandFailure } from '../failure.js';
 import {
   adviceOnSilent,

@@ -10,7 +10,7 @@ import { CommandFailure, usageError } from '../failure.js';
 import { printable } from '../output/byte-text.js';
 import { formatCount } from '../output/durations.js';
 import { jsonText, note, writeData } from '../output/output.js';
-import { warnOfFewReplicas } from '../../src/node/few-replicas.js';
+import { warnOfFewReplicas } from '../../src/node/settings.js';
 import { settingsOf, type Settings } from '../settings.js';
 import { ChangeClient, type ChangeWatcher } from './follow-change.js';
 

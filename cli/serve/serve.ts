@@ -5,11 +5,15 @@ import { Command, Option } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import type { Log } from '../../src/io/ports/log.js';
 import type { NodeOptions, RunningNode } from '../../src/node/run-node.js';
-import { camelCase, SETTINGS, type NodeConfig } from '../../src/node/settings.js';
+import {
+  camelCase,
+  SETTINGS,
+  warnOfFewReplicas,
+  type NodeConfig,
+} from '../../src/node/settings.js';
 import { environmentName, loadConfig } from './config.js';
 import { EXIT } from '../exit-code.js';
 import { CommandFailure } from '../failure.js';
-import { warnOfFewReplicas } from '../../src/node/few-replicas.js';
 import { formatBytes } from '../output/durations.js';
 import { note } from '../output/output.js';
 import type { MetricsServer, StatusSource } from './metrics.js';

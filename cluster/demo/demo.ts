@@ -56,13 +56,11 @@ async function playOn(
   quiet: Workplace,
   signal: AbortSignal,
 ): Promise<void> {
-  const nodes = placesOf(state).map((place): DemoNode => {
-    return {
-      id: place.id,
-      client: openClient(place, ANSWER_WITHIN_MS),
-      impatient: openClient(place, LOOK_WITHIN_MS),
-    };
-  });
+  const nodes = placesOf(state).map((place): DemoNode => ({
+    id: place.id,
+    client: openClient(place, ANSWER_WITHIN_MS),
+    impatient: openClient(place, LOOK_WITHIN_MS),
+  }));
   const prefix = `quorate-demo/${randomBytes(4).toString('hex')}/`;
   try {
     await play({

@@ -1,5 +1,6 @@
 import { join } from 'node:path';
 import { Problem } from '../problem.js';
+import type { Member } from '../../src/core/cluster/placement.js';
 
 /** Which nodes a cluster has, and where they listen. */
 export interface Layout {
@@ -54,6 +55,10 @@ export function selectPlaces(layout: Layout, ids: readonly string[]): readonly N
     throw new Problem(`There is no node "${unknown}": this cluster has ${known}.`, 2);
   }
   return ids.length === 0 ? places : places.filter(({ id }) => ids.includes(id));
+}
+
+export function memberAt({ id, endpoint, zone }: NodePlace): Member {
+  return { id, address: endpoint, zone };
 }
 
 /** The arguments of Node.js that start one node. */

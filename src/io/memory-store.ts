@@ -12,11 +12,6 @@ import {
   type StoreView,
 } from './ports/store.js';
 
-/** A store in memory, for tests and examples. Nothing outlives the process. */
-export function openMemoryStore(): Store {
-  return new MemoryStore(new SortedEntries(), () => {});
-}
-
 /** A simulated disk in memory. Committed data is still there when the store is opened again. */
 export function memoryStoreOpener(): StoreOpener {
   let entries = new SortedEntries();

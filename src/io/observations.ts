@@ -150,3 +150,10 @@ export interface DiskMeter {
 
 /** The reason of a `read-only` node that serves all but new data. */
 export const FULL_DISK = 'its disk is full but for a reserve; it takes deletes, and no new data';
+
+/** A damaged record whose loss an operator has accepted. */
+export interface GivenUpRecord {
+  readonly key: Uint8Array;
+  /** Whether another replica had a record to put in its place. If not, the key is absent. */
+  readonly copied: boolean;
+}

@@ -1,4 +1,4 @@
-import { open } from 'node:fs/promises';
+import { open, type FileHandle } from 'node:fs/promises';
 
 /** How Windows and some network file systems say that they cannot sync a folder. */
 const CANNOT = new Set(['EPERM', 'EISDIR', 'EINVAL', 'ENOTSUP']);
@@ -9,13 +9,21 @@ const CANNOT = new Set(['EPERM', 'EISDIR', 'EINVAL', 'ENOTSUP']);
  */
 export async function syncFolder(folder: string): Promise<void> {
   try {
-    const handle = await open(folder, 'r');
-    try {
-      await handle.sync();
-    } finally {
-      await handle.close();
-    }
+    await withFile(folder, 'r', (handle) => handle.sync());
   } catch (error) {
     if (!CANNOT.has((error as NodeJS.ErrnoException).code ?? '')) throw error;
+  }
+}
+
+export async function withFile<T>(
+  path: string,
+  flags: string,
+  use: (file: FileHandle) => Promise<T>,
+): Promise<T> {
+  const file = await open(path, flags);
+  try {
+    return await use(file);
+  } finally {
+    await file.close();
   }
 }

@@ -10,14 +10,11 @@ import { rolesOf, type Roles } from '../core/access/roles.js';
 import { hexOf } from '../core/bytes.js';
 import { changedOf, decodeRecord, encodeRecord } from '../core/records/record.js';
 import { formatVersion, parseVersion } from '../core/records/version.js';
-import type { Clock } from '../io/ports/clock.js';
 import type { NodeAnswer } from '../io/messages/link.js';
-import type { Log } from '../io/ports/log.js';
-import type { Timers } from '../io/ports/timers.js';
 import type { LocalReplica } from '../replica/local-replica.js';
 import { SAVED_ACCESS_KEY } from '../replica/store/meta.js';
-import { createLoop, untilAborted, type Loop, type Part } from './loop.js';
-import { type SystemPorts } from '../io/ports/system-ports.js';
+import { untilAborted, Loop } from './loop.js';
+import type { SystemPorts } from '../io/ports/system-ports.js';
 
 const READ_EVERY_MS = 1_000;
 /** The pause after a start and after a failed read, when a revocation may have been missed. */
@@ -40,7 +37,7 @@ export interface AccessWatchOptions extends Pick<SystemPorts, 'timers' | 'log'> 
 export async function openAccessWatch(
   replica: LocalReplica,
   revocations: Revocations,
-  { clock, timers, log }: { readonly clock: Clock; readonly timers: Timers; readonly log: Log },
+  { clock, timers, log }: SystemPorts,
   read: (key: Uint8Array, deadlineMs: number) => Promise<NodeAnswer>,
 ): Promise<AccessWatch> {
   return new AccessWatch({
@@ -89,8 +86,8 @@ export async function orSavedAccess(
  * hold, also after a restart. But a node that is new or has lost data would let revoked names in.
  * It has no roles until it has read the record in its present incarnation.
  */
-export class AccessWatch implements Part {
-  readonly #loop: Loop;
+export class AccessWatch extends Loop<AccessWatchOptions> {
+  protected readonly name = 'reading the access record';
   #record = EMPTY_ACCESS;
   #roles = rolesOf(EMPTY_ACCESS.roles);
   #version = '';
@@ -100,14 +97,8 @@ export class AccessWatch implements Part {
   #saved: Saved | undefined;
   #saving: Promise<void> | undefined;
 
-  constructor(private readonly options: AccessWatchOptions) {
-    this.#loop = createLoop({
-      name: 'reading the access record',
-      everyMs: () => (this.#lastReadFailed ? READ_AGAIN_MS : READ_EVERY_MS),
-      work: (signal) => this.#look(signal),
-      timers: options.timers,
-      log: options.log,
-    });
+  constructor(options: AccessWatchOptions) {
+    super(options);
     if (options.saved !== undefined) this.#restore(options.saved);
   }
 
@@ -126,12 +117,12 @@ export class AccessWatch implements Part {
     return this.#saved?.version ?? '';
   }
 
-  start(): void {
-    this.#loop.start();
+  protected pauseMs(): number {
+    return this.#lastReadFailed ? READ_AGAIN_MS : READ_EVERY_MS;
   }
 
-  async stop(): Promise<void> {
-    await this.#loop.stop();
+  override async stop(): Promise<void> {
+    await super.stop();
     await this.#saving;
   }
 
@@ -145,7 +136,7 @@ export class AccessWatch implements Part {
     this.#enforce(record, saved.version);
   }
 
-  async #look(signal: AbortSignal): Promise<void> {
+  protected async work(signal: AbortSignal): Promise<void> {
     const { incarnation } = this.options.replica;
     const { code, record } = await untilAborted(this.options.read(), signal);
     this.#lastReadFailed = code !== undefined;

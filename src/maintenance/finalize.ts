@@ -14,8 +14,7 @@ import type { SystemPorts } from '../io/ports/system-ports.js';
 import type { LocalReplica } from '../replica/local-replica.js';
 import type { IntroducedPeer } from '../replica/membership/introduced-peer.js';
 import { NOT_FINALIZED } from '../replica/store/folder-format.js';
-import { untilAborted, type Part } from './loop.js';
-import { Signal } from './signal.js';
+import { untilAborted, Task } from './loop.js';
 
 const NEW_CLUSTER_TIMEOUT_MS = 5_000;
 /** A new cluster tries again after this long, or as soon as a member connects. */
@@ -35,7 +34,7 @@ const PARTLY_DONE: KvErrorDetails = {
 
 export interface FinalizerOptions extends Omit<SystemPorts, 'random'> {
   readonly replica: LocalReplica;
-  readonly others: readonly IntroducedPeer[];
+  readonly others: () => readonly IntroducedPeer[];
   readonly placement: () => Placement;
 }
 
@@ -54,38 +53,16 @@ export interface FinalizerOptions extends Omit<SystemPorts, 'random'> {
  * The steps only add names. So they can be repeated after a failure, and by several nodes at once.
  * CockroachDB raises its cluster version in a similar way.
  */
-export class Finalizer implements Part {
-  readonly #features: readonly string[];
-  readonly #wake: Signal;
-  readonly #abort = new AbortController();
-  #running: Promise<void> = Promise.resolve();
+export class Finalizer extends Task<FinalizerOptions> {
+  readonly #features: readonly string[] = formatFeaturesOf(this.options.replica.features.knows);
 
-  constructor(private readonly options: FinalizerOptions) {
-    this.#features = formatFeaturesOf(options.replica.features.knows);
-    this.#wake = new Signal(options.timers);
+  protected run(): Promise<void> {
+    return untilAborted(this.#finalizeIfNew(), this.signal);
   }
 
-  start(): void {
-    const { signal } = this.#abort;
-    this.#running = untilAborted(this.#finalizeIfNew(), signal).catch((error: unknown) => {
-      if (signal.aborted) return;
-      const advice = 'run `kvctl cluster finalize`';
-      this.options.log.error(
-        { event: 'cluster.not-finalized', err: error },
-        `the new cluster was not finalized; ${advice}`,
-      );
-    });
-  }
-
-  /** More members may be able to answer than before. */
-  changed(): void {
-    this.#wake.raise();
-  }
-
-  stop(): Promise<void> {
-    this.#abort.abort();
-    this.#wake.raise();
-    return this.#running;
+  protected failed(err: unknown): void {
+    const message = 'the new cluster was not finalized; run `kvctl cluster finalize`';
+    this.options.log.error({ event: 'cluster.not-finalized', err }, message);
   }
 
   /**
@@ -111,10 +88,10 @@ export class Finalizer implements Part {
     const { replica, others, placement, clock } = this.options;
     const { features, nodeId, list } = replica;
     if (list.layout.list.version !== 1 || !list.layout.has(nodeId)) return;
-    const all = [replica, ...others];
+    const all = [replica, ...others()];
     let waitingSinceMs = clock.monotonicMs();
-    while (!this.#abort.signal.aborted && features.isNew && pendingOf(features.own).length > 0) {
-      await this.#wake.wait(PAUSE_MS);
+    while (!this.signal.aborted && features.isNew && pendingOf(features.own).length > 0) {
+      await this.wake.wait(PAUSE_MS);
       const members = all.filter(({ connected }) => connected);
       const missing = all.filter(({ connected }) => !connected).map((member) => member.nodeId);
       const isFirst = placement().members.find(({ id }) => !missing.includes(id))?.id === nodeId;
@@ -143,7 +120,7 @@ export class Finalizer implements Part {
   #membersWithout(dead: readonly string[]): Peer[] {
     const { replica, others, placement } = this.options;
     for (const id of dead) {
-      const peer = others.find(({ nodeId }) => nodeId === id);
+      const peer = others().find(({ nodeId }) => nodeId === id);
       if (id === replica.nodeId || peer?.reachable === true) {
         throw new KvError('REFUSED', `${id} is not dead: it is connected`, {
           advice: `Nothing was changed. Leave ${id} out of --dead, or stop it first.`,
@@ -160,7 +137,7 @@ export class Finalizer implements Part {
           'Nothing was changed. The others must be a majority of the members, and at least half of the replicas of every key. Start more members.',
       });
     }
-    return [replica, ...others.filter(({ nodeId }) => !dead.includes(nodeId))];
+    return [replica, ...others().filter(({ nodeId }) => !dead.includes(nodeId))];
   }
 
   async #check(members: readonly Peer[], deadlineMs: number): Promise<RpcReply<'finalize'>[]> {

@@ -4,17 +4,17 @@ import type { Tempo } from '../core/tempo.js';
 import type { Peer } from '../io/messages/peer.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import type { LocalReplica } from '../replica/local-replica.js';
-import { createAntiEntropy, type AntiEntropy } from './anti-entropy/anti-entropy.js';
+import { AntiEntropy } from './anti-entropy/anti-entropy.js';
 import { CatchUp } from './anti-entropy/catch-up.js';
 import { ExchangeTurns } from './anti-entropy/exchange-turns.js';
 import { Foreground } from './foreground.js';
-import { createHintDelivery } from './hints/hint-delivery.js';
-import { createHorizonRounds } from './tombstones/horizon-round.js';
+import { HintDelivery } from './hints/hint-delivery.js';
+import { HorizonRounds } from './tombstones/horizon-round.js';
 import type { Part } from './loop.js';
-import { createReclaim } from './tombstones/reclaim.js';
-import { createRecordRepair, type AcceptLoss, type RecordRepairOptions } from './record-repair.js';
-import { createScrub } from './scrub.js';
-import { createSettleRounds, type SettleRoundsOptions } from './settle-rounds.js';
+import { Reclaim } from './tombstones/reclaim.js';
+import { RecordRepair, type RecordRepairOptions } from './record-repair.js';
+import { Scrub } from './scrub.js';
+import { SettleRounds, type SettleRoundsOptions } from './settle-rounds.js';
 import { verify, type VerifyOptions, type VerifyReport } from './anti-entropy/verify.js';
 
 export interface MaintenanceOptions extends SystemPorts {
@@ -39,97 +39,75 @@ export interface MaintenanceOptions extends SystemPorts {
 }
 
 /** All background work that keeps replicas equal and the disk in order. */
-export interface Maintenance extends Part {
+export class Maintenance implements Part {
   readonly antiEntropy: AntiEntropy;
-  readonly acceptLoss: AcceptLoss;
+  readonly recordRepair: RecordRepair;
   /** Whether the node has client requests to serve. */
   readonly busy: () => boolean;
+  readonly #catchUp: CatchUp;
+  readonly #turns: ExchangeTurns;
+  readonly #hints: HintDelivery;
+  readonly #parts: readonly Part[];
+
+  constructor(private readonly options: MaintenanceOptions) {
+    const { replica, others, sharedWith, placement, requests, tempo, clock, timers } = options;
+    const placementVersion = (): number => placement().version;
+    const begun = (): number => requests.begun() + replica.writesTaken;
+    const foreground = new Foreground({ clock, underWay: requests.underWay, begun });
+    const busy = (this.busy = () => foreground.busy);
+    this.#catchUp = new CatchUp(clock, (id) => replica.hints.hintedTo(id));
+    const isCatchingUp = (id: string): boolean => this.#catchUp.isUnderWay(id);
+    replica.compared.isCatchingUp = isCatchingUp;
+    const begin = () => replica.compared.beginExchange();
+    this.#turns = new ExchangeTurns({ self: replica, clock, timers, placementVersion, begin });
+    const shared = { ...options, busy, turns: this.#turns };
+    this.#hints = new HintDelivery({
+      ...shared,
+      holder: replica,
+      placementVersion,
+      shares: (id, partition) => hasPartition(sharedWith(id), partition),
+    });
+    this.antiEntropy = new AntiEntropy({
+      ...shared,
+      peers: others,
+      serving: () => replica.connected && replica.list.isWhole,
+      isCatchingUp,
+      changes: replica.changes,
+    });
+    // Until the others have been compared, none of them can continue a watch.
+    replica.changes.onWatched = () => {
+      for (const { nodeId } of others()) this.antiEntropy.connected(nodeId);
+    };
+    this.recordRepair = new RecordRepair({ ...shared, everyMs: tempo.antiEntropyMs });
+    this.#parts = [
+      this.#hints,
+      this.antiEntropy,
+      new HorizonRounds(shared),
+      this.recordRepair,
+      new SettleRounds(shared),
+      new Scrub({ ...shared, everyMs: tempo.scrubMs }),
+      new Reclaim({ ...shared, everyMs: tempo.horizonEveryMs / 2 }),
+    ];
+  }
+
   /** A member can be reached again, so it gets what it missed. */
-  connected(nodeId: string): void;
+  connected(nodeId: string): void {
+    this.#catchUp.connected(nodeId);
+    this.#hints.onConnected(nodeId);
+    this.antiEntropy.connected(nodeId);
+  }
+
   /** Compares all replicas of all partitions, and changes nothing. */
-  verify(options: VerifyOptions): Promise<VerifyReport>;
-}
+  verify(asked: VerifyOptions): Promise<VerifyReport> {
+    const { nodeId } = this.options.replica;
+    return verify({ ...this.options, nodeId, turns: this.#turns }, asked);
+  }
 
-export function createMaintenance(options: MaintenanceOptions): Maintenance {
-  const { replica, peerOf, placement, requests, quarantined, tempo } = options;
-  const { clock, timers, random, log } = options;
-  const ports = { clock, timers, random, log };
-  const placementVersion = (): number => placement().version;
+  start(): void {
+    for (const part of this.#parts) part.start();
+  }
 
-  const foreground = new Foreground({
-    clock,
-    underWay: requests.underWay,
-    begun: () => requests.begun() + replica.writesTaken,
-  });
-  const busy = (): boolean => foreground.busy;
-  const catchUp = new CatchUp(clock, (id) => replica.hints.hintedTo(id));
-  const isCatchingUp = (id: string): boolean => catchUp.isUnderWay(id);
-  replica.compared.waitsFor(isCatchingUp);
-  const turns = new ExchangeTurns({
-    self: replica,
-    clock,
-    timers,
-    placementVersion,
-    begin: () => replica.compared.beginExchange(),
-  });
-
-  const hints = createHintDelivery({
-    ...ports,
-    holder: replica,
-    peerOf,
-    placementVersion,
-    busy,
-    shares: (id, partition) => hasPartition(options.sharedWith(id), partition),
-  });
-  const antiEntropy = createAntiEntropy({
-    ...ports,
-    turns,
-    peers: options.others,
-    sharedWith: options.sharedWith,
-    tempo,
-    serving: () => replica.connected && replica.list.isWhole,
-    busy,
-    isCatchingUp,
-    changes: replica.changes,
-  });
-  // Until the others have been compared, none of them can continue a watch.
-  replica.changes.onWatched = () => {
-    for (const { nodeId } of options.others()) antiEntropy.connected(nodeId);
-  };
-  const recordRepair = createRecordRepair({
-    ...ports,
-    mayRepair: options.mayRepair,
-    replica,
-    placement,
-    peerOf,
-    everyMs: tempo.antiEntropyMs,
-  });
-  const parts: readonly Part[] = [
-    hints,
-    antiEntropy,
-    createHorizonRounds({ ...ports, replica, turns, peerOf, placement, tempo, busy, quarantined }),
-    recordRepair,
-    createSettleRounds({ ...ports, replica, settle: options.settle }),
-    createScrub({ ...ports, replica, everyMs: tempo.scrubMs }),
-    createReclaim({ ...ports, replica, everyMs: tempo.horizonEveryMs / 2 }),
-  ];
-
-  return {
-    antiEntropy,
-    acceptLoss: recordRepair.acceptLoss,
-    busy,
-    connected(nodeId) {
-      catchUp.connected(nodeId);
-      hints.onConnected(nodeId);
-      antiEntropy.connected(nodeId);
-    },
-    verify: (what) =>
-      verify({ nodeId: replica.nodeId, turns, placement, peerOf, clock, timers }, what),
-    start() {
-      for (const part of parts) part.start();
-    },
-    async stop() {
-      await Promise.all([...parts.toReversed().map((part) => part.stop()), turns.stop()]);
-    },
-  };
+  async stop(): Promise<void> {
+    await Promise.all([...this.#parts.toReversed().map((part) => part.stop()), this.#turns.stop()]);
+  }
 }

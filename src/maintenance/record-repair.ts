@@ -13,12 +13,12 @@ import type { Peer, ReadAnswer } from '../io/messages/peer.js';
 import { StoreError } from '../io/ports/store.js';
 import type { CorruptKey } from '../replica/store/corrupt-keys.js';
 import type { LocalReplica } from '../replica/local-replica.js';
-import { createLoop, untilAborted, type Part } from './loop.js';
+import { untilAborted, Loop } from './loop.js';
 import { withCoveredIntent } from '../core/transactions/intent.js';
 import { orSavedAccess } from './access-watch.js';
 import { askReplica } from './repair-source.js';
-import type { GivenUpRecord } from '../io/messages/given-up.js';
-import { type SystemPorts } from '../io/ports/system-ports.js';
+import type { GivenUpRecord } from '../io/observations.js';
+import type { SystemPorts } from '../io/ports/system-ports.js';
 
 /** A replica that fails in these ways may well answer the next time. */
 const TRANSIENT = new Set<string>(['OVERLOADED', 'TIMED_OUT']);
@@ -42,14 +42,10 @@ export interface RecordRepairOptions extends Pick<SystemPorts, 'clock' | 'timers
   readonly everyMs: number;
 }
 
-/**
- * Replaces each damaged record by the newest one that can be read now, or by none. It does not wait
- * for replicas that are down, so an acknowledged write of these keys may be lost.
- */
-export type AcceptLoss = (
-  onGivenUp: (record: GivenUpRecord) => void,
-  signal: AbortSignal,
-) => Promise<void>;
+/** Whether a repair may lose an acknowledged write. */
+type Loss = 'refuse' | 'accept';
+/** What became of a damaged record. Undefined if it is still damaged. */
+type Result = 'copied' | 'removed' | 'intact' | undefined;
 
 /**
  * Repairs records that cannot be read. It asks the other replicas of the key, and stores the
@@ -74,33 +70,8 @@ export type AcceptLoss = (
  * below them, so such a record is in doubt until another round has settled it. Repair must not wait
  * for that round, because the round may need this replica.
  */
-export function createRecordRepair(
-  options: RecordRepairOptions,
-): Part & { acceptLoss: AcceptLoss } {
-  const { replica, everyMs, timers, log } = options;
-  const repair = new RecordRepair(options);
-  const loop = createLoop({
-    name: 'the repair of damaged records',
-    everyMs,
-    work: async (signal) => {
-      if (replica.trees.ready) await repair.repairBatch(signal);
-    },
-    timers,
-    log,
-  });
-  return {
-    start: () => loop.start(),
-    stop: () => loop.stop(),
-    acceptLoss: (...args) => repair.acceptLoss(...args),
-  };
-}
-
-/** Whether a repair may lose an acknowledged write. */
-type Loss = 'refuse' | 'accept';
-/** What became of a damaged record. Undefined if it is still damaged. */
-type Result = 'copied' | 'removed' | 'intact' | undefined;
-
-class RecordRepair {
+export class RecordRepair extends Loop<RecordRepairOptions> {
+  protected readonly name = 'the repair of damaged records';
   /** Where this pass continues. Keys that can't be repaired yet must not hold up the others. */
   #next = 0;
   /**
@@ -111,10 +82,13 @@ class RecordRepair {
   /** How many keys were damaged at the last check. */
   #told = 0;
 
-  constructor(private readonly options: RecordRepairOptions) {}
+  protected pauseMs(): number {
+    return this.options.everyMs;
+  }
 
-  async repairBatch(signal: AbortSignal): Promise<void> {
+  protected async work(signal: AbortSignal): Promise<void> {
     const { replica, log } = this.options;
+    if (!replica.trees.ready) return;
     const { corruptKeys } = replica;
     this.#tell(corruptKeys);
     if (this.#next >= corruptKeys.length) this.#next = 0;
@@ -134,7 +108,11 @@ class RecordRepair {
     await this.#count(signal);
   }
 
-  async acceptLoss(...[onGivenUp, signal]: Parameters<AcceptLoss>): Promise<void> {
+  /**
+   * Replaces each damaged record by the newest one that can be read now, or by none. It does not wait
+   * for replicas that are down, so an acknowledged write of these keys may be lost.
+   */
+  async acceptLoss(onGivenUp: (record: GivenUpRecord) => void, signal: AbortSignal): Promise<void> {
     const { replica, log } = this.options;
     // Before it has met the others, it would remove records that they have.
     if (!replica.connected)

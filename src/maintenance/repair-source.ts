@@ -1,19 +1,18 @@
-import { NO_BYTES } from '../core/bytes.js';
 import { partitionSetOf } from '../core/cluster/partition-set.js';
 import { partitionOf, type Placement } from '../core/cluster/placement.js';
-import { isIntact } from '../core/records/record.js';
-import { compareKeys } from '../core/scans/key-range.js';
+import { isIntact, headerOf } from '../core/records/record.js';
+import { compareKeys, keyAfter } from '../core/scans/key-range.js';
 import type { Clock } from '../io/ports/clock.js';
-import type { RpcReply } from '../io/messages/peer-rpcs.js';
+import type { RpcRequest } from '../io/messages/peer-rpcs.js';
 import {
   isReplicaFailure,
+  readFrom,
   type Peer,
   type ReadAnswer,
-  type ReadCall,
   type ReplicaFailure,
 } from '../io/messages/peer.js';
 import { CORRUPT } from '../replica/failure.js';
-import { readStoredRecord } from './stored-record.js';
+import { hash32 } from '../core/records/hash.js';
 
 const READ_TIMEOUT_MS = 2_000;
 
@@ -39,17 +38,8 @@ export async function askReplica(
   // record, which is then read.
   let promised = await promiseOf(peer, key, keyHash, deadlineMs, placement().version);
   if (promised !== undefined && 'code' in promised) return promised;
-  let answer = await new Promise<ReadAnswer>((resolve) => {
-    const call: ReadCall = {
-      key,
-      keyHash,
-      deadlineMs,
-      placementVersion: placement().version,
-      traceparent: NO_BYTES,
-      onRead: (_slot, read) => resolve(read),
-    };
-    peer.read(call, 0, 'record');
-  });
+  const placementVersion = placement().version;
+  let answer = await readFrom(peer, 'record', { key, keyHash, deadlineMs, placementVersion });
   if (isReplicaFailure(answer) && answer.promised !== undefined) {
     // The other replica is in doubt of its record.
     promised = Uint8Array.from(answer.promised);
@@ -71,11 +61,8 @@ async function promiseOf(
   // Keys come in order. Starting from a prefix of this key, it is among the first ones.
   let after: Uint8Array | undefined = key.subarray(0, -1);
   while (after !== undefined) {
-    const reply: RpcReply<'promises'> | ReplicaFailure = await peer.ask(
-      'promises',
-      { partitions, after, placementVersion },
-      deadlineMs,
-    );
+    const request: RpcRequest<'promises'> = { partitions, after, placementVersion };
+    const reply = await peer.ask('promises', request, deadlineMs);
     if (isReplicaFailure(reply)) return reply;
     const at = reply.keys.findIndex((one) => compareKeys(one, key) >= 0);
     if (at !== -1) {
@@ -92,4 +79,27 @@ export function isUsableAnswer(answer: ReadAnswer, keyHash: number): boolean {
   return (
     answer.kind === 'absent' || (answer.record !== undefined && isIntact(keyHash, answer.record))
   );
+}
+
+/**
+ * Reads a record that may be in doubt (replica/paxos/promised-ballots.ts). A replica answers no read of
+ * such a record, so this uses a scan.
+ */
+export async function readStoredRecord(
+  peer: Peer,
+  key: Uint8Array,
+  placementVersion: number,
+  deadlineMs: number,
+): Promise<ReadAnswer> {
+  const keyHash = hash32(key);
+  const partitions = partitionSetOf([partitionOf(keyHash)]);
+  const range = { gte: key, lt: keyAfter(key), reverse: false, limit: 1, maxBytes: 1 };
+  const page = await peer.scan(
+    { ...range, partitions, whole: partitions, asDigest: false, placementVersion },
+    deadlineMs,
+  );
+  if (isReplicaFailure(page)) return page;
+  const record = page.entries[0]?.record;
+  if (record === undefined) return page.corrupt.length > 0 ? CORRUPT : { kind: 'absent' };
+  return isIntact(keyHash, record) ? { kind: 'found', header: headerOf(record), record } : CORRUPT;
 }

@@ -1,7 +1,7 @@
 import { PARTITIONS } from '../core/cluster/placement.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import type { LocalReplica } from '../replica/local-replica.js';
-import { createLoop, type Part } from './loop.js';
+import { Loop } from './loop.js';
 
 export interface ScrubOptions extends Omit<SystemPorts, 'clock'> {
   readonly replica: LocalReplica;
@@ -18,35 +18,36 @@ export interface ScrubOptions extends Omit<SystemPorts, 'clock'> {
  * otherwise. It leaves a replica alone that is being rebuilt: its index may lack entries, and the
  * rebuild completes that first.
  */
-export function createScrub({ replica, timers, random, log, everyMs }: ScrubOptions): Part {
-  const { sweeper, trees, servingState } = replica;
-  let next = Math.floor(random.fraction() * PARTITIONS);
-  let files = next;
-  return createLoop({
-    name: 'the scrub',
-    everyMs,
-    async work(signal) {
-      if (sweeper.needsWalk) await sweeper.walkAgain();
-      await replica.checkFiles((files = (files + 1) % PARTITIONS), PARTITIONS);
-      if (!trees.ready || servingState.state !== 'serving') return;
-      const partition = next;
-      // Also if this partition can't be read, so that the others get their turn.
-      next = (partition + 1) % PARTITIONS;
-      try {
-        const found = await sweeper.sweep(partition, { rests: true, signal });
-        if (found === undefined || found.differing === 0) return;
-        const message = 'the hash trees differ from the disk and are rebuilt';
-        log.error({ event: 'trees.differ', partition, ...found }, message);
-        await sweeper.rebuild(signal);
-      } catch (error) {
-        if (signal.aborted) return;
-        log.warn(
-          { event: 'disk.unreadable', err: error, partition },
-          'a partition could not be checked against the disk; if this goes on and the disk is sound, stop the node and empty its data folder, and start it again: the other replicas rebuild it',
-        );
-      }
-    },
-    timers,
-    log,
-  });
+export class Scrub extends Loop<ScrubOptions> {
+  protected readonly name = 'the scrub';
+  #next = Math.floor(this.options.random.fraction() * PARTITIONS);
+  #files = this.#next;
+
+  protected pauseMs(): number {
+    return this.options.everyMs;
+  }
+
+  protected async work(signal: AbortSignal): Promise<void> {
+    const { replica, log } = this.options;
+    const { sweeper, trees, servingState } = replica;
+    if (sweeper.needsWalk) await sweeper.walkAgain();
+    await replica.checkFiles((this.#files = (this.#files + 1) % PARTITIONS), PARTITIONS);
+    if (!trees.ready || servingState.state !== 'serving') return;
+    const partition = this.#next;
+    // Also if this partition can't be read, so that the others get their turn.
+    this.#next = (partition + 1) % PARTITIONS;
+    try {
+      const found = await sweeper.sweep(partition, { rests: true, signal });
+      if (found === undefined || found.differing === 0) return;
+      const message = 'the hash trees differ from the disk and are rebuilt';
+      log.error({ event: 'trees.differ', partition, ...found }, message);
+      await sweeper.rebuild(signal);
+    } catch (error) {
+      if (signal.aborted) return;
+      log.warn(
+        { event: 'disk.unreadable', err: error, partition },
+        'a partition could not be checked against the disk; if this goes on and the disk is sound, stop the node and empty its data folder, and start it again: the other replicas rebuild it',
+      );
+    }
+  }
 }

@@ -1,8 +1,8 @@
 import { partitionOf } from '../core/cluster/placement.js';
 import { hash32 } from '../core/records/hash.js';
 import type { LocalReplica } from '../replica/local-replica.js';
-import { createLoop, untilAborted, type Part } from './loop.js';
-import { type SystemPorts } from '../io/ports/system-ports.js';
+import { untilAborted, Loop } from './loop.js';
+import type { SystemPorts } from '../io/ports/system-ports.js';
 
 /** Time between two checks. A round that is older than this has ended or was abandoned. */
 const EVERY_MS = 1_000;
@@ -31,26 +31,26 @@ export interface SettleRoundsOptions extends SystemPorts {
  *
  * The same rounds end transactions that were given up, by their intents and decisions.
  */
-export function createSettleRounds(options: SettleRoundsOptions): Part {
-  const { replica, settle, clock, timers, random, log } = options;
-  let lastMs = -Infinity;
-  return createLoop({
-    name: 'the settling of abandoned rounds',
-    everyMs: () => EVERY_MS * (0.75 + random.fraction() / 2),
-    async work(signal) {
-      if (!replica.connected) return;
-      const extraMs = Math.min((MS_PER_MIB * replica.open.bytes) / 2 ** 20, MOST_EXTRA_MS);
-      if (clock.monotonicMs() < lastMs + extraMs) return;
-      lastMs = clock.monotonicMs();
-      const deadlineMs = lastMs + TIMEOUT_MS + extraMs;
-      const keys = [
-        ...replica.promises.unsettled(MOST_AT_ONCE),
-        ...replica.open.older(EVERY_MS + extraMs, MOST_OPEN),
-      ].filter(({ key }) => replica.list.serves(partitionOf(hash32(key))));
-      const rounds = keys.map(({ key, above }) => settle(key, above, deadlineMs));
-      await untilAborted(Promise.all(rounds), signal);
-    },
-    timers,
-    log,
-  });
+export class SettleRounds extends Loop<SettleRoundsOptions> {
+  protected readonly name = 'the settling of abandoned rounds';
+  #lastMs = -Infinity;
+
+  protected pauseMs(): number {
+    return EVERY_MS * (0.75 + this.options.random.fraction() / 2);
+  }
+
+  protected async work(signal: AbortSignal): Promise<void> {
+    const { replica, settle, clock } = this.options;
+    if (!replica.connected) return;
+    const extraMs = Math.min((MS_PER_MIB * replica.open.bytes) / 2 ** 20, MOST_EXTRA_MS);
+    if (clock.monotonicMs() < this.#lastMs + extraMs) return;
+    this.#lastMs = clock.monotonicMs();
+    const deadlineMs = this.#lastMs + TIMEOUT_MS + extraMs;
+    const keys = [
+      ...replica.promises.unsettled(MOST_AT_ONCE),
+      ...replica.open.older(EVERY_MS + extraMs, MOST_OPEN),
+    ].filter(({ key }) => replica.list.serves(partitionOf(hash32(key))));
+    const rounds = keys.map(({ key, above }) => settle(key, above, deadlineMs));
+    await untilAborted(Promise.all(rounds), signal);
+  }
 }

@@ -10,10 +10,16 @@ import { FULL_DISK } from '../io/observations.js';
 import { silentLog, type Log, type LogFields } from '../io/ports/log.js';
 import { sleep, systemTimers } from '../io/ports/timers.js';
 import { runNode, type RunningNode } from './run-node.js';
-import { camelCase, configFrom, SETTINGS, type NodeConfig, type SettingName } from './settings.js';
+import {
+  camelCase,
+  configFrom,
+  SETTINGS,
+  warnOfFewReplicas,
+  type NodeConfig,
+  type SettingName,
+} from './settings.js';
 import { openIdentityFile } from './identity-file.js';
 import { refuseUrl } from './paths.js';
-import { warnOfFewReplicas } from './few-replicas.js';
 
 /** The settings of `kvctl serve`, with the same bounds and defaults. No environment is read. */
 export interface EmbeddedNodeOptions {

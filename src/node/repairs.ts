@@ -14,6 +14,7 @@ import type {
   RepairStatusReport,
   RoundReport,
 } from '../wire/messages/reports.js';
+import { sum } from '../observe/histogram.js';
 
 /** How long a repair that an operator asked for keeps trying busy nodes. */
 const REPAIR_WITHIN_MS = 10 * 60_000;
@@ -24,7 +25,7 @@ export function repairsOf(node: Node, clock: Clock): NodeRepairs {
   return {
     async verify({ limit, timeoutMs, signal, onProgress, onDifference }) {
       const startedMs = clock.monotonicMs();
-      const report = await node.verify({
+      const report = await node.maintenance.verify({
         deadlineMs: startedMs + REPAIR_WITHIN_MS,
         maxKeys: limit,
         timeoutMs,
@@ -55,7 +56,7 @@ export function repairsOf(node: Node, clock: Clock): NodeRepairs {
     },
 
     async repair({ signal, onProgress, onPeer }) {
-      const results = await node.antiEntropy.repair(
+      const results = await node.maintenance.antiEntropy.repair(
         clock.monotonicMs() + REPAIR_WITHIN_MS,
         (peer, { partitions, done, copied, bytes }) =>
           onProgress({ peer, partitions, done, copied, bytes }),
@@ -65,7 +66,7 @@ export function repairsOf(node: Node, clock: Clock): NodeRepairs {
     },
 
     checkDisk: (signal, onProgress) => node.replica.checkDisk(signal, onProgress),
-    acceptLoss: node.acceptLoss,
+    acceptLoss: (...args) => node.maintenance.recordRepair.acceptLoss(...args),
 
     local(key) {
       const partition = partitionOf(hash32(key));
@@ -83,38 +84,28 @@ export function repairsOf(node: Node, clock: Clock): NodeRepairs {
 }
 
 export function beliefReports(node: Node): BeliefReport[] {
-  const { nodeId: own } = node.welcome();
-  return node
+  return node.connections.gossip
     .beliefs()
-    .filter(({ nodeId }) => nodeId !== own)
-    .map(({ nodeId, address, status, generation, forMs }) => ({
-      nodeId,
-      address,
-      status,
-      generation,
-      forMs: Math.round(forMs),
-    }));
+    .filter(({ nodeId }) => nodeId !== node.replica.nodeId)
+    .map((belief) => ({ ...belief, forMs: Math.round(belief.forMs) }));
 }
 
 export function hintsReport(node: Node): HintsReport {
-  const { hinted, delivered, dropped } = node.hints();
+  const { hinted, delivered, dropped } = node.replica.hints.status();
   return {
     owed: hinted.map(({ nodeId, keys }) => ({ target: nodeId, keys })),
     delivered,
-    dropped,
+    dropped: dropped + node.hintHolders.dropped,
   };
 }
 
 export function repairStatus(node: Node, clock: Clock): RepairStatusReport {
-  const { peers, totals } = node.antiEntropy;
+  const { peers, totals } = node.maintenance.antiEntropy;
+  // A partition may differ from several peers. The sum would count it twice.
+  const differing = peers.map(({ partitionsDiffering }) => partitionsDiffering);
   return {
     treesReady: node.replica.trees.ready,
-    // A partition may differ from several peers. The sum would count it twice, so the greatest
-    // number is reported.
-    partitionsDiffering: Math.max(
-      0,
-      ...peers.map(({ partitionsDiffering }) => partitionsDiffering),
-    ),
+    partitionsDiffering: Math.max(0, ...differing),
     keys: totals.pulled + totals.pushed,
     bytes: totals.bytesRepaired,
     corruptKeys: node.replica.corruptKeys.length,
@@ -132,7 +123,9 @@ export function dueRounds(node: Node, clock: Clock): RoundReport[] {
 }
 
 function roundsOf(node: Node, clock: Clock): RoundReport[] {
-  return node.antiEntropy.peers.map((comparison) => roundReport(comparison, clock.wallMs()));
+  return node.maintenance.antiEntropy.peers.map((comparison) =>
+    roundReport(comparison, clock.wallMs()),
+  );
 }
 
 function roundReport(comparison: PeerComparison, nowMs: number): RoundReport {
@@ -158,16 +151,16 @@ function peerRepair(peer: string, result: ExchangeResult | undefined): PeerRepai
     return { peer, complete: false, reason: 'it is not connected, or does not serve', ...nothing };
   }
   const { reason, differences, bytesSent, bytesReceived, durationMs } = result;
-  const sum = (pick: (of: (typeof differences)[number]) => number): number =>
-    differences.reduce((total, difference) => total + pick(difference), 0);
+  const total = (field: 'differing' | 'pulled' | 'pushed') =>
+    sum(differences.map((one) => one[field]));
   return {
     peer,
     complete: reason === undefined,
     reason: reason ?? '',
     partitions: differences.length,
-    differing: sum(({ differing }) => differing),
-    pulled: sum(({ pulled }) => pulled),
-    pushed: sum(({ pushed }) => pushed),
+    differing: total('differing'),
+    pulled: total('pulled'),
+    pushed: total('pushed'),
     bytes: bytesSent + bytesReceived,
     durationMs: tenths(durationMs),
   };

@@ -157,16 +157,8 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
         isMember = list.members.some(({ id }) => id === options.node);
         if (wasMember && !isMember) onLeft?.();
         if (options.replaced || (list.version <= 1 && origin.clusterId === undefined)) return;
-        rememberOrigin(
-          options.data,
-          {
-            cluster,
-            clusterId: facts.clusterId,
-            members: list.members,
-            replication: list.replication,
-          },
-          log,
-        );
+        const roster = { members: list.members, replication: list.replication };
+        rememberOrigin(options.data, { cluster, clusterId: facts.clusterId, ...roster }, log);
       },
     },
   );
@@ -214,7 +206,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       status,
       repairs: repairsOf(node, clock),
       needs: () => features.needs,
-      finalize: (dead, deadlineMs) => node.finalize(dead, deadlineMs),
+      finalize: (dead, deadlineMs) => node.finalizer.finalize(dead, deadlineMs),
       ...(options.unsafeFaults ? { faults } : {}),
       limits,
       clock,

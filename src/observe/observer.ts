@@ -4,6 +4,7 @@ import type {
   Observations,
   SlowResponse,
   Span,
+  LoopLoad,
 } from '../io/observations.js';
 import type { Peer } from '../io/messages/peer.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
@@ -11,12 +12,14 @@ import type { CancelTimer } from '../io/ports/timers.js';
 import { DiskLog } from './disk-log.js';
 import { EventLog } from './event-log.js';
 import { HotKeys } from './hot-keys.js';
-import { LoopWatch, TICK_MS } from './loop-watch.js';
 import { OtlpExporter, type OtlpSettings } from './otlp.js';
 import { RequestLog } from './request-log.js';
 import { Spans } from './spans.js';
 import { Stopwatch } from './stopwatch.js';
 import { TracedPeer } from './traced-peer.js';
+import type { Log } from '../io/ports/log.js';
+import { Histogram } from './histogram.js';
+import { Ring } from './recent.js';
 
 const LISTED_CLIENTS = 5;
 
@@ -146,5 +149,32 @@ export class Observer implements Observations {
       const areEqual = result === 'equal' || result === 'mended';
       this.#repairedAtMs.set(peer, areEqual ? nowMs - agoMs : (before.get(peer) ?? nowMs));
     }
+  }
+}
+
+export const TICK_MS = 100;
+const BLOCKED_MS = 500;
+
+/** Measures how late a timer fires. `monitorEventLoopDelay` would cost an idle node more. */
+export class LoopWatch {
+  readonly #delay = new Histogram();
+  readonly #lastMinute = new Ring<number>(60_000 / TICK_MS);
+  #dueMs = Infinity;
+
+  constructor(private readonly log: Log) {}
+
+  /** Call it every {@link TICK_MS}. */
+  tick(nowMs: number): void {
+    const lateMs = Math.max(nowMs - this.#dueMs, 0);
+    this.#dueMs = nowMs + TICK_MS;
+    this.#delay.observe(lateMs);
+    this.#lastMinute.add(lateMs);
+    if (lateMs < BLOCKED_MS) return;
+    const ms = Math.round(lateMs);
+    this.log.warn({ event: 'node.blocked', ms }, `the node was busy or paused for ${ms} ms`);
+  }
+
+  report(): LoopLoad {
+    return { delay: this.#delay.report(), worstMs: Math.max(0, ...this.#lastMinute.list()) };
   }
 }

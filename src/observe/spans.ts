@@ -43,6 +43,7 @@ export class Spans {
       'quorate.node': node,
     };
     const numbers = {};
+    const span = { traceId, spanId, parentId, name, kind, node, atMs };
     return {
       beganMs,
       texts,
@@ -66,19 +67,7 @@ export class Spans {
         texts['rpc.response.status_code'] = error || 'OK';
         if (error !== '') texts['error.type'] = error;
         const tookMs = stopwatch.nowMs() - beganMs;
-        this.#add({
-          traceId,
-          spanId,
-          parentId,
-          name,
-          kind,
-          node,
-          atMs,
-          tookMs,
-          error,
-          texts,
-          numbers,
-        });
+        this.#add({ ...span, tookMs, error, texts, numbers });
       },
     };
   }

@@ -25,24 +25,19 @@ export const NO_ROOM_FOR_REPAIR = refused(
 );
 export const STOPPING = refused('UNAVAILABLE', 'the replica is stopping');
 
+const STORE_PROBLEMS: Record<StoreError['reason'], string> = {
+  locked: 'the data folder is held by another node',
+  corrupt: 'the data folder is damaged',
+  'read-only': 'the data folder cannot be written',
+  full: 'the disk is full',
+  handles: 'too many files are open',
+  failed: 'the disk failed',
+};
+
 /** A store error as people read it: the reason first, then the message of the disk. */
 export function describeStoreError(error: unknown): string {
   const message = messageOf(error);
-  if (!(error instanceof StoreError)) return message;
-  switch (error.reason) {
-    case 'locked':
-      return `the data folder is held by another node: ${message}`;
-    case 'corrupt':
-      return `the data folder is damaged: ${message}`;
-    case 'read-only':
-      return `the data folder cannot be written: ${message}`;
-    case 'full':
-      return `the disk is full: ${message}`;
-    case 'handles':
-      return `too many files are open: ${message}`;
-    case 'failed':
-      return `the disk failed: ${message}`;
-  }
+  return error instanceof StoreError ? `${STORE_PROBLEMS[error.reason]}: ${message}` : message;
 }
 
 /** A store error as the KvError for callers outside the replica. Nothing has been changed. */
@@ -55,12 +50,16 @@ export function storeFailure(error: unknown, node: string): KvError {
 }
 
 /** Waits for a write to disk. If it fails, it may still have taken effect. */
-export async function failureOf(write: Promise<void>): Promise<ReplicaFailure | undefined> {
-  try {
-    await write;
-    return undefined;
-  } catch (error) {
-    if (!(error instanceof KvError)) throw error;
-    return { kind: 'failed', code: error.code, message: error.message };
-  }
+export function failureOf(write: Promise<void>): Promise<ReplicaFailure | undefined> {
+  return write.then(
+    () => undefined,
+    (error: unknown) => ({ ...replicaFailureOf(error), kind: 'failed' }),
+  );
+}
+
+/** A failed write of the group commit, as an answer. Defects are thrown on. */
+export function replicaFailureOf(error: unknown): ReplicaFailure {
+  if (!(error instanceof KvError)) throw error;
+  const { outcome, code, message } = error;
+  return { kind: outcome === 'none' ? 'refused' : 'failed', code, message };
 }

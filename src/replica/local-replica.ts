@@ -1,4 +1,4 @@
-import { hexOf } from '../core/bytes.js';
+import { hexOf, NO_BYTES } from '../core/bytes.js';
 import { HybridClock, lastVersionOf, reachMs } from '../core/clocks/hlc.js';
 import { SMALL_MEMORY } from '../core/memory-plan.js';
 import { DEFAULT_TEMPO } from '../core/tempo.js';
@@ -31,28 +31,30 @@ import { Hints } from './hints/hints.js';
 import { KnownRecords } from './commit/known-records.js';
 import { RangeScans } from './reads/range-scan.js';
 import { PEERS_KEY, readMeta, seal } from './store/meta.js';
-import { NextTurn } from './next-turn.js';
+import { NextTurn, ReplicaCalls } from './replica-calls.js';
 import { PromiseTransfer } from './paxos/promise-transfer.js';
 import { PromisedBallots } from './paxos/promised-ballots.js';
 import { ReadBatching } from './reads/read-batching.js';
-import { saveTrees } from './merkle/saved-trees.js';
-import { statusOf, type ReplicaStatus } from './replica-status.js';
+import { saveTrees, loadTrees } from './merkle/saved-trees.js';
+import type { ReplicaStatus } from './replica-status.js';
 import { ReplicaValidator } from './replica-validation.js';
 import { ServingState } from './serving-state.js';
 import { checkDisk, type DiskCheck } from './store/disk-check.js';
 import { StoreError, type Space } from '../io/ports/store.js';
 import { Sweeper } from './store/sweep.js';
 import { TreeAnswers } from './merkle/tree-answers.js';
-import type { Trees } from './merkle/trees.js';
+import { Trees } from './merkle/trees.js';
 import { NodeFeatures } from './membership/node-features.js';
 import type { LocalReplicaOptions } from './replica-options.js';
 import { ChangeBuffer } from './commit/change-buffer.js';
 import { ListStore } from './membership/list-store.js';
 import { PlacementGate } from './membership/placement-gate.js';
-import { ReplicaCalls } from './replica-calls.js';
 import { Snapshots } from './snapshots/snapshots.js';
 import type { OpenRecords } from './paxos/open-records.js';
 import type { RecordSizes } from '../core/record-sizes.js';
+import { openOrReplaceFolder } from './store/damaged-folder.js';
+import { allPartitions } from '../core/cluster/partition-set.js';
+import { PARTITIONS } from '../core/cluster/placement.js';
 
 /**
  * The node's own replica: the records in its data folder, and the clock that stamps writes.
@@ -153,6 +155,7 @@ export class LocalReplica extends ForwardingPeer {
     });
     this.memory = new PeerMemory(this.nodeId, folder.peers);
     this.servingState = new ServingState({
+      ...options,
       nodeId: this.nodeId,
       stored: folder.servingState,
       incarnation: folder.incarnation,
@@ -160,15 +163,8 @@ export class LocalReplica extends ForwardingPeer {
       trusted: options.trustFolder ?? false,
       memory: this.memory,
       commit: this.#commit,
-      clock,
-      random: options.random,
-      log,
     });
-    this.clusterIdentity = new ClusterIdentity(
-      folder.clusterIdentity,
-      this.#commit,
-      this.servingState,
-    );
+    this.clusterIdentity = new ClusterIdentity(folder.clusterIdentity, this.#commit, this);
     this.features = new NodeFeatures(this, folder, this.#commit);
     this.list = new ListStore(this, this.#commit, folder, options);
     this.gate = new PlacementGate(this.list);
@@ -188,14 +184,8 @@ export class LocalReplica extends ForwardingPeer {
       placementVersion: () => this.list.layout.placement.version,
     });
     this.#known.snapshots = this.snapshots;
-    this.sweeper = new Sweeper({ ...parts, clock, timers });
-    this.compared = new TreeAnswers({
-      nodeId: this.nodeId,
-      store: folder.store,
-      known: this.#known,
-      horizons: table,
-      clock,
-    });
+    this.sweeper = new Sweeper(folder.store, this.#commit, this.#known, options);
+    this.compared = new TreeAnswers({ ...parts, nodeId, horizons: table, clock });
     const calls = {
       ...parts,
       replica: this,
@@ -212,20 +202,11 @@ export class LocalReplica extends ForwardingPeer {
     this.clusterIdentity.answerOn(this);
     this.promiseTransfer = new PromiseTransfer(this, this.#commit, folder.store, this.open);
     this.compared.answerOn(this);
-    this.horizons = new Horizons({
-      ...options,
-      table,
-      promises: this.promises,
-      ...parts,
-      horizonLagMs,
-    });
+    const { promises } = this;
+    this.horizons = new Horizons({ ...options, ...parts, table, promises, horizonLagMs });
     this.horizons.answerOn(this);
-    this.hints = new Hints({
-      store: folder.store,
-      change: (fill) => this.#commit.change(fill),
-      timers,
-      log,
-    });
+    const change: GroupCommit['change'] = (fill) => this.#commit.change(fill);
+    this.hints = new Hints({ store: folder.store, change, timers, log });
   }
 
   /** Keys with damaged records, for which it does not answer until they are repaired. */
@@ -366,8 +347,25 @@ export class LocalReplica extends ForwardingPeer {
 
   /** The size of the store takes a look at each of its files. */
   async status(withSize = true): Promise<ReplicaStatus> {
+    const [commit, known, sweeper] = [this.#commit, this.#known, this.sweeper];
+    const { records, tombstones, expiring } = known.trees.totals();
     return {
-      ...statusOf(this.#commit, this.#known, this.sweeper),
+      commitCounter: commit.commitCounter,
+      applied: commit.applied,
+      kept: commit.kept,
+      waiting: commit.waiting,
+      filterComplete: known.filterComplete,
+      treesReady: known.trees.ready,
+      digest: known.trees.ready ? known.trees.combined(allPartitions()) : NO_BYTES,
+      records,
+      tombstones,
+      expiring,
+      liveBytes: sweeper.liveBytes,
+      corruptKeys: known.corrupt.size,
+      mended: known.corrupt.repaired,
+      scrubPasses: sweeper.swept / PARTITIONS,
+      treesDiffered: sweeper.differed,
+
       driftRefusals: this.#validator.driftRefusals,
       corrupt: this.#commit.corrupt + this.#reads.corrupt,
       storeBytes: withSize
@@ -408,4 +406,18 @@ export class LocalReplica extends ForwardingPeer {
       );
     }
   }
+}
+
+/**
+ * Opens the node's data folder, and the replica on it. Rejects with a KvError, as
+ * {@link openOrReplaceFolder} does.
+ */
+export async function openLocalReplica(options: LocalReplicaOptions): Promise<LocalReplica> {
+  const { opener, trustFolder = false, hasCopies = false } = options;
+  const folder = await openOrReplaceFolder(opener, { ...options, trustFolder, hasCopies });
+  const trees = new Trees();
+  if (folder.stoppedCleanly && !(await loadTrees(folder.store, trees, folder.foundCommitCounter))) {
+    trees.clear();
+  }
+  return new LocalReplica(options, folder, trees);
 }

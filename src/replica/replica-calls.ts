@@ -23,12 +23,12 @@ import { refused, STOPPING } from './failure.js';
 import type { ListStore } from './membership/list-store.js';
 import type { RpcDispatcher } from './membership/rpc-dispatcher.js';
 import type { PlacementGate, Use } from './membership/placement-gate.js';
-import type { NextTurn } from './next-turn.js';
 import type { PromisedBallots } from './paxos/promised-ballots.js';
 import type { RangeScans } from './reads/range-scan.js';
 import type { ReadBatching } from './reads/read-batching.js';
 import type { ReplicaValidator } from './replica-validation.js';
 import type { ServingState } from './serving-state.js';
+import type { Timers } from '../io/ports/timers.js';
 
 const LOST_DATA = refused('UNAVAILABLE', 'the replica has lost its data during this request');
 
@@ -154,5 +154,25 @@ export class ReplicaCalls implements Peer {
 
   get #closed(): ReplicaFailure | undefined {
     return this.isFilling ? undefined : this.parts.replica.servingState.refusal;
+  }
+}
+
+/**
+ * Gives answers that are known at once in the next turn, because a call must never be answered
+ * before it returns.
+ */
+export class NextTurn {
+  #waiting: (() => void)[] = [];
+
+  constructor(private readonly timers: Timers) {}
+
+  run(answer: () => void): void {
+    this.#waiting.push(answer);
+    if (this.#waiting.length > 1) return;
+    this.timers.turn(() => {
+      const answers = this.#waiting;
+      this.#waiting = [];
+      for (const give of answers) give();
+    });
   }
 }

@@ -1,10 +1,3 @@
-import { NO_BYTES } from '../core/bytes.js';
-import { allPartitions } from '../core/cluster/partition-set.js';
-import { PARTITIONS } from '../core/cluster/placement.js';
-import type { GroupCommit } from './commit/group-commit.js';
-import type { KnownRecords } from './commit/known-records.js';
-import type { Sweeper } from './store/sweep.js';
-
 /** What `kvctl node status` and metrics show of a replica. */
 export interface ReplicaStatus {
   readonly commitCounter: number;
@@ -48,33 +41,4 @@ export interface ReplicaStatus {
   readonly scrubPasses: number;
   /** Segments of the hash trees that differed from the disk since the start. */
   readonly treesDiffered: number;
-}
-
-/** The figures that these three parts count. */
-export function statusOf(
-  commit: GroupCommit,
-  known: KnownRecords,
-  sweeper: Sweeper,
-): Omit<
-  ReplicaStatus,
-  'driftRefusals' | 'corrupt' | 'storeBytes' | 'storeReads' | 'stoppedCleanly'
-> {
-  const { records, tombstones, expiring } = known.trees.totals();
-  return {
-    commitCounter: commit.commitCounter,
-    applied: commit.applied,
-    kept: commit.kept,
-    waiting: commit.waiting,
-    filterComplete: known.filterComplete,
-    treesReady: known.trees.ready,
-    digest: known.trees.ready ? known.trees.combined(allPartitions()) : NO_BYTES,
-    records,
-    tombstones,
-    expiring,
-    liveBytes: sweeper.liveBytes,
-    corruptKeys: known.corrupt.size,
-    mended: known.corrupt.repaired,
-    scrubPasses: sweeper.swept / PARTITIONS,
-    treesDiffered: sweeper.differed,
-  };
 }

@@ -6,10 +6,10 @@ import {
 import type { ReplicaFailure } from '../io/messages/peer.js';
 import type { Progress, ReplicaState } from '../io/messages/peer-rpcs.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
-import { sealServingState, SERVING, type StoredServingState } from './store/data-folder.js';
+import { SERVING, type StoredServingState } from './store/data-folder.js';
 import { refused } from './failure.js';
 import type { GroupCommit } from './commit/group-commit.js';
-import { INCARNATION_KEY, PEERS_KEY, seal, SERVING_STATE_KEY } from './store/meta.js';
+import { INCARNATION_KEY, PEERS_KEY, seal, SERVING_STATE_KEY, sealJson } from './store/meta.js';
 import { isAhead, type PeerMemory } from './membership/peer-memory.js';
 import { lacksCommit, type Start } from './store/starts.js';
 
@@ -133,7 +133,7 @@ export class ServingState {
     const incarnation = this.#incarnation;
     await this.options.commit.change((batch) => {
       batch
-        .put(SERVING_STATE_KEY, sealServingState(stored))
+        .put(SERVING_STATE_KEY, sealJson(SERVING_STATE_KEY, stored))
         .put(INCARNATION_KEY, seal(INCARNATION_KEY, incarnation));
     });
   }
@@ -150,7 +150,7 @@ export class ServingState {
       const peers = seal(PEERS_KEY, memory.encode());
       try {
         await commit.change((batch) => {
-          batch.put(SERVING_STATE_KEY, sealServingState(SERVING)).put(PEERS_KEY, peers);
+          batch.put(SERVING_STATE_KEY, sealJson(SERVING_STATE_KEY, SERVING)).put(PEERS_KEY, peers);
         });
       } catch (error) {
         memory.lost();

@@ -2,7 +2,7 @@ import { execFile } from 'node:child_process';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { Latencies, type LatencySummary } from '../../cli/bench/latencies.js';
-import { restartRolling } from '../../cluster/rolling.js';
+import { restartRolling } from '../../cluster/lifecycle.js';
 import * as today from '../../src/index.js';
 import { kvctlOf } from '../released/checkout.js';
 import { loadModule, ROOT } from '../released/releases.js';

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { notServingFailure, sharesOf } from '../../cli/commands/cluster.js';
-import { warnOfFewReplicas } from '../../src/node/few-replicas.js';
+import { warnOfFewReplicas } from '../../src/node/settings.js';
 import { verdictOnCopies } from '../../cli/commands/explain.js';
 import { RateMeter } from '../../cli/output/progress.js';
 import { parseEndpoints } from '../../cli/settings.js';

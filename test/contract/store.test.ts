@@ -2,12 +2,12 @@ import { mkdtemp, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { openLevelStore } from '../../src/io/level/level-opener.js';
-import { openMemoryStore } from '../../src/io/memory-store.js';
+import { memoryStoreOpener } from '../../src/io/memory-store.js';
 import { describeStore } from './store-contract.js';
 
 describeStore(
   'the memory store',
-  async () => openMemoryStore(),
+  async () => await memoryStoreOpener().open(),
   async () => {},
 );
 

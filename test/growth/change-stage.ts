@@ -2,12 +2,10 @@ import { partitionOf } from '../../src/core/cluster/placement.js';
 import type { MemberChange } from '../../src/core/members/member-change.js';
 import type { MemberList } from '../../src/core/members/member-list.js';
 import { hash32 } from '../../src/core/records/hash.js';
-import { NO_HORIZON } from '../../src/core/records/horizon.js';
 import { encodeRecord } from '../../src/core/records/record.js';
 import { DEFAULT_TEMPO } from '../../src/core/tempo.js';
 import type { ChangeBegun } from '../../src/io/messages/member-rpcs.js';
-import type { ReplicaFailure } from '../../src/io/messages/peer.js';
-import { applyAll } from '../../src/maintenance/apply-all.js';
+import { isReplicaFailure, type ReplicaFailure } from '../../src/io/messages/peer.js';
 import type { Node } from '../../src/node/create-node.js';
 import { recordKey } from '../../src/replica/store/layout.js';
 import { drawShape } from '../sim/shape.js';
@@ -15,6 +13,7 @@ import { SortedEntries } from '../sim/sorted-entries.js';
 import { Trace } from '../sim/trace.js';
 import { World } from '../sim/world.js';
 import { Stage } from '../sim/stage.js';
+import { bareCopy } from '../../src/maintenance/bootstrap/rebuild.js';
 export const KEY = Buffer.from('key');
 export const PARTITION = partitionOf(hash32(KEY));
 
@@ -120,10 +119,13 @@ export class ChangeStage extends Stage {
   write(id: string, placementVersion: number): Promise<ReplicaFailure | undefined> {
     const version = { wallMs: this.wallMs, logical: 0, writerHi: 1, writerLo: 1 };
     const record = encodeRecord(KEY, { version, tombstone: false, value: KEY });
-    return applyAll(this.node(id).replica, [{ key: KEY, record }], {
-      horizon: NO_HORIZON,
-      deadlineMs: this.deadlineOn(id),
-      placementVersion,
+    return new Promise((resolve) => {
+      const call = bareCopy(KEY, hash32(KEY), record, {
+        deadlineMs: this.deadlineOn(id),
+        placementVersion,
+        onApplied: (_, answer) => resolve(isReplicaFailure(answer) ? answer : undefined),
+      });
+      this.node(id).replica.apply(call, 0);
     });
   }
 }

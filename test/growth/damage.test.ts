@@ -84,7 +84,10 @@ async function acceptLoss(stage: ChangeStage, waiting: string): Promise<boolean[
   const copies: boolean[] = [];
   await stage
     .node('n1')
-    .acceptLoss(({ copied }) => copies.push(copied), new AbortController().signal);
+    .maintenance.recordRepair.acceptLoss(
+      ({ copied }) => copies.push(copied),
+      new AbortController().signal,
+    );
   return copies;
 }
 
@@ -119,7 +122,9 @@ describe('damage that cannot be repaired', () => {
         () =>
           stage.machine('n3').node?.reconfiguration.report().obstacle.includes('damaged') === true,
       );
-      const [withN2] = await stage.node('n1').antiEntropy.repair(stage.deadlineOn('n1'));
+      const [withN2] = await stage
+        .node('n1')
+        .maintenance.antiEntropy.repair(stage.deadlineOn('n1'));
       expect(withN2?.result?.end).toBe('complete');
     }));
 

@@ -35,7 +35,7 @@ function ask(world: World, stream: Stream, declaresDead: boolean): void {
   if (node === undefined) return;
   const deadlineMs = clock.monotonicMs() + ASK_MS;
   if (!node.replica.features.own.final.includes(MEMBER_LIST)) {
-    node.finalize([], deadlineMs).catch(problemIn);
+    node.finalizer.finalize([], deadlineMs).catch(problemIn);
     return;
   }
   const isSound = world.forgetting === undefined && !world.isAbstaining() && members.isWhole;

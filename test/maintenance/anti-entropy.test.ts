@@ -1,9 +1,6 @@
 import { expect, test } from 'vitest';
 import { silentLog } from '../../src/io/ports/log.js';
-import {
-  createAntiEntropy,
-  type AntiEntropy,
-} from '../../src/maintenance/anti-entropy/anti-entropy.js';
+import { AntiEntropy } from '../../src/maintenance/anti-entropy/anti-entropy.js';
 import { CatchUp } from '../../src/maintenance/anti-entropy/catch-up.js';
 import { ExchangeTurns } from '../../src/maintenance/anti-entropy/exchange-turns.js';
 import { Foreground } from '../../src/maintenance/foreground.js';
@@ -42,20 +39,21 @@ async function createCluster(held: readonly (readonly Held[])[] = []): Promise<C
         begin: () => three.of(node).compared.beginExchange(),
       }),
   );
-  const antiEntropy = NODES.map((nodeId, node) =>
-    createAntiEntropy({
-      turns: turns[node] as ExchangeTurns,
-      peers: () => ways[node] as FarPeer[],
-      sharedWith: () => ALL_PARTITIONS,
-      tempo: DEFAULT_TEMPO,
-      clock,
-      timers,
-      random: seededRandom(node + 1),
-      log: { ...silentLog, warn: (_: object, said: string) => void warned.push(said) },
-      serving: () => !silent.has(nodeId),
-      busy: () => false,
-      isCatchingUp: (other) => catchingUp.has(other),
-    }),
+  const antiEntropy = NODES.map(
+    (nodeId, node) =>
+      new AntiEntropy({
+        turns: turns[node] as ExchangeTurns,
+        peers: () => ways[node] as FarPeer[],
+        sharedWith: () => ALL_PARTITIONS,
+        tempo: DEFAULT_TEMPO,
+        clock,
+        timers,
+        random: seededRandom(node + 1),
+        log: { ...silentLog, warn: (_: object, said: string) => void warned.push(said) },
+        serving: () => !silent.has(nodeId),
+        busy: () => false,
+        isCatchingUp: (other) => catchingUp.has(other),
+      }),
   );
   for (const one of antiEntropy) one.start();
   return { three, antiEntropy, turns, ways, catchingUp, silent, warned };
@@ -135,7 +133,7 @@ test('a peer is not compared while its hints are being delivered', async () => {
   const { three, ways, catchingUp } = await createCluster([some(50, 'missed')]);
   catchingUp.add('n2');
   for (const node of [0, 1, 2]) {
-    three.of(node).compared.waitsFor((other) => catchingUp.has(other));
+    three.of(node).compared.isCatchingUp = (other) => catchingUp.has(other);
   }
   await three.time.advance(10_000);
   expect((await three.contents(1)).size).toBe(0);

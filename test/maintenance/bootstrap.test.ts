@@ -73,7 +73,10 @@ describe('the first start', () => {
       await cluster.start(id, true);
       expect(cluster.servingState(id)).toBe('serving');
     }
-    await cluster.time.until(() => cluster.node('n1').beliefs().length > 0, SECOND);
+    await cluster.time.until(
+      () => cluster.node('n1').connections.gossip.beliefs().length > 0,
+      SECOND,
+    );
     await cluster.time.advance(SECOND);
     expect(await cluster.put('n1', 'k', 'v', 10 * MINUTE)).toBe('stored');
     // The late node counts as new, because nobody remembers it.

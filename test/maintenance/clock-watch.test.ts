@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { silentLog } from '../../src/io/ports/log.js';
-import { createClockWatch, type ClockWatch } from '../../src/maintenance/gossip/clock-watch.js';
+import { ClockWatch } from '../../src/maintenance/gossip/clock-watch.js';
 import { createVirtualTime, type VirtualClock, type VirtualTime } from '../support/virtual-time.js';
 
 /** A peer that answers pings by its own clock, with a delay in each direction. */
@@ -41,7 +41,7 @@ function createStage(): Stage {
   const own = time.clockWithSkew(0);
   const peers = [new ClockPeer('n2', time), new ClockPeer('n3', time)] as const;
   const changes: boolean[] = [];
-  const watch = createClockWatch({
+  const watch = new ClockWatch({
     peers: () => peers.map(({ nodeId }) => nodeId),
     clock: own,
     maxDriftMs: 500,

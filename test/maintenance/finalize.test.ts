@@ -32,7 +32,7 @@ async function upgraded(...ids: string[]): Promise<NodeCluster> {
 async function finalize(cluster: NodeCluster, ...dead: string[]): Promise<string[] | string> {
   const result = cluster
     .node('n1')
-    .finalize(dead, Infinity)
+    .finalizer.finalize(dead, Infinity)
     .catch(({ code, outcome, message }: KvError) => `${code}, ${outcome}: ${message}`);
   await cluster.time.advance(1_000);
   return result;

@@ -3,10 +3,7 @@ import { memoryStoreOpener } from '../../src/io/memory-store.js';
 import { silentLog } from '../../src/io/ports/log.js';
 import type { ApplyCall, ReplicaFailure } from '../../src/io/messages/peer.js';
 import type { StoreOpener } from '../../src/io/ports/store.js';
-import {
-  createHintDelivery,
-  type HintDelivery,
-} from '../../src/maintenance/hints/hint-delivery.js';
+import { HintDelivery } from '../../src/maintenance/hints/hint-delivery.js';
 import { ALL_HINTS, recordKey, WHOLE_STORE } from '../../src/replica/store/layout.js';
 import { markOf } from '../../src/replica/hints/hinted-keys.js';
 import { MemoryPeer } from '../coordinator/memory-peer.js';
@@ -69,7 +66,7 @@ async function worldOn(opener: StoreOpener): Promise<World> {
   target.connected = false;
   const told: string[] = [];
   const world = { time, replica, target, busy: false, told };
-  const delivery = createHintDelivery({
+  const delivery = new HintDelivery({
     holder: replica,
     peerOf: (nodeId) => (nodeId === 'n2' ? target : undefined),
     placementVersion: () => 1,

@@ -7,9 +7,8 @@ import type { RpcKind } from '../../src/io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../src/io/messages/peer.js';
 import { ExchangeTurns } from '../../src/maintenance/anti-entropy/exchange-turns.js';
 import {
-  createHorizonRounds,
+  HorizonRounds,
   type HorizonRoundReport,
-  type HorizonRounds,
 } from '../../src/maintenance/tombstones/horizon-round.js';
 import { bytes } from '../replica/fixtures.js';
 import { seededRandom } from '../support/seeded-random.js';
@@ -59,7 +58,7 @@ async function createCluster(
   const self = three.of(0);
   const ways = [three.far(1), three.far(2)] as const;
   const { clock, timers } = three.time;
-  const rounds = createHorizonRounds({
+  const rounds = new HorizonRounds({
     replica: self,
     turns: new ExchangeTurns({
       ...three.ports(0),
@@ -82,7 +81,7 @@ async function createCluster(
     ways,
     quarantined: false,
     async run() {
-      const report = await three.finish(rounds.run(new AbortController().signal));
+      const report = await three.finish(rounds.work(new AbortController().signal));
       await three.time.advance(1_000);
       return report;
     },

@@ -1,24 +1,27 @@
 import { expect, test } from 'vitest';
 import { silentLog } from '../../src/io/ports/log.js';
-import { sleep } from '../../src/io/ports/timers.js';
-import { createLoop, untilAborted, type LoopOptions } from '../../src/maintenance/loop.js';
+import { sleep, type Timers } from '../../src/io/ports/timers.js';
+import { Loop, untilAborted } from '../../src/maintenance/loop.js';
 import { createVirtualTime } from '../support/virtual-time.js';
+import type { SystemPorts } from '../../src/io/ports/system-ports.js';
 
 const EVERY_MS = 100;
 
 /** A loop that has not been started, the times at which its work began, and its warnings. */
-function loopOf(work: LoopOptions['work'], everyMs: LoopOptions['everyMs'] = EVERY_MS) {
+function loopOf(work: (signal: AbortSignal) => Promise<unknown>, pauseMs = () => EVERY_MS) {
   const time = createVirtualTime(0);
   const { clock, timers } = time;
   const begun: number[] = [];
   const warned: string[] = [];
-  const loop = createLoop({
-    name: 'the work',
-    everyMs,
-    work(signal) {
+  class TestLoop extends Loop<Pick<SystemPorts, 'timers' | 'log'>> {
+    protected readonly name = 'the work';
+    protected pauseMs = pauseMs;
+    protected work(signal: AbortSignal) {
       begun.push(clock.monotonicMs());
       return work(signal);
-    },
+    }
+  }
+  const loop = new TestLoop({
     timers,
     log: { ...silentLog, warn: (_: object, message: string) => void warned.push(message) },
   });
@@ -72,7 +75,7 @@ test('the pause of a loop can be restarted, but only during a pause', async () =
 });
 
 test.each([
-  ['a rest', (timers: LoopOptions['timers'], signal: AbortSignal) => sleep(timers, 1e9, signal)],
+  ['a rest', (timers: Timers, signal: AbortSignal) => sleep(timers, 1e9, signal)],
   ['an answer', (_: unknown, signal: AbortSignal) => untilAborted(new Promise(() => {}), signal)],
 ])(
   'stopping ends %s that the work waits for, and nothing is begun or logged after that',

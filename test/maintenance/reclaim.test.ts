@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { silentLog } from '../../src/io/ports/log.js';
-import { createReclaim } from '../../src/maintenance/tombstones/reclaim.js';
+import { Reclaim } from '../../src/maintenance/tombstones/reclaim.js';
 import type { ReplicaStatus } from '../../src/replica/replica-status.js';
 import { createVirtualTime } from '../support/virtual-time.js';
 
@@ -29,7 +29,7 @@ function reclaiming(status: Partial<ReplicaStatus> = {}, meta: { saved?: Uint8Ar
       return part === 2 ? undefined : Uint8Array.of(part + 1);
     },
   };
-  const reclaim = createReclaim({ replica, clock, timers, log: silentLog, everyMs: EVERY_MS });
+  const reclaim = new Reclaim({ replica, clock, timers, log: silentLog, everyMs: EVERY_MS });
   reclaim.start();
   return { time, replica, begun, reclaim };
 }

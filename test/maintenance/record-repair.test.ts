@@ -8,9 +8,9 @@ import { encodeVersion, formatVersion, VERSION_BYTES } from '../../src/core/reco
 import type { ReadAnswer, ReplicaFailure } from '../../src/io/messages/peer.js';
 import { silentLog } from '../../src/io/ports/log.js';
 import { createPlacement, partitionOf } from '../../src/core/cluster/placement.js';
-import { choose, createRecordRepair } from '../../src/maintenance/record-repair.js';
+import { choose, RecordRepair } from '../../src/maintenance/record-repair.js';
 import { isUsableAnswer } from '../../src/maintenance/repair-source.js';
-import { createScrub } from '../../src/maintenance/scrub.js';
+import { Scrub } from '../../src/maintenance/scrub.js';
 import { recordKey } from '../../src/replica/store/layout.js';
 import { SAVED_ACCESS_KEY } from '../../src/replica/store/meta.js';
 import { createFaultyDisk } from '../replica/faulty-disk.js';
@@ -124,7 +124,7 @@ describe('a damaged record', () => {
     const warned: string[] = [];
     const log = { ...silentLog, warn: (_: object, message: string) => void warned.push(message) };
     const placement = createPlacement(membersIn(zones), zones.length);
-    const repair = createRecordRepair({
+    const repair = new RecordRepair({
       replica,
       placement: () => placement,
       peerOf: (id) => peers.get(id),
@@ -139,7 +139,7 @@ describe('a damaged record', () => {
       await disk.store.batch().put(recordKey(KEY), damagedCopy(record)).commit({ sync: true });
     };
     const scrub = (): void => {
-      createScrub({ replica, timers, random: seededRandom(3), log, everyMs: 10 }).start();
+      new Scrub({ replica, timers, random: seededRandom(3), log, everyMs: 10 }).start();
     };
     const onDisk = async (): Promise<Buffer> =>
       Buffer.from((await disk.store.get(recordKey(KEY))) ?? []);
@@ -407,7 +407,7 @@ test('records that cannot be repaired yet do not hold up others', async () => {
   await applyOne(third, ofThird, recordOf(ofThird, 1));
   const way = new FarPeer(third.replica, time);
   const { clock, timers } = time;
-  createRecordRepair({
+  new RecordRepair({
     replica,
     placement: () => placement,
     peerOf: (id) => (id === 'n3' ? way : undefined),

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { hash32 } from '../../src/core/records/hash.js';
 import { silentLog } from '../../src/io/ports/log.js';
 import { StoreError } from '../../src/io/ports/store.js';
-import { createScrub } from '../../src/maintenance/scrub.js';
+import { Scrub } from '../../src/maintenance/scrub.js';
 import { recordKey, segmentEntryKey } from '../../src/replica/store/layout.js';
 import { createFaultyDisk } from '../replica/faulty-disk.js';
 import { applyOne, bytes, closeReplica, openTestReplica, recordOf } from '../replica/fixtures.js';
@@ -19,7 +19,7 @@ test('the scrub skips a partition that cannot be read, and tries it again later'
   disk.damagedKey = recordKey(KEY);
   const { timers } = node.time;
   const random = seededRandom(3);
-  createScrub({ replica: node.replica, timers, random, log: silentLog, everyMs: 10 }).start();
+  new Scrub({ replica: node.replica, timers, random, log: silentLog, everyMs: 10 }).start();
   await node.time.advance(10 * 257);
   expect((await node.replica.status()).scrubPasses).toBeGreaterThan(254 / 256);
   disk.damagedKey = undefined;
@@ -41,7 +41,7 @@ test('the scrub repeats a walk over all records that had failed', async () => {
   disk.walkGate = undefined;
   const { timers } = node.time;
   const random = seededRandom(3);
-  createScrub({ replica: node.replica, timers, random, log: silentLog, everyMs: 10 }).start();
+  new Scrub({ replica: node.replica, timers, random, log: silentLog, everyMs: 10 }).start();
   await node.time.advance(20);
   expect(await node.replica.status()).toMatchObject({ treesReady: true, filterComplete: true });
 });
@@ -59,7 +59,7 @@ test('the scrub ignores a replica that is being rebuilt', async () => {
     const node = await openTestReplica(disk, { trustFolder });
     const random = seededRandom(3);
     const { timers } = node.time;
-    createScrub({ replica: node.replica, timers, random, log: silentLog, everyMs: 10 }).start();
+    new Scrub({ replica: node.replica, timers, random, log: silentLog, everyMs: 10 }).start();
     await node.time.advance(10 * 257);
     expect((await node.replica.status()).treesDiffered).toBe(differed);
     await closeReplica(node);
@@ -72,7 +72,7 @@ test('the scrub rebuilds hash trees that are wrong', async () => {
   await applyOne(node, KEY, recordOf(KEY, 1));
   node.replica.trees.replace(KEY_HASH, undefined, recordOf(KEY, 5));
   const { timers } = node.time;
-  createScrub({
+  new Scrub({
     replica: node.replica,
     timers,
     random: seededRandom(3),

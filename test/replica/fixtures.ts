@@ -15,8 +15,7 @@ import type {
   ReplicaScan,
 } from '../../src/io/messages/peer.js';
 import type { StoreOpener } from '../../src/io/ports/store.js';
-import type { LocalReplica } from '../../src/replica/local-replica.js';
-import { openLocalReplica } from '../../src/replica/open-replica.js';
+import { openLocalReplica, type LocalReplica } from '../../src/replica/local-replica.js';
 import { seededRandom } from '../support/seeded-random.js';
 import { createVirtualTime, type VirtualTime } from '../support/virtual-time.js';
 import type { LocalReplicaOptions } from '../../src/replica/replica-options.js';

@@ -23,7 +23,7 @@ import type { ApplyAnswer, ReplicaPage, ReplicaScan } from '../../src/io/message
 import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { recordKey } from '../../src/replica/store/layout.js';
-import { openLocalReplica } from '../../src/replica/open-replica.js';
+import { openLocalReplica } from '../../src/replica/local-replica.js';
 import { closeGate, createFaultyDisk } from './faulty-disk.js';
 import {
   applyCall,

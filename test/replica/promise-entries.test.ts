@@ -3,7 +3,7 @@ import { describe, expect, test } from 'vitest';
 import { NO_HORIZON, type HorizonState } from '../../src/core/records/horizon.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { partitionOf, PARTITIONS } from '../../src/core/cluster/placement.js';
-import { openMemoryStore } from '../../src/io/memory-store.js';
+import { memoryStoreOpener } from '../../src/io/memory-store.js';
 import type { HeldKey } from '../../src/replica/commit/held-key.js';
 import { promisesKey, recordKey } from '../../src/replica/store/layout.js';
 import { RECENT_ENTRIES } from '../../src/replica/paxos/promise-entries.js';
@@ -22,7 +22,7 @@ describe('entries of promises', () => {
     const commits = fc.array(commit, { minLength: 80, maxLength: 100 });
     await fc.assert(
       fc.asyncProperty(commits, fc.nat({ max: 40 }), async (wanted, restartAt) => {
-        const store = openMemoryStore();
+        const store = await memoryStoreOpener().open();
         let promises = new PromisedBallots();
         let underWay: Buffer[] = [];
         let next = 0;
@@ -74,7 +74,7 @@ describe('entries of promises', () => {
   });
 
   test('that a horizon passes while their batch is written are deleted by the next one', async () => {
-    const store = openMemoryStore();
+    const store = await memoryStoreOpener().open();
     const promises = new PromisedBallots();
     const [key] = KEYS as [Buffer];
     promises.raise(key, hash32(key), ballotAt(10));
@@ -107,7 +107,7 @@ describe('entries of promises', () => {
   });
 
   test('are all found again if one commit has more promises than fit into an entry', async () => {
-    const store = openMemoryStore();
+    const store = await memoryStoreOpener().open();
     const promises = new PromisedBallots();
     const keys = Array.from({ length: 2_100 }, (_, i) => bytes(`key ${i}`));
     for (const key of keys) promises.raise(key, hash32(key), ballotAt(10));
@@ -121,7 +121,7 @@ describe('entries of promises', () => {
   });
 
   test('are not loaded if the record on disk or a committed horizon is at or above them', async () => {
-    const store = openMemoryStore();
+    const store = await memoryStoreOpener().open();
     const [held, belowHorizon, live, damaged] = KEYS as [Buffer, Buffer, Buffer, Buffer];
     const promises = KEYS.map((key) => ({ key, ballot: ballotAt(10) }));
     const broken = Buffer.from(recordOf(damaged, 10));
@@ -144,7 +144,7 @@ describe('entries of promises', () => {
   });
 
   test('that fail their checksum are reported, and keep the folder from being opened', async () => {
-    const store = openMemoryStore();
+    const store = await memoryStoreOpener().open();
     const sealed = Buffer.from(sealPromises(1, [{ key: bytes('k'), ballot: ballotAt(10) }]));
     sealed[9] = (sealed[9] as number) ^ 1;
     await store.batch().put(promisesKey(1), sealed).commit({ sync: true });

@@ -8,7 +8,7 @@ import { partitionOf, PARTITIONS } from '../../src/core/cluster/placement.js';
 import { encodeRecord, headerOf } from '../../src/core/records/record.js';
 import { encodeVersion, readVersion } from '../../src/core/records/version.js';
 import { silentLog } from '../../src/io/ports/log.js';
-import { openMemoryStore } from '../../src/io/memory-store.js';
+import { memoryStoreOpener } from '../../src/io/memory-store.js';
 import type { ReplicaFailure, ReplicaPage, ReplicaScan } from '../../src/io/messages/peer.js';
 import { CorruptKeys } from '../../src/replica/store/corrupt-keys.js';
 import { HorizonTable } from '../../src/replica/tombstones/horizon-table.js';
@@ -72,7 +72,7 @@ async function recordRead(node: TestReplica, key: Uint8Array): Promise<unknown> 
 
 const { clock } = createVirtualTime();
 const FORGETFUL = new KnownRecords(
-  openMemoryStore(),
+  await memoryStoreOpener().open(),
   { clock, log: silentLog, random: seededRandom(1) },
   SMALL_MEMORY,
   new Trees(),

@@ -2,23 +2,23 @@ import { hash32 } from '../../src/core/records/hash.js';
 import { versionOf } from '../../src/core/records/record.js';
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Welcome } from '../../src/io/messages/link.js';
-import { isReplicaFailure } from '../../src/io/messages/peer.js';
-import type {
-  ApplyAnswer,
-  ApplyCall,
-  ApplySource,
-  Incarnations,
-  Peer,
-  PeerEvents,
-  PingAnswer,
-  PingRequest,
-  PrepareAnswer,
-  PrepareCall,
-  ReadAnswer,
-  ReadCall,
-  ReplicaFailure,
-  ReplicaPage,
-  ReplicaScan,
+import {
+  isReplicaFailure,
+  type ApplyAnswer,
+  type ApplyCall,
+  type ApplySource,
+  type Incarnations,
+  type Peer,
+  type PeerEvents,
+  type PingAnswer,
+  type PingRequest,
+  type PrepareAnswer,
+  type PrepareCall,
+  type ReadAnswer,
+  type ReadCall,
+  type ReplicaFailure,
+  type ReplicaPage,
+  type ReplicaScan,
 } from '../../src/io/messages/peer.js';
 import type { RpcKind, RpcReply, RpcRequest } from '../../src/io/messages/peer-rpcs.js';
 import type { Channel, IncomingCall, NoAnswer } from './channel.js';

@@ -80,9 +80,11 @@ function restart(node: SimNode): void {
 
 function finalize({ node, clock }: SimNode, dead: readonly SimNode[] = []): void {
   const ids = dead.map(({ id }) => id);
-  node?.finalize(ids, clock.monotonicMs() + FINALIZE_TIMEOUT_MS).catch((error: unknown) => {
-    if (!(error instanceof KvError)) throw error;
-  });
+  node?.finalizer
+    .finalize(ids, clock.monotonicMs() + FINALIZE_TIMEOUT_MS)
+    .catch((error: unknown) => {
+      if (!(error instanceof KvError)) throw error;
+    });
 }
 
 function brokenLaw(

@@ -66,7 +66,7 @@ function watching<T>(scene: (stage: Stage, follower: Follower) => Promise<T>): P
 }
 
 function compare(stage: Stage, withinMs = 5_000): Promise<unknown> {
-  return stage.node('n1').antiEntropy.repair(stage.deadlineOn('n1', withinMs));
+  return stage.node('n1').maintenance.antiEntropy.repair(stage.deadlineOn('n1', withinMs));
 }
 
 const undo: (() => void)[] = [];

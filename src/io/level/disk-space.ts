@@ -2,8 +2,7 @@ import { randomBytes } from 'node:crypto';
 import { readdir, rm, statfs, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Space } from '../ports/store.js';
-import { sizeOf } from './file-sizes.js';
-import { bytesOf, logsAmong, tablesAmong, type NumberedFile } from './level-files.js';
+import { sizeOf, bytesOf, logsAmong, tablesAmong, type NumberedFile } from './level-files.js';
 import { liveFilesOf } from './level-manifest.js';
 
 const MIB = 1024 * 1024;

@@ -5,7 +5,7 @@ import { createServer } from 'node:net';
 import { dirname, join, resolve } from 'node:path';
 import { StoreError } from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
-import { sizeOf } from './file-sizes.js';
+import { sizeOf } from './level-files.js';
 import { LevelDB } from './level-database.js';
 import { attempt, storeErrorOf } from './level-error.js';
 

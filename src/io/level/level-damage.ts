@@ -1,7 +1,6 @@
 import { readdir, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { sizeOf } from './file-sizes.js';
-import { bytesOf, fileName, logsAmong, tablesAmong } from './level-files.js';
+import { sizeOf, bytesOf, fileName, logsAmong, tablesAmong } from './level-files.js';
 import { sizesIn } from './level-parts.js';
 
 const DATA_FILE = /^\d+\.(?:ldb|sst|log)$/;

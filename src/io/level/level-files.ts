@@ -1,6 +1,6 @@
-import { open, readdir } from 'node:fs/promises';
+import { readdir, stat } from 'node:fs/promises';
 import { join } from 'node:path';
-import { sizeOf } from './file-sizes.js';
+import { withFile } from '../sync-folder.js';
 
 /** A log or a table. LevelDB numbers its files in the order in which it creates them. */
 export interface NumberedFile {
@@ -39,18 +39,27 @@ export async function newestLog(folder: string): Promise<number> {
 }
 
 /** Files that are gone by now count as empty. */
-export async function bytesOf(folder: string, files: readonly NumberedFile[]): Promise<number> {
-  const sizes = await Promise.all(files.map(({ name }) => sizeOf(join(folder, name))));
+export function bytesOf(folder: string, files: readonly NumberedFile[]): Promise<number> {
+  return sumOfSizes(
+    folder,
+    files.map(({ name }) => name),
+  );
+}
+
+export async function sumOfSizes(folder: string, names: readonly string[]): Promise<number> {
+  const sizes = await Promise.all(names.map((name) => sizeOf(join(folder, name))));
   return sizes.reduce<number>((sum, size) => sum + (size ?? 0), 0);
 }
 
 /** The new length is on disk when this resolves. */
-export async function cutFile(path: string, length: number): Promise<void> {
-  const file = await open(path, 'r+');
-  try {
-    await file.truncate(length);
-    await file.sync();
-  } finally {
-    await file.close();
-  }
+export function cutFile(path: string, length: number): Promise<void> {
+  return withFile(path, 'r+', (file) => file.truncate(length).then(() => file.sync()));
+}
+
+/** Undefined if there is no such file. */
+export function sizeOf(path: string): Promise<number | undefined> {
+  return stat(path).then(
+    ({ size }) => size,
+    () => undefined,
+  );
 }

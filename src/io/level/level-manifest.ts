@@ -32,8 +32,8 @@ type KeyRange = [first: Buffer, last: Buffer];
 interface Edit {
   /** Its end in the manifest. */
   readonly end: number;
-  firstLog: number | undefined;
-  lastSequence: number | undefined;
+  firstLog?: number | undefined;
+  lastSequence?: number | undefined;
   readonly removed: number[];
   readonly added: { readonly number: number; readonly range: KeyRange }[];
 }
@@ -145,13 +145,7 @@ function filesAfter(edits: readonly Edit[]): LiveFiles {
 /** The edits up to the first that is incomplete or changed. */
 function editsOf(manifest: Buffer): Edit[] {
   return Array.from(readLog(manifest), ({ pieces, end }) => {
-    const edit: Edit = {
-      end,
-      firstLog: undefined,
-      lastSequence: undefined,
-      removed: [],
-      added: [],
-    };
+    const edit: Edit = { end, removed: [], added: [] };
     for (const reader = new FieldReader(Buffer.concat(pieces)); !reader.isAtEnd;) {
       const tag = reader.varint();
       const numbers: number[] = [];

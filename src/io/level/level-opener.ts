@@ -4,13 +4,12 @@ import { silentLog, type Log } from '../ports/log.js';
 import { StoreError, type Store, type StoreOpener } from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
 import { freeBytes, makeRoom } from './disk-space.js';
-import { sizeOf } from './file-sizes.js';
+import { sizeOf, tablesAmong } from './level-files.js';
 import { lockFolder, type FolderLock } from './folder-lock.js';
 import { keepLogs, releaseLogs, wereReplayed } from './kept-logs.js';
 import { findCutTable, hasLostCurrent, removeUnfinished } from './level-damage.js';
 import { LevelDB, type Database } from './level-database.js';
 import { attempt } from './level-error.js';
-import { tablesAmong } from './level-files.js';
 import { inspectLogs } from './level-log.js';
 import { finishRename, liveFilesOf } from './level-manifest.js';
 import { LevelStore, SMALL_BUFFER_BYTES } from './level-store.js';
@@ -117,15 +116,8 @@ export async function openLevelStore(
         await orderVersions(folder, database, log);
         await markOrdered(folder);
       }
-      const store = new LevelStore({
-        folder,
-        database,
-        writeBufferBytes,
-        log,
-        onDamage,
-        onFull,
-        onClosed,
-      });
+      const events = { onDamage, onFull, onClosed };
+      const store = new LevelStore({ folder, database, writeBufferBytes, log, ...events });
       await store.space.measure({ trim: true });
       if (!isChecked) await store.checkInBackground();
       return store;

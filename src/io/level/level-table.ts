@@ -1,6 +1,7 @@
-import { open, rename, writeFile, type FileHandle } from 'node:fs/promises';
+import { rename, writeFile, type FileHandle } from 'node:fs/promises';
 import { crc32c, findFlippedBit, masked } from './crc32c.js';
 import { FieldReader } from './field-reader.js';
+import { withFile } from '../sync-folder.js';
 
 // A table of LevelDB (doc/table_format.md) is a row of blocks, each followed by its type and a CRC.
 // The footer says where two of them are, and these two list the others. LevelDB checks no CRC, and
@@ -231,18 +232,5 @@ async function read(
   } catch (error) {
     if (UNREADABLE.has((error as NodeJS.ErrnoException).code ?? '')) return undefined;
     throw error;
-  }
-}
-
-async function withFile<T>(
-  path: string,
-  flags: string,
-  use: (file: FileHandle) => Promise<T>,
-): Promise<T> {
-  const file = await open(path, flags);
-  try {
-    return await use(file);
-  } finally {
-    await file.close();
   }
 }

@@ -1,7 +1,7 @@
 import { copyFile, link, mkdir, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { systemClock } from '../ports/clock.js';
-import { sumOfSizes } from './file-sizes.js';
+import { sumOfSizes } from './level-files.js';
 import { syncFolder } from '../sync-folder.js';
 
 /** A damaged store that was moved to a folder of its own, and is kept for people to inspect. */
@@ -39,8 +39,8 @@ export async function unmarkDamaged(folder: string): Promise<void> {
 }
 
 /** The size of the store in the folder, without stores that were set aside. */
-export function levelBytes(folder: string): Promise<number> {
-  return sumOfSizes(folder, (name) => LEVELDB_FILE.test(name));
+export async function levelBytes(folder: string): Promise<number> {
+  return sumOfSizes(folder, await levelFiles(folder));
 }
 
 /**
@@ -103,7 +103,7 @@ export async function listSetAside(folder: string): Promise<readonly SetAsideSto
         folder: path,
         atMs: Date.parse(`${day}T${hour}:${minute}:${second}`),
         reason: (await readFile(join(path, REASON_NAME), 'utf8').catch(() => '')).trim(),
-        bytes: await sumOfSizes(path, () => true),
+        bytes: await sumOfSizes(path, await readdir(path)),
       };
     }),
   );

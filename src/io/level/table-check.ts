@@ -2,8 +2,7 @@ import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Log } from '../ports/log.js';
 import { StoreError } from '../ports/store.js';
-import { sizeOf } from './file-sizes.js';
-import { bytesOf, type NumberedFile } from './level-files.js';
+import { sizeOf, bytesOf, type NumberedFile } from './level-files.js';
 import { checkTable, correctTable } from './level-table.js';
 
 // Every start checks all tables, because LevelDB takes damaged bytes for data, or dies of them. A

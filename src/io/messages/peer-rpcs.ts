@@ -302,7 +302,7 @@ export interface Progress {
 }
 
 /** How a node identifies itself. */
-interface Introduced extends Progress {
+export interface Introduced extends Progress {
   /** What this node remembers of the other one. Absent: nothing. */
   readonly remembers?: Progress;
   /**

@@ -3,6 +3,7 @@ import type { Rumour } from '../../core/cluster/membership.js';
 import type { Version } from '../../core/records/version.js';
 import type { RpcKind, RpcReply, RpcRequest } from './peer-rpcs.js';
 import type { LatencyEstimate } from '../../core/load/latency.js';
+import { NO_BYTES } from '../../core/bytes.js';
 
 /**
  * A replica, as a coordinator sees it: the node itself, another node, or a simulated one. To save
@@ -192,6 +193,17 @@ export interface ReplicaFailure {
    * version that the next ballot must exceed, 16 bytes.
    */
   readonly promised?: Uint8Array;
+}
+
+/** {@link Peer.read} as a promise, for callers that are not on the hot path. */
+export function readFrom(
+  peer: Peer,
+  part: 'record' | 'header',
+  call: Omit<ReadCall, 'traceparent' | 'onRead'>,
+): Promise<ReadAnswer> {
+  return new Promise((resolve) => {
+    peer.read({ ...call, traceparent: NO_BYTES, onRead: (_, answer) => resolve(answer) }, 0, part);
+  });
 }
 
 export function isReplicaFailure(answer: { readonly kind: string }): answer is ReplicaFailure {

@@ -139,3 +139,20 @@ export class StoreError extends Error {
     super(message, options);
   }
 }
+
+/** What the cursor finds, at most `count` entries at a time. Closes it however the loop ends. */
+export async function* pagesOf(cursor: StoreCursor, count: number) {
+  try {
+    for (let page; (page = await cursor.next(count)).length > 0;) yield page;
+  } finally {
+    await cursor.close();
+  }
+}
+
+export async function firstPageOf(
+  cursor: StoreCursor,
+  count: number,
+): Promise<readonly StoreEntry[]> {
+  for await (const page of pagesOf(cursor, count)) return page;
+  return [];
+}

@@ -6,7 +6,7 @@ import { sleep } from '../../io/ports/timers.js';
 import type { DialogueEnd } from './dialogue.js';
 import type { ExchangeProgress, ExchangeResult } from './exchange.js';
 import type { ExchangeTurns } from './exchange-turns.js';
-import { createLoop, type Part } from '../loop.js';
+import { Loop, jittered } from '../loop.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
 import type { ChangeBuffer } from '../../replica/commit/change-buffer.js';
 
@@ -23,8 +23,6 @@ const SOONEST = 0.05;
 const SOON = 0.3;
 /** Longest pause of an operator's repair before it asks a busy peer again. */
 const BUSY_PAUSE_MS = 500;
-/** An interval varies by up to this part, so that nodes do not compare at the same time. */
-const JITTER = 0.1;
 
 export interface AntiEntropyOptions extends SystemPorts {
   readonly turns: ExchangeTurns;
@@ -59,39 +57,11 @@ export interface PeerComparison {
   readonly partitionsDiffering: number;
 }
 
-/** Totals since the start of the node. */
-export interface AntiEntropyTotals {
-  /** Comparisons that were completed. */
-  readonly rounds: number;
-  readonly pulled: number;
-  readonly pushed: number;
-  readonly bytesSent: number;
-  readonly bytesReceived: number;
-  /** Bytes of all records that were copied, in both directions. */
-  readonly bytesRepaired: number;
-}
-
 /** What an operator's repair found with one peer. */
 export interface RepairReport {
   readonly nodeId: string;
   /** Undefined if the peer was not connected. */
   readonly result: ExchangeResult | undefined;
-}
-
-export interface AntiEntropy extends Part {
-  /** The peer has connected. It may have missed writes, so it is compared soon. */
-  connected(nodeId: string): void;
-  /**
-   * Compares with every member now, one after another. A busy one is asked again until the
-   * deadline.
-   */
-  repair(
-    deadlineMs: number,
-    onProgress?: (nodeId: string, progress: ExchangeProgress) => void,
-    signal?: AbortSignal,
-  ): Promise<readonly RepairReport[]>;
-  readonly peers: readonly PeerComparison[];
-  readonly totals: AntiEntropyTotals;
 }
 
 const NEVER: Omit<PeerComparison, 'nodeId'> = {
@@ -109,10 +79,10 @@ const NEVER: Omit<PeerComparison, 'nodeId'> = {
  * (push and pull of Demers et al. 1987). Each interval takes the next connected peer. One that has
  * just connected or was busy comes sooner.
  */
-export function createAntiEntropy(options: AntiEntropyOptions): AntiEntropy {
-  const { turns, clock, timers, random, tempo, log, serving, isCatchingUp } = options;
-  const comparisons = new Map<string, PeerComparison>();
-  const totals = {
+export class AntiEntropy extends Loop<AntiEntropyOptions> {
+  protected readonly name = 'comparing with the other replicas';
+  /** Since the start of the node. `rounds` are complete comparisons; `bytesRepaired` go both ways. */
+  readonly totals = {
     rounds: 0,
     pulled: 0,
     pushed: 0,
@@ -120,54 +90,108 @@ export function createAntiEntropy(options: AntiEntropyOptions): AntiEntropy {
     bytesReceived: 0,
     bytesRepaired: 0,
   };
+  readonly #comparisons = new Map<string, PeerComparison>();
   /** Peers that are compared before the others, in order. */
-  const urgent = new Set<string>();
-  let wasUrgent = false;
-  let after = '';
+  readonly #urgent = new Set<string>();
+  #wasUrgent = false;
+  #after = '';
 
-  const soonMs = (): number =>
-    tempo.antiEntropyMs * (SOONEST + (SOON - SOONEST) * random.fraction());
-  const intervalMs = (): number => tempo.antiEntropyMs * (1 + JITTER * (2 * random.fraction() - 1));
+  protected pauseMs(): number {
+    const { tempo, random } = this.options;
+    return this.#urgent.size > 0 ? this.#soonMs() : jittered(tempo.antiEntropyMs, random);
+  }
+
+  protected async work(signal: AbortSignal): Promise<void> {
+    const { serving, clock } = this.options;
+    const peer = serving() ? this.#next() : undefined;
+    if (peer === undefined) return;
+    const { end } = await this.#compare(peer, clock.monotonicMs() + ROUND_MS, undefined, signal);
+    if (end === 'busy' || end === 'late') this.#urgent.add(peer.nodeId);
+  }
+
+  get peers(): readonly PeerComparison[] {
+    return this.options.peers().map(({ nodeId }) => this.#lastWith(nodeId));
+  }
+
+  /** The peer has connected. It may have missed writes, so it is compared soon. */
+  connected(nodeId: string): void {
+    this.#urgent.add(nodeId);
+    this.restartPause();
+  }
+
+  /** Compares with every member now, in turn. A busy one is asked again until the deadline. */
+  async repair(
+    deadlineMs: number,
+    onProgress?: (nodeId: string, progress: ExchangeProgress) => void,
+    signal?: AbortSignal,
+  ): Promise<readonly RepairReport[]> {
+    const { peers, sharedWith, timers } = this.options;
+    const reports: RepairReport[] = [];
+    for (const peer of peers()) {
+      const { nodeId } = peer;
+      if (countPartitions(sharedWith(nodeId)) === 0) continue;
+      let result: ExchangeResult | undefined;
+      while (peer.connected && (result === undefined || result.end === 'busy')) {
+        if (result !== undefined) await sleep(timers, Math.min(this.#soonMs(), BUSY_PAUSE_MS));
+        const tell = (progress: ExchangeProgress): void => onProgress?.(nodeId, progress);
+        result = await this.#compare(peer, deadlineMs, tell, signal);
+      }
+      reports.push({ nodeId, result });
+    }
+    return reports;
+  }
+
+  #soonMs(): number {
+    const { tempo, random } = this.options;
+    return tempo.antiEntropyMs * (SOONEST + (SOON - SOONEST) * random.fraction());
+  }
+
+  #lastWith(nodeId: string): PeerComparison {
+    return this.#comparisons.get(nodeId) ?? { nodeId, ...NEVER };
+  }
 
   /**
    * The next peer to compare with: an urgent one, or the next by id. The two kinds alternate.
    * Otherwise a peer that is always busy, or that has missed very much, would keep this node from
    * all others.
    */
-  const next = (): Peer | undefined => {
-    const connected = options
-      .peers()
-      .filter((peer) => peer.connected && countPartitions(options.sharedWith(peer.nodeId)) > 0);
-    for (const nodeId of urgent) {
+  #next(): Peer | undefined {
+    const { peers, sharedWith, isCatchingUp } = this.options;
+    const connected = peers().filter(
+      (peer) => peer.connected && countPartitions(sharedWith(peer.nodeId)) > 0,
+    );
+    for (const nodeId of this.#urgent) {
       // It becomes urgent again when it reconnects.
-      if (connected.every((peer) => peer.nodeId !== nodeId)) urgent.delete(nodeId);
+      if (connected.every((peer) => peer.nodeId !== nodeId)) this.#urgent.delete(nodeId);
     }
     const able = connected
       .filter(({ nodeId }) => !isCatchingUp(nodeId))
       .sort((a, b) => (a.nodeId < b.nodeId ? -1 : 1));
-    if (!wasUrgent) {
-      for (const nodeId of urgent) {
+    if (!this.#wasUrgent) {
+      for (const nodeId of this.#urgent) {
         const peer = able.find((one) => one.nodeId === nodeId);
         if (peer === undefined) continue;
-        wasUrgent = true;
+        this.#wasUrgent = true;
         return peer;
       }
     }
-    wasUrgent = false;
-    const inTurn = able.find(({ nodeId }) => nodeId > after) ?? able[0];
-    after = inTurn?.nodeId ?? after;
+    this.#wasUrgent = false;
+    const inTurn = able.find(({ nodeId }) => nodeId > this.#after) ?? able[0];
+    this.#after = inTurn?.nodeId ?? this.#after;
     return inTurn;
-  };
+  }
 
-  const compare = async (
+  async #compare(
     peer: Peer,
     deadlineMs: number,
     onProgress?: (progress: ExchangeProgress) => void,
     signal?: AbortSignal,
-  ): Promise<ExchangeResult> => {
+  ): Promise<ExchangeResult> {
+    const { options } = this;
+    const { turns, clock } = options;
     const { nodeId } = peer;
-    urgent.delete(nodeId);
-    const before = comparisons.get(nodeId) ?? { nodeId, ...NEVER };
+    this.#urgent.delete(nodeId);
+    const before = this.#lastWith(nodeId);
     const epoch = options.changes?.watched;
     const beganMs = clock.monotonicMs();
     let theirs: BufferPosition | undefined;
@@ -177,21 +201,23 @@ export function createAntiEntropy(options: AntiEntropyOptions): AntiEntropy {
       ...(epoch && { exact: true, onPosition: (told: BufferPosition) => void (theirs = told) }),
       deadlineMs,
       busy: options.busy,
-      ...(signal === undefined ? {} : { signal }),
-      onProgress(progress) {
+      signal,
+      onProgress: (progress) => {
         const partitionsDiffering = progress.partitions - progress.done;
-        comparisons.set(nodeId, { ...before, partitionsDiffering });
+        this.#comparisons.set(nodeId, { ...before, partitionsDiffering });
         onProgress?.(progress);
       },
     });
-    note(nodeId, before, result);
+    this.#note(nodeId, before, result);
     const counts = result.reason === undefined && result.partitionsLeft === 0;
     if (epoch !== undefined && counts && peers === options.peers())
       await options.changes?.compared(epoch, nodeId, beganMs, theirs);
     return result;
-  };
+  }
 
-  const note = (nodeId: string, before: PeerComparison, result: ExchangeResult): void => {
+  #note(nodeId: string, before: PeerComparison, result: ExchangeResult): void {
+    const { clock, log } = this.options;
+    const { totals } = this;
     const { end, reason, durationMs, bytesSent, bytesReceived, partitionsLeft } = result;
     let differing = 0;
     for (const found of result.differences) {
@@ -205,10 +231,10 @@ export function createAntiEntropy(options: AntiEntropyOptions): AntiEntropy {
     if (end === 'complete') totals.rounds += 1;
     // A peer that was busy has told nothing about differences.
     if (end === 'busy' || end === 'stopped') {
-      comparisons.set(nodeId, before);
+      this.#comparisons.set(nodeId, before);
       return;
     }
-    comparisons.set(nodeId, {
+    this.#comparisons.set(nodeId, {
       nodeId,
       endedWallMs: clock.wallMs(),
       durationMs,
@@ -219,11 +245,8 @@ export function createAntiEntropy(options: AntiEntropyOptions): AntiEntropy {
       partitionsDiffering:
         end === 'complete' ? partitionsLeft : Math.max(partitionsLeft, before.partitionsDiffering),
     });
-    if (
-      reason !== before.reason &&
-      (end === 'failed' || end === 'complete') &&
-      reason !== undefined
-    ) {
+    const isNews = reason !== undefined && reason !== before.reason;
+    if (isNews && (end === 'failed' || end === 'complete')) {
       const what = end === 'failed' ? 'failed' : 'skipped a part';
       log.warn(
         { event: 'repair.incomplete', peer: nodeId, reason },
@@ -239,48 +262,5 @@ export function createAntiEntropy(options: AntiEntropyOptions): AntiEntropy {
         `repaired: ${differing} keys differed from ${nodeId}`,
       );
     }
-  };
-
-  const rounds = createLoop({
-    name: 'comparing with the other replicas',
-    everyMs: () => (urgent.size > 0 ? soonMs() : intervalMs()),
-    async work(signal) {
-      const peer = serving() ? next() : undefined;
-      if (peer === undefined) return;
-      const { end } = await compare(peer, clock.monotonicMs() + ROUND_MS, undefined, signal);
-      if (end === 'busy' || end === 'late') urgent.add(peer.nodeId);
-    },
-    timers,
-    log,
-  });
-
-  return {
-    connected(nodeId) {
-      urgent.add(nodeId);
-      rounds.restartPause();
-    },
-
-    async repair(deadlineMs, onProgress, signal) {
-      const reports: RepairReport[] = [];
-      for (const peer of options.peers()) {
-        const { nodeId } = peer;
-        if (countPartitions(options.sharedWith(nodeId)) === 0) continue;
-        let result: ExchangeResult | undefined;
-        while (peer.connected && (result === undefined || result.end === 'busy')) {
-          if (result !== undefined) await sleep(timers, Math.min(soonMs(), BUSY_PAUSE_MS));
-          const tell = (progress: ExchangeProgress): void => onProgress?.(nodeId, progress);
-          result = await compare(peer, deadlineMs, tell, signal);
-        }
-        reports.push({ nodeId, result });
-      }
-      return reports;
-    },
-
-    get peers() {
-      return options.peers().map(({ nodeId }) => comparisons.get(nodeId) ?? { nodeId, ...NEVER });
-    },
-    totals,
-    start: () => rounds.start(),
-    stop: () => rounds.stop(),
-  };
+  }
 }

@@ -12,6 +12,7 @@ import type { Dialogue, Unreadable } from './dialogue.js';
 import { keyDifferences, type KeyDifferences, type ListedKeys } from './key-difference.js';
 import { differingPartitions, differingSegments, type DifferingPartitions } from './tree-walk.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
+import { forEachAtOnce } from '../loop.js';
 
 /**
  * Partitions whose hash trees are compared at the same time. Each takes a few round trips and
@@ -72,7 +73,7 @@ export async function compareReplicas(
   if (dialogue.over) return;
   options.onPartitions(segments.size);
   const atOnce = dialogue.busy ? BUSY_PARTITIONS_AT_ONCE : PARTITIONS_AT_ONCE;
-  await forEach([...segments], atOnce, async ([partition, differing]) => {
+  await forEachAtOnce([...segments], atOnce, async ([partition, differing]) => {
     await compareSegments(dialogue, partition, differing, options);
     if (!dialogue.over) options.onDone(partition);
   });
@@ -88,7 +89,7 @@ async function segmentsOf(
   { exact }: ComparisonOptions,
 ): Promise<DifferingSegments> {
   const found: DifferingSegments = new Map();
-  await forEach(partitions, LOOKS_AT_ONCE, async (partition) => {
+  await forEachAtOnce(partitions, LOOKS_AT_ONCE, async (partition) => {
     const segments = await differingSegments(dialogue, partition, exact);
     if (segments !== undefined && segments.length > 0) found.set(partition, segments);
   });
@@ -186,17 +187,4 @@ function isSound(reply: KeysReply, asked: number): boolean {
     reply.keys.length === reply.headers.length &&
     reply.headers.every((header) => header.length === HEADER_BYTES)
   );
-}
-
-/** Calls `act` for each item, several at once. Resolves when all are finished. */
-async function forEach<T>(
-  items: readonly T[],
-  atOnce: number,
-  act: (item: T) => Promise<void>,
-): Promise<void> {
-  let next = 0;
-  const work = async (): Promise<void> => {
-    while (next < items.length) await act(items[next++] as T);
-  };
-  await Promise.all(Array.from({ length: Math.min(atOnce, items.length) }, work));
 }

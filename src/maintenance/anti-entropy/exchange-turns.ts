@@ -68,8 +68,8 @@ export class ExchangeTurns {
   ): Promise<T> {
     await before;
     const current = new AbortController();
-    this.#current = current;
     const onAbort = (): void => current.abort();
+    this.#current = current;
     signal?.addEventListener('abort', onAbort);
     if (this.#stopped || signal?.aborted === true) onAbort();
     const end = this.options.begin();

@@ -51,7 +51,7 @@ export interface ExchangeOptions {
    * (pace.ts). Default: never.
    */
   readonly busy?: () => boolean;
-  readonly signal?: AbortSignal;
+  readonly signal?: AbortSignal | undefined;
   /** Called with the position of the peer's change buffer at the start, if the peer reports one. */
   readonly onPosition?: ((theirs: BufferPosition) => void) | undefined;
   /** Called for each key that differs, before it is copied. */
@@ -107,26 +107,11 @@ export async function exchange(
   const startedMs = clock.monotonicMs();
   const pace = new Pace(clock, timers, options.busy ?? (() => false), REST_SHARE);
   const { deadlineMs, signal } = options;
-  const from = self.nodeId;
-  const dialogue = new Dialogue({
-    placementVersion: ports.placementVersion(),
-    from,
-    takes: options.copies === 'pull',
-    self,
-    peer,
-    clock,
-    timers,
-    pace,
-    deadlineMs,
-    signal,
-  });
+  const shared = { self, peer, clock, timers, pace, placementVersion: ports.placementVersion() };
+  const takes = options.copies === 'pull';
+  const dialogue = new Dialogue({ ...shared, from: self.nodeId, takes, deadlineMs, signal });
   const copies = new CopyWindow({
-    self,
-    peer,
-    clock,
-    timers,
-    placementVersion: ports.placementVersion(),
-    pace,
+    ...shared,
     traffic: dialogue.traffic,
     onFailure: (nodeId, failure) => dialogue.fail(nodeId, failure),
   });

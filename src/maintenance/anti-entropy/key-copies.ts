@@ -1,18 +1,17 @@
-import { NO_BYTES } from '../../core/bytes.js';
 import { isAtOrBelow, NO_HORIZON } from '../../core/records/horizon.js';
 import { hash32 } from '../../core/records/hash.js';
 import { partitionOf, type Placement } from '../../core/cluster/placement.js';
 import { compareRecords, isBareTombstone } from '../../core/records/record.js';
 import type { Clock } from '../../io/ports/clock.js';
-import type { Peer, ReadAnswer, ReadCall } from '../../io/messages/peer.js';
+import { readFrom, type Peer, type ReadAnswer } from '../../io/messages/peer.js';
 
 const READS_AT_ONCE = 64;
 
-const NOT_CONNECTED: ReadAnswer = {
+const NOT_CONNECTED = {
   kind: 'unreachable',
   code: 'UNAVAILABLE',
   message: 'not connected',
-};
+} as const;
 
 export interface KeyReadPorts {
   readonly placement: () => Placement;
@@ -66,14 +65,11 @@ async function readKey(
   const keyHash = hash32(key);
   const partition = partitionOf(keyHash);
   const { version: placementVersion, members, preference } = placement();
-  const read = (node: string): Promise<KeyCopy> =>
-    new Promise((resolve) => {
-      const onRead: ReadCall['onRead'] = (_, answer) => resolve({ node, answer });
-      const call = { key, keyHash, deadlineMs, placementVersion, traceparent: NO_BYTES, onRead };
-      const peer = peerOf(node);
-      if (peer === undefined) resolve({ node, answer: NOT_CONNECTED });
-      else peer.read(call, 0, 'header');
-    });
+  const call = { key, keyHash, deadlineMs, placementVersion };
+  const read = async (node: string): Promise<KeyCopy> => {
+    const peer = peerOf(node);
+    return { node, answer: peer ? await readFrom(peer, 'header', call) : NOT_CONNECTED };
+  };
   const nodes = (preference[partition] as readonly number[]).map((index) => members[index]?.id);
   return { key, partition, copies: await Promise.all(nodes.map((id) => read(id as string))) };
 }

@@ -11,10 +11,8 @@ import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import type { Tempo } from '../../core/tempo.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
-import type { Blocked } from '../blocked.js';
-import { createLoop, untilAborted, type Part } from '../loop.js';
+import { untilAborted, Task, Loop, type Blocked } from '../loop.js';
 import type { Rebuild } from './rebuild.js';
-import { Signal } from '../signal.js';
 
 const TIMEOUT_MS = 5_000;
 /** Upper bound on a pause, in case an event was missed. */
@@ -47,7 +45,7 @@ export interface BootstrapOptions extends Omit<SystemPorts, 'random'> {
  * Decides when the replica may serve: at its start, and after a data loss. core/cluster/replica-groups.ts
  * explains which members it must hear first, and why they are enough.
  */
-export class Bootstrap implements Part {
+export class Bootstrap extends Task<BootstrapOptions> {
   /** Whether a member has said that the first member list may be outdated. */
   #heardOfChange = false;
   /** The state that each member last reported. */
@@ -58,37 +56,22 @@ export class Bootstrap implements Part {
   readonly #nameClashes = new Map<string, string>();
   /** The members that the log last said it waits for. */
   #awaited = '';
-  readonly #wake: Signal;
-  readonly #abort = new AbortController();
-  readonly #saving: Part;
-  #running: Promise<void> = Promise.resolve();
+  readonly #saver = new MemorySaver(this.options);
 
-  constructor(private readonly options: BootstrapOptions) {
-    const { timers, tempo, log } = options;
-
-    this.#wake = new Signal(timers);
-    this.#saving = createLoop({
-      name: 'noting on disk what was heard of the other members',
-      everyMs: tempo.gossipMs,
-      work: () => this.#saveWhatWasLearnt(),
-      timers,
-      log,
-    });
+  override start(): void {
+    this.#saver.start();
+    super.start();
   }
 
-  start(): void {
-    this.#saving.start();
-    this.#running = this.#run().catch((error: unknown) => {
-      if (this.#stopped) return;
-      const { log } = this.options;
-      log.error({ event: 'replica.stuck', err: error }, 'the replica cannot be brought to serve');
-    });
+  override async stop(): Promise<void> {
+    await Promise.all([super.stop(), this.#saver.stop()]);
   }
 
-  async stop(): Promise<void> {
-    this.#abort.abort();
-    this.#wake.raise();
-    await Promise.all([this.#saving.stop(), this.#running]);
+  protected failed(err: unknown): void {
+    this.options.log.error(
+      { event: 'replica.stuck', err },
+      'the replica cannot be brought to serve',
+    );
   }
 
   /** A member has answered an introduction. */
@@ -98,26 +81,21 @@ export class Bootstrap implements Part {
     this.#nameClashes.delete(nodeId);
     this.#heardOfChange ||= reply.listVersion !== undefined;
     this.options.replica.servingState.heard(nodeId, reply.remembers);
-    this.#wake.raise();
+    this.wake.raise();
   }
 
   /** A member has refused this node, perhaps because another one has its name. */
   refused(nodeId: string, { code, message }: ReplicaFailure): void {
     if (code === 'LOCKED') this.#nameClashes.set(nodeId, message);
-    this.#wake.raise();
+    this.wake.raise();
   }
 
-  /** The state of the replica has changed. */
-  changed(): void {
-    this.#wake.raise();
-  }
-
-  async #run(): Promise<void> {
+  protected async run(): Promise<void> {
     const { servingState } = this.options.replica;
-    while (!this.#stopped) {
+    while (!this.signal.aborted) {
       if (servingState.state === 'serving') {
         this.#knowsCluster();
-        await this.#wake.wait(POLL_MS);
+        await this.wake.wait(POLL_MS);
       } else if (servingState.state === 'waiting' && !servingState.isNew) await this.#awaitPeers();
       else if (this.#hasChanged) await this.#rejoin();
       else if (servingState.isNew) await this.#join();
@@ -125,12 +103,8 @@ export class Bootstrap implements Part {
     }
   }
 
-  get #groups(): readonly ReplicaGroup[] {
-    return this.options.groups();
-  }
-
   get #others(): readonly string[] {
-    return [...new Set(this.#groups.flatMap(({ others }) => others))];
+    return [...new Set(this.options.groups().flatMap(({ others }) => others))];
   }
 
   get #hasChanged(): boolean {
@@ -142,15 +116,11 @@ export class Bootstrap implements Part {
     const { servingState } = this.options.replica;
     const { incarnation } = servingState;
     if (await this.#isBlocked()) return;
-    const obstacle = await this.options.rejoin(this.#abort.signal);
+    const obstacle = await this.options.rejoin(this.signal);
     if (servingState.incarnation !== incarnation) return;
     if (obstacle === undefined) return this.#serve();
     servingState.explain(obstacle.blocked);
-    await this.#wake.wait(PAUSE_MS);
-  }
-
-  get #stopped(): boolean {
-    return this.#abort.signal.aborted;
+    await this.wake.wait(PAUSE_MS);
   }
 
   /** True, after a wait, while another node serves under this node's name. */
@@ -160,7 +130,7 @@ export class Bootstrap implements Part {
     this.options.replica.servingState.explain(
       `${clash[0]} refuses it: ${clash[1]}. Two nodes use this name. Stop the wrong one; if it is the other one, restart this one afterwards`,
     );
-    await this.#wake.wait(POLL_MS);
+    await this.wake.wait(POLL_MS);
     return true;
   }
 
@@ -168,7 +138,7 @@ export class Bootstrap implements Part {
   async #isBlocked(): Promise<boolean> {
     if (await this.#hasNameClash()) return true;
     if (this.#knowsCluster()) return false;
-    await this.#wake.wait(POLL_MS);
+    await this.wake.wait(POLL_MS);
     return true;
   }
 
@@ -194,7 +164,9 @@ export class Bootstrap implements Part {
     const isSure = servingState.state === 'serving';
     const silent = isSure
       ? []
-      : this.#groups.filter((group) => countIn(group.others, met) < witnessesNeeded(group));
+      : this.options
+          .groups()
+          .filter((group) => countIn(group.others, met) < witnessesNeeded(group));
     if (silent.length > 0) {
       this.#explainMissing(namesOf(silent, met));
       return false;
@@ -216,18 +188,18 @@ export class Bootstrap implements Part {
     const { servingState } = replica;
     const startedMs = clock.monotonicMs();
     for (;;) {
-      if (this.#stopped || servingState.state !== 'waiting') return;
+      if (this.signal.aborted || servingState.state !== 'waiting') return;
       if (await this.#hasNameClash()) continue;
       const met = new Set(this.#met.keys());
       const unmet = this.#others.filter((id) => !met.has(id));
-      const isVouchedFor = this.#groups.every(
-        ({ others }) => others.length === 0 || countIn(others, met) > 0,
-      );
+      const isVouchedFor = this.options
+        .groups()
+        .every(({ others }) => others.length === 0 || countIn(others, met) > 0);
       const limitMs = isVouchedFor ? tempo.gossipMs : ALONE_MS;
       const leftMs = startedMs + limitMs - clock.monotonicMs();
       if (unmet.length === 0 || leftMs <= 0) return this.#serve();
       servingState.explain(`it has just started, and waits to hear from ${unmet.join(', ')}`);
-      await this.#wake.wait(leftMs);
+      await this.wake.wait(leftMs);
     }
   }
 
@@ -239,30 +211,32 @@ export class Bootstrap implements Part {
     const { replica } = this.options;
     const { servingState } = replica;
     const recorded = new Set<string>();
-    while (!this.#stopped && !this.#hasChanged && servingState.state === 'waiting') {
+    while (!this.signal.aborted && !this.#hasChanged && servingState.state === 'waiting') {
       if (await this.#isBlocked()) continue;
       // A member that has lost data itself cannot confirm that this node is new.
       const witnesses = new Set(this.#others.filter((id) => hasKeptData(this.#met.get(id))));
-      const silent = this.#groups.filter(
-        (group) => countIn(group.others, witnesses) < witnessesNeeded(group),
-      );
+      const silent = this.options
+        .groups()
+        .filter((group) => countIn(group.others, witnesses) < witnessesNeeded(group));
       if (silent.length > 0) {
         this.#explainMissing(namesOf(silent, witnesses));
-        await this.#wake.wait(POLL_MS);
+        await this.wake.wait(POLL_MS);
         continue;
       }
       await this.#recordAtOthers(recorded);
       if (this.#hasChanged) return;
       if (
-        this.#groups.every((group) => countIn(group.others, recorded) >= recordersNeeded(group))
+        this.options
+          .groups()
+          .every((group) => countIn(group.others, recorded) >= recordersNeeded(group))
       ) {
         await this.#serve();
         continue;
       }
       servingState.explain(
-        `it is new, and waits for ${namesOf(this.#groups, recorded).join(', ')} to record it on disk`,
+        `it is new, and waits for ${namesOf(this.options.groups(), recorded).join(', ')} to record it on disk`,
       );
-      await this.#wake.wait(PAUSE_MS);
+      await this.wake.wait(PAUSE_MS);
     }
   }
 
@@ -288,7 +262,7 @@ export class Bootstrap implements Part {
     const answers = asked.map(async (id) => {
       if (await this.#recordAt(peerOf(id))) recorded.add(id);
     });
-    await untilAborted(Promise.all(answers), this.#abort.signal);
+    await untilAborted(Promise.all(answers), this.signal);
   }
 
   /** Whether the member has this node's incarnation on disk. */
@@ -307,22 +281,22 @@ export class Bootstrap implements Part {
     const { servingState } = replica;
     const { incarnation } = servingState;
     const isCurrent = (): boolean =>
-      !this.#stopped &&
+      !this.signal.aborted &&
       !this.#hasChanged &&
       servingState.state === 'refilling' &&
       servingState.incarnation === incarnation;
     if (!(await this.#settled())) return;
-    const rebuild = this.options.newRebuild(this.#abort.signal);
+    const rebuild = this.options.newRebuild(this.signal);
     const sources = new Set<string>();
     let told = '';
     while (isCurrent()) {
       if (await this.#isBlocked()) continue;
-      const lacking = this.#groups.filter((group) => !rebuilds(group, sources));
+      const lacking = this.options.groups().filter((group) => !rebuilds(group, sources));
       if (lacking.length === 0) {
         const problem = await rebuild.finish();
         if (problem === undefined) return isCurrent() ? this.#serve() : undefined;
         servingState.explain(`${servingState.cause}; ${problem.blocked}, and it tries again`);
-        await this.#wake.wait(PAUSE_MS);
+        await this.wake.wait(PAUSE_MS);
         continue;
       }
       const candidates = [...new Set(lacking.flatMap(({ others }) => others))];
@@ -330,10 +304,10 @@ export class Bootstrap implements Part {
       if (next === undefined) {
         const obstacle = obstacleOf(namesOf(lacking, sources), replica.nodeId, this.#met);
         servingState.explain(`${servingState.cause}; ${obstacle}`);
-        await this.#wake.wait(POLL_MS);
+        await this.wake.wait(POLL_MS);
         continue;
       }
-      const isRecorded = await untilAborted(this.#recordAt(peerOf(next)), this.#abort.signal);
+      const isRecorded = await untilAborted(this.#recordAt(peerOf(next)), this.signal);
       if (!isCurrent()) return;
       const problem = isRecorded
         ? await this.#pull(rebuild, next)
@@ -347,16 +321,15 @@ export class Bootstrap implements Part {
         if (news !== told) log.info({ event: 'replica.waiting', source: next }, news);
         told = news;
         servingState.explain(`${servingState.cause}; ${news}`);
-        await this.#wake.wait(PAUSE_MS);
+        await this.wake.wait(PAUSE_MS);
       }
     }
   }
 
   #pull(rebuild: Pick<Rebuild, 'from' | 'finish'>, source: string): Promise<Blocked | undefined> {
     const { peerOf, sharedWith, replica } = this.options;
-    replica.servingState.explain(
-      `${replica.servingState.cause}; it is being rebuilt from ${source}`,
-    );
+    const { servingState } = replica;
+    servingState.explain(`${servingState.cause}; it is being rebuilt from ${source}`);
     return rebuild.from(peerOf(source) as Peer, sharedWith(source));
   }
 
@@ -367,7 +340,7 @@ export class Bootstrap implements Part {
       if (this.options.replica.incarnation !== incarnation) return;
       await this.options.replica.servingState.serve();
     } catch (error) {
-      await this.#failed(error);
+      await this.#pauseAfter(error);
     }
   }
 
@@ -377,21 +350,29 @@ export class Bootstrap implements Part {
       await this.options.replica.servingState.settle();
       return true;
     } catch (error) {
-      await this.#failed(error);
+      await this.#pauseAfter(error);
       return false;
     }
   }
 
-  async #failed(error: unknown): Promise<void> {
+  async #pauseAfter(error: unknown): Promise<void> {
     if (!(error instanceof KvError)) throw error;
-    if (!this.#stopped) await this.#wake.wait(PAUSE_MS);
+    if (!this.signal.aborted) await this.wake.wait(PAUSE_MS);
+  }
+}
+
+/**
+ * Saves regularly what was heard of others. Each save raises the commit counter, which others
+ * remember. So even without writes, an old copy of the data folder is soon recognized as old.
+ */
+class MemorySaver extends Loop<BootstrapOptions> {
+  protected readonly name = 'noting on disk what was heard of the other members';
+
+  protected pauseMs(): number {
+    return this.options.tempo.gossipMs;
   }
 
-  /**
-   * Saves regularly what was heard of others. Each save raises the commit counter, which others
-   * remember. So even without writes, an old copy of the data folder is soon recognized as old.
-   */
-  async #saveWhatWasLearnt(): Promise<void> {
+  protected async work(): Promise<void> {
     const { memory, introductions, clusterIdentity, features, problem } = this.options.replica;
     if (problem !== undefined) return;
     try {

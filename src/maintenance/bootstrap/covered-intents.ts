@@ -8,7 +8,7 @@ import { KvError } from '../../core/errors.js';
 import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
-import { readStoredRecord } from '../stored-record.js';
+import { readStoredRecord } from '../repair-source.js';
 
 const TIMEOUT_MS = 10_000;
 

@@ -15,8 +15,7 @@ import type { RpcReply } from '../../io/messages/peer-rpcs.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { hexOf } from '../../core/bytes.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
-import { untilAborted, type Part } from '../loop.js';
-import { Signal } from '../signal.js';
+import { untilAborted, Task } from '../loop.js';
 
 const TIMEOUT_MS = 2_000;
 /** Pauses are partly random, so that two proposers do not keep preempting each other. */
@@ -42,57 +41,35 @@ type Votes = RpcReply<'vote-identity'>;
  * over. If it votes later, whoever counts the votes learns of the new incarnation first, and
  * starts again. core/cluster/replica-groups.ts has the same argument for the replicas of a key.
  */
-export class IdentityAgreement implements Part {
-  readonly #wake: Signal;
-  readonly #members: readonly Peer[];
-  readonly #abort = new AbortController();
-  #running: Promise<void> = Promise.resolve();
+export class IdentityAgreement extends Task<AgreementOptions> {
+  readonly #members: readonly Peer[] = [this.options.replica, ...this.options.others];
   #highest = '';
 
-  constructor(private readonly options: AgreementOptions) {
-    this.#wake = new Signal(options.timers);
-    this.#members = [options.replica, ...options.others];
+  protected failed(err: unknown): void {
+    const { log } = this.options;
+    log.error(
+      { event: 'cluster.unidentified', err },
+      'the members cannot agree on a cluster identity',
+    );
   }
 
-  start(): void {
-    this.#running = this.#run().catch((error: unknown) => {
-      if (this.#abort.signal.aborted) return;
-      this.options.log.error(
-        { event: 'cluster.unidentified', err: error },
-        'the members cannot agree on a cluster identity',
-      );
-    });
-  }
-
-  /** More members can be reached than before. */
-  changed(): void {
-    this.#wake.raise();
-  }
-
-  stop(): Promise<void> {
-    this.#abort.abort();
-    this.#wake.raise();
-    return this.#running;
-  }
-
-  async #run(): Promise<void> {
+  protected async run(): Promise<void> {
     const { replica, random } = this.options;
     const { clusterIdentity } = replica;
     let retry = 0;
-    while (!this.#abort.signal.aborted && clusterIdentity.known === '') {
+    while (!this.signal.aborted && clusterIdentity.known === '') {
       if (!this.#hasMajority()) {
-        await this.#wake.wait(PAUSE.maxMs);
+        await this.wake.wait(PAUSE.maxMs);
         continue;
       }
       if ((clusterIdentity.mayVote || (await this.#takeOver())) && (await this.#decide())) return;
-      await this.#wake.wait(backoffMs(PAUSE, retry++, 0.5 + random.fraction()));
+      await this.wake.wait(backoffMs(PAUSE, retry++, 0.5 + random.fraction()));
     }
   }
 
   #hasMajority(): boolean {
-    return (
-      this.#members.filter(({ connected }) => connected).length >= majority(this.#members.length)
-    );
+    const reached = this.#members.filter(({ connected }) => connected);
+    return reached.length >= majority(this.#members.length);
   }
 
   /** Whether the node has heard enough votes of others to vote itself. */
@@ -155,7 +132,7 @@ export class IdentityAgreement implements Part {
   }
 
   #all<T>(answers: readonly Promise<T>[]): Promise<T[]> {
-    return untilAborted(Promise.all(answers), this.#abort.signal);
+    return untilAborted(Promise.all(answers), this.signal);
   }
 
   #learnFrom(votes: readonly Votes[]): boolean {

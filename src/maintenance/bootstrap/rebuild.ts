@@ -1,4 +1,4 @@
-import { NO_BYTES } from '../../core/bytes.js';
+import { NO_BYTES, latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import {
   HORIZON_STATE_BYTES,
@@ -28,19 +28,21 @@ import {
   type Peer,
   type ReplicaFailure,
   type ReplicaPage,
+  type ApplyAnswer,
+  type ApplyCall,
 } from '../../io/messages/peer.js';
-import type { RpcReply } from '../../io/messages/peer-rpcs.js';
+import type { RpcRequest } from '../../io/messages/peer-rpcs.js';
 import { StoreError } from '../../io/ports/store.js';
 import { nextTurn, sleep } from '../../io/ports/timers.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
-import type { Blocked } from '../blocked.js';
+import type { Blocked } from '../loop.js';
 import type { Pace } from '../pace.js';
-import { applyAll } from '../apply-all.js';
 import { exchange, type PartitionDifference } from '../anti-entropy/exchange.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
 import { CoveredIntents } from './covered-intents.js';
 import { IF_DAMAGE_STAYS } from '../record-repair.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
+import { hash32 } from '../../core/records/hash.js';
 
 /**
  * Large enough that the overhead of a page is small, and small enough that the source can serve
@@ -209,11 +211,8 @@ export class Rebuild {
 
   async #readHorizons(source: Peer, partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
     const deadlineMs = this.ports.clock.monotonicMs() + CALL_TIMEOUT_MS;
-    const reply = await source.ask(
-      'horizons',
-      { partitions, placementVersion: this.ports.placementVersion() },
-      deadlineMs,
-    );
+    const request = { partitions, placementVersion: this.ports.placementVersion() };
+    const reply = await source.ask('horizons', request, deadlineMs);
     if (isReplicaFailure(reply)) return reply;
     const heard = partitionsIn(partitions);
     if (reply.horizons.length !== heard.length * HORIZON_STATE_BYTES) return MALFORMED;
@@ -228,11 +227,9 @@ export class Rebuild {
     let after: Uint8Array | undefined = NO_BYTES;
     while (after !== undefined) {
       const deadlineMs = this.ports.clock.monotonicMs() + CALL_TIMEOUT_MS;
-      const reply: RpcReply<'promises'> | ReplicaFailure = await source.ask(
-        'promises',
-        { partitions, after, placementVersion: this.ports.placementVersion() },
-        deadlineMs,
-      );
+      const placementVersion = this.ports.placementVersion();
+      const request: RpcRequest<'promises'> = { partitions, after, placementVersion };
+      const reply = await source.ask('promises', request, deadlineMs);
       if (isReplicaFailure(reply)) return reply;
       for (const [i, ballot] of reply.ballots.entries()) {
         const key = Uint8Array.from(reply.keys[i] as Uint8Array);
@@ -338,7 +335,7 @@ export class Rebuild {
     if (losing === undefined) {
       if (winner !== 'own') return;
       const records = (this.#localOnly[partition] ??= new Map<string, LocalRecord>());
-      const name = Buffer.from(key).toString('latin1');
+      const name = latin1Of(key);
       const local = records.get(name) ?? {
         key: Uint8Array.from(key),
         header: Uint8Array.from(header),
@@ -420,15 +417,45 @@ export class Rebuild {
   }
 
   /** Resolves when all entries are on disk. Returns a failure if there was one. */
-  #applyAll(entries: ReplicaPage['entries']): Promise<ReplicaFailure | undefined> {
-    const { self, clock, placementVersion } = this.ports;
+  async #applyAll(entries: ReplicaPage['entries']): Promise<ReplicaFailure | undefined> {
+    if (entries.length === 0) return undefined;
+    const { self, clock } = this.ports;
     const deadlineMs = clock.monotonicMs() + CALL_TIMEOUT_MS;
-    // This replica's horizons are set aside, so copies need none.
-    const shared = { horizon: NO_HORIZON, deadlineMs, placementVersion: placementVersion() };
-    return applyAll(self, entries, shared);
+    const placementVersion = this.ports.placementVersion();
+    return new Promise((resolve) => {
+      let left = entries.length;
+      let failure: ReplicaFailure | undefined;
+      const onApplied = (_slot: number, answer: ApplyAnswer): void => {
+        if (isReplicaFailure(answer)) failure = answer;
+        if (--left === 0) resolve(failure);
+      };
+      const shared = { deadlineMs, placementVersion, onApplied };
+      for (const { key, record } of entries)
+        self.apply(bareCopy(key, hash32(key), record, shared), 0);
+    });
   }
 }
 
 function blockedBy({ nodeId }: Peer, reason: string): Blocked {
   return { blocked: `${nodeId}: ${reason}` };
+}
+
+/** A copy for a replica that is being filled. It needs no horizon: that replica's are set aside. */
+export function bareCopy(
+  key: Uint8Array,
+  keyHash: number,
+  record: Uint8Array,
+  shared: Pick<ApplyCall, 'deadlineMs' | 'placementVersion' | 'onApplied'>,
+): ApplyCall {
+  return {
+    key,
+    keyHash,
+    record,
+    source: 'copy',
+    horizon: NO_HORIZON,
+    traceparent: NO_BYTES,
+    deadlineMs: shared.deadlineMs,
+    placementVersion: shared.placementVersion,
+    onApplied: shared.onApplied,
+  };
 }

@@ -45,27 +45,6 @@ export interface ClockReading {
   readonly quarantined: boolean;
 }
 
-/** Compares this node's clock with those of its peers, using the pings of gossip. */
-export interface ClockWatch {
-  /**
-   * A peer has just answered a ping that was sent at `sentAtMs` (monotonic clock). The own clock
-   * is evaluated again.
-   */
-  heard(nodeId: string, reading: ClockReading, sentAtMs: number): void;
-  /**
-   * Evaluates the own clock again, without peers that no longer answer. Called about once a second.
-   */
-  evaluate(): void;
-  /**
-   * Whether this node's clock is too far from the median. If so, the node must not coordinate
-   * writes.
-   */
-  quarantined(): boolean;
-  /** The median minus the own clock; 0 if the own clock is as good as any. */
-  offsetMs(): number;
-  peers(): readonly WatchedPeer[];
-}
-
 /**
  * One reading of a peer's wall clock. It is stored relative to this node's monotonic clock. So if
  * this node's wall clock is set, all offsets show it at once.
@@ -86,37 +65,40 @@ interface PeerClock {
   quarantined: boolean;
 }
 
-export function createClockWatch(options: ClockWatchOptions): ClockWatch {
-  const { clock, maxDriftMs, log } = options;
-  const peerClocks = new Map<string, PeerClock>();
-  let health: ClockHealth = { offsetMs: 0, quarantined: false };
+/** Compares this node's clock with those of its peers, using the pings of gossip. */
+export class ClockWatch {
+  readonly #peerClocks = new Map<string, PeerClock>();
+  #health: ClockHealth = { offsetMs: 0, quarantined: false };
   /** The own wall time minus the monotonic time, when the clock was last evaluated. */
-  let evaluatedBaseMs = Number.NaN;
+  #evaluatedBaseMs = Number.NaN;
 
-  const peerClockOf = (nodeId: string): PeerClock => {
-    let peerClock = peerClocks.get(nodeId);
-    if (peerClock === undefined) {
-      peerClock = { samples: [], quarantined: false };
-      peerClocks.set(nodeId, peerClock);
-    }
-    return peerClock;
-  };
+  constructor(private readonly options: ClockWatchOptions) {}
 
-  const ownBaseMs = (): number => clock.wallMs() - clock.monotonicMs();
+  /** A peer has just answered a ping that was sent at `sentAtMs` (monotonic clock). */
+  heard(nodeId: string, { wallMs, quarantined }: ClockReading, sentAtMs: number): void {
+    const { clock } = this.options;
+    if (clock.isShared === true) return;
+    const atMs = clock.monotonicMs();
+    const roundTripMs = atMs - sentAtMs;
+    const sample = { baseMs: wallMs - (sentAtMs + roundTripMs / 2), roundTripMs, atMs };
+    const samples = withSample(this.#peerClocks.get(nodeId)?.samples ?? [], sample);
+    this.#peerClocks.set(nodeId, { samples, quarantined });
+    this.evaluate();
+  }
 
-  const evaluate = (): void => {
+  /** Evaluates the own clock, without peers that no longer answer. Call it about once a second. */
+  evaluate(): void {
+    const { peers, clock, maxDriftMs, log } = this.options;
     const oldestMs = clock.monotonicMs() - FORGET_MS;
-    const baseMs = ownBaseMs();
-    evaluatedBaseMs = baseMs;
+    const baseMs = (this.#evaluatedBaseMs = this.#ownBaseMs);
     const offsets: number[] = [];
-    for (const nodeId of options.peers()) {
-      const peerClock = peerClockOf(nodeId);
-      peerClock.samples = peerClock.samples.filter(({ atMs }) => atMs > oldestMs);
-      const best = bestOf(peerClock.samples);
+    for (const peer of peers().flatMap((nodeId) => this.#peerClocks.get(nodeId) ?? [])) {
+      peer.samples = peer.samples.filter(({ atMs }) => atMs > oldestMs);
+      const best = bestOf(peer.samples);
       if (best !== undefined) offsets.push(provenOffsetMs(best, baseMs));
     }
-    const before = health;
-    health = checkClockHealth(offsets, maxDriftMs);
+    const before = this.#health;
+    const health = (this.#health = checkClockHealth(offsets, maxDriftMs));
     if (before.quarantined === health.quarantined) return;
     // With the sign that the node status uses: positive if this node's clock is ahead.
     const fields = { offsetMs: Math.round(0 - health.offsetMs), maxDriftMs };
@@ -131,38 +113,33 @@ export function createClockWatch(options: ClockWatchOptions): ClockWatch {
         'the clock of this node is right again; it accepts writes from clients',
       );
     }
-  };
+  }
 
-  return {
-    heard(nodeId, { wallMs, quarantined }, sentAtMs) {
-      if (clock.isShared === true) return;
-      const peerClock = peerClockOf(nodeId);
-      const atMs = clock.monotonicMs();
-      const roundTripMs = atMs - sentAtMs;
-      peerClock.quarantined = quarantined;
-      addSample(peerClock, { baseMs: wallMs - (sentAtMs + roundTripMs / 2), roundTripMs, atMs });
-      evaluate();
-    },
-    evaluate,
-    quarantined() {
-      // If the wall clock was set since the last check, it must be evaluated before it stamps a
-      // write.
-      if (Math.abs(ownBaseMs() - evaluatedBaseMs) > maxDriftMs / JUMP_PARTS) evaluate();
-      return health.quarantined;
-    },
-    offsetMs: () => health.offsetMs,
-    peers: () =>
-      options.peers().map((nodeId) => {
-        const { samples, quarantined } = peerClockOf(nodeId);
-        const best = bestOf(samples);
-        return {
-          nodeId,
-          offsetMs: best === undefined ? undefined : best.baseMs - ownBaseMs(),
-          roundTripMs: best?.roundTripMs,
-          quarantined,
-        };
-      }),
-  };
+  /** Whether this node's clock is too far from the median, so that it must coordinate no writes. */
+  quarantined(): boolean {
+    // If the wall clock was set since the last check, it is evaluated before it stamps a write.
+    const jumpMs = Math.abs(this.#ownBaseMs - this.#evaluatedBaseMs);
+    if (jumpMs > this.options.maxDriftMs / JUMP_PARTS) this.evaluate();
+    return this.#health.quarantined;
+  }
+
+  /** The median minus the own clock; 0 if the own clock is as good as any. */
+  offsetMs(): number {
+    return this.#health.offsetMs;
+  }
+
+  peers(): readonly WatchedPeer[] {
+    return this.options.peers().map((nodeId) => {
+      const { samples = [], quarantined = false } = this.#peerClocks.get(nodeId) ?? {};
+      const best = bestOf(samples);
+      const offsetMs = best && best.baseMs - this.#ownBaseMs;
+      return { nodeId, offsetMs, roundTripMs: best?.roundTripMs, quarantined };
+    });
+  }
+
+  get #ownBaseMs(): number {
+    return this.options.clock.wallMs() - this.options.clock.monotonicMs();
+  }
 }
 
 /**
@@ -177,11 +154,11 @@ function provenOffsetMs({ baseMs, roundTripMs }: Sample, ownBaseMs: number): num
 /**
  * Adds a reading, and drops older ones that contradict it: the peer's clock has been set since.
  */
-function addSample(peerClock: PeerClock, sample: Sample): void {
+function withSample(samples: readonly Sample[], sample: Sample): Sample[] {
   const agrees = (older: Sample): boolean =>
     Math.abs(older.baseMs - sample.baseMs) <=
     (older.roundTripMs + sample.roundTripMs) / 2 + SLACK_MS;
-  peerClock.samples = [...peerClock.samples.filter(agrees), sample].slice(-SAMPLES);
+  return [...samples.filter(agrees), sample].slice(-SAMPLES);
 }
 
 function bestOf(samples: readonly Sample[]): Sample | undefined {

@@ -6,7 +6,7 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { Hints } from '../../replica/hints/hints.js';
 import { keyOfMark, type Mark } from '../../replica/hints/hinted-keys.js';
 import { CopyFlow, type Copy, type CopyEnd, type KeyToCopy } from '../copy-flow.js';
-import { createLoop, type Part } from '../loop.js';
+import { Loop } from '../loop.js';
 import { Pace } from '../pace.js';
 
 /** How often hints are tried again that could not be delivered. */
@@ -49,11 +49,6 @@ export interface HintDeliveryOptions extends Omit<SystemPorts, 'random'> {
   readonly busy: () => boolean;
 }
 
-export interface HintDelivery extends Part {
-  /** The node has come back, so its hints are delivered now. */
-  onConnected(nodeId: string): void;
-}
-
 /**
  * Delivers hints as soon as their target can be reached. It sends the record as it is now, with
  * this replica's committed horizon.
@@ -62,43 +57,36 @@ export interface HintDelivery extends Part {
  * in flight follows how it answers (core/load/aimd-window.ts). If this node has requests to serve,
  * delivery rests now and then.
  */
-export function createHintDelivery(options: HintDeliveryOptions): HintDelivery {
-  const { holder, timers, log } = options;
-  const deliveries = new Map<string, TargetDelivery>();
+export class HintDelivery extends Loop<HintDeliveryOptions> {
+  protected readonly name = 'the delivery of hints';
+  readonly #deliveries = new Map<string, TargetDelivery>();
 
-  const deliver = (nodeId: string, isNewConnection: boolean): void => {
-    const peer = options.peerOf(nodeId);
-    if (peer === undefined) {
-      holder.hints.forsake(nodeId);
-      return;
-    }
-    let delivery = deliveries.get(nodeId);
-    if (delivery?.peer !== peer) {
-      delivery = new TargetDelivery(peer, options);
-      deliveries.set(nodeId, delivery);
-    }
-    delivery.start(isNewConnection);
-  };
+  protected pauseMs(): number {
+    return POLL_MS;
+  }
 
-  const looks = createLoop({
-    name: 'the delivery of hints',
-    everyMs: POLL_MS,
-    async work() {
-      for (const nodeId of holder.hints.targets()) deliver(nodeId, false);
-    },
-    timers,
-    log,
-  });
+  protected async work(): Promise<void> {
+    for (const nodeId of this.options.holder.hints.targets()) this.#deliver(nodeId, false);
+  }
 
-  return {
-    onConnected: (nodeId) => deliver(nodeId, true),
-    start: () => looks.start(),
-    stop() {
-      // Records in flight may still be answered.
-      for (const delivery of deliveries.values()) delivery.stop();
-      return looks.stop();
-    },
-  };
+  /** The node has come back, so its hints are delivered now. */
+  onConnected(nodeId: string): void {
+    this.#deliver(nodeId, true);
+  }
+
+  /** Records in flight may still be answered. */
+  override stop(): Promise<void> {
+    for (const delivery of this.#deliveries.values()) delivery.stop();
+    return super.stop();
+  }
+
+  #deliver(nodeId: string, isNewConnection: boolean): void {
+    const peer = this.options.peerOf(nodeId);
+    if (peer === undefined) return this.options.holder.hints.forsake(nodeId);
+    if (this.#deliveries.get(nodeId)?.peer !== peer)
+      this.#deliveries.set(nodeId, new TargetDelivery(peer, this.options));
+    this.#deliveries.get(nodeId)?.start(isNewConnection);
+  }
 }
 
 /** Delivers the hints for one target. */

@@ -1,11 +1,10 @@
-import { KvError } from '../../core/errors.js';
 import { checkKey, type Limits } from '../../core/limits.js';
 import { DONE } from '../../io/messages/peer-rpcs.js';
 import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
-import { refused } from '../../replica/failure.js';
+import { refused, replicaFailureOf } from '../../replica/failure.js';
 import type { Hints } from '../../replica/hints/hints.js';
 import type { RpcHandlers } from '../../replica/membership/rpc-dispatcher.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Keys wait this long, so that several for the same holder and target can be sent together. */
 const BATCH_MS = 10;
@@ -103,13 +102,6 @@ export function answerHintRequests(
       const problem = checkKey(key, limits);
       if (problem !== undefined) return refused('INVALID_ARGUMENT', problem.message);
     }
-    try {
-      await hints.markDurably(target, keys);
-      return DONE;
-    } catch (error) {
-      if (!(error instanceof KvError)) throw error;
-      const kind = error.outcome === 'none' ? 'refused' : 'failed';
-      return { kind, code: error.code, message: error.message };
-    }
+    return hints.markDurably(target, keys).then(() => DONE, replicaFailureOf);
   };
 }

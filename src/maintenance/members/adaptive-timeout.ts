@@ -35,13 +35,9 @@ export class AdaptiveTimeout {
       scan: async (request, deadlineMs) => noted(await source.scan(request, bounded(deadlineMs))),
       read(call, slot, part) {
         const { key, keyHash, placementVersion, traceparent } = call;
-        const deadlineMs = bounded(call.deadlineMs);
         const onRead: ReadCall['onRead'] = (at, answer) => call.onRead(at, noted(answer));
-        source.read(
-          { key, keyHash, placementVersion, traceparent, deadlineMs, onRead },
-          slot,
-          part,
-        );
+        const same = { key, keyHash, placementVersion, traceparent };
+        source.read({ ...same, deadlineMs: bounded(call.deadlineMs), onRead }, slot, part);
       },
       apply: source.apply.bind(source),
       prepare: source.prepare.bind(source),

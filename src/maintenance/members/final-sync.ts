@@ -1,4 +1,3 @@
-import { NO_BYTES } from '../../core/bytes.js';
 import { partitionSetOf } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isSynced } from '../../core/members/sources.js';
@@ -8,11 +7,10 @@ import { isSource } from '../../core/members/partition-states.js';
 import { isAtOrBelow } from '../../core/records/horizon.js';
 import { compareRecords, versionOf } from '../../core/records/record.js';
 import { encodeVersion } from '../../core/records/version.js';
-import type { Peer, ReadAnswer } from '../../io/messages/peer.js';
-import type { Blocked } from '../blocked.js';
+import { readFrom, type Peer } from '../../io/messages/peer.js';
+import { untilAborted, type Blocked } from '../loop.js';
 import { exchange } from '../anti-entropy/exchange.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
-import { untilAborted } from '../loop.js';
 import type { ListExchange } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
 import { AdaptiveTimeout } from './adaptive-timeout.js';
@@ -122,16 +120,8 @@ export class FinalSync {
     const { replica, clock, settle } = this.ports;
     if (isAtOrBelow(header, replica.horizons.of(partitionOf(keyHash)).sealed)) return true;
     const deadlineMs = clock.monotonicMs() + KEY_MS;
-    const call = {
-      key,
-      keyHash,
-      deadlineMs,
-      placementVersion: layout.placement.version,
-      traceparent: NO_BYTES,
-    };
-    const own = await new Promise<ReadAnswer>((resolve) => {
-      replica.read({ ...call, onRead: (_, answer) => resolve(answer) }, 0, 'header');
-    });
+    const placementVersion = layout.placement.version;
+    const own = await readFrom(replica, 'header', { key, keyHash, deadlineMs, placementVersion });
     if (own.kind === 'found' && compareRecords(own.header, header) >= 0) return true;
     await settle(key, encodeVersion(versionOf(header)), deadlineMs);
     return false;

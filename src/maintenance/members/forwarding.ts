@@ -1,11 +1,9 @@
-import { NO_BYTES } from '../../core/bytes.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import type { Layout } from '../../core/members/layout.js';
 import { EVERY_PARTITION, idsOf } from '../../core/members/member-list.js';
-import { NO_HORIZON } from '../../core/records/horizon.js';
-import type { ApplyCall } from '../../io/messages/peer.js';
 import type { HeldKey } from '../../replica/commit/held-key.js';
 import type { MemberPorts } from './member-ports.js';
+import { bareCopy } from '../bootstrap/rebuild.js';
 
 /**
  * While so much is unanswered, nothing more is sent. Each call counts as `CALL_BYTES` more than its
@@ -54,30 +52,21 @@ export class Forwarding {
   readonly #send = (winners: readonly HeldKey[]): void => {
     const { replica, clock, peerOf } = this.ports;
     const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
+    const placementVersion = replica.list.layout.placement.version;
+    const shared = { deadlineMs, placementVersion, onApplied: this.#onApplied };
     for (const { key, keyHash, winner } of winners) {
       for (const id of this.#joining[partitionOf(keyHash)] ?? []) {
         const peer = peerOf(id);
         if (peer?.connected !== true || this.#bytes >= MAX_BYTES) continue;
         const record = winner as Uint8Array;
-        const call: ApplyCall = {
-          key,
-          keyHash,
-          record,
-          source: 'copy',
-          // A replica that copies ahead has set its horizons aside.
-          horizon: NO_HORIZON,
-          deadlineMs,
-          placementVersion: replica.list.layout.placement.version,
-          traceparent: NO_BYTES,
-          onApplied: this.#onApplied,
-        };
+        const call = bareCopy(key, keyHash, record, shared);
         this.#bytes += record.length + CALL_BYTES;
         peer.apply(call, record.length + CALL_BYTES);
       }
     }
   };
 
-  /** The slot of a call is its size. */
+  /** `slot` carries the byte count here, so that this callback can release it. */
   readonly #onApplied = (bytes: number): void => {
     this.#bytes -= bytes;
   };

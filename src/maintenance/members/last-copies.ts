@@ -2,7 +2,7 @@ import type { Layout } from '../../core/members/layout.js';
 import { idsOf } from '../../core/members/member-list.js';
 import { StoreError } from '../../io/ports/store.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
-import type { Blocked } from '../blocked.js';
+import type { Blocked } from '../loop.js';
 
 export const NO_TREES: Blocked = { blocked: 'it is building its hash trees' };
 

@@ -9,7 +9,7 @@ import {
   type MemberList,
 } from '../../core/members/member-list.js';
 import { majority } from '../../core/quorums/consistency.js';
-import type { Blocked } from '../blocked.js';
+import type { Blocked } from '../loop.js';
 import type { ListExchange } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
 

@@ -22,10 +22,7 @@ export type Reports = ReadonlyMap<string, MemberReport>;
 
 /** Spreads the member list, and tells how far each node has come with it. */
 export class ListExchange {
-  readonly #joinRequests = new Map<
-    string,
-    { readonly address: string; readonly untilMs: number }
-  >();
+  readonly #joinRequests = new Map<string, { address: string; untilMs: number }>();
   #problem: string | undefined;
 
   constructor(
@@ -89,11 +86,8 @@ export class ListExchange {
         if (peer?.raw.connected !== true || !layout.has(id)) return;
         // Before its introduction, a node may not know that its folder is an old copy.
         const wasIntroduced = peer.connected;
-        const reply = await this.sync(
-          peer.raw,
-          Infinity,
-          layout.awaits(id) ? TIMEOUT_MS : ABSENT_MS,
-        );
+        const timeoutMs = layout.awaits(id) ? TIMEOUT_MS : ABSENT_MS;
+        const reply = await this.sync(peer.raw, Infinity, timeoutMs);
         if (isReplicaFailure(reply)) return;
         const isReliable = (wasIntroduced && peer.connected) || reply.report.places.length === 0;
         take(id, reply.report, isReliable && reply.version === layout.list.version);
@@ -108,17 +102,10 @@ export class ListExchange {
     const { replica, peerOf, clock } = this.ports;
     const other = peerOf(nodeId);
     if (nodeId !== replica.nodeId && other?.reachable !== true) return undefined;
-    const request = {
-      clusterIdentity: replica.clusterIdentity.known,
-      version: list.version,
-      list,
-      ...ballot,
-    };
-    const reply = await (other?.raw ?? replica).ask(
-      'list-vote',
-      request,
-      clock.monotonicMs() + TIMEOUT_MS,
-    );
+    const clusterIdentity = replica.clusterIdentity.known;
+    const request = { clusterIdentity, version: list.version, list, ...ballot };
+    const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
+    const reply = await (other?.raw ?? replica).ask('list-vote', request, deadlineMs);
     if (isReplicaFailure(reply)) return undefined;
     await this.#receive(reply);
     return reply.votes;
@@ -129,11 +116,9 @@ export class ListExchange {
     const { replica, peerOf, clock } = this.ports;
     const request = { nodeId: replica.nodeId, incarnation: replica.incarnation };
     const asked = ids.flatMap((id) => peerOf(id) ?? []).filter((peer) => peer.reachable);
-    const answers = await Promise.all(
-      asked.map((peer) =>
-        peer.ask('record-incarnation', request, clock.monotonicMs() + TIMEOUT_MS),
-      ),
-    );
+    const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
+    const asking = asked.map((peer) => peer.ask('record-incarnation', request, deadlineMs));
+    const answers = await Promise.all(asking);
     return asked.filter((_, at) => answers[at]?.kind === 'reply').map(({ nodeId }) => nodeId);
   }
 

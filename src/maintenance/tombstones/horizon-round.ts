@@ -17,7 +17,7 @@ import type { LocalReplica } from '../../replica/local-replica.js';
 import type { ExchangeTurns } from '../anti-entropy/exchange-turns.js';
 import type { ExchangeResult } from '../anti-entropy/exchange.js';
 import { HorizonVote } from './horizon-vote.js';
-import { createLoop, untilAborted, type Part } from '../loop.js';
+import { untilAborted, Loop, jittered, forEachAtOnce } from '../loop.js';
 
 /** Partitions that are voted on at the same time. */
 const VOTES_AT_ONCE = 16;
@@ -33,8 +33,6 @@ const ASK_TIMEOUT_MS = 5_000;
  * the second one takes over, and so on.
  */
 const TAKEOVER_ROUNDS = 10;
-/** The interval varies by this part, so that nodes do not act at the same time. */
-const JITTER = 0.1;
 
 export interface HorizonRoundsOptions extends SystemPorts {
   readonly replica: LocalReplica;
@@ -59,11 +57,6 @@ export interface HorizonRoundReport {
   readonly obstacles: readonly string[];
 }
 
-export interface HorizonRounds extends Part {
-  /** Runs a round now. Rejects when the signal is aborted. */
-  run(signal: AbortSignal): Promise<HorizonRoundReport>;
-}
-
 const NOTHING: HorizonRoundReport = { voted: 0, moved: 0, obstacles: [] };
 
 /**
@@ -76,56 +69,47 @@ const NOTHING: HorizonRoundReport = { voted: 0, moved: 0, obstacles: [] };
  * replica moves nothing for a long time, for example because its clock is wrong, the next one
  * takes over. Two votes at once do no harm: the later promise ends the earlier vote.
  */
-export function createHorizonRounds(options: HorizonRoundsOptions): HorizonRounds {
-  const { replica, timers, random, tempo, log } = options;
-  let last = NOTHING;
-  let lastHorizonMs = 0;
+export class HorizonRounds extends Loop<HorizonRoundsOptions> {
+  protected readonly name = 'the round that lets tombstones be dropped';
+  #last = NOTHING;
+  #lastHorizonMs = 0;
 
-  /** Undefined if the clock has not advanced enough for a horizon that was never used before. */
-  const nextHorizon = (): Uint8Array | undefined => {
-    const wallMs = replica.horizons.wallMs - tempo.horizonLagMs;
-    if (wallMs <= lastHorizonMs) return undefined;
-    lastHorizonMs = wallMs;
-    const writer = Buffer.from(replica.writer, 'hex');
-    const writerHi = writer.readUInt32BE(0);
-    return encodeVersion({ wallMs, logical: 0, writerHi, writerLo: writer.readUInt32BE(4) });
-  };
+  protected pauseMs(): number {
+    return jittered(this.options.tempo.horizonEveryMs, this.options.random);
+  }
 
-  const round = async (signal: AbortSignal): Promise<HorizonRoundReport> => {
-    if (options.quarantined() || !replica.trees.ready) return NOTHING;
-    await untilAborted(replica.horizons.dropHidden(), signal);
-    const horizon = nextHorizon();
-    return horizon === undefined ? NOTHING : new HorizonRound(options, horizon, signal).run();
-  };
-
-  /** Logs each new reason once. As long as it lasts, deleted keys keep taking up disk space. */
-  const tellWhyNone = (report: HorizonRoundReport): void => {
-    const isNew = report.obstacles.some((obstacle) => !last.obstacles.includes(obstacle));
-    const message = 'no tombstones can be dropped yet: deleted keys still take up disk space';
-    if (isNew) log.info({ event: 'horizon.waiting', ...report }, message);
-    else log.debug({ ...report }, message);
-  };
-
-  const run = async (signal: AbortSignal): Promise<HorizonRoundReport> => {
-    const report = await round(signal);
-    if (report.moved > 0)
+  /** Runs one round. Rejects when the signal is aborted. */
+  async work(signal: AbortSignal): Promise<HorizonRoundReport> {
+    const report = await this.#round(signal);
+    const { moved, voted, obstacles } = report;
+    const { log } = this.options;
+    const waiting = 'no tombstones can be dropped yet: deleted keys still take up disk space';
+    // Each obstacle is logged once, however long it lasts.
+    const isNew = obstacles.some((obstacle) => !this.#last.obstacles.includes(obstacle));
+    if (moved > 0)
       log.info(
         { event: 'horizon.moved', ...report },
-        `tombstones can be dropped in ${report.moved} partitions`,
+        `tombstones can be dropped in ${moved} partitions`,
       );
-    else if (report.voted > 0) tellWhyNone(report);
-    last = report;
+    else if (voted > 0 && isNew) log.info({ event: 'horizon.waiting', ...report }, waiting);
+    else if (voted > 0) log.debug({ ...report }, waiting);
+    this.#last = report;
     return report;
-  };
+  }
 
-  const rounds = createLoop({
-    name: 'the round that lets tombstones be dropped',
-    everyMs: () => tempo.horizonEveryMs * (1 + JITTER * (2 * random.fraction() - 1)),
-    work: run,
-    timers,
-    log,
-  });
-  return { run, start: () => rounds.start(), stop: () => rounds.stop() };
+  async #round(signal: AbortSignal): Promise<HorizonRoundReport> {
+    const { replica, tempo, quarantined } = this.options;
+    if (quarantined() || !replica.trees.ready) return NOTHING;
+    await untilAborted(replica.horizons.dropHidden(), signal);
+    const wallMs = replica.horizons.wallMs - tempo.horizonLagMs;
+    // No horizon may be used twice.
+    if (wallMs <= this.#lastHorizonMs) return NOTHING;
+    this.#lastHorizonMs = wallMs;
+    const writer = Buffer.from(replica.writer, 'hex');
+    const [writerHi, writerLo] = [writer.readUInt32BE(0), writer.readUInt32BE(4)];
+    const horizon = encodeVersion({ wallMs, logical: 0, writerHi, writerLo });
+    return new HorizonRound(this.options, horizon, signal).run();
+  }
 }
 
 class HorizonRound {
@@ -209,14 +193,9 @@ class HorizonRound {
 
   async #horizonsOf(peer: Peer, partitions: readonly number[]): Promise<readonly HorizonState[]> {
     const deadlineMs = this.options.clock.monotonicMs() + ASK_TIMEOUT_MS;
-    const asked = peer.ask(
-      'horizons',
-      {
-        partitions: partitionSetOf(partitions),
-        placementVersion: this.options.placement().version,
-      },
-      deadlineMs,
-    );
+    const placementVersion = this.options.placement().version;
+    const request = { partitions: partitionSetOf(partitions), placementVersion };
+    const asked = peer.ask('horizons', request, deadlineMs);
     const reply = await untilAborted(asked, this.signal);
     if (isReplicaFailure(reply)) {
       this.#obstacles.add(`${peer.nodeId}: ${reply.message}`);
@@ -274,20 +253,17 @@ class HorizonRound {
     step: (vote: HorizonVote) => Promise<void>,
   ): Promise<HorizonVote[]> {
     const through: HorizonVote[] = [];
-    let next = 0;
-    const work = async (): Promise<void> => {
-      while (next < votes.length && !this.signal.aborted) {
-        const vote = votes[next++] as HorizonVote;
-        try {
-          await step(vote);
-          through.push(vote);
-        } catch (error) {
-          if (!(error instanceof KvError)) throw error;
-          this.#obstacles.add(error.message);
-        }
+    const stepping = forEachAtOnce(votes, VOTES_AT_ONCE, async (vote) => {
+      if (this.signal.aborted) return;
+      try {
+        await step(vote);
+        through.push(vote);
+      } catch (error) {
+        if (!(error instanceof KvError)) throw error;
+        this.#obstacles.add(error.message);
       }
-    };
-    await untilAborted(Promise.all(Array.from({ length: VOTES_AT_ONCE }, work)), this.signal);
+    });
+    await untilAborted(stepping, this.signal);
     return through;
   }
 }
@@ -296,12 +272,8 @@ class HorizonRound {
 function byPeer(votes: readonly HorizonVote[], self: Peer): ReadonlyMap<Peer, number[]> {
   const partitions = new Map<Peer, number[]>();
   for (const { partition, replicas } of votes) {
-    for (const peer of replicas) {
-      if (peer === self) continue;
-      const list = partitions.get(peer);
-      if (list === undefined) partitions.set(peer, [partition]);
-      else list.push(partition);
-    }
+    for (const peer of replicas)
+      if (peer !== self) partitions.set(peer, [...(partitions.get(peer) ?? []), partition]);
   }
   for (const list of partitions.values()) list.sort((a, b) => a - b);
   return partitions;

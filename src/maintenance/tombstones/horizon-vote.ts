@@ -42,8 +42,7 @@ export class HorizonVote {
    * last promise.
    */
   async promise(): Promise<void> {
-    const { partition } = this;
-    const horizon = this.horizon;
+    const { partition, horizon } = this;
     const promises = await this.#all(() => ['promise-horizon', { partition, horizon }]);
     if (promises.some(({ promised }) => compareHorizons(promised, horizon) > 0)) {
       throw new KvError('REFUSED', 'another node is moving the tombstone GC horizon already');
@@ -57,8 +56,7 @@ export class HorizonVote {
    * the others are told to release it.
    */
   async seal(): Promise<void> {
-    const { partition } = this;
-    const horizon = this.horizon;
+    const { partition, horizon } = this;
     try {
       await this.#all((place) => [
         'seal-horizon',
@@ -78,8 +76,7 @@ export class HorizonVote {
    * vote. Until then it behaves the same.
    */
   async commit(): Promise<void> {
-    const { partition } = this;
-    const horizon = this.horizon;
+    const { partition, horizon } = this;
     await this.#all(() => ['commit-horizon', { partition, horizon, promised: horizon }]);
   }
 
@@ -90,12 +87,7 @@ export class HorizonVote {
       promises.map(async (one, place) => {
         if (!isUndecided(one)) return;
         const request = { partition, horizon: one.sealed, promised: this.horizon };
-        const outcome = outcomeOfSealed(one.sealed, committed);
-        await this.#ask(
-          place,
-          outcome === 'commit' ? 'commit-horizon' : 'release-horizon',
-          request,
-        );
+        await this.#ask(place, `${outcomeOfSealed(one.sealed, committed)}-horizon`, request);
       }),
     );
   }
@@ -116,16 +108,10 @@ export class HorizonVote {
   async #ask<K extends RpcKind>(place: number, kind: K, request: RpcBody<K>): Promise<RpcReply<K>> {
     const replica = this.replicas[place] as Peer;
     const deadlineMs = this.clock.monotonicMs() + ASK_TIMEOUT_MS;
-    const answer = await replica.ask(
-      kind,
-      { ...request, placementVersion: this.placementVersion } as RpcRequest<K>,
-      deadlineMs,
-    );
-    if (isReplicaFailure(answer)) {
-      throw new KvError(answer.code, `${replica.nodeId}: ${answer.message}`, {
-        node: replica.nodeId,
-      });
-    }
-    return answer;
+    const placed = { ...request, placementVersion: this.placementVersion } as RpcRequest<K>;
+    const answer = await replica.ask(kind, placed, deadlineMs);
+    if (!isReplicaFailure(answer)) return answer;
+    const node = replica.nodeId;
+    throw new KvError(answer.code, `${node}: ${answer.message}`, { node });
   }
 }

@@ -3,7 +3,7 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { sleep } from '../../io/ports/timers.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import { RELEASED_KEY } from '../../replica/store/meta.js';
-import { createLoop, type Part } from '../loop.js';
+import { Loop } from '../loop.js';
 
 /**
  * A compaction reads and writes the whole store. It is worth that when this part of the records, or
@@ -24,6 +24,12 @@ const USUAL_BYTES = 64 * 1024 * 1024;
 
 type Needed = 'status' | 'compact' | 'space' | 'releasedBytes' | 'loadMeta' | 'saveMeta';
 
+/** How many records have been removed since the start, and how many bytes wait to be freed. */
+interface Gone {
+  readonly records: number;
+  readonly bytes: number;
+}
+
 export interface ReclaimOptions extends Omit<SystemPorts, 'random'> {
   readonly replica: Pick<LocalReplica, Needed> & {
     readonly horizons: Pick<LocalReplica['horizons'], 'dropped'>;
@@ -37,25 +43,8 @@ export interface ReclaimOptions extends Omit<SystemPorts, 'random'> {
  * writes come, so the disk would stay full for as long as nobody writes. It waits until the deletes
  * have ended, so that one compaction is enough. A full disk does not wait, and takes what it can get.
  */
-export function createReclaim(options: ReclaimOptions): Part {
-  const { replica, everyMs, timers, log } = options;
-  const reclaim = new Reclaim(options);
-  return createLoop({
-    name: 'freeing the disk space of deleted keys',
-    everyMs: () => (replica.space ? Math.min(everyMs, FULL_EVERY_MS) : everyMs),
-    work: (signal) => reclaim.check(signal),
-    timers,
-    log,
-  });
-}
-
-/** How many records have been removed since the start, and how many bytes wait to be freed. */
-interface Gone {
-  readonly records: number;
-  readonly bytes: number;
-}
-
-class Reclaim {
+export class Reclaim extends Loop<ReclaimOptions> {
+  protected readonly name = 'freeing the disk space of deleted keys';
   #lastCheck: Gone = { records: 0, bytes: 0 };
   /** What the last compaction began with, less the bytes that it has freed. */
   #lastTry: Gone | undefined;
@@ -64,9 +53,12 @@ class Reclaim {
   #wasFull = false;
   #checkedAtMs = -Infinity;
 
-  constructor(private readonly options: ReclaimOptions) {}
+  protected pauseMs(): number {
+    const { replica, everyMs } = this.options;
+    return replica.space ? Math.min(everyMs, FULL_EVERY_MS) : everyMs;
+  }
 
-  async check(signal: AbortSignal): Promise<void> {
+  protected async work(signal: AbortSignal): Promise<void> {
     const { replica, clock, everyMs } = this.options;
     const isEarly = clock.monotonicMs() < this.#checkedAtMs + everyMs;
     if (isEarly && replica.space?.isFull === false && !this.#wasFull) return;

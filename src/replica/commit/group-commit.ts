@@ -122,7 +122,7 @@ export class GroupCommit {
    * writes wait meanwhile, so it may take a few milliseconds only. If it throws, nothing is
    * written, and this rejects with that error. Else it rejects with a KvError.
    */
-  alone(run: (batch: StoreBatch) => Promise<(() => void) | undefined>): Promise<void> {
+  alone(run: (batch: StoreBatch) => Promise<(() => void) | void>): Promise<void> {
     return this.#enqueue((settle) => this.#tasks.push({ run, ...settle }));
   }
 
@@ -387,7 +387,7 @@ interface PendingChange extends Settle {
 
 /** A task that waits for its turn: see `GroupCommit.alone`. */
 interface PendingTask extends Settle {
-  readonly run: (batch: StoreBatch) => Promise<(() => void) | undefined>;
+  readonly run: (batch: StoreBatch) => Promise<(() => void) | void>;
 }
 
 function rejectAll(waiting: readonly Settle[], { kind, code, message }: ReplicaFailure): void {

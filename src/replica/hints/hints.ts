@@ -1,9 +1,10 @@
-import type { Store, StoreBatch } from '../../io/ports/store.js';
+import { pagesOf, type Store, type StoreBatch } from '../../io/ports/store.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import { HintSaver } from './hint-saver.js';
 import { ALL_HINTS, partsOfHint } from '../store/layout.js';
-import { markOf, HintedKeys, type Mark } from './hinted-keys.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import { HintedKeys, type Mark } from './hinted-keys.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
+import { latin1Of } from '../../core/bytes.js';
 
 const LOAD_MARKS = 1_000;
 const RETRY_MS = 1_000;
@@ -99,7 +100,7 @@ export class Hints {
   }
 
   isHinted(nodeId: string, key: Uint8Array): boolean {
-    return this.#targets.get(nodeId)?.has(markOf(key)) ?? false;
+    return this.#targets.get(nodeId)?.has(latin1Of(key)) ?? false;
   }
 
   /**
@@ -107,7 +108,7 @@ export class Hints {
    * before, anti-entropy finds the key.
    */
   mark(nodeId: string, key: Uint8Array): void {
-    const mark = markOf(key);
+    const mark = latin1Of(key);
     if (this.#add(nodeId, mark)) this.#unsave(nodeId, mark);
   }
 
@@ -116,7 +117,7 @@ export class Hints {
    * when that is uncertain.
    */
   async markDurably(nodeId: string, keys: readonly Uint8Array[]): Promise<void> {
-    const marks = keys.map(markOf);
+    const marks = keys.map(latin1Of);
     for (const mark of marks) this.#add(nodeId, mark);
     try {
       await this.options.change((batch) => this.#saver.write(batch, nodeId, marks));
@@ -239,14 +240,9 @@ export class Hints {
    */
   async #loadAll(): Promise<void> {
     const cursor = this.options.store.cursor({ ...ALL_HINTS, values: false });
-    try {
-      while (!this.#isStopping) {
-        const entries = await cursor.next(LOAD_MARKS);
-        if (entries.length === 0) return;
-        for (const [storeKey] of entries) this.#loadOne(storeKey);
-      }
-    } finally {
-      await cursor.close();
+    for await (const entries of pagesOf(cursor, LOAD_MARKS)) {
+      for (const [storeKey] of entries) this.#loadOne(storeKey);
+      if (this.#isStopping) return;
     }
   }
 
@@ -254,8 +250,8 @@ export class Hints {
     const parts = partsOfHint(storeKey);
     // No release writes such a key, so nothing is lost.
     if (parts === undefined) return;
-    const nodeId = markOf(parts.target);
-    const mark = markOf(parts.userKey);
+    const nodeId = latin1Of(parts.target);
+    const mark = latin1Of(parts.userKey);
     // There are more hints on disk than the present bounds allow. Delete this one.
     if (!this.#add(nodeId, mark) && !this.#of(nodeId).has(mark)) this.#unsave(nodeId, mark);
   }

@@ -53,13 +53,8 @@ export class Claims {
    */
   async check(claim: Introduction): Promise<ReplicaFailure | undefined> {
     const { recognition, selfId, isNew, addressOf } = this.ports;
-    const { nodeId, remembers, incarnation, clusterIdentity } = claim;
-    const identity = {
-      nodeId,
-      incarnation,
-      remembers: remembers?.incarnation,
-      clusterIdentity,
-    };
+    const { nodeId } = claim;
+    const identity = { ...claim, remembers: claim.remembers?.incarnation };
     if (recognition.classify(identity) === 'foreign') {
       return refused('WRONG_CLUSTER', `${selfId} belongs to another cluster than this ${nodeId}`);
     }

@@ -11,7 +11,7 @@ import type { ReplicaFailure } from '../../io/messages/peer.js';
 import type { RpcServer } from './rpc-dispatcher.js';
 import { failureOf, refused } from '../failure.js';
 import type { GroupCommit } from '../commit/group-commit.js';
-import { CLUSTER_KEY, seal } from '../store/meta.js';
+import { CLUSTER_KEY, sealJson } from '../store/meta.js';
 
 /** Bounds the stored incarnations. A folder gets fewer than this while an upgrade lasts. */
 const MOST_INCARNATIONS = 32;
@@ -69,10 +69,6 @@ export function identityAtStart(
   return { ...rest, votesOf, votesAreAll };
 }
 
-export function sealIdentity(stored: StoredIdentity): Uint8Array {
-  return seal(CLUSTER_KEY, Buffer.from(JSON.stringify(stored), 'utf8'));
-}
-
 /**
  * Which cluster the folder belongs to.
  *
@@ -111,9 +107,7 @@ export class ClusterIdentity {
 
   /** All known incarnations of the folder, the present one included. */
   get incarnations(): readonly Uint8Array[] {
-    const earlier = this.#stored.incarnations.map((incarnation) =>
-      Uint8Array.from(Buffer.from(incarnation, 'hex')),
-    );
+    const earlier = this.#stored.incarnations.map((hex) => Buffer.from(hex, 'hex'));
     return [...earlier, this.servingState.incarnation];
   }
 
@@ -164,7 +158,7 @@ export class ClusterIdentity {
   async persist(): Promise<void> {
     if (!this.#dirty) return;
     const stored = this.#stored;
-    await this.commit.putMeta(CLUSTER_KEY, sealIdentity(stored));
+    await this.commit.putMeta(CLUSTER_KEY, sealJson(CLUSTER_KEY, stored));
     if (this.#stored === stored) this.#dirty = false;
   }
 

@@ -231,11 +231,7 @@ export class IntroducedPeer implements Peer {
     const { incarnation, known } = incarnations;
     this.#incarnations = incarnations;
     if (this.#recognized) this.ports.memory.learnAll(known);
-    if (
-      this.#incarnation === undefined ||
-      compareIncarnations(incarnation, this.#incarnation) === 0
-    )
-      return;
+    if (!this.#incarnation || compareIncarnations(incarnation, this.#incarnation) === 0) return;
     this.#incarnation = undefined;
     if (this.#peer.connected) this.#startIntroducing();
   }
@@ -301,12 +297,8 @@ export class IntroducedPeer implements Peer {
     const reply = await this.#peer.ask('introduce', said, clock.monotonicMs() + TIMEOUT_MS);
     if (this.#closed || attempts !== this.#attempts) return undefined;
     if (isReplicaFailure(reply)) return this.refuse(reply);
-    const { incarnation, remembers, clusterIdentity } = reply;
-    const belonging = this.#classify({
-      incarnation,
-      remembers: remembers?.incarnation,
-      clusterIdentity,
-    });
+    const { incarnation } = reply;
+    const belonging = this.#classify({ ...reply, remembers: reply.remembers?.incarnation });
     if (belonging === 'foreign') return this.refuse(this.#wrongCluster());
     const tooOld = this.ports.checkFeatures(reply);
     if (tooOld !== undefined) return this.refuse(tooOld);

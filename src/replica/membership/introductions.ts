@@ -1,5 +1,5 @@
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
-import { DONE, type RpcReply, type RpcRequest } from '../../io/messages/peer-rpcs.js';
+import { DONE, type RpcReply, type RpcRequest, type Done } from '../../io/messages/peer-rpcs.js';
 import type { Incarnations, ReplicaFailure } from '../../io/messages/peer.js';
 import type { RpcServer } from './rpc-dispatcher.js';
 import type { ClusterIdentity } from './cluster-identity.js';
@@ -27,17 +27,12 @@ export interface IntroducedReplica {
  * each other.
  */
 export class Introductions {
-  readonly #servingState: ServingState;
-  readonly #memory: PeerMemory;
   #incarnations: Incarnations | undefined;
 
   constructor(
     private readonly replica: IntroducedReplica,
     private readonly commit: GroupCommit,
-  ) {
-    this.#servingState = replica.servingState;
-    this.#memory = replica.memory;
-  }
+  ) {}
 
   /** Registers the answers to requests about incarnations. */
   answerOn(replica: RpcServer): void {
@@ -50,8 +45,8 @@ export class Introductions {
    * changes.
    */
   get incarnations(): Incarnations {
-    const { incarnation } = this.#servingState;
-    const { known } = this.#memory;
+    const { incarnation } = this.replica.servingState;
+    const { known } = this.replica.memory;
     if (this.#incarnations?.incarnation !== incarnation || this.#incarnations.known !== known) {
       this.#incarnations = { incarnation, known };
     }
@@ -60,32 +55,28 @@ export class Introductions {
 
   /** The introduction that this node sends to `nodeId`. */
   introduction(nodeId: string, selfId: string): RpcRequest<'introduce'> {
-    const remembers = this.#memory.of(nodeId);
-    return {
-      nodeId: selfId,
-      start: this.replica.writer,
-      clusterIdentity: this.replica.clusterIdentity.known,
-      features: this.replica.features.own,
-      ...this.#servingState.progress,
-      ...(remembers === undefined ? {} : { remembers }),
-    };
+    return { nodeId: selfId, start: this.replica.writer, ...this.#describeTo(nodeId) };
   }
 
   introduce(request: RpcRequest<'introduce'>): RpcReply<'introduce'> {
     // The request does not say whether its sender serves. Only nodes that serve have data to
     // lose, so nothing of it is remembered here.
-    this.#servingState.heard(request.nodeId, request.remembers);
-    const remembers = this.#memory.of(request.nodeId);
-    const { list } = this.replica;
+    this.replica.servingState.heard(request.nodeId, request.remembers);
+    const { list, servingState } = this.replica;
     return {
       kind: 'reply',
-      ...this.#servingState.progress,
-      clusterIdentity: this.replica.clusterIdentity.known,
-      features: this.replica.features.own,
-      state: this.#servingState.state,
+      ...this.#describeTo(request.nodeId),
+      state: servingState.state,
       ...(list.mayHaveChanged && { listVersion: Math.max(list.layout.list.version, 1) }),
-      ...(remembers === undefined ? {} : { remembers }),
     };
+  }
+
+  /** What both an introduction and its reply say. */
+  #describeTo(nodeId: string) {
+    const { servingState, clusterIdentity, features, memory } = this.replica;
+    const remembers = memory.of(nodeId);
+    const own = { clusterIdentity: clusterIdentity.known, features: features.own };
+    return { ...servingState.progress, ...own, ...(remembers && { remembers }) };
   }
 
   /**
@@ -93,24 +84,22 @@ export class Introductions {
    * disk, all answers of this node name it. So coordinators discard answers that they would count
    * together with one of an earlier incarnation.
    */
-  async recordIncarnation({
-    nodeId,
-    incarnation,
-  }: RpcRequest<'record-incarnation'>): Promise<RpcReply<'record-incarnation'> | ReplicaFailure> {
-    const known = this.#memory.of(nodeId);
+  async recordIncarnation(asked: RpcRequest<'record-incarnation'>): Promise<Done | ReplicaFailure> {
+    const { nodeId, incarnation } = asked;
+    const known = this.replica.memory.of(nodeId);
     if (known !== undefined && compareIncarnations(incarnation, known.incarnation) < 0) {
       return refused('STALE', `a later incarnation of ${nodeId} is known here`);
     }
-    this.#memory.learn(nodeId, incarnation, 0);
+    this.replica.memory.learn(nodeId, incarnation, 0);
     return (await failureOf(this.persist())) ?? DONE;
   }
 
   /** Writes what is remembered of others to disk. Rejects with a KvError. */
   async persist(): Promise<void> {
     try {
-      await this.commit.putMeta(PEERS_KEY, seal(PEERS_KEY, this.#memory.encode()));
+      await this.commit.putMeta(PEERS_KEY, seal(PEERS_KEY, this.replica.memory.encode()));
     } catch (error) {
-      this.#memory.lost();
+      this.replica.memory.lost();
       throw error;
     }
   }

@@ -21,7 +21,7 @@ import type { GroupCommit } from '../commit/group-commit.js';
 import type { LocalReplicaOptions } from '../replica-options.js';
 import type { ServingState } from '../serving-state.js';
 import type { DataFolder } from '../store/data-folder.js';
-import { MEMBER_LIST_KEY, seal } from '../store/meta.js';
+import { MEMBER_LIST_KEY, sealJson } from '../store/meta.js';
 import type { ClusterIdentity } from './cluster-identity.js';
 
 /** One entry on disk, so that its parts always belong together. */
@@ -77,11 +77,8 @@ export class ListStore {
     this.#states = statesIn(this.#stored);
     if (options.trustFolder !== true || !this.#states.includes('lacking')) return;
     // If the disk fails, the partitions stay as they are, and the status says so.
-    this.mark(
-      this.#layout,
-      this.partitions((state) => state === 'lacking'),
-      'held',
-    ).catch(() => {});
+    const lacking = this.partitions((state) => state === 'lacking');
+    this.mark(this.#layout, lacking, 'held').catch(() => {});
   }
 
   /** A new object for each list. */
@@ -126,11 +123,7 @@ export class ListStore {
   }
 
   partitions(matches: (state: PartitionState, partition: number) => boolean): number[] {
-    const { states } = this;
-    const found: number[] = [];
-    for (let at = 0; at < states.length; at++)
-      if (matches(states[at] as PartitionState, at)) found.push(at);
-    return found;
+    return this.states.flatMap((state, at) => (matches(state, at) ? [at] : []));
   }
 
   /** Goes by a chosen list, if it is later than the own one. Rejects with a KvError. */
@@ -209,7 +202,7 @@ export class ListStore {
       if (stored === this.#stored) return undefined;
       // Until the node knows its cluster, the list may come from a wrong address.
       if (clusterIdentity.known !== '') {
-        batch.put(MEMBER_LIST_KEY, seal(MEMBER_LIST_KEY, Buffer.from(JSON.stringify(stored))));
+        batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));
       }
       return () => this.#goBy(stored);
     });

@@ -25,8 +25,11 @@ export class PeerMemory {
     encoded?: Uint8Array,
   ) {
     if (encoded === undefined) return;
-    for (const [nodeId, incarnation, commitCounter] of decode(encoded)) {
-      this.#nodes.set(nodeId, { incarnation, commitCounter });
+    const lines = JSON.parse(Buffer.from(encoded).toString()) as [string, string, number][];
+    for (const [nodeId, hex, commitCounter] of lines) {
+      const incarnation = Uint8Array.from(Buffer.from(hex, 'hex'));
+      if (incarnation.length === INCARNATION_BYTES)
+        this.#nodes.set(nodeId, { incarnation, commitCounter });
     }
     this.#known = undefined;
   }
@@ -92,11 +95,7 @@ export class PeerMemory {
     this.#dirty = false;
     const lines = [...this.#nodes]
       .filter(([nodeId]) => nodeId !== this.self)
-      .map(([nodeId, { incarnation, commitCounter }]) => [
-        nodeId,
-        hexOf(incarnation),
-        commitCounter,
-      ]);
+      .map(([nodeId, node]) => [nodeId, hexOf(node.incarnation), node.commitCounter]);
     return Buffer.from(JSON.stringify(lines), 'utf8');
   }
 
@@ -113,15 +112,4 @@ export class PeerMemory {
 export function isAhead(remembered: Progress, own: Progress): boolean {
   const order = compareIncarnations(remembered.incarnation, own.incarnation);
   return order > 0 || (order === 0 && remembered.commitCounter > own.commitCounter);
-}
-
-function decode(encoded: Uint8Array): [string, Uint8Array, number][] {
-  const lines = JSON.parse(Buffer.from(encoded).toString('utf8')) as [string, string, number][];
-  return lines
-    .map(([nodeId, hex, counter]): [string, Uint8Array, number] => [
-      nodeId,
-      Uint8Array.from(Buffer.from(hex, 'hex')),
-      counter,
-    ])
-    .filter(([, incarnation]) => incarnation.length === INCARNATION_BYTES);
 }

@@ -1,5 +1,5 @@
 import { KvError } from '../../core/errors.js';
-import { addPartition, emptyPartitionSet, hasPartition } from '../../core/cluster/partition-set.js';
+import { addPartition, emptyPartitionSet, partitionsIn } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { StoreError, type Store, type StoreBatch } from '../../io/ports/store.js';
 import { readMeta, seal, treeKey, TREES_KEY } from '../store/meta.js';
@@ -41,8 +41,7 @@ export async function loadTrees(
     if (saved === undefined) return false;
     if (!saved.subarray(0, COUNTER_BYTES).equals(counterBytes(commitCounter))) return false;
     const partitions = saved.subarray(COUNTER_BYTES);
-    for (let partition = 0; partition < PARTITIONS; partition++) {
-      if (!hasPartition(partitions, partition)) continue;
+    for (const partition of partitionsIn(partitions)) {
       const tree = await readMeta(store, treeKey(partition));
       if (tree === undefined) return false;
       trees.load(partition, tree);

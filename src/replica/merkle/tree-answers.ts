@@ -41,23 +41,13 @@ export interface TreeAnswersOptions {
  * with this one at a time. If two did, both would send it the same records.
  */
 export class TreeAnswers {
-  readonly #nodeId: string;
-  readonly #store: Store;
-  readonly #known: KnownRecords;
-  readonly #clock: Clock;
+  /** Such nodes are answered `busy`: hints are already bringing them what they lack. */
+  isCatchingUp: (nodeId: string) => boolean = () => false;
   #leasedTo = '';
   #leaseEndsMs = 0;
   #exchanges = 0;
-  #isCatchingUp: (nodeId: string) => boolean = () => false;
-  readonly #horizons: HorizonTable;
 
-  constructor(options: TreeAnswersOptions) {
-    this.#nodeId = options.nodeId;
-    this.#store = options.store;
-    this.#known = options.known;
-    this.#horizons = options.horizons;
-    this.#clock = options.clock;
-  }
+  constructor(private readonly options: TreeAnswersOptions) {}
 
   /**
    * This node compares itself with another one, until the returned function is called. Others
@@ -70,14 +60,6 @@ export class TreeAnswers {
       if (!ended) this.#exchanges -= 1;
       ended = true;
     };
-  }
-
-  /**
-   * Nodes for which `isCatchingUp` is true are answered `busy`: hints are already bringing them
-   * what they lack.
-   */
-  waitsFor(isCatchingUp: (nodeId: string) => boolean): void {
-    this.#isCatchingUp = isCatchingUp;
   }
 
   /** Registers the answers to requests about hash trees. */
@@ -94,8 +76,8 @@ export class TreeAnswers {
   async digests(request: RpcBody<'digests'>): Promise<RpcReply<'digests'> | ReplicaFailure> {
     const { from, partitions, combined, takes = false } = request;
     if (partitions.length !== PARTITION_SET_BYTES) return outOfBounds('partitions');
-    const { trees } = this.#known;
-    const epoch = request.watched === true ? this.#known.changeBuffer?.keep() : undefined;
+    const { trees } = this.options.known;
+    const epoch = request.watched === true ? this.options.known.changeBuffer?.keep() : undefined;
     const told = epoch && { changes: { epoch: epoch.id, position: epoch.position } };
     const said = { kind: 'reply', ready: trees.ready, equal: false, busy: false, ...told } as const;
     const none = NO_BYTES;
@@ -113,30 +95,25 @@ export class TreeAnswers {
     if (groups.length > GROUPS || groups.some((group) => group >= GROUPS)) {
       return outOfBounds('groups');
     }
-    const { trees } = this.#known;
+    const { trees } = this.options.known;
     if (!trees.ready) return REBUILDING;
     this.#lease(from);
     const digests =
       groups.length === 0
         ? trees.groupDigests(partition, wide)
         : trees.segmentDigests(partition, groups, wide);
-    const { promised, committed } = this.#horizons.of(partition);
+    const { promised, committed } = this.options.horizons.of(partition);
     return { kind: 'reply', digests, promised, committed };
   }
 
   async keys(request: RpcBody<'keys'>): Promise<KeysReply | ReplicaFailure> {
     const { from, partition, segments } = request;
     if (!isBelow(partition, PARTITIONS)) return outOfBounds('partition');
-    if (
-      segments.length === 0 ||
-      segments.length > SEGMENTS ||
-      !segments.every(
-        (segment, i) => isBelow(segment, SEGMENTS) && segment > (segments[i - 1] ?? -1),
-      )
-    ) {
-      return outOfBounds('segments');
-    }
-    if (!this.#known.trees.ready) return REBUILDING;
+    const isAscending = segments.every(
+      (one, i) => isBelow(one, SEGMENTS) && one > (segments[i - 1] ?? -1),
+    );
+    if (segments.length === 0 || !isAscending) return outOfBounds('segments');
+    if (!this.options.known.trees.ready) return REBUILDING;
     this.#lease(from);
     try {
       return await this.#listKeys(partition, segments);
@@ -147,12 +124,12 @@ export class TreeAnswers {
   }
 
   async #listKeys(partition: number, segments: readonly number[]): Promise<KeysReply> {
-    const { committed } = this.#horizons.of(partition);
-    const density = this.#known.trees.counts(partition).records / SEGMENTS;
+    const { committed } = this.options.horizons.of(partition);
+    const density = this.options.known.trees.counts(partition).records / SEGMENTS;
     const listed: Uint8Array[] = [];
     let bytes = 0;
     let segmentsListed = 0;
-    for await (const entries of readScattered(this.#store, partition, segments, density)) {
+    for await (const entries of readScattered(this.options.store, partition, segments, density)) {
       bytes = entries.reduce((sum, entryKey) => sum + entryKey.length, bytes);
       const isFull = listed.length + entries.length > MAX_KEYS || bytes > MAX_KEY_BYTES;
       if (segmentsListed > 0 && isFull) break;
@@ -177,7 +154,10 @@ export class TreeAnswers {
     const corrupt: Uint8Array[] = [];
     let bytes = 0;
     let segment: number | undefined;
-    for await (const { entryKey, key, keyHash, record } of indexedRecords(this.#store, entries)) {
+    for await (const { entryKey, key, keyHash, record } of indexedRecords(
+      this.options.store,
+      entries,
+    )) {
       if (segmentOfEntry(entryKey) !== segment && bytes > MAX_READ_BYTES) {
         return { keys, headers, corrupt, unread: segmentOfEntry(entryKey) };
       }
@@ -188,7 +168,7 @@ export class TreeAnswers {
       if (record instanceof StoreError) {
         corrupt.push(key);
       } else if (!isIntact(keyHash, record)) {
-        this.#known.foundCorrupt(key, keyHash);
+        this.options.known.foundCorrupt(key, keyHash);
         corrupt.push(key);
       } else if (!isHidden(record, committed)) {
         keys.push(key);
@@ -201,18 +181,18 @@ export class TreeAnswers {
 
   #isBusyFor(from: string): boolean {
     // The node that is comparing may go on. All others wait, this node's own comparison included.
-    if (this.#clock.monotonicMs() < this.#leaseEndsMs) return from !== this.#leasedTo;
-    if (from === this.#nodeId) return false;
-    return this.#exchanges > 0 || this.#isCatchingUp(from);
+    if (this.options.clock.monotonicMs() < this.#leaseEndsMs) return from !== this.#leasedTo;
+    if (from === this.options.nodeId) return false;
+    return this.#exchanges > 0 || this.isCatchingUp(from);
   }
 
   #lease(from: string): void {
     // This node's own comparison ends by a call, not after a time: see {@link beginExchange}.
-    if (from === this.#nodeId) return;
+    if (from === this.options.nodeId) return;
     // A rebuild that waits for a damaged record compares again and again. It would shut others out.
-    if (this.#known.corrupt.size > 0) return;
+    if (this.options.known.corrupt.size > 0) return;
     this.#leasedTo = from;
-    this.#leaseEndsMs = this.#clock.monotonicMs() + LEASE_MS;
+    this.#leaseEndsMs = this.options.clock.monotonicMs() + LEASE_MS;
   }
 }
 

@@ -104,12 +104,10 @@ export class PromisedBallots {
 
   /** All promises of these partitions for keys after `after`, in the order of keys. */
   sorted(partitions: PartitionSet, after: Uint8Array): readonly StoredPromise[] {
-    const found: StoredPromise[] = [];
-    for (const one of this.#promised) {
-      if (!hasPartition(partitions, partitionOf(one.keyHash))) continue;
-      if (compareKeys(one.key, after) > 0) found.push(one);
-    }
-    return found.sort((a, b) => compareKeys(a.key, b.key));
+    return [...this.#promised]
+      .filter(({ keyHash }) => hasPartition(partitions, partitionOf(keyHash)))
+      .filter(({ key }) => compareKeys(key, after) > 0)
+      .sort((a, b) => compareKeys(a.key, b.key));
   }
 
   /** Suspends promises until {@link enforce}: the replica has lost data, and must accept copies. */
@@ -260,9 +258,7 @@ export class PromisedBallots {
   }
 
   #endAll(hasEnded: (one: Promised) => boolean): void {
-    const ended: Promised[] = [];
-    for (const one of this.#promised) if (hasEnded(one)) ended.push(one);
-    for (const one of ended) this.#end(one);
+    for (const one of [...this.#promised].filter(hasEnded)) this.#end(one);
   }
 
   /** Undefined if an earlier entry has a higher ballot. */

@@ -4,7 +4,7 @@ import { hash32 } from '../../core/records/hash.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isIntact, VERSION_AT } from '../../core/records/record.js';
 import { compareBytesAt, readU16, VERSION_BYTES, writeU16 } from '../../core/records/version.js';
-import type { Store } from '../../io/ports/store.js';
+import { pagesOf, type Store } from '../../io/ports/store.js';
 import { ALL_PROMISES, numberOfPromises, promisesKey, recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';
 import { seal, unseal } from '../store/meta.js';
@@ -62,20 +62,14 @@ export async function loadPromises(
   horizons: readonly HorizonState[],
 ): Promise<StoredEntry[]> {
   const entries: StoredEntry[] = [];
-  const cursor = store.cursor(ALL_PROMISES);
-  try {
-    for (;;) {
-      const found = await cursor.next(ENTRIES_AT_ONCE);
-      if (found.length === 0) return entries;
-      for (const [storeKey, sealed] of found) {
-        const promises = unsealPromises(storeKey, sealed);
-        const live = await withoutEnded(store, horizons, promises);
-        entries.push({ number: numberOfPromises(storeKey), size: promises.length, promises: live });
-      }
+  for await (const found of pagesOf(store.cursor(ALL_PROMISES), ENTRIES_AT_ONCE)) {
+    for (const [storeKey, sealed] of found) {
+      const promises = unsealPromises(storeKey, sealed);
+      const live = await withoutEnded(store, horizons, promises);
+      entries.push({ number: numberOfPromises(storeKey), size: promises.length, promises: live });
     }
-  } finally {
-    await cursor.close();
   }
+  return entries;
 }
 
 /** Whether `record` is an intact record of the key, at or above the ballot. */

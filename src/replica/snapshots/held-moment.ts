@@ -5,13 +5,14 @@ import { compareRecords, encodeRecord, hasIntent, isIntact } from '../../core/re
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import { isAfter } from '../../core/scans/moment.js';
 import type { ApplyCall, ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
-import type { StoreCursor, StoreView } from '../../io/ports/store.js';
+import { firstPageOf, type StoreCursor, type StoreView } from '../../io/ports/store.js';
 import { PageFiller } from '../reads/page-filler.js';
 import { recordRange, userKeyOf } from '../store/layout.js';
 import { HorizonTable } from '../tombstones/horizon-table.js';
 import { intentIn, resolveIntent, type Intent } from '../../core/transactions/intent.js';
 import { higherVersion, successorOf, type Version } from '../../core/records/version.js';
 import { KnownChanges } from './known-changes.js';
+import { latin1Of } from '../../core/bytes.js';
 
 const MAX_LATE_BYTES = 64 * 1024 * 1024;
 /** What a late record takes in memory besides its bytes. */
@@ -75,7 +76,7 @@ export class HeldMoment {
   }
 
   #keep(key: Uint8Array, record: Uint8Array): void {
-    const name = Buffer.from(key).toString('latin1');
+    const name = latin1Of(key);
     const before = this.#arriving.get(name);
     if (before !== undefined && compareRecords(record, before.record) <= 0) return;
     this.#arriving.set(name, this.#copy(key, record));
@@ -104,13 +105,9 @@ export class HeldMoment {
   ): Promise<void> {
     for (const key of inView) {
       const cursor = (this.#view as StoreView).cursor(recordRange(key, keyAfter(key)));
-      try {
-        const [entry] = await cursor.next(1);
-        const isServed = this.served[partitionOf(hash32(key))] === true;
-        if (entry && isServed && isIntact(hash32(key), entry[1])) this.#noteIntent(key, entry[1]);
-      } finally {
-        await cursor.close();
-      }
+      const [entry] = await firstPageOf(cursor, 1);
+      const isServed = this.served[partitionOf(hash32(key))] === true;
+      if (entry && isServed && isIntact(hash32(key), entry[1])) this.#noteIntent(key, entry[1]);
     }
     const resolving = this.#intents.splice(0).map(async ({ key, record }) => {
       const committedAt = await commitVersionOf(intentIn(record) as Intent);

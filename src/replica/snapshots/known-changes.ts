@@ -7,11 +7,10 @@ import { hasPartition } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
+import { latin1Of } from '../../core/bytes.js';
 
 const MAX_BYTES = 32 * 1024 * 1024;
 const OVERHEAD_BYTES = 200;
-
-const nameOf = (key: Uint8Array): string => Buffer.from(key).toString('latin1');
 
 /**
  * A LINEARIZABLE write that only a minority has accepted can be completed by the next change of its
@@ -28,7 +27,7 @@ export class KnownChanges {
     if (isPlainRecord(record) || isReserved(key)) return;
     const table = decodeRecord(record)?.dedupTable;
     if (table === undefined) return;
-    const name = nameOf(key);
+    const name = latin1Of(key);
     for (const request = new TableReader(table); request.next();) {
       const code = request.result & ~IN_TURN;
       if (code !== ANSWERED.applied && code !== ANSWERED.added) continue;
@@ -45,13 +44,13 @@ export class KnownChanges {
   /** The page, abstaining on the keys of which it lacks a known change. */
   checked(page: ReplicaPage, { gte, lt, partitions }: ReplicaScan): ReplicaPage {
     if (this.#versions.size === 0) return page;
-    const from = nameOf(gte);
-    const to = page.scannedTo === undefined ? nameOf(lt) : `${nameOf(page.scannedTo)}\0`;
+    const from = latin1Of(gte);
+    const to = page.scannedTo === undefined ? latin1Of(lt) : `${latin1Of(page.scannedTo)}\0`;
     const corrupt = [...page.corrupt];
     let records: Map<string, Uint8Array> | undefined;
     for (const [name, version] of this.#versions) {
       if (name < from || (to !== '' && name >= to)) continue;
-      records ??= new Map(page.entries.map(({ key, record }) => [nameOf(key), record]));
+      records ??= new Map(page.entries.map(({ key, record }) => [latin1Of(key), record]));
       const found = records.get(name);
       if (found !== undefined && compareVersions(changedOf(found), version) >= 0) continue;
       const key = Buffer.from(name, 'latin1');

@@ -2,11 +2,9 @@ import { KvError } from '../../core/errors.js';
 import { REPLICA_DRIFT_FACTOR } from '../../core/limits.js';
 import { driftMs, lastVersionOf, type HybridClock } from '../../core/clocks/hlc.js';
 import { readU32, type Version } from '../../core/records/version.js';
-import type { Clock } from '../../io/ports/clock.js';
-import type { Random } from '../../io/ports/random.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { CLOCK_BOUND_KEY, sealNumber } from './meta.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 export interface ClockBoundOptions extends Pick<SystemPorts, 'clock' | 'random'> {
   readonly hlc: HybridClock;
@@ -32,33 +30,25 @@ export interface ClockBoundOptions extends Pick<SystemPorts, 'clock' | 'random'>
  * writer id, so that no version is issued twice.
  */
 export class ClockBound {
-  readonly #hlc: HybridClock;
-  readonly #clock: Clock;
-  readonly #random: Random;
-  readonly #commit: GroupCommit;
-  readonly #maxDriftMs: number;
   #raise: Promise<void> | undefined;
   /** How long it took to write the last limit. */
   #raiseTookMs = 0;
 
-  constructor(options: ClockBoundOptions) {
-    this.#hlc = options.hlc;
-    this.#clock = options.clock;
-    this.#random = options.random;
-    this.#commit = options.commit;
-    this.#maxDriftMs = options.maxDriftMs;
-  }
+  constructor(private readonly options: ClockBoundOptions) {}
 
   /**
    * Issues a new version. Waits for a sync only if the limit has been reached. Rejects with a
    * KvError of outcome none.
    */
   async stamp(): Promise<Version> {
+    const { hlc, maxDriftMs } = this.options;
     for (;;) {
       this.#startOverIfAhead();
-      const version = this.#hlc.stamp();
+      const version = hlc.stamp();
       if (version !== undefined) {
-        if (this.#hlc.needsRaise(this.#maxDriftMs / 2)) this.#raiseAhead();
+        // A failure is ignored here. A later stamp that reaches the limit tries again, and reports it.
+        if (hlc.needsRaise(maxDriftMs / 2) && this.#raise === undefined)
+          this.#raised().catch(() => {});
         return version;
       }
       await this.#raised();
@@ -68,14 +58,7 @@ export class ClockBound {
   /** The highest time issued or observed. If the wall clock was set back, it starts over first. */
   latestMs(): number {
     this.#startOverIfAhead();
-    return this.#hlc.latest.wallMs;
-  }
-
-  /**
-   * A failure is ignored here. A later stamp that reaches the limit tries again, and reports it.
-   */
-  #raiseAhead(): void {
-    if (this.#raise === undefined) this.#raised().catch(() => {});
+    return this.options.hlc.latest.wallMs;
   }
 
   #raised(): Promise<void> {
@@ -86,19 +69,20 @@ export class ClockBound {
   }
 
   async #raiseOnce(): Promise<void> {
-    const limitMs = this.#hlc.nextLimitMs(Math.max(this.#maxDriftMs, 2 * this.#raiseTookMs));
-    const beganMs = this.#clock.monotonicMs();
-    const { writer } = this.#hlc;
+    const { hlc, clock, commit, maxDriftMs } = this.options;
+    const limitMs = hlc.nextLimitMs(Math.max(maxDriftMs, 2 * this.#raiseTookMs));
+    const beganMs = clock.monotonicMs();
+    const { writer } = hlc;
     try {
-      await this.#commit.putMeta(CLOCK_BOUND_KEY, sealNumber(CLOCK_BOUND_KEY, limitMs));
+      await commit.putMeta(CLOCK_BOUND_KEY, sealNumber(CLOCK_BOUND_KEY, limitMs));
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
       // The limit may be on disk or not, but no version was issued.
       throw new KvError(error.code, `no stamp can be issued: ${error.message}`, { cause: error });
     }
-    this.#raiseTookMs = Math.ceil(this.#clock.monotonicMs() - beganMs);
+    this.#raiseTookMs = Math.ceil(clock.monotonicMs() - beganMs);
     // If the clock has started over meanwhile, it has a limit of its own.
-    if (writer === this.#hlc.writer) this.#hlc.raiseLimit(limitMs);
+    if (writer === hlc.writer) hlc.raiseLimit(limitMs);
   }
 
   /**
@@ -106,10 +90,11 @@ export class ClockBound {
    * clock. New versions must be above these.
    */
   #startOverIfAhead(): void {
-    const aheadMs = driftMs(this.#hlc.latest, this.#clock.wallMs());
-    if (aheadMs <= REPLICA_DRIFT_FACTOR * this.#maxDriftMs) return;
-    const after = lastVersionOf(Math.floor(this.#clock.wallMs()) + this.#maxDriftMs - 1);
-    const writer = this.#random.bytes(8);
-    this.#hlc.startOver(after, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
+    const { hlc, clock, random, maxDriftMs } = this.options;
+    const aheadMs = driftMs(hlc.latest, clock.wallMs());
+    if (aheadMs <= REPLICA_DRIFT_FACTOR * maxDriftMs) return;
+    const after = lastVersionOf(Math.floor(clock.wallMs()) + maxDriftMs - 1);
+    const writer = random.bytes(8);
+    hlc.startOver(after, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
   }
 }

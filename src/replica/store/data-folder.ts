@@ -14,11 +14,7 @@ import {
   type StoreOpener,
   type StoreRange,
 } from '../../io/ports/store.js';
-import {
-  identityAtStart,
-  sealIdentity,
-  type StoredIdentity,
-} from '../membership/cluster-identity.js';
+import { identityAtStart, type StoredIdentity } from '../membership/cluster-identity.js';
 import { storeFailure } from '../failure.js';
 import { loadHorizons } from '../tombstones/horizon-table.js';
 import { ALL_RECORDS, WHOLE_STORE } from './layout.js';
@@ -39,6 +35,8 @@ import {
   sealNumber,
   SERVING_STATE_KEY,
   STARTS_KEY,
+  sealJson,
+  readJson,
 } from './meta.js';
 import { beginAfter, decodeStarts, encodeStarts, type Start } from './starts.js';
 import { ReopeningStore } from './reopening-store.js';
@@ -46,7 +44,7 @@ import { loadPromises, type StoredEntry } from '../paxos/stored-promises.js';
 import type { Features } from '../../core/cluster/features.js';
 import { KNOWS } from '../../io/messages/link.js';
 import { NOT_FINALIZED, readFormat, writeFormat } from './folder-format.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Whose folder it is. */
 export interface FolderIdentity {
@@ -192,12 +190,11 @@ async function initialize(
   const servingState = options.trustFolder ? SERVING : isDamaged ? LOG_DAMAGED : FOUND_EMPTY;
   const past = options.trustFolder ? 'trusted' : isDamaged ? 'forgot' : 'new';
   const clusterIdentity = identityAtStart(undefined, past, incarnation);
-  const named = JSON.stringify({ clusterId, clusterName, nodeId });
   await writeFormat(store.batch(), NOT_FINALIZED)
-    .put(IDENTITY_KEY, seal(IDENTITY_KEY, Buffer.from(named, 'utf8')))
+    .put(IDENTITY_KEY, sealJson(IDENTITY_KEY, { clusterId, clusterName, nodeId }))
     .put(INCARNATION_KEY, seal(INCARNATION_KEY, incarnation))
-    .put(SERVING_STATE_KEY, sealServingState(servingState))
-    .put(CLUSTER_KEY, sealIdentity(clusterIdentity))
+    .put(SERVING_STATE_KEY, sealJson(SERVING_STATE_KEY, servingState))
+    .put(CLUSTER_KEY, sealJson(CLUSTER_KEY, clusterIdentity))
     .commit({ sync: true });
   return {
     store,
@@ -232,7 +229,7 @@ async function claim(
   const keepsIncarnation = !options.trustFolder && stored.state !== 'refilling';
   const incarnation = keepsIncarnation ? before : newIncarnation(before, options);
   const past = options.trustFolder ? 'trusted' : PAST_OF[stored.state];
-  const known = await readClusterIdentity(store);
+  const known = await readJson<StoredIdentity>(store, CLUSTER_KEY);
   const clusterIdentity = identityAtStart(known, past, incarnation, before);
   const foundCommitCounter = await readMetaNumber(store, COMMIT_COUNTER_KEY);
   const earlier = decodeStarts(await readMeta(store, STARTS_KEY));
@@ -247,10 +244,10 @@ async function claim(
   await writeFormat(store.batch(), features)
     .del(CLEAN_STOP_KEY)
     .put(INCARNATION_KEY, seal(INCARNATION_KEY, incarnation))
-    .put(SERVING_STATE_KEY, sealServingState(servingState))
+    .put(SERVING_STATE_KEY, sealJson(SERVING_STATE_KEY, servingState))
     .put(COMMIT_COUNTER_KEY, sealNumber(COMMIT_COUNTER_KEY, commitCounter))
     .put(STARTS_KEY, seal(STARTS_KEY, encodeStarts(starts)))
-    .put(CLUSTER_KEY, sealIdentity(clusterIdentity))
+    .put(CLUSTER_KEY, sealJson(CLUSTER_KEY, clusterIdentity))
     .commit({ sync: true });
   return {
     store,
@@ -279,25 +276,15 @@ const LOG_DAMAGED: StoredServingState = {
 };
 const PAST_OF = { serving: 'whole', waiting: 'new', refilling: 'forgot' } as const;
 
-export function sealServingState(servingState: StoredServingState): Uint8Array {
-  return seal(SERVING_STATE_KEY, Buffer.from(JSON.stringify(servingState), 'utf8'));
-}
-
 async function readServingState(store: Store): Promise<StoredServingState> {
-  const bytes = await readMeta(store, SERVING_STATE_KEY);
-  if (bytes === undefined) throw incomplete('serving state');
-  const servingState = JSON.parse(bytes.toString('utf8')) as StoredServingState;
+  const servingState = await readJson<StoredServingState>(store, SERVING_STATE_KEY);
+  if (servingState === undefined) throw incomplete('serving state');
   // An unknown state may mean that the replica has lost data and must not answer.
   if (Object.hasOwn(PAST_OF, servingState.state)) return servingState;
   throw new KvError(
     'INCOMPATIBLE',
     `the data folder has a replica in the state '${servingState.state}', which this release does not know; use the release that wrote it`,
   );
-}
-
-async function readClusterIdentity(store: Store): Promise<StoredIdentity | undefined> {
-  const bytes = await readMeta(store, CLUSTER_KEY);
-  return bytes === undefined ? undefined : (JSON.parse(bytes.toString('utf8')) as StoredIdentity);
 }
 
 function newIncarnation(before: Uint8Array | undefined, options: FolderOptions): Uint8Array {
@@ -316,9 +303,8 @@ async function isEmpty(store: Store, range: StoreRange = WHOLE_STORE): Promise<b
 }
 
 async function checkIdentity(store: Store, expected: FolderIdentity): Promise<void> {
-  const bytes = await readMeta(store, IDENTITY_KEY);
-  if (bytes === undefined) throw incomplete('identity');
-  const found = JSON.parse(bytes.toString('utf8')) as FolderIdentity;
+  const found = await readJson<FolderIdentity>(store, IDENTITY_KEY);
+  if (found === undefined) throw incomplete('identity');
   if (found.clusterId !== expected.clusterId) {
     throw new KvError(
       'WRONG_CLUSTER',

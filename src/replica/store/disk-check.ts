@@ -2,7 +2,7 @@ import { bufferOf } from '../../core/bytes.js';
 import { hash32 } from '../../core/records/hash.js';
 import { isIntact } from '../../core/records/record.js';
 import { keyAfter } from '../../core/scans/key-range.js';
-import type { Store, StoreEntry, StoreRange } from '../../io/ports/store.js';
+import { firstPageOf, type Store, type StoreEntry, type StoreRange } from '../../io/ports/store.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import { ALL_RECORDS, userKeyOf } from './layout.js';
@@ -29,12 +29,13 @@ export async function checkDisk(
   signal: AbortSignal,
   onProgress: (soFar: DiskCheck) => void,
 ): Promise<DiskCheck> {
+  const scan = (range: StoreRange) => firstPageOf(store.cursor(range), RECORDS_AT_ONCE);
   const found = { records: 0, misread: 0, misreadKeys: [] as Uint8Array[] };
 
   /** A write may have come between the two reads, so both are repeated while writes wait. */
   const checkAgain = (storeKey: Uint8Array): Promise<void> =>
     commit.alone(async () => {
-      const [entry] = await scan(store, { gte: storeKey, lt: keyAfter(storeKey) });
+      const [entry] = await scan({ gte: storeKey, lt: keyAfter(storeKey) });
       const key = userKeyOf(storeKey);
       if (!isSame(entry?.[1], await store.get(storeKey))) {
         if (++found.misread <= MAX_KEYS) found.misreadKeys.push(key);
@@ -47,7 +48,7 @@ export async function checkDisk(
   await store.checkFiles?.();
   for (let gte: Uint8Array = ALL_RECORDS.gte; ;) {
     signal.throwIfAborted();
-    const entries = await scan(store, { ...ALL_RECORDS, gte });
+    const entries = await scan({ ...ALL_RECORDS, gte });
     if (entries.length === 0) return found;
     const records = await store.getMany(entries.map(([storeKey]) => storeKey));
     for (const [at, [storeKey, record]] of entries.entries()) {
@@ -57,15 +58,6 @@ export async function checkDisk(
     gte = keyAfter((entries.at(-1) as StoreEntry)[0]);
     found.records += entries.length;
     onProgress(found);
-  }
-}
-
-async function scan(store: Store, range: StoreRange): Promise<readonly StoreEntry[]> {
-  const cursor = store.cursor(range);
-  try {
-    return await cursor.next(RECORDS_AT_ONCE);
-  } finally {
-    await cursor.close();
   }
 }
 

@@ -5,10 +5,10 @@ import {
   COMMIT_COUNTER_KEY,
   FORMAT_KEY,
   NEEDS_KEY,
-  readMeta,
   readMetaNumber,
-  seal,
   sealNumber,
+  sealJson,
+  readJson,
 } from './meta.js';
 
 /** The format of a folder until its cluster is finalized. Every release opens it. */
@@ -29,7 +29,7 @@ export function writeFormat(batch: StoreBatch, { needs, final }: Finalized): Sto
   if (needs.length === 0) return batch.put(FORMAT_KEY, sealNumber(FORMAT_KEY, FIRST_FORMAT));
   return batch
     .put(FORMAT_KEY, sealNumber(FORMAT_KEY, FOLDER_FORMAT))
-    .put(NEEDS_KEY, seal(NEEDS_KEY, Buffer.from(JSON.stringify({ needs, final }))));
+    .put(NEEDS_KEY, sealJson(NEEDS_KEY, { needs, final }));
 }
 
 /** Rejects with INCOMPATIBLE if a release with the features `knows` would misread the folder. */
@@ -53,11 +53,10 @@ export async function readFormat(store: Store, knows: readonly string[]): Promis
       { advice: USE_LATER_RELEASE },
     );
   }
-  const entry = await readMeta(store, NEEDS_KEY);
   // A damaged store may have lost the entry. Its folder must not go back to the first format. The
   // node learns the other names again from the members.
   const implied = format === FIRST_FORMAT ? NOT_FINALIZED : { needs: ['finalize'], final: [] };
-  const finalized = entry === undefined ? implied : (JSON.parse(String(entry)) as Finalized);
+  const finalized = (await readJson<Finalized>(store, NEEDS_KEY)) ?? implied;
   const unknown = missingFrom(knows, finalized.needs);
   if (unknown.length === 0) return finalized;
   throw new KvError(

@@ -68,6 +68,16 @@ export function seal(key: Uint8Array, value: Uint8Array): Uint8Array {
   return sealed;
 }
 
+export function sealJson(key: Uint8Array, value: object): Uint8Array {
+  return seal(key, Buffer.from(JSON.stringify(value)));
+}
+
+/** As {@link readMeta}, for what {@link sealJson} has written. */
+export async function readJson<T>(store: Store, key: Uint8Array): Promise<T | undefined> {
+  const bytes = await readMeta(store, key);
+  return bytes && (JSON.parse(bytes.toString()) as T);
+}
+
 /** A whole number of up to 48 bits, sealed. */
 export function sealNumber(key: Uint8Array, value: number): Uint8Array {
   const bytes = Buffer.allocUnsafe(NUMBER_BYTES);

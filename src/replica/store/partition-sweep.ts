@@ -24,12 +24,7 @@ export class PartitionSweep {
   /** The digests of the records on disk. */
   readonly #disk = new HashTree();
   readonly #corrupt = new Set<number>();
-  #records = 0;
-  #keys = 0;
-  #keyBytes = 0;
-  #dropped = 0;
-  #corruptRecords = 0;
-  #differing = 0;
+  readonly #result = { records: 0, keys: 0, keyBytes: 0, dropped: 0, corrupt: 0, differing: 0 };
 
   constructor(
     readonly partition: number,
@@ -44,14 +39,14 @@ export class PartitionSweep {
     this.#disk.toggle(segment, record);
     const isDropped = this.drop(record);
     if (isDropped) {
-      this.#dropped += 1;
+      this.#result.dropped += 1;
     } else {
-      this.#records += 1;
+      this.#result.records += 1;
       this.#recount.add(segment, record);
       if (!isTombstone(record)) {
-        this.#keys += 1;
+        this.#result.keys += 1;
         // The index has a second copy of the key.
-        this.#keyBytes += record.length + 2 * key.length;
+        this.#result.keyBytes += record.length + 2 * key.length;
       }
     }
     return isDropped;
@@ -59,7 +54,7 @@ export class PartitionSweep {
 
   addCorrupt(segment: number): void {
     this.#corrupt.add(segment);
-    this.#corruptRecords += 1;
+    this.#result.corrupt += 1;
   }
 
   /**
@@ -70,7 +65,7 @@ export class PartitionSweep {
     for (let segment = this.next; segment < until; segment++) {
       if (this.trees.hasSegment(this.partition, segment, this.#disk)) continue;
       if (this.#corrupt.has(segment)) this.trees.setSegment(this.partition, segment, this.#disk);
-      else this.#differing += 1;
+      else this.#result.differing += 1;
     }
   }
 
@@ -90,13 +85,6 @@ export class PartitionSweep {
 
   end(): SweepResult {
     this.#recount.end();
-    return {
-      records: this.#records,
-      keys: this.#keys,
-      keyBytes: this.#keyBytes,
-      dropped: this.#dropped,
-      corrupt: this.#corruptRecords,
-      differing: this.#differing,
-    };
+    return this.#result;
   }
 }

@@ -1,5 +1,5 @@
 import { hash32 } from '../../core/records/hash.js';
-import type { Store } from '../../io/ports/store.js';
+import { pagesOf, type Store } from '../../io/ports/store.js';
 import { recordKey, segmentEntries, segmentOfEntry, userKeyOfEntry } from './layout.js';
 import { lookUp, type Lookup } from './lookup.js';
 
@@ -103,22 +103,17 @@ export async function readPage(
 ): Promise<IndexPage> {
   const entries: Uint8Array[] = [];
   const cursor = store.cursor({ ...segmentEntries(partition, from, until), values: false });
-  try {
-    let segment = from;
-    for (;;) {
-      const some = await cursor.next(ENTRIES_AT_ONCE);
-      if (some.length === 0) return { entries, until };
-      for (const [entryKey] of some) {
-        if (segmentOfEntry(entryKey) !== segment && entries.length >= enough) {
-          return { entries, until: segmentOfEntry(entryKey) };
-        }
-        segment = segmentOfEntry(entryKey);
-        entries.push(entryKey);
+  let segment = from;
+  for await (const some of pagesOf(cursor, ENTRIES_AT_ONCE)) {
+    for (const [entryKey] of some) {
+      if (segmentOfEntry(entryKey) !== segment && entries.length >= enough) {
+        return { entries, until: segmentOfEntry(entryKey) };
       }
+      segment = segmentOfEntry(entryKey);
+      entries.push(entryKey);
     }
-  } finally {
-    await cursor.close();
   }
+  return { entries, until };
 }
 
 /** A key in the index, with its record. */
@@ -144,14 +139,7 @@ export async function* indexedRecords(
     let bytes = 0;
     for (const record of records) if (record instanceof Uint8Array) bytes += record.length;
     atOnce = bytes > LARGE_BYTES ? Math.ceil(atOnce / 2) : Math.min(2 * atOnce, MAX_RECORDS);
-    for (let i = 0; i < some.length; i++) {
-      const key = keys[i] as Uint8Array;
-      yield {
-        entryKey: some[i] as Uint8Array,
-        key,
-        keyHash: hash32(key),
-        record: records[i],
-      };
-    }
+    for (const [i, key] of keys.entries())
+      yield { entryKey: some[i] as Uint8Array, key, keyHash: hash32(key), record: records[i] };
   }
 }

@@ -3,9 +3,8 @@ import { hash32 } from '../../core/records/hash.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isIntact } from '../../core/records/record.js';
-import type { Clock } from '../../io/ports/clock.js';
-import { StoreError, type Store, type StoreBatch } from '../../io/ports/store.js';
-import { sleep, type Timers } from '../../io/ports/timers.js';
+import { StoreError, pagesOf, type Store, type StoreBatch } from '../../io/ports/store.js';
+import { sleep } from '../../io/ports/timers.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import {
@@ -19,7 +18,7 @@ import {
 import { lookUp } from './lookup.js';
 import { PartitionSweep, type SweepResult } from './partition-sweep.js';
 import { indexedRecords, readPage, readSegments } from './segment-index.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
  * A step reads whole segments, and stops after the one in which it has read so much: a few
@@ -45,12 +44,6 @@ export interface SweepOptions {
   readonly signal?: AbortSignal;
 }
 
-export interface SweeperOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
-  readonly store: Store;
-  readonly commit: GroupCommit;
-  readonly known: KnownRecords;
-}
-
 /**
  * Walks over all records of a partition, segment by segment. It compares the hash trees with the
  * disk, counts the records again, and removes those that are to go.
@@ -59,24 +52,18 @@ export interface SweeperOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
  * between group commits. Sweeps run one at a time; repairs run between their steps.
  */
 export class Sweeper {
-  readonly #store: Store;
-  readonly #commit: GroupCommit;
-  readonly #known: KnownRecords;
-  readonly #clock: Clock;
-  readonly #timers: Timers;
   #last: Promise<unknown> = Promise.resolve();
   #swept = 0;
   #differed = 0;
   /** The result of the last sweep of each partition. */
   readonly #sizes: (SweepResult | undefined)[] = [];
 
-  constructor(options: SweeperOptions) {
-    this.#store = options.store;
-    this.#commit = options.commit;
-    this.#known = options.known;
-    this.#clock = options.clock;
-    this.#timers = options.timers;
-  }
+  constructor(
+    private readonly store: Store,
+    private readonly commit: GroupCommit,
+    private readonly known: KnownRecords,
+    private readonly ports: Pick<SystemPorts, 'clock' | 'timers'>,
+  ) {}
 
   /** How many sweeps have been completed. */
   get swept(): number {
@@ -94,7 +81,7 @@ export class Sweeper {
    * hash. Undefined if none has been swept, or the trees are not ready.
    */
   get liveBytes(): number | undefined {
-    const { trees } = this.#known;
+    const { trees } = this.known;
     const swept = this.#sizes.filter((sizes) => sizes !== undefined);
     if (!trees.ready || swept.length === 0) return undefined;
     const { records, tombstones } = trees.totals();
@@ -109,7 +96,7 @@ export class Sweeper {
    * {@link walkAgain}.
    */
   get needsWalk(): boolean {
-    return this.#known.walkFailed;
+    return this.known.walkFailed;
   }
 
   /**
@@ -131,22 +118,22 @@ export class Sweeper {
     keyHash: number,
     record: Uint8Array | undefined,
   ): Promise<'replaced' | 'intact' | undefined> {
-    const { trees } = this.#known;
+    const { trees } = this.known;
     const partition = partitionOf(keyHash);
     const segment = segmentOf(keyHash);
     let result: 'replaced' | 'intact' | undefined;
-    await this.#commit.alone(async (batch) => {
+    await this.commit.alone(async (batch) => {
       if (!trees.ready) return undefined;
-      const [held] = await lookUp(this.#store, [recordKey(key)]);
+      const [held] = await lookUp(this.store, [recordKey(key)]);
       if (held instanceof StoreError) throw held;
       const isCorrupt =
-        (held !== undefined && !isIntact(keyHash, held)) || this.#known.corrupt.isHidden(key);
+        (held !== undefined && !isIntact(keyHash, held)) || this.known.corrupt.isHidden(key);
       const now = isCorrupt ? record : held;
       if (isCorrupt) this.#overwrite(batch, key, keyHash, record);
       const disk = new HashTree();
       if (now !== undefined) disk.toggle(segment, now);
-      const entries = await readSegments(this.#store, partition, segment, segment + 1);
-      for await (const other of indexedRecords(this.#store, entries)) {
+      const entries = await readSegments(this.store, partition, segment, segment + 1);
+      for await (const other of indexedRecords(this.store, entries)) {
         if (other.record instanceof StoreError) throw other.record;
         if (other.record === undefined || compareKeys(other.key, key) === 0) continue;
         if (isIntact(other.keyHash, other.record)) disk.toggle(segment, other.record);
@@ -154,7 +141,7 @@ export class Sweeper {
       return () => {
         result = isCorrupt ? 'replaced' : 'intact';
         trees.setSegment(partition, segment, disk);
-        this.#known.repaired(key, keyHash, now);
+        this.known.repaired(key, keyHash, now);
       };
     });
     return result;
@@ -165,10 +152,7 @@ export class Sweeper {
    * are not ready.
    */
   walkAgain(): Promise<void> {
-    return this.#commit.alone(async () => {
-      this.#known.walk();
-      return undefined;
-    });
+    return this.commit.alone(async () => this.known.walk());
   }
 
   /**
@@ -181,19 +165,19 @@ export class Sweeper {
   }
 
   async #sweep(partition: number, options: SweepOptions): Promise<SweepResult | undefined> {
-    if (!this.#known.trees.ready) return undefined;
-    const sweep = new PartitionSweep(partition, this.#known.trees, options.drop ?? (() => false));
+    if (!this.known.trees.ready) return undefined;
+    const sweep = new PartitionSweep(partition, this.known.trees, options.drop ?? (() => false));
     const { signal } = options;
     while (sweep.next < SEGMENTS) {
       signal?.throwIfAborted();
-      const beganMs = this.#clock.monotonicMs();
-      await this.#commit.alone(async (batch) =>
+      const beganMs = this.ports.clock.monotonicMs();
+      await this.commit.alone(async (batch) =>
         sweep.isValid ? this.#step(sweep, batch) : undefined,
       );
       if (!sweep.isValid) return undefined;
       if (options.rests === true && sweep.next < SEGMENTS) {
-        const restMs = Math.min(this.#clock.monotonicMs() - beganMs, MAX_REST_MS);
-        await sleep(this.#timers, restMs, signal);
+        const restMs = Math.min(this.ports.clock.monotonicMs() - beganMs, MAX_REST_MS);
+        await sleep(this.ports.timers, restMs, signal);
       }
     }
     const result = sweep.end();
@@ -206,12 +190,12 @@ export class Sweeper {
   /** Checks whole segments from `sweep.next` on. */
   async #step(sweep: PartitionSweep, batch: StoreBatch): Promise<() => void> {
     const { partition, next } = sweep;
-    const { entries, until } = await readPage(this.#store, partition, next, SEGMENTS, STEP_RECORDS);
+    const { entries, until } = await readPage(this.store, partition, next, SEGMENTS, STEP_RECORDS);
     const onDone: (() => void)[] = [];
     let to = until;
     let bytes = 0;
     let segment = -1;
-    for await (const { entryKey, key, keyHash, record } of indexedRecords(this.#store, entries)) {
+    for await (const { entryKey, key, keyHash, record } of indexedRecords(this.store, entries)) {
       if (segmentOfEntry(entryKey) !== segment && bytes >= STEP_BYTES) {
         to = segmentOfEntry(entryKey);
         break;
@@ -219,13 +203,13 @@ export class Sweeper {
       if (record instanceof StoreError) throw record;
       segment = segmentOfEntry(entryKey);
       bytes += record?.length ?? 0;
-      if (!this.#known.confirms(key, keyHash, record, this.#known.moment)) {
+      if (!this.known.confirms(key, keyHash, record, this.known.moment)) {
         sweep.addCorrupt(segment);
       } else if (record === undefined) {
         batch.del(entryKey);
-        this.#known.foundMissing(key, keyHash);
+        this.known.foundMissing(key, keyHash);
       } else if (sweep.add(segment, key, record)) {
-        onDone.push(this.#commit.remove(batch, key, keyHash, record));
+        onDone.push(this.commit.remove(batch, key, keyHash, record));
       }
     }
     return () => {
@@ -240,37 +224,29 @@ export class Sweeper {
     if (record === undefined) {
       batch.del(recordKey(key)).del(entryKey);
     } else {
-      this.#known.willWrite(key, keyHash);
+      this.known.willWrite(key, keyHash);
       batch.put(recordKey(key), record).put(entryKey, PRESENT);
     }
   }
 
   async #rebuild(signal: AbortSignal | undefined): Promise<void> {
-    const cursor = this.#store.cursor({ ...ALL_RECORDS, values: false });
-    try {
-      for (;;) {
-        signal?.throwIfAborted();
-        const records = await cursor.next(KEYS_AT_ONCE);
-        if (records.length === 0) break;
-        await this.#completeIndex(records.map(([storeKey]) => userKeyOf(storeKey)));
-      }
-    } finally {
-      await cursor.close();
+    signal?.throwIfAborted();
+    const cursor = this.store.cursor({ ...ALL_RECORDS, values: false });
+    for await (const records of pagesOf(cursor, KEYS_AT_ONCE)) {
+      await this.#completeIndex(records.map(([storeKey]) => userKeyOf(storeKey)));
+      signal?.throwIfAborted();
     }
-    await this.#commit.alone(async () => {
-      this.#known.rebuild();
-      return undefined;
-    });
+    await this.commit.alone(async () => this.known.rebuild());
   }
 
   /** Adds the index entries that are missing for these keys, if their records still exist. */
   async #completeIndex(keys: readonly Uint8Array[]): Promise<void> {
-    const entries = await this.#store.getMany(keys.map((key) => segmentEntryKey(hash32(key), key)));
+    const entries = await this.store.getMany(keys.map((key) => segmentEntryKey(hash32(key), key)));
     const missing = keys.filter((_, i) => entries[i] === undefined);
     for (let at = 0; at < missing.length; at += RECORDS_AT_ONCE) {
       const some = missing.slice(at, at + RECORDS_AT_ONCE);
-      await this.#commit.alone(async (batch) => {
-        const records = await this.#store.getMany(some.map(recordKey));
+      await this.commit.alone(async (batch) => {
+        const records = await this.store.getMany(some.map(recordKey));
         for (const [i, key] of some.entries()) {
           if (records[i] !== undefined) batch.put(segmentEntryKey(hash32(key), key), PRESENT);
         }

@@ -14,7 +14,7 @@ import {
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { readWallMs } from '../../core/records/version.js';
 import type { ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
-import type { Store } from '../../io/ports/store.js';
+import { pagesOf, type Store } from '../../io/ports/store.js';
 import { refused } from '../failure.js';
 import { ALL_HORIZONS, horizonKey } from '../store/layout.js';
 import { seal, unseal } from '../store/meta.js';
@@ -51,10 +51,7 @@ export class HorizonTable {
     firstMark = 0,
     private readonly reachMs: () => number = () => Infinity,
   ) {
-    this.#states = Array.from(
-      { length: PARTITIONS },
-      (_, partition) => states[partition] ?? NO_HORIZONS,
-    );
+    this.#states = Array.from({ length: PARTITIONS }, (_, at) => states[at] ?? NO_HORIZONS);
     this.#marks = Array.from({ length: PARTITIONS }, () => firstMark);
   }
 
@@ -128,21 +125,15 @@ export class HorizonTable {
 /** Reads the horizons from disk. Rejects with STORE_FAILED if one of them fails its checksum. */
 export async function loadHorizons(store: Store): Promise<HorizonState[]> {
   const states = Array.from({ length: PARTITIONS }, () => NO_HORIZONS);
-  const cursor = store.cursor(ALL_HORIZONS);
-  try {
-    for (;;) {
-      const entries = await cursor.next(PARTITIONS);
-      if (entries.length === 0) return states;
-      for (const [key, sealed] of entries) {
-        const partition = key.at(-1) as number;
-        const bytes = unseal(key, sealed);
-        if (bytes?.length !== HORIZON_STATE_BYTES) throw damaged(partition);
-        states[partition] = readHorizons(bytes, 0);
-      }
+  for await (const entries of pagesOf(store.cursor(ALL_HORIZONS), PARTITIONS)) {
+    for (const [key, sealed] of entries) {
+      const partition = key.at(-1) as number;
+      const bytes = unseal(key, sealed);
+      if (bytes?.length !== HORIZON_STATE_BYTES) throw damaged(partition);
+      states[partition] = readHorizons(bytes, 0);
     }
-  } finally {
-    await cursor.close();
   }
+  return states;
 }
 
 function damaged(partition: number): KvError {

@@ -16,17 +16,22 @@ import { KvError } from '../../core/errors.js';
 import {
   allPartitions,
   countPartitions,
-  hasPartition,
   PARTITION_SET_BYTES,
   partitionsIn,
 } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { readWallMs } from '../../core/records/version.js';
-import { DONE, type RpcReply, type RpcBody } from '../../io/messages/peer-rpcs.js';
+import {
+  DONE,
+  type RpcReply,
+  type RpcBody,
+  type HorizonPromise,
+  type Done,
+} from '../../io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import type { Store, StoreBatch } from '../../io/ports/store.js';
 import type { RpcServer } from '../membership/rpc-dispatcher.js';
-import { refused, outOfBounds } from '../failure.js';
+import { refused, outOfBounds, replicaFailureOf } from '../failure.js';
 import { encodeHorizonEntry, type HorizonTable } from './horizon-table.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { HiddenRecords } from './hidden-records.js';
@@ -34,7 +39,7 @@ import type { KnownRecords } from '../commit/known-records.js';
 import { horizonKey } from '../store/layout.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
 import { SettledWall } from '../membership/settled-wall.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 export interface HorizonsOptions extends Pick<SystemPorts, 'clock' | 'log'> {
   readonly table: HorizonTable;
@@ -106,18 +111,12 @@ export class Horizons {
   async list({ partitions }: RpcBody<'horizons'>): Promise<RpcReply<'horizons'> | ReplicaFailure> {
     if (partitions.length !== PARTITION_SET_BYTES) return outOfBounds('partitions');
     const horizons = new Uint8Array(countPartitions(partitions) * HORIZON_STATE_BYTES);
-    let at = 0;
-    for (let partition = 0; partition < PARTITIONS; partition++) {
-      if (!hasPartition(partitions, partition)) continue;
-      writeHorizons(this.#table.of(partition), horizons, at);
-      at += HORIZON_STATE_BYTES;
-    }
+    for (const [i, partition] of partitionsIn(partitions).entries())
+      writeHorizons(this.#table.of(partition), horizons, i * HORIZON_STATE_BYTES);
     return { kind: 'reply', horizons };
   }
 
-  async promise(
-    request: RpcBody<'promise-horizon'>,
-  ): Promise<RpcReply<'promise-horizon'> | ReplicaFailure> {
+  async promise(request: RpcBody<'promise-horizon'>): Promise<HorizonPromise | ReplicaFailure> {
     const problem = checkRequest(request) ?? this.#checkClock(request.horizon);
     if (problem !== undefined) return problem;
     const { partition, horizon } = request;
@@ -131,7 +130,7 @@ export class Horizons {
     return { kind: 'reply', ...this.#table.of(partition), mark };
   }
 
-  async seal(request: RpcBody<'seal-horizon'>): Promise<RpcReply<'seal-horizon'> | ReplicaFailure> {
+  async seal(request: RpcBody<'seal-horizon'>): Promise<Done | ReplicaFailure> {
     const problem = checkRequest(request) ?? this.#checkReadable(request.partition);
     if (problem !== undefined) return problem;
     const { partition, horizon, mark } = request;
@@ -142,9 +141,7 @@ export class Horizons {
     return this.#settle(partition, sealed);
   }
 
-  async commit(
-    request: RpcBody<'commit-horizon'>,
-  ): Promise<RpcReply<'commit-horizon'> | ReplicaFailure> {
+  async commit(request: RpcBody<'commit-horizon'>): Promise<Done | ReplicaFailure> {
     const problem = checkRequest(request);
     if (problem !== undefined) return problem;
     const { partition, horizon, promised } = request;
@@ -158,9 +155,7 @@ export class Horizons {
     return answer;
   }
 
-  async release(
-    request: RpcBody<'release-horizon'>,
-  ): Promise<RpcReply<'release-horizon'> | ReplicaFailure> {
+  async release(request: RpcBody<'release-horizon'>): Promise<Done | ReplicaFailure> {
     const problem = checkRequest(request);
     if (problem !== undefined) return problem;
     const { partition, horizon, promised } = request;
@@ -240,9 +235,7 @@ export class Horizons {
     try {
       await this.options.commit.change(fill);
     } catch (error) {
-      if (!(error instanceof KvError)) throw error;
-      const kind = error.outcome === 'none' ? 'refused' : 'failed';
-      return { kind, code: error.code, message: error.message };
+      return replicaFailureOf(error);
     }
     if (written !== undefined) this.#stored[partition] = written;
     return undefined;
@@ -272,13 +265,10 @@ export class Horizons {
   }
 }
 
-function checkRequest({
-  partition,
-  horizon,
-}: RpcBody<'promise-horizon'>): ReplicaFailure | undefined {
-  if (!(Number.isInteger(partition) && partition >= 0 && partition < PARTITIONS)) {
+function checkRequest(request: RpcBody<'promise-horizon'>): ReplicaFailure | undefined {
+  const { partition, horizon } = request;
+  if (!(Number.isInteger(partition) && partition >= 0 && partition < PARTITIONS))
     return outOfBounds('partition');
-  }
   return horizon.length === HORIZON_BYTES && compareHorizons(horizon, NO_HORIZON) > 0
     ? undefined
     : outOfBounds('horizon');

@@ -54,7 +54,7 @@ import {
 } from '../messages/unary-messages.js';
 import { systemRandom } from '../../io/ports/random.js';
 import type { IdentitySource } from '../tls/identity-source.js';
-import type { LoggedEvent, SlowResponse, Span } from '../../io/observations.js';
+import type { LoggedEvent, SlowResponse, Span, GivenUpRecord } from '../../io/observations.js';
 import { plainMessage } from '../messages/plain-message.js';
 import {
   call,
@@ -65,7 +65,6 @@ import {
   type Encoded,
   type HealthAnswer,
 } from './unary-calls.js';
-import type { GivenUpRecord } from '../../io/messages/given-up.js';
 
 /**
  * The unary gRPC services of one node, for operators' tools and tests. Every method rejects with

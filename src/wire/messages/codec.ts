@@ -15,7 +15,7 @@ import {
 } from '../../core/records/version.js';
 import type { Welcome } from '../../io/messages/link.js';
 import { hexToWire, v1, PROTOCOLS } from './messages.js';
-import { reportedWord } from './reported-word.js';
+import { reportedWord } from './plain-message.js';
 
 const WRITER_BYTES = 8;
 
@@ -47,6 +47,15 @@ export function requireConsistency(number: number): Consistency {
   );
 }
 
+export function requireAtMost(number: number, limit: number, field: string): void {
+  if (number > limit) throw invalidArgument(field, `${number}, the limit is ${limit}`);
+}
+
+export function requireFromOne(number: number, most: number, field: string): void {
+  if (number < 1 || number > most)
+    throw invalidArgument(field, `${number}, it must be 1 to ${most}`);
+}
+
 export function requireLength(bytes: Uint8Array, length: number, field: string): Uint8Array {
   if (bytes.length === 0 || bytes.length === length) return bytes;
   throw invalidArgument(field, `${bytes.length} bytes, it must be ${length} or empty`);
@@ -64,12 +73,8 @@ export function versionFromWire(version: v1.Version.$Properties, field: string):
   const wallMs = version.wallMs ?? 0;
   const logical = version.logical ?? 0;
   const writer = version.writer;
-  if (wallMs > MAX_WALL_MS) {
-    throw invalidArgument(`${field}.wall_ms`, `${wallMs}, the limit is ${MAX_WALL_MS}`);
-  }
-  if (logical > MAX_LOGICAL) {
-    throw invalidArgument(`${field}.logical`, `${logical}, the limit is ${MAX_LOGICAL}`);
-  }
+  requireAtMost(wallMs, MAX_WALL_MS, `${field}.wall_ms`);
+  requireAtMost(logical, MAX_LOGICAL, `${field}.logical`);
   if (writer?.length !== WRITER_BYTES) {
     throw invalidArgument(
       `${field}.writer`,

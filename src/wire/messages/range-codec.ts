@@ -2,7 +2,6 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, messageOf } from '../../core/errors.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
-import { PARTITIONS } from '../../core/cluster/placement.js';
 import { DIGEST_BYTES, isHead } from '../../core/records/record.js';
 import { isTicket } from '../../core/watch/lock-ticket.js';
 import type { NodePage, NodeScan, PageRequest, RangeCall } from '../../io/messages/link.js';
@@ -10,11 +9,10 @@ import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 import { FrameReader } from '../channel/frame-reader.js';
 import type { Body } from '../channel/frame-writer.js';
 import { TRACEPARENT_BYTES } from './call-options.js';
-import { requireConsistency, requireLength } from './codec.js';
+import { requireConsistency, requireLength, requireFromOne } from './codec.js';
 import { v1 } from './messages.js';
 import { bytesSize, elementSize, putBytes, putElement } from './protobuf-fields.js';
-
-const BITMAP_BYTES = PARTITIONS / 8;
+import { PARTITION_SET_BYTES } from '../../core/cluster/partition-set.js';
 
 // Field numbers and wire types of RangePage.
 const KEYS_TAG = 10;
@@ -52,20 +50,10 @@ export function decodePageRequest(call: v1.Call): PageRequest {
   const step = STEPS[request.step];
   if (step === undefined) throw invalidArgument('step', `${request.step}, it must be 0 to 2`);
   const { kind, zone, timeoutMs } = call;
-  const limit = requireLimit(request.limit);
-  const scan: NodeScan = {
-    kind: 'scan',
-    level,
-    zone,
-    timeoutMs,
-    traceparent,
-    gte,
-    lt,
-    reverse,
-    limit,
-    keysOnly,
-    token,
-  };
+  const { limit } = request;
+  requireFromOne(limit, MAX_SCAN_LIMIT, 'limit');
+  const range = { gte, lt, reverse, limit, keysOnly, token };
+  const scan: NodeScan = { kind: 'scan', level, zone, timeoutMs, traceparent, ...range };
   if (kind === PAGE_CALLS.snapshot)
     return { ...scan, kind: 'snapshot', step, momentMs, valuesAfterMs };
   return kind === PAGE_CALLS.watch ? changesFromWire(scan, request) : scan;
@@ -82,17 +70,7 @@ export function changesFromWire(
 }
 
 export function encodeReplicaScan(scan: ReplicaScan): Uint8Array {
-  return v1.RangeRequest.encode({
-    gte: scan.gte,
-    lt: scan.lt,
-    reverse: scan.reverse,
-    limit: scan.limit,
-    maxBytes: scan.maxBytes,
-    partitions: scan.partitions,
-    whole: scan.whole,
-    asDigest: scan.asDigest,
-    ...(scan.momentMs !== undefined && { momentMs: scan.momentMs }),
-  }).finish();
+  return v1.RangeRequest.encode({ ...scan, momentMs: scan.momentMs ?? null }).finish();
 }
 
 /** Throws INVALID_ARGUMENT naming what is wrong. */
@@ -226,15 +204,10 @@ function rows(page: v1.RangePage): readonly KeyRecord[] {
   });
 }
 
-function requireLimit(limit: number): number {
-  if (limit >= 1 && limit <= MAX_SCAN_LIMIT) return limit;
-  throw invalidArgument('limit', `${limit}, it must be 1 to ${MAX_SCAN_LIMIT}`);
-}
-
 function requireBitmap(bytes: Uint8Array, field: string): void {
-  if (bytes.length === BITMAP_BYTES) return;
+  if (bytes.length === PARTITION_SET_BYTES) return;
   throw invalidArgument(
     field,
-    `${bytes.length} bytes, the bitmap of partitions has ${BITMAP_BYTES}`,
+    `${bytes.length} bytes, the bitmap of partitions has ${PARTITION_SET_BYTES}`,
   );
 }

@@ -5,9 +5,8 @@ import { featuresFromWire } from './rpc-fields.js';
 import type { Features } from '../../core/cluster/features.js';
 import type { MemberChangeReport } from '../../io/messages/member-rpcs.js';
 import type { LoadStatus } from '../../io/observations.js';
-import { plainMessage, type Plain } from './plain-message.js';
+import { plainMessage, reportedWord, type Plain } from './plain-message.js';
 import { NO_BYTES } from '../../core/bytes.js';
-import { reportedWord } from './reported-word.js';
 
 // What operators are told. The proto file says what the fields mean.
 

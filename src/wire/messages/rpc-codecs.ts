@@ -17,14 +17,15 @@ import { VERSION_BYTES } from '../../core/records/version.js';
 import { EPOCH_BYTES, MAX_POSITION } from '../../core/watch/resume-token.js';
 import {
   RPC_RULES,
+  DONE,
   type RpcBody,
   type RpcKind,
   type RpcReply,
   type RpcRequest,
-  DONE,
   type KeysReply,
   type PlacedRpc,
   type ReplicaState,
+  type Introduced,
 } from '../../io/messages/peer-rpcs.js';
 import {
   hexFromWire,
@@ -43,7 +44,7 @@ import {
   START_BYTES,
   featuresFromWire,
 } from './rpc-fields.js';
-import { clusterIdentityFromWire } from './codec.js';
+import { clusterIdentityFromWire, requireFromOne, requireAtMost } from './codec.js';
 import { MEMBER_CODECS } from './member-messages.js';
 import { hexToWire, v1 } from './messages.js';
 import { decodeBody } from './range-codec.js';
@@ -82,58 +83,26 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   ...MEMBER_CODECS,
   introduce: {
     field: 'introduce',
-    toWire: ({
-      remembers,
-      clusterIdentity,
-      start,
-      features,
-      ...self
-    }): v1.Introduce.$Properties => ({
-      self: progressToWire(self),
-      ...(remembers === undefined ? {} : { remembers: progressToWire(remembers) }),
-      clusterIdentity: hexToWire(clusterIdentity),
-      start: hexToWire(start),
-      ...(features && { features }),
+    toWire: (request): v1.Introduce.$Properties => ({
+      ...introducedToWire(request),
+      start: hexToWire(request.start),
     }),
-    fromWire: ({ self, remembers, clusterIdentity, start, features }: v1.Introduce, from) => ({
+    fromWire: (request: v1.Introduce, from) => ({
       nodeId: from,
-      ...progressFromWire(self, 'self'),
-      ...clusterIdentityFromWire(clusterIdentity),
-      ...(features && { features: featuresFromWire(features) }),
-      ...(start.length === 0 ? {} : { start: hexFromWire(start, START_BYTES, 'start') }),
-      ...(remembers ? { remembers: progressFromWire(remembers, 'remembers') } : {}),
+      ...introducedFromWire(request),
+      ...(request.start.length > 0 && { start: hexFromWire(request.start, START_BYTES, 'start') }),
     }),
-    replyToWire: ({
-      state,
-      remembers,
-      clusterIdentity,
-      features,
-      listVersion,
-      ...self
-    }): v1.Introduced.$Properties => ({
-      self: progressToWire(self),
-      ...(remembers === undefined ? {} : { remembers: progressToWire(remembers) }),
-      state: STATE_TO_WIRE[state],
-      ...(listVersion !== undefined && { listVersion }),
-      clusterIdentity: hexToWire(clusterIdentity),
-      ...(features && { features }),
+    replyToWire: (reply): v1.Introduced.$Properties => ({
+      ...introducedToWire(reply),
+      state: STATE_TO_WIRE[reply.state],
+      listVersion: reply.listVersion ?? null,
     }),
-    replyFromWire: ({
-      self,
-      remembers,
-      state,
-      clusterIdentity,
-      features,
-      listVersion,
-    }: v1.Introduced) => ({
+    replyFromWire: (reply: v1.Introduced) => ({
       kind: 'reply',
-      ...(listVersion > 0 && { listVersion }),
-      ...progressFromWire(self, 'self'),
-      ...(remembers ? { remembers: progressFromWire(remembers, 'remembers') } : {}),
+      ...introducedFromWire(reply),
+      ...(reply.listVersion > 0 && { listVersion: reply.listVersion }),
       // A state of a later release counts as the one in which a node is trusted least.
-      state: STATES[state] ?? 'refilling',
-      ...clusterIdentityFromWire(clusterIdentity),
-      ...(features && { features: featuresFromWire(features) }),
+      state: STATES[reply.state] ?? 'refilling',
     }),
   },
   'record-incarnation': {
@@ -170,11 +139,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   'seal-horizon': {
     field: 'sealFence',
-    toWire: ({ partition, horizon, mark }): v1.SealFence.$Properties => ({
-      partition,
-      fence: horizon,
-      mark,
-    }),
+    toWire: horizonToWire,
     fromWire: (request: v1.SealFence) => ({
       ...horizonFromWire(request),
       mark: requireCount(request.mark, 'mark'),
@@ -183,13 +148,13 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   'commit-horizon': {
     field: 'commitFence',
-    toWire: settlementToWire,
+    toWire: horizonToWire,
     fromWire: settlementFromWire,
     ...NO_REPLY,
   },
   'release-horizon': {
     field: 'releaseFence',
-    toWire: settlementToWire,
+    toWire: horizonToWire,
     fromWire: settlementFromWire,
     ...NO_REPLY,
   },
@@ -203,17 +168,12 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       takes,
       ...(watched && { watched }),
     }),
-    replyToWire: ({ ready, equal, busy, digests, changes }): v1.DigestsReply.$Properties => ({
-      ready,
-      equal,
-      busy,
-      digests,
+    replyToWire: ({ changes, ...reply }): v1.DigestsReply.$Properties => ({
+      ...reply,
       ...(changes && { epoch: Buffer.from(changes.epoch, 'hex'), position: changes.position }),
     }),
-    replyFromWire: (
-      { ready, equal, busy, digests, epoch, position }: v1.DigestsReply,
-      { partitions },
-    ) => {
+    replyFromWire: (reply: v1.DigestsReply, { partitions }) => {
+      const { ready, equal, busy, digests, epoch, position } = reply;
       const isTold = epoch.length === EPOCH_BYTES && position <= MAX_POSITION;
       const isCompared = ready && !equal && !busy;
       const bytes = isCompared ? TREE_DIGEST_BYTES * countPartitions(partitions) : 0;
@@ -256,12 +216,9 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       partition: requirePartition(partition),
       segments: requireSegments(segments),
     }),
-    replyToWire: ({ keys, headers, corrupt, listed, committed }): v1.KeysReply.$Properties => ({
-      keys,
-      headers: Buffer.concat(headers),
-      corrupt,
-      listed,
-      committed,
+    replyToWire: (reply): v1.KeysReply.$Properties => ({
+      ...reply,
+      headers: Buffer.concat(reply.headers),
     }),
     replyFromWire: keysFromWire,
   },
@@ -350,19 +307,13 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       partitions: requirePartitions(partitions),
       after,
     }),
-    replyToWire: ({ keys, ballots, more }): v1.PromisesReply.$Properties => ({
-      keys,
-      ballots: Buffer.concat(ballots),
-      more,
+    replyToWire: (reply): v1.PromisesReply.$Properties => ({
+      ...reply,
+      ballots: Buffer.concat(reply.ballots),
     }),
     replyFromWire: ({ keys, ballots, more }: v1.PromisesReply) => {
-      const bytes = requireBytes(ballots, VERSION_BYTES * keys.length, 'ballots');
-      return {
-        kind: 'reply',
-        keys,
-        ballots: keys.map((_, i) => bytes.subarray(i * VERSION_BYTES, (i + 1) * VERSION_BYTES)),
-        more,
-      };
+      const each = requireRows(ballots, keys.length, VERSION_BYTES, 'ballots');
+      return { kind: 'reply', keys, ballots: each, more };
     },
   },
 };
@@ -412,45 +363,51 @@ export function decodeRpcReply<K extends RpcKind>(
   return replyFromWire(message as never, request);
 }
 
-function keysFromWire(reply: v1.KeysReply, { segments }: RpcRequest<'keys'>): KeysReply {
-  const { keys, headers, corrupt, listed, committed } = reply;
-  requireBytes(headers, keys.length * HEADER_BYTES, 'headers');
-  if (listed < 1 || listed > segments.length) {
-    throw invalidArgument('listed', `${listed}, it must be 1 to ${segments.length}`);
-  }
+/** What both an introduction and its reply say. */
+function introducedToWire(node: Introduced) {
   return {
-    kind: 'reply',
-    keys,
-    headers: keys.map((_, i) => headers.subarray(i * HEADER_BYTES, (i + 1) * HEADER_BYTES)),
-    corrupt,
-    listed,
-    committed: requireHorizon(committed, 'committed'),
+    self: progressToWire(node),
+    remembers: node.remembers ? progressToWire(node.remembers) : null,
+    clusterIdentity: hexToWire(node.clusterIdentity),
+    features: node.features ?? null,
   };
 }
 
-function horizonToWire({
-  partition,
-  horizon,
-}: RpcBody<'promise-horizon'>): v1.FenceRequest.$Properties {
-  return { partition, fence: horizon };
+function introducedFromWire(node: v1.Introduce | v1.Introduced): Introduced {
+  return {
+    ...progressFromWire(node.self, 'self'),
+    ...clusterIdentityFromWire(node.clusterIdentity),
+    ...(node.features && { features: featuresFromWire(node.features) }),
+    ...(node.remembers && { remembers: progressFromWire(node.remembers, 'remembers') }),
+  };
 }
 
-function horizonFromWire({
-  partition,
-  fence,
-}: {
-  readonly partition: number;
-  readonly fence: Uint8Array;
-}): RpcBody<'promise-horizon'> {
+function keysFromWire(reply: v1.KeysReply, { segments }: RpcRequest<'keys'>): KeysReply {
+  const { keys, corrupt, listed } = reply;
+  const headers = requireRows(reply.headers, keys.length, HEADER_BYTES, 'headers');
+  requireFromOne(listed, segments.length, 'listed');
+  const committed = requireHorizon(reply.committed, 'committed');
+  return { kind: 'reply', keys, headers, corrupt, listed, committed };
+}
+
+/** Cuts the bytes into `count` views of equal length. */
+function requireRows(bytes: Uint8Array, count: number, each: number, field: string): Uint8Array[] {
+  requireBytes(bytes, count * each, field);
+  return Array.from({ length: count }, (_, i) => bytes.subarray(i * each, (i + 1) * each));
+}
+
+/** The proto calls a horizon a fence. */
+function horizonToWire<T extends RpcBody<'promise-horizon'>>(
+  request: T,
+): T & { fence: Uint8Array } {
+  return { ...request, fence: request.horizon };
+}
+
+function horizonFromWire({ partition, fence }: Pick<v1.FenceRequest, 'partition' | 'fence'>) {
   return {
     partition: requirePartition(partition),
     horizon: requireSmall(fence, HORIZON_BYTES, 'fence'),
   };
-}
-
-function settlementToWire(settlement: RpcBody<'commit-horizon'>): v1.SettleFence.$Properties {
-  const { partition, horizon, promised } = settlement;
-  return { partition, fence: horizon, promised };
 }
 
 function settlementFromWire(request: v1.SettleFence): RpcBody<'commit-horizon'> {
@@ -469,17 +426,13 @@ function requireGroups(groups: Uint8Array): Uint8Array {
 }
 
 function requireSegments(segments: readonly number[]): readonly number[] {
-  if (segments.length === 0 || segments.length > SEGMENTS) {
-    throw invalidArgument('segments', `${segments.length}, it must be 1 to ${SEGMENTS}`);
-  }
+  requireFromOne(segments.length, SEGMENTS, 'segments');
   segments.forEach((segment, i) => requireBelow(segment, SEGMENTS, `segments[${i}]`));
   return segments;
 }
 
 function requireKeys(keys: readonly Uint8Array[]): readonly Uint8Array[] {
-  if (keys.length > MAX_HINTED) {
-    throw invalidArgument('keys', `${keys.length}, the limit is ${MAX_HINTED}`);
-  }
+  requireAtMost(keys.length, MAX_HINTED, 'keys');
   for (const key of keys) {
     const problem = checkKey(key, DEFAULT_LIMITS);
     if (problem !== undefined) throw problem;

@@ -9,6 +9,7 @@ import type { Incarnations } from '../../io/messages/peer.js';
 import type { Progress } from '../../io/messages/peer-rpcs.js';
 import { v1 } from './messages.js';
 import type { Features } from '../../core/cluster/features.js';
+import { requireAtMost } from './codec.js';
 
 /** Length of the random id that a node draws at each start. */
 export const START_BYTES = 8;
@@ -135,9 +136,7 @@ export function rumoursFromWire(
   rumours: readonly v1.Rumour.$Properties[],
   field: string,
 ): Rumour[] {
-  if (rumours.length > MAX_RUMOURS) {
-    throw invalidArgument(field, `${rumours.length}, the limit is ${MAX_RUMOURS}`);
-  }
+  requireAtMost(rumours.length, MAX_RUMOURS, field);
   return rumours.flatMap((rumour, index) => {
     const at = `${field}[${index}]`;
     const status = STATUSES[rumour.status ?? 0];

@@ -104,14 +104,8 @@ export interface UnaryPageEntry {
   readonly expiresAtMs?: number;
 }
 
-export function levelFields(options: UnaryLevel): { consistency: v1.Consistency; zone: string } {
-  return {
-    consistency:
-      options.consistency === undefined
-        ? v1.Consistency.CONSISTENCY_UNSPECIFIED
-        : consistencyToWire(options.consistency),
-    zone: options.zone ?? '',
-  };
+export function levelFields({ consistency, zone = '' }: UnaryLevel) {
+  return { consistency: consistency ? consistencyToWire(consistency) : null, zone };
 }
 
 export function writeFields(write: UnaryWriteOptions): v1.DeleteRequest.$Properties {
@@ -124,14 +118,8 @@ export function writeFields(write: UnaryWriteOptions): v1.DeleteRequest.$Propert
 }
 
 function expectationToWire(expect: Expectation): v1.Expectation.$Properties {
-  switch (expect.kind) {
-    case 'version':
-      return { version: versionToWire(expect.version) };
-    case 'value':
-      return { value: expect.value };
-    case 'absent':
-      return { absent: true };
-  }
+  if (expect.kind === 'version') return { version: versionToWire(expect.version) };
+  return expect.kind === 'value' ? { value: expect.value } : { absent: true };
 }
 
 export function entryOf(response: v1.GetResponse.$Properties): UnaryEntry {

@@ -7,7 +7,7 @@ import type { Clock } from '../../io/ports/clock.js';
 import type { Welcome } from '../../io/messages/link.js';
 import type { Timers } from '../../io/ports/timers.js';
 import type { Guard } from '../access/guard.js';
-import { welcomeToWire } from '../messages/codec.js';
+import { welcomeToWire, requireAtMost } from '../messages/codec.js';
 import { explain, explainIntent, type Copy } from '../messages/explanation.js';
 import type { InjectedFaults } from '../links/link-faults.js';
 import { v1 } from '../messages/messages.js';
@@ -15,11 +15,11 @@ import { plainMessage } from '../messages/plain-message.js';
 import {
   explainToWire,
   statusToWire,
+  differenceToWire,
+  localKeyToWire,
   type NodeStatusReport,
   type StatusAsked,
   type FaultSettings,
-  differenceToWire,
-  localKeyToWire,
   type DifferenceReport,
   type LocalKeyReport,
   type PeerRepairReport,
@@ -30,9 +30,8 @@ import {
 } from '../messages/reports.js';
 import { streamHandler } from './stream-handler.js';
 import { unaryHandler, type UnaryPorts } from './unary-handler.js';
-import type { GivenUpRecord } from '../../io/messages/given-up.js';
-import type { Observations } from '../../io/observations.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { GivenUpRecord, Observations } from '../../io/observations.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
  * The longest injected delay. It exceeds every deadline; to cut the network, use `drop_to` and
@@ -131,9 +130,7 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
     ),
     verify: streamHandler(ports, v1.VerifyRequest, v1.VerifyEvent, async (request, context) => {
       const { send, signal } = context;
-      if (request.limit > MAX_LISTED) {
-        throw invalidArgument('limit', `${request.limit}, the limit is ${MAX_LISTED}`);
-      }
+      requireAtMost(request.limit, MAX_LISTED, 'limit');
       const nothing: VerifyProgressReport = { partitions: PARTITIONS, done: 0, differing: 0 };
       const tell = (progress: VerifyProgressReport) => send({ progress });
       await withProgress(timers, nothing, tell, async (onProgress) => {
@@ -228,9 +225,7 @@ function checkFaults(faults: v1.Faults, nodeId: string, members: Welcome['member
       );
     }
   }
-  if (faults.delayMs > MAX_DELAY_MS) {
-    throw invalidArgument('delay_ms', `${faults.delayMs}, the limit is ${MAX_DELAY_MS}`);
-  }
+  requireAtMost(faults.delayMs, MAX_DELAY_MS, 'delay_ms');
   if (Math.abs(faults.skewMs) > MAX_SKEW_MS) {
     throw invalidArgument('skew_ms', `${faults.skewMs}, the limit is ${MAX_SKEW_MS} either way`);
   }

@@ -12,6 +12,7 @@ import {
   requireConsistency,
   versionFromWire,
   versionToWire,
+  requireAtMost,
 } from '../messages/codec.js';
 import { entryToWire } from '../messages/entry-codec.js';
 import type { KvBackend, KvOperation } from './kv-backend.js';
@@ -28,7 +29,7 @@ import { toKvError, codeToWire, outcomeToWire } from '../messages/status.js';
 import { unaryHandler, type UnaryContext } from './unary-handler.js';
 import { answerChanges, answerHold, answerScan } from './range-calls.js';
 import { answerCommit } from './commit-call.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { bytesOfCommit, type CallBudgets } from '../channel/call-budgets.js';
 
 const MAX_BATCH_ITEMS = 10_000;
@@ -57,9 +58,9 @@ export function createKvService(options: KvServiceOptions): UntypedServiceImplem
   const { OutcomeRequest, OutcomeResponse } = v1;
   return {
     get: unaryHandler(ports, GetRequest, GetResponse, (request, at) => service.get(request, at)),
-    put: unaryHandler(ports, PutRequest, PutResponse, (request, at) => service.put(request, at)),
+    put: unaryHandler(ports, PutRequest, PutResponse, (request, at) => service.write(request, at)),
     delete: unaryHandler(ports, DeleteRequest, PutResponse, (request, at) =>
-      service.delete(request, at),
+      service.write(request, at),
     ),
     batch: unaryHandler(ports, BatchRequest, BatchResponse, (request, at) =>
       service.batch(request, at),
@@ -85,20 +86,15 @@ export function createKvService(options: KvServiceOptions): UntypedServiceImplem
 /** A put or delete of any unary call. */
 interface Write {
   readonly key: Uint8Array;
-  /** Undefined for a delete. */
-  readonly value: Uint8Array | undefined;
+  /** Absent for a delete. */
+  readonly value?: Uint8Array;
   /** 0 if it does not expire. */
-  readonly ttlMs: number;
-  readonly version: v1.Version.$Properties | null | undefined;
+  readonly ttlMs?: number;
+  readonly version?: v1.Version.$Properties | null | undefined;
   readonly consistency: v1.Consistency;
   readonly zone: string;
   readonly receipt: boolean;
   readonly expect?: v1.Expectation.$Properties | null | undefined;
-}
-
-interface Written {
-  readonly version: Version;
-  readonly answer: NodeAnswer;
 }
 
 interface Target extends Pick<KvOperation, 'kind' | 'key'> {
@@ -117,36 +113,15 @@ class KvService {
   constructor(private readonly options: KvServiceOptions) {}
 
   async get(request: v1.GetRequest, context: UnaryContext): Promise<v1.GetResponse.$Properties> {
-    const answer = await this.#execute(
-      {
-        kind: 'get',
-        key: this.#checkedKey(request.key),
-        options: {
-          minVersion: request.minVersion
-            ? encodeVersion(versionFromWire(request.minVersion, 'min_version'))
-            : NO_BYTES,
-          level: requireConsistency(request.consistency),
-          zone: request.zone,
-          receipt: request.receipt,
-        },
-      },
-      context,
-    );
+    const { zone, receipt, minVersion: least } = request;
+    const key = this.#checkedKey(request.key);
+    const minVersion = least ? encodeVersion(versionFromWire(least, 'min_version')) : NO_BYTES;
+    const options = { level: requireConsistency(request.consistency), zone, receipt, minVersion };
+    const answer = await this.#execute({ kind: 'get', key, options }, context);
     return {
       ...entryToWire(answer.record),
       ...(answer.receipt === undefined ? {} : { receipt: receiptToWire(answer.receipt) }),
     };
-  }
-
-  put(request: v1.PutRequest, context: UnaryContext): Promise<v1.PutResponse.$Properties> {
-    return this.#write(
-      { ...writeFields(request), value: request.value, ttlMs: request.ttlMs },
-      context,
-    );
-  }
-
-  delete(request: v1.DeleteRequest, context: UnaryContext): Promise<v1.PutResponse.$Properties> {
-    return this.#write({ ...writeFields(request), value: undefined, ttlMs: 0 }, context);
   }
 
   commit(request: v1.CommitRequest, context: UnaryContext): Promise<v1.CommitResponse.$Properties> {
@@ -185,9 +160,7 @@ class KvService {
   ): Promise<v1.BatchResponse.$Properties> {
     const { items, zone } = request;
     const { signal } = context;
-    if (items.length > MAX_BATCH_ITEMS) {
-      throw invalidArgument('items', `${items.length}, the limit is ${MAX_BATCH_ITEMS}`);
-    }
+    requireAtMost(items.length, MAX_BATCH_ITEMS, 'items');
     const { consistency } = request;
     requireConsistency(consistency);
     const results = Array.from<v1.BatchResult.$Properties>({ length: items.length });
@@ -234,47 +207,30 @@ class KvService {
     if (ttlMs !== 0 && kind !== v1.BatchItem.Kind.PUT) {
       throw invalidArgument('ttl_ms', 'is only for puts');
     }
-    switch (kind) {
-      case v1.BatchItem.Kind.GET: {
-        const answer = await this.#execute(
-          {
-            kind: 'get',
-            key: this.#checkedKey(key),
-            options: { level: requireConsistency(level.consistency), zone: level.zone },
-          },
-          context,
-        );
-        return entryToWire(answer.record);
-      }
-      case v1.BatchItem.Kind.PUT:
-        return batchedWrite(
-          await this.#write({ key, value, ttlMs, version, ...level, receipt: false }, context),
-        );
-      case v1.BatchItem.Kind.DELETE:
-        return batchedWrite(
-          await this.#write(
-            { key, value: undefined, ttlMs, version, ...level, receipt: false },
-            context,
-          ),
-        );
+    const { GET, PUT, DELETE } = v1.BatchItem.Kind;
+    if (kind === GET) {
+      const checked = this.#checkedKey(key);
+      const options = { level: requireConsistency(level.consistency), zone: level.zone };
+      const answer = await this.#execute({ kind: 'get', key: checked, options }, context);
+      return entryToWire(answer.record);
+    }
+    if (kind === PUT || kind === DELETE) {
+      const write = {
+        key,
+        ...(kind === PUT && { value }),
+        ttlMs,
+        version,
+        ...level,
+        receipt: false,
+      };
+      const written = await this.write(write, context);
+      return { version: written.version ?? null, shadowedBy: written.shadowedBy ?? null };
     }
     throw invalidArgument('kind', `${String(kind)} is none of GET, PUT, DELETE`);
   }
 
-  async #write(write: Write, context: UnaryContext): Promise<v1.PutResponse.$Properties> {
-    const { version, answer } = await this.#coordinateWrite(write, context);
-    if (answer.result !== undefined) return linearToReply(version, answer);
-    return {
-      version: versionToWire(answer.version ? readVersion(answer.version, 0) : version),
-      ...(answer.shadow === undefined
-        ? {}
-        : { shadowedBy: versionToWire(versionOf(answer.shadow)) }),
-      ...(answer.receipt === undefined ? {} : { receipt: receiptToWire(answer.receipt) }),
-    };
-  }
-
-  async #coordinateWrite(write: Write, context: UnaryContext): Promise<Written> {
-    const { value, ttlMs, zone, receipt } = write;
+  async write(write: Write, context: UnaryContext): Promise<v1.PutResponse.$Properties> {
+    const { value, ttlMs = 0, zone, receipt } = write;
     const key = this.#checkedKey(write.key);
     const level = requireConsistency(write.consistency);
     const expect = expectationFromWire(write.expect);
@@ -293,11 +249,16 @@ class KvService {
     });
     const wasSentBefore = Boolean(write.version);
     const options = { level, zone, receipt, expect };
-    const answer = await this.#execute(
-      { kind: 'put', key, record, options, wasSentBefore },
-      context,
-    );
-    return { version, answer };
+    const target: Target = { kind: 'put', key, record, options, wasSentBefore };
+    const answer = await this.#execute(target, context);
+    if (answer.result !== undefined) return linearToReply(version, answer);
+    return {
+      version: versionToWire(answer.version ? readVersion(answer.version, 0) : version),
+      ...(answer.shadow === undefined
+        ? {}
+        : { shadowedBy: versionToWire(versionOf(answer.shadow)) }),
+      ...(answer.receipt === undefined ? {} : { receipt: receiptToWire(answer.receipt) }),
+    };
   }
 
   /**
@@ -305,9 +266,7 @@ class KvService {
    * version.
    */
   #checkTtl(ttlMs: number, version: Version, isCallersStamp: boolean): void {
-    if (ttlMs > MAX_TTL_MS) {
-      throw invalidArgument('ttl_ms', `${ttlMs}, the limit is ${MAX_TTL_MS}`);
-    }
+    requireAtMost(ttlMs, MAX_TTL_MS, 'ttl_ms');
     const agoMs = this.options.clock.wallMs() - expiryAfter(version, ttlMs);
     if (isCallersStamp && agoMs >= 0) {
       const problem = `ttl_ms: ${ttlMs}, counted from its version the value expired ${agoMs} ms ago`;
@@ -380,18 +339,8 @@ class KvService {
   }
 }
 
-function writeFields(request: v1.PutRequest | v1.DeleteRequest): Omit<Write, 'value' | 'ttlMs'> {
-  const { key, version, consistency, zone, receipt, expect } = request;
-  return { key, version, consistency, zone, receipt, expect };
-}
-
 function callerGone(outcome: Outcome): KvError {
   return new KvError('CANCELLED', 'the caller disconnected', { outcome });
-}
-
-/** The result of a batch item that was written. */
-function batchedWrite({ version = null, shadowedBy = null }: v1.PutResponse.$Properties) {
-  return { version, shadowedBy };
 }
 
 /** The result of a batch item that failed. */

@@ -5,7 +5,7 @@ import type { MemberChange } from '../../core/members/member-change.js';
 import { MAX_MEMBERS, MAX_REPLICATION } from '../../core/members/member-list.js';
 import type { ChangeBegun, ChangeProgress } from '../../io/messages/member-rpcs.js';
 import { sleep, type Timers } from '../../io/ports/timers.js';
-import { membersFromWire } from '../messages/codec.js';
+import { membersFromWire, requireFromOne } from '../messages/codec.js';
 import { v1 } from '../messages/messages.js';
 import { streamHandler } from './stream-handler.js';
 import { unaryHandler, type UnaryPorts } from './unary-handler.js';
@@ -56,20 +56,20 @@ function changeOf(request: v1.ChangeMembersRequest): MemberChange {
     case 'abort':
       return { kind, absent };
     case 'add':
-      checkCount('nodes', nodes.length, MAX_MEMBERS);
+      requireFromOne(nodes.length, MAX_MEMBERS, 'nodes');
       return { kind, nodes, absent };
     case 'remove':
       return { kind, id: nameIn('id', request.id), absent };
     case 'replace':
-      checkCount('nodes', nodes.length, 1);
+      requireFromOne(nodes.length, 1, 'nodes');
       return { kind, id: nameIn('id', request.id), by: nodes[0] as Member, absent };
     case 'zone':
       return { kind, id: nameIn('id', request.id), zone: nameIn('zone', request.zone), absent };
     case 'replication':
-      checkCount('replication', replication, MAX_REPLICATION);
+      requireFromOne(replication, MAX_REPLICATION, 'replication');
       return { kind, replication, absent };
     case 'rescue':
-      checkCount('lost', request.lost.length, MAX_MEMBERS);
+      requireFromOne(request.lost.length, MAX_MEMBERS, 'lost');
       return { kind, lost: request.lost.map((id) => nameIn('lost', id)), absent };
     default:
       throw invalidArgument(
@@ -89,8 +89,4 @@ function checkedNode({ id, address, zone }: Member): Member {
 function nameIn(field: string, name: string): string {
   if (NAME.test(name)) return name;
   throw invalidArgument(field, 'must be 1 to 64 characters of a-z A-Z 0-9 . _ -');
-}
-
-function checkCount(field: string, count: number, most: number): void {
-  if (count < 1 || count > most) throw invalidArgument(field, `${count}, it must be 1 to ${most}`);
 }

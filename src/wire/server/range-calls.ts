@@ -6,7 +6,7 @@ import { prefixEnd } from '../../core/scans/key-range.js';
 import type { NodePage, PageRequest, RangeCall } from '../../io/messages/link.js';
 import { pageBytesOf } from '../../core/scans/page-bytes.js';
 import type { CallBudgets } from '../channel/call-budgets.js';
-import { requireConsistency } from '../messages/codec.js';
+import { requireConsistency, requireAtMost } from '../messages/codec.js';
 import { scanEntryToWire } from '../messages/entry-codec.js';
 import { v1 } from '../messages/messages.js';
 import { changesFromWire } from '../messages/range-codec.js';
@@ -68,8 +68,7 @@ export async function answerHold(
 
 function rangeOf(request: v1.ScanRequest | v1.ChangesRequest, context: UnaryContext): RangeCall {
   const { gte, lt, prefix, limit, keysOnly, token } = request;
-  if (limit > MAX_SCAN_LIMIT)
-    throw invalidArgument('limit', `${limit}, the limit is ${MAX_SCAN_LIMIT}`);
+  requireAtMost(limit, MAX_SCAN_LIMIT, 'limit');
   if (prefix.length > 0 && gte.length + lt.length > 0)
     throw invalidArgument('prefix', 'cannot be combined with gte or lt');
   return {
