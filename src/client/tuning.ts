@@ -1,10 +1,12 @@
 // The numbers that steer load in the SDK. core/load/README.md has the rules, and
 // core/load/tuning.ts the numbers that nodes share.
 
+import { MAX_REMEMBERED } from '../core/paxos/dedup-table.js';
+
 /** Requests in flight: enough to fill frames, and a quarter of what a node takes. */
 export const REQUEST_WINDOW = { calls: 2_048, bytes: 16 * 1024 * 1024 };
-/** LINEARIZABLE writes of one key in flight: one round's worth, and the next. */
-export const KEY_WINDOW = { calls: 128, bytes: Infinity };
+/** LINEARIZABLE writes of one key in flight: as many as the key remembers for one writer. */
+export const KEY_WINDOW = { calls: MAX_REMEMBERED, bytes: Infinity };
 /** Waiters of one lock that are in the cluster's queue. Each costs the holder a round. */
 export const LOCK_WINDOW = { calls: 4, bytes: Infinity };
 /** Runs of one saga at once, by default. With fewer, shared commits would not be full. */
@@ -28,6 +30,8 @@ export const CONFLICT_BACKOFF = { baseMs: 8, maxMs: 250 };
 export const SILENCE_MS = { plain: 30, linear: 100, commit: 300 };
 /** After so long a silence a call may be lost, if its node has answered a later probe. */
 export const LOST_CALL_MS = 1_000;
+/** After so long a call gives up its place, if its node has answered a later one. */
+export const HOLD_MS = 250;
 /** Between the probes of a node that lags. The longest pause is also the timeout of a probe. */
 export const PROBE_BACKOFF = { baseMs: 100, maxMs: 2_000 };
 /** A node that holds calls open is pinged this often. Watches leave it within three times that. */

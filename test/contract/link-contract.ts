@@ -92,6 +92,7 @@ export function describeLink(name: string, onStage: OnStage): void {
           add: 7,
           inTurn: true,
           maxLagMs: 200,
+          openMs: 30,
           lockAge: true,
         };
         const record = recordOf('k', 'v', 5);

@@ -1,5 +1,5 @@
 import fc from 'fast-check';
-import { expect, test } from 'vitest';
+import { describe, expect, test } from 'vitest';
 import { recall, remember } from '../../src/core/paxos/answered-requests.js';
 import {
   ANSWERED,
@@ -8,6 +8,7 @@ import {
   IN_TURN,
   mayBeDedupTable,
   MAX_REMEMBERED,
+  TableReader,
   type AnsweredRequest,
 } from '../../src/core/paxos/dedup-table.js';
 import { MAX_RETRY_AGE_MS } from '../../src/core/limits.js';
@@ -164,7 +165,7 @@ test('a deduplication table sorts requests by id, drops the oldest, and never ta
       for (const one of all) {
         const { kind } = recall(dedupTable, one.id);
         const isListed = listed.some((known) => compareVersions(known.id, one.id) === 0);
-        expect(kind).toBe(isListed ? 'answered' : 'forgotten');
+        expect(isListed ? ['answered'] : ['answered', 'forgotten']).toContain(kind);
         if (!isListed) expect(compareVersions(one.id, floor)).toBeLessThanOrEqual(0);
       }
       const young = all.filter((one) => one.id.wallMs >= nowMs - MAX_RETRY_AGE_MS);
@@ -196,4 +197,61 @@ test('of requests in turn a deduplication table keeps the last of each client, a
     }),
     { ...LAW, numRuns: 30 },
   );
+});
+
+describe('a key that is far busier than its table is long', () => {
+  const idOf = (writerLo: number, wallMs: number): Version => ({ ...at(wallMs), writerLo });
+  const applied = (id: Version) => ({ id, result: ANSWERED.applied, version: id });
+
+  /** The table after 1,000 more requests, which these writers make one after the other. */
+  function crowded(dedupTable: Uint8Array, writers: number): Uint8Array {
+    let table = dedupTable;
+    for (let n = 0; n < 1_000; n++)
+      table = remember(table, applied(idOf(100 + (n % writers), NOW_MS + n)), NOW_MS + n);
+    return table;
+  }
+
+  test('knows the open requests of a silent writer, and that its others are new', () => {
+    const ids = Array.from({ length: MAX_REMEMBERED }, (_, n) => idOf(1, NOW_MS - 500 + 2 * n));
+    let table = encodeDedupTable(FLOOR);
+    for (const id of ids) table = remember(table, applied(id), NOW_MS, 0, 500);
+    table = crowded(table, 100);
+    for (const id of ids) {
+      expect(recall(table, id)).toEqual({ kind: 'answered', result: 1, version: id });
+      expect(recall(table, { ...id, wallMs: id.wallMs - 1 }).kind).toBe('new');
+    }
+    expect(recall(table, idOf(2, NOW_MS - 900)).kind).toBe('new');
+  });
+
+  test('keeps little for writers whose requests have ended, and a bounded amount for many writers', () => {
+    const overflowAfter = (writers: number) =>
+      new TableReader(crowded(encodeDedupTable(FLOOR), writers)).overflow.length;
+    expect(overflowAfter(1)).toBeLessThan(50);
+    expect(overflowAfter(1_000)).toBeLessThanOrEqual(16 * 1024);
+  });
+
+  test('never takes an answered request for new, also if earlier releases drop the overflow', () => {
+    const step = fc.record({
+      writer: fc.oneof(fc.nat(2), fc.nat(2_000)),
+      ageMs: fc.oneof(fc.nat(300), fc.integer({ min: -3_000, max: MAX_RETRY_AGE_MS + 300 })),
+      openMs: fc.nat(300),
+      isEarlierRelease: fc.nat(400).map((n) => n === 7),
+    });
+    const anySteps = fc.array(step, { minLength: 200, maxLength: 900, size: 'max' });
+    fc.assert(
+      fc.property(anySteps, (steps) => {
+        let table = encodeDedupTable(FLOOR);
+        const answered: Version[] = [];
+        for (const [n, { writer, ageMs, openMs, isEarlierRelease }] of steps.entries()) {
+          const id = idOf(writer, NOW_MS + n - ageMs);
+          if (recall(table, id).kind !== 'new') continue;
+          table = remember(table, applied(id), NOW_MS + n, 500, openMs);
+          if (isEarlierRelease) table = encodeDedupTable(floorOf(table), answeredIn(table));
+          answered.push(id);
+        }
+        expect(answered.filter((id) => recall(table, id).kind === 'new')).toEqual([]);
+      }),
+      { ...LAW, numRuns: 25 },
+    );
+  });
 });

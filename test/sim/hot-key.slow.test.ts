@@ -1,7 +1,8 @@
 import { describe, expect, test } from 'vitest';
-import type { Kv } from '../../src/index.js';
-import { BatchVersions, DedupWindows } from '../../src/coordinator/paxos/batch-versions.js';
+import type { Kv, KvError } from '../../src/index.js';
+import { BatchVersions } from '../../src/coordinator/paxos/batch-versions.js';
 import { DEFAULT_TIMEOUT_MS } from '../../src/core/limits.js';
+import { Overflow } from '../../src/core/paxos/dedup-overflow.js';
 import { around } from '../transactions/interference.js';
 import { lawsOf, type Law } from './check/laws.js';
 import type { FaultName } from './faults.js';
@@ -107,7 +108,7 @@ describe.each(['the same', 'another'])('through %s coordinator', (which) => {
         }
         const zone = which === 'another' ? 'z2' : 'z1';
         const [nearRate, farRate] = await Promise.all([
-          rateOf(world, 64, 2_000, () => put(near?.with({ zone: 'z1' }) as Kv<string>)),
+          rateOf(world, 16, 2_000, () => put(near?.with({ zone: 'z1' }) as Kv<string>)),
           rateOf(world, 1, 2_000, () => put(far?.with({ zone }) as Kv<string>)),
         ]);
         expect(nearRate).toBeGreaterThan(200);
@@ -117,12 +118,45 @@ describe.each(['the same', 'another'])('through %s coordinator', (which) => {
   );
 });
 
-test('a key whose requests come late takes fewer writes for a while, and no other key does', () => {
-  const windows = new DedupWindows();
-  const usualMs = windows.of(1, 0);
-  windows.cover(1, 300, 0);
-  expect(windows.of(1, 1_000)).toBeGreaterThan(300);
-  expect([windows.of(2, 1_000), windows.of(1, 3_000)]).toEqual([usualMs, usualMs]);
+describe('when the coordinator of a hot key freezes', () => {
+  /** The codes of the puts that have failed. */
+  async function failuresOf(connections: number, callers: number): Promise<string[]> {
+    const codes = new Set<string>();
+    await inCluster(connections, async ({ kernel, network, nodes }, kvs) => {
+      // The connections notice the silence one after the other.
+      for (const at of kvs.keys())
+        for (const node of NODES) network.delay(3 + at, node, 10 + 15 * (at % 4));
+      const untilMs = kernel.nowMs + 900;
+      const writing = Array.from({ length: callers }, async (_, n) => {
+        while (kernel.nowMs < untilMs)
+          await put(kvs[n % connections] as Kv<string>).catch(({ code }: KvError) =>
+            codes.add(code),
+          );
+      });
+      await kernel.sleep(200);
+      const coordinator = nodes.findIndex(({ node }) => node?.coordinator.counters.rounds !== 0);
+      // Its last rounds take effect, but their answers do not arrive.
+      for (const at of kvs.keys()) network.delay(coordinator, 3 + at, 60_000);
+      await kernel.sleep(100);
+      nodes[coordinator]?.pause();
+      await Promise.all(writing);
+      expect(kernel.nowMs - untilMs).toBeLessThan(300);
+    });
+    return [...codes];
+  }
+
+  test.each([
+    [1, 256],
+    [4, 256],
+    [12, 600],
+  ])('no write fails: %i connections, %i callers', async (connections, callers) => {
+    expect(await failuresOf(connections, callers)).toEqual([]);
+  });
+
+  test('writes are seen to fail if the key keeps only one table', async () => {
+    around(Overflow, 'encode', () => new Uint8Array());
+    expect(await failuresOf(4, 256)).toEqual(['REFUSED']);
+  });
 });
 
 async function lawsBroken(seed: number, faults?: FaultName[]): Promise<Law[]> {

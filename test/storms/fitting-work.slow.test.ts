@@ -7,7 +7,7 @@ import type { Kv } from '../../src/index.js';
 import { upTo } from '../support/shared-store.js';
 import { around } from '../transactions/interference.js';
 import { onStage } from '../sim/stage.js';
-import { drawMix, failuresOf, type Mix } from './fitting-work.js';
+import { drawMix, failuresOf, keysOf, type Mix } from './fitting-work.js';
 
 const SEEDS = Number(process.env['FITTING_SEEDS'] ?? 16);
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
@@ -56,7 +56,7 @@ describe('the law sees', () => {
   test('calls that keep their places while they wait for a majority', async () => {
     around(RequestWindow, 'release', () => {});
     around(Window, 'leave', (leave, [ticket, nowMs]) => {
-      const isWaitingForMajority = new Error().stack?.includes('onNoQuorum') === true;
+      const isWaitingForMajority = new Error().stack?.includes('onStuck') === true;
       if (isWaitingForMajority) kept.add(ticket);
       if (!kept.has(ticket)) leave(ticket, nowMs);
     });
@@ -106,21 +106,21 @@ test('a slow commit is not hedged while its coordinator is well', () =>
     expect(kv.cluster().hedgedRequests).toBe(0);
   }));
 
-test('no write of a hot key fails or waits for a coordinator that freezes', () =>
-  onStage(3, {}, async (stage) => {
-    const kvs = await Promise.all(upTo(4).map(() => stage.connect()));
-    const put = (n: number) =>
-      (kvs[n % 4] as Kv<string>).put('hot', 'v', { ...LINEARIZABLE, receipt: true });
-    const { receipt } = await put(0);
-    const untilMs = stage.wallMs + 1_500;
-    const callers = upTo(256).map(async (n) => {
-      while (stage.wallMs < untilMs) await put(n);
-    });
-    await stage.sleep(500);
-    stage.machine(receipt?.coordinator as string).pause();
-    await Promise.all(callers);
-    expect(stage.wallMs - untilMs).toBeLessThan(1_500);
-  }));
+test.each([
+  ['gets', 5_000, (kv: Kv<string>, key: string) => kv.get(key)],
+  ['puts', 5_000, (kv: Kv<string>, key: string) => kv.put(key, 'v')],
+  ['commits', 1_000, (kv: Kv<string>, key: string) => kv.transaction().put(key, 'v').commit()],
+])('%s that wait for frozen replicas hold up no others for long', (_, count, call) =>
+  onStage(5, {}, async (stage) => {
+    const kv = await stage.connect();
+    for (const node of stage.world.nodes.slice(3)) node.pause();
+    const hopeless = keysOf(kv, 'lost', count, false).map((key) => call(kv, key).catch(String));
+    const beganMs = stage.wallMs;
+    await Promise.all(keysOf(kv, 'well', 10, true).map((key) => call(kv, key)));
+    expect(stage.wallMs - beganMs).toBeLessThan(1_500);
+    await Promise.all(hopeless);
+  }),
+);
 
 test('a commit of the longest key leaves a coordinator that is cut off from its peers', () =>
   onStage(3, {}, async (stage) => {

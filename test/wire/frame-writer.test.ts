@@ -45,6 +45,7 @@ const call: fc.Arbitrary<v1.Call.$Properties> = fc.record(
     add: fc.maxSafeInteger(),
     inTurn: fc.boolean(),
     maxLagMs: number,
+    openMs: number,
     fresh: fc.boolean(),
   } satisfies EachFieldOf<v1.Call.$Properties>,
   { requiredKeys: [] },

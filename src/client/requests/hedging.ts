@@ -4,7 +4,7 @@ import type { ClusterMap } from '../routing/cluster-map.js';
 import type { LaggingNodes } from '../routing/lagging-nodes.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { RouteRequest } from '../routing/route-cost.js';
-import { LOST_CALL_MS, SILENCE_MS, SWEEP_MS } from '../tuning.js';
+import { HOLD_MS, LOST_CALL_MS, SILENCE_MS, SWEEP_MS } from '../tuning.js';
 
 /** What hedging needs to know of a request. */
 export interface HedgedRequest extends RouteRequest {
@@ -40,6 +40,15 @@ export class Hedging {
     return Math.max(silentAtMs, nowMs + SWEEP_MS / 2);
   }
 
+  /**
+   * Whether the attempt takes unusually long although its node has answered a later call or probe.
+   * It then waits for its replicas, and not behind other calls.
+   */
+  isStuck({ callClass }: HedgedRequest, node: NodeState, sentAtMs: number, nowMs: number): boolean {
+    const waitedMs = nowMs - sentAtMs;
+    return node.answeredSentMs > sentAtMs && waitedMs >= node.times[callClass].silenceMs(HOLD_MS);
+  }
+
   /** The node that the caller must ask as well; undefined if it should go on waiting. */
   second(
     request: HedgedRequest,
@@ -54,7 +63,7 @@ export class Hedging {
     // A second coordinator preempts the rounds of the first, so a moment's delay is no reason for one.
     this.lagging.suspect(node, request.key, isRound(callClass) ? SILENCE_MS.linear : undefined);
     const mayBeLost =
-      silentMs >= LOST_CALL_MS && node.answeredProbeAtMs > sentAtMs && !isRound(callClass);
+      silentMs >= LOST_CALL_MS && node.answeredSentMs > sentAtMs && !isRound(callClass);
     const other = node.lagging || mayBeLost ? this.map.route(request, nowMs, node) : undefined;
     if (other === undefined || !this.budget.withdraw(nowMs)) return undefined;
     this.count++;

@@ -44,8 +44,6 @@ const NO_ATTEMPTS: readonly PastAttempt[] = [];
 const MIN_ATTEMPT_MS = 5;
 /** Shortest wait after CLOCK_DRIFT. Meanwhile the clocks of the nodes are measured again. */
 const MIN_RESYNC_MS = 20;
-/** A LINEARIZABLE write that has waited longer for its first attempt is stamped again. */
-const STALE_STAMP_MS = 20;
 const OVERLOAD_ADVICE =
   'Start fewer requests at once, or retry after a pause. `kvctl top` shows busy nodes, and `kvctl slow` hot keys.';
 const OWN_DELAY_ADVICE =
@@ -76,6 +74,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
   next: Queued | undefined = undefined;
   state: Ticket['state'] = 'outside';
   keyPermit: Permit | undefined = undefined;
+  hasWaited = false;
   settled = false;
   /** A caller that has stopped waiting was told its version, so that must stay. */
   isPinned = false;
@@ -89,7 +88,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
   /** Set if the put expires this long after its version. */
   readonly #ttlMs: number | undefined;
   readonly #signal: AbortSignal | undefined;
-  readonly #onNoQuorum: (() => void) | undefined;
+  readonly #onStuck: Plan['onStuck'];
   readonly #trace: OperationTrace | undefined;
   #attempts: readonly PastAttempt[] = NO_ATTEMPTS;
   /** The latest attempt, while it is unanswered. */
@@ -127,7 +126,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.#ownStamp = plan.version !== undefined;
     this.#ttlMs = plan.ttlMs;
     this.#signal = plan.signal;
-    this.#onNoQuorum = plan.onNoQuorum;
+    this.#onStuck = plan.onStuck;
     this.#trace = connection.tracing?.begin(operationName(kind), plan.level);
     this.wakeAtMs = this.deadlineMs;
     if (plan.signal !== undefined) abortWith(plan.signal, this);
@@ -138,7 +137,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
     return this.key.length + this.record.length;
   }
 
-  get needsKeyTurn(): boolean {
+  get isLinearWrite(): boolean {
     return this.kind === 'put' && this.options.level === 'LINEARIZABLE';
   }
 
@@ -185,9 +184,8 @@ export abstract class ClientOperation implements NodeCall, Queued {
 
   start(nowMs: number): void {
     this.connection.window.started(this);
-    // A key remembers only its latest requests, and refuses an id below those.
-    const hasWaited = nowMs - this.arrivedMs > STALE_STAMP_MS;
-    if (hasWaited && this.needsKeyTurn && !this.keepsStamp) this.#restamp();
+    // A plain write, or a node of an earlier release, may have raised the floor of the key meanwhile.
+    if (this.hasWaited && this.isLinearWrite && !this.keepsStamp) this.#restamp();
     this.attempt(nowMs);
   }
 
@@ -249,6 +247,8 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.#awaitAnswer(node, nowMs);
     const { batchedBytes } = this;
     if (batchedBytes > 0) this.connection.map.countWrite(node, batchedBytes);
+    if (this.isLinearWrite)
+      this.options = { ...this.options, openMs: this.connection.window.openWrites.openMs(this) };
     if (this.#trace !== undefined) this.options = this.#trace.attempt(node.link, this.options);
     node.link.send(call);
   }
@@ -288,6 +288,8 @@ export abstract class ClientOperation implements NodeCall, Queued {
   /** Asks another node as well, if `node` is silent. */
   #hedge(node: NodeState, nowMs: number): void {
     const remainingMs = this.deadlineMs - nowMs;
+    if (this.connection.hedging.isStuck(this, node, this.#sentAtMs, nowMs))
+      this.#release(nowMs, false);
     const other =
       remainingMs < MIN_ATTEMPT_MS
         ? undefined
@@ -315,6 +317,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.#call = undefined;
     node.answered();
     node.times[this.callClass].measured(nowMs - sentAtMs, nowMs);
+    if (sentAtMs > node.answeredSentMs) node.answeredSentMs = sentAtMs;
     this.#settle();
     this.succeed(answer, fields);
   }
@@ -353,11 +356,15 @@ export abstract class ClientOperation implements NodeCall, Queued {
     if (answer.version !== undefined) this.connection.observe(readVersion(answer.version, 0));
     this.#goOn(node, nowMs);
     if (code !== 'NO_QUORUM' || this.settled) return;
-    // It may wait until its deadline, and must not hold up requests whose keys have a majority.
-    this.connection.window.release(this, nowMs);
-    this.#onNoQuorum?.();
+    this.#release(nowMs, true);
     // The node may be the one that is cut off.
     this.connection.lagging.suspect(node, this.key);
+  }
+
+  /** It may wait until its deadline, and must not hold up requests whose keys have a majority. */
+  #release(nowMs: number, hasNoQuorum: boolean): void {
+    this.connection.window.release(this, nowMs);
+    this.#onStuck?.(hasNoQuorum);
   }
 
   /** Decides what follows the last refusal, which came from `node`. */
@@ -429,7 +436,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
       return;
     }
     const stampRefused = this.#lastCode === 'CLOCK_DRIFT' || this.#isStampTooLow(this.#lastCode);
-    const hasWaited = this.#lastCode === 'OVERLOADED' && this.needsKeyTurn;
+    const hasWaited = this.#lastCode === 'OVERLOADED' && this.isLinearWrite;
     if (stampRefused && this.#wasOnlySlow(nowMs)) this.options = { ...this.options, maxLagMs: 0 };
     else if ((stampRefused || hasWaited) && this.fresh && !this.keepsStamp) this.#restamp();
     this.#send(node, nowMs, remainingMs);

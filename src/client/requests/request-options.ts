@@ -26,8 +26,8 @@ export interface Plan extends CallOptions {
   /** For messages: the timeout of the user's call, if this request is only a part of it. */
   readonly wholeTimeoutMs?: number;
   readonly signal: AbortSignal | undefined;
-  /** Called when the request begins to wait for a majority of its key. */
-  readonly onNoQuorum?: () => void;
+  /** Called when the request gives up its place. `hasNoQuorum`: a node has said why. */
+  readonly onStuck?: (hasNoQuorum: boolean) => void;
   /** The version that the caller gave, to send a write again. */
   readonly version: Version | undefined;
   /** For a put: milliseconds from its version until it expires. */
@@ -116,6 +116,7 @@ export function planRequest(
     traceparent: NO_BYTES,
     add: 0,
     maxLagMs: 0,
+    openMs: 0,
     version: version === undefined ? undefined : checkVersion('version', version),
     ttlMs,
     expiresAtMs,

@@ -1,19 +1,17 @@
 import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
-import { KeyWindows, Permit, Window, type Ticket } from '../../core/load/window.js';
-import { KEY_WINDOW, REQUEST_WINDOW, SWEEP_MS } from '../tuning.js';
+import { Permit, Window, type Ticket } from '../../core/load/window.js';
+import { REQUEST_WINDOW, SWEEP_MS } from '../tuning.js';
+import { OpenWrites, type KeyWrite } from './open-writes.js';
 
 /**
  * A request in the window or waiting for it. Its `previous` and `next` fields form the list, so
  * that a request needs no extra object.
  */
-export interface Queued extends Ticket {
-  readonly keyHash: number;
-  /** Whether nodes decide it in turn with the other requests of its key. */
-  readonly needsKeyTurn: boolean;
-  /** Its place among the writes of its key. */
-  keyPermit: Permit | undefined;
-  readonly settled: boolean;
+export interface Queued extends Ticket, KeyWrite {
+  readonly isLinearWrite: boolean;
+  /** True if it starts later than the call that adds it. */
+  hasWaited: boolean;
   /** When {@link Queued.wake} is due, on the monotonic clock. */
   wakeAtMs: number;
   previous: Queued | undefined;
@@ -33,8 +31,7 @@ export class RequestWindow {
   readonly #clock: Clock;
   readonly #timers: Timers;
   readonly #window = new Window(REQUEST_WINDOW);
-  /** A node decides the writes of a key in turn, so those of a hot key would fill the window. */
-  readonly #keyWindows = new KeyWindows<number>(KEY_WINDOW);
+  readonly openWrites = new OpenWrites();
   /** The list of all requests: those in flight, then those that wait, the oldest first. */
   #first: Queued | undefined;
   #last: Queued | undefined;
@@ -61,13 +58,12 @@ export class RequestWindow {
     if (operation.wakeAtMs < this.#wakeAtMs) this.#wakeAtMs = operation.wakeAtMs;
     this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, operation.wakeAtMs);
     if (!this.#sweeping) this.#sweepLater();
-    if (!operation.needsKeyTurn) return this.#window.enter(operation, nowMs);
-    const permit = (operation.keyPermit = new Permit(nowMs, operation.deadlineMs));
-    permit.onDecided = () =>
-      permit.state === 'running'
-        ? this.#window.enter(operation, this.#clock.monotonicMs())
-        : operation.refuse();
-    this.#keyWindows.enter(operation.keyHash, permit, nowMs);
+    if (operation.isLinearWrite) {
+      const start = () => this.#window.enter(operation, this.#clock.monotonicMs());
+      const permit = new Permit(nowMs, operation.deadlineMs);
+      this.openWrites.enter(operation, permit, start, () => operation.refuse());
+    } else this.#window.enter(operation, nowMs);
+    operation.hasWaited = true;
   }
 
   /** Called when a request has its place in the window. */
@@ -90,8 +86,7 @@ export class RequestWindow {
     this.#count--;
     const nowMs = this.#clock.monotonicMs();
     this.#window.leave(operation, nowMs);
-    const { keyHash, keyPermit } = operation;
-    if (keyPermit !== undefined) this.#keyWindows.leave(keyHash, keyPermit, nowMs);
+    if (operation.isLinearWrite) this.openWrites.leave(operation, nowMs);
     this.#tellIdle();
   }
 

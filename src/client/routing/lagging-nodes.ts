@@ -1,6 +1,5 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
-import { ERROR_CODES } from '../../core/errors.js';
 import type { Limits } from '../../core/limits.js';
 import { backoffMs } from '../../core/load/backoff.js';
 import { MIN_SILENCE_MS } from '../../core/load/tuning.js';
@@ -177,7 +176,7 @@ export class LaggingNodes {
       .slice(0, OTHERS_PROBED);
     if (others.length === 0) return false;
     const own = probe(node).then((isAnswered) => {
-      if (isAnswered) node.answeredProbeAtMs = sentAtMs;
+      if (isAnswered) node.answeredSentMs = Math.max(node.answeredSentMs, sentAtMs);
       return isAnswered;
     });
     if (!(await anyOf([own, ...others.map(probe)]))) return false;
@@ -204,7 +203,7 @@ async function ping({ link }: NodeState): Promise<boolean> {
   return (await link.ping(PROBE_BACKOFF.maxMs)).kind === 'pong';
 }
 
-/** A refusal that no retry would change counts as an answer. */
+/** A refusal is no answer: a node refuses at once, without asking its peers. */
 function read({ link }: NodeState, key: Uint8Array): Promise<boolean> {
   return new Promise((resolve) => {
     link.send({
@@ -214,7 +213,7 @@ function read({ link }: NodeState, key: Uint8Array): Promise<boolean> {
       options: PROBE_OPTIONS,
       fresh: false,
       timeoutMs: PROBE_BACKOFF.maxMs,
-      onAnswer: ({ code }) => resolve(code === undefined || !ERROR_CODES[code].retryable),
+      onAnswer: ({ code }) => resolve(code === undefined),
     });
   });
 }

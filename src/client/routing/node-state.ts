@@ -45,8 +45,8 @@ export class NodeState {
   lagging = false;
   /** When its last probe ended; Infinity while it is being probed. */
   probedAtMs = -Infinity;
-  /** When the last probe was sent that it has answered. */
-  answeredProbeAtMs = -Infinity;
+  /** When the latest request or probe was sent that it has answered. */
+  answeredSentMs = -Infinity;
   /** When its link was last seen to move a large frame. */
   transferredAtMs = -Infinity;
   readonly times: Readonly<Record<CallClass, AnswerTimes>> = {

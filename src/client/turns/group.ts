@@ -137,9 +137,9 @@ export class Group<T = unknown, R = unknown> {
       zone: last.plan.zone,
       timeoutMs: last.plan.timeoutMs,
       signal: this.#cancelled.signal,
-      onNoQuorum: () => {
+      onStuck: (hasNoQuorum) => {
         this.#release();
-        this.#dissolve();
+        if (hasNoQuorum) this.#dissolve();
       },
     };
     this.retry = new RetryContext(connection, plan, sinceMs, last.deadlineMs);

@@ -1,6 +1,5 @@
 import { HashChains, type Chained } from '../../core/hash-chains.js';
 import { WaitQueue, type Waiter } from '../../core/load/wait-queue.js';
-import { compareVersions, type Version } from '../../core/records/version.js';
 import type { Clock } from '../../io/ports/clock.js';
 
 /** A request that waits for its turn on a key. */
@@ -8,9 +7,6 @@ export interface TurnTaker extends Waiter {
   readonly keyHash: number;
   /** The key as a string. */
   readonly turnKey: string;
-  readonly id: Version;
-  /** Whether it is a write that another coordinator may have had before. */
-  readonly isRetry: boolean;
   /** Called when the turn has come. Nobody else has the turn on this key until it is released. */
   onTurn(): void;
 }
@@ -29,19 +25,11 @@ export class KeyTurns<T extends TurnTaker> {
     const queue = this.#queueOf(one);
     if (queue === undefined) {
       const { keyHash, turnKey } = one;
-      this.#queues.add({
-        keyHash,
-        turnKey,
-        holder: one,
-        waiting: undefined,
-        hasRetries: false,
-        next: undefined,
-      });
+      this.#queues.add({ keyHash, turnKey, holder: one, waiting: undefined, next: undefined });
       one.onTurn();
       return;
     }
     (queue.waiting ??= new WaitQueue(this.clock.monotonicMs())).add(one);
-    queue.hasRetries ||= one.isRetry;
   }
 
   /** Ends the turn of `one`, or its wait for a turn. Does nothing if it has neither. */
@@ -55,9 +43,6 @@ export class KeyTurns<T extends TurnTaker> {
       if (one === holder) waiting.refuseLate(nowMs);
     }
     if (one !== holder) return;
-    // A key forgets the lowest ids first. Retries from many clients would push each other out.
-    if (queue.hasRetries) waiting?.sort((a, b) => compareVersions(a.id, b.id));
-    queue.hasRetries = false;
     const next = queue.waiting?.first;
     if (next === undefined) return this.#queues.delete(queue);
     queue.waiting?.delete(next);
@@ -83,7 +68,6 @@ export class KeyTurns<T extends TurnTaker> {
 interface Queue<T extends Waiter> extends Chained<Queue<T>> {
   readonly turnKey: string;
   holder: T;
-  hasRetries: boolean;
   /** Most keys never have a second request. */
   waiting: WaitQueue<T> | undefined;
 }

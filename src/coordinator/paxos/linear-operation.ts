@@ -49,7 +49,7 @@ import {
   type Intent,
 } from '../../core/transactions/intent.js';
 import { decideWithIntents, onlyReads, type Step } from '../../core/transactions/proposals.js';
-import { BatchVersions, type DedupWindows } from './batch-versions.js';
+import { BatchVersions } from './batch-versions.js';
 import { backoffOf, ballotFrom } from './ballots.js';
 import { answerWith, INTENT_WAIT_MS, type Context, type Scope } from '../context.js';
 
@@ -91,7 +91,6 @@ export interface RoundState {
   readonly context: Context;
   readonly turns: KeyTurns<LinearOperation>;
   readonly chosen: ChosenRecords;
-  readonly dedup: DedupWindows;
   /** The time until a majority has promised. */
   readonly prepareLatency: LatencyEstimate;
   /** The calls for stamps. Now and then they wait for this node's disk. */
@@ -152,12 +151,12 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     this.deadlineMs = deadlineMs;
     this.bytes = key.length + record.length;
     const mayBeStored = outcome === 'unknown';
-    const isInTurn = options.inTurn;
     this.#request = {
       key,
       id,
       change,
-      isInTurn,
+      isInTurn: options.inTurn,
+      openMs: options.openMs,
       mayBeStored,
       isFresh: false,
       previousFloor: undefined,
@@ -169,28 +168,9 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     this.#resolved = transaction?.resolved;
   }
 
-  get id(): Version {
-    return this.task.id;
-  }
-
-  get isRetry(): boolean {
-    return this.task.change.kind === 'write' && !this.operation.fresh;
-  }
-
   start(): void {
     this.shared.context.inFlight.add(this);
-    // A retry or hedge seldom comes alone: all requests of a failed coordinator are on their way.
-    if (this.isRetry) this.#cameLate();
     this.shared.turns.take(this);
-  }
-
-  #cameLate(): void {
-    const { clock } = this.shared.context;
-    this.shared.dedup.cover(
-      this.keyHash,
-      clock.wallMs() - this.task.id.wallMs,
-      clock.monotonicMs(),
-    );
   }
 
   onTurn(): void {
@@ -277,7 +257,6 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     }
     this.#round = undefined;
     this.#goAbove(readVersion(by, 0));
-    this.shared.dedup.cover(this.keyHash, Infinity, this.shared.context.clock.monotonicMs());
     const backoff = backoffOf(this.#resolved !== undefined, this.shared.prepareLatency);
     const pauseMs = backoffMs(backoff, this.#retries, this.shared.context.random.fraction());
     this.#retries += 1;
@@ -410,17 +389,11 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
    * undefined if this request proposes nothing.
    */
   #decideBatch(round: Round, prepared: Prepared): Uint8Array | undefined {
-    const { context, turns, dedup } = this.shared;
-    const { ballot, horizon, record: found } = prepared;
-    const base = found === undefined ? horizon : higherVersion(horizon, versionOf(found));
+    const { turns } = this.shared;
+    const { ballot, record: found } = prepared;
     const stamps = this.#stamps.filter((stamp) => compareVersions(stamp, this.#above) > 0);
     this.#stamps = [];
-    const versions = new BatchVersions(
-      stamps,
-      ballot,
-      base,
-      dedup.of(this.keyHash, context.clock.monotonicMs()),
-    );
+    const versions = new BatchVersions(stamps, ballot);
     const decided: LinearOperation[] = [];
     let record: Uint8Array | undefined;
     for (const one of [this, ...(this.#canBatch ? turns.behind(this, MAX_BATCH) : [])]) {
@@ -464,7 +437,6 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
       return undefined;
     }
     if (decision.kind === 'forgotten') {
-      this.#cameLate();
       const version = encodeVersion(decision.floor);
       this.#end({ ...failure('REFUSED', this.#outcome, FORGOTTEN), version });
       return undefined;

@@ -6,7 +6,6 @@ import { LatencyEstimate } from '../../core/load/latency.js';
 import { decodeRecord, versionOf, type RecordFields } from '../../core/records/record.js';
 import { encodeVersion, ZERO_VERSION, type Version } from '../../core/records/version.js';
 import type { Target } from '../validation.js';
-import { DedupWindows } from './batch-versions.js';
 import { ChosenRecords } from './chosen-records.js';
 import type { Context, Rounds, Scope } from '../context.js';
 import { KeyTurns } from './key-turns.js';
@@ -26,7 +25,6 @@ export class LinearRounds implements Rounds {
     this.#shared = {
       context,
       turns: new KeyTurns(context.clock),
-      dedup: new DedupWindows(),
       chosen: new ChosenRecords(context.answers?.limit),
       prepareLatency: new LatencyEstimate(),
       stamps: new AnswerTimes(),

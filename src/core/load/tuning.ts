@@ -33,10 +33,3 @@ export const RETRY_SHARE = 0.2;
 export const RETRIES_PER_SECOND = 250;
 /** Retries that can be saved up: more than a connection has in flight, so all can leave a dead node. */
 export const RETRY_BURST = 2_500;
-
-/** A key remembers LINEARIZABLE requests for at least this long, which bounds its rate. */
-export const LEAST_DEDUP_MS = 45;
-/** With a window this long, a round carries about one write. */
-export const MOST_DEDUP_MS = 1_000;
-/** A key keeps a longer window for this time after the late request or rival that asked for it. */
-export const DEDUP_HOLD_MS = 2_000;

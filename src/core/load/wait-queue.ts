@@ -55,13 +55,6 @@ export class WaitQueue<T extends Waiter> {
     return this.#calls.delete(call);
   }
 
-  sort(compare: (a: T, b: T) => number): void {
-    const sorted = [...this.#calls].sort(compare);
-    this.#calls.clear();
-    this.#first = undefined;
-    for (const call of sorted) this.#calls.add(call);
-  }
-
   /**
    * Counts a call that has ended; one that timed out was not served. Only an end closes a slice, so a
    * stall is one slice, however long it lasts.

@@ -6,16 +6,18 @@ import {
   NOT_KNOWN,
   TableBuilder,
   TableReader,
+  withOverflow,
   type AnsweredRequest,
 } from './dedup-table.js';
+import { Overflow } from './dedup-overflow.js';
 import { reachMs } from '../clocks/hlc.js';
 import { MAX_RETRY_AGE_MS, REPLICA_DRIFT_FACTOR } from '../limits.js';
-import { compareVersions, type Version } from '../records/version.js';
+import { compareVersions, higherVersion, type Version } from '../records/version.js';
 
 /** What a record knows about a request. */
 export type Remembered =
   | { readonly kind: 'answered'; readonly result: number; readonly version: Version }
-  /** The request was never answered: it is not listed, and it is above all that were dropped. */
+  /** The request was never answered: it is not listed, and is above all of its writer that were dropped. */
   | { readonly kind: 'new' }
   /** The request may have been answered and dropped from the table, so it must not be applied. */
   | { readonly kind: 'forgotten' };
@@ -62,8 +64,9 @@ export function recall(
   isInTurn = false,
   ahead?: FloorAhead,
 ): Remembered {
-  let isForgotten = ahead === undefined && compareVersions(id, floorOf(dedupTable)) <= 0;
-  for (const reader = new TableReader(dedupTable); reader.next();) {
+  const reader = new TableReader(dedupTable);
+  let isForgotten = false;
+  while (reader.next()) {
     const order = compareVersions(reader.id, id);
     if (order === 0) {
       return { kind: 'answered', result: reader.result & ~IN_TURN, version: { ...reader.version } };
@@ -73,7 +76,14 @@ export function recall(
     const isOfPresent = ahead !== undefined && reader.id.wallMs <= ahead.beyondMs;
     if (isOfPresent && reader.result === NOT_KNOWN) isForgotten = true;
   }
-  return { kind: isForgotten ? 'forgotten' : 'new' };
+  if (isForgotten) return { kind: 'forgotten' };
+  const floor = floorOf(dedupTable);
+  if (ahead !== undefined || compareVersions(id, floor) > 0) return { kind: 'new' };
+  const overflow = new Overflow(reader.overflow, floor);
+  const own = overflow.tableOf(id);
+  const known: Remembered = own === undefined ? { kind: 'new' } : recall(own, id, isInTurn);
+  const mayBeDropped = known.kind === 'new' && compareVersions(id, overflow.floor) <= 0;
+  return mayBeDropped ? { kind: 'forgotten' } : known;
 }
 
 /** Whether a request stamped after `id`, and no later than `untilMs`, has changed the key. */
@@ -96,20 +106,22 @@ function isSameTurn({ id: { writerHi, writerLo }, result }: AnsweredRequest, id:
  *
  * Requests that are too old to be retried are dropped, and so are the oldest when the table is
  * full. The floor rises to the highest dropped id. Without that, a retry of a dropped request
- * would look new and take effect twice. A request in turn replaces the one before it of the same
+ * would look new and take effect twice. Those that may still be retried move to the overflow. A request in turn replaces the one before it of the same
  * client.
  *
  * When the floor is ahead of the present time, it cannot tell which of the present requests were
  * dropped. A mark does that instead: an entry just above the highest of them. Requests that are
  * ahead themselves are dropped first, to make room for present ones.
  *
- * `maxDriftMs` is how far a healthy clock may be from the median.
+ * `maxDriftMs` is how far a healthy clock may be from the median. The writer of the request has
+ * no open request that is more than `openMs` older.
  */
 export function remember(
   dedupTable: Uint8Array,
   answered: AnsweredRequest,
   nowMs: number,
   maxDriftMs = 0,
+  openMs = 0,
 ): Uint8Array {
   const oldestMs = nowMs - MAX_RETRY_AGE_MS;
 
@@ -117,6 +129,7 @@ export function remember(
   const endMs = ahead?.beyondMs ?? Infinity;
   let highest = ahead?.highest ?? floorOf(dedupTable);
   let forgotten: Version | undefined;
+  const dropped: AnsweredRequest[] = [];
   const reader = new TableReader(dedupTable);
   const next = (): boolean => reader.next() && reader.id.wallMs <= endMs;
   let hasRequest = next();
@@ -124,6 +137,8 @@ export function remember(
     const more = forgotten === undefined ? 1 : 2;
     const hasRoom = reader.left - (ahead?.listed ?? 0) + more < MAX_REMEMBERED;
     if (hasRoom && reader.id.wallMs >= oldestMs) break;
+    const { id, result, version } = reader;
+    if (result !== NOT_KNOWN) dropped.push({ id: { ...id }, result, version: { ...version } });
     let below = highest;
     if (compareVersions(reader.id, highest) > 0) highest = { ...reader.id };
     else below = { ...reader.id };
@@ -143,7 +158,16 @@ export function remember(
   builder.add(answered);
   if (mark !== undefined && !isMarkFirst) builder.add(mark);
   for (; hasRequest; hasRequest = next()) builder.add(reader);
-  return builder.finish();
+  const table = builder.finish();
+  // Requests that are ahead were dropped above without a trace, so an overflow would be incomplete.
+  if (ahead !== undefined || (dropped.length === 0 && reader.overflow.length === 0)) return table;
+  const overflow = new Overflow(reader.overflow, floorOf(dedupTable));
+  for (const request of dropped) {
+    if (request.id.wallMs >= oldestMs) overflow.update(request.id, oldestMs, request);
+    else overflow.floor = higherVersion(overflow.floor, request.id);
+  }
+  overflow.update(answered.id, answered.id.wallMs - openMs);
+  return withOverflow(table, overflow.encode(oldestMs));
 }
 
 /**

@@ -24,6 +24,7 @@ import {
  *   16       1     number of requests
  *   17       1     number of writers
  *   18             the requests, in the order of their ids
+ *                  the overflow, if there is one (dedup-overflow.ts)
  *                  the writers, 8 bytes each, in the order in which requests first name them
  *
  * Each request:
@@ -50,9 +51,8 @@ const MAX_REQUEST_BYTES = 2 * 7 + 2 * 3 + 3;
 const MAX_VARINT = 2 ** 49;
 
 /**
- * How many answered requests a record remembers. Each names up to two writers, and one byte can
- * index the writers of 127 requests. On a contended key this limits how late a retry can still be
- * recognized. Compare-and-sets that lost are counted too.
+ * How many answered requests a table lists. Each names up to two writers, and one byte can
+ * index the writers of 127 requests. Compare-and-sets that lost are counted too.
  */
 export const MAX_REMEMBERED = 127;
 
@@ -128,6 +128,13 @@ export function floorOf(dedupTable: Uint8Array): Version {
   return readVersion(dedupTable, 0);
 }
 
+/** `dedupTable`, which has no overflow, with this one. */
+export function withOverflow(dedupTable: Uint8Array, overflow: Uint8Array): Uint8Array {
+  if (overflow.length === 0) return dedupTable;
+  const at = dedupTable.length - (dedupTable[WRITERS_AT] as number) * WRITER_BYTES;
+  return Buffer.concat([dedupTable.subarray(0, at), overflow, dedupTable.subarray(at)]);
+}
+
 interface MutableVersion {
   wallMs: number;
   logical: number;
@@ -170,6 +177,12 @@ export class TableReader implements AnsweredRequest {
     version.logical = this.#varint();
     this.#versionWriter = this.#readWriter(version, this.#versionWriter);
     return this.#at <= this.#writersAt;
+  }
+
+  /** The bytes between requests and writers. Passes over the requests that are left. */
+  get overflow(): Uint8Array {
+    while (this.next());
+    return this.dedupTable.subarray(this.#at, this.#writersAt);
   }
 
   #readWriter(version: MutableVersion, before: number): number {

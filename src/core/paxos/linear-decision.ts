@@ -57,6 +57,8 @@ export interface LinearRequest {
   readonly change: Change;
   /** Whether the client has no other such request on this key under way: see {@link IN_TURN}. */
   readonly isInTurn?: boolean;
+  /** How much older than `id` the oldest open request of its writer on this key is. Default: 0. */
+  readonly openMs?: number;
   /** Whether no earlier attempt of this request has taken effect, or still can. Default: false. */
   readonly isFresh?: boolean;
   /** For a plain write: replicas may hold it already, and clients may have read it. */
@@ -241,10 +243,10 @@ class Register {
 
   /** The deduplication table with this answer to the request added. */
   tableWith(code: AnsweredCode | 0, version: Version): Uint8Array {
-    const { id, isInTurn } = this.request;
+    const { id, isInTurn, openMs } = this.request;
     const { nowMs, reachMs } = this.prepared;
     const answered = { id, result: isInTurn === true ? code | IN_TURN : code, version };
-    return remember(this.table, answered, nowMs, reachMs - nowMs);
+    return remember(this.table, answered, nowMs, reachMs - nowMs, openMs);
   }
 
   /** Proposes the present value again. */

@@ -120,6 +120,8 @@ const RARE_DEFAULTS = {
   lockAge: false,
   /** For a write with a time to live: how far its stamp may be behind the node's clock. 0: any. */
   maxLagMs: 0,
+  /** For a put at LINEARIZABLE: how much older its writer's oldest open request for the key is. */
+  openMs: 0,
 };
 
 export type RareOptions = Readonly<typeof RARE_DEFAULTS>;

@@ -1,4 +1,5 @@
 import { withoutSum } from '../../core/paxos/addition.js';
+import { allTablesOf } from '../../core/paxos/dedup-overflow.js';
 import { ANSWERED, IN_TURN, TableReader } from '../../core/paxos/dedup-table.js';
 import { changedOf, decodeRecord, isPlainRecord } from '../../core/records/record.js';
 import { compareVersions, ZERO_VERSION, type Version } from '../../core/records/version.js';
@@ -27,7 +28,11 @@ export class KnownChanges {
     if (isPlainRecord(record) || isReserved(key)) return;
     const table = decodeRecord(record)?.dedupTable;
     if (table === undefined) return;
-    const name = latin1Of(key);
+    for (const one of allTablesOf(table)) this.#noteChanges(latin1Of(key), one, momentMs);
+    if (this.#bytes > MAX_BYTES) throw new Error('too many keys changed just after the moment');
+  }
+
+  #noteChanges(name: string, table: Uint8Array, momentMs: number): void {
     for (const request = new TableReader(table); request.next();) {
       const code = request.result & ~IN_TURN;
       if (code !== ANSWERED.applied && code !== ANSWERED.added) continue;
@@ -35,10 +40,9 @@ export class KnownChanges {
       const known = this.#versions.get(name);
       if (version.wallMs > momentMs || compareVersions(version, known ?? ZERO_VERSION) <= 0)
         continue;
-      if (known === undefined) this.#bytes += key.length + OVERHEAD_BYTES;
+      if (known === undefined) this.#bytes += name.length + OVERHEAD_BYTES;
       this.#versions.set(name, { ...version });
     }
-    if (this.#bytes > MAX_BYTES) throw new Error('too many keys changed just after the moment');
   }
 
   /** The page, abstaining on the keys of which it lacks a known change. */

@@ -25,9 +25,10 @@ type WireOptions = Exhaustive<CallOptions, Common | keyof RareOptions>;
 
 /** Runs for every call, so it names the options: a loop over the table costs some 60 ns. */
 export function hasRareOptions(
-  options: Exhaustive<RareOptions, 'add' | 'inTurn' | 'lockAge' | 'maxLagMs'>,
+  options: Exhaustive<RareOptions, 'add' | 'inTurn' | 'lockAge' | 'maxLagMs' | 'openMs'>,
 ): boolean {
-  return options.add !== 0 || options.inTurn || options.lockAge || options.maxLagMs !== 0;
+  const { add, inTurn, lockAge, maxLagMs, openMs } = options;
+  return add !== 0 || inTurn || lockAge || maxLagMs !== 0 || openMs !== 0;
 }
 
 /** Only the rare options of a request. */
@@ -37,9 +38,9 @@ export function rareOptionsOf(from: RareOptions): RareOptions {
 
 /** Whether a put sets no options besides its level, its zone and `maxLagMs`. */
 export function isPlainPut(options: WireOptions): boolean {
-  const { receipt, minVersion, expect, traceparent, add, inTurn, lockAge } = options;
+  const { receipt, minVersion, expect, traceparent, add, inTurn, lockAge, openMs } = options;
   const bytes = minVersion.length + expect.length + traceparent.length;
-  return !receipt && bytes === 0 && add === 0 && !inTurn && !lockAge;
+  return !receipt && bytes === 0 && add === 0 && !inTurn && !lockAge && openMs === 0;
 }
 
 /** On the wire, the question for the outcome of a commit is a commit without a record. */
@@ -68,5 +69,6 @@ export function optionsFromWire(call: v1.Call, kind: CallKind): CallOptions {
     inTurn: call.inTurn,
     lockAge: call.lockAge,
     maxLagMs: call.maxLagMs,
+    openMs: call.openMs,
   };
 }
