@@ -202,8 +202,8 @@ async function write(
 }
 
 /**
- * Reads at QUORUM on the node that is cut off, which must refuse at once. Its circuit breaker
- * sometimes lets a request through as a test, and that times out. Then the read is repeated.
+ * Reads at QUORUM on the node that is cut off, which must refuse at once. Until it has given up
+ * on its peers, the read times out, and is repeated.
  */
 async function readWithoutWaiting(
   { id, impatient }: DemoNode,

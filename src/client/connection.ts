@@ -17,9 +17,9 @@ import { ClusterMap } from './routing/cluster-map.js';
 import { LaggingNodes } from './routing/lagging-nodes.js';
 import { Hedging } from './requests/hedging.js';
 import { LeaseTurns } from './locks/lease-turns.js';
-import { COMMIT_WINDOW } from '../core/load/tuning.js';
+import { COMMIT_WINDOW, LONG_SILENCE_MS } from '../core/load/tuning.js';
 import { KeyWindows, Window, type Permit } from '../core/load/window.js';
-import { LOCK_WINDOW, RETRY_BACKOFF } from './tuning.js';
+import { HEARTBEAT_MS, LOCK_WINDOW, PING_INTERVAL_MS, RETRY_BACKOFF } from './tuning.js';
 import type { ClusterView } from './options.js';
 import type { NodeState } from './routing/node-state.js';
 import { ServerClock } from './clocks/server-clock.js';
@@ -35,14 +35,6 @@ export interface ClientPorts extends Omit<SystemPorts, 'log'> {
   readonly linker: Linker;
 }
 
-const PING_INTERVAL_MS = 2_000;
-/** A node that needs this much longer than its usual round trip is avoided. */
-const PING_MARGIN_MS = 1_000;
-/**
- * Shortest time between two measurements of all clocks. Many versions may be refused at once, and
- * one measurement serves them all.
- */
-const RESYNC_PAUSE_MS = 100;
 const CLOSE_GRACE_MS = 5_000;
 
 /**
@@ -278,7 +270,8 @@ export class Connection {
   resyncClock(): void {
     const nowMs = this.nowMs();
     if (nowMs < this.#resyncAgainMs) return;
-    this.#resyncAgainMs = nowMs + RESYNC_PAUSE_MS;
+    // Many versions may be refused at once, and one measurement serves them all.
+    this.#resyncAgainMs = nowMs + HEARTBEAT_MS;
     for (const node of this.map.nodes) node.offsets.clear();
     this.#pingAll();
   }
@@ -364,17 +357,13 @@ export class Connection {
 
   async #ping(node: NodeState): Promise<void> {
     const sentMs = this.nowMs();
-    const timeoutMs = Math.ceil(node.distanceMs) + PING_MARGIN_MS;
-    const answer = await node.link.ping(timeoutMs);
-    if (answer.kind === 'pong') {
-      const roundTripMs = this.nowMs() - sentMs;
-      this.#measured(node, answer.wallMs, roundTripMs);
-      this.map.heard(node, answer, roundTripMs);
-      this.#settleClock();
-    } else if (this.nowMs() - sentMs < 2 * timeoutMs) {
-      // A failure that comes later shows only that this process was blocked.
-      node.silent = node.open;
-    }
+    const answer = await node.link.ping(Math.ceil(node.distanceMs) + LONG_SILENCE_MS);
+    if (answer.kind !== 'pong') return;
+    const roundTripMs = this.nowMs() - sentMs;
+    node.answered(sentMs);
+    this.#measured(node, answer.wallMs, roundTripMs);
+    this.map.heard(node, answer, roundTripMs);
+    this.#settleClock();
   }
 }
 

@@ -1,6 +1,7 @@
 // The numbers that steer load in the SDK. core/load/README.md has the rules, and
 // core/load/tuning.ts the numbers that nodes share.
 
+import { LONG_SILENCE_MS, MIN_SILENCE_MS, ROUND_BACKOFF } from '../core/load/tuning.js';
 import { MAX_REMEMBERED } from '../core/paxos/dedup-table.js';
 
 /** Requests in flight: enough to fill frames, and a quarter of what a node takes. */
@@ -9,9 +10,11 @@ export const REQUEST_WINDOW = { calls: 2_048, bytes: 16 * 1024 * 1024 };
 export const KEY_WINDOW = { calls: MAX_REMEMBERED, bytes: Infinity };
 /** Waiters of one lock that are in the cluster's queue. Each costs the holder a round. */
 export const LOCK_WINDOW = { calls: 4, bytes: Infinity };
+/** A request that its node has passed gives up its permit after this time: longer than a slow sync. */
+export const REQUEST_HOLD_MS = 250;
 /** Runs of one saga at once, by default. With fewer, shared commits would not be full. */
 export const SAGA_RUNS = 64;
-/** A step of a saga that takes longer waits outside the cluster. It gives up its place meanwhile. */
+/** A step of a saga that takes longer waits outside the cluster. It gives up its permit meanwhile. */
 export const SAGA_HOLD_MS = 20;
 
 /** The functions of `atomic` calls block the event loop for at most this long, and one function. */
@@ -19,22 +22,26 @@ export const FUNCTIONS_MS = 25;
 /** Deadlines, retries and silences are checked this often, by one timer for all requests. */
 export const SWEEP_MS = 10;
 /** Between the attempts of a request. */
-export const RETRY_BACKOFF = { baseMs: 25, maxMs: 1_000 };
-/** After another client's transaction came first. It starts at about the time of a commit. */
-export const CONFLICT_BACKOFF = { baseMs: 8, maxMs: 250 };
+export const RETRY_BACKOFF = { baseMs: 25, maxMs: LONG_SILENCE_MS };
+/** After another client's transaction came first. A commit takes longer than a round. */
+export const CONFLICT_BACKOFF = { baseMs: 8, maxMs: ROUND_BACKOFF.maxMs };
 
 /**
  * No shorter silence of a node counts. A coordinator first gets the time to go around a silent replica.
  * Rounds also wait for each other, and a second attempt at a commit may abort the first.
  */
 export const SILENCE_MS = { plain: 30, linear: 100, commit: 300 };
-/** After so long a silence a call may be lost, if its node has answered a later probe. */
-export const LOST_CALL_MS = 1_000;
-/** After so long a call gives up its place, if its node has answered a later one. */
-export const HOLD_MS = 250;
-/** Between the probes of a node that lags. The longest pause is also the timeout of a probe. */
-export const PROBE_BACKOFF = { baseMs: 100, maxMs: 2_000 };
 /** A node that holds calls open is pinged this often. Watches leave it within three times that. */
 export const HEARTBEAT_MS = 100;
-/** How long other nodes are preferred to one that has answered with a failure of its own. */
-export const FAILURE_BACKOFF = { baseMs: 500, maxMs: 8_000 };
+/** Every node is pinged this often, for its clock, its distance and the member list. */
+export const PING_INTERVAL_MS = 2_000;
+/** Between the probes of a node that lags. The longest pause is also the timeout of a probe. */
+export const PROBE_BACKOFF = { baseMs: HEARTBEAT_MS, maxMs: PING_INTERVAL_MS };
+/** Between the dials for another node behind a balancer. Several fit into the usual timeout. */
+export const DIAL_BACKOFF = { baseMs: HEARTBEAT_MS, maxMs: LONG_SILENCE_MS };
+/** A probe goes to this many other nodes: of five replicas, a second one may be silent. */
+export const OTHERS_PROBED = 2;
+/** The distance of a node is the shortest of this many round trips. The others may include waits. */
+export const ROUND_TRIPS = 3;
+/** A node is far if its distance exceeds that of the nearest by this factor, and by more than jitter. */
+export const FAR = { factor: 3, marginMs: MIN_SILENCE_MS / 2 };

@@ -78,17 +78,14 @@ export interface Scope {
   readonly abandonAtMs?: number;
 }
 
-/** How long a write waits for a transaction that blocks it, before it aborts the transaction. */
-export const INTENT_WAIT_MS = 200;
-
 /** A request that cannot go on because of an intent. */
 export interface Waiter {
   /** When the request first met an intent, on the monotonic clock. */
   readonly sinceMs: number;
   /** Set if the request is itself a transaction. */
   readonly own?: Pick<Intent, 'sinceMs' | 'decisionKey'> | undefined;
-  /** How long a slow round trip to a majority takes at present. */
-  readonly roundTripMs?: number;
+  /** How long a slow transaction takes at present, by the round trips to a majority. */
+  readonly commitMs?: number;
 }
 
 /** What requests do when they meet the intent of a transaction. */

@@ -59,7 +59,7 @@ export interface NodeCoordinator extends Coordinator {
   settle(key: Uint8Array, above: Uint8Array, deadlineMs: number): Promise<NodeAnswer>;
   /** A QUORUM read for the node itself. It is not counted as a request, and never shed. */
   readOwn(key: Uint8Array, deadlineMs: number): Promise<NodeAnswer>;
-  /** Whether the circuit breaker of the peer is open. */
+  /** Whether calls to the peer fail at once, because it has long been silent. */
   tripped(nodeId: string): boolean;
   /** Whether calls can reach the peer: its channel is open, and the nodes have been introduced. */
   reaches(nodeId: string): boolean;
@@ -85,7 +85,7 @@ export function createCoordinator(options: CoordinatorOptions): NodeCoordinator 
     drain: (graceMs) => dispatcher.drain(graceMs),
     readOwn: (key, deadlineMs) => readKey(context, QUORUM, deadlineMs, key, NO_BYTES),
     pinged: (peerId, roundTripMs) => router.peer(peerId)?.pinged(roundTripMs),
-    tripped: (peerId) => router.peer(peerId)?.breaker.closed === false,
+    tripped: (peerId) => router.peer(peerId)?.isTripped === true,
     reaches: (peerId) => router.peer(peerId)?.peer.connected === true,
     believed(peerId, status) {
       const state = router.peer(peerId);

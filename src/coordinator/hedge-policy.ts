@@ -1,7 +1,6 @@
 import type { AnswerTimes } from '../core/load/answer-times.js';
 import { RetryBudget } from '../core/load/retry-budget.js';
-import { STUCK_CALL_MS } from '../core/load/tuning.js';
-import { SWEEP_MS } from './in-flight.js';
+import { STUCK_CALL_MS, TICK_MS } from '../core/load/tuning.js';
 import type { PeerState } from './peer-state.js';
 
 /** Decides, for all kinds of requests, when to stop counting on a replica and ask another too. */
@@ -15,7 +14,7 @@ export class HedgePolicy {
    * event loop, timers run before sockets are read. Every replica would seem silent then.
    */
   runningMs(nowMs: number): number {
-    this.#runningMs += Math.min(nowMs - this.#lastMs, 2 * SWEEP_MS);
+    this.#runningMs += Math.min(nowMs - this.#lastMs, 2 * TICK_MS);
     this.#lastMs = nowMs;
     return this.#runningMs;
   }

@@ -1,8 +1,6 @@
+import { TICK_MS } from '../core/load/tuning.js';
 import type { Clock } from '../io/ports/clock.js';
 import type { Timers } from '../io/ports/timers.js';
-
-/** Interval at which deadlines are checked. A request may outlive its deadline by this much. */
-export const SWEEP_MS = 5;
 
 export interface InFlightBounds {
   readonly maxOperations: number;
@@ -119,7 +117,7 @@ export class InFlight {
 
   #armSweep(): void {
     this.#sweeping = true;
-    this.timers.after(SWEEP_MS, () => {
+    this.timers.after(TICK_MS, () => {
       this.#sweeping = false;
       this.#sweep();
       // A request that was added during the sweep has set the timer already.

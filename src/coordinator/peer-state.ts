@@ -1,10 +1,10 @@
 import type { ErrorCode } from '../core/errors.js';
-import { CircuitBreaker } from '../core/load/circuit-breaker.js';
 import { AnswerTimes } from '../core/load/answer-times.js';
 import { NO_BYTES } from '../core/bytes.js';
 import { hash32 } from '../core/records/hash.js';
 import type { MemberStatus } from '../core/cluster/membership.js';
 import type { Member } from '../core/cluster/placement.js';
+import { LONG_SILENCE_MS, STUCK_CALL_MS } from '../core/load/tuning.js';
 import type { Clock } from '../io/ports/clock.js';
 import type { Log } from '../io/ports/log.js';
 import {
@@ -23,16 +23,12 @@ type CallAnswer = ApplyAnswer | PrepareAnswer | ReadAnswer | ReplicaPage | Repli
 const MAX_OUTSTANDING_CALLS = 16_384;
 const MAX_OUTSTANDING_BYTES = 64 * 1024 * 1024;
 
-/** A timeout counts against a peer only if the peer had at least this long to answer. */
-const FAIR_WAIT_MS = 250;
-
-const PROBE_TIMEOUT_MS = 1_000;
 const PROBE_KEY = Buffer.from('probe');
 const PROBE = { key: PROBE_KEY, keyHash: hash32(PROBE_KEY), traceparent: NO_BYTES };
 
 const NOT_CONNECTED = unreachable('not connected');
 const DEAD = unreachable('it has stopped answering, and is considered dead');
-const TRIPPED = unreachable('it failed repeatedly and is left out for now (circuit breaker open)');
+const TRIPPED = unreachable('it has answered nothing for a second, and is left out for now');
 const BACKLOGGED = unreachable('too many calls to it are waiting for an answer', 'OVERLOADED');
 
 function unreachable(message: string, code: ErrorCode = 'UNAVAILABLE'): ReplicaFailure {
@@ -59,7 +55,6 @@ export class PeerState {
   readonly peer: Peer;
   /** The coordinator's own node. It is always asked, and refuses by itself if it must. */
   readonly local: boolean;
-  readonly breaker = new CircuitBreaker();
   /** Reads and pings. The kinds are kept apart: a node whose disk hangs still reads from memory. */
   readonly reads = new AnswerTimes();
   /** Writes and prepares, which wait for a sync. */
@@ -67,6 +62,13 @@ export class PeerState {
   readonly scans = new AnswerTimes();
   /** What gossip believes of the node; 'alive' once it answers. */
   believed: MemberStatus = 'alive';
+  /** Whether a call has failed after a long silence. Until it answers, calls to it fail at once. */
+  isTripped = false;
+  /** If no ping reaches it until then, calls do. */
+  #trippedUntilMs = -Infinity;
+  /** When the first call since its last answer was sent, or the first ping has failed. */
+  #unheardSinceMs = Infinity;
+  #probedAtMs = -Infinity;
   #calls = 0;
   #bytes = 0;
 
@@ -99,13 +101,15 @@ export class PeerState {
   probe(placementVersion: number): void {
     const { clock } = this.options;
     const sentAtMs = clock.monotonicMs();
-    if (this.local || this.obstacle(sentAtMs) !== undefined) return;
+    const isKnown = sentAtMs - this.#probedAtMs < STUCK_CALL_MS / 2;
+    if (isKnown || this.local || this.obstacle(sentAtMs) !== undefined) return;
+    this.#probedAtMs = sentAtMs;
     const onRead = (_: number, answer: ReadAnswer): void => {
       // A node that does not hold the key refuses, which is an answer too.
       if (answer.kind === 'failed' || answer.kind === 'unreachable') this.reads.ended();
       else this.reads.answered(sentAtMs, clock.monotonicMs());
     };
-    const deadlineMs = sentAtMs + PROBE_TIMEOUT_MS;
+    const deadlineMs = sentAtMs + LONG_SILENCE_MS;
     const call = { ...PROBE, deadlineMs, placementVersion, onRead };
     this.reads.sent(sentAtMs);
     this.peer.read(call, 0, 'header');
@@ -116,7 +120,7 @@ export class PeerState {
     if (this.local) return undefined;
     if (!this.peer.connected) return this.peer.unavailable ?? NOT_CONNECTED;
     if (this.believed === 'dead') return DEAD;
-    if (!this.breaker.admits(nowMs)) return TRIPPED;
+    if (nowMs < this.#trippedUntilMs) return TRIPPED;
     if (
       this.#calls >= MAX_OUTSTANDING_CALLS ||
       this.#bytes >= (this.options.backlogBytes ?? MAX_OUTSTANDING_BYTES)
@@ -130,7 +134,7 @@ export class PeerState {
     kind.sent(nowMs);
     this.#calls++;
     this.#bytes += bytes;
-    this.breaker.sent(nowMs);
+    if (nowMs < this.#unheardSinceMs) this.#unheardSinceMs = nowMs;
   }
 
   /** Records the answer to a call of `bytes` that was sent at `sentAtMs`. */
@@ -140,30 +144,24 @@ export class PeerState {
     else kind.answered(sentAtMs, nowMs);
     this.#calls--;
     this.#bytes -= bytes;
-    if (answer.kind === 'unreachable') return;
-    if (answer.kind !== 'failed') {
-      this.alive();
-      return;
-    }
-    // Calls that were lost in a cut time out after it has healed. If a later one was answered, they prove nothing.
-    const isToBlame = nowMs - sentAtMs >= FAIR_WAIT_MS && !kind.hasAnsweredCallSince(sentAtMs + 1);
-    if (answer.code !== 'TIMED_OUT' || isToBlame) this.failing(nowMs);
+    if (answer.kind === 'failed') this.#failed(nowMs);
+    else if (answer.kind !== 'unreachable') this.#heard();
   }
 
   /** `roundTripMs` is undefined if no answer came. */
   pinged(roundTripMs: number | undefined): void {
     const nowMs = this.options.clock.monotonicMs();
-    if (roundTripMs === undefined) return this.failing(nowMs);
+    if (roundTripMs === undefined) return this.#failed(nowMs);
     this.reads.measured(roundTripMs, nowMs);
-    this.alive();
+    this.#heard();
   }
 
-  /** The node has answered something. */
-  alive(): void {
+  #heard(): void {
     this.peer.onAnswered?.(this.reads);
-    const wasClosed = this.breaker.closed;
-    this.breaker.succeeded();
-    if (!wasClosed) {
+    this.#unheardSinceMs = Infinity;
+    if (this.isTripped) {
+      this.isTripped = false;
+      this.#trippedUntilMs = -Infinity;
       const message = `${this.nodeId} answers again: calls are sent to it as before`;
       this.options.log?.info({ event: 'peer.recovered', peer: this.nodeId }, message);
     }
@@ -172,13 +170,28 @@ export class PeerState {
     this.options.onAlive?.(this.nodeId);
   }
 
-  /** The node has not answered in a fair time. */
-  failing(nowMs: number): void {
-    if (this.local) return;
-    const wasClosed = this.breaker.closed;
-    this.breaker.failed(nowMs);
-    if (!wasClosed || this.breaker.closed) return;
+  /**
+   * Requests that need a silent peer wait until their deadlines, and fill the windows of clients. A
+   * short deadline or a lost call proves nothing, so only a failure after a long silence counts.
+   */
+  #failed(nowMs: number): void {
+    this.#unheardSinceMs = Math.min(this.#unheardSinceMs, nowMs);
+    const isSilent = nowMs - this.#unheardSinceMs >= this.reads.silenceMs(LONG_SILENCE_MS);
+    if (this.local || !isSilent || this.peer.isTransferring === true) return;
+    this.#trippedUntilMs = nowMs + 2 * LONG_SILENCE_MS;
+    if (this.isTripped) return;
+    this.isTripped = true;
     const message = `${this.nodeId} keeps failing: no calls are sent to it until it answers again`;
     this.options.log?.warn({ event: 'peer.tripped', peer: this.nodeId }, message);
   }
+}
+
+/** The order in which to ask peers, as indexes: the coordinator itself, then the fastest, then suspects. */
+export function orderPeers(
+  peers: readonly Pick<PeerState, 'local' | 'suspect' | 'typicalMs'>[],
+): number[] {
+  const ranks = peers.map(({ local, suspect, typicalMs }) =>
+    local ? -1 : suspect ? Number.MAX_VALUE : typicalMs,
+  );
+  return [...ranks.keys()].sort((a, b) => (ranks[a] as number) - (ranks[b] as number));
 }

@@ -7,6 +7,7 @@ import { hash32 } from '../core/records/hash.js';
 import { countsAs, isIntact, isTombstone, versionOf } from '../core/records/record.js';
 import { hasSlot, slotBit, type Slots } from '../core/quorums/slots.js';
 import { coversIntent } from '../core/transactions/intent.js';
+import { MAX_REREADS } from '../core/load/tuning.js';
 import { PLAIN, type CallOptions, type NodeAnswer } from '../io/messages/link.js';
 import type { ApplyAnswer, ApplyCall, ReadAnswer, ReadCall } from '../io/messages/peer.js';
 import {
@@ -26,9 +27,6 @@ import type { PeerState } from './peer-state.js';
 import { PlainOperation } from './plain-operation.js';
 import type { Operation } from './request.js';
 import { targetOf, type Target } from './validation.js';
-
-/** How often a read restarts because rounds replaced what it found. Then it runs a round itself. */
-const MAX_REREADS = 3;
 
 /** One read. {@link ReadTally} decides the next step, and this class carries it out. */
 export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall {

@@ -1,12 +1,9 @@
 import { invalidArgument } from '../core/errors.js';
 import { invariant } from '../core/invariant.js';
-import { orderPeers } from '../core/load/peer-order.js';
 import { mapShared, partitionOf, type Placement } from '../core/cluster/placement.js';
 import { firstSlots, MAX_SLOTS, NO_SLOTS, slotBit, type Slots } from '../core/quorums/slots.js';
-import { PeerState, type PeerStateOptions } from './peer-state.js';
-
-/** How long an order of peers by latency is used before it is computed again. */
-const ORDER_MS = 250;
+import { SLICE_MS } from '../core/load/tuning.js';
+import { orderPeers, PeerState, type PeerStateOptions } from './peer-state.js';
 
 /** The replicas of one partition. The index in `peers` is the replica's slot in all tallies. */
 export class Route {
@@ -26,7 +23,7 @@ export class Route {
 
   /** The slots in the order in which reads and prepares ask them. */
   readOrder(nowMs: number): readonly number[] {
-    if (nowMs - this.#orderedAtMs >= ORDER_MS) {
+    if (nowMs - this.#orderedAtMs >= SLICE_MS) {
       this.#order = orderPeers(this.peers);
       this.#orderedAtMs = nowMs;
     }

@@ -132,9 +132,7 @@ export class ScanOperation extends InFlightRequest {
   /**
    * Asks the nodes of a cover, and merges their pages.
    *
-   * If nodes fail, it asks a second cover without them. Nodes that shed load are left out too. If
-   * no cover is left because of them, the scan fails with OVERLOADED, since another try would add
-   * to their load.
+   * If nodes fail, it asks a second cover without them.
    *
    * If all nodes hold the same partitions, only the first sends a page, and the others a digest of
    * it. Equal digests confirm the page. Otherwise the others are asked again, this time for
@@ -145,7 +143,7 @@ export class ScanOperation extends InFlightRequest {
     range: Range,
     overdue: readonly PeerState[],
   ): Promise<MergedRange | ReplicaPage> {
-    const without = new Set(overdue);
+    const without = new Map<PeerState, ErrorCode>(overdue.map((peer) => [peer, 'TIMED_OUT']));
     const earlier: EarlierPage[] = [];
     const { incarnations } = this.context;
     const incarnationsVersion = incarnations.version;
@@ -181,18 +179,10 @@ export class ScanOperation extends InFlightRequest {
         byDigest = false;
         continue;
       }
-      const failedAtMs = this.context.clock.monotonicMs();
-      let isShed = false;
-      for (const { peer, failure } of failures) {
-        if (failure.code === 'OVERLOADED') {
-          isShed = true;
-          this.plans.shed(peer, failedAtMs);
-        } else {
-          without.add(peer);
-        }
-      }
+      for (const { peer, failure } of failures) without.set(peer, failure.code);
       if (attempt++ === 2) {
         const each = failures.map(({ peer, failure }) => `${peer.nodeId} ${failure.message}`);
+        const isShed = failures.some(({ failure }) => failure.code === 'OVERLOADED');
         const code = isShed ? 'OVERLOADED' : 'NO_QUORUM';
         throw new KvError(code, `two attempts failed: ${each.join(', ')}`);
       }

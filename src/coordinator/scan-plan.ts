@@ -1,16 +1,15 @@
 import { isLocal, neededReplicas, type Consistency } from '../core/quorums/consistency.js';
-import { invalidArgument, KvError } from '../core/errors.js';
-import { orderPeers } from '../core/load/peer-order.js';
+import { invalidArgument, KvError, type ErrorCode } from '../core/errors.js';
 import { coverPartitions, type ScanCover } from '../core/scans/scan-cover.js';
-import type { PeerState } from './peer-state.js';
+import { orderPeers, type PeerState } from './peer-state.js';
 import type { RouteTable } from './routes.js';
 import { hasPartition, type PartitionSet } from '../core/cluster/partition-set.js';
+import { LONG_SILENCE_MS } from '../core/load/tuning.js';
 
-/** How long a plan is used before it is made again from newer latencies. */
-const PLAN_MS = 1_000;
 const MAX_PLANS = 64;
-/** How long a node that answered OVERLOADED is left out. Scans that need it fail at once. */
-const SHED_MS = 50;
+
+/** Nodes that a scan does not ask, each with the code of its failure. */
+type LeftOut = ReadonlyMap<PeerState, ErrorCode>;
 
 const PLANS = new WeakMap<RouteTable, ScanPlans>();
 
@@ -27,8 +26,6 @@ export function plansOf(table: RouteTable): ScanPlans {
  */
 export class ScanPlans {
   readonly #plans = new Map<string, { readonly cover: ScanCover; readonly madeAtMs: number }>();
-  /** When each node that refused a scan may be asked again. */
-  readonly #shedUntilMs = new Map<PeerState, number>();
 
   constructor(
     readonly table: RouteTable,
@@ -36,42 +33,24 @@ export class ScanPlans {
     private readonly watched?: PartitionSet,
   ) {}
 
-  /** The node refused a scan with OVERLOADED. */
-  shed(peer: PeerState, nowMs: number): void {
-    this.#shedUntilMs.set(peer, nowMs + SHED_MS);
-  }
-
   /**
    * The cover for the level, from nodes that can be reached and are not in `without`. If there is
-   * none, throws OVERLOADED if nodes that shed load would complete it, otherwise NO_QUORUM.
+   * none, throws NO_QUORUM, or OVERLOADED if that is why a replica is missing.
    */
-  planFor(
-    level: Consistency,
-    zone: string,
-    without: ReadonlySet<PeerState>,
-    nowMs: number,
-  ): ScanCover {
+  planFor(level: Consistency, zone: string, without: LeftOut, nowMs: number): ScanCover {
     const usable = this.table.members.map(
-      (peer) =>
-        !without.has(peer) && peer.obstacle(nowMs) === undefined && !this.#sheds(peer, nowMs),
+      (peer) => !without.has(peer) && peer.obstacle(nowMs) === undefined,
     );
     const avoided = this.table.members.map((peer, at) =>
       usable[at] ? Number(peer.isAvoided(nowMs)) : -1,
     );
     const name = `${level} ${avoided.join('')} ${zone}`;
     const known = this.#plans.get(name);
-    if (known !== undefined && nowMs - known.madeAtMs < PLAN_MS) return known.cover;
+    if (known !== undefined && nowMs - known.madeAtMs < LONG_SILENCE_MS) return known.cover;
     const cover = this.#make(level, zone, usable, without, nowMs);
     if (this.#plans.size >= MAX_PLANS) this.#plans.clear();
     this.#plans.set(name, { cover, madeAtMs: nowMs });
     return cover;
-  }
-
-  #sheds(peer: PeerState, nowMs: number): boolean {
-    const untilMs = this.#shedUntilMs.get(peer);
-    return (
-      (untilMs !== undefined && nowMs < untilMs) || peer.obstacle(nowMs)?.code === 'OVERLOADED'
-    );
   }
 
   /** Prefers filled replicas: one that is still copying a partition refuses the whole scan. */
@@ -98,7 +77,7 @@ export class ScanPlans {
     level: Consistency,
     zone: string,
     usable: readonly boolean[],
-    without: ReadonlySet<PeerState>,
+    without: LeftOut,
     nowMs: number,
   ): ScanCover {
     const { placement, members } = this.table;
@@ -136,7 +115,7 @@ export class ScanPlans {
     const found = reachable[partition]?.length ?? 0;
     const shedding = (candidates[partition] ?? [])
       .map((member) => members[member] as PeerState)
-      .filter((peer) => !without.has(peer) && this.#sheds(peer, nowMs));
+      .filter((peer) => (without.get(peer) ?? peer.obstacle(nowMs)?.code) === 'OVERLOADED');
     if (found + shedding.length >= asked) {
       const names = shedding.map(({ nodeId }) => nodeId);
       throw new KvError(

@@ -5,6 +5,7 @@ import type { Receipt } from '../core/quorums/receipt.js';
 import { compareRecords, countsAs, VERSION_AT, versionOf } from '../core/records/record.js';
 import { readWallMs, VERSION_BYTES } from '../core/records/version.js';
 import { WriteTally } from '../core/quorums/write-tally.js';
+import { TICK_MS } from '../core/load/tuning.js';
 import { SUCCEEDED } from '../io/messages/link.js';
 import type { ApplyAnswer, ApplyCall } from '../io/messages/peer.js';
 import {
@@ -16,7 +17,6 @@ import {
   type SlotAnswer,
 } from './answers.js';
 import type { Context } from './context.js';
-import { SWEEP_MS } from './in-flight.js';
 import { discardEarlierIncarnations } from './incarnations.js';
 import { keepHints } from './keep-hints.js';
 import type { PeerState } from './peer-state.js';
@@ -150,7 +150,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
    * waits for are silent, only a round can finish it. This is rare, so it has a timer of its own.
    */
   #roundIfStalled(): void {
-    this.context.timers.after(SWEEP_MS, () => {
+    this.context.timers.after(TICK_MS, () => {
       if (!this.isInFlight) return;
       const nowMs = this.context.clock.monotonicMs();
       const isExpected = (peer: PeerState, slot: number): boolean =>

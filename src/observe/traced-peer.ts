@@ -1,4 +1,4 @@
-import type { LatencyEstimate } from '../core/load/latency.js';
+import type { AnswerTimes } from '../core/load/answer-times.js';
 import {
   ForwardingPeer,
   isReplicaFailure,
@@ -32,7 +32,7 @@ interface Records {
  */
 export class TracedPeer extends ForwardingPeer {
   readonly nodeId: string;
-  latency: LatencyEstimate | undefined;
+  latency: AnswerTimes | undefined;
   /** For the own replica: when each member has pinged it last. */
   readonly pingedAtMs = new Map<string, number>();
 
@@ -80,7 +80,7 @@ export class TracedPeer extends ForwardingPeer {
     return this.inner.ping(request, deadlineMs);
   }
 
-  onAnswered(latency: LatencyEstimate): void {
+  onAnswered(latency: AnswerTimes): void {
     this.latency ??= latency;
     this.records.requests.lastAnswered = this.nodeId;
   }

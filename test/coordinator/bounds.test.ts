@@ -205,9 +205,8 @@ test('a peer that keeps failing counts as unreachable until it answers again', a
   expect(stage.run(put({ level: 'ALL', deadlineMs: Infinity })).answers).toMatchObject([
     { code: 'NO_QUORUM', outcome: 'none' },
   ]);
-  // When the breaker is half open, one write is let through to try the peer.
-  await stage.time.advance(500);
-  stage.run(put({ deadlineMs: Infinity }));
+  // If no ping tells more, it gets calls again after a while.
+  await stage.time.advance(2_000);
   stage.run(put({ deadlineMs: Infinity }));
   expect(n3.waiting).toHaveLength(1);
   n3.answer({ kind: 'applied' });
@@ -216,9 +215,12 @@ test('a peer that keeps failing counts as unreachable until it answers again', a
   expect(n3.waiting).toHaveLength(1);
 });
 
-test('pings open and close a circuit breaker too', () => {
-  const { coordinator } = createStage();
-  for (let i = 0; i < 5; i++) coordinator.pinged('n2', undefined);
+test('pings that fail for a second trip a peer too, and one that is answered ends that', async () => {
+  const { coordinator, time } = createStage();
+  coordinator.pinged('n2', undefined);
+  expect(coordinator.tripped('n2')).toBe(false);
+  await time.advance(1_000);
+  coordinator.pinged('n2', undefined);
   expect(coordinator.tripped('n2')).toBe(true);
   coordinator.pinged('n2', 1);
   expect(coordinator.tripped('n2')).toBe(false);
@@ -263,7 +265,7 @@ test('reads that wait for a silent peer are hedged, and later ones avoid it', as
   expect(next.answers).toMatchObject([{ code: undefined }]);
 });
 
-test('lost calls that time out after a later one was answered do not open the circuit breaker', () => {
+test('lost calls that time out after a later one was answered do not trip a peer', () => {
   const time = createVirtualTime(0);
   let nowMs = 0;
   const clock = { ...time.clock, monotonicMs: () => nowMs };
@@ -278,7 +280,7 @@ test('lost calls that time out after a later one was answered do not open the ci
   expect(peer.obstacle(nowMs)).toBeUndefined();
 });
 
-test('short deadlines of callers do not open the circuit breaker of a peer', async () => {
+test('short deadlines of callers do not trip a peer', async () => {
   const stage = createStage();
   for (let i = 0; i < 20; i++) {
     stage.run(put({ deadlineMs: stage.time.clock.monotonicMs() + 1 }));

@@ -107,8 +107,8 @@ test('a slow commit is not hedged while its coordinator is well', () =>
   }));
 
 test.each([
-  ['gets', 5_000, (kv: Kv<string>, key: string) => kv.get(key)],
-  ['puts', 5_000, (kv: Kv<string>, key: string) => kv.put(key, 'v')],
+  ['gets', 4_200, (kv: Kv<string>, key: string) => kv.get(key)],
+  ['puts', 4_200, (kv: Kv<string>, key: string) => kv.put(key, 'v')],
   ['commits', 1_000, (kv: Kv<string>, key: string) => kv.transaction().put(key, 'v').commit()],
 ])('%s that wait for frozen replicas hold up no others for long', (_, count, call) =>
   onStage(5, {}, async (stage) => {

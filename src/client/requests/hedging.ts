@@ -1,10 +1,11 @@
 import type { RetryBudget } from '../../core/load/retry-budget.js';
+import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import type { CallClass } from '../routing/call-class.js';
 import type { ClusterMap } from '../routing/cluster-map.js';
 import type { LaggingNodes } from '../routing/lagging-nodes.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { RouteRequest } from '../routing/route-cost.js';
-import { HOLD_MS, LOST_CALL_MS, SILENCE_MS, SWEEP_MS } from '../tuning.js';
+import { REQUEST_HOLD_MS, SILENCE_MS, SWEEP_MS } from '../tuning.js';
 
 /** What hedging needs to know of a request. */
 export interface HedgedRequest extends RouteRequest {
@@ -41,12 +42,12 @@ export class Hedging {
   }
 
   /**
-   * Whether the attempt takes unusually long although its node has answered a later call or probe.
+   * Whether the attempt takes unusually long although its node has answered a later call, or a ping.
    * It then waits for its replicas, and not behind other calls.
    */
-  isStuck({ callClass }: HedgedRequest, node: NodeState, sentAtMs: number, nowMs: number): boolean {
-    const waitedMs = nowMs - sentAtMs;
-    return node.answeredSentMs > sentAtMs && waitedMs >= node.times[callClass].silenceMs(HOLD_MS);
+  isPassed({ callClass }: HedgedRequest, node: NodeState, sentAtMs: number, nowMs: number): boolean {
+    if (nowMs - sentAtMs < node.times[callClass].silenceMs(REQUEST_HOLD_MS)) return false;
+    return this.lagging.hasPassed(node, sentAtMs);
   }
 
   /** The node that the caller must ask as well; undefined if it should go on waiting. */
@@ -63,7 +64,7 @@ export class Hedging {
     // A second coordinator preempts the rounds of the first, so a moment's delay is no reason for one.
     this.lagging.suspect(node, request.key, isRound(callClass) ? SILENCE_MS.linear : undefined);
     const mayBeLost =
-      silentMs >= LOST_CALL_MS && node.answeredSentMs > sentAtMs && !isRound(callClass);
+      silentMs >= LONG_SILENCE_MS && !isRound(callClass) && this.lagging.hasPassed(node, sentAtMs);
     const other = node.lagging || mayBeLost ? this.map.route(request, nowMs, node) : undefined;
     if (other === undefined || !this.budget.withdraw(nowMs)) return undefined;
     this.count++;

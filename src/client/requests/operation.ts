@@ -37,13 +37,12 @@ import { overloaded } from '../../core/load/wait-queue.js';
 import type { Permit, Ticket } from '../../core/load/window.js';
 import type { Queued } from './request-window.js';
 import type { OperationTrace } from './tracing.js';
+import { SWEEP_MS } from '../tuning.js';
 
 const NO_ATTEMPTS: readonly PastAttempt[] = [];
 
 /** With less time left than this, no further attempt is made. */
-const MIN_ATTEMPT_MS = 5;
-/** Shortest wait after CLOCK_DRIFT. Meanwhile the clocks of the nodes are measured again. */
-const MIN_RESYNC_MS = 20;
+const MIN_ATTEMPT_MS = SWEEP_MS / 2;
 const OVERLOAD_ADVICE =
   'Start fewer requests at once, or retry after a pause. `kvctl top` shows busy nodes, and `kvctl slow` hot keys.';
 const OWN_DELAY_ADVICE =
@@ -288,7 +287,7 @@ export abstract class ClientOperation implements NodeCall, Queued {
   /** Asks another node as well, if `node` is silent. */
   #hedge(node: NodeState, nowMs: number): void {
     const remainingMs = this.deadlineMs - nowMs;
-    if (this.connection.hedging.isStuck(this, node, this.#sentAtMs, nowMs))
+    if (this.connection.hedging.isPassed(this, node, this.#sentAtMs, nowMs))
       this.#release(nowMs, false);
     const other =
       remainingMs < MIN_ATTEMPT_MS
@@ -315,9 +314,8 @@ export abstract class ClientOperation implements NodeCall, Queued {
       this.#trace?.answered('CANCELLED');
     }
     this.#call = undefined;
-    node.answered();
     node.times[this.callClass].measured(nowMs - sentAtMs, nowMs);
-    if (sentAtMs > node.answeredSentMs) node.answeredSentMs = sentAtMs;
+    node.answered(sentAtMs);
     this.#settle();
     this.succeed(answer, fields);
   }
@@ -349,9 +347,8 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.#lastMessage = message;
     this.#lastReceipt = answer.receipt;
     if (code === 'QUARANTINED') node.quarantined = true;
-    else if (!ofTheNode) node.answered();
     // A timeout may be that of a busy key. Only a probe can tell.
-    else if (code !== 'TIMED_OUT') node.failed(nowMs);
+    else if (ofTheNode && code !== 'TIMED_OUT') node.failed(nowMs);
     // The versions of later writes must be above this one.
     if (answer.version !== undefined) this.connection.observe(readVersion(answer.version, 0));
     this.#goOn(node, nowMs);
@@ -380,7 +377,8 @@ export abstract class ClientOperation implements NodeCall, Queued {
       else this.#giveUp();
     } else if (code === 'CLOCK_DRIFT') {
       this.connection.resyncClock();
-      this.#wait(nowMs, MIN_RESYNC_MS);
+      // Meanwhile the clocks of the nodes are measured again.
+      this.#wait(nowMs, 2 * SWEEP_MS);
     } else if (
       ofTheNode &&
       this.#attempts.length === 1 &&

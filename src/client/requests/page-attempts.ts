@@ -156,7 +156,6 @@ class PageAttempts<T extends Paged> implements HedgedRequest {
     if (this.#unwanted.aborted) return undefined;
     const nowMs = connection.nowMs();
     if ('token' in page) {
-      node.answered();
       if (this.retries.isHeld !== true) node.times.page.measured(nowMs - sentAtMs, nowMs);
       return page;
     }

@@ -9,13 +9,7 @@ import { coordinatorsOf } from './coordinators.js';
 import { NodeState } from './node-state.js';
 import { foreignness, replacementAt } from './foreign-nodes.js';
 import { costOf, NO_REPLICA, type RouteRequest } from './route-cost.js';
-
-/**
- * A node is slow if its round trip exceeds that of the nearest node by this factor plus this
- * margin.
- */
-const SLOW_FACTOR = 3;
-const SLOW_MARGIN_MS = 10;
+import { FAR } from '../tuning.js';
 
 /** A link that is no longer needed gets this long for the answers to what it has sent. */
 const LEAVE_MS = 1_000;
@@ -197,7 +191,6 @@ export class ClusterMap {
 
   /** Takes the answer to a ping. */
   heard(node: NodeState, pong: NodePong, roundTripMs: number): void {
-    node.silent = false;
     node.quarantined = pong.quarantined;
     if (pong.placementVersion > (this.#welcome?.placementVersion ?? Infinity)) this.#readList(node);
     node.measured(roundTripMs);
@@ -463,7 +456,7 @@ export class ClusterMap {
       if (node.open && node.distanceMs < nearestMs) nearestMs = node.distanceMs;
     }
     for (const node of this.#nodes) {
-      node.slow = node.distanceMs > SLOW_FACTOR * nearestMs + SLOW_MARGIN_MS;
+      node.slow = node.distanceMs > FAR.factor * nearestMs + FAR.marginMs;
     }
   }
 }

@@ -6,15 +6,11 @@ import { MIN_SILENCE_MS } from '../../core/load/tuning.js';
 import { keyAfter } from '../../core/scans/key-range.js';
 import { PLAIN, type NodeFailure } from '../../io/messages/link.js';
 import type { Timers } from '../../io/ports/timers.js';
-import { HEARTBEAT_MS, PROBE_BACKOFF, SILENCE_MS } from '../tuning.js';
+import { DIAL_BACKOFF, HEARTBEAT_MS, OTHERS_PROBED, PROBE_BACKOFF, SILENCE_MS } from '../tuning.js';
 import type { ClusterMap } from './cluster-map.js';
 import type { NodeState } from './node-state.js';
 
 const PROBE_OPTIONS = { ...PLAIN, level: 'QUORUM' } as const;
-/** A probe goes to this many other nodes: of five replicas, a second one may be silent. */
-const OTHERS_PROBED = 2;
-/** Between the dials for another node. Several fit into the usual timeout of a request. */
-const DIAL_BACKOFF = { baseMs: 100, maxMs: 1_000 };
 
 /** Resolves with whether the node has answered it. */
 type Probe = (node: NodeState) => Promise<boolean>;
@@ -69,6 +65,15 @@ export class LaggingNodes {
   /** For a caller that none of the connected nodes can serve. See `ClusterMap.dialAgain`. */
   lookForOther(): void {
     if (this.#mayLook) void this.#lookUnless(false);
+  }
+
+  /** Whether `node` has answered anything that was sent after `sentAtMs`. If not, it is pinged. */
+  hasPassed(node: NodeState, sentAtMs: number): boolean {
+    if (node.answeredSentMs > sentAtMs) return true;
+    if (node.pingedAtMs > sentAtMs) return false;
+    const nowMs = (node.pingedAtMs = this.connection.nowMs());
+    void ping(node).then((isAnswered) => (isAnswered ? node.answered(nowMs) : (node.pingedAtMs = 0)));
+    return false;
   }
 
   /**
@@ -172,13 +177,10 @@ export class LaggingNodes {
     const sentAtMs = connection.nowMs();
     const others = connection.map.nodes
       .filter((other) => other !== node && other.open && !other.lagging)
-      .sort((a, b) => Number(a.silent) - Number(b.silent) || a.distanceMs - b.distanceMs)
+      .sort((a, b) => b.answeredSentMs - a.answeredSentMs)
       .slice(0, OTHERS_PROBED);
     if (others.length === 0) return false;
-    const own = probe(node).then((isAnswered) => {
-      if (isAnswered) node.answeredSentMs = Math.max(node.answeredSentMs, sentAtMs);
-      return isAnswered;
-    });
+    const own = probe(node);
     if (!(await anyOf([own, ...others.map(probe)]))) return false;
     const nowMs = connection.nowMs();
     if (await this.until(nowMs + Math.max(nowMs - sentAtMs, leastMs), own)) return false;

@@ -1,9 +1,9 @@
 import { AnswerTimes } from '../../core/load/answer-times.js';
-import { backoffMs } from '../../core/load/backoff.js';
 import type { ErrorCode } from '../../core/errors.js';
+import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import type { Link, Welcome } from '../../io/messages/link.js';
 import { OffsetSamples } from '../clocks/server-clock.js';
-import { FAILURE_BACKOFF } from '../tuning.js';
+import { ROUND_TRIPS } from '../tuning.js';
 import type { CallClass } from './call-class.js';
 
 /** Why a link is not open. */
@@ -13,12 +13,6 @@ export interface LinkFailure {
   /** Whether the link is given up for good. */
   readonly fatal: boolean;
 }
-
-/**
- * The distance of a node is the shortest of this many round trips. The others may include time that
- * a request waited at either end.
- */
-const ROUND_TRIPS = 3;
 
 /**
  * What this connection knows of one node. Routing reads it for every request, so these are plain
@@ -39,14 +33,14 @@ export class NodeState {
   zone = '';
   open = false;
   quarantined = false;
-  /** Whether its last ping had no answer in time. */
-  silent = false;
   /** Whether another node was clearly quicker in its last probe (`lagging-nodes.ts`). */
   lagging = false;
   /** When its last probe ended; Infinity while it is being probed. */
   probedAtMs = -Infinity;
-  /** When the latest request or probe was sent that it has answered. */
-  answeredSentMs = -Infinity;
+  /** When the latest request or ping was sent that it has answered. */
+  answeredSentMs = 0;
+  /** When it was last pinged to find that out. */
+  pingedAtMs = 0;
   /** When its link was last seen to move a large frame. */
   transferredAtMs = -Infinity;
   readonly times: Readonly<Record<CallClass, AnswerTimes>> = {
@@ -77,7 +71,6 @@ export class NodeState {
   /** Whether an attempt to connect has failed. A link that merely broke does not count. */
   isUnreachable = false;
   #roundTripsMs: readonly number[] = [];
-  #failures = 0;
   #avoidUntilMs = 0;
 
   constructor(
@@ -94,12 +87,10 @@ export class NodeState {
     this.failure = undefined;
     this.foreign = undefined;
     this.isUnreachable = false;
-    this.silent = false;
     this.nodeId = welcome.nodeId;
     this.name = welcome.nodeId;
     this.isDirect = this.isAddressOf(welcome);
     this.quarantined = welcome.quarantined;
-    this.#failures = 0;
     this.#avoidUntilMs = 0;
   }
 
@@ -133,24 +124,16 @@ export class NodeState {
     this.distanceMs = Math.min(...this.#roundTripsMs);
   }
 
-  /** Called for any answer of the node, failures of the request included. */
-  answered(): void {
-    this.#failures = 0;
-    this.#avoidUntilMs = 0;
+  answered(sentAtMs: number): void {
+    if (sentAtMs > this.answeredSentMs) this.answeredSentMs = sentAtMs;
   }
 
-  /**
-   * Called when the node could not serve. Other nodes are then preferred
-   * for a while, which doubles with each failure. A failure during that time comes from an earlier
-   * request, and does not count.
-   */
+  /** The node could not serve a request. Other nodes are then preferred for a while. */
   failed(nowMs: number): void {
-    if (this.#avoidUntilMs > nowMs) return;
-    this.#avoidUntilMs = nowMs + backoffMs(FAILURE_BACKOFF, this.#failures, 1);
-    this.#failures++;
+    this.#avoidUntilMs = nowMs + LONG_SILENCE_MS;
   }
 
   isAvoided(nowMs: number): boolean {
-    return this.silent || this.lagging || this.#avoidUntilMs > nowMs;
+    return this.lagging || this.#avoidUntilMs > nowMs;
   }
 }

@@ -7,6 +7,7 @@ import {
   MAX_TRANSACTION_KEYS,
   type Part,
 } from '../../core/transactions/transaction.js';
+import { MAX_REREADS } from '../../core/load/tuning.js';
 import type { Plan } from '../requests/request-options.js';
 import { Get, PromisedResult } from '../requests/requests.js';
 import type { Connection } from '../connection.js';
@@ -15,9 +16,6 @@ import type { Call, Group, Kind } from '../turns/group.js';
 import type { RetryContext } from '../turns/retry-context.js';
 import { exclusively, inTurn } from '../turns/turns.js';
 import { Commit, commitParts, type Committed, type Insert } from './commit.js';
-
-/** After so many readings that differ, a snapshot stops the writers of its keys for a moment. */
-const MOST_READINGS = 5;
 
 /** What keys hold, in their order; undefined where one is absent. */
 type Records = readonly (RecordFields | undefined)[];
@@ -31,13 +29,13 @@ export async function readSnapshot(
   keys: readonly Uint8Array[],
 ): Promise<Records> {
   let before = '';
-  for (let readings = 1; ; readings++) {
+  for (let rereads = 0; ; rereads++) {
     const plan = retry.next();
     const records = await Promise.all(keys.map((key) => readRecord(retry.connection, key, plan)));
     const now = records.map(stateOf).join();
     if (now === before || keys.length === 1) return records.map(presentIn);
     before = now;
-    if (readings % MOST_READINGS > 0) continue;
+    if (rereads === 0 || rereads % MAX_REREADS > 0) continue;
     const reads = keys.map((key) => ({ key, expect: NO_BYTES, write: undefined }));
     // It changes nothing, so its outcome does not matter. A lasting failure ends the next reading.
     const read = await commitParts(retry, reads).catch(() => undefined);

@@ -1,6 +1,6 @@
 import { AsyncResource } from 'node:async_hooks';
 import { KvError } from '../../core/errors.js';
-import { COMMIT_HOLD_MS } from '../../core/load/tuning.js';
+import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import { overloaded, type Waiter } from '../../core/load/wait-queue.js';
 import { Permit } from '../../core/load/window.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
@@ -10,9 +10,8 @@ import { BASE_PROFILE, type Plan } from '../requests/request-options.js';
 import { PromisedResult } from '../requests/requests.js';
 import { abortWith, releaseFrom, type Abortable } from '../requests/signals.js';
 import { RetryContext } from './retry-context.js';
+import { SWEEP_MS } from '../tuning.js';
 
-/** A call whose deadline is so near that of its group waits for the request's own, better error. */
-const SAME_DEADLINE_MS = 20;
 const OVERLOAD_ADVICE =
   'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.';
 
@@ -54,7 +53,8 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
     this.arrivedMs = connection.nowMs();
     this.deadlineMs = retry.deadlineMs;
     this.#cancelTimer = connection.deadlines.after(leftMs, () => {
-      if (this.group?.retry.isOver(SAME_DEADLINE_MS) !== true) this.leave();
+      // If the request of its group ends at about this time too, that has the better error.
+      if (this.group?.retry.isOver(2 * SWEEP_MS) !== true) this.leave();
     });
     if (plan.signal !== undefined) abortWith(plan.signal, this);
   }
@@ -190,7 +190,7 @@ export class Group<T = unknown, R = unknown> {
     if (permit.state === 'waiting')
       await connection.waitFor(permit, deadlineMs, this.#cancelled.signal);
     if (permit.state === 'outside') return this.calls.forEach((call) => call.refuse());
-    const timers = [connection.timers.after(COMMIT_HOLD_MS, () => this.#release())];
+    const timers = [connection.timers.after(LONG_SILENCE_MS, () => this.#release())];
     if (this.#all.length > 1)
       timers.push(connection.timers.after(this.retry.leftMs / 2, () => this.#dissolve()));
     try {

@@ -2,7 +2,7 @@ import { nextVersion, reachMs } from '../../core/clocks/hlc.js';
 import { compareVersions, readU32, type Version } from '../../core/records/version.js';
 import type { Context } from '../context.js';
 import type { Backoff } from '../../core/load/backoff.js';
-import type { LatencyEstimate } from '../../core/load/latency.js';
+import { ROUND_BACKOFF, SILENCE_FACTOR } from '../../core/load/tuning.js';
 
 /**
  * Chooses a ballot above everything that the key has promised or holds.
@@ -28,9 +28,9 @@ export function ballotFrom(
  * Among transactions it stays within a few round trips. New transactions keep arriving from all
  * nodes, and would starve a request whose pauses keep growing.
  */
-export function backoffOf(isAmongTransactions: boolean, trips: LatencyEstimate): Backoff {
-  const baseMs = Math.max(4, 2 * trips.typicalMs);
-  const maxMs = isAmongTransactions ? Math.min(4 * trips.p99Ms, 250) : 250;
+export function backoffOf(isAmongTransactions: boolean, roundTripMs: number): Backoff {
+  const baseMs = Math.max(ROUND_BACKOFF.baseMs, 2 * roundTripMs);
+  const maxMs = Math.min(isAmongTransactions ? SILENCE_FACTOR * baseMs : Infinity, ROUND_BACKOFF.maxMs);
   return { baseMs, maxMs: Math.max(maxMs, 2 * baseMs) };
 }
 

@@ -3,8 +3,7 @@ import { backoffMs } from '../../core/load/backoff.js';
 import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import { reachMs } from '../../core/clocks/hlc.js';
 import type { AnswerTimes } from '../../core/load/answer-times.js';
-import type { LatencyEstimate } from '../../core/load/latency.js';
-import { ANSWERED } from '../../core/paxos/dedup-table.js';
+import { ANSWERED, MAX_REMEMBERED } from '../../core/paxos/dedup-table.js';
 import { WriteTally } from '../../core/quorums/write-tally.js';
 import { compareHorizons, horizonVersion } from '../../core/records/horizon.js';
 import type {
@@ -49,12 +48,13 @@ import {
   type Intent,
 } from '../../core/transactions/intent.js';
 import { decideWithIntents, onlyReads, type Step } from '../../core/transactions/proposals.js';
+import { INTENT_WAIT_MS } from '../../core/load/tuning.js';
 import { BatchVersions } from './batch-versions.js';
 import { backoffOf, ballotFrom } from './ballots.js';
-import { answerWith, INTENT_WAIT_MS, type Context, type Scope } from '../context.js';
+import { answerWith, type Context, type Scope } from '../context.js';
 
 /** Maximum number of requests that one ballot decides: half of what a key remembers. */
-const MAX_BATCH = 64;
+const MAX_BATCH = Math.ceil(MAX_REMEMBERED / 2);
 
 /** A request that needs CASPaxos rounds. */
 export interface LinearTask {
@@ -92,7 +92,7 @@ export interface RoundState {
   readonly turns: KeyTurns<LinearOperation>;
   readonly chosen: ChosenRecords;
   /** The time until a majority has promised. */
-  readonly prepareLatency: LatencyEstimate;
+  readonly prepares: AnswerTimes;
   /** The calls for stamps. Now and then they wait for this node's disk. */
   readonly stamps: AnswerTimes;
 }
@@ -211,8 +211,9 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   onPromised(): void {
     if (this.#isLate) return this.expire();
     const { ballot, prepared } = this.#round as Round;
-    const { context, prepareLatency } = this.shared;
-    prepareLatency.observe(context.clock.monotonicMs() - this.#preparedMs);
+    const { context, prepares } = this.shared;
+    const nowMs = context.clock.monotonicMs();
+    prepares.measured(nowMs - this.#preparedMs, nowMs);
     const record = withCoveredIntent(this.#request.key, prepared.record, prepared.records);
     this.#propose(readVersion(ballot, 0), record, horizonVersion(prepared.horizon));
   }
@@ -257,7 +258,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     }
     this.#round = undefined;
     this.#goAbove(readVersion(by, 0));
-    const backoff = backoffOf(this.#resolved !== undefined, this.shared.prepareLatency);
+    const backoff = backoffOf(this.#resolved !== undefined, this.shared.prepares.typicalMs);
     const pauseMs = backoffMs(backoff, this.#retries, this.shared.context.random.fraction());
     this.#retries += 1;
     this.#cancelPause = this.shared.context.timers.after(pauseMs, () => {
@@ -336,7 +337,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
    * transaction may need a round of this key on this node.
    */
   async #waitFor(intent: Intent): Promise<void> {
-    const { context, turns, prepareLatency } = this.shared;
+    const { context, turns, prepares } = this.shared;
     const step = this.#step;
     const scope = { deadlineMs: this.deadlineMs, traceparent: this.operation.options.traceparent };
     this.#round = undefined;
@@ -345,7 +346,8 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     // A write that always gave up its turn could starve, so it does so only for INTENT_WAIT_MS.
     this.#hasTurn = !own && context.clock.monotonicMs() >= this.#blockedMs + INTENT_WAIT_MS;
     if (!this.#hasTurn) turns.release(this);
-    const waiter = { sinceMs: this.#blockedMs, own, roundTripMs: prepareLatency.p99Ms };
+    // Two round trips lie between the prepare of a transaction and its decision.
+    const waiter = { sinceMs: this.#blockedMs, own, commitMs: 2 * prepares.silenceMs() };
     const committedAt = commitVersionOf(
       intent.attempt,
       await context.intents.waitFor(intent, waiter, scope),

@@ -2,7 +2,6 @@ import type { Outcome } from '../../core/errors.js';
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import type { Change, NextValue } from '../../core/paxos/linear-decision.js';
 import { AnswerTimes } from '../../core/load/answer-times.js';
-import { LatencyEstimate } from '../../core/load/latency.js';
 import { decodeRecord, versionOf, type RecordFields } from '../../core/records/record.js';
 import { encodeVersion, ZERO_VERSION, type Version } from '../../core/records/version.js';
 import type { Target } from '../validation.js';
@@ -26,7 +25,7 @@ export class LinearRounds implements Rounds {
       context,
       turns: new KeyTurns(context.clock),
       chosen: new ChosenRecords(context.answers?.limit),
-      prepareLatency: new LatencyEstimate(),
+      prepares: new AnswerTimes(),
       stamps: new AnswerTimes(),
     };
   }

@@ -22,13 +22,12 @@ import type { RouteTable } from '../routes.js';
 import { lastKeyOf } from '../scan-operation.js';
 import { plansOf } from '../scan-plan.js';
 import { PAGE_BYTES } from '../../core/scans/page-bytes.js';
+import { TICK_MS } from '../../core/load/tuning.js';
 
 const TOO_OLD = refused('STALE', 'runs a release without snapshots');
 /** No repair reaches a snapshot. A later snapshot has the repaired record. */
 const DAMAGED = refused('STALE', 'has a damaged record in the snapshot, or has missed a change');
 
-/** How often a page looks for overdue nodes. */
-const TICK_MS = 5;
 
 export interface PageCall {
   readonly context: Context;
@@ -90,7 +89,7 @@ function coverOf(
   overdue: readonly PeerState[],
 ): ScanCover {
   try {
-    const without = new Set([...failures.keys(), ...overdue]);
+    const without = new Map([...failures.keys(), ...overdue].map((peer) => [peer, 'UNAVAILABLE'] as const));
     return plansOf(table).planFor('QUORUM', '', without, context.clock.monotonicMs());
   } catch (error) {
     if (failures.size === 0) throw error;

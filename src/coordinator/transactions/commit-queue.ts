@@ -1,6 +1,6 @@
 import { latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
-import { COMMIT_HOLD_MS, COMMIT_WINDOW } from '../../core/load/tuning.js';
+import { LONG_SILENCE_MS, COMMIT_WINDOW } from '../../core/load/tuning.js';
 import { KeyWindows, Permit, Window } from '../../core/load/window.js';
 import type { Part } from '../../core/transactions/transaction.js';
 import type { Context } from '../context.js';
@@ -46,7 +46,7 @@ export class CommitQueue {
       }
       request.onEnd = () => this.#running.leave(place, clock.monotonicMs());
       // It may be stuck. The next commit of its keys then begins, and can abort it.
-      cancelHold = timers.after(COMMIT_HOLD_MS, release);
+      cancelHold = timers.after(LONG_SILENCE_MS, release);
       return await commit();
     } finally {
       cancelHold?.();

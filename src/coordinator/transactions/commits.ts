@@ -32,6 +32,7 @@ import {
   type Part,
   type Transaction,
 } from '../../core/transactions/transaction.js';
+import { DELETE_DECISIONS_MS, LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
 import type { Context, Scope } from '../context.js';
 import { FORGOTTEN } from '../paxos/linear-answers.js';
@@ -41,10 +42,6 @@ import type { KeyCalls } from './key-calls.js';
 import { SharedDelay } from './shared-delay.js';
 import { asKvError, type StepwiseRequest } from './stepwise-request.js';
 
-/** For work that goes on after the answer. If it fails, the replicas settle what is left. */
-const CLEANUP_MS = 2_000;
-/** Decisions are deleted together. A sync for each would hold up the client's next request. */
-const DELETE_MS = 50;
 /** Values that a transaction has read are answered only if they fit a frame. */
 const MAX_READ_BYTES = 3 * MAX_TRANSACTION_BYTES;
 
@@ -66,7 +63,7 @@ export class Commits {
     private readonly calls: KeyCalls,
     private readonly decisions: Decisions,
   ) {
-    this.#deletes = new SharedDelay(context, DELETE_MS);
+    this.#deletes = new SharedDelay(context, DELETE_DECISIONS_MS);
   }
 
   async commit(request: StepwiseRequest, { parts, sinceMs }: Transaction): Promise<NodeAnswer> {
@@ -213,8 +210,9 @@ export class Commits {
     void this.resolve(keys, attempt, undefined, this.#cleanupScope()).catch(asKvError);
   }
 
+  /** For work that goes on after the answer. If it fails, the replicas settle what is left. */
   #cleanupScope(): Scope {
-    return { deadlineMs: this.context.clock.monotonicMs() + CLEANUP_MS, traceparent: NO_BYTES };
+    return { deadlineMs: this.context.clock.monotonicMs() + 2 * LONG_SILENCE_MS, traceparent: NO_BYTES };
   }
 }
 

@@ -1,4 +1,4 @@
-import { backoffMs, type Backoff } from '../../core/load/backoff.js';
+import { backoffMs } from '../../core/load/backoff.js';
 import { higherVersion, type Version } from '../../core/records/version.js';
 import {
   ABORTED,
@@ -7,17 +7,10 @@ import {
   type Decide,
   type Decision,
 } from '../../core/transactions/decision.js';
+import { MAX_REREADS, POLL_BACKOFF } from '../../core/load/tuning.js';
 import { sleep } from '../../io/ports/timers.js';
 import type { Context, Scope } from '../context.js';
 import type { KeyCalls } from './key-calls.js';
-
-/** Between two polls. A transaction that is alive is decided within a few milliseconds. */
-const PAUSE: Backoff = { baseMs: 1, maxMs: 20 };
-
-/** After this many polls the members are probed: one of them coordinates the transaction. */
-const POLLS_BEFORE_PROBE = 3;
-/** All waiters together probe at most this often. */
-const PROBE_MS = 50;
 
 interface DecideOptions extends Omit<Decide, 'kind'> {
   readonly above?: Version | undefined;
@@ -26,8 +19,6 @@ interface DecideOptions extends Omit<Decide, 'kind'> {
 
 /** Reads and writes decisions, each under its `key`. All methods reject with a KvError. */
 export class Decisions {
-  #probedAtMs = -Infinity;
-
   constructor(
     private readonly context: Context,
     private readonly calls: KeyCalls,
@@ -63,25 +54,18 @@ export class Decisions {
     for (let polls = 0; clock.monotonicMs() < untilMs; polls++) {
       const decision = await this.look(key, scope);
       if (decision !== undefined) return decision;
-      if (polls >= POLLS_BEFORE_PROBE) this.#probe();
-      if (clock.monotonicMs() >= soonMs && this.#isMemberAway()) break;
+      if (polls >= MAX_REREADS && this.#isMemberAway() && clock.monotonicMs() >= soonMs) break;
       const leftMs = Math.max(untilMs - clock.monotonicMs(), 1);
-      await sleep(timers, Math.min(backoffMs(PAUSE, polls, 1), leftMs));
+      await sleep(timers, Math.min(backoffMs(POLL_BACKOFF, polls, 1), leftMs));
     }
     return this.decide(key, { proposed: ABORTED }, scope);
   }
 
-  #probe(): void {
-    const nowMs = this.context.clock.monotonicMs();
-    if (nowMs - this.#probedAtMs < PROBE_MS) return;
-    this.#probedAtMs = nowMs;
-    const { members, placement } = this.context.routes();
-    for (const peer of members) peer.probe(placement.version);
-  }
-
+  /** Also probes the members, so that a later call of this sees their silence. */
   #isMemberAway(): boolean {
     const nowMs = this.context.clock.monotonicMs();
-    const { members } = this.context.routes();
+    const { members, placement } = this.context.routes();
+    for (const peer of members) peer.probe(placement.version);
     return members.some(
       (peer) => !peer.local && (peer.isAvoided(nowMs) || peer.obstacle(nowMs) !== undefined),
     );

@@ -1,15 +1,10 @@
 import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
+import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import type { NodeAnswer } from '../../io/messages/link.js';
 import { failure } from '../answers.js';
 import type { Context, Scope } from '../context.js';
 import { InFlightRequest } from '../in-flight.js';
 import type { Operation } from '../request.js';
-
-/**
- * A cancelled commit goes on for this long, so that it usually leaves no intents. If its calls were
- * lost, its rounds would otherwise hold the turns of their keys until the deadline.
- */
-const AFTER_CANCEL_MS = 1_000;
 
 /** A request of several reads and rounds. It is answered once: by its work, deadline or caller. */
 export class StepwiseRequest extends InFlightRequest implements Scope {
@@ -50,8 +45,12 @@ export class StepwiseRequest extends InFlightRequest implements Scope {
     this.#fail('TIMED_OUT', 'the replicas of a key or of a transaction did not answer in time');
   }
 
+  /**
+   * The work goes on for a while, so that it usually leaves no intents. But not until the deadline:
+   * if its calls were lost, its rounds hold up all others of their keys.
+   */
   cancel(): void {
-    this.abandonAtMs = this.context.clock.monotonicMs() + AFTER_CANCEL_MS;
+    this.abandonAtMs = this.context.clock.monotonicMs() + LONG_SILENCE_MS;
     this.#fail('CANCELLED', 'the caller cancelled it');
   }
 

@@ -13,6 +13,7 @@ import {
   type Intent,
 } from '../../core/transactions/intent.js';
 import { checkParts, decodeTransaction, type Part } from '../../core/transactions/transaction.js';
+import { INTENT_WAIT_MS } from '../../core/load/tuning.js';
 import {
   SUCCEEDED,
   type NodeAnswer,
@@ -20,7 +21,7 @@ import {
   type NodePage,
 } from '../../io/messages/link.js';
 import { refusal } from '../answers.js';
-import { INTENT_WAIT_MS, type Context, type Intents, type Scope, type Waiter } from '../context.js';
+import { type Context, type Intents, type Scope, type Waiter } from '../context.js';
 import { checkRoom } from '../full-disks.js';
 import type { Operation } from '../request.js';
 import { checkLag, checkOutcome, checkStamp, targetOf } from '../validation.js';
@@ -29,11 +30,6 @@ import { Commits } from './commits.js';
 import { Decisions } from './decisions.js';
 import type { KeyCalls } from './key-calls.js';
 import { asKvError, StepwiseRequest } from './stepwise-request.js';
-
-/** A transaction waits for an older one at least as long as this many slow round trips take. */
-const WAIT_ROUND_TRIPS = 4;
-/** While a member is silent, requests wait only for those round trips, or for this long. */
-const SHORT_WAIT_MS = 30;
 
 /** The transactions of one coordinator, and what its other requests do when they meet one. */
 export class Transactions implements Intents {
@@ -141,19 +137,16 @@ export class Transactions implements Intents {
    * attempt of its own transaction.
    */
   waitFor(intent: Intent, waiter: Waiter, scope: Scope): Promise<Decision> {
-    const { own, sinceMs, roundTripMs } = waiter;
+    const { own, sinceMs, commitMs = INTENT_WAIT_MS } = waiter;
     const nowMs = this.context.clock.monotonicMs();
-    const tripsMs = WAIT_ROUND_TRIPS * (roundTripMs ?? 0);
-    const soonMs =
-      nowMs + Math.max(roundTripMs === undefined ? INTENT_WAIT_MS : SHORT_WAIT_MS, tripsMs);
     let untilMs = sinceMs + INTENT_WAIT_MS;
     if (own !== undefined) {
       const order =
         own.sinceMs - intent.sinceMs || Buffer.compare(own.decisionKey, intent.decisionKey);
-      untilMs = nowMs + (order < 0 ? 0 : Math.max(INTENT_WAIT_MS, tripsMs));
+      untilMs = nowMs + (order < 0 ? 0 : Math.max(INTENT_WAIT_MS, commitMs));
     }
     return this.decisions
-      .waitFor(intent.decisionKey, untilMs, soonMs, scope)
+      .waitFor(intent.decisionKey, untilMs, nowMs + commitMs, scope)
       .catch(this.#rethrowUnreachable);
   }
 

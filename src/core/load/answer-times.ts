@@ -1,20 +1,25 @@
-import { LatencyEstimate } from './latency.js';
-import { AVOID_MS, MIN_SILENCE_MS, SILENCE_FACTOR } from './tuning.js';
+import { LONG_SILENCE_MS, MIN_SILENCE_MS, SILENCE_FACTOR, USUAL_WEIGHT } from './tuning.js';
+
+/** An answer above the p99 multiplies it by UP, one below by DOWN. 99 steps down cancel one step up. */
+const UP = 1.1;
+const DOWN = UP ** (-1 / 99);
 
 /**
  * How long a node usually takes for one class of calls, and whether it has fallen silent. A frozen
  * node, a cut link and a hung disk report no error, so silence is the only sign of them. Callers
  * pass the time of a monotonic clock.
  */
-export class AnswerTimes extends LatencyEstimate {
+export class AnswerTimes {
+  /** An exponentially weighted mean. It is 0 before the first answer, so that a new peer is tried. */
+  typicalMs = 0;
+  /** Only for metrics ("Frugal Streaming for Estimating Quantiles": Ma et al. 2013). */
+  p99Ms = 10;
   /** When it last answered. */
   answeredMs = -Infinity;
   #waiting = 0;
   /** Since when calls have waited without any answer. */
   #sinceMs = Infinity;
   #sentMs = -Infinity;
-  /** When the latest of the answered calls was sent. */
-  #answeredSentMs = -Infinity;
 
   /** After how long without an answer the node is silent. */
   silenceMs(leastMs = MIN_SILENCE_MS): number {
@@ -30,7 +35,6 @@ export class AnswerTimes extends LatencyEstimate {
   /** A call was carried out. If it was the last one sent, those that still wait may be lost. */
   answered(sentAtMs: number, nowMs: number): void {
     this.measured(nowMs - sentAtMs, nowMs);
-    if (sentAtMs > this.#answeredSentMs) this.#answeredSentMs = sentAtMs;
     this.#sinceMs = sentAtMs >= this.#sentMs ? Infinity : nowMs;
     this.ended();
   }
@@ -41,7 +45,9 @@ export class AnswerTimes extends LatencyEstimate {
   }
 
   measured(elapsedMs: number, nowMs: number): void {
-    this.observe(elapsedMs);
+    const weight = this.answeredMs === -Infinity ? 1 : USUAL_WEIGHT;
+    this.typicalMs += (elapsedMs - this.typicalMs) * weight;
+    this.p99Ms = Math.max(this.p99Ms * (elapsedMs > this.p99Ms ? UP : DOWN), 0.01);
     this.answeredMs = nowMs;
   }
 
@@ -52,11 +58,6 @@ export class AnswerTimes extends LatencyEstimate {
 
   /** Whether it is silent, and has been asked lately. Older calls may be lost. */
   isAvoided(nowMs: number): boolean {
-    return this.isSilent(nowMs) && nowMs - this.#sentMs < AVOID_MS;
-  }
-
-  /** Whether it has answered a call that was sent at this time or later. */
-  hasAnsweredCallSince(sentAtMs: number): boolean {
-    return this.#answeredSentMs >= sentAtMs;
+    return this.isSilent(nowMs) && nowMs - this.#sentMs < LONG_SILENCE_MS;
   }
 }

@@ -8,22 +8,26 @@ export const OVERLOAD_SLICES = 4;
 export const GROWTH = 1.1;
 /** Under overload a call may wait for this share of its timeout. The rest is for its work. */
 export const WAITING_SHARE = 0.25;
-
 /** Commits at once, on a connection and on a node. One core ends that many within a second. */
 export const COMMIT_WINDOW = { calls: 256, bytes: Infinity };
-/** A commit that takes longer waits for a node, and not for a core. It gives up its place. */
-export const COMMIT_HOLD_MS = 1_000;
 
+/** The weight of an answer in the usual time of a node. One slow answer must not double that. */
+export const USUAL_WEIGHT = 0.1;
 /** A node is silent after this many of its usual answer times. Few answers take so long. */
 export const SILENCE_FACTOR = 4;
 /** No shorter silence counts. Healthy processes stand still too: for a garbage collection, or a busy core. */
 export const MIN_SILENCE_MS = 20;
 /** A replica may answer from memory while its disk hangs. A call that waits this long is hedged even so. */
 export const STUCK_CALL_MS = 100;
-/** A replica that is not asked cannot end its silence, so it gets another chance after this time. */
-export const AVOID_MS = 1_000;
-/** A frame that is incomplete for this long is on a slow link. The receiver then reports its progress. */
-export const SLOW_FRAME_MS = 10;
+/**
+ * No healthy call waits this long for a core, so one that does may be lost. What was concluded about
+ * a node is also kept for this long, because a node that is not asked cannot show that it is well.
+ */
+export const LONG_SILENCE_MS = 1_000;
+/** Deadlines and silences are checked this often, by one timer for all requests of a node. */
+export const TICK_MS = 5;
+/** The receiver of a frame that is incomplete for this long reports its progress, before it counts as silent. */
+export const SLOW_FRAME_MS = MIN_SILENCE_MS / 2;
 /** Such a frame counts as moving for this long after its last bytes: longer than TCP waits to resend. */
 export const TRANSFER_GAP_MS = 250;
 
@@ -33,3 +37,14 @@ export const RETRY_SHARE = 0.2;
 export const RETRIES_PER_SECOND = 250;
 /** Retries that can be saved up: more than a connection has in flight, so all can leave a dead node. */
 export const RETRY_BURST = 2_500;
+
+/** After another coordinator's round came first. It starts at about the time of a round. */
+export const ROUND_BACKOFF = { baseMs: 4, maxMs: 250 };
+/** A read that finds its keys changed this often stops their writers for a moment, by a round. */
+export const MAX_REREADS = 3;
+/** A write waits this long for a transaction in its way, and then aborts it. Healthy ones end far sooner. */
+export const INTENT_WAIT_MS = 200;
+/** Between the reads of that transaction's decision, which usually comes within milliseconds. */
+export const POLL_BACKOFF = { baseMs: 1, maxMs: MIN_SILENCE_MS };
+/** Decisions are deleted together, this often. A sync for each would hold up the client's next request. */
+export const DELETE_DECISIONS_MS = 50;

@@ -2,8 +2,8 @@ import type { ErrorCode, KvError } from '../../core/errors.js';
 import type { Rumour } from '../../core/cluster/membership.js';
 import type { Version } from '../../core/records/version.js';
 import type { RpcKind, RpcReply, RpcRequest } from './peer-rpcs.js';
-import type { LatencyEstimate } from '../../core/load/latency.js';
 import { NO_BYTES } from '../../core/bytes.js';
+import type { AnswerTimes } from '../../core/load/answer-times.js';
 
 /**
  * A replica, as a coordinator sees it: the node itself, another node, or a simulated one. To save
@@ -35,7 +35,7 @@ export interface Peer {
     deadlineMs: number,
   ): Promise<RpcReply<K> | ReplicaFailure>;
   /** For observers: the coordinator is about to count an answer of this replica. */
-  onAnswered?(latency: LatencyEstimate): void;
+  onAnswered?(latency: AnswerTimes): void;
 }
 
 /** Passes every call on to `inner`. A subclass overrides the calls that it changes. */

@@ -1,20 +1,19 @@
 import { expect, test } from 'vitest';
 import { AnswerTimes } from '../../src/core/load/answer-times.js';
-import { LatencyEstimate } from '../../src/core/load/latency.js';
-import { orderPeers } from '../../src/core/load/peer-order.js';
+import { orderPeers } from '../../src/coordinator/peer-state.js';
 import { seededRandom } from '../support/seeded-random.js';
 
 test('about one answer in a hundred takes longer than the p99 estimate, however fast the peer is', () => {
   for (const scaleMs of [0.2, 5, 400]) {
     const random = seededRandom(7);
-    const estimate = new LatencyEstimate();
+    const estimate = new AnswerTimes();
     const draw = (): number => scaleMs * -Math.log(1 - random.fraction());
-    for (let i = 0; i < 20_000; i++) estimate.observe(draw());
+    for (let i = 0; i < 20_000; i++) estimate.measured(draw(), 0);
     let above = 0;
     for (let i = 0; i < 20_000; i++) {
       const ms = draw();
       if (ms > estimate.p99Ms) above++;
-      estimate.observe(ms);
+      estimate.measured(ms, 0);
     }
     expect(above / 20_000).toBeGreaterThan(0.006);
     expect(above / 20_000).toBeLessThan(0.014);
