@@ -167,7 +167,7 @@ export class Connection {
   }
 
   /**
-   * Gives later requests another writer id, as if another connection had made them. See IN_TURN in
+   * Gives later requests another writer id, as if another connection had made them. See SERIAL in
    * core/paxos/dedup-table.ts.
    */
   changeWriter(): void {
@@ -360,7 +360,7 @@ export class Connection {
     const answer = await node.link.ping(Math.ceil(node.distanceMs) + LONG_SILENCE_MS);
     if (answer.kind !== 'pong') return;
     const roundTripMs = this.nowMs() - sentMs;
-    node.answered(sentMs);
+    node.answeredPingAtMs = sentMs;
     this.#measured(node, answer.wallMs, roundTripMs);
     this.map.heard(node, answer, roundTripMs);
     this.#settleClock();

@@ -200,7 +200,10 @@ function peerState(
     return { state: needsOperator(refusal) ? 'refused' : 'connecting', reason: refusal.message };
   }
   if (node.coordinator.tripped(nodeId)) {
-    return { state: 'tripped', reason: 'it has stopped answering; it is used again once it answers a ping' };
+    return {
+      state: 'tripped',
+      reason: 'it has stopped answering; it is used again once it answers a ping',
+    };
   }
   if (!node.coordinator.reaches(nodeId)) {
     return {

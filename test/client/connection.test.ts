@@ -212,20 +212,6 @@ describe('a connection', () => {
     expect((error as KvError).message).toContain('n1: connection refused');
   });
 
-  test('avoids a node that does not answer pings', async () => {
-    const cluster = new FakeCluster();
-    const kv = await cluster.connect();
-    const [first = ''] = kv.preferenceOf('k');
-    cluster.node(first).answersPings = false;
-    await cluster.time.advance(4_000);
-    await resultUnderTime(cluster, kv.put('k', 'v'));
-    expect(cluster.route).not.toContain(first);
-    cluster.node(first).answersPings = true;
-    await cluster.time.advance(4_000);
-    await resultUnderTime(cluster, kv.put('k', 'v'));
-    expect(cluster.route.at(-1)).toBe(first);
-  });
-
   test('avoids a node that is far away, but not one that is late once', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();

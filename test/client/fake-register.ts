@@ -54,7 +54,7 @@ export class FakeRegister {
     if (held !== undefined) this.#ballots.observe(versionOf(held));
     const ballot = this.#ballots.stamp() ?? ZERO_VERSION;
     const decision = decide(
-      { key, id, change: changeOf(call), isInTurn: call.options.inTurn },
+      { key, id, change: changeOf(call), isSerial: call.options.inTurn },
       { record: held, horizon: ZERO_VERSION, ballot, nowMs, reachMs: Infinity },
     );
     if (decision.kind === 'forgotten') {

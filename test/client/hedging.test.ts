@@ -77,6 +77,30 @@ describe('a node that falls silent', () => {
   });
 });
 
+describe('a probe that is refused for good', () => {
+  const REFUSE: Behaviour = { kind: 'refuse', code: 'FORBIDDEN', outcome: 'none' };
+
+  test('does not show that a silent node is well', async () => {
+    const { cluster, kv } = await warm();
+    const [first = ''] = kv.preferenceOf('k');
+    Object.assign(cluster.node(first), {
+      script: [{ kind: 'serve', delayMs: 900 }],
+      behaviour: REFUSE,
+    });
+    void kv.get('k');
+    await cluster.time.advance(150);
+    expect(lagging(kv)).toEqual([first]);
+  });
+
+  test('does not show that another node is quicker', async () => {
+    const { cluster, kv } = await warm();
+    for (const node of cluster.nodes) node.behaviour = REFUSE;
+    cluster.node(kv.preferenceOf('k')[0] as string).behaviour = { kind: 'serve', delayMs: 200 };
+    await resultUnderTime(cluster, kv.get('k'));
+    expect(kv.cluster().hedgedRequests).toBe(0);
+  });
+});
+
 test('when all nodes are slow, nothing is sent twice, and no node is left out', async () => {
   const { cluster, kv, getAll } = await warm();
   for (const node of cluster.nodes) node.behaviour = { kind: 'serve', delayMs: 200 };

@@ -116,6 +116,8 @@ describe('a write that is sent again with its version', () => {
       () => other.put('k', 'plain'),
       async () => {
         for (let i = 0; i < 140; i++) await other.put('k', `${i}`, LINEARIZABLE);
+        // Until its writer makes another request, the key would keep it.
+        await kv.put('k', 'later', LINEARIZABLE);
       },
     ];
     for (const write of writes) {

@@ -192,7 +192,8 @@ test('a peer counts as reachable only while calls can get to it, and never if it
 test('a peer that keeps failing counts as unreachable until it answers again', async () => {
   const stage = createStage();
   const [n1, n2, n3] = stage.peers;
-  for (let i = 0; i < 5; i++) {
+  for (let i = 0; i < 4; i++) {
+    expect(stage.coordinator.tripped('n3')).toBe(false);
     stage.run(put({ deadlineMs: Infinity }));
     n1.answer({ kind: 'applied' });
     n2.answer({ kind: 'applied' });

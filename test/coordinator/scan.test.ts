@@ -300,17 +300,15 @@ test('a scan goes on without a node that failed, once', async () => {
   expect(names(await cluster.scanAll({ level: 'ONE' }))).toEqual(KEYS);
 });
 
-test('a scan avoids a replica that sheds load, and leaves it alone for a while', async () => {
+test('a scan goes around a replica that sheds load', async () => {
   const cluster = createCluster(3, 3);
   for (const key of KEYS) hold(cluster, key, [1, 1, 1]);
   const [n1, n2, n3] = cluster.peers as [MemoryPeer, MemoryPeer, MemoryPeer];
   n2.fate = () => 'refuses';
   expect(names(await cluster.scanAll())).toEqual(KEYS);
-  expect(names(await cluster.scanAll())).toEqual(KEYS);
-  expect([n1, n2, n3].map(({ scans }) => scans.length)).toEqual([2, 1, 2]);
+  expect([n1, n2, n3].map(({ scans }) => scans.length)).toEqual([1, 1, 1]);
   n2.fate = () => 'works';
   n3.fate = () => 'refuses';
-  await cluster.time.advance(100);
   expect(names(await cluster.scanAll())).toEqual(KEYS);
   expect(n2.scans).toHaveLength(2);
 });

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { encodeCount, sumIn, withSum } from '../../src/core/paxos/addition.js';
 import { encodeExpectation } from '../../src/core/paxos/expectation.js';
-import { ANSWERED, encodeDedupTable, IN_TURN } from '../../src/core/paxos/dedup-table.js';
+import { ANSWERED, encodeDedupTable, SERIAL } from '../../src/core/paxos/dedup-table.js';
 import { encodeRecord } from '../../src/core/records/record.js';
 import { readVersion, ZERO_VERSION } from '../../src/core/records/version.js';
 import type { NodeAnswer } from '../../src/io/messages/link.js';
@@ -76,7 +76,7 @@ describe('requests that wait for the same key on one node', () => {
     cluster.beforeApply = () => {
       // Another coordinator has answered the next request of the same client.
       const ballot = { ...cluster.id(), wallMs: cluster.time.clock.wallMs() + 10 };
-      const result = ANSWERED.added | IN_TURN;
+      const result = ANSWERED.added | SERIAL;
       const next = { id: cluster.id(), result, version: withSum(ballot, 1) };
       const dedupTable = encodeDedupTable(ZERO_VERSION, [next]);
       const record = encodeRecord(KEY, {

@@ -5,7 +5,7 @@ import {
   ANSWERED,
   encodeDedupTable,
   floorOf,
-  IN_TURN,
+  SERIAL,
   mayBeDedupTable,
   MAX_REMEMBERED,
   TableReader,
@@ -41,7 +41,7 @@ const anyVersion = fc.record({
 });
 
 test('a deduplication table returns the requests that were added, whatever their versions', () => {
-  const answered = fc.record({ id: anyVersion, result: fc.nat(IN_TURN - 1), version: anyVersion });
+  const answered = fc.record({ id: anyVersion, result: fc.nat(SERIAL - 1), version: anyVersion });
   fc.assert(
     fc.property(fc.array(answered, { maxLength: MAX_REMEMBERED }), (given) => {
       const young = given
@@ -81,7 +81,7 @@ const far = (wallMs: number, writerLo: number): Version => ({
 test('a full deduplication table has room for the longest versions of different writers, and then drops the oldest', () => {
   const answered = Array.from({ length: MAX_REMEMBERED }, (_, i) => {
     const id = far(MAX_WALL_MS - 2 * MAX_REMEMBERED + i, 2 * i);
-    return { id, result: IN_TURN - 1, version: far(0, 2 * i + 1) };
+    return { id, result: SERIAL - 1, version: far(0, 2 * i + 1) };
   });
   const dedupTable = dedupTableOf(answered);
   expect(answeredIn(dedupTable)).toEqual(answered);
@@ -183,7 +183,7 @@ test('of requests in turn a deduplication table keeps the last of each client, a
       const inTurn = given.map((client, i) => ({ ...at(NOW_MS + i), writerLo: client }));
       for (const id of inTurn) {
         expect(recall(dedupTable, id, true).kind).toBe('new');
-        const request = { id, result: ANSWERED.added | IN_TURN, version: id };
+        const request = { id, result: ANSWERED.added | SERIAL, version: id };
         dedupTable = remember(dedupTable, request, NOW_MS);
       }
       for (const [i, id] of inTurn.entries()) {
@@ -199,18 +199,21 @@ test('of requests in turn a deduplication table keeps the last of each client, a
   );
 });
 
+const idOf = (writerLo: number, wallMs: number): Version => ({ ...at(wallMs), writerLo });
+const applied = (id: Version) => ({ id, result: ANSWERED.applied, version: id });
+
+/** The table after 1,000 more requests, which these writers make one after the other. */
+function crowded(dedupTable: Uint8Array, writers: number): Uint8Array {
+  let table = dedupTable;
+  for (let n = 0; n < 1_000; n++)
+    table = remember(table, applied(idOf(100 + (n % writers), NOW_MS + n)), NOW_MS + n);
+  return table;
+}
+
+const overflowAfter = (writers: number) =>
+  new TableReader(crowded(encodeDedupTable(FLOOR), writers)).overflow.length;
+
 describe('a key that is far busier than its table is long', () => {
-  const idOf = (writerLo: number, wallMs: number): Version => ({ ...at(wallMs), writerLo });
-  const applied = (id: Version) => ({ id, result: ANSWERED.applied, version: id });
-
-  /** The table after 1,000 more requests, which these writers make one after the other. */
-  function crowded(dedupTable: Uint8Array, writers: number): Uint8Array {
-    let table = dedupTable;
-    for (let n = 0; n < 1_000; n++)
-      table = remember(table, applied(idOf(100 + (n % writers), NOW_MS + n)), NOW_MS + n);
-    return table;
-  }
-
   test('knows the open requests of a silent writer, and that its others are new', () => {
     const ids = Array.from({ length: MAX_REMEMBERED }, (_, n) => idOf(1, NOW_MS - 500 + 2 * n));
     let table = encodeDedupTable(FLOOR);
@@ -224,8 +227,6 @@ describe('a key that is far busier than its table is long', () => {
   });
 
   test('keeps little for writers whose requests have ended, and a bounded amount for many writers', () => {
-    const overflowAfter = (writers: number) =>
-      new TableReader(crowded(encodeDedupTable(FLOOR), writers)).overflow.length;
     expect(overflowAfter(1)).toBeLessThan(50);
     expect(overflowAfter(1_000)).toBeLessThanOrEqual(16 * 1024);
   });

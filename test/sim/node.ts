@@ -181,7 +181,9 @@ export class SimNode {
     // On the wire, a release ignores the fields that it does not know.
     const own = node.replica.features.knows.includes('add')
       ? node.coordinator
-      : wrapCoordinator(node.coordinator, () => ({ options: { add: 0, inTurn: false, openMs: 0 } }));
+      : wrapCoordinator(node.coordinator, () => ({
+          options: { add: 0, inTurn: false, openMs: 0 },
+        }));
     const coordinator = defect?.coordinator?.(own, process) ?? own;
     const replica = defect?.replica?.(node.replica, process) ?? node.replica;
     const servingNode = {

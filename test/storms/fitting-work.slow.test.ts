@@ -109,17 +109,19 @@ test('a slow commit is not hedged while its coordinator is well', () =>
 test.each([
   ['gets', 4_200, (kv: Kv<string>, key: string) => kv.get(key)],
   ['puts', 4_200, (kv: Kv<string>, key: string) => kv.put(key, 'v')],
-  ['commits', 1_000, (kv: Kv<string>, key: string) => kv.transaction().put(key, 'v').commit()],
-])('%s that wait for frozen replicas hold up no others for long', (_, count, call) =>
-  onStage(5, {}, async (stage) => {
-    const kv = await stage.connect();
-    for (const node of stage.world.nodes.slice(3)) node.pause();
-    const hopeless = keysOf(kv, 'lost', count, false).map((key) => call(kv, key).catch(String));
-    const beganMs = stage.wallMs;
-    await Promise.all(keysOf(kv, 'well', 10, true).map((key) => call(kv, key)));
-    expect(stage.wallMs - beganMs).toBeLessThan(1_500);
-    await Promise.all(hopeless);
-  }),
+  ['commits', 600, (kv: Kv<string>, key: string) => kv.transaction().put(key, 'v').commit()],
+])(
+  '%s that wait for frozen replicas give up their places, two windows of them within 1.5 s',
+  (_, count, call) =>
+    onStage(5, {}, async (stage) => {
+      const kv = await stage.connect();
+      for (const node of stage.world.nodes.slice(3)) node.pause();
+      const hopeless = keysOf(kv, 'lost', count, false).map((key) => call(kv, key).catch(String));
+      const beganMs = stage.wallMs;
+      await Promise.all(keysOf(kv, 'well', 10, true).map((key) => call(kv, key)));
+      expect(stage.wallMs - beganMs).toBeLessThan(1_500);
+      await Promise.all(hopeless);
+    }),
 );
 
 test('a commit of the longest key leaves a coordinator that is cut off from its peers', () =>

@@ -129,7 +129,12 @@ function busy({ world }: Stage, forMs: number): void {
 }
 
 /** Keys that have a majority without n4 and n5, and so has each with a `+`; or keys that have none. */
-export function keysOf(kv: Kv<string>, prefix: string, count: number, hasMajority: boolean): string[] {
+export function keysOf(
+  kv: Kv<string>,
+  prefix: string,
+  count: number,
+  hasMajority: boolean,
+): string[] {
   const isServed = (key: string) => kv.preferenceOf(key).filter((id) => id >= 'n4').length < 2;
   const keys: string[] = [];
   for (let n = 0; keys.length < count; n++) {

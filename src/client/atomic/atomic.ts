@@ -18,10 +18,10 @@ import {
   type Held,
   type Read,
   type Update,
-} from '../turns/draft.js';
-import type { Group, Kind } from '../turns/group.js';
-import { RetryContext } from '../turns/retry-context.js';
-import { inTurn } from '../turns/turns.js';
+} from '../key-queues/draft.js';
+import type { Group, BatchStrategy } from '../key-queues/group.js';
+import { RetryContext } from '../key-queues/retry-context.js';
+import { enqueue } from '../key-queues/key-queues.js';
 import { swap } from './swap.js';
 
 interface KeyUpdate extends Update {
@@ -62,7 +62,7 @@ export async function updateAtomically<V>(
   };
   const names = [latin1Of(key)];
   const task = { key, names, keepTtl, change };
-  const { version, versions } = await inTurn(
+  const { version, versions } = await enqueue(
     new RetryContext(connection, plan),
     names,
     SWAPS,
@@ -76,8 +76,8 @@ export async function updateAtomically<V>(
  * the answer. The winner has to read before its next change, so the loser comes first, and no client
  * waits for long.
  */
-const SWAPS: Kind<KeyUpdate, Applied> = {
-  room: () => () => true,
+const SWAPS: BatchStrategy<KeyUpdate, Applied> = {
+  startBatch: () => () => true,
   async run(group) {
     const { connection } = group.retry;
     const { key, names } = group.first.task;

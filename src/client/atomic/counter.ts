@@ -6,9 +6,9 @@ import type { Kv } from '../kv.js';
 import type { AtomicOptions, Counter } from '../linearizable.js';
 import { checkInteger, type Plan } from '../requests/request-options.js';
 import { Add } from '../requests/requests.js';
-import type { Kind } from '../turns/group.js';
-import { RetryContext } from '../turns/retry-context.js';
-import { inTurn } from '../turns/turns.js';
+import type { BatchStrategy } from '../key-queues/group.js';
+import { RetryContext } from '../key-queues/retry-context.js';
+import { enqueue } from '../key-queues/key-queues.js';
 import type { Connection } from '../connection.js';
 import { checkOptions, KNOWN, reportUnknown } from '../requests/known-options.js';
 
@@ -52,7 +52,7 @@ export function counterOf(
       });
       const retry = new RetryContext(connection, plan);
       if (delta !== 0 && plan.ttlMs === undefined && connection.map.knows('add')) {
-        const adding = () => inTurn(retry, [latin1Of(stored)], ADDITIONS, { key: stored, delta });
+        const adding = () => enqueue(retry, [latin1Of(stored)], ADDITIONS, { key: stored, delta });
         const sum = await connection.window.during(adding);
         if (sum !== undefined) return sum;
       }
@@ -67,9 +67,12 @@ export function counterOf(
  * One request with the total, and each caller gets its partial sum. The result is undefined if the
  * key holds no counter that can take the total: then nothing was added.
  */
-const ADDITIONS: Kind<{ readonly key: Uint8Array; readonly delta: number }, number | undefined> = {
+const ADDITIONS: BatchStrategy<
+  { readonly key: Uint8Array; readonly delta: number },
+  number | undefined
+> = {
   // With one sign, all partial sums lie between the old and the new value, so none can overflow.
-  room:
+  startBatch:
     ({ delta: total }) =>
     ({ delta }) =>
       delta > 0 === total > 0 && Number.isSafeInteger((total += delta)),

@@ -5,7 +5,7 @@ import type { CasResult } from '../linearizable.js';
 import type { Entry } from '../options.js';
 import { entryOf } from '../requests/entry.js';
 import { CompareAndSet, type Reader } from '../requests/requests.js';
-import type { Call, Group } from '../turns/group.js';
+import type { Call, Group } from '../key-queues/group.js';
 
 const BYTES: Reader<Entry<Uint8Array>> = {
   read: (key, fields) => entryOf(key, new Uint8Array(fields.value), fields),

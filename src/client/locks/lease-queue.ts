@@ -56,8 +56,7 @@ export class QueuePlace {
     const { map } = this.connection;
     for (const id of map.preferenceOf(hash32(this.storedKey))) {
       const node = map.nodes.find(({ name, open }) => open && name === id);
-      if (node !== undefined && !node.lagging && !this.#failed.has(node))
-        return node;
+      if (node !== undefined && !node.lagging && !this.#failed.has(node)) return node;
     }
     return undefined;
   }

@@ -7,7 +7,7 @@ import type { Part } from '../../core/transactions/transaction.js';
 import { bytesCodec, encodeText, jsonCodec, objectIn, textCodec } from '../codec.js';
 import { encodeJson } from '../requests/entry.js';
 import { checkInteger } from '../requests/request-options.js';
-import { commitInTurn } from '../transactions/commit-in-turn.js';
+import { queueCommit } from '../transactions/queued-commit.js';
 import type { Insert } from '../transactions/commit.js';
 import { ABSENT, INSERT, storedKeyIn, transactorOf, partFor } from '../transactions/inserts.js';
 import type { TransactionOptions } from '../transactions/transaction-types.js';
@@ -46,7 +46,7 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
   const { jobs, dead, ids, unreadable } = keys;
   const letters = dead.withCodec(bytesCodec);
   const commit = (parts: readonly Part[], insert: Insert) =>
-    transactor.call({}, (retry) => commitInTurn(retry, parts, [insert]));
+    transactor.call({}, (retry) => queueCommit(retry, parts, [insert]));
   const queue: Queue<T> = {
     async add(data, options = {}, extra?: unknown) {
       reportExtra(keys.connection, 'queue.add', extra);

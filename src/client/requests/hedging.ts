@@ -42,12 +42,20 @@ export class Hedging {
   }
 
   /**
-   * Whether the attempt takes unusually long although its node has answered a later call, or a ping.
-   * It then waits for its replicas, and not behind other calls.
+   * Whether the attempt waits for its replicas, and not behind other calls. It takes unusually long,
+   * and its node answers others. If the whole window stands still, a ping has to show that.
    */
-  isPassed({ callClass }: HedgedRequest, node: NodeState, sentAtMs: number, nowMs: number): boolean {
+  isPassed(
+    { callClass }: HedgedRequest,
+    node: NodeState,
+    sentAtMs: number,
+    nowMs: number,
+  ): boolean {
     if (nowMs - sentAtMs < node.times[callClass].silenceMs(REQUEST_HOLD_MS)) return false;
-    return this.lagging.hasPassed(node, sentAtMs);
+    const answers = ({ times }: NodeState) => nowMs - times[callClass].answeredMs < REQUEST_HOLD_MS;
+    return (
+      answers(node) || (!this.map.nodes.some(answers) && this.lagging.answersPings(node, sentAtMs))
+    );
   }
 
   /** The node that the caller must ask as well; undefined if it should go on waiting. */
@@ -64,7 +72,7 @@ export class Hedging {
     // A second coordinator preempts the rounds of the first, so a moment's delay is no reason for one.
     this.lagging.suspect(node, request.key, isRound(callClass) ? SILENCE_MS.linear : undefined);
     const mayBeLost =
-      silentMs >= LONG_SILENCE_MS && !isRound(callClass) && this.lagging.hasPassed(node, sentAtMs);
+      silentMs >= LONG_SILENCE_MS && node.answeredProbeAtMs > sentAtMs && !isRound(callClass);
     const other = node.lagging || mayBeLost ? this.map.route(request, nowMs, node) : undefined;
     if (other === undefined || !this.budget.withdraw(nowMs)) return undefined;
     this.count++;

@@ -110,7 +110,6 @@ export const KNOWN = {
   cas: namesOf<CasOptions<unknown>>()(
     ['expect', ...LIFETIME, ...DEADLINE, 'receipt', 'version'],
     'consistency',
-    'isInTurn',
     'lockAge',
   ),
   atomic: namesOf<AtomicOptions>()(['ttlMs', 'keepTtl', ...DEADLINE]),
@@ -293,11 +292,9 @@ function report(owner: Owner, method: string, problem: string, advice: string): 
 function usageOf(method: string, known: OptionNames): string {
   if (method === 'queue.add') return 'Call add(data, { delayMs, id }): a job has no name.';
   if (known.size === 0) return `${method} takes no options.`;
-  return `${method} takes { ${[...known].filter((name) => !INTERNAL.has(name)).join(', ')} }.`;
+  // The SDK passes `lockAge` to itself.
+  return `${method} takes { ${[...known].filter((name) => name !== 'lockAge').join(', ')} }.`;
 }
-
-/** Options that the SDK passes to itself. */
-const INTERNAL = new Set(['lockAge', 'isInTurn']);
 
 function suggestion(name: string, known: OptionNames): string | undefined {
   const given = name.toLowerCase().replaceAll(/[-_]/g, '');

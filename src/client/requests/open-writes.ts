@@ -1,5 +1,5 @@
 import { MAX_RETRY_AGE_MS } from '../../core/limits.js';
-import { KeyWindows, Permit } from '../../core/load/window.js';
+import { KeyWindows, type Permit } from '../../core/load/window.js';
 import type { Version } from '../../core/records/version.js';
 import { KEY_WINDOW } from '../tuning.js';
 
@@ -26,7 +26,8 @@ export class OpenWrites {
     write.keyPermit = permit;
     permit.onDecided = () => {
       if (permit.state !== 'running') return refuse();
-      if (this.#started.get(keyHash)?.push(write) === undefined) this.#started.set(keyHash, [write]);
+      if (this.#started.get(keyHash)?.push(write) === undefined)
+        this.#started.set(keyHash, [write]);
       start();
     };
     this.#windows.enter(keyHash, permit, permit.arrivedMs);

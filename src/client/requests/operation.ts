@@ -315,7 +315,6 @@ export abstract class ClientOperation implements NodeCall, Queued {
     }
     this.#call = undefined;
     node.times[this.callClass].measured(nowMs - sentAtMs, nowMs);
-    node.answered(sentAtMs);
     this.#settle();
     this.succeed(answer, fields);
   }

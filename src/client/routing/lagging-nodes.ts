@@ -6,7 +6,14 @@ import { MIN_SILENCE_MS } from '../../core/load/tuning.js';
 import { keyAfter } from '../../core/scans/key-range.js';
 import { PLAIN, type NodeFailure } from '../../io/messages/link.js';
 import type { Timers } from '../../io/ports/timers.js';
-import { DIAL_BACKOFF, HEARTBEAT_MS, OTHERS_PROBED, PROBE_BACKOFF, SILENCE_MS } from '../tuning.js';
+import {
+  DIAL_BACKOFF,
+  HEARTBEAT_MS,
+  OTHERS_PROBED,
+  PING_INTERVAL_MS,
+  PROBE_BACKOFF,
+  SILENCE_MS,
+} from '../tuning.js';
 import type { ClusterMap } from './cluster-map.js';
 import type { NodeState } from './node-state.js';
 
@@ -67,13 +74,13 @@ export class LaggingNodes {
     if (this.#mayLook) void this.#lookUnless(false);
   }
 
-  /** Whether `node` has answered anything that was sent after `sentAtMs`. If not, it is pinged. */
-  hasPassed(node: NodeState, sentAtMs: number): boolean {
-    if (node.answeredSentMs > sentAtMs) return true;
-    if (node.pingedAtMs > sentAtMs) return false;
-    const nowMs = (node.pingedAtMs = this.connection.nowMs());
-    void ping(node).then((isAnswered) => (isAnswered ? node.answered(nowMs) : (node.pingedAtMs = 0)));
-    return false;
+  /** Whether `node` has answered a ping that was sent after `sinceMs`. If none was, sends one. */
+  answersPings(node: NodeState, sinceMs: number): boolean {
+    if (node.pingedAtMs <= sinceMs) {
+      const nowMs = (node.pingedAtMs = this.connection.nowMs());
+      void ping(node).then((isAnswered) => isAnswered && (node.answeredPingAtMs = nowMs));
+    }
+    return node.answeredPingAtMs > sinceMs;
   }
 
   /**
@@ -175,12 +182,15 @@ export class LaggingNodes {
   async #lags(node: NodeState, probe: Probe, leastMs: number): Promise<boolean> {
     const { connection } = this;
     const sentAtMs = connection.nowMs();
+    const isMute = (one: NodeState) =>
+      Number(sentAtMs - one.answeredPingAtMs > 2 * PING_INTERVAL_MS);
     const others = connection.map.nodes
       .filter((other) => other !== node && other.open && !other.lagging)
-      .sort((a, b) => b.answeredSentMs - a.answeredSentMs)
+      .sort((a, b) => isMute(a) - isMute(b) || a.distanceMs - b.distanceMs)
       .slice(0, OTHERS_PROBED);
     if (others.length === 0) return false;
     const own = probe(node);
+    void own.then((isAnswered) => isAnswered && (node.answeredProbeAtMs = sentAtMs));
     if (!(await anyOf([own, ...others.map(probe)]))) return false;
     const nowMs = connection.nowMs();
     if (await this.until(nowMs + Math.max(nowMs - sentAtMs, leastMs), own)) return false;

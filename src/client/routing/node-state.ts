@@ -37,10 +37,12 @@ export class NodeState {
   lagging = false;
   /** When its last probe ended; Infinity while it is being probed. */
   probedAtMs = -Infinity;
-  /** When the latest request or ping was sent that it has answered. */
-  answeredSentMs = 0;
-  /** When it was last pinged to find that out. */
-  pingedAtMs = 0;
+  /** When the last probe was sent that it has answered. */
+  answeredProbeAtMs = -Infinity;
+  /** When the last ping was sent that it has answered. */
+  answeredPingAtMs = 0;
+  /** When it was last pinged because calls wait for it. */
+  pingedAtMs = -Infinity;
   /** When its link was last seen to move a large frame. */
   transferredAtMs = -Infinity;
   readonly times: Readonly<Record<CallClass, AnswerTimes>> = {
@@ -122,10 +124,6 @@ export class NodeState {
     this.roundTripMs = roundTripMs;
     this.#roundTripsMs = [...this.#roundTripsMs, roundTripMs].slice(-ROUND_TRIPS);
     this.distanceMs = Math.min(...this.#roundTripsMs);
-  }
-
-  answered(sentAtMs: number): void {
-    if (sentAtMs > this.answeredSentMs) this.answeredSentMs = sentAtMs;
   }
 
   /** The node could not serve a request. Other nodes are then preferred for a while. */

@@ -10,8 +10,8 @@ import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { Connection } from '../connection.js';
 import { updateKeys } from '../transactions/multi-key.js';
 import type { Transactor } from '../transactions/transactor.js';
-import type { Held } from '../turns/draft.js';
-import { exclusively } from '../turns/turns.js';
+import type { Held } from '../key-queues/draft.js';
+import { exclusively } from '../key-queues/key-queues.js';
 import type { RunPermit } from './run-limiter.js';
 import {
   leaseIn,
@@ -170,12 +170,12 @@ export class Run<I, V> {
       if (swapped) confirmedAtMs = sentAtMs;
       else holding.abort();
     };
-    const renewInTurn = () =>
+    const renewAlone = () =>
       kv.call({}, (retry) => exclusively(retry, [this.#holder], renew)).catch(report);
     const stopGuard = sleepClock.guard({
       confirmedAtMs: () => confirmedAtMs,
       lifeMs: leaseMs,
-      renew: () => void renewInTurn(),
+      renew: () => void renewAlone(),
       lose: () => holding.abort(),
     });
     for (let sentMs = takenAtMs; ;) {
@@ -183,7 +183,7 @@ export class Run<I, V> {
       await connection.pause(Math.max(0.3 * leaseMs - tookMs, 0.05 * leaseMs), holding.signal);
       if (holding.signal.aborted) return stopGuard();
       sentMs = sleepClock.nowMs();
-      await renewInTurn();
+      await renewAlone();
     }
   }
 

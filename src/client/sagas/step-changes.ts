@@ -7,7 +7,7 @@ import type { Stream } from '../streams/stream-types.js';
 import type { Insert } from '../transactions/commit.js';
 import { insertInto } from '../transactions/inserts.js';
 import { nameOf } from '../transactions/multi-key.js';
-import type { Held } from '../turns/draft.js';
+import type { Held } from '../key-queues/draft.js';
 import type { KvOf, Lifetime } from '../transactions/transaction-types.js';
 import type { Transactor } from '../transactions/transactor.js';
 import type { SagaChanges } from './saga-types.js';

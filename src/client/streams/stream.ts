@@ -10,8 +10,8 @@ import { copyOfJson, decodeValue, encodeJson, encodeValue } from '../requests/en
 import { checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
 import type { Insert } from '../transactions/commit.js';
 import { ABSENT, INSERT, storedKeyIn, partFor, transactorOf } from '../transactions/inserts.js';
-import type { Kind } from '../turns/group.js';
-import { inTurn } from '../turns/turns.js';
+import type { BatchStrategy } from '../key-queues/group.js';
+import { enqueue } from '../key-queues/key-queues.js';
 import type { Change } from '../watch/change.js';
 import { partOf, sortable, type PatternContext } from '../pattern-context.js';
 import type {
@@ -169,13 +169,13 @@ export class EventStream<E, S> implements Stream<E, S> {
     if (problem !== undefined) throw problem;
     const task = { stream: this as EventStream<unknown, unknown>, events, bytes };
     return transactorOf(this.#commits).call({ signal }, (retry) =>
-      inTurn(retry, [id], EventStream.#appends, task),
+      enqueue(retry, [id], EventStream.#appends, task),
     );
   }
 
   /** Appends of one connection would only make each other lose. So those that wait share a commit. */
-  static readonly #appends: Kind<Append, Appended> = {
-    room({ stream, bytes }) {
+  static readonly #appends: BatchStrategy<Append, Appended> = {
+    startBatch({ stream, bytes }) {
       const most = Math.min(SHARED_COMMIT_BYTES, stream.#context.connection.limits.maxValueBytes);
       return (next) => (bytes += next.bytes) <= most;
     },

@@ -9,7 +9,7 @@ import type { AddOptions, Queue } from '../queues/queue-types.js';
 import type { AppendOptions, Stream } from '../streams/stream-types.js';
 import { expectationBytes } from '../requests/expect.js';
 import { isObject } from '../requests/request-options.js';
-import { commitInTurn } from './commit-in-turn.js';
+import { queueCommit } from './queued-commit.js';
 import type { Insert } from './commit.js';
 import { insertInto } from './inserts.js';
 import { nameOf, presentIn } from './multi-key.js';
@@ -93,7 +93,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     const parts = [...this.#draft.parts.values()];
     const inserts = [...this.#draft.inserts];
     const { version, requestId, failed } = await this.#kv.call(options, (retry) =>
-      commitInTurn(retry, parts, inserts),
+      queueCommit(retry, parts, inserts),
     );
     if (failed === undefined) return { committed: true, version: version as Version, requestId };
     const stored = failed.part.key;

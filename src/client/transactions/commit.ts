@@ -15,7 +15,7 @@ import { ClientOperation } from '../requests/operation.js';
 import type { Plan } from '../requests/request-options.js';
 import { PromisedResult, type Outlet } from '../requests/requests.js';
 import type { Connection } from '../connection.js';
-import type { RetryContext } from '../turns/retry-context.js';
+import type { RetryContext } from '../key-queues/retry-context.js';
 import type { TransactionOptions } from './transaction-types.js';
 
 /**

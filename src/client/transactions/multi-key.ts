@@ -11,10 +11,10 @@ import { MAX_REREADS } from '../../core/load/tuning.js';
 import type { Plan } from '../requests/request-options.js';
 import { Get, PromisedResult } from '../requests/requests.js';
 import type { Connection } from '../connection.js';
-import { Draft, type Applied, type Read, type Update } from '../turns/draft.js';
-import type { Call, Group, Kind } from '../turns/group.js';
-import type { RetryContext } from '../turns/retry-context.js';
-import { exclusively, inTurn } from '../turns/turns.js';
+import { Draft, type Applied, type Read, type Update } from '../key-queues/draft.js';
+import type { Call, Group, BatchStrategy } from '../key-queues/group.js';
+import type { RetryContext } from '../key-queues/retry-context.js';
+import { exclusively, enqueue } from '../key-queues/key-queues.js';
 import { Commit, commitParts, type Committed, type Insert } from './commit.js';
 
 /** What keys hold, in their order; undefined where one is absent. */
@@ -46,7 +46,7 @@ export async function readSnapshot(
 interface Extras extends Pick<Update, 'needsOneVersion'> {
   /** Committed too, if the update writes. */
   readonly inserts?: readonly Insert[];
-  /** A check of a key that is not read. No commit is in flight during another turn of `name`. */
+  /** A check of a key that is not read. No commit is in flight while another call holds `name`. */
   readonly guard?: { readonly part: Part; readonly name: string; readonly onFailed: () => void };
 }
 
@@ -66,13 +66,13 @@ export function updateKeys(
 ): Promise<Applied> {
   const names = keys.map(nameOf);
   const streams = extras.inserts?.flatMap(({ conflictsOn }) => conflictsOn ?? []) ?? [];
-  return inTurn(retry, [...names, ...streams], COMMITS, { keys, names, change, ...extras });
+  return enqueue(retry, [...names, ...streams], COMMITS, { keys, names, change, ...extras });
 }
 
 /** Updates that share a key become one transaction, as far as its limits allow. */
-const COMMITS: Kind<KeysUpdate, Applied> = {
+const COMMITS: BatchStrategy<KeysUpdate, Applied> = {
   isCommit: true,
-  room(first) {
+  startBatch(first) {
     const all = new Set<string>();
     let others = 0;
     const fits = ({ names, inserts = [], guard, needsOneVersion = false }: KeysUpdate): boolean => {

@@ -8,8 +8,8 @@ import type { KeyspaceParts } from '../sessions/session-kv.js';
 import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
 import { named } from '../requests/items.js';
 import { checkFlag, checkFunction, checkObject, planRequest } from '../requests/request-options.js';
-import { expires, lifetimeAfter } from '../turns/draft.js';
-import { RetryContext } from '../turns/retry-context.js';
+import { expires, lifetimeAfter } from '../key-queues/draft.js';
+import { RetryContext } from '../key-queues/retry-context.js';
 import { updateKeys, nameOf, readSnapshot } from './multi-key.js';
 import type {
   AtomicTogetherOptions,

@@ -30,7 +30,10 @@ export function ballotFrom(
  */
 export function backoffOf(isAmongTransactions: boolean, roundTripMs: number): Backoff {
   const baseMs = Math.max(ROUND_BACKOFF.baseMs, 2 * roundTripMs);
-  const maxMs = Math.min(isAmongTransactions ? SILENCE_FACTOR * baseMs : Infinity, ROUND_BACKOFF.maxMs);
+  const maxMs = Math.min(
+    isAmongTransactions ? SILENCE_FACTOR * baseMs : Infinity,
+    ROUND_BACKOFF.maxMs,
+  );
   return { baseMs, maxMs: Math.max(maxMs, 2 * baseMs) };
 }
 

@@ -33,16 +33,16 @@ export class ChosenRecords {
   constructor(private readonly maxBytes = MAX_BYTES) {}
 
   keep(
-    turnKey: string,
+    keyName: string,
     record: Uint8Array,
     incarnationsVersion: number,
     placementVersion = 1,
   ): void {
-    this.take(turnKey);
+    this.take(keyName);
     // Copied, because a view would keep a larger buffer in memory.
     const own = new Uint8Array(record);
-    this.#records.set(turnKey, { record: own, incarnationsVersion, placementVersion });
-    this.#bytes += turnKey.length + own.length;
+    this.#records.set(keyName, { record: own, incarnationsVersion, placementVersion });
+    this.#bytes += keyName.length + own.length;
     while (this.#records.size > MAX_RECORDS || this.#bytes > this.maxBytes) {
       const oldest = this.#oldest.next().value as string;
       this.take(oldest);
@@ -50,16 +50,16 @@ export class ChosenRecords {
     }
   }
 
-  peek(turnKey: string): Uint8Array | undefined {
-    return this.#records.get(turnKey)?.record;
+  peek(keyName: string): Uint8Array | undefined {
+    return this.#records.get(keyName)?.record;
   }
 
   /** Returns the record of a key and forgets it, until the next round has chosen another. */
-  take(turnKey: string): Chosen | undefined {
-    const chosen = this.#records.get(turnKey);
+  take(keyName: string): Chosen | undefined {
+    const chosen = this.#records.get(keyName);
     if (chosen === undefined) return undefined;
-    this.#records.set(turnKey, undefined);
-    this.#bytes -= turnKey.length + chosen.record.length;
+    this.#records.set(keyName, undefined);
+    this.#bytes -= keyName.length + chosen.record.length;
     return chosen;
   }
 }

@@ -36,7 +36,7 @@ import type { Operation } from '../request.js';
 import type { Target } from '../validation.js';
 import { canSkipPrepare, type ChosenRecords } from './chosen-records.js';
 import { InFlightRequest } from '../in-flight.js';
-import type { KeyTurns, TurnTaker } from './key-turns.js';
+import type { KeyLatches, LatchWaiter } from './key-latches.js';
 import { answerOfChosen, FORGOTTEN } from './linear-answers.js';
 import { Round, type RoundEvents } from './round.js';
 import { majority } from '../../core/quorums/consistency.js';
@@ -89,7 +89,7 @@ export interface StepOptions {
 /** What all rounds of a coordinator share. */
 export interface RoundState {
   readonly context: Context;
-  readonly turns: KeyTurns<LinearOperation>;
+  readonly latches: KeyLatches<LinearOperation>;
   readonly chosen: ChosenRecords;
   /** The time until a majority has promised. */
   readonly prepares: AnswerTimes;
@@ -98,17 +98,17 @@ export interface RoundState {
 }
 
 /**
- * Carries out one request with CASPaxos rounds, as many as it takes. Each round waits for its turn
- * on the key and uses a new ballot. A preempted round is retried after a pause. The caller is
+ * Carries out one request with CASPaxos rounds, as many as it takes. Each round holds the latch
+ * of the key and uses a new ballot. A preempted round is retried after a pause. The caller is
  * answered only after a majority has accepted the record that the answer is based on.
  *
  * A round costs every replica a sync, however many requests it decides. So one round also decides
  * the requests that wait behind this one, each on the result of the one before. Each is answered
  * from the record as it left it, and each write gets a version of its own (batch-versions.ts).
  */
-export class LinearOperation extends InFlightRequest implements TurnTaker, RoundEvents {
+export class LinearOperation extends InFlightRequest implements LatchWaiter, RoundEvents {
   override readonly operation: Operation;
-  readonly turnKey: string;
+  readonly keyName: string;
   readonly keyHash: number;
   readonly arrivedMs: number;
   readonly deadlineMs: number;
@@ -119,7 +119,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
   #round: Round | undefined;
   /** The other requests that the present round decides. */
   #batched: readonly LinearOperation[] = [];
-  #hasTurn = false;
+  #hasLatch = false;
   /** Its last proposal. Later requests of the round may have built on it. */
   #proposal: Proposal | undefined;
   /** Stamps for the writes of its round. */
@@ -146,7 +146,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     const { key, record, options, deadlineMs } = target.operation;
     this.operation = target.operation;
     this.keyHash = target.keyHash;
-    this.turnKey = latin1Of(key);
+    this.keyName = latin1Of(key);
     this.arrivedMs = shared.context.clock.monotonicMs();
     this.deadlineMs = deadlineMs;
     this.bytes = key.length + record.length;
@@ -155,7 +155,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
       key,
       id,
       change,
-      isInTurn: options.inTurn,
+      isSerial: options.inTurn,
       openMs: options.openMs,
       mayBeStored,
       isFresh: false,
@@ -170,11 +170,11 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
 
   start(): void {
     this.shared.context.inFlight.add(this);
-    this.shared.turns.take(this);
+    this.shared.latches.acquire(this);
   }
 
-  onTurn(): void {
-    this.#hasTurn = true;
+  onAcquired(): void {
+    this.#hasLatch = true;
     this.#awaitsStamp = true;
     const { context, stamps } = this.shared;
     const askedMs = context.clock.monotonicMs();
@@ -198,8 +198,8 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
 
   /** Takes a stamp for each write that waits behind this request, and resolves with one more. */
   #takeStamps(): Promise<Version> {
-    const { context, turns } = this.shared;
-    const behind = this.#canBatch ? turns.behind(this, MAX_BATCH) : [];
+    const { context, latches } = this.shared;
+    const behind = this.#canBatch ? latches.behind(this, MAX_BATCH) : [];
     const writes = behind.filter(({ task }) => task.change.kind === 'write');
     if (writes.length === 0) return context.stamp();
     return Promise.all([this, ...writes].map(() => context.stamp())).then((stamps) => {
@@ -224,7 +224,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     if (!this.#isLevelMet(round)) return;
     const { context, chosen } = this.shared;
     if (this.#step?.kind !== 'decide') {
-      chosen.keep(this.turnKey, round.record, context.incarnations.version, round.placementVersion);
+      chosen.keep(this.keyName, round.record, context.incarnations.version, round.placementVersion);
     }
     context.observe(versionOf(round.record));
     for (const other of this.#batched) {
@@ -262,13 +262,13 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     const pauseMs = backoffMs(backoff, this.#retries, this.shared.context.random.fraction());
     this.#retries += 1;
     this.#cancelPause = this.shared.context.timers.after(pauseMs, () => {
-      if (this.isInFlight) this.onTurn();
+      if (this.isInFlight) this.onAcquired();
     });
   }
 
   override onTick(nowMs: number): void {
     if (nowMs >= (this.task.scope?.abandonAtMs ?? Infinity)) return this.cancel();
-    if (!this.#hasTurn) return;
+    if (!this.#hasLatch) return;
     if (!this.#awaitsStamp) this.#round?.onTick(nowMs);
     else if (this.shared.stamps.isSilent(nowMs) && !this.shared.context.quarantined())
       this.#begin(ZERO_VERSION);
@@ -305,7 +305,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     if (intent) return void this.#waitFor(intent).catch((error) => this.#failWith(error));
     const first = this.#retries === 0 ? transaction?.firstBallot : undefined;
     const ballot = first ?? ballotFrom(stamp, this.#above, context);
-    const last = chosen.take(this.turnKey);
+    const last = chosen.take(this.keyName);
     const round = new Round(context, this, target, ballot, this.#preemptedBy, last?.record);
     this.#round = round;
     context.counters.rounds++;
@@ -326,26 +326,26 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
    */
   #intentInTheWay(): Intent | undefined {
     if (onlyReads(this.#request, this.#step)) return undefined;
-    const intent = intentIn(this.shared.chosen.peek(this.turnKey));
+    const intent = intentIn(this.shared.chosen.peek(this.keyName));
     if (intent === undefined || this.#resolved?.has(intent.attempt)) return undefined;
     const ageMs = this.shared.context.clock.wallMs() - intent.placedAt.wallMs;
     return Math.abs(ageMs) < INTENT_WAIT_MS ? intent : undefined;
   }
 
   /**
-   * Waits for the transaction whose intent is in the way. Meanwhile others get their turn: that
+   * Waits for the transaction whose intent is in the way. Meanwhile others get the latch: that
    * transaction may need a round of this key on this node.
    */
   async #waitFor(intent: Intent): Promise<void> {
-    const { context, turns, prepares } = this.shared;
+    const { context, latches, prepares } = this.shared;
     const step = this.#step;
     const scope = { deadlineMs: this.deadlineMs, traceparent: this.operation.options.traceparent };
     this.#round = undefined;
     this.#blockedMs ??= context.clock.monotonicMs();
     const own = step?.kind === 'place' ? step.intent : undefined;
-    // A write that always gave up its turn could starve, so it does so only for INTENT_WAIT_MS.
-    this.#hasTurn = !own && context.clock.monotonicMs() >= this.#blockedMs + INTENT_WAIT_MS;
-    if (!this.#hasTurn) turns.release(this);
+    // A write that always gave up the latch could starve, so it does so only for INTENT_WAIT_MS.
+    this.#hasLatch = !own && context.clock.monotonicMs() >= this.#blockedMs + INTENT_WAIT_MS;
+    if (!this.#hasLatch) latches.release(this);
     // Two round trips lie between the prepare of a transaction and its decision.
     const waiter = { sinceMs: this.#blockedMs, own, commitMs: 2 * prepares.silenceMs() };
     const committedAt = commitVersionOf(
@@ -355,8 +355,8 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     this.#resolved = new Map(this.#resolved).set(intent.attempt, committedAt);
     if (committedAt !== undefined) this.#goAbove(committedAt);
     if (!this.isInFlight) return;
-    if (this.#hasTurn) this.onTurn();
-    else turns.take(this);
+    if (this.#hasLatch) this.onAcquired();
+    else latches.acquire(this);
   }
 
   #goAbove(version: Version): void {
@@ -391,14 +391,14 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
    * undefined if this request proposes nothing.
    */
   #decideBatch(round: Round, prepared: Prepared): Uint8Array | undefined {
-    const { turns } = this.shared;
+    const { latches } = this.shared;
     const { ballot, record: found } = prepared;
     const stamps = this.#stamps.filter((stamp) => compareVersions(stamp, this.#above) > 0);
     this.#stamps = [];
     const versions = new BatchVersions(stamps, ballot);
     const decided: LinearOperation[] = [];
     let record: Uint8Array | undefined;
-    for (const one of [this, ...(this.#canBatch ? turns.behind(this, MAX_BATCH) : [])]) {
+    for (const one of [this, ...(this.#canBatch ? latches.behind(this, MAX_BATCH) : [])]) {
       if (one !== this && !one.#canShare(this, ballot)) break;
       const isWrite = one.task.change.kind === 'write';
       const writeAt = isWrite ? versions.next(one.#above) : undefined;
@@ -435,7 +435,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     const request = { ...this.#request, isFresh, previousFloor };
     const decision = decideWithIntents(request, prepared, this.#step, this.#resolved);
     if (decision.kind === 'blocked') {
-      if (this.#hasTurn) this.#waitFor(decision.intent).catch((error) => this.#failWith(error));
+      if (this.#hasLatch) this.#waitFor(decision.intent).catch((error) => this.#failWith(error));
       return undefined;
     }
     if (decision.kind === 'forgotten') {
@@ -449,7 +449,7 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
     return decision;
   }
 
-  /** Whether the request can share a round with batched: it needs no more than a majority. */
+  /** Whether the request can share a round with others: it needs no more than a majority. */
   get #canBatch(): boolean {
     return this.operation.options.level === 'LINEARIZABLE' && this.#step === undefined;
   }
@@ -493,10 +493,10 @@ export class LinearOperation extends InFlightRequest implements TurnTaker, Round
 
   #end(answer: NodeAnswer): void {
     this.#cancelPause();
-    if (this.#hasTurn) this.#round?.leave();
+    if (this.#hasLatch) this.#round?.leave();
     this.shared.context.inFlight.remove(this);
     answerWith(this.shared.context, this.operation, answer);
-    this.shared.turns.release(this);
+    this.shared.latches.release(this);
   }
 
   #receipt(): Receipt {

@@ -7,7 +7,7 @@ import { encodeVersion, ZERO_VERSION, type Version } from '../../core/records/ve
 import type { Target } from '../validation.js';
 import { ChosenRecords } from './chosen-records.js';
 import type { Context, Rounds, Scope } from '../context.js';
-import { KeyTurns } from './key-turns.js';
+import { KeyLatches } from './key-latches.js';
 import {
   LinearOperation,
   type LinearTask,
@@ -23,7 +23,7 @@ export class LinearRounds implements Rounds {
   constructor(context: Context) {
     this.#shared = {
       context,
-      turns: new KeyTurns(context.clock),
+      latches: new KeyLatches(context.clock),
       chosen: new ChosenRecords(context.answers?.limit),
       prepares: new AnswerTimes(),
       stamps: new AnswerTimes(),

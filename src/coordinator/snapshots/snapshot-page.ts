@@ -28,7 +28,6 @@ const TOO_OLD = refused('STALE', 'runs a release without snapshots');
 /** No repair reaches a snapshot. A later snapshot has the repaired record. */
 const DAMAGED = refused('STALE', 'has a damaged record in the snapshot, or has missed a change');
 
-
 export interface PageCall {
   readonly context: Context;
   readonly table: RouteTable;
@@ -89,7 +88,9 @@ function coverOf(
   overdue: readonly PeerState[],
 ): ScanCover {
   try {
-    const without = new Map([...failures.keys(), ...overdue].map((peer) => [peer, 'UNAVAILABLE'] as const));
+    const without = new Map(
+      [...failures.keys(), ...overdue].map((peer) => [peer, 'UNAVAILABLE'] as const),
+    );
     return plansOf(table).planFor('QUORUM', '', without, context.clock.monotonicMs());
   } catch (error) {
     if (failures.size === 0) throw error;

@@ -8,10 +8,10 @@ import type { StepwiseRequest } from './stepwise-request.js';
 
 /**
  * Commits that meet on a key abort each other, and in a crowd few get through. So those of one
- * coordinator take turns, and a key has at most one rival from each node. A commit takes its keys
+ * coordinator are queued, and a key has at most one rival from each node. A commit takes its keys
  * in their order, so none waits in a circle. Safety does not depend on this.
  *
- * A commit that has its keys then waits for a place among those that run. Each SDK bounds its own
+ * A commit that has its keys then waits for a permit to run. Each SDK bounds its own
  * commits, but only the node sees those of all.
  */
 export class CommitQueue {

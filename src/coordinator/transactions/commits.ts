@@ -212,7 +212,10 @@ export class Commits {
 
   /** For work that goes on after the answer. If it fails, the replicas settle what is left. */
   #cleanupScope(): Scope {
-    return { deadlineMs: this.context.clock.monotonicMs() + 2 * LONG_SILENCE_MS, traceparent: NO_BYTES };
+    return {
+      deadlineMs: this.context.clock.monotonicMs() + 2 * LONG_SILENCE_MS,
+      traceparent: NO_BYTES,
+    };
   }
 }
 

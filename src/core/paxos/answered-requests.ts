@@ -1,7 +1,7 @@
 import {
   ANSWERED,
   floorOf,
-  IN_TURN,
+  SERIAL,
   MAX_REMEMBERED,
   NOT_KNOWN,
   TableBuilder,
@@ -61,7 +61,7 @@ export function floorAheadOf(
 export function recall(
   dedupTable: Uint8Array,
   id: Version,
-  isInTurn = false,
+  isSerial = false,
   ahead?: FloorAhead,
 ): Remembered {
   const reader = new TableReader(dedupTable);
@@ -69,10 +69,10 @@ export function recall(
   while (reader.next()) {
     const order = compareVersions(reader.id, id);
     if (order === 0) {
-      return { kind: 'answered', result: reader.result & ~IN_TURN, version: { ...reader.version } };
+      return { kind: 'answered', result: reader.result & ~SERIAL, version: { ...reader.version } };
     }
     if (order < 0) continue;
-    if (isInTurn && isSameTurn(reader, id)) isForgotten = true;
+    if (isSerial && isSerialOfWriter(reader, id)) isForgotten = true;
     const isOfPresent = ahead !== undefined && reader.id.wallMs <= ahead.beyondMs;
     if (isOfPresent && reader.result === NOT_KNOWN) isForgotten = true;
   }
@@ -81,7 +81,7 @@ export function recall(
   if (ahead !== undefined || compareVersions(id, floor) > 0) return { kind: 'new' };
   const overflow = new Overflow(reader.overflow, floor);
   const own = overflow.tableOf(id);
-  const known: Remembered = own === undefined ? { kind: 'new' } : recall(own, id, isInTurn);
+  const known: Remembered = own === undefined ? { kind: 'new' } : recall(own, id, isSerial);
   const mayBeDropped = known.kind === 'new' && compareVersions(id, overflow.floor) <= 0;
   return mayBeDropped ? { kind: 'forgotten' } : known;
 }
@@ -90,15 +90,18 @@ export function recall(
 export function hasChangedAfter(dedupTable: Uint8Array, id: Version, untilMs: number): boolean {
   for (const reader = new TableReader(dedupTable); reader.next();) {
     if (reader.id.wallMs > untilMs || compareVersions(reader.id, id) <= 0) continue;
-    const code = reader.result & ~IN_TURN;
+    const code = reader.result & ~SERIAL;
     if (code === ANSWERED.applied || code === ANSWERED.added) return true;
   }
   return false;
 }
 
-/** Whether the listed request was sent in turn by the client that sent request `id`. */
-function isSameTurn({ id: { writerHi, writerLo }, result }: AnsweredRequest, id: Version): boolean {
-  return (result & IN_TURN) !== 0 && writerHi === id.writerHi && writerLo === id.writerLo;
+/** Whether the listed request is a serial one of the client that sent request `id`. */
+function isSerialOfWriter(
+  { id: { writerHi, writerLo }, result }: AnsweredRequest,
+  id: Version,
+): boolean {
+  return (result & SERIAL) !== 0 && writerHi === id.writerHi && writerLo === id.writerLo;
 }
 
 /**
@@ -106,8 +109,8 @@ function isSameTurn({ id: { writerHi, writerLo }, result }: AnsweredRequest, id:
  *
  * Requests that are too old to be retried are dropped, and so are the oldest when the table is
  * full. The floor rises to the highest dropped id. Without that, a retry of a dropped request
- * would look new and take effect twice. Those that may still be retried move to the overflow. A request in turn replaces the one before it of the same
- * client.
+ * would look new and take effect twice. Those that may still be retried move to the overflow. A
+ * serial request replaces the one before it of the same client.
  *
  * When the floor is ahead of the present time, it cannot tell which of the present requests were
  * dropped. A mark does that instead: an entry just above the highest of them. Requests that are
@@ -151,9 +154,9 @@ export function remember(
   const mark = forgotten && markAbove(forgotten);
   const isMarkFirst = mark !== undefined && compareVersions(mark.id, answered.id) < 0;
   if (isMarkFirst) builder.add(mark);
-  const isInTurn = (answered.result & IN_TURN) !== 0;
+  const isSerial = (answered.result & SERIAL) !== 0;
   for (; hasRequest && compareVersions(reader.id, answered.id) < 0; hasRequest = next()) {
-    if (!isInTurn || !isSameTurn(reader, answered.id)) builder.add(reader);
+    if (!isSerial || !isSerialOfWriter(reader, answered.id)) builder.add(reader);
   }
   builder.add(answered);
   if (mark !== undefined && !isMarkFirst) builder.add(mark);

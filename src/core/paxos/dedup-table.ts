@@ -79,15 +79,15 @@ export type AnsweredCode = (typeof ANSWERED)[keyof typeof ANSWERED];
 const CODES: ReadonlySet<number> = new Set(Object.values(ANSWERED));
 
 /**
- * A flag in the result of a request that was sent *in turn*: its client has no other such request
- * on this key under way.
+ * A flag in the result of a *serial* request: its client has no other serial request on this key
+ * under way. On the wire it is `in_turn`.
  *
  * When many clients change one key at the same time, the table would soon drop requests that are
- * still being retried, and a retry could not learn its outcome. The next request in turn of a
+ * still being retried, and a retry could not learn its outcome. The next serial request of a
  * client proves that the client has the answer to the one before. So it replaces that one, and
  * each client takes up one place.
  */
-export const IN_TURN = 0x80;
+export const SERIAL = 0x80;
 
 export function isAnsweredCode(code: number): code is AnsweredCode {
   return CODES.has(code);
@@ -96,7 +96,7 @@ export function isAnsweredCode(code: number): code is AnsweredCode {
 export interface AnsweredRequest {
   readonly id: Version;
   /**
-   * An {@link AnsweredCode}, possibly with {@link IN_TURN}. Later releases may use other values
+   * An {@link AnsweredCode}, possibly with {@link SERIAL}. Later releases may use other values
    * from 0 to 255.
    */
   readonly result: number;

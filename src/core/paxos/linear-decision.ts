@@ -12,7 +12,7 @@ import {
   ANSWERED,
   encodeDedupTable,
   floorOf,
-  IN_TURN,
+  SERIAL,
   NOT_KNOWN,
   type AnsweredCode,
 } from './dedup-table.js';
@@ -55,8 +55,8 @@ export interface LinearRequest {
   /** The stamp of the request, the same in all its attempts. Its ballots are above it. */
   readonly id: Version;
   readonly change: Change;
-  /** Whether the client has no other such request on this key under way: see {@link IN_TURN}. */
-  readonly isInTurn?: boolean;
+  /** Whether the client has no other such request on this key under way: see {@link SERIAL}. */
+  readonly isSerial?: boolean;
   /** How much older than `id` the oldest open request of its writer on this key is. Default: 0. */
   readonly openMs?: number;
   /** Whether no earlier attempt of this request has taken effect, or still can. Default: false. */
@@ -233,19 +233,19 @@ class Register {
   }
 
   recall(): Remembered {
-    const { id, isInTurn } = this.request;
+    const { id, isSerial } = this.request;
     // Rounds change a key at their ballot, which is above the id. So a change at the id itself is
     // this request, applied as a plain write.
     return this.held !== undefined && isAt(id, this.changed)
       ? { kind: 'answered', result: ANSWERED.applied, version: id }
-      : recall(this.table, id, isInTurn, this.#ahead);
+      : recall(this.table, id, isSerial, this.#ahead);
   }
 
   /** The deduplication table with this answer to the request added. */
   tableWith(code: AnsweredCode | 0, version: Version): Uint8Array {
-    const { id, isInTurn, openMs } = this.request;
+    const { id, isSerial, openMs } = this.request;
     const { nowMs, reachMs } = this.prepared;
-    const answered = { id, result: isInTurn === true ? code | IN_TURN : code, version };
+    const answered = { id, result: isSerial === true ? code | SERIAL : code, version };
     return remember(this.table, answered, nowMs, reachMs - nowMs, openMs);
   }
 

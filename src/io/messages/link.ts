@@ -114,7 +114,7 @@ export function operationName(kind: string): string {
 const RARE_DEFAULTS = {
   /** For a put at LINEARIZABLE: adds this to the key's counter. Needs the feature `add`. */
   add: 0,
-  /** For a put at LINEARIZABLE: see IN_TURN in `core/paxos/dedup-table.ts`. */
+  /** For a put at LINEARIZABLE: see SERIAL in `core/paxos/dedup-table.ts`. */
   inTurn: false,
   /** For a get at LINEARIZABLE: whether to return {@link NodeAnswer.lockAgeMs}. */
   lockAge: false,

@@ -1,6 +1,6 @@
 import { withoutSum } from '../../core/paxos/addition.js';
 import { allTablesOf } from '../../core/paxos/dedup-overflow.js';
-import { ANSWERED, IN_TURN, TableReader } from '../../core/paxos/dedup-table.js';
+import { ANSWERED, SERIAL, TableReader } from '../../core/paxos/dedup-table.js';
 import { changedOf, decodeRecord, isPlainRecord } from '../../core/records/record.js';
 import { compareVersions, ZERO_VERSION, type Version } from '../../core/records/version.js';
 import { isReserved } from '../../core/reserved-keys.js';
@@ -34,7 +34,7 @@ export class KnownChanges {
 
   #noteChanges(name: string, table: Uint8Array, momentMs: number): void {
     for (const request = new TableReader(table); request.next();) {
-      const code = request.result & ~IN_TURN;
+      const code = request.result & ~SERIAL;
       if (code !== ANSWERED.applied && code !== ANSWERED.added) continue;
       const version = code === ANSWERED.added ? withoutSum(request.version) : request.version;
       const known = this.#versions.get(name);

@@ -1,6 +1,6 @@
 import type { CallSignal } from '../../core/cancellation.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
-import { IN_TURN, isAnsweredCode } from '../../core/paxos/dedup-table.js';
+import { SERIAL, isAnsweredCode } from '../../core/paxos/dedup-table.js';
 import { DEFAULT_LIMITS, type Limits } from '../../core/limits.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import { VERSION_BYTES } from '../../core/records/version.js';
@@ -190,7 +190,7 @@ const KIND_ON_WIRE: Readonly<Record<CallKind, v1.CallKind>> = {
 function nodeAnswerOf(answer: v1.Answer): NodeAnswer {
   const { code, record, header, version, lockAgeMs } = answer;
   // A node that does not know this flag returns it as it was stored.
-  const result = answer.result & ~IN_TURN;
+  const result = answer.result & ~SERIAL;
   const isBare = record.length + header.length + version.length + result === 0;
   if (isBare && code === v1.ErrorCode.ERROR_NONE && !answer.receipt) return SUCCEEDED;
   if (

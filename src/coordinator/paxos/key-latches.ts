@@ -2,13 +2,13 @@ import { HashChains, type Chained } from '../../core/hash-chains.js';
 import { WaitQueue, type Waiter } from '../../core/load/wait-queue.js';
 import type { Clock } from '../../io/ports/clock.js';
 
-/** A request that waits for its turn on a key. */
-export interface TurnTaker extends Waiter {
+/** A request that waits for the latch of its key. */
+export interface LatchWaiter extends Waiter {
   readonly keyHash: number;
   /** The key as a string. */
-  readonly turnKey: string;
-  /** Called when the turn has come. Nobody else has the turn on this key until it is released. */
-  onTurn(): void;
+  readonly keyName: string;
+  /** Called when it holds the latch, which it does until it releases it. */
+  onAcquired(): void;
 }
 
 /**
@@ -16,23 +16,23 @@ export interface TurnTaker extends Waiter {
  * Rounds of one coordinator would otherwise preempt each other. And core/paxos/ballot-lease.ts is
  * only correct if they never run at the same time.
  */
-export class KeyTurns<T extends TurnTaker> {
+export class KeyLatches<T extends LatchWaiter> {
   readonly #queues = new HashChains<Queue<T>>();
 
   constructor(private readonly clock: Clock) {}
 
-  take(one: T): void {
+  acquire(one: T): void {
     const queue = this.#queueOf(one);
     if (queue === undefined) {
-      const { keyHash, turnKey } = one;
-      this.#queues.add({ keyHash, turnKey, holder: one, waiting: undefined, next: undefined });
-      one.onTurn();
+      const { keyHash, keyName } = one;
+      this.#queues.add({ keyHash, keyName, holder: one, waiting: undefined, next: undefined });
+      one.onAcquired();
       return;
     }
     (queue.waiting ??= new WaitQueue(this.clock.monotonicMs())).add(one);
   }
 
-  /** Ends the turn of `one`, or its wait for a turn. Does nothing if it has neither. */
+  /** Releases the latch of `one`, or ends its wait for it. Does nothing if it has neither. */
   release(one: T): void {
     const queue = this.#queueOf(one);
     if (queue === undefined) return;
@@ -47,10 +47,10 @@ export class KeyTurns<T extends TurnTaker> {
     if (next === undefined) return this.#queues.delete(queue);
     queue.waiting?.delete(next);
     queue.holder = next;
-    next.onTurn();
+    next.onAcquired();
   }
 
-  /** Up to `most` requests that wait behind `one`, which has the turn. */
+  /** Up to `most` requests that wait behind `one`, which holds the latch. */
   behind(one: T, most: number): readonly T[] {
     const behind: T[] = [];
     for (const other of this.#queueOf(one)?.waiting?.values() ?? [])
@@ -58,15 +58,15 @@ export class KeyTurns<T extends TurnTaker> {
     return behind;
   }
 
-  #queueOf({ keyHash, turnKey }: T): Queue<T> | undefined {
+  #queueOf({ keyHash, keyName }: T): Queue<T> | undefined {
     let queue = this.#queues.chain(keyHash);
-    while (queue !== undefined && queue.turnKey !== turnKey) queue = queue.next;
+    while (queue !== undefined && queue.keyName !== keyName) queue = queue.next;
     return queue;
   }
 }
 
 interface Queue<T extends Waiter> extends Chained<Queue<T>> {
-  readonly turnKey: string;
+  readonly keyName: string;
   holder: T;
   /** Most keys never have a second request. */
   waiting: WaitQueue<T> | undefined;

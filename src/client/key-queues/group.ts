@@ -16,22 +16,22 @@ const OVERLOAD_ADVICE =
   'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.';
 
 /** How calls with tasks of type `T` are carried out together. */
-export interface Kind<T, R> {
-  /** Whether a group needs a place among the commits of its connection. */
+export interface BatchStrategy<T, R> {
+  /** Whether a group needs a permit from the commit window of its connection. */
   readonly isCommit?: boolean;
   /** Begins a group with `first`. The result says of each further task whether it fits, and adds it. */
-  room(first: T): (next: T) => boolean;
-  /** Ends calls, or throws. Calls that it leaves open keep their places, and get another turn. */
+  startBatch(first: T): (next: T) => boolean;
+  /** Ends calls, or throws. Calls that it leaves open stay in their queues, for the next group. */
   run(group: Group<T, R>): Promise<void>;
 }
 
-/** One call of the user. It waits for its turn, and ends at its own deadline and by its own signal. */
+/** One call of the user. It waits in the queues of its keys, and ends at its own deadline and by its own signal. */
 export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
   readonly result = new PromisedResult<R>();
   /** The caller's AsyncLocalStorage and active span. */
   readonly scope = new AsyncResource('QuorateCall');
   isOver = false;
-  /** Whether it must not share a turn. */
+  /** Whether it needs a group of its own. */
   isAlone = false;
   /** For how long functions may run in a group that it leads: see {@link Group.lost}. */
   functionsMs = Infinity;
@@ -45,7 +45,7 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
   constructor(
     readonly retry: RetryContext,
     readonly names: readonly string[],
-    readonly kind: Kind<T, R>,
+    readonly strategy: BatchStrategy<T, R>,
     readonly task: T,
     private readonly onOver: () => void,
   ) {
@@ -106,7 +106,7 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
   }
 }
 
-/** The calls that share a turn. Their requests may take as long as any of them waits. */
+/** Calls that are carried out together. Their requests may take as long as any of them waits. */
 export class Group<T = unknown, R = unknown> {
   readonly retry: RetryContext;
   readonly first: Call<T, R>;
@@ -161,7 +161,7 @@ export class Group<T = unknown, R = unknown> {
     if ((this.#writers ?? this.#all).findLast(({ isOver }) => !isOver) === undefined) this.#stop();
   }
 
-  /** Ends the turn without failing its calls. Those that are open get another one. */
+  /** Ends the group without failing its calls. Those that are open stay in their queues. */
   #stop(): void {
     this.#isStopped = true;
     this.cancel(undefined);
@@ -170,9 +170,9 @@ export class Group<T = unknown, R = unknown> {
   /** Never rejects. */
   async run(): Promise<void> {
     const { first } = this;
-    const work = () => first.scope.runInAsyncScope(() => first.kind.run(this));
+    const work = () => first.scope.runInAsyncScope(() => first.strategy.run(this));
     try {
-      await (first.kind.isCommit === true ? this.#asCommit(work) : work());
+      await (first.strategy.isCommit === true ? this.#asCommit(work) : work());
     } catch (error) {
       if (!this.#isStopped) this.#failed(error);
     }
@@ -263,11 +263,12 @@ export class Group<T = unknown, R = unknown> {
     const concerned = this.#writers ?? this.calls;
     const { outcome } = error as Partial<KvError>;
     // Callers may ask for this outcome. A later request of the same writer would replace what the
-    // key remembers of it (IN_TURN in core/paxos/dedup-table.ts).
+    // key remembers of it (SERIAL in core/paxos/dedup-table.ts).
     if (outcome === 'unknown') this.retry.connection.changeWriter();
     // A caller that has left may have stopped the write, by asking for its outcome.
     else if (concerned[0]?.write?.isPinned === true) return;
-    // Such as a key that the role may not write. Each must find out whether that is its own.
+    // One call may have caused this error, as by a key that the role may not write. Each is retried
+    // alone, so that only that one fails.
     const mayBeOfOne =
       outcome === 'none' &&
       !isTransient(error) &&

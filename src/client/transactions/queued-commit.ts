@@ -3,9 +3,9 @@ import { meets } from '../../core/paxos/linear-decision.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
 import type { RecordFields } from '../../core/records/record.js';
 import { checkParts, type Part } from '../../core/transactions/transaction.js';
-import type { Group, Kind } from '../turns/group.js';
-import type { RetryContext } from '../turns/retry-context.js';
-import { inTurn } from '../turns/turns.js';
+import type { Group, BatchStrategy } from '../key-queues/group.js';
+import type { RetryContext } from '../key-queues/retry-context.js';
+import { enqueue } from '../key-queues/key-queues.js';
 import { Commit, type Committed, type Insert } from './commit.js';
 import { partFor } from './inserts.js';
 import { nameOf, presentIn } from './multi-key.js';
@@ -16,7 +16,7 @@ interface Built {
 }
 
 /** Commits what a builder has collected, when no other call of the connection uses its keys. */
-export function commitInTurn(
+export function queueCommit(
   retry: RetryContext,
   parts: readonly Part[],
   inserts: readonly Insert[],
@@ -29,7 +29,7 @@ export function commitInTurn(
     ...parts.map(({ key }) => nameOf(key)),
     ...inserts.flatMap(({ conflictsOn }) => conflictsOn ?? []),
   ];
-  return inTurn(retry, names.length > 0 ? names : [connection.randomId()], BUILT, {
+  return enqueue(retry, names.length > 0 ? names : [connection.randomId()], BUILT, {
     parts,
     inserts,
   });
@@ -37,12 +37,12 @@ export function commitInTurn(
 
 /**
  * Each transaction promises one version for all its keys, so none shares a commit. But checks go
- * stale while they wait, and failing them one by one would take all turns of the key. So those behind
+ * stale while they wait, and failing them one by one would use up the capacity of the key. So those behind
  * the first share what it finds.
  */
-const BUILT: Kind<Built, Committed> = {
+const BUILT: BatchStrategy<Built, Committed> = {
   isCommit: true,
-  room: (first) => (next) =>
+  startBatch: (first) => (next) =>
     next.parts.some((part) => {
       const own = part.expect.length > 0 ? partFor(part.key, first.parts) : undefined;
       return own?.write !== undefined && own.expect.length > 0;
@@ -71,7 +71,7 @@ const BUILT: Kind<Built, Committed> = {
 };
 
 /**
- * Ends the next calls whose check of `key` fails on what it held during this turn. The first that
+ * Ends the next calls whose check of `key` fails on what it held while this group ran. The first that
  * may commit ends this: it may make the checks behind it true.
  */
 function failStale(group: Group<Built, Committed>, key: Uint8Array, found: RecordFields): void {
