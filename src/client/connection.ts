@@ -203,9 +203,10 @@ export class Connection {
 
   /** Why no node can be reached: the reason for each endpoint, in one line. */
   unreachable(): string {
-    const reasons = this.map.nodes.map(({ name, endpoint, foreign, failure }) =>
-      withName(foreign === undefined ? name : endpoint, failure?.message ?? 'no answer yet'),
-    );
+    const reasons = this.map.nodes.map(({ name, endpoint, foreign, failure, link }) => {
+      const waiting = `no answer yet${link.step === undefined ? '' : ` to the ${link.step}`}`;
+      return withName(foreign === undefined ? name : endpoint, failure?.message ?? waiting);
+    });
     for (const { endpoint, message } of this.map.refused) reasons.push(withName(endpoint, message));
     return [...new Set(reasons)].join('; ');
   }

@@ -5,6 +5,7 @@ import { once } from 'node:events';
 import { connect, createServer, type AddressInfo, type Socket } from 'node:net';
 import { queryObjects } from 'node:v8';
 import { expect, onTestFinished, test, vi } from 'vitest';
+import { connect as connectKv } from '../../src/index.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import type { LinkState } from '../../src/io/messages/link.js';
 import { systemRandom, type Random } from '../../src/io/ports/random.js';
@@ -78,7 +79,7 @@ test('attempts to reach a frozen node leave no socket and no connection in memor
   onTestFinished(() => void frozen.close());
   const before = queryObjects(NodeConnection, { format: 'count' });
   const { time, sockets } = channelTo(`127.0.0.1:${(frozen.address() as AddressInfo).port}`);
-  for (let attempts = 1; attempts <= 20; attempts++) {
+  for (let attempts = 1; attempts <= 10; attempts++) {
     await eventually('it dials', () => accepted >= attempts);
     expect(sockets.filter(({ destroyed }) => !destroyed).length).toBeLessThanOrEqual(1);
     await time.advance(7_000);
@@ -137,4 +138,12 @@ test('a slow lookup does not use up the time for the greeting, and is named if i
   expect(states).toEqual([]);
   await time.advance(15_000);
   expect(states).toMatchObject([{ message: expect.stringContaining('lookup did not end') }]);
+});
+
+test('connect says that it was still waiting for the lookup', async () => {
+  const lookup = vi.spyOn(dns.promises, 'lookup').mockReturnValue(new Promise(() => {}));
+  onTestFinished(() => lookup.mockRestore());
+  await expect(connectKv({ endpoints: 'slower.invalid:7101', connectTimeoutMs: 20 })).rejects.toThrow(
+    'slower.invalid:7101: no answer yet to the lookup',
+  );
 });

@@ -6,6 +6,9 @@ import type { AnsweredCode } from '../../core/paxos/dedup-table.js';
 import type { Member } from '../../core/cluster/placement.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
 
+/** What an attempt to connect waits for: the addresses of a name, a TCP connection, or the node. */
+export type ConnectStep = 'lookup' | 'dial' | 'greeting';
+
 /** A node, as the SDK sees it. One channel carries many calls at once. */
 export interface Link {
   /** `host:port`. */
@@ -14,6 +17,8 @@ export interface Link {
   readonly welcome: Welcome | undefined;
   /** Whether a large frame is moving over a slow link, so that answers are late for that reason. */
   readonly isTransferring?: boolean | undefined;
+  /** What its latest attempt to connect is waiting for. */
+  readonly step?: ConnectStep | undefined;
   /**
    * Sends the call, together with others from the same turn of the event loop. `call.onAnswer` is
    * called exactly once, and never before this returns.

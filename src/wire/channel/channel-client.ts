@@ -1,7 +1,7 @@
 import { KvError, type ErrorCode } from '../../core/errors.js';
 import { TRANSFER_GAP_MS } from '../../core/load/tuning.js';
 import { FRAME_CUT_BYTES, type Limits } from '../../core/limits.js';
-import type { LinkState, Welcome } from '../../io/messages/link.js';
+import type { ConnectStep, LinkState, Welcome } from '../../io/messages/link.js';
 import type { Incarnations } from '../../io/messages/peer.js';
 import { afterCallback } from '../../io/ports/timers.js';
 import { incarnationsFromWire } from '../messages/rpc-fields.js';
@@ -103,6 +103,10 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
       this.#movedAtMs > -Infinity &&
       this.options.clock.monotonicMs() - this.#movedAtMs < TRANSFER_GAP_MS
     );
+  }
+
+  get step(): ConnectStep {
+    return this.#life.step;
   }
 
   get inFlight(): number {

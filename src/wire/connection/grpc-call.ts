@@ -6,9 +6,8 @@ import { KvError, type Outcome } from '../../core/errors.js';
 import { fromGrpcStatus } from '../messages/status.js';
 import type { NodeConnection } from './node-connection.js';
 
-/** The default of nginx's `client_max_body_size`. To a proxy, a whole channel is one body. */
-const USUAL_BODY_LIMIT_BYTES = 1024 * 1024;
-const BODY_LIMIT_ADVICE = 'it must not limit the size of a body (nginx: client_max_body_size 0)';
+/** To a proxy, a whole channel is one body. */
+const BODY_LIMIT = 'it limits the size of a body (HTTP 413; nginx needs client_max_body_size 0)';
 
 export interface GrpcCallOptions {
   readonly path: string;
@@ -54,7 +53,7 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
     if (headers['grpc-status'] !== undefined) trailers = headers;
     else if (status !== 200 || !headers['content-type']?.startsWith('application/grpc')) {
       const answer = `${proxy ?? 'a proxy'} answered HTTP ${status} ${STATUS_CODES[status] ?? ''}`;
-      fail(`${answer}; ${status === 413 ? BODY_LIMIT_ADVICE : 'it has reached no node'}`);
+      fail(`${answer}; ${status === 413 ? BODY_LIMIT : 'it has reached no node'}`);
     }
   });
   stream.on('trailers', (headers: IncomingHttpHeaders) => (trailers = headers));
@@ -62,10 +61,9 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
     if (trailers !== undefined) return end(failureIn(trailers, node, proxy, outcome));
     if (connection.session.destroyed || connection.failure !== undefined)
       return fail('the connection broke');
-    const sent = call.sentBytes();
-    const guess = `, probably as too large (HTTP 413): ${BODY_LIMIT_ADVICE}`;
-    const isAtLimit = proxy !== undefined && sent > USUAL_BODY_LIMIT_BYTES;
-    fail(`${proxy ?? 'it'} cut the call after ${sent} bytes${isAtLimit ? guess : ''}`);
+    const cut = `cut the call after ${call.sentBytes()} bytes`;
+    // Once it has begun its answer, a proxy can only reset the stream, whatever its reason.
+    fail(proxy === undefined ? `it ${cut}` : `${proxy} ${cut}: it has lost the node, or ${BODY_LIMIT}`);
   };
   // An error is followed by `close`.
   return stream

@@ -1,8 +1,9 @@
 import type { KvError } from '../../core/errors.js';
 import { backoffMs, type Backoff } from '../../core/load/backoff.js';
+import type { ConnectStep } from '../../io/messages/link.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
-import { NodeConnection, type ConnectStep, type Target } from './node-connection.js';
+import { NodeConnection, type Target } from './node-connection.js';
 
 /** Each step has a time of its own. A lookup takes 5 s for each name server that is dead. */
 const STEPS = {

@@ -3,6 +3,7 @@ import { once } from 'node:events';
 import { connect as connectHttp2, type ClientHttp2Session } from 'node:http2';
 import { connect as connectTcp, isIP, type Socket } from 'node:net';
 import { KvError, messageOf } from '../../core/errors.js';
+import type { ConnectStep } from '../../io/messages/link.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import { MAX_WINDOW_BYTES, SESSION_MEMORY_MB } from '../client/grpc-options.js';
@@ -20,9 +21,6 @@ const SOCKET_ERRORS: Readonly<Record<string, string>> = {
   ENETUNREACH: 'no route to its network',
   ETIMEDOUT: 'no answer to connecting',
 };
-
-/** What an attempt to connect waits for: the addresses of a name, a TCP connection, or the node. */
-export type ConnectStep = 'lookup' | 'dial' | 'greeting';
 
 export interface Target extends Pick<SystemPorts, 'timers' | 'random'> {
   /** `host:port`. */

@@ -7,6 +7,7 @@ import { VERSION_BYTES } from '../../core/records/version.js';
 import {
   SUCCEEDED,
   type CallKind,
+  type ConnectStep,
   type Link,
   type Linker,
   type NodeAnswer,
@@ -60,6 +61,10 @@ class ChannelLink implements Link {
 
   get isTransferring(): boolean {
     return this.channel.isTransferring;
+  }
+
+  get step(): ConnectStep {
+    return this.channel.step;
   }
 
   get welcome(): Welcome | undefined {
