@@ -33,6 +33,23 @@ test('a member gets its link again after its address has led to another member',
   expect(connected()).toEqual([true, true, true]);
 });
 
+test('an address that a former member answers is not dialled in a loop', async () => {
+  const cluster = new FakeCluster();
+  cluster.members = cluster.members.slice(0, 2);
+  cluster.aliases.set('n2:7101', 'n3:7101');
+  await cluster.connect();
+  await cluster.time.advance(10_000);
+  expect(cluster.opened.filter((endpoint) => endpoint === 'n2:7101').length).toBeLessThan(10);
+});
+
+test('the own address of a node that has a stand-in is tried rarely, and at once when that fails', async () => {
+  const { cluster, links } = await throughBalancer(true);
+  await cluster.time.advance(10_000);
+  expect(links()).not.toContain('n1.lan:1');
+  cluster.node('n1').setUp(false);
+  expect(links()).toContain('n1.lan:1');
+});
+
 describe('a client that reaches only a balancer', () => {
   test.each([
     ['is frozen', FROZEN],

@@ -376,6 +376,14 @@ describe('a channel that breaks', () => {
     expect(states.at(1)).toMatchObject({ kind: 'closed' });
   });
 
+  test('stops waiting for calls in flight when it is closed a second time', async () => {
+    const { channel, server } = await open();
+    const [call] = sendAll(channel, 1, () => new TestCall(text('k'), 600_000));
+    await until(() => server.calls().length === 1);
+    await Promise.all([channel.close(600_000), channel.close(0)]);
+    await until(() => call?.failure?.sent === true);
+  });
+
   test('waits for calls in flight when it is closed, and refuses new ones', async () => {
     const { channel, server } = await open();
     const call = new TestCall();

@@ -143,7 +143,7 @@ test('a slow lookup does not use up the time for the greeting, and is named if i
 test('connect says that it was still waiting for the lookup', async () => {
   const lookup = vi.spyOn(dns.promises, 'lookup').mockReturnValue(new Promise(() => {}));
   onTestFinished(() => lookup.mockRestore());
-  await expect(connectKv({ endpoints: 'slower.invalid:7101', connectTimeoutMs: 20 })).rejects.toThrow(
-    'slower.invalid:7101: no answer yet to the lookup',
-  );
+  await expect(
+    connectKv({ endpoints: 'slower.invalid:7101', connectTimeoutMs: 20 }),
+  ).rejects.toThrow('slower.invalid:7101: no answer yet to the lookup');
 });

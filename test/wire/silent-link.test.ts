@@ -1,10 +1,14 @@
-import { afterEach, beforeEach, describe, expect, onTestFinished, test } from 'vitest';
+import { once } from 'node:events';
+import { createServer, type ServerHttp2Stream } from 'node:http2';
+import type { AddressInfo } from 'node:net';
+import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
+import { LinkLife } from '../../src/wire/connection/link-life.js';
 import { createPeerLink, type PeerLinkState } from '../../src/wire/links/peer-link.js';
-import { startFakeNode, until, welcomeOf, type FakeNode } from '../support/fake-node.js';
+import { startFakeNode, text, until, welcomeOf, type FakeNode } from '../support/fake-node.js';
 import { TcpProxy } from '../support/tcp-proxy.js';
 import { createVirtualTime, type VirtualTime } from '../support/virtual-time.js';
 
@@ -49,6 +53,13 @@ async function openPeer() {
   return { peer, states, sendPing };
 }
 
+function openTool(endpoint: string) {
+  const { clock, timers } = time;
+  const client = openUnaryClient(endpoint, { timeoutMs: 60_000, clock, timers });
+  onTestFinished(() => client.close());
+  return client;
+}
+
 describe('a connection that a NAT has forgotten', () => {
   test('is replaced within half a second, and its calls fail at once', async () => {
     const { states, sendPing } = await openPeer();
@@ -74,9 +85,7 @@ describe('a connection that a NAT has forgotten', () => {
   });
 
   test('is replaced for tools', async () => {
-    const { clock, timers } = time;
-    const client = openUnaryClient(proxy.endpoint, { timeoutMs: 60_000, clock, timers });
-    onTestFinished(() => client.close());
+    const client = openTool(proxy.endpoint);
     await client.status();
     proxy.forget();
     const lost = client.status().catch((error: unknown) => error);
@@ -84,6 +93,35 @@ describe('a connection that a NAT has forgotten', () => {
     expect(await lost).toMatchObject({ code: 'UNAVAILABLE' });
     expect(await client.describe()).toMatchObject({ nodeId: 'n1' });
     expect(proxy.dials).toBe(2);
+  });
+});
+
+describe('a call of a tool that nobody would repeat', () => {
+  test('keeps its connection through a pause', async () => {
+    const client = openTool(proxy.endpoint);
+    await client.status();
+    proxy.freeze(node.endpoint);
+    const written = client.put(text('k'), text('v'));
+    await time.advance(4_000);
+    proxy.thaw();
+    expect(await written).toHaveProperty('version');
+    expect(proxy.dials).toBe(1);
+  });
+
+  test('keeps its connection after a GOAWAY, however quiet it is', async () => {
+    const server = createServer();
+    await once(server.listen(0, '127.0.0.1'), 'listening');
+    onTestFinished(() => void server.close());
+    const closing = vi.spyOn(LinkLife.prototype, 'accept');
+    onTestFinished(() => closing.mockRestore());
+    const client = openTool(`127.0.0.1:${(server.address() as AddressInfo).port}`);
+    const repaired = client.repair({ onProgress() {}, onPeer() {} });
+    const [stream] = (await once(server, 'stream')) as [ServerHttp2Stream];
+    stream.resume().session?.close();
+    await until(() => closing.mock.calls[0]?.[0].session.closed === true);
+    await time.advance(20_000);
+    stream.respond({ 'grpc-status': '0' }, { endStream: true });
+    await expect(repaired).resolves.toBeUndefined();
   });
 });
 

@@ -1,5 +1,6 @@
 import { backoffMs } from '../../core/load/backoff.js';
 import { KvError } from '../../core/errors.js';
+import { MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { createPlacement, partitionOf, type Placement } from '../../core/cluster/placement.js';
 import type { Link, Linker, LinkState, NodePong, Welcome } from '../../io/messages/link.js';
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
@@ -11,7 +12,7 @@ import { foreignness, replacementAt } from './foreign-nodes.js';
 import { costOf, NO_REPLICA, type RouteRequest } from './route-cost.js';
 import { FAR } from '../tuning.js';
 
-/** A link that is no longer needed gets this long for the answers to what it has sent. */
+/** A node that leaves the cluster gets this long to answer what it has been sent. */
 const LEAVE_MS = 1_000;
 /** Links to one endpoint that may be connecting at once. A balancer may give one to a frozen node. */
 const MAX_PENDING_LINKS = 2;
@@ -46,6 +47,8 @@ export class ClusterMap {
   /** Endpoints that are not tried again. */
   #givenUp: RefusedEndpoint[] = [];
   #nodes: NodeState[] = [];
+  /** Links that were dropped, and still wait for answers. */
+  readonly #leaving = new Set<Link>();
   #welcome: Welcome | undefined;
   /**
    * The identity of the cluster that this connection works with, from the first node that reported
@@ -60,6 +63,7 @@ export class ClusterMap {
   #listLink: Link | undefined;
   #listReads = 0;
   #readListAgainMs = -Infinity;
+  #tryOwnAgainMs = -Infinity;
   #cancelAsking: CancelTimer | undefined;
   #asks = 0;
 
@@ -236,7 +240,9 @@ export class ClusterMap {
    * closes the link.
    */
   lookForMoved(nowMs: number): void {
-    this.#linkMembers();
+    const isDue = nowMs >= this.#tryOwnAgainMs;
+    if (isDue) this.#tryOwnAgainMs = nowMs + READ_LIST_AGAIN.maxMs;
+    this.#linkMembers(isDue);
     if (nowMs < this.#readListAgainMs || this.#listLink !== undefined) return;
     if (this.#isComplete) this.#listReads = 0;
     else this.greetAgain(nowMs);
@@ -270,7 +276,8 @@ export class ClusterMap {
     this.#closed = true;
     this.#cancelAsking?.();
     void this.#listLink?.close(0);
-    await Promise.all(this.#nodes.map((node) => node.link.close(0)));
+    const links = [...this.#leaving, ...this.#nodes.map(({ link }) => link)];
+    await Promise.all(links.map((link) => link.close(0)));
   }
 
   get #isComplete(): boolean {
@@ -313,8 +320,13 @@ export class ClusterMap {
       node.closed(state);
       const { endpoint } = node;
       if (state.fatal) this.#givenUp.push({ endpoint, code: state.code, message: state.message });
-      const isSpare = this.#nodes.some((other) => other !== node && other.endpoint === endpoint);
+      const isSpare = this.#nodes.some(
+        (other) =>
+          other !== node &&
+          (other.endpoint === endpoint || (other.open && other.nodeId === node.memberId)),
+      );
       if (state.fatal || (isSpare && node.isUnreachable)) this.#drop(node);
+      this.#linkMembers(false);
     }
     if (this.#welcome !== undefined && !this.#nodes.some(({ open }) => open)) {
       // Endpoints that were dropped as second names of a node may lead elsewhere by now.
@@ -384,7 +396,8 @@ export class ClusterMap {
     node.opened(welcome);
     node.measured(roundTripMs);
     for (const other of others)
-      if (other === twin || !this.#isMemberAddress(other.endpoint)) this.#drop(other, LEAVE_MS);
+      if (other === twin || !this.#isMemberAddress(other.endpoint))
+        this.#drop(other, MAX_TIMEOUT_MS);
     this.#learnFrom(welcome);
     this.#markSlowNodes();
     this.#events.onOpen(node, welcome, roundTripMs);
@@ -394,7 +407,7 @@ export class ClusterMap {
     if (this.#identity === '') this.#identity = welcome.clusterIdentity ?? '';
     const known = this.#welcome;
     if (known === undefined || hasNewerList(welcome, known)) this.#adopt(welcome);
-    else this.#linkMembers();
+    else this.#dropStale();
   }
 
   #adopt(welcome: Welcome): void {
@@ -405,11 +418,23 @@ export class ClusterMap {
       welcome.placementVersion,
     );
     this.#coordinators = coordinatorsOf(this.#placement);
-    this.#linkMembers();
+    this.#dropStale();
+    this.#linkMembers(true);
   }
 
-  /** Gives each member its own link. Drops those to former members and to former addresses. */
-  #linkMembers(): void {
+  /**
+   * Gives each member its own link. An address that needs a stand-in may never be reachable from
+   * here, so it is tried only now and then, with `evenIfReached`.
+   */
+  #linkMembers(evenIfReached: boolean): void {
+    this.#placement?.members.forEach(({ address, id }, index) => {
+      const node = this.#byMember[index];
+      if (node?.open !== true || (evenIfReached && !node.isDirect)) this.#openLink(address, id);
+    });
+  }
+
+  /** Drops the links to former members and to former addresses. */
+  #dropStale(): void {
     const members = this.#placement?.members ?? [];
     const ids = new Set(members.map((member) => member.id));
     const hasOpenMember = this.#nodes.some((node) => node.open && ids.has(node.name));
@@ -421,10 +446,6 @@ export class ClusterMap {
       if (hasLeft || (hasMoved && !node.open)) this.#drop(node, LEAVE_MS);
     }
     this.#matchMembers();
-    members.forEach((member, index) => {
-      const node = this.#byMember[index];
-      if (node?.open !== true || !node.isDirect) this.#openLink(member.address, member.id);
-    });
   }
 
   #matchMembers(): void {
@@ -440,7 +461,8 @@ export class ClusterMap {
     node.open = false;
     this.#nodes = this.#nodes.filter((kept) => kept !== node);
     this.#matchMembers();
-    void node.link.close(graceMs);
+    this.#leaving.add(node.link);
+    void node.link.close(graceMs).then(() => this.#leaving.delete(node.link));
   }
 
   /**

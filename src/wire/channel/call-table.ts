@@ -113,7 +113,9 @@ export class CallTable {
     if (this.#calls.size === 0) return Promise.resolve();
     return new Promise((resolve) => {
       const cancelTimer = this.options.timers.after(graceMs, resolve);
+      const earlier = this.#onIdle;
       this.#onIdle = () => {
+        earlier?.();
         cancelTimer();
         resolve();
       };

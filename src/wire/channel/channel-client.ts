@@ -155,10 +155,9 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
 
   /**
    * Waits up to `graceMs` for calls in flight, then closes. The remaining calls fail as if the
-   * stream had broken.
+   * stream had broken. A second call may shorten the wait.
    */
   async close(graceMs: number): Promise<void> {
-    if (this.#closed) return;
     this.#closed = true;
     const message = `the channel to ${this.options.endpoint} was closed`;
     this.#state = closedState('UNAVAILABLE', message, true);

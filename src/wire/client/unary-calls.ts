@@ -41,6 +41,7 @@ interface Request {
 }
 
 interface RunningCall {
+  readonly outcome: Outcome;
   /** Does nothing if the call has been sent. */
   send(connection: NodeConnection): void;
   /** Does nothing if the call is under way on a connection that lives. */
@@ -65,6 +66,10 @@ export class Caller implements LinkUser {
 
   isWaiting(): boolean {
     return this.#calls.size > 0;
+  }
+
+  isCommitted(): boolean {
+    return [...this.#calls].some(({ outcome }) => outcome === 'unknown');
   }
 
   onConnected(connection: NodeConnection): void {
@@ -122,6 +127,7 @@ export class Caller implements LinkUser {
         }
       };
       const running: RunningCall = {
+        outcome,
         send: (connection) => {
           if (sentOn !== undefined) return;
           sentOn = connection;

@@ -63,7 +63,9 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
       return fail('the connection broke');
     const cut = `cut the call after ${call.sentBytes()} bytes`;
     // Once it has begun its answer, a proxy can only reset the stream, whatever its reason.
-    fail(proxy === undefined ? `it ${cut}` : `${proxy} ${cut}: it has lost the node, or ${BODY_LIMIT}`);
+    fail(
+      proxy === undefined ? `it ${cut}` : `${proxy} ${cut}: it has lost the node, or ${BODY_LIMIT}`,
+    );
   };
   // An error is followed by `close`.
   return stream

@@ -39,6 +39,8 @@ export interface LinkLifeOptions extends Target {
 export interface LinkUser {
   /** Whether calls wait for an answer. */
   isWaiting(): boolean;
+  /** Whether a call waits that nobody would repeat. A short silence must not cost it its connection. */
+  isCommitted?(): boolean;
   /** Must lead to {@link LinkLife.accept}, after a greeting if there is one, or end the connection. */
   onConnected(connection: NodeConnection): void;
   /** The connection in use has ended, or there is none and an attempt has failed. */
@@ -94,8 +96,10 @@ export class LinkLife {
 
   /** The node has greeted on this connection. Returns whether it is the one to use from now on. */
   accept(connection: NodeConnection, roundTripMs: number): boolean {
-    if (this.#inUse !== undefined && !this.#hasSpoken())
-      this.#inUse.end('was silent on one connection, and has answered on a new one');
+    if (this.#inUse !== undefined && !this.#hasSpoken()) {
+      if (!this.#isReplaceable) this.#endAttempt();
+      else this.#inUse.end('was silent on one connection, and has answered on a new one');
+    }
     if (connection !== this.#attempt) return false;
     const { clock, timers } = this.options;
     this.#endWait();
@@ -187,16 +191,24 @@ export class LinkLife {
   readonly #check = (): void => {
     const connection = this.#inUse as NodeConnection;
     this.#cancelCheck = undefined;
+    // Its last calls have deadlines, and the next one dials anyway.
+    if (connection.session.closed && this.options.redials === 'on-demand') return this.#release();
     if (!this.#hasSpoken()) {
       const checks = ++this.#silentChecks;
       if (checks * this.#checkMs >= DEAD_MS)
         return connection.end(`has been silent for ${DEAD_MS} ms`);
       if (checks === 1) this.#ping(connection);
-      if (checks >= (this.#blockedBytes > 0 ? SILENT_CHECKS_IF_BLOCKED : SILENT_CHECKS))
-        this.#dial();
+      const enough = this.#blockedBytes > 0 ? SILENT_CHECKS_IF_BLOCKED : SILENT_CHECKS;
+      if (checks >= enough && this.#isReplaceable) this.#dial();
     } else if (!this.user.isWaiting()) return;
     this.#cancelCheck = this.options.timers.after(this.#checkMs, this.#check);
   };
+
+  /** After a GOAWAY, Node.js sends no pings. Silence then says nothing about the calls that wait. */
+  get #isReplaceable(): boolean {
+    if (this.#inUse?.session.closed === true) return !this.user.isWaiting();
+    return this.user.isCommitted?.() !== true;
+  }
 
   /** Whether the connection in use has moved since the last check. If so, no other is needed. */
   #hasSpoken(): boolean {

@@ -77,6 +77,7 @@ export class NodeConnection {
 
   async #connect(): Promise<void> {
     const [, host = '', port] = /^\[?(.*?)\]?:(\d+)$/.exec(this.target.endpoint) ?? [];
+    if (host === '') throw this.#unavailable(' is not host:port');
     const addresses = rotated(await lookUp(host), this.target.random.fraction());
     if (this.failure !== undefined) return;
     this.events.onStep('dial');
