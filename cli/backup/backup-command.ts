@@ -6,6 +6,7 @@ import { usageError } from '../failure.js';
 import { bytesToJson } from '../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
+import { describeCluster, withMembers } from '../output/node-reports.js';
 import { note, writeData, type OutputFormat } from '../output/output.js';
 import { startProgress, type Progress } from '../output/progress.js';
 import {
@@ -38,7 +39,6 @@ interface BackupOptions {
 /** All files of a chain are read at once, so their number must be bounded. */
 const DEFAULT_FULL_EVERY = 30;
 const MAX_FULL_EVERY = 200;
-const PAGE_SIZE = 1_000;
 
 export function backupCommand(): Command {
   return new Command('backup')
@@ -94,8 +94,10 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
     const ended = new AbortController();
     let saved: Saved;
     try {
-      const nodes = options.fast ? [] : await openMembers(run, settings, ended.signal);
-      const pace = new Pace(nodes, run.connection, ended.signal);
+      const ids = options.fast ? [] : run.kv.cluster().members.map(({ id }) => id);
+      const pace = new Pace(ids.length, run.connection, ended.signal);
+      // If the nodes cannot be asked, the backup rests.
+      if (!options.fast) followLoad(settings, ids, pace).catch(() => {});
       const source = sourceOf(run, options, settings.timeoutMs, progress, pace);
       if (path === '-') return await toPipe(source);
       await mkdir(path, { recursive: true, mode: 0o700 });
@@ -112,14 +114,8 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
   });
 }
 
-/** A client for each member, which is closed when `ended` fires. */
-async function openMembers({ kv }: LongRun, settings: Settings, ended: AbortSignal) {
-  const { openUnaryClient } = await import('../../src/wire/client/unary-client.js');
-  const nodes = kv.cluster().members.map(({ address }) => openUnaryClient(address, settings));
-  ended.addEventListener('abort', () => {
-    for (const node of nodes) node.close();
-  });
-  return nodes;
+async function followLoad(settings: Settings, ids: readonly string[], pace: Pace): Promise<void> {
+  await withMembers(settings, await describeCluster(settings), ids, (_, node) => pace.follow(node));
 }
 
 function sourceOf(
@@ -139,7 +135,6 @@ function sourceOf(
       const snapshot = await holdSnapshot(connection, {
         timeoutMs,
         giveUpMs: options.giveUp,
-        pageSize: PAGE_SIZE,
         signal,
         mayReadAhead: () => pace.isClusterIdle,
         onTrouble: ({ message }) => progress.note(`${message}; trying again`),

@@ -13,21 +13,18 @@ export interface AskedNode {
 
 /** Makes a backup rest half of the time, unless every node says that it has few other requests. */
 export class Pace {
-  readonly #busy: Set<AskedNode>;
+  readonly #idle = new Set<AskedNode>();
   #workingSinceMs: number | undefined;
 
-  /** Asks the nodes until `signal` fires. Without nodes, it never rests. */
+  /** Without nodes, it never rests. */
   constructor(
-    nodes: readonly AskedNode[],
+    private readonly nodeCount: number,
     private readonly time: Pick<Connection, 'nowMs' | 'pause'>,
     private readonly signal: AbortSignal,
-  ) {
-    this.#busy = new Set(nodes);
-    for (const node of nodes) void this.#follow(node);
-  }
+  ) {}
 
   get isClusterIdle(): boolean {
-    return this.#busy.size === 0;
+    return this.#idle.size === this.nodeCount;
   }
 
   /** Called after each piece of work. */
@@ -39,14 +36,15 @@ export class Pace {
     this.#workingSinceMs = this.time.nowMs();
   }
 
-  async #follow(node: AskedNode): Promise<void> {
+  /** Asks one of the nodes until the signal fires. */
+  async follow(node: AskedNode): Promise<void> {
     for (let before: number | undefined; !this.signal.aborted;) {
       const now = await requestsOf(node);
       // The count falls when a node restarts.
       const isIdle =
         now !== undefined && before !== undefined && Math.abs(now - before) < FEW_REQUESTS;
-      if (isIdle) this.#busy.delete(node);
-      else this.#busy.add(node);
+      if (isIdle) this.#idle.add(node);
+      else this.#idle.delete(node);
       before = now;
       await this.time.pause(ASK_EVERY_MS, this.signal);
     }

@@ -88,7 +88,7 @@ export interface ScanOptions extends RequestOptions {
   readonly keysOnly?: boolean | undefined;
   /**
    * The most entries that one request fetches, 1 to 10,000. Deleted and expired keys count. Default:
-   * 1,000, and up to 4,000 where there are only such keys.
+   * 1,000; up to 4,000 where there are only such keys, and up to 10,000 from a distant cluster.
    */
   readonly pageSize?: number | undefined;
 }

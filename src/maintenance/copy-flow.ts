@@ -15,14 +15,18 @@ import {
 import type { Pace } from './pace.js';
 
 const MIN_WINDOW = 16;
-/** Maximum number of records that are read at once, because their size is only estimated. */
+/** Maximum number of records that are read here at once, because their size is only estimated. */
 const MAX_READING = 128;
-/** Approximate bound on the bytes in flight. A single record may be larger. */
+/** Approximate bounds on the bytes in flight, near and at any distance. One record may be larger. */
 const MAX_BYTES = 2 * 1024 * 1024;
+const MAX_DISTANT_BYTES = 8 * 1024 * 1024;
 /** With each record, the estimated size shrinks by this factor, unless the record is larger. */
 const FORGETTING = 0.98;
-/** The receiver is overloaded if an answer takes this much longer than the quickest, which is distance. */
-const QUEUED_MS = 100;
+/**
+ * Requests wait behind copies, so copies may queue for no longer than this. Two round trips do not
+ * count as queueing: one is the distance, and a lost packet costs another.
+ */
+const MAX_QUEUED_MS = 100;
 const TIMEOUT_MS = 5_000;
 /** Reasons to refuse one record, which do not mean that the receiver is overloaded. */
 const OF_THE_KEY: ReadonlySet<ErrorCode> = new Set<ErrorCode>(['REFUSED', 'RECORD_CORRUPT']);
@@ -45,8 +49,10 @@ export type CopyEnd = 'taken' | 'absent' | ReplicaFailure;
 export interface CopyFlowOptions<T> {
   readonly clock: Clock;
   readonly pace: Pace;
+  /** This node's own replica. */
+  readonly self: Peer;
   readonly placementVersion: () => number;
-  /** Maximum number of copies in flight, and the maximum while the node serves requests. */
+  /** Maximum number of copies in flight to a near peer, and the same while the node serves requests. */
   readonly maxWindow: number;
   readonly busyWindow: number;
   /** The next key to copy; undefined if there is none now. */
@@ -59,18 +65,18 @@ export interface CopyFlowOptions<T> {
  * Copies records between replicas, many at once.
  *
  * A receiver that is slow, or has just come back, must not be overloaded. So the number of copies
- * in flight follows how it answers (core/load/aimd-window.ts). Each record is read just before it
+ * in flight follows how it answers (core/load/aimd-window.ts), and grows with the distance. Each record is read just before it
  * is sent, so the newest one is copied. It carries the committed horizon of the replica that it
  * comes from.
  */
 export class CopyFlow<T> {
   readonly #window: AimdWindow;
   #reading = 0;
+  #readingHere = 0;
   #sending = 0;
   #sendingBytes = 0;
-  /** Estimated upper bound on the size of recent records. */
-  #recordBytes = 1;
-  #quickestMs = Infinity;
+  /** Estimated upper bound on the size of recent records; 0 until one was read. */
+  #recordBytes = 0;
   #isPaused = false;
   #isStopped = false;
 
@@ -85,7 +91,7 @@ export class CopyFlow<T> {
   /** Forgets what was learnt about the speed of the receiver, because it has reconnected. */
   reset(): void {
     this.#window.reset();
-    this.#quickestMs = Infinity;
+    this.options.pace.forgetDistance();
   }
 
   /** Starts as many copies as allowed. Call it whenever there may be more to copy. */
@@ -94,7 +100,8 @@ export class CopyFlow<T> {
       const next = this.options.next();
       if (next === undefined) return;
       this.#reading += 1;
-      new Copy(this, next).read(this.options.clock.monotonicMs());
+      if (next.from === this.options.self) this.#readingHere += 1;
+      new Copy(this, next, this.options.clock.monotonicMs()).read();
     }
   }
 
@@ -122,6 +129,7 @@ export class CopyFlow<T> {
   /** Only for {@link Copy}. */
   onRead(copy: Copy<T>, answer: ReadAnswer): void {
     this.#reading -= 1;
+    if (copy.from === this.options.self) this.#readingHere -= 1;
     if (this.#isStopped) return;
     if (answer.kind === 'found' && answer.record !== undefined) {
       const bytes = answer.record.length;
@@ -131,21 +139,21 @@ export class CopyFlow<T> {
       copy.send(answer.record, answer.horizon ?? NO_HORIZON, this.options.clock.monotonicMs());
     } else {
       this.options.onEnd(copy, isReplicaFailure(answer) ? answer : 'absent');
-      this.pump();
     }
+    this.pump();
   }
 
   /** Only for {@link Copy}. */
   onApplied(copy: Copy<T>, answer: ApplyAnswer): void {
     this.#sending -= 1;
     this.#sendingBytes -= copy.record.length;
-    const nowMs = this.options.clock.monotonicMs();
-    const tookMs = nowMs - copy.sentAtMs;
-    if (!isReplicaFailure(answer)) this.#quickestMs = Math.min(this.#quickestMs, tookMs);
-    const isSlow = tookMs > this.#quickestMs + QUEUED_MS;
+    const { clock, pace } = this.options;
+    const nowMs = clock.monotonicMs();
+    if (!isReplicaFailure(answer)) pace.answered(copy.begunAtMs);
+    const isQueued = nowMs - copy.begunAtMs - 2 * pace.roundTripMs > MAX_QUEUED_MS;
     const isTrouble = isReplicaFailure(answer) && !OF_THE_KEY.has(answer.code);
-    if (isSlow || isTrouble) this.#window.cut(copy.sentAtMs, nowMs);
-    else this.#window.grow();
+    if (isQueued || isTrouble) this.#window.cut(copy.begunAtMs, nowMs);
+    else this.#window.grow(1 / pace.widening);
     this.options.onEnd(copy, isReplicaFailure(answer) ? answer : 'taken');
     this.pump();
   }
@@ -155,12 +163,14 @@ export class CopyFlow<T> {
   }
 
   #mayBegin(): boolean {
-    if (this.#isStopped || this.#isPaused || this.#reading >= MAX_READING) return false;
+    if (this.#isStopped || this.#isPaused || this.#readingHere >= MAX_READING) return false;
     const { pace, busyWindow } = this.options;
+    const widening = this.#recordBytes === 0 ? 1 : pace.widening;
     const window = pace.busy ? Math.min(busyWindow, this.#window.size) : this.#window.size;
-    if (this.#underWay >= window) return false;
+    if (this.#underWay >= window * widening) return false;
     const bytes = this.#sendingBytes + (this.#reading + 1) * this.#recordBytes;
-    if (bytes > MAX_BYTES && this.#underWay > 0) return false;
+    if (bytes > Math.min(MAX_BYTES * widening, MAX_DISTANT_BYTES) && this.#underWay > 0)
+      return false;
     const rest = pace.rest();
     if (rest !== undefined) void this.pause(rest);
     return rest === undefined;
@@ -181,13 +191,15 @@ export class Copy<T> implements ReadCall, ApplyCall {
   /** Empty until the record has been read. */
   record: Uint8Array = NO_BYTES;
   horizon: Uint8Array = NO_HORIZON;
-  sentAtMs = 0;
+  deadlineMs: number;
 
   constructor(
     private readonly flow: CopyFlow<T>,
     /** What to return from `next` to try the copy again. */
     readonly again: KeyToCopy<T>,
+    readonly begunAtMs: number,
   ) {
+    this.deadlineMs = begunAtMs + TIMEOUT_MS;
     this.of = again.of;
     this.key = again.key;
     this.keyHash = again.keyHash;
@@ -198,24 +210,19 @@ export class Copy<T> implements ReadCall, ApplyCall {
     return this.again.from;
   }
 
-  get deadlineMs(): number {
-    return this.sentAtMs + TIMEOUT_MS;
-  }
-
   /** The replica that answered last. */
   get answeredBy(): Peer {
     return this.record.length === 0 ? this.again.from : this.again.to;
   }
 
-  read(nowMs: number): void {
-    this.sentAtMs = nowMs;
+  read(): void {
     this.again.from.read(this, 0, 'record');
   }
 
   send(record: Uint8Array, horizon: Uint8Array, nowMs: number): void {
     this.record = record;
     this.horizon = horizon;
-    this.sentAtMs = nowMs;
+    this.deadlineMs = nowMs + TIMEOUT_MS;
     this.again.to.apply(this, 0);
   }
 

@@ -1,56 +1,80 @@
+import { SLICE_MS, wideningAt } from '../core/load/distance.js';
 import type { Clock } from '../io/ports/clock.js';
 import { sleep, type Timers } from '../io/ports/timers.js';
 
-/** How long work goes on before it rests, so that requests need not wait long behind it. */
-const SLICE_MS = 10;
-/** Longest rest, even after a long piece of work on a slow disk or with a distant peer. */
+/** Longest rest, even after a long piece of work on a slow disk. */
 const MAX_REST_MS = 500;
 
-/** Slows background work down while the node serves requests. Otherwise it runs at full speed. */
+/**
+ * Slows background work with one peer down while the node serves requests. Otherwise it runs at
+ * full speed. The quickest answer of the peer counts as distance, which is neither work nor overload.
+ */
 export class Pace {
-  readonly #busy: () => boolean;
-  #workingSinceMs: number;
+  #quickestMs: number | undefined;
+  /** Work since the last rest, counted up to the second time. */
+  #workedMs = 0;
+  #countedAtMs: number;
   #rest: Promise<void> | undefined;
 
   /**
-   * `busy`: whether the node has client requests to serve. `restShare`: length of a rest, as a
+   * `isBusy`: whether the node has client requests to serve. `restShare`: length of a rest, as a
    * multiple of the work before it.
    */
   constructor(
     private readonly clock: Clock,
     private readonly timers: Timers,
-    busy: () => boolean,
+    private readonly isBusy: () => boolean,
     private readonly restShare: number,
   ) {
-    this.#busy = busy;
-    this.#workingSinceMs = clock.monotonicMs();
+    this.#countedAtMs = clock.monotonicMs();
   }
 
   get busy(): boolean {
-    return this.#busy();
+    return this.isBusy();
+  }
+
+  /** 0 until the peer has answered. */
+  get roundTripMs(): number {
+    return this.#quickestMs ?? 0;
+  }
+
+  /** By how much windows and pages must grow at this distance. */
+  get widening(): number {
+    return wideningAt(this.roundTripMs);
+  }
+
+  /** The peer has carried out a call that was sent at this time. */
+  answered(sentAtMs: number): void {
+    this.#quickestMs = Math.min(this.#quickestMs ?? Infinity, this.clock.monotonicMs() - sentAtMs);
+  }
+
+  forgetDistance(): void {
+    this.#quickestMs = undefined;
   }
 
   /** Work starts after a time without any. */
   begin(): void {
-    if (this.#rest === undefined) this.#workingSinceMs = this.clock.monotonicMs();
+    if (this.#rest === undefined) this.#countedAtMs = this.clock.monotonicMs();
   }
 
   /** Undefined if work may go on. Otherwise wait for the promise before the next piece. */
   rest(): Promise<void> | undefined {
     if (this.#rest !== undefined) return this.#rest;
-    const workedMs = this.clock.monotonicMs() - this.#workingSinceMs;
-    if (workedMs < SLICE_MS) return undefined;
-    if (!this.#busy()) {
-      this.#workingSinceMs += workedMs;
-      return undefined;
-    }
-    this.#rest = this.#restFor(Math.min(workedMs * this.restShare, MAX_REST_MS));
+    const nowMs = this.clock.monotonicMs();
+    const stepMs = nowMs - this.#countedAtMs;
+    this.#countedAtMs = nowMs;
+    // A long step has waited for the peer.
+    this.#workedMs += stepMs < SLICE_MS ? stepMs : Math.max(stepMs - this.roundTripMs, 0);
+    if (this.#workedMs < SLICE_MS) return undefined;
+    const restMs = Math.min(this.#workedMs * this.restShare, MAX_REST_MS);
+    this.#workedMs = 0;
+    if (this.busy) this.#rest = this.#restFor(restMs);
     return this.#rest;
   }
 
   async #restFor(restMs: number): Promise<void> {
     await sleep(this.timers, restMs);
     this.#rest = undefined;
-    this.#workingSinceMs = this.clock.monotonicMs();
+    this.#countedAtMs = this.clock.monotonicMs();
   }
 }

@@ -21,7 +21,8 @@ test('a backup rests as long as it has worked, unless all nodes are known to be 
     const ended = new AbortController();
     let other = serving('put', 0);
     const nodes = [serving('backup', 100), { status: () => other.status() }];
-    const pace = new Pace(nodes, connection, ended.signal);
+    const pace = new Pace(nodes.length, connection, ended.signal);
+    for (const node of nodes) void pace.follow(node);
     const restBeside = async (node: AskedNode): Promise<number> => {
       other = node;
       await stage.sleep(2_500);

@@ -244,15 +244,18 @@ describe('an exchange', () => {
     expect(large.mostReadsAtOnce).toBeLessThanOrEqual(16);
   });
 
-  test('compares many partitions at once, so that a distant peer costs only a few round trips', async () => {
+  test.each([
+    [false, 10],
+    [true, 60],
+  ])('costs few round trips with a distant peer; busy: %s', async (busy, roundTrips) => {
     const three = await ThreeReplicas.open();
     await three.hold(1, many(1_000));
     const peer = three.far(1);
-    peer.delayMs = 50;
-    const { durationMs, differences } = await three.exchange(0, peer);
+    peer.delayMs = 60;
+    const { durationMs, differences } = await three.exchange(0, peer, { busy: () => busy });
     expect(differences.length).toBeGreaterThan(240);
-    // One after another, 250 partitions would take four round trips of 100 ms each: 100 s.
-    expect(durationMs).toBeLessThan(20_000);
+    // One after another, 250 partitions would take four round trips each.
+    expect(durationMs / 120).toBeLessThan(roundTrips);
   });
 
   test('slows down while the node serves requests', async () => {

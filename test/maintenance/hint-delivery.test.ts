@@ -294,14 +294,15 @@ describe('the pace', () => {
     expect(target.most).toBeLessThanOrEqual(512);
   });
 
-  test('grows as well if the target is far away', async () => {
+  test.each([false, true])('grows with the distance of the target; busy: %s', async (busy) => {
     const world = await worldOn(memoryStoreOpener());
     const { target, time, replica } = world;
-    target.delayMs = () => 300;
-    await miss(world, 2_000);
+    target.delayMs = () => 120;
+    world.busy = busy;
+    await miss(world, 10_000);
     connect(world);
-    await time.until(() => replica.hints.hinted === 0, 20_000);
-    expect(target.most).toBeGreaterThan(100);
+    await time.until(() => replica.hints.hinted === 0, 12 * 120);
+    expect(target.most).toBeGreaterThan(2_000);
   });
 
   test('stays at the minimum if the target answers more slowly than it can', async () => {

@@ -48,11 +48,11 @@ async function world() {
 describe('a coordinator that does not store a key', () => {
   test('asks a replica that does to keep the hints, many at once', async () => {
     const { replica, time, holders, asked } = await world();
-    for (let i = 0; i < 100; i++) holders.keepHint('n1', 'n2', bytes(`key ${i}`));
+    for (let i = 0; i < 1_000; i++) holders.keepHint('n1', 'n2', bytes(`key ${i}`));
     holders.keepHint('n1', 'n3', bytes('other'));
     await time.advance(100);
     expect(replica.hints.status().hinted).toEqual([
-      { nodeId: 'n2', keys: 100 },
+      { nodeId: 'n2', keys: 1_000 },
       { nodeId: 'n3', keys: 1 },
     ]);
     expect(asked()).toBe(2);

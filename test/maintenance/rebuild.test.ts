@@ -71,7 +71,7 @@ describe('a rebuild', () => {
       const { clock, timers } = three.time;
       const far = three.far(1);
       const slow = wrapPeer(far, {
-        ask: (...call) => sleep(timers, 20).then(() => far.ask(...call)),
+        ask: (...call) => sleep(timers, call[0] === 'keys' ? 20 : 0).then(() => far.ask(...call)),
       });
       const beganMs = clock.monotonicMs();
       const resumed = rebuildOf(three, new Pace(clock, timers, () => isBusy, 6));

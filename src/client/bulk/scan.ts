@@ -1,5 +1,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
+import { MAX_SCAN_LIMIT } from '../../core/limits.js';
+import { wideningAt } from '../../core/load/distance.js';
 import { hash32 } from '../../core/records/hash.js';
 import {
   decodeRecord,
@@ -62,9 +64,11 @@ export async function* scanRecords(
   const own = new AbortController();
   if (callers?.aborted === true) own.abort(callers.reason);
   else if (callers !== undefined) abortWith(callers, own);
+  // One node gets all pages while it is well. TCP would start slowly again on a link that has paused.
+  const pages = { plan, key: range.gte, keyHash: connection.anyHash(), signal: own.signal };
   const ask = (size: number, token: Uint8Array): Promise<Page> => {
     const trace = connection.tracing?.begin('scan', plan.level);
-    const page = fetchPage(connection, range, plan, size, token, own.signal, trace);
+    const page = fetchPage(connection, range, pages, size, token, trace);
     if (trace)
       page.then(
         () => trace.end(),
@@ -84,7 +88,7 @@ export async function* scanRecords(
       left -= records.length;
       more = token.length > 0 && left > 0;
       if (more) {
-        size = nextSize(range, size, records.length, left);
+        size = nextSize(range.pageSize, pageSizeFor(connection), size, records.length, left);
         next = ask(size, token);
         // A failure is thrown when this page is awaited. Without a handler it would end the process
         // before that.
@@ -104,11 +108,23 @@ export async function* scanRecords(
  * and expired keys against that number, so asking only for the `left` that are missing could take a
  * round trip for each such key. After a short page, ask for what would have held twice as many.
  */
-function nextSize({ pageSize }: ScanRange, asked: number, found: number, left: number): number {
-  if (found === 0)
-    return pageSize ?? Math.min(Math.max(2 * asked, DEFAULT_PAGE_SIZE), GROWN_PAGE_SIZE);
+function nextSize(
+  given: number | undefined,
+  usual: number,
+  asked: number,
+  found: number,
+  left: number,
+): number {
+  if (found === 0) return given ?? Math.max(Math.min(2 * asked, GROWN_PAGE_SIZE), usual);
   const wanted = found < asked ? Math.ceil((2 * left * asked) / found) : left;
-  return Math.min(wanted, pageSize ?? DEFAULT_PAGE_SIZE);
+  return Math.min(wanted, given ?? usual);
+}
+
+/** Pages grow with the distance. A page needs a majority, so that of the middle node counts. */
+export function pageSizeFor({ map }: Connection): number {
+  const distances = map.nodes.filter(({ open }) => open).map(({ distanceMs }) => distanceMs);
+  const middleMs = distances.sort((a, b) => a - b)[distances.length >> 1] ?? 0;
+  return Math.min(DEFAULT_PAGE_SIZE * wideningAt(middleMs), MAX_SCAN_LIMIT);
 }
 
 /** Pages of two clusters would add up to keys that neither of them had. */
@@ -121,15 +137,13 @@ function checkSameCluster(connection: Connection, identity: string): void {
 async function fetchPage(
   connection: Connection,
   { gte, lt, reverse, keysOnly }: ScanRange,
-  plan: Plan,
+  retries: Parameters<typeof retryPage>[1] & { readonly plan: Plan },
   limit: number,
   token: Uint8Array,
-  signal: AbortSignal,
   trace: OperationTrace | undefined,
 ): Promise<Page> {
-  const { level, zone } = plan;
+  const { level, zone } = retries.plan;
   const scan = { kind: 'scan', gte, lt, reverse, keysOnly, limit, token, level, zone } as const;
-  const retries = { plan, key: gte, keyHash: connection.anyHash(), signal };
   const page = await retryPage<Page>(connection, retries, async ({ link }, timeoutMs, unwanted) => {
     const request: NodeScan = { ...scan, timeoutMs, traceparent: NO_BYTES };
     const answer = await link.page(trace?.attempt(link, request) ?? request, unwanted);

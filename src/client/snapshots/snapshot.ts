@@ -6,6 +6,7 @@ import { decodeRecord, isIntact } from '../../core/records/record.js';
 import { isAfter, momentMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/moment.js';
 import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
 import { nextTurn, type CancelTimer } from '../../io/ports/timers.js';
+import { pageSizeFor } from '../bulk/scan.js';
 import type { Entry } from '../options.js';
 import { entryOf, keyEntryOf } from '../requests/entry.js';
 import { retryPage } from '../requests/page-attempts.js';
@@ -17,7 +18,8 @@ export interface SnapshotOptions {
   readonly timeoutMs: number;
   /** How long a call is retried. */
   readonly giveUpMs: number;
-  readonly pageSize: number;
+  /** Default: as for a scan. */
+  readonly pageSize?: number;
   readonly signal?: AbortSignal | undefined;
   /** Whether the next page is fetched while the caller works on this one. Default: always. */
   readonly mayReadAhead?: () => boolean;
@@ -146,7 +148,13 @@ function senderOn(connection: Connection) {
   };
   return (
     call: Pick<NodeSnapshot, 'step' | 'momentMs' | 'valuesAfterMs'>,
-    { timeoutMs, giveUpMs, pageSize: limit, signal, onTrouble }: SnapshotOptions,
+    {
+      timeoutMs,
+      giveUpMs,
+      pageSize: limit = pageSizeFor(connection),
+      signal,
+      onTrouble,
+    }: SnapshotOptions,
     range: Record<keyof typeof ALL_KEYS, Uint8Array> = ALL_KEYS,
   ): Promise<NodePage> => {
     const plan = { zone: '', timeoutMs: giveUpMs };

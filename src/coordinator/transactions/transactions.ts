@@ -139,11 +139,12 @@ export class Transactions implements Intents {
   waitFor(intent: Intent, waiter: Waiter, scope: Scope): Promise<Decision> {
     const { own, sinceMs, commitMs = INTENT_WAIT_MS } = waiter;
     const nowMs = this.context.clock.monotonicMs();
-    let untilMs = sinceMs + INTENT_WAIT_MS;
+    const waitMs = Math.max(INTENT_WAIT_MS, commitMs);
+    let untilMs = sinceMs + waitMs;
     if (own !== undefined) {
       const order =
         own.sinceMs - intent.sinceMs || Buffer.compare(own.decisionKey, intent.decisionKey);
-      untilMs = nowMs + (order < 0 ? 0 : Math.max(INTENT_WAIT_MS, commitMs));
+      untilMs = nowMs + (order < 0 ? 0 : waitMs);
     }
     return this.decisions
       .waitFor(intent.decisionKey, untilMs, nowMs + commitMs, scope)

@@ -12,6 +12,8 @@ import type { Context } from '../context.js';
 
 /** A waiter has so long to use its turn. It may have died, so the next one gets a turn then. */
 const TURN_MS = 100;
+/** A waiter that is passed and comes back was only far away. The time then doubles, up to this. */
+const MAX_TURN_MS = 1_600;
 /** An empty queue is kept for so long, because it knows the state of the lock. */
 const KEEP_MS = 1_000;
 const MAX_QUEUES = 20_000;
@@ -85,6 +87,10 @@ class LockQueue {
   #changed = ZERO_VERSION;
   #hasRecord = false;
   #nextTurnAtMs = -Infinity;
+  #turnMs = TURN_MS;
+  /** The ticket whose turn has not changed the lock yet, and the last one that was passed so. */
+  #inTurn: Uint8Array | undefined;
+  #passed: Uint8Array | undefined;
   #cancelTimer: CancelTimer | undefined;
 
   constructor(
@@ -94,6 +100,8 @@ class LockQueue {
   ) {}
 
   wait(ticket: Uint8Array, waitMs: number, signal?: CallSignal): Promise<Turn | undefined> {
+    if (this.#passed !== undefined && Buffer.compare(ticket, this.#passed) === 0)
+      this.#turnMs = Math.min(2 * this.#turnMs, MAX_TURN_MS);
     return new Promise((resolve, reject) => {
       const waiters = this.#waiters;
       const end: Waiter['end'] = (result) => {
@@ -124,6 +132,7 @@ class LockQueue {
     if (compareVersions(changed, this.#changed) === 0 && hasRecord === this.#hasRecord) return;
     this.#changed = changed;
     this.#hasRecord = hasRecord;
+    this.#inTurn = undefined;
     this.#nextTurnAtMs = this.time.clock.monotonicMs() + ttlOfLock(decodeRecord(record)?.value);
     if (this.#waiters.length > 0) this.#advance();
   }
@@ -139,7 +148,9 @@ class LockQueue {
     const nowMs = clock.monotonicMs();
     const first = this.#waiters[0];
     if (first !== undefined && nowMs >= this.#nextTurnAtMs) {
-      this.#nextTurnAtMs = nowMs + TURN_MS;
+      this.#nextTurnAtMs = nowMs + this.#turnMs;
+      this.#passed = this.#inTurn;
+      this.#inTurn = first.ticket;
       const othersWait = this.#waiters.length > 1;
       first.end({ isPassed: this.#hasRecord, hasWaited: first.hasWaited, othersWait });
     }

@@ -25,10 +25,10 @@ export class AimdWindow {
     return Math.floor(this.#size);
   }
 
-  /** An answer arrived in time. */
-  grow(): void {
+  /** An answer arrived in time. `share`: how much of one place in the window its call had. */
+  grow(share = 1): void {
     const step = this.#isNew ? 1 : this.min / this.#size;
-    this.#size = Math.min(this.max, this.#size + step);
+    this.#size = Math.min(this.max, this.#size + share * step);
   }
 
   /**

@@ -14,10 +14,9 @@ import { differingPartitions, differingSegments, type DifferingPartitions } from
 import type { BufferPosition } from '../../core/watch/resume-token.js';
 import { forEachAtOnce } from '../loop.js';
 
-/**
- * Partitions whose hash trees are compared at the same time. Each takes a few round trips and
- * little work.
- */
+// These numbers are for a near peer, and grow with the distance (core/load/distance.ts).
+
+/** Partitions whose hash trees are compared at the same time. Each takes little work. */
 const LOOKS_AT_ONCE = 32;
 /**
  * Partitions whose keys are compared at the same time. Each needs memory for two lists of up to
@@ -72,7 +71,7 @@ export async function compareReplicas(
   if (segments.size > 0 && options.settleMs > 0) await settle(dialogue, first, segments, options);
   if (dialogue.over) return;
   options.onPartitions(segments.size);
-  const atOnce = dialogue.busy ? BUSY_PARTITIONS_AT_ONCE : PARTITIONS_AT_ONCE;
+  const atOnce = partitionsAtOnce(dialogue, segments);
   await forEachAtOnce([...segments], atOnce, async ([partition, differing]) => {
     await compareSegments(dialogue, partition, differing, options);
     if (!dialogue.over) options.onDone(partition);
@@ -82,6 +81,14 @@ export async function compareReplicas(
 /** The segments that differ, by partition, in order. */
 type DifferingSegments = Map<number, readonly number[]>;
 
+/** Memory bounds the lists in flight. Distance adds to them only as far as they are short. */
+function partitionsAtOnce({ pace }: Dialogue, segments: DifferingSegments): number {
+  const longest = Math.max(...[...segments.values()].map(({ length }) => length));
+  const fitting = PARTITIONS_AT_ONCE * Math.max(SEGMENTS_AT_ONCE / longest, 1);
+  const wanted = (pace.busy ? BUSY_PARTITIONS_AT_ONCE : PARTITIONS_AT_ONCE) * pace.widening;
+  return Math.min(wanted, fitting);
+}
+
 /** Leaves out partitions that no longer differ. */
 async function segmentsOf(
   dialogue: Dialogue,
@@ -89,7 +96,7 @@ async function segmentsOf(
   { exact }: ComparisonOptions,
 ): Promise<DifferingSegments> {
   const found: DifferingSegments = new Map();
-  await forEachAtOnce(partitions, LOOKS_AT_ONCE, async (partition) => {
+  await forEachAtOnce(partitions, LOOKS_AT_ONCE * dialogue.pace.widening, async (partition) => {
     const segments = await differingSegments(dialogue, partition, exact);
     if (segments !== undefined && segments.length > 0) found.set(partition, segments);
   });
@@ -133,9 +140,9 @@ async function compareSegments(
   segments: readonly number[],
   { onDifferences, onUnreadable }: ComparisonOptions,
 ): Promise<void> {
-  const { from } = dialogue;
+  const { from, pace } = dialogue;
   for (let at = 0; at < segments.length;) {
-    const asked = segments.slice(at, at + SEGMENTS_AT_ONCE);
+    const asked = segments.slice(at, at + SEGMENTS_AT_ONCE * (pace.busy ? 1 : pace.widening));
     const both = await dialogue.listBoth({ from, partition, segments: asked });
     if (both === undefined) return;
     if ('nodeId' in both) {
@@ -143,11 +150,8 @@ async function compareSegments(
       return;
     }
     const { own, theirs } = both;
-    for (const [reply, { nodeId }] of [
-      [own, dialogue.self] as const,
-      [theirs, dialogue.peer] as const,
-    ]) {
-      if (isSound(reply, asked.length)) continue;
+    if (!isSound(own, asked.length) || !isSound(theirs, asked.length)) {
+      const { nodeId } = isSound(own, asked.length) ? dialogue.peer : dialogue.self;
       dialogue.finish({
         end: 'failed',
         reason: `${nodeId}: sent a list of keys that is malformed`,

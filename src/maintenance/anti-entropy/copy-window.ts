@@ -5,7 +5,7 @@ import type { KeyDifference } from './key-difference.js';
 import type { Pace } from '../pace.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
-/** Maximum number of copies in flight. */
+/** Maximum number of copies in flight with a near peer. */
 const MAX_WINDOW = 256;
 /** The same while the node serves requests. */
 const BUSY_WINDOW = 4;
@@ -58,10 +58,11 @@ export class CopyWindow {
   #isStopped = false;
 
   constructor(private readonly options: CopyWindowOptions) {
-    const { clock, pace, placementVersion } = options;
+    const { clock, pace, self, placementVersion } = options;
     this.#flow = new CopyFlow({
       clock,
       pace,
+      self,
       placementVersion: () => placementVersion,
       maxWindow: MAX_WINDOW,
       busyWindow: BUSY_WINDOW,

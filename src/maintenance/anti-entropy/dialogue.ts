@@ -75,6 +75,7 @@ export class Dialogue {
   readonly takes: boolean;
   readonly self: Peer;
   readonly peer: Peer;
+  readonly pace: Pace;
   /** The id of the replica that has failed. */
   failed: string | undefined;
   #end: Ending | undefined;
@@ -89,16 +90,12 @@ export class Dialogue {
     this.takes = options.takes ?? false;
     this.self = options.self;
     this.peer = options.peer;
+    this.pace = options.pace;
     const leftMs = deadlineMs - clock.monotonicMs();
     this.#cancelDeadline = timers.after(leftMs, () => this.finish({ end: 'late', reason: LATE }));
     if (leftMs <= 0) this.finish({ end: 'late', reason: LATE });
     signal?.addEventListener('abort', this.#onAbort);
     if (signal?.aborted === true) this.#onAbort();
-  }
-
-  /** Whether the node has client requests to serve. */
-  get busy(): boolean {
-    return this.options.pace.busy;
   }
 
   get over(): boolean {
@@ -214,15 +211,16 @@ export class Dialogue {
     kind: K,
     request: RpcBody<K>,
   ): Promise<RpcReply<K> | ReplicaFailure | undefined> {
-    const rest = this.options.pace.rest();
+    const rest = this.pace.rest();
     if (rest !== undefined) await this.#untilOver(rest);
     if (this.over) return undefined;
     const { clock, timeoutMs = Infinity } = this.options;
     const usualMs = kind === 'keys' ? KEYS_TIMEOUT_MS : DIGESTS_TIMEOUT_MS;
-    const untilMs = clock.monotonicMs() + Math.min(usualMs, timeoutMs);
-    const deadlineMs = Math.min(this.options.deadlineMs, untilMs);
+    const sentAtMs = clock.monotonicMs();
+    const deadlineMs = Math.min(this.options.deadlineMs, sentAtMs + Math.min(usualMs, timeoutMs));
     const named = { ...request, placementVersion: this.options.placementVersion } as RpcRequest<K>;
     const reply = await this.#untilOver(whom.ask(kind, named, deadlineMs));
+    if (whom === this.peer && reply?.kind === 'reply') this.pace.answered(sentAtMs);
     return this.over ? undefined : reply;
   }
 

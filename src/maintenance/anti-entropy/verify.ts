@@ -1,10 +1,6 @@
 import { latin1Of } from '../../core/bytes.js';
 import { hash32 } from '../../core/records/hash.js';
-import {
-  addPartition,
-  emptyPartitionSet,
-  type PartitionSet,
-} from '../../core/cluster/partition-set.js';
+import { partitionSetOf } from '../../core/cluster/partition-set.js';
 import { PARTITIONS, partitionOf, type Placement } from '../../core/cluster/placement.js';
 import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
 import { sleep } from '../../io/ports/timers.js';
@@ -94,8 +90,7 @@ export function verify(ports: VerifyPorts, options: VerifyOptions): Promise<Veri
 interface Pair {
   readonly base: Peer;
   readonly other: Peer;
-  readonly partitions: PartitionSet;
-  readonly numbers: number[];
+  readonly partitions: number[];
 }
 
 class Verification {
@@ -156,14 +151,15 @@ class Verification {
     const again = new Set<number>();
     for (const [done, pair] of pairs.entries()) {
       this.#tell(pairs.length, done);
-      const { base, other, numbers } = pair;
+      const { base, other, partitions } = pair;
       const reason = this.#isSilent(base, other) ? undefined : await this.#compare(pair);
       const silent = [base, other].filter((peer) => this.#isSilent(peer));
       for (const { nodeId } of silent) {
-        this.#giveUp(nodeId, numbers, this.#silent.get(nodeId) as string);
+        this.#giveUp(nodeId, partitions, this.#silent.get(nodeId) as string);
       }
-      if (reason !== undefined && silent.length === 0) this.#giveUp(other.nodeId, numbers, reason);
-      if (silent.includes(base)) for (const partition of numbers) again.add(partition);
+      if (reason !== undefined && silent.length === 0)
+        this.#giveUp(other.nodeId, partitions, reason);
+      if (silent.includes(base)) for (const partition of partitions) again.add(partition);
     }
     this.#tell(pairs.length, pairs.length);
     return [...again];
@@ -190,16 +186,15 @@ class Verification {
           absent.set(nodeId, [...(absent.get(nodeId) ?? []), partition]);
         } else if (base?.peer !== undefined && peer !== base.peer) {
           const name = `${base.nodeId} ${nodeId}`;
-          const pair = pairs.get(name) ?? newPair(base.peer, peer);
+          const pair = pairs.get(name) ?? { base: base.peer, other: peer, partitions: [] };
           pairs.set(name, pair);
-          addPartition(pair.partitions, partition);
-          pair.numbers.push(partition);
+          pair.partitions.push(partition);
         }
       }
     }
-    for (const [nodeId, numbers] of absent) {
+    for (const [nodeId, missed] of absent) {
       const reason = this.ports.peerOf(nodeId)?.unavailable?.message ?? 'not connected';
-      this.#giveUp(nodeId, numbers, reason);
+      this.#giveUp(nodeId, missed, reason);
     }
     return [...pairs.values()];
   }
@@ -233,7 +228,7 @@ class Verification {
         signal: this.signal,
         timeoutMs: this.#timeoutMs,
       });
-      await compareReplicas(dialogue, partitions, {
+      await compareReplicas(dialogue, partitionSetOf(partitions), {
         exact: true,
         settleMs: 0,
         onPartitions: () => {},
@@ -312,8 +307,4 @@ class Verification {
   #tell(comparisons: number, done: number): void {
     this.options.onProgress?.({ comparisons, done, suspects: this.#suspects.size });
   }
-}
-
-function newPair(base: Peer, other: Peer): Pair {
-  return { base, other, partitions: emptyPartitionSet(), numbers: [] };
 }

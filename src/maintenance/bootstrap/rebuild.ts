@@ -1,5 +1,6 @@
 import { NO_BYTES, latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
+import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import {
   HORIZON_STATE_BYTES,
   isAtOrBelow,
@@ -36,7 +37,7 @@ import { StoreError } from '../../io/ports/store.js';
 import { nextTurn, sleep } from '../../io/ports/timers.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import type { Blocked } from '../loop.js';
-import type { Pace } from '../pace.js';
+import { Pace } from '../pace.js';
 import { exchange, type PartitionDifference } from '../anti-entropy/exchange.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
 import { CoveredIntents } from './covered-intents.js';
@@ -50,11 +51,13 @@ import { hash32 } from '../../core/records/hash.js';
  */
 const PAGE_ENTRIES = 4_096;
 const PAGE_BYTES = 1024 * 1024;
+/** Pages grow with the distance, but must fit a frame. */
+const MAX_PAGE_BYTES = 3 * 1024 * 1024;
 /** Requests wait while a page is read and sent. Beside them, pages have this share of the size. */
 const BUSY_PAGE_SHARE = 1 / 4;
 /**
- * Pages applied at the same time. Together their records fill the group commits, and still fit the
- * queue.
+ * Pages applied at the same time, unless distance has made them larger. Together their records
+ * fill the group commits, and still fit the queue.
  */
 const PAGES_AT_ONCE = 3;
 const CALL_TIMEOUT_MS = 10_000;
@@ -118,12 +121,14 @@ export class Rebuild {
   /** By partition and key. There are few, unless much was deleted after the folder was saved. */
   readonly #localOnly: (Map<string, LocalRecord> | undefined)[] = [];
   readonly #covered: CoveredIntents;
+  readonly #pace: Pace;
 
   constructor(
     private readonly ports: RebuildPorts,
     private readonly signal: AbortSignal,
   ) {
     this.#covered = new CoveredIntents(ports);
+    this.#pace = ports.part?.pace ?? new Pace(ports.clock, ports.timers, () => false, 0);
     this.#begun = ports.part?.begun;
     ports.horizons.setAside(ports.part?.partitions);
     ports.promises.setAside(ports.part?.partitions);
@@ -138,6 +143,7 @@ export class Rebuild {
   async from(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
     const begun = (this.#begun ??= await this.#partitionsWithData());
     if (begun === undefined) return { blocked: 'the data folder of this node cannot be read' };
+    this.#pace.forgetDistance();
     // Promises must be read before records. A promise that ends in between is followed by a
     // record, which is then read.
     const noPromises = await this.#readPromises(source, partitions);
@@ -226,11 +232,12 @@ export class Rebuild {
   async #readPromises(source: Peer, partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
     let after: Uint8Array | undefined = NO_BYTES;
     while (after !== undefined) {
-      const deadlineMs = this.ports.clock.monotonicMs() + CALL_TIMEOUT_MS;
+      const sentAtMs = this.ports.clock.monotonicMs();
       const placementVersion = this.ports.placementVersion();
       const request: RpcRequest<'promises'> = { partitions, after, placementVersion };
-      const reply = await source.ask('promises', request, deadlineMs);
+      const reply = await source.ask('promises', request, sentAtMs + CALL_TIMEOUT_MS);
       if (isReplicaFailure(reply)) return reply;
+      this.#pace.answered(sentAtMs);
       for (const [i, ballot] of reply.ballots.entries()) {
         const key = Uint8Array.from(reply.keys[i] as Uint8Array);
         this.#promises.push({ key, ballot: Uint8Array.from(ballot) });
@@ -374,15 +381,16 @@ export class Rebuild {
       if (isReplicaFailure(page)) return page;
       // Records that the source can't read are reported by the comparison.
       const scannedTo: Uint8Array | undefined = page.scannedTo;
-      const rest = this.ports.part?.pace?.rest();
+      const rest = this.#pace.rest();
       if (rest !== undefined) await rest;
       const next: Uint8Array = scannedTo === undefined ? copying.next : keyAfter(scannedTo);
       coming = scannedTo === undefined || this.signal.aborted ? undefined : ask(next);
       // Lets the request leave first, so that the source reads while this page is checked.
       await nextTurn(this.ports.timers);
-      underWay.push({ applied: this.#applyAll(page.entries), next });
-      const failure = underWay.length < PAGES_AT_ONCE ? undefined : await settleFirst();
+      const isFull = underWay.length >= PAGES_AT_ONCE / this.#pace.widening;
+      const failure = isFull ? await settleFirst() : undefined;
       if (failure !== undefined) return failure;
+      underWay.push({ applied: this.#applyAll(page.entries), next });
     }
     while (underWay.length > 0) {
       const failure = await settleFirst();
@@ -398,15 +406,15 @@ export class Rebuild {
     partitions: PartitionSet,
     limit: number,
   ): Promise<ReplicaPage | ReplicaFailure> {
-    const { clock, placementVersion, part } = this.ports;
-    const share = part?.pace?.busy === true ? BUSY_PAGE_SHARE : 1;
+    const { clock, placementVersion } = this.ports;
+    const share = (this.#pace.busy ? BUSY_PAGE_SHARE : 1) * this.#pace.widening;
     return from.scan(
       {
         gte,
         lt: NO_BYTES,
         reverse: false,
-        limit: Math.ceil(limit * share),
-        maxBytes: PAGE_BYTES * share,
+        limit: Math.min(Math.ceil(limit * share), MAX_SCAN_LIMIT),
+        maxBytes: Math.min(PAGE_BYTES * share, MAX_PAGE_BYTES),
         partitions,
         whole: partitions,
         asDigest: false,

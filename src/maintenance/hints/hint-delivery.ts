@@ -11,9 +11,7 @@ import { Pace } from '../pace.js';
 
 /** How often hints are tried again that could not be delivered. */
 const POLL_MS = 500;
-/**
- * Maximum number of records in flight to one target, and the same while this node serves requests.
- */
+/** Maximum number of records in flight to a near target, and the same beside requests. */
 const MAX_WINDOW = 512;
 const BUSY_WINDOW = 256;
 /**
@@ -107,6 +105,7 @@ class TargetDelivery {
     this.#flow = new CopyFlow({
       clock,
       pace: this.#pace,
+      self: options.holder,
       placementVersion,
       maxWindow: MAX_WINDOW,
       busyWindow: BUSY_WINDOW,

@@ -8,7 +8,8 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Keys wait this long, so that several for the same holder and target can be sent together. */
 const BATCH_MS = 10;
-const KEYS_AT_ONCE = 256;
+/** One request is under way at a time, so it takes all that has come within a round trip, up to this. */
+const BYTES_AT_ONCE = 1024 * 1024;
 const TIMEOUT_MS = 5_000;
 /** Bound on all keys that are waiting or being sent. */
 const MAX_KEYS = 10_000;
@@ -73,7 +74,9 @@ export class HintHolders {
 
   async #tell(batch: HintsFor): Promise<void> {
     while (batch.keys.length > 0 && !this.#isStopped) {
-      const keys = batch.keys.splice(0, KEYS_AT_ONCE);
+      let bytes = 0;
+      const end = batch.keys.findIndex(({ length }) => (bytes += length) > BYTES_AT_ONCE);
+      const keys = batch.keys.splice(0, end === -1 ? Infinity : end);
       const wasTold = await this.#ask(batch, keys);
       this.#keys -= keys.length;
       if (!wasTold) this.#dropped += keys.length;
