@@ -1,4 +1,6 @@
-import { createServer, type Server, type ServerResponse } from 'node:http';
+import { once } from 'node:events';
+import { createServer, type ServerResponse } from 'node:http';
+import { listenOptions } from '../../src/wire/server/listen.js';
 import { NODE_STATES, type NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { metric, PROMETHEUS_TEXT, prometheusText, type Metric } from './prometheus-text.js';
 import { loadMetrics } from './load-metrics.js';
@@ -40,7 +42,9 @@ export async function serveMetrics(
         response.writeHead(404).end('There are /metrics, /health/live and /health/ready.\n');
     }
   });
-  await listening(server, port, host.replace(/^\[|\]$/g, ''));
+  await once(server.listen(listenOptions(host.replace(/^\[|\]$/g, ''), port)), 'listening');
+  // Accepting fails while file handles are used up, which must not end the node.
+  server.on('error', () => {});
   const address = server.address();
   return {
     port: typeof address === 'object' && address !== null ? address.port : port,
@@ -79,12 +83,6 @@ async function answer(
   } catch (error) {
     response.writeHead(500).end(`${String(error)}\n`);
   }
-}
-
-function listening(server: Server, port: number, host: string): Promise<void> {
-  return new Promise((resolve, reject) => {
-    server.once('error', reject).listen({ port, host, exclusive: true }, () => resolve());
-  });
 }
 
 /** Units are seconds and bytes, as Prometheus recommends. */

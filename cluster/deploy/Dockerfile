@@ -9,8 +9,9 @@ COPY --from=build /opt/quorate /opt/quorate
 RUN install -d -o node -g node /var/lib/quorate
 ENV PATH=/opt/quorate/bin:$PATH
 ENV QUORATE_DATA=/var/lib/quorate/data
-ENV QUORATE_LISTEN=0.0.0.0:7101
-ENV QUORATE_METRICS_PORT=0.0.0.0:9101
+# [::] is every address, of IPv6 and of IPv4.
+ENV QUORATE_LISTEN=[::]:7101
+ENV QUORATE_METRICS_PORT=[::]:9101
 USER 1000
 VOLUME /var/lib/quorate
 EXPOSE 7101 9101

@@ -5,7 +5,14 @@ import { KvError } from '../core/errors.js';
 import { IdentitySource } from '../wire/tls/identity-source.js';
 import { refuseUrl } from './paths.js';
 
-const contexts = (): string => join(homedir(), '.quorate');
+function contexts(): string {
+  try {
+    return join(homedir(), '.quorate');
+  } catch {
+    // The user of a container may have no home folder.
+    return '/.quorate';
+  }
+}
 
 /** `prod` means `~/.quorate/prod.pem`. Undefined if `given` cannot be the name of a context. */
 export function contextFile(given: string): string | undefined {

@@ -1,7 +1,9 @@
 import { readFileSync } from 'node:fs';
 import { expect, test } from 'vitest';
+import { LockQueues } from '../../src/coordinator/watch/lock-queues.js';
 import type { Kv } from '../../src/index.js';
 import { onStage, type Stage } from '../sim/stage.js';
+import { createVirtualTime } from '../support/virtual-time.js';
 
 const PAGE = new URL('../../../cluster/docs/networks.md', import.meta.url);
 const ROUND_TRIP_MS = 120;
@@ -27,11 +29,16 @@ const OPERATIONS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   '`atomic` of two keys': (kv) => kv.atomic(['a', 'b'], () => ['', '']),
 };
 
-function setApart({ world }: Stage, some: readonly number[], others: readonly number[]): void {
+function setApart(
+  { world }: Stage,
+  some: readonly number[],
+  others: readonly number[],
+  roundTripMs = ROUND_TRIP_MS,
+): void {
   for (const one of some) {
     for (const other of others.filter((each) => each !== one)) {
-      world.network.delay(one, other, ROUND_TRIP_MS / 2);
-      world.network.delay(other, one, ROUND_TRIP_MS / 2);
+      world.network.delay(one, other, roundTripMs / 2);
+      world.network.delay(other, one, roundTripMs / 2);
     }
   }
 }
@@ -72,3 +79,34 @@ test('a scan of a distant cluster takes larger pages', () =>
     for await (const _ of far.scan()) keys++;
     expect([keys, Math.round((stage.wallMs - wallMs) / ROUND_TRIP_MS)]).toEqual([8_000, 2]);
   }));
+
+test('a write does not abort a transaction that only waits for distant nodes', () =>
+  onStage(3, {}, async (stage) => {
+    setApart(stage, NODES, NODES, 400);
+    const [one, other] = [await stage.connect(), await stage.connect()];
+    for (let i = 0; i < 60; i++) await other.put(`warm ${i}`, '', LINEARIZABLE);
+    const commit = one.transaction().put('a', '').put('b', '').commit();
+    await stage.sleep(450);
+    await Promise.all([
+      commit,
+      other.put('a', 'later', LINEARIZABLE),
+      other.put('b', 'later', LINEARIZABLE),
+    ]);
+    expect(await one.getMany(['a', 'b'], LINEARIZABLE)).toEqual(['later', 'later']);
+  }));
+
+test('a waiter for a lock that was passed only because it is far away gets longer turns', async () => {
+  const time = createVirtualTime(0);
+  const queues = new LockQueues(time, { listeners: new Set() });
+  const [key, far] = [Buffer.from('lock'), Uint8Array.of(1)];
+  const turnsMs: number[] = [];
+  for (let round = 0; round < 3; round++) {
+    await queues.wait(key, far, 5_000);
+    const sinceMs = time.clock.monotonicMs();
+    void queues
+      .wait(key, Uint8Array.of(2, round), 5_000)
+      .then(() => turnsMs.push(time.clock.monotonicMs() - sinceMs));
+    await time.advance(900);
+  }
+  expect(turnsMs).toEqual([100, 200, 400]);
+});

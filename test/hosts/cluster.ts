@@ -1,5 +1,5 @@
 import { join } from 'node:path';
-import { eventually, KVCTL } from '../support/processes.js';
+import { KVCTL } from '../support/processes.js';
 import type { Host } from './host.js';
 import type { Network } from './network.js';
 import { Program } from './program.js';
@@ -48,21 +48,19 @@ export class HostedNode {
     return this.host.listensOn(PORT);
   }
 
-  async isReady(): Promise<boolean> {
-    return (await this.host.httpStatus(`http://localhost:${METRICS_PORT}/health/ready`)) === 200;
-  }
-
   async ready(withinMs?: number): Promise<void> {
-    const isReady = async () => this.host.listensOn(METRICS_PORT) && this.isReady();
-    await eventually(`${this.id} is ready`, isReady, withinMs).catch((cause: unknown) => {
+    try {
+      await this.program?.says('node.listening', withinMs);
+      await this.host.untilHttpOk(`http://localhost:${METRICS_PORT}/health/ready`, withinMs);
+    } catch (cause) {
       throw new Error(`${this.id} is not ready:\n${this.program?.output.slice(-3_000)}`, { cause });
-    });
+    }
   }
 
-  /** The sum of a metric over all its labels. */
-  async metric(name: string): Promise<number> {
+  /** The sum of the samples of a metric. With `label`, of those that have this text in their labels. */
+  async metric(name: string, label = ''): Promise<number> {
     const text = await this.host.sh(`curl --silent http://localhost:${METRICS_PORT}/metrics`);
-    const samples = text.matchAll(new RegExp(`^${name}(?:\\{.*\\})? (\\S+)$`, 'gm'));
+    const samples = text.matchAll(new RegExp(`^${name}\\{.*${label}.*\\} (\\S+)$`, 'gm'));
     return [...samples].reduce((sum, [, value]) => sum + Number(value), 0);
   }
 }

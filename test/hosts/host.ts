@@ -56,17 +56,14 @@ export class Host {
     return this.start(['sh', '-ec', script]).result();
   }
 
-  /** Runs kvctl to its end. */
-  async kvctl(...args: string[]): Promise<{ code: number | null; output: string }> {
-    const program = this.start([process.execPath, KVCTL, ...args]);
-    await program.result().catch(() => {});
-    return { code: await program.ended, output: program.output };
+  startKvctl(...args: string[]): Program {
+    return this.start([process.execPath, KVCTL, ...args]);
   }
 
-  /** The status of an HTTP request from this host; 0 if there was no answer. */
-  async httpStatus(url: string): Promise<number> {
-    const curl = `curl --silent --globoff --max-time 2 --output /dev/null --write-out '%{http_code}'`;
-    return Number(await this.sh(`${curl} '${url}' || true`));
+  /** Asks from this host until the answer is a success. One process does, since each start is costly. */
+  async untilHttpOk(url: string, withinMs = 45_000): Promise<void> {
+    const retry = `--retry 1000 --retry-all-errors --retry-delay 1 --retry-max-time ${withinMs / 1_000}`;
+    await this.sh(`curl --silent --show-error --globoff --fail --max-time 2 ${retry} '${url}'`);
   }
 
   /** TCP connections that its programs hold open, or are dialling. */

@@ -187,10 +187,11 @@ export class Network implements AsyncDisposable {
     const { ip, at, bits, flags } = this.family;
     const subnet = this.#subnetOf(host);
     host.address = at(subnet, last);
+    // Cubic is the default of Linux. With the machine's own choice, rates would differ by machine.
     await host.sh(`
       ${ip} address flush dev eth0 scope global
       ${ip} address add ${host.address}/${bits} dev eth0 ${flags}
-      ${ip} route replace default via ${at(subnet, GATEWAY)}`);
+      ${ip} route replace default via ${at(subnet, GATEWAY)} congctl cubic`);
   }
 
   async #publishNames(): Promise<void> {

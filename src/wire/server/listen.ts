@@ -1,6 +1,12 @@
 import { lookup } from 'node:dns/promises';
 import { once } from 'node:events';
-import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
+import {
+  createServer,
+  type AddressInfo,
+  type ListenOptions,
+  type Server,
+  type Socket,
+} from 'node:net';
 import { KvError } from '../../core/errors.js';
 
 /** Loopback addresses. If the machine lacks one of them, no client can use it either. */
@@ -47,6 +53,11 @@ async function addressesOf(host: string, listen: string): Promise<readonly strin
   }
 }
 
+/** For `listen` of Node.js. Without a host it takes `::`, or `0.0.0.0` if the kernel has no IPv6. */
+export function listenOptions(host: string, port: number): ListenOptions {
+  return { port, exclusive: true, ...(host !== '::' && { host }) };
+}
+
 /** A node's port. gRPC does not listen by itself, and gets its connections from here. */
 export interface Port {
   readonly bind: Bind;
@@ -63,7 +74,7 @@ export function openPort(onConnection: (socket: Socket) => void): Port {
   return {
     async bind(host, port) {
       const server = createServer({ noDelay: true }, onConnection);
-      await once(server.listen({ host, port, exclusive: true }), 'listening');
+      await once(server.listen(listenOptions(host, port)), 'listening');
       // Accepting fails while file handles are used up. That is logged elsewhere, and passes.
       servers.push(server.on('error', () => {}));
       return (server.address() as AddressInfo).port;
@@ -86,7 +97,7 @@ function bindError(listen: string, address: string | undefined, message: string)
         ? message
         : `${address}, one of its addresses: ${message}`;
   const advice = isElsewhere
-    ? 'Give an address of this machine with --listen, or 0.0.0.0:PORT for all of them. Other nodes use the address in the member list.'
+    ? 'Give an address of this machine with --listen, or [::]:PORT for all of them. Other nodes use the address in the member list.'
     : 'Stop the process that listens there (see `ss -ltnp`), or give another address with --listen.';
   return new KvError('UNAVAILABLE', `cannot listen on ${listen}: ${why}`, { node: listen, advice });
 }
