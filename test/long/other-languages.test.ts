@@ -57,10 +57,14 @@ async function startNodes(security: 'TLS' | 'no TLS') {
     return new NodeProcess(id, endpoint, flags.split(' '));
   });
   onTestFinished(async () => void (await Promise.all(nodes.map((node) => node.stop('SIGKILL')))));
-  for (const node of nodes) node.launch();
+  
   const put = `put ready yes --consistency ALL --endpoints ${endpoints.join(',')}${flagOf('shop')}`;
-  await eventually('all nodes take writes', () => kvctl(put).then(Boolean, () => false));
-  return { first: nodes[0] as NodeProcess, endpoints, identity: identityOf('shop') };
+  const launch = async () => {
+    for (const node of nodes) node.launch();
+    await eventually('all nodes take writes', () => kvctl(put).then(Boolean, () => false));
+  };
+  await launch();
+  return { nodes, launch, endpoints, identity: identityOf('shop') };
 }
 
 describe.each([
@@ -70,14 +74,11 @@ describe.each([
   /** More than a page of the scan. */
   const words = Array.from({ length: 120 }, (_, at) => `w${1_000 + at}`);
 
-  test.each([
-    { security: 'TLS', signal: 'SIGKILL' },
-    { security: 'no TLS', signal: 'SIGSTOP' },
-  ] as const)('counts each word once with $security, while its node gets $signal', async (how) => {
-    const { first, endpoints, identity } = await startNodes(how.security);
-    const client = spawn(file, [...args, endpoints.join(',')], {
+  /** Lets the example count the words twice. `fault` meets the first time under way. */
+  async function countTwice(cluster: Awaited<ReturnType<typeof startNodes>>, fault: (printed: () => string) => unknown) {
+    const client = spawn(file, [...args, cluster.endpoints.join(',')], {
       cwd: folder,
-      env: { ...env, QUORATE_IDENTITY: identity },
+      env: { ...env, QUORATE_IDENTITY: cluster.identity },
       stdio: ['pipe', 'pipe', 'inherit'],
     });
     onTestFinished(() => void client.kill('SIGKILL'));
@@ -85,17 +86,33 @@ describe.each([
     let printed = '';
     client.stdout.setEncoding('utf8').on('data', (text: string) => (printed += text));
 
-    // The fault meets the first half under way, and the second half comes after it for certain.
     client.stdin.write(`${words.join('\n')}\n`);
     await eventually('the watch shows a word', () => {
       expect(client.exitCode).toBeNull();
       return printed.includes('watch: w');
     });
-    first.signal(how.signal);
+    await fault(() => printed);
     client.stdin.end(`${words.join('\n')}\n`);
+    const [code] = (await closed) as [number | null];
+    return { code, scanned: printed.split('watch: the end\n')[1] };
+  }
+  const eachTwice = { code: 0, scanned: words.map((word) => `count/${word} 2\n`).join('') };
 
-    expect(await closed).toEqual([0, null]);
-    const [, scanned] = printed.split('watch: the end\n');
-    expect(scanned).toBe(words.map((word) => `count/${word} 2\n`).join(''));
+  test.each([
+    { security: 'TLS', signal: 'SIGKILL' },
+    { security: 'no TLS', signal: 'SIGSTOP' },
+  ] as const)('counts exactly with $security, while its node gets $signal', async (how) => {
+    const cluster = await startNodes(how.security);
+    expect(await countTwice(cluster, () => cluster.nodes[0]?.signal(how.signal))).toEqual(eachTwice);
+  });
+
+  test('begins its watch anew when all nodes have forgotten the token', async () => {
+    const cluster = await startNodes('no TLS');
+    const result = await countTwice(cluster, async (printed) => {
+      await eventually('no write is under way', () => printed().includes(`watch: ${words.at(-1)}`));
+      await Promise.all(cluster.nodes.map((node) => node.stop('SIGKILL')));
+      await cluster.launch();
+    });
+    expect(result).toEqual(eachTwice);
   });
 });
