@@ -47,7 +47,7 @@ type Error struct {
 
 // Connect uses TLS unless identityFile is empty.
 func Connect(endpoints []string, identityFile string) (*Client, error) {
-	// WithInsecure and Dial work in every grpc-go 1.x. From 1.63 on, prefer NewClient.
+	// Dial and its options here work in every grpc-go 1.x. From 1.63 on, you may prefer NewClient.
 	security := grpc.WithInsecure()
 	if identityFile != "" {
 		pem, err := os.ReadFile(identityFile) // It holds the CA, the key and the certificate.
@@ -64,7 +64,8 @@ func Connect(endpoints []string, identityFile string) (*Client, error) {
 	}
 	c := &Client{}
 	for _, endpoint := range endpoints {
-		node, err := grpc.Dial(endpoint, security)
+		// By default, gRPC would wait for up to two minutes before it dials a node again.
+		node, err := grpc.Dial(endpoint, security, grpc.WithBackoffMaxDelay(time.Second))
 		if err != nil {
 			return nil, err
 		}

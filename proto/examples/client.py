@@ -22,12 +22,14 @@ def trailer(error, name):
     return dict(error.trailing_metadata() or ()).get(name)
 
 
-def open_channel(endpoint, identity_file):
+def connect(endpoint, identity_file):
+    options = [("grpc.use_local_subchannel_pool", 1)]  # A new channel then dials at once.
     if not identity_file:
-        return grpc.insecure_channel(endpoint)
+        return quorate_pb2_grpc.KvStub(grpc.insecure_channel(endpoint, options))
     with open(identity_file, "rb") as file:
         pem = file.read()  # It holds the CA, the key and the certificate.
-    return grpc.secure_channel(endpoint, grpc.ssl_channel_credentials(pem, pem, pem))
+    credentials = grpc.ssl_channel_credentials(pem, pem, pem)
+    return quorate_pb2_grpc.KvStub(grpc.secure_channel(endpoint, credentials, options))
 
 
 class Client:
@@ -37,7 +39,8 @@ class Client:
     """
 
     def __init__(self, endpoints, identity_file=None):
-        self._nodes = [quorate_pb2_grpc.KvStub(open_channel(e, identity_file)) for e in endpoints]
+        self._endpoints, self._identity_file = endpoints, identity_file
+        self._nodes = [connect(endpoint, identity_file) for endpoint in endpoints]
         self._current = 0
         self._writer = os.urandom(8)
         self._clock = 0  # wall_ms << 16 | logical
@@ -67,6 +70,8 @@ class Client:
             except grpc.RpcError as error:
                 if trailer(error, "quorate-code"):
                     reported = error  # It says more than a broken connection does.
+                else:  # The old channel would wait for up to two minutes before it dials again.
+                    self._nodes[at] = connect(self._endpoints[at], self._identity_file)
                 if trailer(error, "quorate-retryable") == "false" or time.monotonic() > give_up:
                     raise reported or error
             self._current = (at + 1) % len(self._nodes)
