@@ -57,7 +57,7 @@ async function startNodes(security: 'TLS' | 'no TLS') {
     return new NodeProcess(id, endpoint, flags.split(' '));
   });
   onTestFinished(async () => void (await Promise.all(nodes.map((node) => node.stop('SIGKILL')))));
-  
+
   const put = `put ready yes --consistency ALL --endpoints ${endpoints.join(',')}${flagOf('shop')}`;
   const launch = async () => {
     for (const node of nodes) node.launch();
@@ -75,7 +75,10 @@ describe.each([
   const words = Array.from({ length: 120 }, (_, at) => `w${1_000 + at}`);
 
   /** Lets the example count the words twice. `fault` meets the first time under way. */
-  async function countTwice(cluster: Awaited<ReturnType<typeof startNodes>>, fault: (printed: () => string) => unknown) {
+  async function countTwice(
+    cluster: Awaited<ReturnType<typeof startNodes>>,
+    fault: (printed: () => string) => unknown,
+  ) {
     const client = spawn(file, [...args, cluster.endpoints.join(',')], {
       cwd: folder,
       env: { ...env, QUORATE_IDENTITY: cluster.identity },
@@ -103,7 +106,9 @@ describe.each([
     { security: 'no TLS', signal: 'SIGSTOP' },
   ] as const)('counts exactly with $security, while its node gets $signal', async (how) => {
     const cluster = await startNodes(how.security);
-    expect(await countTwice(cluster, () => cluster.nodes[0]?.signal(how.signal))).toEqual(eachTwice);
+    expect(await countTwice(cluster, () => cluster.nodes[0]?.signal(how.signal))).toEqual(
+      eachTwice,
+    );
   });
 
   test('begins its watch anew when all nodes have forgotten the token', async () => {
