@@ -1,6 +1,6 @@
 import { KvError } from '../../core/errors.js';
 import { ClientOperation } from '../requests/operation.js';
-import type { Outlet } from '../requests/requests.js';
+import type { Outlet } from '../requests/operation.js';
 import type { Connection } from '../connection.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 

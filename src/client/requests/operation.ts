@@ -8,6 +8,7 @@ import {
   isIntact,
   type RecordFields,
 } from '../../core/records/record.js';
+import { hash32 } from '../../core/records/hash.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
 import { readVersion, ZERO_VERSION, type Version } from '../../core/records/version.js';
@@ -48,6 +49,13 @@ const OVERLOAD_ADVICE =
 const OWN_DELAY_ADVICE =
   'The time was spent in this process. Start fewer requests at once, do not block the event loop, or raise timeoutMs.';
 
+/** Receives the result of an operation. `index` is its place in a batch, and 0 for a single request. */
+export interface Outlet<R> {
+  done(index: number, result: R): void;
+  /** `isLate`: the call that began the operation has returned, so the error's stack lacks it. */
+  failed(index: number, error: KvError, isLate?: boolean): void;
+}
+
 /**
  * One get, put, commit or outcome request, until its promise settles. It is also the call object of
  * its first attempt, so a request that succeeds at once costs one object.
@@ -55,9 +63,7 @@ const OWN_DELAY_ADVICE =
  * An attempt at a silent node stays open while another node is asked (`hedging.ts`). It counts as
  * `unknown` until it is answered. The first success ends the operation, and cancels the others.
  */
-export abstract class ClientOperation implements NodeCall, Queued {
-  readonly kind: CallKind;
-  readonly key: Uint8Array;
+export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
   readonly keyHash: number;
   readonly callClass: CallClass;
   readonly sharesCoordinator: boolean;
@@ -78,7 +84,6 @@ export abstract class ClientOperation implements NodeCall, Queued {
   /** A caller that has stopped waiting was told its version, so that must stay. */
   isPinned = false;
 
-  protected readonly connection: Connection;
   readonly deadlineMs: number;
   readonly arrivedMs: number;
   readonly #limitMs: number;
@@ -105,16 +110,14 @@ export abstract class ClientOperation implements NodeCall, Queued {
   #lastReceipt: Receipt | undefined = undefined;
 
   constructor(
-    connection: Connection,
-    kind: CallKind,
-    key: Uint8Array,
-    keyHash: number,
+    protected readonly connection: Connection,
+    readonly kind: CallKind,
+    readonly key: Uint8Array,
     plan: Plan,
+    protected readonly outlet: Outlet<R>,
+    private readonly index = 0,
   ) {
-    this.connection = connection;
-    this.kind = kind;
-    this.key = key;
-    this.keyHash = keyHash;
+    this.keyHash = hash32(key);
     this.callClass = classOf(kind, plan.level);
     this.sharesCoordinator = plan.level === 'LINEARIZABLE' && !plan.isOfLock;
     this.options = plan;
@@ -174,7 +177,14 @@ export abstract class ClientOperation implements NodeCall, Queued {
    * Must not throw.
    */
   protected abstract succeed(answer: NodeAnswer, fields: RecordFields | undefined): void;
-  protected abstract fail(error: KvError): void;
+
+  protected done(result: R): void {
+    this.outlet.done(this.index, result);
+  }
+
+  protected fail(error: KvError): void {
+    this.outlet.failed(this.index, error, true);
+  }
 
   /** Cancels the operation: its signal has fired, or the connection is being closed. */
   abort(cause: unknown, message = 'The caller cancelled the operation.'): void {
@@ -185,7 +195,11 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.connection.window.started(this);
     // A plain write, or a node of an earlier release, may have raised the floor of the key meanwhile.
     if (this.hasWaited && this.isLinearWrite && !this.keepsStamp) this.#restamp();
-    this.attempt(nowMs);
+    const remainingMs = this.deadlineMs - nowMs;
+    this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
+    if (remainingMs <= 0) return this.#timeOut();
+    const node = this.#route(nowMs);
+    if (node !== undefined) this.#send(node, nowMs, remainingMs);
   }
 
   refuse(): void {
@@ -209,20 +223,6 @@ export abstract class ClientOperation implements NodeCall, Queued {
     const attempts = this.#attemptsNow();
     this.#settle(code);
     this.fail(new KvError(code, message, { ...this.#outcomeDetails(attempts), ...details }));
-  }
-
-  /**
-   * Makes an attempt if a node is connected. Called once the operation has a place in the window.
-   */
-  attempt(nowMs: number): void {
-    const remainingMs = this.deadlineMs - nowMs;
-    if (this.#node === undefined) this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
-    if (remainingMs <= 0) {
-      this.#timeOut();
-      return;
-    }
-    const node = this.#route(nowMs);
-    if (node !== undefined) this.#send(node, nowMs, remainingMs);
   }
 
   /** The node for the next attempt. If there is none, returns undefined and waits. */
@@ -490,17 +490,14 @@ export abstract class ClientOperation implements NodeCall, Queued {
     this.#giveUp();
   }
 
-  /** Whether it spent most of its time waiting for the window. A timeout is then no node's fault. */
-  get #waitedMostly(): boolean {
-    return this.#queuedMs > this.#limitMs / 2;
-  }
-
   #giveUp(): void {
     const attempts = this.#attemptsNow();
     const code = this.#lastCode;
     const queuedMs = code === 'TIMED_OUT' ? this.#queuedMs : 0;
     const message = failureMessage(attempts, code, this.#lastMessage, this.#limitMs, queuedMs);
-    const isOwnDelay = code === 'TIMED_OUT' && (attempts.length === 0 || this.#waitedMostly);
+    // If it spent most of its time waiting for the window, a timeout is no node's fault.
+    const isOwnDelay =
+      code === 'TIMED_OUT' && (attempts.length === 0 || queuedMs > this.#limitMs / 2);
     this.#settle(this.#lastCode);
     this.fail(
       new KvError(this.#lastCode, message, {
@@ -562,29 +559,26 @@ export abstract class ClientOperation implements NodeCall, Queued {
  */
 class Retry implements NodeCall {
   timeoutMs = 0;
-  readonly #operation: ClientOperation;
 
-  constructor(operation: ClientOperation) {
-    this.#operation = operation;
-  }
+  constructor(private readonly operation: ClientOperation) {}
 
   get kind(): CallKind {
-    return this.#operation.kind;
+    return this.operation.kind;
   }
   get key(): Uint8Array {
-    return this.#operation.key;
+    return this.operation.key;
   }
   get record(): Uint8Array {
-    return this.#operation.record;
+    return this.operation.record;
   }
   get options(): CallOptions {
-    return this.#operation.options;
+    return this.operation.options;
   }
   get fresh(): boolean {
-    return this.#operation.fresh;
+    return this.operation.fresh;
   }
 
   onAnswer(answer: NodeAnswer): void {
-    this.#operation.answered(this, answer);
+    this.operation.answered(this, answer);
   }
 }

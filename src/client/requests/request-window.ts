@@ -28,8 +28,6 @@ export interface Queued extends Ticket, KeyWrite {
  * any.
  */
 export class RequestWindow {
-  readonly #clock: Clock;
-  readonly #timers: Timers;
   readonly #window = new Window(REQUEST_WINDOW);
   readonly openWrites = new OpenWrites();
   /** The list of all requests: those in flight, then those that wait, the oldest first. */
@@ -42,15 +40,14 @@ export class RequestWindow {
   /** The same for those that wait. They may be many, and need no look until their deadlines. */
   #waitingWakeAtMs = Infinity;
   #sweeping = false;
-  readonly #sweep = (): void => this.#sweepNow();
   #onIdle: (() => void) | undefined;
   /** Calls such as `atomic`, which make several requests one after the other. */
   #tasks = 0;
 
-  constructor(clock: Clock, timers: Timers) {
-    this.#clock = clock;
-    this.#timers = timers;
-  }
+  constructor(
+    private readonly clock: Clock,
+    private readonly timers: Timers,
+  ) {}
 
   add(operation: Queued, nowMs: number): void {
     this.#link(operation, this.#last);
@@ -59,7 +56,7 @@ export class RequestWindow {
     this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, operation.wakeAtMs);
     if (!this.#sweeping) this.#sweepLater();
     if (operation.isLinearWrite) {
-      const start = () => this.#window.enter(operation, this.#clock.monotonicMs());
+      const start = () => this.#window.enter(operation, this.clock.monotonicMs());
       const permit = new Permit(nowMs, operation.deadlineMs);
       this.openWrites.enter(operation, permit, start, () => operation.refuse());
     } else this.#window.enter(operation, nowMs);
@@ -84,7 +81,7 @@ export class RequestWindow {
   remove(operation: Queued): void {
     this.#unlink(operation);
     this.#count--;
-    const nowMs = this.#clock.monotonicMs();
+    const nowMs = this.clock.monotonicMs();
     this.#window.leave(operation, nowMs);
     if (operation.isLinearWrite) this.openWrites.leave(operation, nowMs);
     this.#tellIdle();
@@ -114,7 +111,7 @@ export class RequestWindow {
   async idle(graceMs: number): Promise<void> {
     if (this.#isIdle) return;
     await new Promise<void>((resolve) => {
-      const cancel = this.#timers.after(graceMs, resolve);
+      const cancel = this.timers.after(graceMs, resolve);
       this.#onIdle = () => {
         cancel();
         resolve();
@@ -167,12 +164,12 @@ export class RequestWindow {
 
   #sweepLater(): void {
     this.#sweeping = true;
-    this.#timers.after(SWEEP_MS, this.#sweep);
+    this.timers.after(SWEEP_MS, () => this.#sweepNow());
   }
 
   #sweepNow(): void {
     this.#sweeping = false;
-    const nowMs = this.#clock.monotonicMs();
+    const nowMs = this.clock.monotonicMs();
     if (nowMs >= this.#wakeAtMs) this.#wakeDue(nowMs);
     if (this.#count > 0 && !this.#sweeping) this.#sweepLater();
   }

@@ -2,7 +2,6 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { sumIn, withoutSum } from '../../core/paxos/addition.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
-import { hash32 } from '../../core/records/hash.js';
 import { checkExpiry, expiryAfter } from '../../core/records/expiry.js';
 import { ANSWERED } from '../../core/paxos/dedup-table.js';
 import {
@@ -24,20 +23,11 @@ import { withLagLimit } from '../clocks/stamp-lag.js';
 import type { Entry, Written } from '../options.js';
 import type { CasResult, RequestOutcome } from '../linearizable.js';
 import { rethrowWithCallerStack } from './caller-stack.js';
-import { ClientOperation } from './operation.js';
+import { ClientOperation, type Outlet } from './operation.js';
 import type { Plan } from './request-options.js';
 import type { Connection } from '../connection.js';
 import { parseRequestId } from '../../core/paxos/request-id.js';
 import { storedKey } from '../keys.js';
-
-/**
- * Receives the result of an operation. `index` is its place in a batch, and 0 for a single request.
- */
-export interface Outlet<R> {
-  done(index: number, result: R): void;
-  /** `isLate`: the call that began the operation has returned, so the error's stack lacks it. */
-  failed(index: number, error: KvError, isLate?: boolean): void;
-}
 
 /** Turns the result of a single operation into a promise. */
 export class PromisedResult<R> implements Outlet<R> {
@@ -83,52 +73,37 @@ export interface Reader<R> {
  * decides by its own clock what has expired, and answers with a tombstone. The SDK must not decide
  * again, since its clock may differ.
  */
-export class Get<R> extends ClientOperation {
-  readonly #reader: Reader<R>;
-  readonly #outlet: Outlet<R | undefined>;
-  readonly #index: number;
-
+export class Get<R> extends ClientOperation<R | undefined> {
   constructor(
     connection: Connection,
     key: Uint8Array,
     plan: Plan,
-    reader: Reader<R>,
+    private readonly reader: Reader<R>,
     outlet: Outlet<R | undefined>,
     index: number,
   ) {
-    super(connection, 'get', key, hash32(key), plan);
-    this.#reader = reader;
-    this.#outlet = outlet;
-    this.#index = index;
+    super(connection, 'get', key, plan, outlet, index);
   }
 
   protected override succeed(answer: NodeAnswer, fields: RecordFields | undefined): void {
     let result: R | undefined;
     if (fields !== undefined) {
       this.connection.observe(fields.version);
-      this.#reader.saw?.(fields);
+      this.reader.saw?.(fields);
       if (!fields.tombstone) {
         try {
-          result = this.#reader.read(this.key, fields, answer.receipt, answer.lockAgeMs);
+          result = this.reader.read(this.key, fields, answer.receipt, answer.lockAgeMs);
         } catch (error) {
-          this.#outlet.failed(this.#index, error as KvError, true);
-          return;
+          return this.fail(error as KvError);
         }
       }
     }
-    this.#outlet.done(this.#index, result);
-  }
-
-  protected override fail(error: KvError): void {
-    this.#outlet.failed(this.#index, error, true);
+    this.done(result);
   }
 }
 
 /** A put or delete, also a conditional one. Its version and record are made once, here. */
-abstract class StampedWrite<R> extends ClientOperation {
-  protected readonly outlet: Outlet<R>;
-  protected readonly index: number;
-
+abstract class StampedWrite<R> extends ClientOperation<R> {
   constructor(
     connection: Connection,
     key: Uint8Array,
@@ -142,16 +117,10 @@ abstract class StampedWrite<R> extends ClientOperation {
     const expiresAtMs = expiryOfWrite(plan, version);
     const stays = { version, tombstone: value === undefined, value: value ?? NO_BYTES };
     const record = encodeRecord(key, expiresAtMs === undefined ? stays : { ...stays, expiresAtMs });
-    super(connection, 'put', key, hash32(key), plan);
-    this.outlet = outlet;
-    this.index = index;
+    super(connection, 'put', key, plan, outlet, index);
     this.version = version;
     this.record = record;
     this.options = withLagLimit(plan, plan.ttlMs);
-  }
-
-  protected override fail(error: KvError): void {
-    this.outlet.failed(this.index, error, true);
   }
 
   /**
@@ -202,13 +171,13 @@ export class Write extends StampedWrite<Written> {
     const version = answer.version === undefined ? this.version : readVersion(answer.version, 0);
     this.connection.observe(version);
     if (shadow === undefined && receipt === undefined && !hasExpiry(this.record)) {
-      this.outlet.done(this.index, { version });
+      this.done({ version });
       return;
     }
     const shadowedBy = shadow === undefined ? undefined : versionOf(shadow);
     // The caller's next write must be above the version that hid this one.
     if (shadowedBy !== undefined) this.connection.observe(shadowedBy);
-    this.outlet.done(this.index, {
+    this.done({
       version,
       ...(shadowedBy === undefined ? {} : { shadowedBy }),
       ...this.details(answer),
@@ -225,25 +194,22 @@ export class Write extends StampedWrite<Written> {
       );
     } else {
       const { requestId } = this;
-      this.outlet.done(this.index, { version, requestId, ...this.details(answer) });
+      this.done({ version, requestId, ...this.details(answer) });
     }
   }
 }
 
 /** Writes as {@link Write} does, but only if the key holds what the plan expects. */
 export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
-  readonly #reader: Reader<Entry<V>>;
-
   constructor(
     connection: Connection,
     key: Uint8Array,
     value: Uint8Array | undefined,
     plan: Plan,
-    reader: Reader<Entry<V>>,
+    private readonly reader: Reader<Entry<V>>,
     outlet: Outlet<CasResult<V>>,
   ) {
     super(connection, key, value, plan, outlet, 0);
-    this.#reader = reader;
   }
 
   protected override succeed(answer: NodeAnswer, fields: RecordFields | undefined): void {
@@ -252,13 +218,13 @@ export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
     if (version instanceof KvError) {
       this.fail(version);
     } else if (version !== undefined) {
-      this.outlet.done(0, { swapped: true, version, requestId, ...this.details(answer) });
+      this.done({ swapped: true, version, requestId, ...this.details(answer) });
     } else {
       try {
         const { receipt, lockAgeMs } = answer;
         const found = this.#found(fields, lockAgeMs);
         const told = receipt === undefined ? {} : { receipt };
-        this.outlet.done(0, { swapped: false, found, requestId, ...told });
+        this.done({ swapped: false, found, requestId, ...told });
       } catch (error) {
         this.fail(error as KvError);
       }
@@ -268,7 +234,7 @@ export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
   #found(fields: RecordFields | undefined, lockAgeMs: number | undefined): Entry<V> | undefined {
     if (fields === undefined) return undefined;
     this.connection.observe(fields.version);
-    return fields.tombstone ? undefined : this.#reader.read(this.key, fields, undefined, lockAgeMs);
+    return fields.tombstone ? undefined : this.reader.read(this.key, fields, undefined, lockAgeMs);
   }
 }
 
@@ -295,19 +261,17 @@ export class Add extends StampedWrite<{ readonly sum: number | undefined }> {
     if (result === ANSWERED.added && version !== undefined) {
       const told = readVersion(version, 0);
       this.connection.observe(told);
-      this.outlet.done(0, { sum: sumIn(told) });
+      this.done({ sum: sumIn(told) });
       return;
     }
     const error = this.tookEffectAt(answer);
     if (error instanceof KvError) this.fail(error);
-    else this.outlet.done(0, { sum: undefined });
+    else this.done({ sum: undefined });
   }
 }
 
 /** Asks what became of a LINEARIZABLE request. */
-export class OutcomeQuestion extends ClientOperation {
-  readonly #outlet: Outlet<RequestOutcome>;
-
+export class OutcomeQuestion extends ClientOperation<RequestOutcome> {
   /** Throws INVALID_ARGUMENT if `requestId` is none. */
   constructor(
     connection: Connection,
@@ -322,22 +286,21 @@ export class OutcomeQuestion extends ClientOperation {
     const { version, isCommit = false } = request;
     const key = storedKey(NO_BYTES, request.key, connection.limits);
     const asked = { ...plan, requestId: encodeVersion(version) };
-    super(connection, isCommit ? 'commit-outcome' : 'outcome', key, hash32(key), asked);
-    this.#outlet = outlet;
+    super(connection, isCommit ? 'commit-outcome' : 'outcome', key, asked, outlet);
     this.version = version;
   }
 
   protected override succeed({ result, version }: NodeAnswer): void {
     const told = version === undefined ? undefined : readVersion(version, 0);
     if (result === ANSWERED.never) {
-      this.#outlet.done(0, { result: 'never' });
+      this.done({ result: 'never' });
     } else if (result === ANSWERED.lost) {
-      this.#outlet.done(0, { result: 'lost', version: told });
+      this.done({ result: 'lost', version: told });
     } else if (result === ANSWERED.applied && told !== undefined) {
-      this.#outlet.done(0, { result: 'applied', version: told });
+      this.done({ result: 'applied', version: told });
     } else if (result === ANSWERED.added && told !== undefined) {
       // A node that does not know additions reports the version as stored, with the sum in it.
-      this.#outlet.done(0, { result: 'applied', version: withoutSum(told) });
+      this.done({ result: 'applied', version: withoutSum(told) });
     } else {
       this.fail(new KvError('INCOMPATIBLE', 'The node did not say what became of the request.'));
     }
@@ -345,8 +308,8 @@ export class OutcomeQuestion extends ClientOperation {
 
   /** A node refuses this question only if the key no longer remembers the request. */
   protected override fail(error: KvError): void {
-    if (error.code === 'REFUSED') this.#outlet.done(0, { result: 'forgotten' });
-    else this.#outlet.failed(0, error, true);
+    if (error.code === 'REFUSED') this.done({ result: 'forgotten' });
+    else super.fail(error);
   }
 }
 

@@ -1,6 +1,5 @@
 import { KvError } from '../../core/errors.js';
 import { ANSWERED } from '../../core/paxos/dedup-table.js';
-import { hash32 } from '../../core/records/hash.js';
 import { decodeRecord, type RecordFields } from '../../core/records/record.js';
 import { readVersion, type Version } from '../../core/records/version.js';
 import {
@@ -11,9 +10,9 @@ import {
 } from '../../core/transactions/transaction.js';
 import type { NodeAnswer } from '../../io/messages/link.js';
 import { withLagLimit } from '../clocks/stamp-lag.js';
-import { ClientOperation } from '../requests/operation.js';
+import { ClientOperation, type Outlet } from '../requests/operation.js';
 import type { Plan } from '../requests/request-options.js';
-import { PromisedResult, type Outlet } from '../requests/requests.js';
+import { PromisedResult } from '../requests/requests.js';
 import type { Connection } from '../connection.js';
 import type { RetryContext } from '../key-queues/retry-context.js';
 import type { TransactionOptions } from './transaction-types.js';
@@ -54,10 +53,9 @@ export async function commitParts(retry: RetryContext, parts: readonly Part[]): 
 }
 
 /** A transaction under one id. It is retried as a write is. The result is undefined if it was aborted. */
-export class Commit extends ClientOperation {
+export class Commit extends ClientOperation<Committed | undefined> {
   readonly #parts: readonly Part[];
   readonly #sent: readonly Part[];
-  readonly #outlet: Outlet<Committed | undefined>;
 
   /** Throws INVALID_ARGUMENT if the parts are beyond the limits. */
   constructor(
@@ -72,10 +70,9 @@ export class Commit extends ClientOperation {
     const sent = parts.toSorted((a, b) => Number(!a.write) - Number(!b.write));
     const { key } = sent[0] as Part;
     const id = connection.stamp();
-    super(connection, 'commit', key, hash32(key), plan);
+    super(connection, 'commit', key, plan, outlet);
     this.#parts = parts;
     this.#sent = sent;
-    this.#outlet = outlet;
     this.version = id;
     const ttlMs = Math.min(...parts.map(({ write }) => write?.ttlMs ?? Infinity));
     this.options = withLagLimit(plan, ttlMs);
@@ -83,7 +80,7 @@ export class Commit extends ClientOperation {
   }
 
   protected override succeed(answer: NodeAnswer): void {
-    this.#outlet.done(0, answer.result === ANSWERED.never ? undefined : this.#committed(answer));
+    this.done(answer.result === ANSWERED.never ? undefined : this.#committed(answer));
   }
 
   #committed(answer: NodeAnswer): Committed {
@@ -102,7 +99,7 @@ export class Commit extends ClientOperation {
     const isTooOld =
       error.outcome === 'none' &&
       (error.code === 'NOT_SUPPORTED' || error.message.startsWith('kind: '));
-    this.#outlet.failed(0, isTooOld ? tooOld(error) : error);
+    this.outlet.failed(0, isTooOld ? tooOld(error) : error);
   }
 }
 

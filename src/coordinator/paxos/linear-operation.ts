@@ -150,13 +150,14 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
     this.arrivedMs = shared.context.clock.monotonicMs();
     this.deadlineMs = deadlineMs;
     this.bytes = key.length + record.length;
+    const { inTurn: isSerial, openMs } = options;
     const mayBeStored = outcome === 'unknown';
     this.#request = {
       key,
       id,
       change,
-      isSerial: options.inTurn,
-      openMs: options.openMs,
+      isSerial,
+      openMs,
       mayBeStored,
       isFresh: false,
       previousFloor: undefined,
@@ -275,18 +276,15 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
   }
 
   expire(): void {
-    this.#noteOutcome();
     this.#fail('TIMED_OUT', this.#describeMiss());
   }
 
   refuse(): void {
-    this.#noteOutcome();
     this.shared.context.counters.shed++;
     this.#fail('OVERLOADED', 'it waited too long for other requests of the key');
   }
 
   cancel(): void {
-    this.#noteOutcome();
     this.#fail('CANCELLED', 'the caller cancelled it');
   }
 
@@ -486,6 +484,7 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
   }
 
   #fail(code: ErrorCode, message: string): void {
+    this.#noteOutcome();
     // A failed read has no effect of its own, even if its round stored the old value again.
     const outcome = this.task.change.kind === 'read' ? 'none' : this.#outcome;
     this.#end(failure(code, outcome, message, this.#receipt()));
