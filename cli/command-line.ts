@@ -1,6 +1,6 @@
-import { EXIT } from './exit-code.js';
 import { dataFlushed, note } from './output/output.js';
 import { runCommand } from './run-command.js';
+import { EXIT } from './failure.js';
 
 process.stdout.on('error', endOnOutputError);
 // Notes and errors go to stderr. A closed stderr must change neither the work nor the exit code.

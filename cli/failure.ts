@@ -1,9 +1,41 @@
 import { getSystemErrorMap } from 'node:util';
-import { KvError } from '../src/core/errors.js';
+import { KvError, type ErrorCode } from '../src/core/errors.js';
 import type { Receipt } from '../src/core/quorums/receipt.js';
 import { formatVersion } from '../src/core/records/version.js';
 import { describeHandles, HANDLES_ADVICE, isOutOfHandles } from '../src/io/file-handles.js';
 import { printable } from './output/byte-text.js';
+
+/** Exit codes. Scripts depend on these numbers, so they never change. */
+export const EXIT = {
+  ok: 0,
+  error: 1,
+  usage: 2,
+  notFound: 3,
+  conflict: 4,
+  unavailable: 5,
+  timedOut: 6,
+  refusedIdentity: 7,
+  differs: 8,
+  /** A lock or a leadership was lost while the command still needed it. */
+  lost: 9,
+  /** By convention 128 + 2: ended by SIGINT. */
+  interrupted: 130,
+} as const;
+
+const BY_CODE: Partial<Record<ErrorCode, number>> = {
+  INVALID_ARGUMENT: EXIT.usage,
+  NO_QUORUM: EXIT.unavailable,
+  UNAVAILABLE: EXIT.unavailable,
+  OVERLOADED: EXIT.unavailable,
+  QUARANTINED: EXIT.unavailable,
+  DISK_FULL: EXIT.unavailable,
+  STALE: EXIT.unavailable,
+  TIMED_OUT: EXIT.timedOut,
+  WRONG_CLUSTER: EXIT.refusedIdentity,
+  INCOMPATIBLE: EXIT.refusedIdentity,
+  FORBIDDEN: EXIT.refusedIdentity,
+  UNAUTHENTICATED: EXIT.refusedIdentity,
+};
 
 /** Why a command fails without a {@link KvError}: an absent key, differing replicas, bad usage. */
 export class CommandFailure extends Error {
@@ -23,7 +55,27 @@ export class CommandFailure extends Error {
 
 /** The command line is wrong. Nothing was sent to the cluster. */
 export function usageError(message: string, advice = 'See --help.'): CommandFailure {
-  return new CommandFailure(2, 'USAGE', message, advice);
+  return new CommandFailure(EXIT.usage, 'USAGE', message, advice);
+}
+
+/** A node that is needed does not answer or does not serve. */
+export function unavailable(message: string, advice: string): CommandFailure {
+  return new CommandFailure(EXIT.unavailable, 'UNAVAILABLE', message, advice);
+}
+
+export function differs(message: string, advice: string): CommandFailure {
+  return new CommandFailure(EXIT.differs, 'DIFFERS', message, advice);
+}
+
+export function exitCodeOf(error: unknown): number {
+  if (error instanceof CommandFailure) return error.exitCode;
+  return (error instanceof KvError && BY_CODE[error.code]) || EXIT.error;
+}
+
+/** For `catch`: a KvError becomes the result, and anything else is a bug. */
+export function asKvError(error: unknown): KvError {
+  if (error instanceof KvError) return error;
+  throw error;
 }
 
 /** An error as -o json and jsonl print it on stderr. Documented in cli/README.md. */
@@ -34,52 +86,34 @@ export interface ErrorView {
   readonly outcome: string;
   readonly retryable: boolean;
   readonly advice: string;
-  readonly node?: string;
+  readonly node?: string | undefined;
   /** Set for a LINEARIZABLE write whose outcome is unknown; `kvctl outcome` takes it. */
-  readonly requestId?: string;
-  readonly receipt?: ReceiptView;
+  readonly requestId?: string | undefined;
+  readonly receipt?: ReceiptView | undefined;
 }
 
-export interface ReceiptView {
-  readonly coordinator: string;
-  readonly needed: number;
-  readonly answered: number;
-  readonly replicas: readonly {
-    readonly node: string;
-    readonly result: string;
-    readonly version?: string;
-    readonly reason?: string;
-  }[];
-  readonly shadowedBy?: string;
-}
+export type ReceiptView = ReturnType<typeof receiptView>;
 
-export function receiptView(receipt: Receipt): ReceiptView {
+export function receiptView({ coordinator, needed, answered, replicas, shadowedBy }: Receipt) {
   return {
-    coordinator: receipt.coordinator,
-    needed: receipt.needed,
-    answered: receipt.answered,
-    replicas: receipt.replicas.map(({ node, result, version, reason }) => ({
+    coordinator,
+    needed,
+    answered,
+    replicas: replicas.map(({ node, result, version, reason }) => ({
       node,
       result,
-      ...(version !== undefined && { version: formatVersion(version) }),
-      ...(reason !== undefined && reason !== '' && { reason }),
+      version: version && formatVersion(version),
+      reason: reason || undefined,
     })),
-    ...(receipt.shadowedBy !== undefined && { shadowedBy: formatVersion(receipt.shadowedBy) }),
+    shadowedBy: shadowedBy && formatVersion(shadowedBy),
   };
 }
 
 export function errorView(error: unknown): ErrorView {
   if (error instanceof KvError) {
-    return {
-      code: error.code,
-      message: error.message,
-      outcome: error.outcome,
-      retryable: error.retryable,
-      advice: error.advice,
-      ...(error.node !== undefined && { node: error.node }),
-      ...(error.requestId !== undefined && { requestId: error.requestId }),
-      ...(error.receipt !== undefined && { receipt: receiptView(error.receipt) }),
-    };
+    const { code, message, outcome, retryable, advice, node, requestId } = error;
+    const receipt = error.receipt && receiptView(error.receipt);
+    return { code, message, outcome, retryable, advice, node, requestId, receipt };
   }
   if (error instanceof CommandFailure) {
     const { code, message, advice } = error;
@@ -111,7 +145,7 @@ export function errorView(error: unknown): ErrorView {
 
 /** What happened, whether it may have taken effect, and what to do: one line each. */
 export function errorLines(view: ErrorView): string[] {
-  const lines = [`error: ${multiline(view.message)} [${view.code}]`];
+  const lines = [`error: ${view.message.split('\n').map(printable).join('\n')} [${view.code}]`];
   if (view.outcome === 'unknown') lines.push('  It may have taken effect, or may still do so.');
   if (view.requestId !== undefined)
     lines.push(`  To find out, run: kvctl outcome ${view.requestId}`);
@@ -126,11 +160,6 @@ export function replicaLine(replica: ReceiptView['replicas'][number]): string {
   const version = replica.version === undefined ? '' : `  ${replica.version}`;
   const reason = replica.reason === undefined ? '' : `  (${replica.reason})`;
   return printable(`${replica.node}  ${replica.result}${version}${reason}`);
-}
-
-/** Keeps line breaks, and escapes all other control characters, which could steer a terminal. */
-function multiline(text: string): string {
-  return text.split('\n').map(printable).join('\n');
 }
 
 function isSystemError(error: unknown): error is NodeJS.ErrnoException & { code: string } {

@@ -1,10 +1,9 @@
 import { CommanderError } from 'commander';
 import { withCommandApart } from './process/command-apart.js';
-import { EXIT, exitCodeOf } from './exit-code.js';
-import { errorLines, errorView, usageError } from './failure.js';
-import { note } from './output/output.js';
+import { errorLines, errorView, EXIT, exitCodeOf, usageError } from './failure.js';
+import { isJson, note } from './output/output.js';
 import { createProgram, stderrColours } from './program.js';
-import { AFTER_DASHES, refuseInvalidUtf8, commandInstead } from './typed-words.js';
+import { AFTER_DASHES, commandInstead, refuseInvalidUtf8 } from './typed-words.js';
 
 /** Errors that commander reports when a key or value begins with "-". */
 const MAY_BE_TEXT = new Set(['commander.unknownOption', 'commander.optionMissingArgument']);
@@ -40,7 +39,7 @@ function endOfUsage({ code, message }: CommanderError, format: string | undefine
 
 function report(error: unknown, format: string | undefined): number {
   const view = errorView(error);
-  if (format === 'json' || format === 'jsonl') {
+  if (isJson(format)) {
     note(JSON.stringify({ error: view }));
   } else {
     const [first = '', ...rest] = errorLines(view);

@@ -10,8 +10,8 @@ import { encodingName } from './import/text-encoding.js';
 import type { IdentitySource } from '../src/wire/tls/identity-source.js';
 import type { UnaryClient } from '../src/wire/client/unary-client.js';
 import { endpointsOf } from '../src/wire/tls/identity.js';
-import { openIdentity } from './cert/identity-option.js';
 import type { TraceApi } from '../src/client/options.js';
+import { openIdentityFile } from '../src/node/identity-file.js';
 
 export const STATUS_TIMEOUT_MS = 1_500;
 const DEFAULT_ENDPOINTS = '127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103';
@@ -37,7 +37,8 @@ export interface Settings {
   /** Is told of each member whose answer is left out. Default: a warning on stderr. */
   readonly onLeftOut?: (id: string, reason: string) => void;
   /** Set by `kvctl trace`. `show` is called when the requests have ended. */
-  readonly tracing?: { readonly api: TraceApi; show(settings: Settings): Promise<void> };
+  readonly tracing?:
+    { readonly api: TraceApi; show(settings: Settings): Promise<void> } | undefined;
 }
 
 export function addGlobalOptions(program: Command): Command {
@@ -71,15 +72,13 @@ export function addGlobalOptions(program: Command): Command {
 }
 
 export function settingsOf(command: Command): Settings {
-  const options: {
-    endpoints: string;
-    identity?: string;
-    consistency?: Consistency;
-    timeout: number;
-    output?: OutputFormat;
-    zone?: string;
-    tracing?: Settings['tracing'];
-  } = command.optsWithGlobals();
+  const options = command.optsWithGlobals<
+    Pick<Settings, 'consistency' | 'output' | 'zone' | 'tracing'> & {
+      endpoints: string;
+      identity?: string;
+      timeout: number;
+    }
+  >();
   const identity = options.identity ? openIdentity(options.identity) : undefined;
   const exposed = identity?.exposedFile();
   if (exposed !== undefined) note(`warning: other users can read the private key in ${exposed}`);
@@ -96,9 +95,11 @@ export function settingsOf(command: Command): Settings {
         : options.timeout,
     output: options.output,
     zone: options.zone,
-    ...(options.tracing && { tracing: options.tracing }),
+    tracing: options.tracing,
   };
 }
+
+export const openIdentity = (given: string): IdentitySource => openIdentityFile(given, usageError);
 
 /** The output format alone, for commands that must work whatever --identity names. */
 export function outputOf(command: Command): OutputFormat {
@@ -123,7 +124,7 @@ export function parseEndpoints(list: string): readonly string[] {
 }
 
 /** A KEY argument as bytes. */
-export function keyArgument(key: string, isHex: boolean): Uint8Array {
+export function keyArgument(key: string, isHex = false): Uint8Array {
   if (!isHex) return Buffer.from(key, 'utf8');
   const bytes = hexToBytes(key);
   if (bytes === undefined) {
@@ -145,14 +146,20 @@ export const encodingOption = (): Option =>
 export const keyHexOption = (): Option =>
   new Option('--key-hex', 'keys are hexadecimal digits instead of text');
 
-/** For `argParser`: a duration of at least one millisecond. */
-export function durationArgument(text: string): number {
-  const durationMs = parseDurationMs(text);
-  if (durationMs === undefined || durationMs < 1) {
-    throw new InvalidArgumentError('It must be a duration with a unit: 500ms, 5s, 1m.');
-  }
-  return durationMs;
+/** For `argParser`. `rule` completes the sentence "It must be". */
+export function durationBetween(minMs: number, maxMs: number, rule: string) {
+  return (text: string): number => {
+    const durationMs = parseDurationMs(text) ?? 0;
+    if (durationMs >= minMs && durationMs <= maxMs) return durationMs;
+    throw new InvalidArgumentError(`It must be ${rule}.`);
+  };
 }
+
+export const durationArgument = durationBetween(
+  1,
+  Infinity,
+  'a duration with a unit: 500ms, 5s, 1m',
+);
 
 /** Parses the lifetime of a value, as in `30s`, `12h` or `7d`. Undefined if invalid or too long. */
 export function parseTtlMs(text: string): number | undefined {
@@ -162,43 +169,35 @@ export function parseTtlMs(text: string): number | undefined {
 
 export const TTL_RULE = `a duration of 1ms to ${MAX_TTL_MS / 86_400_000}d with its unit, as in 500ms, 30s, 12h or 7d`;
 
-/** For `argParser`. */
-export function ttlArgument(text: string): number {
-  const ttlMs = parseTtlMs(text);
-  if (ttlMs === undefined) throw new InvalidArgumentError(`It must be ${TTL_RULE}.`);
-  return ttlMs;
+export const ttlArgument = durationBetween(1, MAX_TTL_MS, TTL_RULE);
+
+/** The options of `lock` and `elect`. */
+export interface LeaseFlags {
+  readonly as?: string;
+  readonly ttl?: number;
+  readonly wait?: number;
+  readonly grace: number;
 }
 
-/** For `argParser`. The bounds are those of the SDK for locks and elections. */
-function leaseTtlArgument(text: string): number {
-  const ttlMs = parseDurationMs(text);
-  if (ttlMs === undefined || ttlMs < 100 || ttlMs > 86_400_000) {
-    throw new InvalidArgumentError('It must be a duration of 100ms to 24h with its unit: 30s, 5m.');
-  }
-  return ttlMs;
+export function withLeaseOptions<C extends Command>(command: C): C {
+  return command
+    .option(
+      '--ttl <duration>',
+      'how long others wait after the holder has died, 100ms to 24h (default: 10s)',
+      durationBetween(100, 86_400_000, 'a duration of 100ms to 24h with its unit: 30s, 5m'),
+    )
+    .option(
+      '--wait <duration>',
+      'give up waiting after so long; 0: do not wait (default: never)',
+      (text) => (parseDurationMs(text) === 0 || text === '0' ? 0 : durationArgument(text)),
+    )
+    .addOption(graceOption());
 }
-
-export const leaseTtlOption = (): Option =>
-  new Option(
-    '--ttl <duration>',
-    'how long others wait after the holder has died, 100ms to 24h (default: 10s)',
-  ).argParser(leaseTtlArgument);
 
 export const leaseAsOption = (description: string): Option =>
   new Option('--as <text>', `${description} (default: HOST:PID)`);
 
 export const thisProcess = (): string => `${hostname()}:${process.pid}`;
-
-/** For `argParser`. 0, with or without a unit, means: do not wait. */
-function waitArgument(text: string): number {
-  return parseDurationMs(text) === 0 || text === '0' ? 0 : durationArgument(text);
-}
-
-export const waitOption = (): Option =>
-  new Option(
-    '--wait <duration>',
-    'give up waiting after so long; 0: do not wait (default: never)',
-  ).argParser(waitArgument);
 
 export const graceOption = (): Option =>
   new Option('--grace <duration>', 'time for the command to end after SIGTERM, before SIGKILL')
@@ -230,4 +229,9 @@ function levelArgument(text: string): Consistency {
     throw new InvalidArgumentError(`Allowed choices are ${CONSISTENCY_LEVELS.join(', ')}.`);
   }
   return level;
+}
+
+/** For `argParser`: names between commas. The option may be repeated. */
+export function listArgument(text: string, earlier: string[] = []): string[] {
+  return [...earlier, ...text.split(',').map((id) => id.trim())];
 }

@@ -1,6 +1,5 @@
 import { CommanderError } from 'commander';
-import { exitCodeOf } from '../cli/exit-code.js';
-import { errorLines, errorView } from '../cli/failure.js';
+import { errorLines, errorView, exitCodeOf } from '../cli/failure.js';
 import { note } from '../cli/output/output.js';
 import { clusterProgram, withDefaultCommand } from './commands.js';
 import { Problem } from './problem.js';

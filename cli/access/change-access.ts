@@ -14,8 +14,7 @@ import type { Kv } from '../../src/index.js';
 import { certifiedMember } from '../cert/certified.js';
 import { certificatesInUse } from '../cert/identity-notes.js';
 import { withKv } from '../connection.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure } from '../failure.js';
+import { CommandFailure, EXIT } from '../failure.js';
 import { reportNodes, withNode, type NodeReport } from '../output/node-reports.js';
 import { note, printFields } from '../output/output.js';
 import type { Settings } from '../settings.js';
@@ -75,7 +74,7 @@ export async function changeAccess(settings: Settings, change: AccessChange): Pr
     return reason === undefined ? [] : [{ id, reason }];
   });
   await printFields(
-    settings.output ?? 'table',
+    settings.output,
     [
       ...(changes.length > 0 ? changes : ['none']).map((text) => ['change', text] as const),
       ['version', version],

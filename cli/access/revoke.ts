@@ -2,16 +2,15 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import { settingsOf } from '../settings.js';
 import { changeAccess, storedAccess } from './change-access.js';
+import { KvCommand } from '../kv-command.js';
 
 /** Certificates state whole seconds. One from the second of the revocation counts as revoked. */
 const NEXT_SECOND_MS = 1_000;
 
 export function revokeCommand(): Command {
-  return new Command('revoke')
-    .description('shut out all certificates that a name has had until now')
+  return new KvCommand('revoke', 'shut out all certificates that a name has had until now')
     .argument('<name>', 'name of a program, a person or a node, as kvctl cert show prints it')
-    .addHelpText(
-      'after',
+    .details(
       `
 Needs the role admin, and a quorum. Nodes close the open connections of the name, whatever its
 role. A certificate that is issued after this command has ended works at once.

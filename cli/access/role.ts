@@ -9,13 +9,13 @@ import {
 import { BUILT_IN_ROLES, type RoleRules } from '../../src/core/access/grant.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { withKv } from '../connection.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure, usageError } from '../failure.js';
+import { CommandFailure, EXIT, usageError } from '../failure.js';
 import { openInput, readWhole } from '../input.js';
 import { isoTime } from '../output/entry-view.js';
-import { jsonText, note, printRows, writeData, type Column } from '../output/output.js';
+import { isJson, note, printRows, printView, writeData, type Column } from '../output/output.js';
 import { countArgument, settingsOf } from '../settings.js';
 import { changeAccess, storedAccess } from './change-access.js';
+import { KvCommand } from '../kv-command.js';
 
 const ROLE_COLUMNS: readonly Column<readonly [string, RoleRules]>[] = [
   { title: 'ROLE', cell: ([name]) => name },
@@ -30,10 +30,8 @@ const REVOKED_COLUMNS: readonly Column<readonly [string, number]>[] = [
 ];
 
 export function roleCommand(): Command {
-  return new Command('role')
-    .description('show or change which keys each role may read and write')
-    .addHelpText(
-      'after',
+  return new KvCommand('role', 'show or change which keys each role may read and write')
+    .details(
       `
 Needs the role admin, and a quorum. The roles reader, writer, admin and node are built in.
 A change holds for open connections too. Each change waits up to 10 s for all nodes.
@@ -50,30 +48,25 @@ Examples:
 }
 
 function listCommand(): Command {
-  return new Command('list')
-    .description('show custom roles and revocations (the default)')
-    .action(async (_options: unknown, command: Command) => {
-      const settings = settingsOf(command);
+  return new KvCommand('list', 'show custom roles and revocations (the default)').run(
+    async (settings) => {
       const { output = 'table' } = settings;
       const record = storedAccess(
         await withKv(settings, (kv) => kv.get(ACCESS_KEY, { consistency: 'QUORUM' })),
       );
-      if (output === 'json' || output === 'jsonl') {
-        await writeData(jsonText(output, accessToJson(record)));
-        return;
-      }
-      await printRows(output, ROLE_COLUMNS, [...record.roles], (row) => row);
+      if (isJson(output)) return printView(output, accessToJson(record), '');
+      await printRows(output, ROLE_COLUMNS, [...record.roles]);
       if (record.revoked.size > 0) {
         await writeData('\n');
-        await printRows(output, REVOKED_COLUMNS, [...record.revoked], (row) => row);
+        await printRows(output, REVOKED_COLUMNS, [...record.revoked]);
       }
       note(`Built in: ${[...BUILT_IN_ROLES.keys()].join(', ')}.`);
-    });
+    },
+  );
 }
 
 function setCommand(): Command {
-  return new Command('set')
-    .description('define a role, or replace all its rules')
+  return new KvCommand('set', 'define a role, or replace all its rules')
     .argument('<name>', 'the role, as given to kvctl cert add --role')
     .option('--read <prefix>', "may read keys that begin so; '' for all (repeatable)", collect)
     .option('--write <prefix>', 'may read and write keys that begin so (repeatable)', collect)
@@ -101,8 +94,7 @@ function setCommand(): Command {
 }
 
 function deleteCommand(): Command {
-  return new Command('delete')
-    .description('delete a role; its identities can then use no key')
+  return new KvCommand('delete', 'delete a role; its identities can then use no key')
     .argument('<name>', 'a custom role')
     .action(async (name: string, _options: unknown, command: Command) => {
       await changeAccess(settingsOf(command), {
@@ -118,8 +110,10 @@ function deleteCommand(): Command {
 }
 
 function loadCommand(): Command {
-  return new Command('load')
-    .description('replace all custom roles by those of a file, and add its revocations')
+  return new KvCommand(
+    'load',
+    'replace all custom roles by those of a file, and add its revocations',
+  )
     .argument('<file>', 'what kvctl role -o json has printed; - for standard input')
     .option('--replace-revocations', 'also lift the revocations that the file does not have')
     .action(async (file: string, options: { replaceRevocations?: true }, command: Command) => {

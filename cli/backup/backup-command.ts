@@ -1,8 +1,7 @@
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { Command, Option } from 'commander';
-import { EXIT } from '../exit-code.js';
-import { usageError } from '../failure.js';
+import { EXIT, usageError } from '../failure.js';
 import { bytesToJson } from '../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';

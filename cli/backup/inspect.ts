@@ -1,5 +1,4 @@
-import { EXIT } from '../exit-code.js';
-import { CommandFailure } from '../failure.js';
+import { CommandFailure, EXIT } from '../failure.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
 import { jsonText, printRows, writeData, type OutputFormat } from '../output/output.js';

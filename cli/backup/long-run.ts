@@ -2,8 +2,7 @@ import { Option } from 'commander';
 import type { Connection } from '../../src/client/connection.js';
 import type { Kv } from '../../src/index.js';
 import { withKv } from '../connection.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure, usageError } from '../failure.js';
+import { CommandFailure, EXIT, usageError } from '../failure.js';
 import { durationArgument, type Settings } from '../settings.js';
 
 export interface LongRun {

@@ -1,6 +1,5 @@
 import { sum } from '../../src/observe/histogram.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure, usageError } from '../failure.js';
+import { unavailable, usageError } from '../failure.js';
 import { formatCount, formatItems, formatMs } from '../output/durations.js';
 import { reportNodes } from '../output/node-reports.js';
 import { jsonText, note, renderTable, writeData, type Column } from '../output/output.js';
@@ -47,12 +46,7 @@ export async function reportStaleness(
       `${formatItems(result.keysLeft, 'key')} could not be deleted, and will expire in a minute`,
     );
   if (result.pairs.every(({ readLatency }) => readLatency.count === 0))
-    throw new CommandFailure(
-      EXIT.unavailable,
-      'UNAVAILABLE',
-      'no read succeeded',
-      'Run kvctl doctor.',
-    );
+    throw unavailable('no read succeeded', 'Run kvctl doctor.');
 }
 
 function figure(title: string, cell: (pair: LevelPair) => string): Column<LevelPair> {

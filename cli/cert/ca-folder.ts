@@ -57,13 +57,10 @@ interface CaState {
 
 /** A folder with `ca.pem` and the identity files that it has signed. */
 export class CaFolder {
-  readonly #folder: string;
-  #state: CaState;
-
-  private constructor(folder: string, state: CaState) {
-    this.#folder = folder;
-    this.#state = state;
-  }
+  private constructor(
+    private readonly folder: string,
+    private state: CaState,
+  ) {}
 
   /** Makes a new folder with a CA, an identity for each member, and one for an admin. */
   static async init(
@@ -105,16 +102,16 @@ export class CaFolder {
   }
 
   get members(): readonly Member[] {
-    return this.#state.members;
+    return this.state.members;
   }
 
   /** Makes one more identity. `member` is for a node that the member list does not have yet. */
   async add(name: string, role: string, lifeMs?: number, member?: Member): Promise<Issued> {
-    const { members } = this.#state;
+    const { members } = this.state;
     if (existsSync(this.#fileOf(name))) {
       throw usageError(
         `${this.#fileOf(name)} exists already`,
-        `For a new key and certificate: kvctl cert renew ${name} --in ${this.#folder}`,
+        `For a new key and certificate: kvctl cert renew ${name} --in ${this.folder}`,
       );
     }
     const isMember = member !== undefined || members.some(({ id }) => id === name);
@@ -147,9 +144,9 @@ export class CaFolder {
     const due = which === 'due' ? found.filter(({ identity }) => isDue(identity)) : found;
     const chosen = typeof which === 'string' ? await this.#admitted(due, found, renewal) : found;
     if (chosen.length === 0 && members === undefined) return [];
-    const { cluster, authorities } = this.#state;
+    const { cluster, authorities } = this.state;
     const renewed = authorities.map((each) => issueAuthority(cluster, fromNow(CA_LIFE_MS), each));
-    this.#state = { ...this.#state, authorities: await Promise.all(renewed) };
+    this.state = { ...this.state, authorities: await Promise.all(renewed) };
     await this.#save();
     return this.#rewrite(chosen, lifeMs);
   }
@@ -163,17 +160,17 @@ export class CaFolder {
   ): Promise<{ readonly run: number; readonly issued: Issued[] }> {
     const found = await this.#identities();
     const identities = await this.#admitted(found, found, renewal);
-    const { cluster, authorities, runs } = this.#state;
+    const { cluster, authorities, runs } = this.state;
     if (authorities.length === 1) {
       const next = await issueAuthority(cluster, fromNow(CA_LIFE_MS));
-      this.#state = { ...this.#state, authorities: [...authorities, next] };
+      this.state = { ...this.state, authorities: [...authorities, next] };
       await this.#save();
     }
     const run = runs + 1;
-    this.#state =
+    this.state =
       run === 3
-        ? { ...this.#state, authorities: authorities.slice(1), runs: 0 }
-        : { ...this.#state, runs: run };
+        ? { ...this.state, authorities: authorities.slice(1), runs: 0 }
+        : { ...this.state, runs: run };
     const issued = await this.#rewrite(identities, renewal.lifeMs);
     // A file of the old CA would stop every later renewal.
     for (const { given } of run === 3 ? found.filter((one) => !identities.includes(one)) : [])
@@ -185,7 +182,7 @@ export class CaFolder {
   /** The founders keep their ids and zones, because a first start derives the cluster from them. */
   #setMembers(next: readonly Member[]): void {
     const members = parseSetting('members', listOf(next), 'the member list');
-    const first = parseSetting('members', this.#state.founders ?? listOf(this.members), 'founders');
+    const first = parseSetting('members', this.state.founders ?? listOf(this.members), 'founders');
     const moved = first.map((founder) => ({
       ...founder,
       address: members.find(({ id }) => id === founder.id)?.address ?? founder.address,
@@ -193,8 +190,8 @@ export class CaFolder {
     // A founder may have moved to the address of one that has left. Then the seeds must do.
     const isValid = new Set(moved.map(({ address }) => address)).size === moved.length;
     const founders = listOf(isValid ? moved : first);
-    const hasChanged = this.#state.founders !== undefined || founders !== listOf(members);
-    this.#state = { ...this.#state, members, founders: hasChanged ? founders : undefined };
+    const hasChanged = this.state.founders !== undefined || founders !== listOf(members);
+    this.state = { ...this.state, members, founders: hasChanged ? founders : undefined };
   }
 
   /** Leaves out those whom a new certificate would let in again. */
@@ -220,14 +217,14 @@ export class CaFolder {
 
   /** Reads and checks all identities first, so that a bad file leaves the folder unchanged. */
   async #identities(names?: readonly string[]): Promise<IdentitySource[]> {
-    const files = (await readdir(this.#folder)).filter((file) =>
+    const files = (await readdir(this.folder)).filter((file) =>
       /^(?!ca\.pem$|\._).+\.pem$/.test(file),
     );
     return (names ?? files.sort().map((file) => file.slice(0, -'.pem'.length))).map((name) => {
       const source = new IdentitySource(this.#fileOf(name));
       const { identity, label } = source;
       // Otherwise whoever can put a file into the folder would have it signed.
-      const isOurs = this.#state.authorities.some(({ certificate }) =>
+      const isOurs = this.state.authorities.some(({ certificate }) =>
         isSignedBy(identity.certificate, certificate),
       );
       if (isOurs && identity.holder.name === name) return source;
@@ -244,20 +241,14 @@ export class CaFolder {
   ): Promise<Issued[]> {
     const issued: Issued[] = [];
     for (const { identity } of identities) {
-      const { holder } = identity;
-      issued.push(
-        await this.#write(
-          holder.name,
-          holder.role,
-          lifeMs ?? holder.notAfterMs - holder.notBeforeMs,
-        ),
-      );
+      const { name, role, notAfterMs, notBeforeMs } = identity.holder;
+      issued.push(await this.#write(name, role, lifeMs ?? notAfterMs - notBeforeMs));
     }
     return issued;
   }
 
   async #write(name: string, role: string, lifeMs = IDENTITY_LIFE_MS): Promise<Issued> {
-    const { cluster, members, authorities, runs } = this.#state;
+    const { cluster, members, authorities, runs } = this.state;
     const signer = authorities[runs === 2 ? 1 : 0] as Certified;
     const host = members.find(({ id }) => id === name)?.address.replace(/^\[|\]?:\d+$/g, '');
     // Quorate checks only the URI. Clients in other languages check the host.
@@ -274,13 +265,13 @@ export class CaFolder {
       ({ certificate }) => certificate,
     );
     const file = this.#fileOf(name);
-    await this.#replace(file, `${memberLines(this.#state)}${pemOf(own, trusted)}`);
+    await this.#replace(file, `${memberLines(this.state)}${pemOf(own, trusted)}`);
     return { file, name, role, endsAtMs: validity.notAfterMs, host };
   }
 
   #save(): Promise<void> {
-    const { cluster, authorities, runs } = this.#state;
-    const head = `cluster: ${cluster}\n${memberLines(this.#state)}new-ca runs: ${runs}\n`;
+    const { cluster, authorities, runs } = this.state;
+    const head = `cluster: ${cluster}\n${memberLines(this.state)}new-ca runs: ${runs}\n`;
     return this.#replace(
       this.#fileOf('ca'),
       head + authorities.map((each) => pemOf(each)).join(''),
@@ -288,19 +279,12 @@ export class CaFolder {
   }
 
   async #replace(path: string, text: string): Promise<void> {
-    const file = await OutputFile.open(path);
-    try {
-      await file.write(text);
-      await file.commit();
-    } catch (error) {
-      await file.abandon();
-      throw error;
-    }
-    await syncFolder(this.#folder);
+    await OutputFile.replace(path, text);
+    await syncFolder(this.folder);
   }
 
   #fileOf(name: string): string {
-    return join(this.#folder, `${name}.pem`);
+    return join(this.folder, `${name}.pem`);
   }
 }
 

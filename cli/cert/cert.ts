@@ -1,14 +1,14 @@
-import { Command, InvalidArgumentError, Option } from 'commander';
+import { Command, Option } from 'commander';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { NODE_ROLE, toSecond } from '../../src/wire/tls/certificate.js';
 import { usageError } from '../failure.js';
-import { parseDurationMs } from '../output/durations.js';
 import { note, printFields, printRows, type OutputFormat } from '../output/output.js';
 import { parseSetting } from '../../src/node/settings.js';
-import { outputOf, settingsOf } from '../settings.js';
+import { durationBetween, outputOf, settingsOf } from '../settings.js';
 import type { Issued, Renewal } from './ca-folder.js';
 import { checkCommand, showCommand } from './inspect.js';
 import { askRevoked } from './revoked-names.js';
+import { KvCommand } from '../kv-command.js';
 
 /** Loaded late: no other command, and no node, needs the library that issues certificates. */
 const loadCaFolder = async () => (await import('./ca-folder.js')).CaFolder;
@@ -37,8 +37,7 @@ type RenewOptions = IssueOptions & {
 };
 
 export function certCommand(): Command {
-  return new Command('cert')
-    .description('make, renew and check identity files')
+  return new KvCommand('cert', 'make, renew and check identity files')
     .addCommand(initCommand())
     .addCommand(addCommand())
     .addCommand(renewCommand())
@@ -47,8 +46,10 @@ export function certCommand(): Command {
 }
 
 function initCommand(): Command {
-  return new Command('init')
-    .description('make a folder with a CA, an identity for each node, and one for you')
+  return new KvCommand(
+    'init',
+    'make a folder with a CA, an identity for each node, and one for you',
+  )
     .argument(
       '<cluster>',
       'name of the cluster; one that was started without --cluster is named quorate',
@@ -66,8 +67,7 @@ function initCommand(): Command {
 }
 
 function addCommand(): Command {
-  return new Command('add')
-    .description('make an identity for a program, a person or a new node')
+  return new KvCommand('add', 'make an identity for a program, a person or a new node')
     .argument('<name>', 'who it is; appears in the audit log, and can be revoked')
     .requiredOption('--role <role>', 'reader, writer, admin, node, or a role of `kvctl role`')
     .addOption(folderOption())
@@ -89,8 +89,10 @@ function addCommand(): Command {
 }
 
 function renewCommand(): Command {
-  return new Command('renew')
-    .description('give identities a new key and certificate; nothing needs a restart')
+  return new KvCommand(
+    'renew',
+    'give identities a new key and certificate; nothing needs a restart',
+  )
     .argument('[names...]', 'whose files (default: those in the last third of their life)')
     .addOption(folderOption())
     .option('--all', 'all identities in the folder')
@@ -107,10 +109,7 @@ function renewCommand(): Command {
     )
     .option('--offline', 'do not ask the cluster which names are revoked')
     .addOption(validForOption('as long as before'))
-    .addHelpText(
-      'after',
-      '\nRevoked names and nodes that are no members are skipped, unless you name them.',
-    )
+    .details('\nRevoked names and nodes that are no members are skipped, unless you name them.')
     .action(async (names: string[], options: RenewOptions, command: Command) => {
       if (names.length > 0 && (options.all ?? options.newCa)) {
         throw usageError('names: --all and --new-ca renew all identities, and take no names');
@@ -183,23 +182,19 @@ function validForOption(byDefault: string): Option {
   return new Option(
     '--valid-for <duration>',
     `life of a certificate, 10s to 3650d (default: ${byDefault})`,
-  ).argParser((text) => {
-    const lifeMs = parseDurationMs(text) ?? 0;
-    if (lifeMs >= 10_000 && lifeMs <= 3_650 * 86_400_000) return lifeMs;
-    throw new InvalidArgumentError(
-      'It must be a duration of 10s to 3650d with its unit: 12h, 90d.',
-    );
-  });
+  ).argParser(
+    durationBetween(
+      10_000,
+      3_650 * 86_400_000,
+      'a duration of 10s to 3650d with its unit: 12h, 90d',
+    ),
+  );
 }
 
 function printIssued(format: OutputFormat, issued: readonly Issued[]): Promise<void> {
-  if (format === 'table')
-    return printFields(
-      format,
-      issued.map((each) => [each.file, adviceOn(each)]),
-      issued,
-    );
-  return printRows(format, [{ title: 'FILE', cell: ({ file }) => file }], issued, (each) => each);
+  const fields = issued.map((each) => [each.file, adviceOn(each)] as const);
+  if (format === 'table') return printFields(format, fields, issued);
+  return printRows(format, [{ title: 'FILE', cell: ({ file }) => file }], issued);
 }
 
 function adviceOn({ name, role, host, endsAtMs }: Issued): string {

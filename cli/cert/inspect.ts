@@ -3,13 +3,12 @@ import { Command } from 'commander';
 import type { CertificateReport } from '../../src/wire/messages/reports.js';
 import { toSecond, validityOf } from '../../src/wire/tls/certificate.js';
 import { unreachableFailure } from '../commands/cluster.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure, usageError } from '../failure.js';
+import { CommandFailure, EXIT, usageError } from '../failure.js';
 import { reportNodes } from '../output/node-reports.js';
-import { note, printFields, printRows, type Column } from '../output/output.js';
-import { durationArgument, outputOf, settingsOf } from '../settings.js';
+import { note, printFields, printRows, type Column, type Field } from '../output/output.js';
+import { durationArgument, openIdentity, outputOf, settingsOf } from '../settings.js';
 import { certificatesInUse, endingNotes, staleNotes, whenText } from './identity-notes.js';
-import { openIdentity } from './identity-option.js';
+import { KvCommand } from '../kv-command.js';
 
 const COLUMNS: readonly Column<CertificateReport>[] = [
   { title: 'NAME', cell: ({ name }) => name },
@@ -19,8 +18,7 @@ const COLUMNS: readonly Column<CertificateReport>[] = [
 ];
 
 export function showCommand(): Command {
-  return new Command('show')
-    .description('say whose identity a file is, and until when it is valid')
+  return new KvCommand('show', 'say whose identity a file is, and until when it is valid')
     .argument('[file]', 'an identity file, folder or context (default: --identity)')
     .action(async (file: string | undefined, _options: unknown, command: Command) => {
       const source = file === undefined ? settingsOf(command).identity : openIdentity(file);
@@ -29,27 +27,21 @@ export function showCommand(): Command {
       const { holder, members, issuers, roots } = source.identity;
       const signedBy = authorityView(issuers[0] as X509Certificate);
       const trusts = roots.map(authorityView);
-      await printFields(
-        outputOf(command),
+      const fields: Field[] = [
+        ['name', holder.name],
+        ['role', holder.role],
+        ['cluster', holder.cluster],
+        ['members', members ?? 'not stated'],
+        ['serial', holder.serial.toLowerCase()],
+        ['valid from', toSecond(holder.notBeforeMs)],
         [
-          ['name', holder.name],
-          ['role', holder.role],
-          ['cluster', holder.cluster],
-          ['members', members ?? 'not stated'],
-          ['serial', holder.serial.toLowerCase()],
-          ['valid from', toSecond(holder.notBeforeMs)],
-          [
-            'valid until',
-            `${toSecond(holder.notAfterMs)} (${whenText(holder.notAfterMs - Date.now())})`,
-          ],
-          ['signed by', signedBy.subject],
-          ...trusts.map(
-            ({ subject, notAfterMs }) =>
-              ['trusts', `${subject}, until ${toSecond(notAfterMs)}`] as const,
-          ),
+          'valid until',
+          `${toSecond(holder.notAfterMs)} (${whenText(holder.notAfterMs - Date.now())})`,
         ],
-        { ...holder, members, signedBy, trusts },
-      );
+        ['signed by', signedBy.subject],
+        ...trusts.map((ca): Field => ['trusts', `${ca.subject}, until ${toSecond(ca.notAfterMs)}`]),
+      ];
+      await printFields(outputOf(command), fields, { ...holder, members, signedBy, trusts });
     });
 }
 
@@ -58,10 +50,10 @@ function authorityView(certificate: X509Certificate) {
 }
 
 export function checkCommand(): Command {
-  return new Command('check')
-    .description(
-      'list the certificates in use; exit code 1 if one ends soon, or a node cannot take its file',
-    )
+  return new KvCommand(
+    'check',
+    'list the certificates in use; exit code 1 if one ends soon, or a node cannot take its file',
+  )
     .option(
       '--within <duration>',
       'what counts as soon: 30d (default: the last fifth of its life)',
@@ -71,7 +63,7 @@ export function checkCommand(): Command {
       const { nodes } = await reportNodes(settingsOf(command));
       const nowMs = Date.now();
       const certificates = certificatesInUse(nodes);
-      await printRows(outputOf(command), COLUMNS, certificates, (each) => each);
+      await printRows(outputOf(command), COLUMNS, certificates);
       for (const { id, reason } of nodes) if (reason) note(`${id} cannot be reached: ${reason}`);
       const ending = certificates.filter(({ soon, endsAtMs }) =>
         within === undefined ? soon : endsAtMs - nowMs <= within,

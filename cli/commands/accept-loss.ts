@@ -16,11 +16,11 @@ const COLUMNS: readonly Column<GivenUpRecord>[] = [
 export function acceptLoss(node: string, endpoint: string, settings: Settings): Promise<void> {
   return withNode(endpoint, settings, async (client) => {
     const rows: GivenUpRecord[] = [];
-    const progress = startProgress({ verb: 'given up', items: 'records', total: undefined });
+    const progress = startProgress({ verb: 'given up', items: 'records' });
     try {
       await client.acceptLoss((record) => {
         rows.push(record);
-        progress.update(rows.length, rows.length);
+        progress.update(rows.length);
       });
       const { corruptKeys } = (await client.status()).repair;
       if (corruptKeys > 0) throw stillDamaged(node, corruptKeys);
@@ -34,7 +34,7 @@ export function acceptLoss(node: string, endpoint: string, settings: Settings): 
     } finally {
       progress.stop();
       // Also after a failure: a second run would not name these keys again.
-      await printRows(settings.output ?? 'table', COLUMNS, rows, ({ key, copied }) => ({
+      await printRows(settings.output, COLUMNS, rows, ({ key, copied }) => ({
         key: bytesToJson(key),
         copied,
       }));

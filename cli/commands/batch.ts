@@ -1,18 +1,16 @@
 import { Command } from 'commander';
 import type { Kv } from '../../src/index.js';
-import { isArrayOfObjects, parseOperation, problemLine, resultLine } from '../import/batch-line.js';
+import { parseOperation, problemLine, readOperations, resultLine } from '../import/batch-line.js';
 import { withKv } from '../connection.js';
-import { EXIT } from '../exit-code.js';
-import { readJson } from '../import/import-source.js';
 import { openInput } from '../input.js';
 import { note, writeData } from '../output/output.js';
 import type { InputRecord } from '../import/record-assembler.js';
-import { countArgument, encodingOption, settingsOf } from '../settings.js';
-import { openText } from '../import/text-encoding.js';
+import { countArgument, encodingOption } from '../settings.js';
+import { EXIT } from '../failure.js';
+import { KvCommand } from '../kv-command.js';
 
 export function batchCommand(): Command {
-  return new Command('batch')
-    .description('run many operations, one JSON object per line')
+  return new KvCommand('batch', 'run many operations, one JSON object per line')
     .argument('[file]', 'file of operations (default, and -: standard input)')
     .option(
       '--at-once <n>',
@@ -21,8 +19,7 @@ export function batchCommand(): Command {
       1_000,
     )
     .addOption(encodingOption())
-    .addHelpText(
-      'after',
+    .details(
       `
 Each line is one of
   {"op":"put","key":"a","value":"b"}    with "ttl":"30s" the value expires after that time
@@ -37,15 +34,12 @@ each waits for the one before. Exit code 1: some operations failed.
 Example:
   printf '%s\\n' '{"op":"put","key":"a","value":"1"}' '{"op":"get","key":"b"}' | kvctl batch`,
     )
-    .action(async (file: string | undefined, options: BatchOptions, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings, file: string | undefined, options: BatchOptions) => {
       const input = openInput(file, 'name a file of operations, or pipe them in');
       const counts: Counts = { lines: 0, failed: 0, unknown: 0 };
       await withKv(settings, async (kv) => {
-        const text = await openText(input.chunks, options.encoding);
-        for await (const records of readJson(text, isArrayOfObjects(text.start))) {
+        for await (const records of await readOperations(input, options.encoding))
           await answer(kv, records, options.atOnce, counts);
-        }
       });
       const { lines, failed, unknown } = counts;
       if (failed === 0) return;

@@ -15,7 +15,8 @@ import { formatCount, formatDuration, formatItems } from '../output/durations.js
 import { usageError } from '../failure.js';
 import { jsonText, note, renderTable, writeData, type Column } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
-import { countArgument, durationArgument, settingsOf, type Settings } from '../settings.js';
+import { countArgument, durationArgument, type Settings } from '../settings.js';
+import { KvCommand } from '../kv-command.js';
 
 interface BenchFlags {
   readonly workload: WorkloadName | 'cas';
@@ -38,8 +39,7 @@ const DEFAULT_SECONDS = 10;
 const ECHO_ROUNDS = 5;
 
 export function benchCommand(): Command {
-  return new Command('bench')
-    .description('measure throughput and latency with the workloads of YCSB')
+  return new KvCommand('bench', 'measure throughput and latency with the workloads of YCSB')
     .addOption(
       new Option('--workload <name>', 'see below')
         .choices([...Object.keys(WORKLOADS), 'cas'])
@@ -89,8 +89,7 @@ export function benchCommand(): Command {
         'echo',
       ]),
     )
-    .addHelpText(
-      'after',
+    .details(
       `
 Workloads:
 ${Object.entries(WORKLOADS)
@@ -112,8 +111,7 @@ Examples:
   kvctl bench --workload put --seconds 20 --echo
   kvctl bench --workload B --rate 5000 --consistency ONE -o json`,
     )
-    .action(async (flags: BenchFlags, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings, flags: BenchFlags) => {
       if (flags.prefix === '') throw usageError('--prefix: must not be empty');
       if (flags.staleness) {
         const { reportStaleness } = await import('../bench/staleness-report.js');
@@ -185,7 +183,7 @@ function extentOf({ operations, seconds, rate }: BenchFlags): Extent {
 async function load(run: Pick<BenchRun, 'load'>, records: number): Promise<void> {
   const progress = startProgress({ verb: 'loaded', items: 'records', total: records });
   try {
-    await run.load((stored) => progress.update(stored, stored));
+    await run.load((stored) => progress.update(stored));
   } finally {
     progress.stop();
   }

@@ -2,7 +2,8 @@ import { Command } from 'commander';
 import { printCas, requireLinearizable } from '../output/cas-view.js';
 import { withKv } from '../connection.js';
 import { usageError } from '../failure.js';
-import { keyArgument, keyHexOption, settingsOf, ttlArgument } from '../settings.js';
+import { keyArgument, keyHexOption, ttlArgument } from '../settings.js';
+import { KvCommand } from '../kv-command.js';
 
 interface Options {
   readonly keyHex?: true;
@@ -12,8 +13,7 @@ interface Options {
 }
 
 export function casCommand(): Command {
-  return new Command('cas')
-    .description('replace a value if it is still the expected one (compare-and-set)')
+  return new KvCommand('cas', 'replace a value if it is still the expected one (compare-and-set)')
     .argument('<key>', 'key as text')
     .argument('<expected>', 'expected current value, as text')
     .argument('[next]', 'new value, as text')
@@ -21,8 +21,7 @@ export function casCommand(): Command {
     .option('--delete', 'delete the key instead of storing NEXT')
     .option('--ttl <duration>', 'NEXT expires after this time: 30s, 12h, 7d', ttlArgument)
     .option('--receipt', 'show which replicas have stored it')
-    .addHelpText(
-      'after',
+    .details(
       `
 Compares and writes in one atomic step, at level LINEARIZABLE. If the key holds another value,
 nothing is written, the exit code is 4, and the current value is printed.
@@ -33,33 +32,24 @@ Examples:
   kvctl cas stock/7 3 2
   kvctl cas owner ada --delete`,
     )
-    .action(
+    .run(
       async (
+        settings,
         keyText: string,
         expected: string,
         nextText: string | undefined,
         options: Options,
-        command: Command,
       ) => {
-        const settings = settingsOf(command);
         requireLinearizable(settings);
         if ((nextText === undefined) !== (options.delete === true)) {
           throw usageError('give either NEXT or --delete');
         }
-        const key = keyArgument(keyText, options.keyHex === true);
+        const key = keyArgument(keyText, options.keyHex);
         const next = nextText === undefined ? undefined : Buffer.from(nextText);
-        const result = await withKv(settings, (kv) =>
-          kv.cas(
-            key,
-            {
-              expect: { value: Buffer.from(expected) },
-              receipt: options.receipt === true,
-              ...(options.ttl !== undefined && { ttlMs: options.ttl }),
-            },
-            next,
-          ),
-        );
-        await printCas(settings.output ?? 'table', key, result);
+        const expect = { value: Buffer.from(expected) };
+        const how = { expect, receipt: options.receipt, ttlMs: options.ttl };
+        const result = await withKv(settings, (kv) => kv.cas(key, how, next));
+        await printCas(settings.output, key, result);
       },
     );
 }

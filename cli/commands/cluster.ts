@@ -10,16 +10,17 @@ import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { bytesToDisplay, bytesToJson, printable } from '../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatMs } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
-import { EXIT } from '../exit-code.js';
-import { warnOfFewReplicas } from '../../src/node/settings.js';
-import { CommandFailure } from '../failure.js';
+import { warnOfFewReplicas } from '../../src/node/few-replicas.js';
+import { CommandFailure, unavailable } from '../failure.js';
 import {
   adviceOnSilent,
   describeCluster,
+  reported,
   reportNodes,
   type NodeReport,
 } from '../output/node-reports.js';
 import {
+  figure,
   note,
   printFields,
   printRows,
@@ -28,7 +29,7 @@ import {
   type Column,
 } from '../output/output.js';
 import { REPAIR_COLUMNS, repairNotes } from '../output/repair-view.js';
-import { keyArgument, keyHexOption, settingsOf } from '../settings.js';
+import { keyArgument, keyHexOption } from '../settings.js';
 import { membersCommand } from './members.js';
 import { upgradeLines } from '../output/upgrade-view.js';
 import { finalizeCommand } from './finalize.js';
@@ -36,10 +37,13 @@ import { identityNotes } from '../cert/identity-notes.js';
 import { majority } from '../../src/core/quorums/consistency.js';
 import { changeCommands, seedsWarning } from '../members/change-commands.js';
 import { reachesMajority } from '../observe/peers.js';
+import { KvCommand } from '../kv-command.js';
 
 export function clusterCommand(): Command {
-  const command = new Command('cluster')
-    .description('look at the cluster, change its members, and finalize an upgrade')
+  const command = new KvCommand(
+    'cluster',
+    'look at the cluster, change its members, and finalize an upgrade',
+  )
     .addCommand(statusCommand())
     .addCommand(membersCommand())
     .addCommand(placementCommand())
@@ -48,69 +52,43 @@ export function clusterCommand(): Command {
   return command;
 }
 
-const KEYS: Column<NodeReport> = {
-  title: 'KEYS',
-  align: 'right',
-  cell: ({ report }) => counted(report?.contents?.keys),
-};
-
-const LIVE: Column<NodeReport> = {
-  title: 'LIVE',
-  align: 'right',
-  cell: ({ report }) => sized(report?.contents?.liveBytes),
-};
-const DEAD: Column<NodeReport> = {
-  title: 'DEAD',
-  align: 'right',
-  cell: ({ report }) => sized(report?.contents?.deadBytes),
-};
-
-const RELEASE: Column<NodeReport> = {
-  title: 'RELEASE',
-  cell: ({ report }) => report?.release ?? '-',
-};
-
 const STATUS_COLUMNS: readonly Column<NodeReport>[] = [
   { title: 'NODE', cell: ({ id }) => id },
   { title: 'ADDRESS', cell: ({ address }) => address },
   { title: 'ZONE', cell: ({ zone }) => zone },
-  { title: 'STATE', cell: (node) => stateOf(node) },
-  { title: 'UP', cell: ({ report }) => (report ? formatDuration(report.uptimeMs) : '-') },
-  { title: 'RTT', align: 'right', cell: ({ roundTripMs }) => timed(roundTripMs) },
-  { title: 'OFFSET', align: 'right', cell: ({ report }) => timed(report?.offsetMs) },
-  KEYS,
-  { title: 'WRITES', align: 'right', cell: ({ report }) => counted(report?.writes) },
-  { title: 'READS', align: 'right', cell: ({ report }) => counted(report?.reads) },
-  { title: 'REPAIRS', align: 'right', cell: ({ report }) => counted(report?.repairs) },
-  { title: 'SHED', align: 'right', cell: ({ report }) => counted(report?.shed) },
-  { title: 'IN FLIGHT', align: 'right', cell: ({ report }) => counted(report?.inFlight) },
-  { title: 'STORE', align: 'right', cell: ({ report }) => sized(report?.storeBytes) },
-  LIVE,
-  DEAD,
-  { title: 'MEMORY', align: 'right', cell: ({ report }) => sized(report?.memoryBytes) },
-  { title: 'PEERS', align: 'right', cell: (node) => peersOf(node) },
-  RELEASE,
+  { title: 'STATE', cell: stateOf },
+  reported('UP', ({ uptimeMs }) => formatDuration(uptimeMs)),
+  figure('RTT', ({ roundTripMs }) => (roundTripMs === undefined ? '-' : formatMs(roundTripMs))),
+  reported('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
+  reported('KEYS', ({ contents }) => contents?.keys, formatCount),
+  reported('WRITES', ({ writes }) => writes, formatCount),
+  reported('READS', ({ reads }) => reads, formatCount),
+  reported('REPAIRS', ({ repairs }) => repairs, formatCount),
+  reported('SHED', ({ shed }) => shed, formatCount),
+  reported('IN FLIGHT', ({ inFlight }) => inFlight, formatCount),
+  reported('STORE', ({ storeBytes }) => storeBytes, formatBytes),
+  reported('LIVE', ({ contents }) => contents?.liveBytes, formatBytes),
+  reported('DEAD', ({ contents }) => contents?.deadBytes, formatBytes),
+  reported('MEMORY', ({ memoryBytes }) => memoryBytes, formatBytes),
+  reported('PEERS', ({ peers }) => peers, connectedText),
+  reported('RELEASE', ({ release }) => release),
 ];
 
 /**
  * Scripts find the cells of -o raw by position, so these columns never change. People see KEYS in
  * place of COMMIT, which jumps at each start of a node and tells them nothing.
  */
+const COMMIT = reported('COMMIT', ({ commitCounter }) => commitCounter, formatCount);
 const RAW_STATUS_COLUMNS = STATUS_COLUMNS.filter(
-  (column) => column !== LIVE && column !== DEAD && column !== RELEASE,
-).map((column) =>
-  column === KEYS
-    ? { title: 'COMMIT', cell: ({ report }: NodeReport) => counted(report?.commitCounter) }
-    : column,
-);
+  ({ title }) => !['LIVE', 'DEAD', 'RELEASE'].includes(title),
+).map((column) => (column.title === 'KEYS' ? COMMIT : column));
 
 function statusCommand(): Command {
-  return new Command('status')
-    .description(
-      'show the state of every node; exit code 5 unless all serve, and a majority is connected',
-    )
-    .addHelpText(
-      'after',
+  return new KvCommand(
+    'status',
+    'show the state of every node; exit code 5 unless all serve, and a majority is connected',
+  )
+    .details(
       `
 RTT        round trip from here to the node, through another one if its address does not work from here
 OFFSET     the node's clock minus the median of its peers
@@ -134,8 +112,7 @@ All is well if no hints are owed, nothing differs, and the last comparisons are 
 
 The last lines name the features that all nodes know, and what an upgrade waits for.`,
     )
-    .action(async (_options: unknown, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings) => {
       const { cluster, nodes } = await reportNodes(settings);
       const format = settings.output ?? 'table';
       const columns = format === 'raw' ? RAW_STATUS_COLUMNS : STATUS_COLUMNS;
@@ -175,9 +152,7 @@ function storeNotes({ id, report }: NodeReport): string[] {
 export function unreachableFailure(nodes: readonly NodeReport[]): CommandFailure | undefined {
   const missing = nodes.filter(({ report }) => report === undefined).map(({ id }) => id);
   if (missing.length === 0) return undefined;
-  return new CommandFailure(
-    EXIT.unavailable,
-    'UNAVAILABLE',
+  return unavailable(
     `${missing.length} of ${nodes.length} nodes did not answer: ${missing.join(', ')}`,
     adviceOnSilent(
       nodes,
@@ -194,9 +169,7 @@ export function notServingFailure(
     report === undefined || report.state === 'serving' ? [] : [`${id} is ${report.state}`],
   );
   if (states.length === 0) return undefined;
-  return new CommandFailure(
-    EXIT.unavailable,
-    'UNAVAILABLE',
+  return unavailable(
     `${states.join(', ')}: some requests to such a node fail`,
     'The reason above says what the node waits for, and what to do.',
   );
@@ -211,9 +184,7 @@ function cutOffNote({ nodeId, peers }: NodeStatusReport): string {
 function splitFailure(nodes: readonly NodeReport[]): CommandFailure | undefined {
   const able = nodes.filter(({ report }) => report !== undefined && reachesMajority(report));
   if (able.length >= majority(nodes.length)) return undefined;
-  return new CommandFailure(
-    EXIT.unavailable,
-    'UNAVAILABLE',
+  return unavailable(
     'no majority of the members can talk to each other: requests at QUORUM fail',
     'If nodes have moved, start them with their new addresses in --members or --seeds. `kvctl doctor` shows which links fail.',
   );
@@ -226,56 +197,41 @@ function nodeView({ id, address, zone, report, roundTripMs, reason }: NodeReport
   return { id, address, zone, reachable: true, roundTripMs, ...status };
 }
 
-interface MemberShare {
-  readonly node: string;
-  readonly zone: string;
-  /** Partitions of which it is a replica. */
-  readonly partitions: number;
-  /** Partitions whose preference list it heads. */
-  readonly first: number;
-}
-
 function placementCommand(): Command {
-  return new Command('placement')
-    .description('show how many partitions each node stores, or which nodes store a key')
+  return new KvCommand(
+    'placement',
+    'show how many partitions each node stores, or which nodes store a key',
+  )
     .option('--key <key>', 'show the preference list of this key')
     .addOption(keyHexOption())
-    .action(
-      async (options: { readonly key?: string; readonly keyHex?: true }, command: Command) => {
-        const settings = settingsOf(command);
-        const format = settings.output ?? 'table';
-        const { members, replicationFactor, placementVersion } = await describeCluster(settings);
-        const placement = createPlacement(members, replicationFactor, placementVersion);
-        if (options.key === undefined) {
-          await printRows(format, SHARE_COLUMNS, sharesOf(placement), (share) => share);
-          return;
-        }
-        const key = keyArgument(options.key, options.keyHex === true);
-        const partition = partitionOf(hash32(key));
-        const nodes = (placement.preference[partition] ?? []).map(
-          (at) => placement.members[at]?.id ?? '',
-        );
-        await printFields(
-          format,
-          [
-            ['key', bytesToDisplay(key)],
-            ['partition', `${partition} of ${PARTITIONS}`],
-            ['preference', nodes.join(', ')],
-          ],
-          { key: bytesToJson(key), partition, preference: nodes },
-        );
-      },
-    );
+    .run(async (settings, options: { readonly key?: string; readonly keyHex?: true }) => {
+      const format = settings.output;
+      const { members, replicationFactor, placementVersion } = await describeCluster(settings);
+      const placement = createPlacement(members, replicationFactor, placementVersion);
+      if (options.key === undefined) return printRows(format, SHARE_COLUMNS, sharesOf(placement));
+      const key = keyArgument(options.key, options.keyHex);
+      const partition = partitionOf(hash32(key));
+      const nodes = (placement.preference[partition] ?? []).map(
+        (at) => placement.members[at]?.id ?? '',
+      );
+      const fields = Object.entries({
+        key: bytesToDisplay(key),
+        partition: `${partition} of ${PARTITIONS}`,
+        preference: nodes.join(', '),
+      });
+      await printFields(format, fields, { key: bytesToJson(key), partition, preference: nodes });
+    });
 }
 
-const SHARE_COLUMNS: readonly Column<MemberShare>[] = [
+const SHARE_COLUMNS: readonly Column<ReturnType<typeof sharesOf>[number]>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   { title: 'ZONE', cell: ({ zone }) => zone },
   { title: 'PARTITIONS', align: 'right', cell: ({ partitions }) => String(partitions) },
   { title: 'FIRST OF', align: 'right', cell: ({ first }) => String(first) },
 ];
 
-export function sharesOf({ members, preference }: Placement): MemberShare[] {
+/** Of how many partitions each member is a replica, and of how many the first. */
+export function sharesOf({ members, preference }: Placement) {
   return members.map(({ id, zone }, at) => ({
     node: id,
     zone,
@@ -289,12 +245,6 @@ function stateOf({ report }: NodeReport): string {
   return report.faults.length > 0 ? `${report.state}, faults` : report.state;
 }
 
-function peersOf({ report }: NodeReport): string {
-  if (report === undefined) return '-';
-  const connected = report.peers.filter(({ state }) => state === 'connected').length;
-  return `${connected}/${report.peers.length}`;
+function connectedText(peers: NodeStatusReport['peers']): string {
+  return `${peers.filter(({ state }) => state === 'connected').length}/${peers.length}`;
 }
-
-const counted = (count: number | undefined) => (count === undefined ? '-' : formatCount(count));
-const sized = (bytes: number | undefined) => (bytes === undefined ? '-' : formatBytes(bytes));
-const timed = (ms: number | undefined) => (ms === undefined ? '-' : formatMs(ms));

@@ -1,13 +1,12 @@
 import { Argument, Command } from 'commander';
 import { complete, COMPLETION_SCRIPTS, completionText, SHELLS, type Shell } from '../completion.js';
 import { writeData } from '../output/output.js';
+import { KvCommand } from '../kv-command.js';
 
 export function completionCommand(): Command {
-  return new Command('completion')
-    .description('print the script that completes kvctl commands in a shell')
+  return new KvCommand('completion', 'print the script that completes kvctl commands in a shell')
     .addArgument(new Argument('<shell>').choices(SHELLS))
-    .addHelpText(
-      'after',
+    .details(
       `
 bash:  source <(kvctl completion bash)                  in ~/.bashrc
 zsh:   source <(kvctl completion zsh)                   in ~/.zshrc, after compinit

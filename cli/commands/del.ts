@@ -7,8 +7,9 @@ import { usageError } from '../failure.js';
 import { formatCount, formatItems } from '../output/durations.js';
 import { printFields } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
-import { keyArgument, keyHexOption, settingsOf, type Settings } from '../settings.js';
-import { printWritten, shadowFailure, writtenView } from '../output/written-view.js';
+import { keyArgument, keyHexOption, type Settings } from '../settings.js';
+import { failIfShadowed, printWritten, writtenView } from '../output/written-view.js';
+import { KvCommand } from '../kv-command.js';
 
 /** How many keys --prefix deletes in one batch. */
 const PAGE_KEYS = 1_000;
@@ -20,14 +21,12 @@ interface DelOptions {
 }
 
 export function delCommand(): Command {
-  return new Command('del')
-    .description('delete keys')
+  return new KvCommand('del', 'delete keys')
     .argument('[keys...]', 'keys as text')
     .option('--prefix <prefix>', 'delete all keys that start with this')
     .addOption(keyHexOption())
     .option('--receipt', 'show which replicas have stored it')
-    .addHelpText(
-      'after',
+    .details(
       `
 Prints the version of each delete. Deleting an absent key succeeds. Exit code 4: a key has a newer
 version, so the delete has no effect on it.
@@ -41,9 +40,8 @@ Examples:
   kvctl del user/42 user/43 --consistency ALL
   kvctl del --prefix user/`,
     )
-    .action(async (keyTexts: string[], options: DelOptions, command: Command) => {
-      const settings = settingsOf(command);
-      const isHex = options.keyHex === true;
+    .run(async (settings, keyTexts: string[], options: DelOptions) => {
+      const { keyHex: isHex, receipt } = options;
       if (options.prefix !== undefined) {
         if (options.prefix === '')
           throw usageError('--prefix: must not be empty, because that would delete every key');
@@ -53,7 +51,6 @@ Examples:
       }
       if (keyTexts.length === 0) throw usageError("missing required argument 'keys'");
       const keys = keyTexts.map((text) => keyArgument(text, isHex));
-      const receipt = options.receipt === true;
       const all = await withKv(settings, async (kv) => {
         const written = [];
         try {
@@ -62,12 +59,11 @@ Examples:
           throw keys.length === 1 ? error : aboutKey(error, keys, written.length);
         } finally {
           const views = written.map((one, at) => writtenView(keys[at] as Uint8Array, one));
-          if (views.length > 0) await printWritten(settings.output ?? 'table', views);
+          if (views.length > 0) await printWritten(settings.output, views);
         }
         return written;
       });
-      const shadowed = shadowFailure(all);
-      if (shadowed !== undefined) throw shadowed;
+      failIfShadowed(all);
     });
 }
 
@@ -76,7 +72,7 @@ async function deleteAll(settings: Settings, prefix: Uint8Array): Promise<void> 
   const hidden: Written[] = [];
   let deleted = 0;
   await withKv(settings, async (kv) => {
-    const progress = startProgress({ verb: 'deleted', items: 'keys', total: undefined });
+    using progress = startProgress({ verb: 'deleted', items: 'keys' });
     const deletePage = async (keys: readonly Uint8Array[]): Promise<void> => {
       const results = await kv.batch(keys.map((key) => ({ type: 'delete', key })));
       const failures: KvError[] = [];
@@ -86,36 +82,27 @@ async function deleteAll(settings: Settings, prefix: Uint8Array): Promise<void> 
           hidden.push(result.written);
         } else deleted++;
       }
-      progress.update(deleted, deleted);
+      progress.update(deleted);
       if (failures[0] !== undefined) throw stoppedAfter(failures[0], failures.length, deleted);
     };
-    try {
-      let page: Uint8Array[] = [];
-      for await (const { key } of kv.scan({ prefix, keysOnly: true })) {
-        if (page.push(key) < PAGE_KEYS) continue;
-        await deletePage(page);
-        page = [];
-      }
-      if (page.length > 0) await deletePage(page);
-    } finally {
-      progress.stop();
+    let page: Uint8Array[] = [];
+    for await (const { key } of kv.scan({ prefix, keysOnly: true })) {
+      if (page.push(key) < PAGE_KEYS) continue;
+      await deletePage(page);
+      page = [];
     }
+    if (page.length > 0) await deletePage(page);
   });
-  await printFields(settings.output ?? 'table', [['deleted', formatCount(deleted)]], { deleted });
-  const shadowed = shadowFailure(hidden);
-  if (shadowed !== undefined) throw shadowed;
+  await printFields(settings.output, [['deleted', formatCount(deleted)]], { deleted });
+  failIfShadowed(hidden);
 }
 
 /** The failure of a --prefix delete, with how many keys it has deleted before. */
 function stoppedAfter(error: KvError, failed: number, deleted: number): KvError {
   const { code, outcome, receipt } = error;
   const message = `${formatItems(deleted, 'key')} deleted, then ${failed} could not be: ${error.message}`;
-  return new KvError(code, message, {
-    outcome,
-    ...(receipt !== undefined && { receipt }),
-    cause: error,
-    advice: `${error.advice} The same command deletes the rest.`,
-  });
+  const advice = `${error.advice} The same command deletes the rest.`;
+  return new KvError(code, message, { outcome, ...(receipt && { receipt }), cause: error, advice });
 }
 
 /** With several keys, people must know which one failed and which ones were not tried. */
@@ -124,14 +111,7 @@ function aboutKey(error: unknown, keys: readonly Uint8Array[], at: number): unkn
   const left = keys.length - at - 1;
   const untried = left === 0 ? '' : `; ${left} after it not tried`;
   const { code, outcome, node, receipt } = error;
-  return new KvError(
-    code,
-    `key ${at + 1} of ${keys.length}, "${bytesToDisplay(keys[at] as Uint8Array)}"${untried}: ${error.message}`,
-    {
-      outcome,
-      ...(node !== undefined && { node }),
-      ...(receipt !== undefined && { receipt }),
-      cause: error,
-    },
-  );
+  const key = `key ${at + 1} of ${keys.length}, "${bytesToDisplay(keys[at] as Uint8Array)}"`;
+  const details = { outcome, ...(node && { node }), ...(receipt && { receipt }), cause: error };
+  return new KvError(code, `${key}${untried}: ${error.message}`, details);
 }

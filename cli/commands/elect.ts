@@ -2,40 +2,22 @@ import { Command } from 'commander';
 import { once } from 'node:events';
 import type { Kv, Leader } from '../../src/index.js';
 import { withKv } from '../connection.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure, usageError } from '../failure.js';
+import { CommandFailure, EXIT, usageError } from '../failure.js';
 import { printFields, type OutputFormat } from '../output/output.js';
-import { givenUp, onceHeld, runWhile, type Held } from '../process/run-while.js';
+import { givenUp, heldOf, onceHeld, runWhile, type Held } from '../process/run-while.js';
 import { whyWaiting } from '../output/lease-view.js';
-import {
-  graceOption,
-  leaseAsOption,
-  leaseTtlOption,
-  settingsOf,
-  thisProcess,
-  waitOption,
-} from '../settings.js';
-
-interface Options {
-  readonly as?: string;
-  readonly observe?: true;
-  readonly ttl?: number;
-  readonly wait?: number;
-  readonly grace: number;
-}
+import { leaseAsOption, thisProcess, withLeaseOptions, type LeaseFlags } from '../settings.js';
+import { interruption } from '../process/interruption.js';
+import { KvCommand } from '../kv-command.js';
 
 export function electCommand(): Command {
-  return new Command('elect')
-    .description('run for leader, or watch who leads')
+  const command = new KvCommand('elect', 'run for leader, or watch who leads')
     .argument('<name>', 'name of the election; its key is election/NAME')
     .argument('[command...]', 'what to run while leading; without it: lead until SIGINT or SIGTERM')
     .addOption(leaseAsOption('name that others see for this candidate'))
-    .option('--observe', 'only print the current leader, and each new one')
-    .addOption(leaseTtlOption())
-    .addOption(waitOption())
-    .addOption(graceOption())
-    .addHelpText(
-      'after',
+    .option('--observe', 'only print the current leader, and each new one');
+  return withLeaseOptions(command)
+    .details(
       `
 Waits until this candidate is the leader. Then it runs the command, or prints the leader and waits
 for SIGINT or SIGTERM. At the end it resigns, and the next candidate leads at once. If it dies, the
@@ -51,48 +33,34 @@ Examples:
   kvctl elect scheduler --as "$(hostname)" ./scheduler
   kvctl elect scheduler --observe -o jsonl`,
     )
-    .action(async (name: string, words: string[], options: Options, command: Command) => {
-      const settings = settingsOf(command);
-      const format = settings.output ?? 'table';
-      if (options.observe === true) {
-        if (words.length > 0) throw usageError('--observe: does not go with a command');
-        await withKv(settings, (kv) => observe(kv, name, format));
-        return;
-      }
-      process.exitCode = await withKv(settings, async (kv) => {
-        const { wait } = options;
-        const value = options.as ?? thisProcess();
-        const what = `leadership of ${name}`;
-        return onceHeld(
-          async (signal) => {
-            const term = await electionOf(kv, name, options).campaign(value, {
-              signal,
-              ...(wait !== undefined && { waitMs: wait }),
-            });
-            const { token, signal: lost } = term;
-            return {
-              what,
-              token,
-              signal: lost,
-              isHeld: () => term.held,
-              giveUp: () => term.resign(),
-            };
-          },
-          () => whyWaiting(kv, `election/${name}`, what),
-          async (held, stopped) => {
-            const { token } = held;
-            const environment = { QUORATE_ELECTION: name, QUORATE_TOKEN: token };
-            if (words.length > 0) return runWhile(held, words, environment, options.grace);
-            await printLeader(format, { value, token });
-            return lead(held, stopped);
-          },
-        );
-      });
-    });
-}
-
-function electionOf(kv: Kv<Uint8Array>, name: string, { ttl }: Options) {
-  return kv.election(name, ttl === undefined ? {} : { ttlMs: ttl });
+    .run(
+      async (settings, name: string, words: string[], options: LeaseFlags & { observe?: true }) => {
+        const format = settings.output ?? 'table';
+        if (options.observe === true) {
+          if (words.length > 0) throw usageError('--observe: does not go with a command');
+          await withKv(settings, (kv) => observe(kv, name, format));
+          return;
+        }
+        process.exitCode = await withKv(settings, async (kv) => {
+          const { as: value = thisProcess(), ttl: ttlMs, wait: waitMs } = options;
+          const what = `leadership of ${name}`;
+          return onceHeld(
+            async (signal) => {
+              const term = await kv.election(name, { ttlMs }).campaign(value, { signal, waitMs });
+              return heldOf(what, term, () => term.resign());
+            },
+            () => whyWaiting(kv, `election/${name}`, what),
+            async (held, stopped) => {
+              const { token } = held;
+              const environment = { QUORATE_ELECTION: name, QUORATE_TOKEN: token };
+              if (words.length > 0) return runWhile(held, words, environment, options.grace);
+              await printLeader(format, { value, token });
+              return lead(held, stopped);
+            },
+          );
+        });
+      },
+    );
 }
 
 /** Holds the leadership until it is lost, or `stopped` fires. */
@@ -106,28 +74,14 @@ async function lead(held: Held, stopped: AbortSignal): Promise<number> {
 
 /** Prints the current leader and each new one, until SIGINT or SIGTERM arrives. */
 async function observe(kv: Kv<Uint8Array>, name: string, format: OutputFormat): Promise<void> {
-  const stopped = new AbortController();
-  const stop = (): void => stopped.abort();
-  process.on('SIGINT', stop).on('SIGTERM', stop);
-  try {
-    for await (const leader of kv.election(name).observe({ signal: stopped.signal })) {
-      await printLeader(format === 'json' ? 'jsonl' : format, leader);
-    }
-  } finally {
-    process.off('SIGINT', stop).off('SIGTERM', stop);
-  }
+  using stopped = interruption();
+  for await (const leader of kv.election(name).observe({ signal: stopped.signal }))
+    await printLeader(format === 'json' ? 'jsonl' : format, leader);
 }
 
 function printLeader(format: OutputFormat, leader: Leader | undefined): Promise<void> {
-  const { value, token } = leader ?? {};
-  return printFields(
-    format,
-    value === undefined || token === undefined
-      ? [['leader', format === 'table' ? 'nobody' : '']]
-      : [
-          ['leader', value],
-          ['token', token],
-        ],
-    leader === undefined ? { leader: null } : { leader: value, token },
-  );
+  if (leader === undefined)
+    return printFields(format, [['leader', format === 'table' ? 'nobody' : '']], { leader: null });
+  const view = { leader: leader.value, token: leader.token };
+  return printFields(format, Object.entries(view), view);
 }

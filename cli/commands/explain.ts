@@ -8,21 +8,19 @@ import type {
 } from '../../src/wire/messages/reports.js';
 import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { isoTime, writtenAt } from '../output/entry-view.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure } from '../failure.js';
+import { asKvError, CommandFailure, differs, unavailable } from '../failure.js';
 import { askForMost, withMembers } from '../output/node-reports.js';
-import { jsonText, renderTable, writeData, type Column } from '../output/output.js';
+import { figure, printView, renderTable, type Column } from '../output/output.js';
 import { roundText } from '../output/repair-view.js';
 import { copyView } from '../output/replica-copies.js';
-import { keyArgument, keyHexOption, settingsOf, type Settings } from '../settings.js';
+import { keyArgument, keyHexOption, type Settings } from '../settings.js';
+import { KvCommand } from '../kv-command.js';
 
 export function explainCommand(): Command {
-  return new Command('explain')
-    .description("show every replica's copy of a key, and why the winner wins")
+  return new KvCommand('explain', "show every replica's copy of a key, and why the winner wins")
     .argument('<key>', 'key as text')
     .addOption(keyHexOption())
-    .addHelpText(
-      'after',
+    .details(
       `
 Reads the copies and repairs nothing. Exit code 8: the replicas that answered differ. 5: a replica
 did not answer. The first line names the node that has read the copies: of those in --endpoints,
@@ -39,22 +37,28 @@ LAST COMPARED     its last comparison with each peer
 Example:
   kvctl explain user/42`,
     )
-    .action(async (keyText: string, options: { readonly keyHex?: true }, command: Command) => {
-      const settings = settingsOf(command);
-      const key = keyArgument(keyText, options.keyHex === true);
+    .run(async (settings, keyText: string, options: { readonly keyHex?: true }) => {
+      const key = keyArgument(keyText, options.keyHex);
       const { report, cluster, asides } = await gatherCopies(key, settings);
-      const format = settings.output ?? 'table';
-      const winners = winnersOf(report);
-      if (format === 'json' || format === 'jsonl') {
-        await writeData(jsonText(format, viewOf(key, report, cluster.nodeId, asides)));
-      } else if (format === 'raw') {
-        await writeData(renderTable(columns(winners), report.replicas).replace(/^.*\n/, ''));
-      } else {
-        await writeData(
-          `${bytesToDisplay(key)}  partition ${report.partition}, as ${cluster.nodeId} sees it\n\n${renderTable(columns(winners), report.replicas)}\n` +
-            `${bytesToDisplay(Buffer.from(report.why))}\n\n${renderTable(ASIDE_COLUMNS, asides)}`,
-        );
-      }
+      const winners = report.winner.split(',').map((id) => id.trim());
+      const copies = renderTable(columns(winners), report.replicas);
+      const text = [
+        `${bytesToDisplay(key)}  partition ${report.partition}, as ${cluster.nodeId} sees it\n`,
+        copies,
+        `${bytesToDisplay(Buffer.from(report.why))}\n`,
+        renderTable(ASIDE_COLUMNS, asides),
+      ].join('\n');
+      const view = {
+        key: bytesToJson(key),
+        partition: report.partition,
+        seenBy: cluster.nodeId,
+        winners: winners.filter((id) => id !== ''),
+        why: report.why,
+        replicas: report.replicas.map(copyView),
+        nodes: asides.map(asideView),
+      };
+      const { output } = settings;
+      await printView(output, view, output === 'raw' ? copies.replace(/^.*\n/, '') : text);
       const verdict = verdictOnCopies(report);
       if (verdict !== undefined) throw verdict;
     });
@@ -71,15 +75,14 @@ interface Aside {
 /** A frozen node holds up both steps. So the copies get half of the timeout, and the asides then the rest. */
 export async function gatherCopies(key: Uint8Array, settings: Settings) {
   let endMs = Infinity;
-  const { report, cluster } = await askForMost(
+  const [report, cluster] = await askForMost(
     settings,
     async (node) => {
       endMs = Math.min(endMs, performance.now() + settings.timeoutMs);
       const asked = [node.explain(key, settings.timeoutMs / 2), node.describe()] as const;
-      const answers = await Promise.all(asked);
-      return { report: answers[0], cluster: answers[1] };
+      return Promise.all(asked);
     },
-    (answer) => silentReplicas(answer.report),
+    ([answer]) => silentReplicas(answer),
   );
   const leftMs = Math.max(Math.floor(endMs - performance.now()), 1);
   const timeoutMs = silentReplicas(report) > 0 ? leftMs : settings.timeoutMs;
@@ -90,12 +93,10 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
     ids.filter((id) => cluster.members.some((member) => member.id === id)),
     async ({ id: node, reason }, client): Promise<Aside> => {
       if (reason !== undefined) return { node, local: undefined, reason };
-      try {
-        return { node, local: await client.explainLocal(key) };
-      } catch (error) {
-        if (!(error instanceof KvError)) throw error;
-        return { node, local: undefined, reason: error.message };
-      }
+      const local = await client.explainLocal(key).catch(asKvError);
+      return local instanceof KvError
+        ? { node, local: undefined, reason: local.message }
+        : { node, local };
     },
   );
   return { report, cluster, asides };
@@ -126,8 +127,8 @@ function asideView({ node, local, reason }: Aside) {
     node,
     reachable: true,
     hintsOwed,
-    ...(promised !== undefined && { fencePromised: formatVersion(promised) }),
-    ...(committed !== undefined && { fenceCommitted: formatVersion(committed) }),
+    fencePromised: promised && formatVersion(promised),
+    fenceCommitted: committed && formatVersion(committed),
     lastCompared: rounds,
   };
 }
@@ -139,18 +140,14 @@ export function verdictOnCopies(report: ExplainReport): CommandFailure | undefin
   );
   const copies = new Set(answered.map((replica) => copyOf(replica)));
   if (copies.size > 1) {
-    return new CommandFailure(
-      EXIT.differs,
-      'DIFFERS',
+    return differs(
       `${copies.size} different copies on ${answered.length} replicas`,
       'To repair the key now, read it at ALL: kvctl get KEY --consistency ALL.',
     );
   }
   const silent = silentReplicas(report);
   if (silent === 0) return undefined;
-  return new CommandFailure(
-    EXIT.unavailable,
-    'UNAVAILABLE',
+  return unavailable(
     `${silent} of ${report.replicas.length} replicas did not answer`,
     '`kvctl cluster status` shows which nodes are down.',
   );
@@ -178,11 +175,7 @@ function columns(winners: readonly string[]): readonly Column<ExplainedReplica>[
     { title: 'WRITTEN AT', cell: ({ version }) => (version ? writtenAt(version) : '-') },
     { title: 'DIGEST', cell: ({ digest }) => digest || '-' },
     { title: 'VALUE', align: 'right', cell: (replica) => sizeOf(replica) },
-    {
-      title: 'RECORD',
-      align: 'right',
-      cell: ({ result, recordBytes }) => (result === 'found' ? `${recordBytes} B` : '-'),
-    },
+    figure('RECORD', ({ result, recordBytes }) => (result === 'found' ? `${recordBytes} B` : '-')),
   ];
 }
 
@@ -196,21 +189,4 @@ function holds(replica: ExplainedReplica): string {
 
 function sizeOf({ result, tombstone, valueBytes }: ExplainedReplica): string {
   return result === 'found' && !tombstone ? `${valueBytes} B` : '-';
-}
-
-function winnersOf(report: ExplainReport): string[] {
-  return report.winner.split(',').map((id) => id.trim());
-}
-
-function viewOf(key: Uint8Array, report: ExplainReport, seenBy: string, asides: readonly Aside[]) {
-  const winners = winnersOf(report);
-  return {
-    key: bytesToJson(key),
-    partition: report.partition,
-    seenBy,
-    winners: winners.filter((id) => id !== ''),
-    why: report.why,
-    replicas: report.replicas.map(copyView),
-    nodes: asides.map(asideView),
-  };
 }

@@ -2,14 +2,15 @@ import { Command, Option } from 'commander';
 import type { Entry } from '../../src/index.js';
 import { withKv } from '../connection.js';
 import { formatDuration, formatItems } from '../output/durations.js';
-import { EXIT } from '../exit-code.js';
 import { createExportWriter, type ExportWriter } from '../import/export-writer.js';
-import { CommandFailure, usageError } from '../failure.js';
+import { usageError } from '../failure.js';
 import { note, writeData } from '../output/output.js';
 import { OutputFile } from '../output/output-file.js';
 import { startProgress } from '../output/progress.js';
 import { RECORD_FORMATS, type RecordFormat } from '../import/record-reader.js';
-import { keyArgument, keyHexOption, settingsOf } from '../settings.js';
+import { keyArgument, keyHexOption } from '../settings.js';
+import { interrupted, interruption } from '../process/interruption.js';
+import { KvCommand } from '../kv-command.js';
 
 interface ExportOptions {
   readonly prefix?: string;
@@ -21,12 +22,12 @@ interface ExportOptions {
   readonly bom?: true;
 }
 
+const SEPARATORS = [',', ';', '|', 'tab'];
 /** Text is collected to this length before it is written. */
 const PIECE_CHARACTERS = 64 * 1024;
 
 export function exportCommand(): Command {
-  return new Command('export')
-    .description('write keys and values to a file that import can read')
+  return new KvCommand('export', 'write keys and values to a file that import can read')
     .argument('[file]', 'file to write (default, and -: standard output)')
     .option('--prefix <prefix>', 'only keys that start with this')
     .addOption(keyHexOption())
@@ -39,16 +40,12 @@ export function exportCommand(): Command {
       'columns of CSV with --values (default: the fields of the first record)',
     )
     .addOption(
-      new Option('--separator <character>', 'between the cells of CSV (default: ,)').choices([
-        ',',
-        ';',
-        '|',
-        'tab',
-      ]),
+      new Option('--separator <character>', 'between the cells of CSV (default: ,)').choices(
+        SEPARATORS,
+      ),
     )
     .option('--bom', 'start CSV with a byte order mark, which Excel needs for accents')
-    .addHelpText(
-      'after',
+    .details(
       `
 Writes {"key": ..., "value": ..., "version": ...} for each key, in key order, with "expiresAt" if
 the value expires. Reads at QUORUM unless --consistency is given. The file appears only once it is
@@ -60,8 +57,7 @@ Examples:
   kvctl export --prefix user/ --values --bom --separator ';' users.csv
   kvctl export | gzip > backup.jsonl.gz`,
     )
-    .action(async (file: string | undefined, options: ExportOptions, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings, file: string | undefined, options: ExportOptions) => {
       if (options.columns !== undefined && options.values !== true) {
         throw usageError('--columns goes with --values');
       }
@@ -77,24 +73,15 @@ Examples:
         columns: options.columns?.split(','),
         separator: options.separator === 'tab' ? '\t' : (options.separator ?? ','),
       });
-      const prefix =
-        options.prefix === undefined || options.prefix === ''
-          ? {}
-          : { prefix: keyArgument(options.prefix, options.keyHex === true) };
+      const prefix = options.prefix ? keyArgument(options.prefix, options.keyHex) : undefined;
       await withKv(settings, async (kv) => {
         // The file is opened only once connected, so that a wrong endpoint leaves the disk
         // untouched.
         const output = file === undefined || file === '-' ? undefined : await OutputFile.open(file);
-        const aborted = new AbortController();
-        const interrupt = (signal: NodeJS.Signals) =>
-          aborted.abort(new CommandFailure(EXIT.interrupted, 'INTERRUPTED', `${signal}: stopped`));
-        process.once('SIGINT', interrupt).once('SIGTERM', interrupt);
+        using stopped = interruption('once');
+        const { signal } = stopped;
         try {
-          const entries = kv.scan({
-            ...prefix,
-            consistency: settings.consistency,
-            signal: aborted.signal,
-          });
+          const entries = kv.scan({ prefix, consistency: settings.consistency, signal });
           const write = (text: string) =>
             output === undefined ? writeData(text) : output.write(text);
           if (options.bom === true) await write('\ufeff');
@@ -102,9 +89,7 @@ Examples:
           await output?.commit();
         } catch (error) {
           await output?.abandon();
-          throw aborted.signal.aborted ? aborted.signal.reason : error;
-        } finally {
-          process.off('SIGINT', interrupt).off('SIGTERM', interrupt);
+          throw signal.aborted ? interrupted(`${signal.reason}: stopped`) : error;
         }
       });
     });
@@ -116,7 +101,7 @@ async function writeAll(
   write: (text: string) => Promise<unknown> | undefined,
 ): Promise<void> {
   const beganMs = performance.now();
-  const progress = startProgress({ verb: 'exported', items: 'keys', total: undefined });
+  const progress = startProgress({ verb: 'exported', items: 'keys' });
   let keys = 0;
   let piece = '';
   try {
@@ -126,12 +111,11 @@ async function writeAll(
       if (piece.length >= PIECE_CHARACTERS) {
         await write(piece);
         piece = '';
-        progress.update(keys, keys);
+        progress.update(keys);
       }
     }
     await write(piece + writer.end());
   } finally {
-    progress.update(keys, keys);
     progress.stop();
   }
   note(`${formatItems(keys, 'key')} in ${formatDuration(performance.now() - beganMs)}`);

@@ -1,39 +1,38 @@
 import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import { reportNodes, withNode, type NodeReport } from '../output/node-reports.js';
-import { jsonText, writeData } from '../output/output.js';
-import { settingsOf } from '../settings.js';
+import { listArgument } from '../settings.js';
+import { printView } from '../output/output.js';
+import { KvCommand } from '../kv-command.js';
 
 export function finalizeCommand(): Command {
-  return new Command('finalize')
-    .description('end an upgrade: afterwards no node can go back to the earlier release')
+  return new KvCommand(
+    'finalize',
+    'end an upgrade: afterwards no node can go back to the earlier release',
+  )
     .option(
       '--dead <nodes>',
       'do not wait for these members, which are gone for good, for example n2',
-      (text, earlier: string[] | undefined) => [
-        ...(earlier ?? []),
-        ...text.split(',').map((id) => id.trim()),
-      ],
+      listArgument,
     )
-    .addHelpText(
-      'after',
+    .details(
       `
 Every member must serve, with the new release. Requests go on meanwhile. If the command fails, it is
 safe to run it again. A new cluster finalizes by itself.`,
     )
-    .action(async ({ dead = [] }: { readonly dead?: string[] }, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings, { dead = [] }: { readonly dead?: string[] }) => {
       const { nodes } = await reportNodes(settings);
       const finalized = await withNode(newestOf(nodes), settings, (node) =>
         node.finalize(dead),
       ).catch((error: unknown) => {
         throw error instanceof KvError ? withAdvice(error) : error;
       });
-      const { output } = settings;
-      if (output === 'json' || output === 'jsonl') await writeData(jsonText(output, { finalized }));
-      else if (output === 'raw') await writeData(finalized.map((name) => `${name}\n`).join(''));
-      else if (finalized.length === 0) await writeData('The cluster was final already.\n');
-      else await writeData('The upgrade is final. No node can go back to the earlier release.\n');
+      const sentence =
+        finalized.length === 0
+          ? 'The cluster was final already.'
+          : 'The upgrade is final. No node can go back to the earlier release.';
+      const lines = settings.output === 'raw' ? finalized : [sentence];
+      await printView(settings.output, { finalized }, lines.map((line) => `${line}\n`).join(''));
     });
 }
 

@@ -3,8 +3,7 @@ import { BrokenInput } from '../import/broken-input.js';
 import { printable } from '../output/byte-text.js';
 import { withKv } from '../connection.js';
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
-import { EXIT } from '../exit-code.js';
-import { usageError } from '../failure.js';
+import { EXIT, usageError } from '../failure.js';
 import { FOREIGN_STORES, type ForeignStore } from '../import/foreign-export.js';
 import { openInput } from '../input.js';
 import { neededFields, planText } from '../import/import-entry.js';
@@ -14,13 +13,8 @@ import { parseKeyTemplate } from '../import/key-template.js';
 import { note, printFields } from '../output/output.js';
 import { RECORD_FORMATS, type RecordFormat } from '../import/record-reader.js';
 import { identityOf } from '../import/resume-point.js';
-import {
-  countArgument,
-  durationArgument,
-  encodingOption,
-  settingsOf,
-  ttlArgument,
-} from '../settings.js';
+import { countArgument, durationArgument, encodingOption, ttlArgument } from '../settings.js';
+import { KvCommand } from '../kv-command.js';
 
 interface ImportOptions {
   readonly key?: string;
@@ -38,8 +32,7 @@ interface ImportOptions {
 }
 
 export function importCommand(): Command {
-  return new Command('import')
-    .description('store the records of a file: JSON lines, a JSON array or CSV')
+  return new KvCommand('import', 'store the records of a file: JSON lines, a JSON array or CSV')
     .argument('[file]', 'file to read (default, and -: standard input)')
     .option('--key <template>', 'how to make the key from fields of the record (see below)')
     .option('--value <field>', 'store this field instead of the whole record')
@@ -79,8 +72,7 @@ export function importCommand(): Command {
     .option('--rejects <file>', 'write rejected records to this file, as JSON lines')
     .option('--resume-file <file>', 'where the progress is saved (default: FILE.quorate-resume)')
     .option('--restart', 'start from the beginning, and ignore the resume file')
-    .addHelpText(
-      'after',
+    .details(
       `
 --key builds the key of each record from its fields: {name}, or {place.name} for a nested field.
 {{ is a literal brace. The value is the whole record as JSON. A record without such a field is
@@ -104,8 +96,7 @@ Examples:
   kvctl import kunden.csv --key 'customer/{Nr}' --encoding windows-1252
   etcdctl get '' --prefix -w json | kvctl import --from etcd`,
     )
-    .action(async (file: string | undefined, options: ImportOptions, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings, file: string | undefined, options: ImportOptions) => {
       if (options.value !== undefined && options.key === undefined) {
         throw usageError('--value goes with --key');
       }
@@ -162,7 +153,7 @@ Examples:
         noteProblems(importProgress, options.rejects);
       }
       const report = reportOf(importProgress, performance.now() - beganMs);
-      await printFields(settings.output ?? 'table', fieldsOf(report), report);
+      await printFields(settings.output, fieldsOf(report), report);
       if (report.rejected > 0) process.exitCode = EXIT.error;
     });
 }

@@ -1,27 +1,17 @@
 import { Command } from 'commander';
 import { withKv } from '../connection.js';
-import { onceHeld, runWhile } from '../process/run-while.js';
+import { heldOf, onceHeld, runWhile } from '../process/run-while.js';
 import { whyWaiting } from '../output/lease-view.js';
-import {
-  graceOption,
-  leaseAsOption,
-  leaseTtlOption,
-  settingsOf,
-  thisProcess,
-  waitOption,
-} from '../settings.js';
+import { leaseAsOption, thisProcess, withLeaseOptions, type LeaseFlags } from '../settings.js';
+import { KvCommand } from '../kv-command.js';
 
 export function lockCommand(): Command {
-  return new Command('lock')
-    .description('run a command while holding a lock')
+  const command = new KvCommand('lock', 'run a command while holding a lock')
     .argument('<name>', 'name of the lock; its key is lock/NAME')
     .argument('<command...>', 'the command and its arguments')
-    .addOption(leaseAsOption('name that waiting processes see for this holder'))
-    .addOption(leaseTtlOption())
-    .addOption(waitOption())
-    .addOption(graceOption())
-    .addHelpText(
-      'after',
+    .addOption(leaseAsOption('name that waiting processes see for this holder'));
+  return withLeaseOptions(command)
+    .details(
       `
 Waits for the lock, runs the command, and releases the lock once the command and all processes that
 it started have ended. The lock is renewed while the command runs. If kvctl or its machine dies,
@@ -45,43 +35,18 @@ Examples:
   kvctl lock nightly --wait 0 -- ./backup.sh
   kvctl lock deploy --ttl 30s --wait 1m -- make deploy`,
     )
-    .action(
-      async (
-        name: string,
-        words: string[],
-        options: {
-          readonly as?: string;
-          readonly ttl?: number;
-          readonly wait?: number;
-          readonly grace: number;
-        },
-        command: Command,
-      ) => {
-        process.exitCode = await withKv(settingsOf(command), async (kv) => {
-          const { ttl, wait, grace } = options;
-          const what = `lock ${name}`;
-          return onceHeld(
-            async (signal) => {
-              const lock = await kv.lock(name, {
-                as: options.as ?? thisProcess(),
-                signal,
-                ...(ttl !== undefined && { ttlMs: ttl }),
-                ...(wait !== undefined && { waitMs: wait }),
-              });
-              const { token, signal: lost } = lock;
-              return {
-                what,
-                token,
-                signal: lost,
-                isHeld: () => lock.held,
-                giveUp: () => lock.release(),
-              };
-            },
-            () => whyWaiting(kv, `lock/${name}`, what),
-            (held) =>
-              runWhile(held, words, { QUORATE_LOCK: name, QUORATE_TOKEN: held.token }, grace),
-          );
-        });
-      },
-    );
+    .run(async (settings, name: string, words: string[], options: LeaseFlags) => {
+      process.exitCode = await withKv(settings, (kv) => {
+        const what = `lock ${name}`;
+        const { as = thisProcess(), ttl: ttlMs, wait: waitMs, grace } = options;
+        return onceHeld(
+          async (signal) => {
+            const lock = await kv.lock(name, { as, signal, ttlMs, waitMs });
+            return heldOf(what, lock, () => lock.release());
+          },
+          () => whyWaiting(kv, `lock/${name}`, what),
+          (held) => runWhile(held, words, { QUORATE_LOCK: name, QUORATE_TOKEN: held.token }, grace),
+        );
+      });
+    });
 }

@@ -3,31 +3,16 @@ import type { BeliefReport } from '../../src/wire/messages/reports.js';
 import { formatDuration } from '../output/durations.js';
 import { reportNodes, type NodeReport } from '../output/node-reports.js';
 import { note, printRows, type Column } from '../output/output.js';
-import { settingsOf } from '../settings.js';
+import { KvCommand } from '../kv-command.js';
 
 /** With more members, the table has one column that sums up all beliefs, not one for each node. */
 const MAX_MATRIX = 9;
 
-/** What all other nodes believe about one member. */
-export interface MemberRow {
-  readonly id: string;
-  readonly address: string;
-  readonly zone: string;
-  readonly believed: readonly Believed[];
-}
-
-interface Believed {
-  /** The node that believes it. */
-  readonly by: string;
-  /** Undefined: that node did not answer, or knows nothing about the member. */
-  readonly belief: BeliefReport | undefined;
-}
+type MemberRow = ReturnType<typeof memberRows>[number];
 
 export function membersCommand(): Command {
-  return new Command('members')
-    .description('show the member list, and which nodes believe each other alive')
-    .addHelpText(
-      'after',
+  return new KvCommand('members', 'show the member list, and which nodes believe each other alive')
+    .details(
       `
 Each BY column shows what that node has learned by gossip about the others, and for how long:
 alive, suspect (did not answer, but may be alive) or dead. ? means that the node did not answer.
@@ -35,11 +20,10 @@ alive, suspect (did not answer, but may be alive) or dead. ? means that the node
 Nodes ask replicas first that they believe alive. A belief changes neither the member list nor which
 node stores which key.`,
     )
-    .action(async (_options: unknown, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings) => {
       const { cluster, nodes } = await reportNodes(settings);
       const rows = memberRows(nodes);
-      await printRows(settings.output ?? 'table', memberColumns(rows), rows, memberView);
+      await printRows(settings.output, memberColumns(rows), rows, memberView);
       for (const line of memberNotes(nodes)) note(line);
       const { clusterName, clusterId, placementVersion, replicationFactor } = cluster;
       note(
@@ -48,7 +32,8 @@ node stores which key.`,
     });
 }
 
-export function memberRows(nodes: readonly NodeReport[]): MemberRow[] {
+/** What the other nodes believe about each member. One that did not answer has no `belief`. */
+export function memberRows(nodes: readonly NodeReport[]) {
   return nodes.map(({ id, address, zone }) => ({
     id,
     address,
@@ -85,7 +70,7 @@ function beliefText(belief: BeliefReport | undefined): string {
 }
 
 /** `alive by 97, dead by 2 (n5, n7)`: names the nodes that disagree with most others. */
-function summaryOf(believed: readonly Believed[]): string {
+function summaryOf(believed: MemberRow['believed']): string {
   const byStatus = new Map<string, string[]>();
   for (const { by, belief } of believed) {
     const status = belief?.status ?? '?';
@@ -123,11 +108,9 @@ function memberView({ id, address, zone, believed }: MemberRow) {
     believed: believed.map(({ by, belief }) => ({
       by,
       status: belief?.status ?? 'unknown',
-      ...(belief !== undefined && {
-        forMs: belief.forMs,
-        generation: belief.generation,
-        address: belief.address,
-      }),
+      forMs: belief?.forMs,
+      generation: belief?.generation,
+      address: belief?.address,
     })),
   };
 }

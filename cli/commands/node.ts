@@ -9,10 +9,10 @@ import { printable } from '../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatMs } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
 import { statusOf } from '../output/node-reports.js';
-import { printFields, renderTable, writeData, type Column } from '../output/output.js';
+import { printFields, renderTable, writeData, type Column, type Field } from '../output/output.js';
 import { hintedText, roundText } from '../output/repair-view.js';
 import { notServingFailure } from './cluster.js';
-import { settingsOf } from '../settings.js';
+import { KvCommand } from '../kv-command.js';
 
 const PEER_COLUMNS: readonly Column<PeerStatusReport>[] = [
   { title: 'PEER', cell: ({ nodeId }) => nodeId },
@@ -27,66 +27,63 @@ const PEER_COLUMNS: readonly Column<PeerStatusReport>[] = [
 ];
 
 export function nodeCommand(): Command {
-  return new Command('node').description('look at one node').addCommand(
-    new Command('status')
-      .description('show the state of one node and its peers; exit code 5 unless it serves')
-      .argument('[node]', 'id or HOST:PORT (default: the first endpoint)')
-      .action(async (name: string | undefined, _options: unknown, command: Command) => {
-        const settings = settingsOf(command);
-        const { endpoint, status } = await statusOf(
-          name ?? (settings.endpoints[0] as string),
-          settings,
-        );
-        const format = settings.output ?? 'table';
-        const { peers, faults } = status;
-        await printFields(
-          format,
-          [
-            ['node', `${status.nodeId} at ${endpoint}`],
-            ['cluster', `${status.clusterName} (${status.clusterId})`],
-            ['cluster identity', status.clusterIdentity || 'not known'],
-            ['release', status.release],
-            ['state', status.reason === '' ? status.state : `${status.state}: ${status.reason}`],
-            ['up', formatDuration(status.uptimeMs)],
-            ['wall clock', isoTime(status.wallMs)],
-            ['HLC', formatVersion(status.hlc)],
-            ['writer', status.writer],
-            ['incarnation', status.incarnation],
-            ['offset', `${formatMs(status.offsetMs)} from the median of its peers`],
-            ['drift refusals', formatCount(status.driftRefusals)],
-            ['commit counter', formatCount(status.commitCounter)],
-            ['keys', contentsText(status.contents)],
-            ['writes', formatCount(status.writes)],
-            ['reads', formatCount(status.reads)],
-            ['read repairs', formatCount(status.repairs)],
-            ['hints owed', hintedText(status.hints)],
-            ['hints delivered', formatCount(status.hints.delivered)],
-            ['hints dropped', formatCount(status.hints.dropped)],
-            ['hash trees', status.repair.treesReady ? 'ready' : 'being rebuilt'],
-            ['digest', status.digest === '' ? 'not known yet' : status.digest],
-            ['partitions differing', formatCount(status.repair.partitionsDiffering)],
-            [
-              'repaired',
-              `${formatCount(status.repair.keys)} records, ${formatBytes(status.repair.bytes)}`,
-            ],
-            ['unreadable keys', formatCount(status.repair.corruptKeys)],
-            ...status.repair.rounds.map((round) => ['last compared', roundText(round)] as const),
-            ['shed', formatCount(status.shed)],
-            ['watches', formatCount(status.watches?.calls ?? 0)],
-            ['in flight', formatCount(status.inFlight)],
-            ['store', storeText(status)],
-            ['memory', formatBytes(status.memoryBytes)],
-            ...faults.map((fault) => ['injected fault', printable(fault)] as const),
-          ],
-          { endpoint, ...status, hlc: formatVersion(status.hlc) },
-        );
-        if (format === 'table' && peers.length > 0) {
-          await writeData(`\n${renderTable(PEER_COLUMNS, peers)}`);
-        }
-        const failure = notServingFailure([{ id: status.nodeId, report: status }]);
-        if (failure !== undefined) throw failure;
-      }),
-  );
+  const command = new KvCommand(
+    'status',
+    'show the state of one node and its peers; exit code 5 unless it serves',
+  )
+    .argument('[node]', 'id or HOST:PORT (default: the first endpoint)')
+    .run(async (settings, name: string | undefined) => {
+      const { endpoint, status } = await statusOf(
+        name ?? (settings.endpoints[0] as string),
+        settings,
+      );
+      const format = settings.output ?? 'table';
+      const { peers, faults } = status;
+      const fields: Field[] = [
+        ['node', `${status.nodeId} at ${endpoint}`],
+        ['cluster', `${status.clusterName} (${status.clusterId})`],
+        ['cluster identity', status.clusterIdentity || 'not known'],
+        ['release', status.release],
+        ['state', status.reason === '' ? status.state : `${status.state}: ${status.reason}`],
+        ['up', formatDuration(status.uptimeMs)],
+        ['wall clock', isoTime(status.wallMs)],
+        ['HLC', formatVersion(status.hlc)],
+        ['writer', status.writer],
+        ['incarnation', status.incarnation],
+        ['offset', `${formatMs(status.offsetMs)} from the median of its peers`],
+        ['drift refusals', formatCount(status.driftRefusals)],
+        ['commit counter', formatCount(status.commitCounter)],
+        ['keys', contentsText(status.contents)],
+        ['writes', formatCount(status.writes)],
+        ['reads', formatCount(status.reads)],
+        ['read repairs', formatCount(status.repairs)],
+        ['hints owed', hintedText(status.hints)],
+        ['hints delivered', formatCount(status.hints.delivered)],
+        ['hints dropped', formatCount(status.hints.dropped)],
+        ['hash trees', status.repair.treesReady ? 'ready' : 'being rebuilt'],
+        ['digest', status.digest === '' ? 'not known yet' : status.digest],
+        ['partitions differing', formatCount(status.repair.partitionsDiffering)],
+        [
+          'repaired',
+          `${formatCount(status.repair.keys)} records, ${formatBytes(status.repair.bytes)}`,
+        ],
+        ['unreadable keys', formatCount(status.repair.corruptKeys)],
+        ...status.repair.rounds.map((round) => ['last compared', roundText(round)] as const),
+        ['shed', formatCount(status.shed)],
+        ['watches', formatCount(status.watches?.calls ?? 0)],
+        ['in flight', formatCount(status.inFlight)],
+        ['store', storeText(status)],
+        ['memory', formatBytes(status.memoryBytes)],
+        ...faults.map((fault) => ['injected fault', printable(fault)] as const),
+      ];
+      await printFields(format, fields, { endpoint, ...status, hlc: formatVersion(status.hlc) });
+      if (format === 'table' && peers.length > 0) {
+        await writeData(`\n${renderTable(PEER_COLUMNS, peers)}`);
+      }
+      const failure = notServingFailure([{ id: status.nodeId, report: status }]);
+      if (failure !== undefined) throw failure;
+    });
+  return new KvCommand('node', 'look at one node').addCommand(command);
 }
 
 function contentsText(contents: ContentsReport | undefined): string {

@@ -1,12 +1,12 @@
 import { Command } from 'commander';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
-import type { PutOptions } from '../../src/index.js';
 import { expectOf, printCas, requireLinearizable, type ExpectFlags } from '../output/cas-view.js';
 import { withKv } from '../connection.js';
 import { usageError } from '../failure.js';
 import { openInput, readPiped, readWhole } from '../input.js';
-import { keyArgument, keyHexOption, settingsOf, ttlArgument } from '../settings.js';
-import { printWritten, shadowFailure, writtenView } from '../output/written-view.js';
+import { keyArgument, keyHexOption, ttlArgument } from '../settings.js';
+import { failIfShadowed, printWritten, writtenView } from '../output/written-view.js';
+import { KvCommand } from '../kv-command.js';
 
 interface Options extends ExpectFlags {
   readonly keyHex?: true;
@@ -16,8 +16,7 @@ interface Options extends ExpectFlags {
 }
 
 export function putCommand(): Command {
-  return new Command('put')
-    .description('store a value under a key')
+  return new KvCommand('put', 'store a value under a key')
     .argument('<key>', 'key as text')
     .argument('[value]', 'value as text (default, and -: standard input)')
     .addOption(keyHexOption())
@@ -27,8 +26,7 @@ export function putCommand(): Command {
     .option('--if-value <text>', 'only if the key holds this value')
     .option('--if-absent', 'only if the key is absent')
     .option('--receipt', 'show which replicas have stored it')
-    .addHelpText(
-      'after',
+    .details(
       `
 Prints the version of the write. Exit code 4: the key has a newer version, so the write has no
 effect.
@@ -52,33 +50,20 @@ Examples:
   kvctl put jvm --ttl 1h -- -Xmx512m
   date | kvctl put now --consistency ALL`,
     )
-    .action(
-      async (
-        keyText: string,
-        valueText: string | undefined,
-        options: Options,
-        command: Command,
-      ) => {
-        const settings = settingsOf(command);
-        const key = keyArgument(keyText, options.keyHex === true);
-        const value = await valueOf(valueText, options.file);
-        const put: PutOptions = {
-          receipt: options.receipt === true,
-          ...(options.ttl !== undefined && { ttlMs: options.ttl }),
-        };
-        const expect = expectOf(options);
-        if (expect !== undefined) {
-          requireLinearizable(settings);
-          const result = await withKv(settings, (kv) => kv.cas(key, { ...put, expect }, value));
-          await printCas(settings.output ?? 'table', key, result);
-          return;
-        }
-        const written = await withKv(settings, (kv) => kv.put(key, value, put));
-        await printWritten(settings.output ?? 'table', [writtenView(key, written)]);
-        const shadowed = shadowFailure([written]);
-        if (shadowed !== undefined) throw shadowed;
-      },
-    );
+    .run(async (settings, keyText: string, valueText: string | undefined, options: Options) => {
+      const key = keyArgument(keyText, options.keyHex);
+      const value = await valueOf(valueText, options.file);
+      const put = { receipt: options.receipt, ttlMs: options.ttl };
+      const expect = expectOf(options);
+      if (expect !== undefined) {
+        requireLinearizable(settings);
+        const result = await withKv(settings, (kv) => kv.cas(key, { ...put, expect }, value));
+        return printCas(settings.output, key, result);
+      }
+      const written = await withKv(settings, (kv) => kv.put(key, value, put));
+      await printWritten(settings.output, [writtenView(key, written)]);
+      failIfShadowed([written]);
+    });
 }
 
 async function valueOf(text: string | undefined, file: string | undefined): Promise<Uint8Array> {

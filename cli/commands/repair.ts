@@ -2,14 +2,15 @@ import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import type { PeerRepairReport } from '../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatDuration } from '../output/durations.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure, usageError } from '../failure.js';
+import { asKvError, CommandFailure, unavailable, usageError } from '../failure.js';
 import { adviceOnSilent, reportNodes, withNode, type NodeReport } from '../output/node-reports.js';
 import { withoutName } from '../output/repair-view.js';
 import { note, printRows, type Column } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
 import { settingsOf, type Settings } from '../settings.js';
 import { acceptLoss } from './accept-loss.js';
+import { KvCommand } from '../kv-command.js';
+import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 
 /** The comparison of one node with one peer, or `unreachable` if the node did not answer. */
 export type RepairRow =
@@ -33,12 +34,10 @@ interface Flags {
 }
 
 export function repairCommand(): Command {
-  return new Command('repair')
-    .description('compare all nodes with each other now, and repair what differs')
+  return new KvCommand('repair', 'compare all nodes with each other now, and repair what differs')
     .option('--node <id>', 'only this node, with each of its peers')
     .option('--accept-loss', 'with --node: give up damaged records that cannot be repaired')
-    .addHelpText(
-      'after',
+    .details(
       `
 Nodes also do this by themselves all the time, one peer after another. This command does it at once.
 
@@ -73,26 +72,9 @@ Examples:
       if (accepts === true && named !== undefined) {
         if (named.report === undefined)
           throw new KvError('UNAVAILABLE', `${named.id} cannot be reached: ${named.reason}`);
-        await acceptLoss(named.id, named.endpoint, settings);
-        return;
+        return acceptLoss(named.id, named.endpoint, settings);
       }
-      const rows: RepairRow[] = [];
-      const progress = startProgress({ verb: 'copied', items: 'records', total: undefined });
-      let copied = 0;
-      const shown: Shown = {
-        copying: (more) => progress.update(copied + more, copied + more),
-        copied: (more) => void (copied += more),
-      };
-      try {
-        // One after the other, because a node refuses a comparison while another one is under way.
-        for (const { id, endpoint, reason } of nodes) {
-          if (only !== undefined && id !== only) continue;
-          if (reason !== undefined) rows.push({ node: id, unreachable: true, reason });
-          else rows.push(...(await repairNode(id, endpoint, settings, shown)));
-        }
-      } finally {
-        progress.stop();
-      }
+      const rows = await repairAll(named ? [named] : nodes, settings);
       const format = settings.output ?? 'table';
       await printRows(format, COLUMNS, rows, viewOf);
       if (format === 'table') note(`\n${summaryOf(rows)}`);
@@ -101,33 +83,24 @@ Examples:
     });
 }
 
-interface Shown {
-  /** The comparison under way has copied `count` records so far. */
-  copying(count: number): void;
-  /** A comparison has ended, and copied `count` records in all. */
-  copied(count: number): void;
-}
-
-async function repairNode(
-  node: string,
-  endpoint: string,
-  settings: Settings,
-  shown: Shown,
-): Promise<RepairRow[]> {
+/** One after the other, because a node refuses a comparison while another one is under way. */
+async function repairAll(nodes: readonly NodeReport[], settings: Settings): Promise<RepairRow[]> {
+  using progress = startProgress({ verb: 'copied', items: 'records' });
   const rows: RepairRow[] = [];
-  try {
-    await withNode(endpoint, settings, (client) =>
+  let copiedBefore = 0;
+  for (const { id: node, endpoint, reason } of nodes) {
+    const fail = (why: string) => void rows.push({ node, unreachable: true, reason: why });
+    const repair = (client: UnaryClient) =>
       client.repair({
-        onProgress: ({ copied }) => shown.copying(copied),
-        onPeer(repair) {
-          shown.copied(repair.pulled + repair.pushed);
-          rows.push({ node, unreachable: false, ...repair });
+        onProgress: ({ copied }) => progress.update(copiedBefore + copied),
+        onPeer(result) {
+          copiedBefore += result.pulled + result.pushed;
+          rows.push({ node, unreachable: false, ...result });
         },
-      }),
-    );
-  } catch (error) {
-    if (!(error instanceof KvError)) throw error;
-    rows.push({ node, unreachable: true, reason: error.message });
+      });
+    if (reason !== undefined) fail(reason);
+    else
+      await withNode(endpoint, settings, repair).catch((error) => fail(asKvError(error).message));
   }
   return rows;
 }
@@ -167,9 +140,7 @@ export function failureOf(
     .map(({ pair }) => pair);
   const missing = [...silent, ...new Set(apart)];
   if (missing.length === 0) return undefined;
-  return new CommandFailure(
-    EXIT.unavailable,
-    'UNAVAILABLE',
+  return unavailable(
     `could not be compared: ${missing.join(', ')}`,
     adviceOnSilent(
       nodes,

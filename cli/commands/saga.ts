@@ -2,10 +2,11 @@ import { Command, Option } from 'commander';
 import { logIn, statusOf } from '../../src/client/sagas/run-log.js';
 import type { Kv, SagaStatus } from '../../src/index.js';
 import { withKv } from '../connection.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure } from '../failure.js';
+import { CommandFailure, EXIT } from '../failure.js';
 import { note, printFields, printRows, type Column } from '../output/output.js';
-import { countArgument, settingsOf } from '../settings.js';
+import { countArgument } from '../settings.js';
+import { isoTime, writtenAt } from '../output/entry-view.js';
+import { KvCommand } from '../kv-command.js';
 
 /** A run in machine output. Documented in cli/README.md. */
 interface RunView extends Pick<SagaStatus<unknown>, 'done' | 'failed' | 'failures' | 'error'> {
@@ -15,6 +16,7 @@ interface RunView extends Pick<SagaStatus<unknown>, 'done' | 'failed' | 'failure
   readonly startedAt: string;
 }
 
+type ListFlags = { all?: true; limit: number; namespace?: string };
 type Row = { readonly view: RunView; readonly problem: string; readonly more: object };
 
 const COLUMNS: readonly Column<Row>[] = [
@@ -40,51 +42,37 @@ function namespaceOption(): Option {
 }
 
 export function sagaCommand(): Command {
-  const list = new Command('list')
-    .description('list the open runs')
+  const list = new KvCommand('list', 'list the open runs')
     .argument('[saga]', 'only those of this saga')
     .option('--all', 'also runs that have ended')
     .option('--limit <n>', 'at most so many runs', countArgument(1, 100_000), 1_000)
     .addOption(namespaceOption())
-    .addHelpText('after', `${STATES}\n\nExample:\n  kvctl saga list buy --all`)
-    .action(
-      async (
-        saga: string | undefined,
-        options: { all?: true; limit: number; namespace?: string },
-        command: Command,
-      ) => {
-        const settings = settingsOf(command);
-        const runs: Row[] = [];
-        await withKv(settings, async (all) => {
-          const kv = all.namespace(`${options.namespace ?? ''}saga/`);
-          for await (const { key } of kv.scan({
-            prefix: saga === undefined ? '' : `${saga}/`,
-            keysOnly: true,
-          })) {
-            const [name = '', kind, ...id] = Buffer.from(key).toString().split('/');
-            if (kind !== (options.all ? 'run' : 'open')) continue;
-            if (runs.length === options.limit) return note('There are more runs: raise --limit.');
-            const run = await readRun(kv, name, id.join('/'));
-            if (run !== undefined) runs.push(run);
-          }
-          if (runs.length === 0)
-            note(
-              options.all
-                ? 'There is no run.'
-                : 'No run is open. --all shows those that have ended.',
-            );
-        });
-        await printRows(settings.output ?? 'table', COLUMNS, runs, ({ view }) => view);
-      },
-    );
-  const show = new Command('show')
-    .description('show one run, with its input and the results of its steps')
+    .details(`${STATES}\n\nExample:\n  kvctl saga list buy --all`)
+    .run(async (settings, saga: string | undefined, options: ListFlags) => {
+      const runs: Row[] = [];
+      await withKv(settings, async (all) => {
+        const kv = all.namespace(`${options.namespace ?? ''}saga/`);
+        const prefix = saga === undefined ? '' : `${saga}/`;
+        for await (const { key } of kv.scan({ prefix, keysOnly: true })) {
+          const [name = '', kind, ...id] = Buffer.from(key).toString().split('/');
+          if (kind !== (options.all ? 'run' : 'open')) continue;
+          if (runs.length === options.limit) return note('There are more runs: raise --limit.');
+          const run = await readRun(kv, name, id.join('/'));
+          if (run !== undefined) runs.push(run);
+        }
+        if (runs.length === 0)
+          note(
+            options.all ? 'There is no run.' : 'No run is open. --all shows those that have ended.',
+          );
+      });
+      await printRows(settings.output, COLUMNS, runs, ({ view }) => view);
+    });
+  const show = new KvCommand('show', 'show one run, with its input and the results of its steps')
     .argument('<saga>', 'name of the saga')
     .argument('<id>', 'id of the run')
     .addOption(namespaceOption())
-    .addHelpText('after', `${STATES}\n\nExample:\n  kvctl saga show buy order-17`)
-    .action(async (saga: string, id: string, options: { namespace?: string }, command: Command) => {
-      const settings = settingsOf(command);
+    .details(`${STATES}\n\nExample:\n  kvctl saga show buy order-17`)
+    .run(async (settings, saga: string, id: string, options: { namespace?: string }) => {
       const run = await withKv(settings, (kv) =>
         readRun(kv.namespace(`${options.namespace ?? ''}saga/`), saga, id),
       );
@@ -95,12 +83,9 @@ export function sagaCommand(): Command {
         ...COLUMNS.map((column) => [column.title.toLowerCase(), column.cell(run)] as const),
         ...Object.entries(more).map(([name, value]) => [name, JSON.stringify(value)] as const),
       ];
-      await printFields(settings.output ?? 'table', fields, { ...view, ...more });
+      await printFields(settings.output, fields, { ...view, ...more });
     });
-  return new Command('saga')
-    .description('look at the runs of sagas')
-    .addCommand(list)
-    .addCommand(show);
+  return new KvCommand('saga', 'look at the runs of sagas').addCommand(list).addCommand(show);
 }
 
 /** Undefined if there is none, or if a program keeps something else under its key. */
@@ -112,33 +97,14 @@ async function readRun(kv: Kv<Uint8Array>, saga: string, id: string): Promise<Ro
   if (log === undefined) {
     if (stored === undefined || lease === undefined) return undefined;
     const error = `saga/${saga}/run/${id} does not hold the log of a run`;
-    const startedAt = new Date(stored.version.wallMs).toISOString();
-    return {
-      view: {
-        saga,
-        id,
-        state: 'unreadable',
-        startedAt,
-        done: [],
-        failed: undefined,
-        failures: 0,
-        error,
-      },
-      problem: error,
-      more: { input: null, results: {} },
-    };
+    const startedAt = writtenAt(stored.version);
+    const progress = { done: [], failed: undefined, failures: 0, error };
+    const view = { saga, id, state: 'unreadable', startedAt, ...progress } as const;
+    return { view, problem: error, more: { input: null, results: {} } };
   }
-  const {
-    state,
-    input = null,
-    startedAtMs,
-    done,
-    results,
-    failed,
-    failures,
-    error,
-  } = statusOf(log, lease, Date.now() + kv.cluster().clockOffsetMs);
-  const startedAt = new Date(startedAtMs).toISOString();
+  const status = statusOf(log, lease, Date.now() + kv.cluster().clockOffsetMs);
+  const { state, input = null, done, results, failed, failures, error } = status;
+  const startedAt = isoTime(status.startedAtMs);
   const what = failed === undefined ? 'next step' : `undo of ${log.done.at(-1)?.name}`;
   const problems = [
     failed && `${failed.step}: ${failed.error}`,

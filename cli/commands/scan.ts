@@ -4,10 +4,11 @@ import { withKv } from '../connection.js';
 import { entryView, isoTime } from '../output/entry-view.js';
 import { usageError } from '../failure.js';
 import { renderTable, writeData, type Column } from '../output/output.js';
-import { countArgument, keyArgument, keyHexOption, settingsOf } from '../settings.js';
+import { countArgument, keyArgument, keyHexOption } from '../settings.js';
 import type { Entry } from '../../src/index.js';
+import { KvCommand } from '../kv-command.js';
 
-interface ScanOptions {
+export interface ScanOptions {
   readonly prefix?: string;
   readonly from?: string;
   readonly to?: string;
@@ -30,19 +31,22 @@ const PREVIEW_CHARACTERS = 60;
 /** Tables are printed in blocks of so many rows, so that memory stays bounded for any scan. */
 const ROWS_A_BLOCK = 500;
 
-export function scanCommand(): Command {
-  return new Command('scan')
-    .description('print keys in order, with their values')
+/** A command that takes a range of keys, which {@link rangeOf} reads. */
+export function rangeCommand(name: string, description: string): KvCommand {
+  return new KvCommand(name, description)
     .argument('[prefix]', 'only keys that start with this; the same as --prefix')
     .option('--prefix <prefix>', 'only keys that start with this')
     .option('--from <key>', 'from this key, inclusive')
-    .option('--to <key>', 'to this key, exclusive')
+    .option('--to <key>', 'to this key, exclusive');
+}
+
+export function scanCommand(): Command {
+  return rangeCommand('scan', 'print keys in order, with their values')
     .option('--reverse', 'from the last key to the first')
     .option('--limit <n>', 'print at most so many keys', countArgument(1, Number.MAX_SAFE_INTEGER))
     .option('--keys-only', 'print only keys; values are not even sent')
     .addOption(keyHexOption())
-    .addHelpText(
-      'after',
+    .details(
       `
 The table shows the beginning of each value, and when it expires. For whole values use -o raw (key,
 tab, value) or -o jsonl (one object per line). Deleted and expired keys are not printed.
@@ -52,18 +56,17 @@ Examples:
   kvctl scan --from user/1 --to user/2 -o jsonl
   kvctl scan --prefix city/ --keys-only -o raw | wc -l`,
     )
-    .action(async (argument: string | undefined, options: ScanOptions, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings, argument: string | undefined, options: ScanOptions) => {
       const range = rangeOf(argument, options);
-      const keysOnly = options.keysOnly === true;
+      const { keysOnly = false, reverse, limit } = options;
       const columns = keysOnly ? [KEY, VERSION] : [KEY, VALUE, VERSION];
       await withKv(settings, async (kv) => {
         const entries: AsyncIterable<Found> = kv.scan({
           ...range,
           consistency: settings.consistency,
           keysOnly,
-          reverse: options.reverse === true,
-          limit: options.limit,
+          reverse,
+          limit,
         });
         switch (settings.output ?? 'table') {
           case 'table':
@@ -87,7 +90,7 @@ export function rawLine({ key, value }: Found): Uint8Array {
 }
 
 export function rangeOf(argument: string | undefined, options: ScanOptions) {
-  const isHex = options.keyHex === true;
+  const isHex = options.keyHex;
   if (argument !== undefined && options.prefix !== undefined) {
     throw usageError('the argument and --prefix both give the prefix');
   }

@@ -5,28 +5,30 @@ import { MAX_TRANSACTION_KEYS } from '../../src/core/transactions/transaction.js
 import type { CommitResult, Transaction } from '../../src/index.js';
 import { withKv } from '../connection.js';
 import { usageError } from '../failure.js';
-import { isArrayOfObjects, parseOperation } from '../import/batch-line.js';
+import { parseOperation, readOperations } from '../import/batch-line.js';
 import { BrokenInput } from '../import/broken-input.js';
-import { readJson } from '../import/import-source.js';
 import type { InputRecord } from '../import/record-assembler.js';
-import { openText } from '../import/text-encoding.js';
 import { openInput } from '../input.js';
 import { bytesToJson, jsonToBytes } from '../output/byte-text.js';
 import { lostTo, requireLinearizable } from '../output/cas-view.js';
 import { entryView } from '../output/entry-view.js';
-import { jsonText, printFields, writeData, type OutputFormat } from '../output/output.js';
-import { encodingOption, settingsOf } from '../settings.js';
+import { printFields, printView, type Format } from '../output/output.js';
+import { encodingOption } from '../settings.js';
+import { KvCommand } from '../kv-command.js';
+
+type Line = Record<string, unknown>;
 
 /** A check and a change for each key. */
 const MAX_LINES = 2 * MAX_TRANSACTION_KEYS;
 
 export function transactCommand(): Command {
-  return new Command('transact')
-    .description('check and change several keys in one step, one JSON object per line')
+  return new KvCommand(
+    'transact',
+    'check and change several keys in one step, one JSON object per line',
+  )
     .argument('[file]', 'file of checks and changes (default, and -: standard input)')
     .addOption(encodingOption())
-    .addHelpText(
-      'after',
+    .details(
       `
 All lines together are one transaction, of up to ${MAX_TRANSACTION_KEYS} keys. Each line is one of
   {"op":"check","key":"a","value":"5"}  or with "version":"...", or with "absent":true
@@ -42,35 +44,29 @@ Example:
   printf '%s\\n' '{"op":"check","key":"order/1","absent":true}' \\
     '{"op":"put","key":"order/1","value":"placed"}' '{"op":"del","key":"cart/9"}' | kvctl transact`,
     )
-    .action(
-      async (file: string | undefined, { encoding }: { encoding?: string }, command: Command) => {
-        const settings = settingsOf(command);
-        requireLinearizable(settings, 'a transaction');
-        const lines = await readLines(file, encoding).catch((error: unknown) => {
-          throw error instanceof BrokenInput
-            ? new BrokenInput(
-                `${error.message}; nothing was written`,
-                'See --help for the form of the input, and for --encoding.',
-              )
-            : error;
-        });
-        const result = await withKv(settings, (kv) => {
-          const transaction = kv.transaction();
-          for (const record of lines) addLine(transaction, record);
-          return transaction.commit();
-        });
-        await printCommit(settings.output ?? 'table', result);
-      },
-    );
+    .run(async (settings, file: string | undefined, { encoding }: { encoding?: string }) => {
+      requireLinearizable(settings, 'a transaction');
+      const lines = await readLines(file, encoding).catch((error: unknown) => {
+        throw error instanceof BrokenInput
+          ? new BrokenInput(
+              `${error.message}; nothing was written`,
+              'See --help for the form of the input, and for --encoding.',
+            )
+          : error;
+      });
+      const result = await withKv(settings, (kv) => {
+        const transaction = kv.transaction();
+        for (const record of lines) addLine(transaction, record);
+        return transaction.commit();
+      });
+      await printCommit(settings.output, result);
+    });
 }
 
 async function readLines(file?: string, encoding?: string): Promise<InputRecord[]> {
-  const text = await openText(
-    openInput(file, 'name a file, or pipe the transaction in').chunks,
-    encoding,
-  );
+  const input = openInput(file, 'name a file, or pipe the transaction in');
   const lines: InputRecord[] = [];
-  for await (const records of readJson(text, isArrayOfObjects(text.start))) {
+  for await (const records of await readOperations(input, encoding)) {
     for (const record of records) {
       if ('problem' in record) throw refusal(record, record.problem);
       if (lines.push(record) > MAX_LINES)
@@ -82,7 +78,7 @@ async function readLines(file?: string, encoding?: string): Promise<InputRecord[
 }
 
 function addLine(transaction: Transaction<Uint8Array>, record: InputRecord): void {
-  const json = Object('value' in record && record.value) as Record<string, unknown>;
+  const json = Object('value' in record && record.value) as Line;
   try {
     const problem = (json['op'] === 'check' ? addCheck : addChange)(transaction, json);
     if (problem !== undefined) throw refusal(record, problem);
@@ -92,10 +88,7 @@ function addLine(transaction: Transaction<Uint8Array>, record: InputRecord): voi
 }
 
 /** Returns what is wrong with the line. */
-function addChange(
-  transaction: Transaction<Uint8Array>,
-  json: Record<string, unknown>,
-): string | undefined {
+function addChange(transaction: Transaction<Uint8Array>, json: Line): string | undefined {
   if (!['put', 'del', 'delete'].includes(json['op'] as string))
     return 'op: must be "check", "put" or "del"';
   const operation = parseOperation(json);
@@ -107,10 +100,7 @@ function addChange(
 }
 
 /** Returns what is wrong with the line. */
-function addCheck(
-  transaction: Transaction<Uint8Array>,
-  json: Record<string, unknown>,
-): string | undefined {
+function addCheck(transaction: Transaction<Uint8Array>, json: Line): string | undefined {
   const { op: _, key, ...rest } = json;
   const bytes = jsonToBytes(key);
   if (bytes === undefined) return 'key: must be text or {"base64": ...}';
@@ -128,29 +118,15 @@ function refusal({ line }: InputRecord, problem: string): Error {
   return usageError(`line ${line}: ${problem}; nothing was written`);
 }
 
-async function printCommit(format: OutputFormat, result: CommitResult<Uint8Array>): Promise<void> {
+async function printCommit(format: Format, result: CommitResult<Uint8Array>): Promise<void> {
   const { committed, requestId } = result;
   if (result.committed) {
     const version = formatVersion(result.version);
-    return printFields(
-      format,
-      [
-        ['version', version],
-        ['request', requestId],
-      ],
-      { committed, version, requestId },
-    );
+    const fields = Object.entries({ version, request: requestId });
+    return printFields(format, fields, { committed, version, requestId });
   }
   const { key, found } = result;
-  if (format === 'json' || format === 'jsonl') {
-    await writeData(
-      jsonText(format, {
-        committed,
-        key: bytesToJson(key),
-        requestId,
-        found: found && entryView(found),
-      }),
-    );
-  }
+  const view = { committed, key: bytesToJson(key), requestId, found: found && entryView(found) };
+  await printView(format, view, '');
   throw lostTo(key, found);
 }

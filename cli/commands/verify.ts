@@ -5,17 +5,16 @@ import type {
   DiskCheckReport,
   VerifySummaryReport,
 } from '../../src/wire/messages/reports.js';
-import { KvError } from '../../src/core/errors.js';
 import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure } from '../failure.js';
+import { asKvError, CommandFailure, differs, unavailable } from '../failure.js';
 import { bestConnected, reportNodes, withNode } from '../output/node-reports.js';
 import { jsonText, note, renderTable, writeData } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
 import { withoutName } from '../output/repair-view.js';
-import { copyRows, COPY_COLUMNS, copyView } from '../output/replica-copies.js';
-import { countArgument, settingsOf, type Settings } from '../settings.js';
+import { COPY_COLUMNS, copyRows, copyView } from '../output/replica-copies.js';
+import { countArgument, type Settings } from '../settings.js';
+import { KvCommand } from '../kv-command.js';
 
 const DEFAULT_LISTED = 100;
 const MAX_LISTED = 10_000;
@@ -37,8 +36,7 @@ interface CheckedDisk extends DiskCheckReport {
 }
 
 export function verifyCommand(): Command {
-  return new Command('verify')
-    .description('compare all replicas of all keys, and show where they differ')
+  return new KvCommand('verify', 'compare all replicas of all keys, and show where they differ')
     .option(
       '--limit <n>',
       `show at most so many of the differing keys, up to ${formatCount(MAX_LISTED)}`,
@@ -46,8 +44,7 @@ export function verifyCommand(): Command {
       DEFAULT_LISTED,
     )
     .option('--deep', 'first have each node read all its records from disk, by scan and by key')
-    .addHelpText(
-      'after',
+    .details(
       `
 Repairs nothing. Keys that differ are checked twice, so that writes under way do not count.
 
@@ -64,60 +61,50 @@ Examples:
   kvctl verify
   kvctl verify -o json | jq '.differences[].key'`,
     )
-    .action(
-      async (
-        { limit, deep }: { readonly limit: number; readonly deep?: true },
-        command: Command,
-      ) => {
-        const settings = settingsOf(command);
-        const disks = deep && (await checkDisks(settings));
-        const endpoint = await bestConnected(settings);
-        const progress = startProgress({
-          verb: 'compared',
-          items: 'partitions',
-          total: PARTITIONS,
-        });
-        const differences: DifferenceReport[] = [];
-        let found: Verification;
-        try {
-          const summary = await withNode(endpoint, settings, (node) =>
-            node.verify({
-              limit,
-              onProgress: ({ done }) => progress.update(done, done),
-              onDifference: (difference) => differences.push(difference),
-            }),
-          );
-          const isEqual = summary.differing === 0 && summary.compared === summary.partitions;
-          found = {
-            summary,
-            differences,
-            disks,
-            damaged: isEqual ? await damagedNodes(settings, deep) : [],
-          };
-        } finally {
-          progress.stop();
+    .run(async (settings, { limit, deep }: { limit: number; deep?: true }) => {
+      const found = await verify(settings, limit, deep);
+      const { differences } = found;
+      switch (settings.output ?? 'table') {
+        case 'json':
+          await writeData(jsonText('json', verificationView(found)));
+          break;
+        case 'jsonl': {
+          const { differences: views, ...summary } = verificationView(found);
+          const lines = [...views.map((difference) => ({ difference })), { summary }];
+          await writeData(lines.map((line) => jsonText('jsonl', line)).join(''));
+          break;
         }
-        switch (settings.output ?? 'table') {
-          case 'json':
-            await writeData(jsonText('json', verificationView(found)));
-            break;
-          case 'jsonl': {
-            const { differences: views, ...summary } = verificationView(found);
-            const lines = [...views.map((difference) => ({ difference })), { summary }];
-            await writeData(lines.map((line) => jsonText('jsonl', line)).join(''));
-            break;
-          }
-          case 'raw':
-            await writeData(rowsText(found).replace(/^.*\n/, ''));
-            break;
-          case 'table':
-            if (differences.length > 0) await writeData(`${rowsText(found)}\n`);
-            await writeData(`${summaryLines(found).join('\n')}\n`);
-        }
-        const verdict = verdictOn(found);
-        if (verdict !== undefined) throw verdict;
-      },
-    );
+        case 'raw':
+          await writeData(rowsText(found).replace(/^.*\n/, ''));
+          break;
+        case 'table':
+          if (differences.length > 0) await writeData(`${rowsText(found)}\n`);
+          await writeData(`${summaryLines(found).join('\n')}\n`);
+      }
+      const verdict = verdictOn(found);
+      if (verdict !== undefined) throw verdict;
+    });
+}
+
+async function verify(settings: Settings, limit: number, deep?: true): Promise<Verification> {
+  const disks = deep && (await checkDisks(settings));
+  const endpoint = await bestConnected(settings);
+  using progress = startProgress({ verb: 'compared', items: 'partitions', total: PARTITIONS });
+  const differences: DifferenceReport[] = [];
+  const summary = await withNode(endpoint, settings, (node) =>
+    node.verify({
+      limit,
+      onProgress: ({ done }) => progress.update(done),
+      onDifference: (difference) => differences.push(difference),
+    }),
+  );
+  const isEqual = summary.differing === 0 && summary.compared === summary.partitions;
+  return {
+    summary,
+    differences,
+    disks,
+    damaged: isEqual ? await damagedNodes(settings, deep) : [],
+  };
 }
 
 /** A replica without others differs from nothing, whatever has happened to its records. */
@@ -132,26 +119,18 @@ async function damagedNodes(settings: Settings, deep?: true) {
 
 async function checkDisks(settings: Settings): Promise<CheckedDisk[]> {
   const { nodes } = await reportNodes(settings);
-  const disks = nodes.map(({ id }): CheckedDisk => ({
-    node: id,
-    records: 0,
-    misread: 0,
-    misreadKeys: [],
-  }));
-  const progress = startProgress({ verb: 'read', items: 'records', total: undefined });
+  const unread = { records: 0, misread: 0, misreadKeys: [] };
+  const disks = nodes.map(({ id }): CheckedDisk => ({ node: id, ...unread }));
+  const progress = startProgress({ verb: 'read', items: 'records' });
   const checks = nodes.map(async ({ id: node, endpoint, reason }, at) => {
     const record = (news: Partial<CheckedDisk>): void => {
       disks[at] = { ...(disks[at] as CheckedDisk), ...news, node };
       const records = disks.reduce((sum, disk) => sum + disk.records, 0);
-      progress.update(records, records);
+      progress.update(records);
     };
     if (reason !== undefined) return record({ reason });
-    return withNode(endpoint, settings, (client) => client.checkDisk(record)).catch(
-      (error: unknown) => {
-        if (!(error instanceof KvError)) throw error;
-        record({ reason: error.message });
-      },
-    );
+    const checked = withNode(endpoint, settings, (client) => client.checkDisk(record));
+    return checked.catch((error: unknown) => record({ reason: asKvError(error).message }));
   });
   await Promise.all(checks).finally(() => progress.stop());
   return disks;
@@ -200,11 +179,6 @@ function comparisonLines(found: Verification): string[] {
     ...missing,
   ];
 }
-
-const differs = (message: string, advice: string) =>
-  new CommandFailure(EXIT.differs, 'DIFFERS', message, advice);
-const unavailable = (message: string, advice: string) =>
-  new CommandFailure(EXIT.unavailable, 'UNAVAILABLE', message, advice);
 
 /** Undefined when every replica of every key was compared, and all are equal. */
 export function verdictOn(found: Verification): CommandFailure | undefined {

@@ -4,27 +4,22 @@ import { KvError } from '../../src/core/errors.js';
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Change } from '../../src/index.js';
 import { withKv } from '../connection.js';
-import { EXIT } from '../exit-code.js';
-import { usageError } from '../failure.js';
+import { EXIT, usageError } from '../failure.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { entryView, isoTime } from '../output/entry-view.js';
 import { OutputFile } from '../output/output-file.js';
-import { dataFlushed, note, writeData, type OutputFormat } from '../output/output.js';
+import { dataFlushed, isJson, note, writeData, type OutputFormat } from '../output/output.js';
 import { ChangeCommand } from '../process/change-command.js';
-import { graceOption, keyArgument, keyHexOption, settingsOf } from '../settings.js';
-import { preview, rangeOf, rawLine } from './scan.js';
+import { graceOption, keyArgument, keyHexOption } from '../settings.js';
+import { preview, rangeCommand, rangeOf, rawLine, type ScanOptions } from './scan.js';
+import { interruption } from '../process/interruption.js';
 
-interface WatchOptions {
-  readonly prefix?: string;
-  readonly from?: string;
-  readonly to?: string;
+interface WatchOptions extends ScanOptions {
   readonly key?: string;
   readonly all?: true;
   readonly resume?: string;
   readonly exec?: string;
   readonly grace: number;
-  readonly keysOnly?: true;
-  readonly keyHex?: true;
 }
 
 type Seen = Change<Uint8Array | undefined>;
@@ -33,12 +28,7 @@ type Seen = Change<Uint8Array | undefined>;
 const SILENT_MS = 15_000;
 
 export function watchCommand(): Command {
-  return new Command('watch')
-    .description('print changes of keys as they happen')
-    .argument('[prefix]', 'only keys that start with this; the same as --prefix')
-    .option('--prefix <prefix>', 'only keys that start with this')
-    .option('--from <key>', 'from this key, inclusive')
-    .option('--to <key>', 'to this key, exclusive')
+  return rangeCommand('watch', 'print changes of keys as they happen')
     .option('--key <key>', 'only this key')
     .option('--all', 'first print the keys that are there')
     .option('--resume <file>', 'keep the position in this file, and continue from it')
@@ -46,8 +36,7 @@ export function watchCommand(): Command {
     .addOption(graceOption())
     .option('--keys-only', 'leave out the values')
     .addOption(keyHexOption())
-    .addHelpText(
-      'after',
+    .details(
       `
 Runs until Ctrl-C (exit code 130), also while nodes fail. It shows states, not every write: of
 several quick changes of a key only the last may appear. Expiring is no change. "reset" means that
@@ -66,23 +55,19 @@ Examples:
   kvctl watch user/ --all --resume users.token -o jsonl
   kvctl watch flags/ --exec 'echo "$QUORATE_CHANGE $QUORATE_KEY: $(cat)"'`,
     )
-    .action(async (argument: string | undefined, options: WatchOptions, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings, argument: string | undefined, options: WatchOptions) => {
       const { consistency = 'QUORUM', output = 'table' } = settings;
       if (consistency !== 'QUORUM' && consistency !== 'ONE')
         throw usageError('a watch reads at --consistency QUORUM or ONE');
       const { exec, resume, keysOnly } = options;
       const range = rangeOf(argument, options);
-      const key =
-        options.key === undefined ? undefined : keyArgument(options.key, options.keyHex === true);
+      const key = options.key === undefined ? undefined : keyArgument(options.key, options.keyHex);
       if (key !== undefined && Object.keys(range).length > 0)
         throw usageError('--key does not go with a prefix, --from and --to');
       const from = (await savedToken(resume)) || (options.all === true ? 'everything' : 'now');
       await withKv(settings, async (kv) => {
-        const ended = new AbortController();
+        using ended = interruption('once');
         const { signal } = ended;
-        const end = (): void => ended.abort();
-        process.once('SIGINT', end).once('SIGTERM', end);
         const handler = exec === undefined ? undefined : new ChangeCommand(exec, options.grace);
         try {
           await follow(
@@ -100,7 +85,6 @@ Examples:
           process.exitCode = EXIT.interrupted;
         } finally {
           await handler?.end();
-          process.off('SIGINT', end).off('SIGTERM', end);
         }
       });
     });
@@ -123,7 +107,7 @@ async function follow(
       await handle(change);
       if (file !== undefined && change.token !== saved) {
         await dataFlushed();
-        await saveToken(file, change.token);
+        await OutputFile.replace(file, `${change.token}\n`);
         saved = change.token;
       }
       isWaiting = true;
@@ -146,26 +130,14 @@ async function savedToken(path: string | undefined): Promise<string> {
   }
 }
 
-async function saveToken(path: string, token: string): Promise<void> {
-  const file = await OutputFile.open(path);
-  try {
-    await file.write(`${token}\n`);
-    await file.commit();
-  } catch (error) {
-    await file.abandon();
-    throw error;
-  }
-}
-
 /** A watch has no end, so `json` is a line for each change too. */
 function lineOf(change: Seen, format: OutputFormat): string | Uint8Array {
   const { type } = change;
-  const isJson = format === 'json' || format === 'jsonl';
   if (type === 'resolved')
-    return isJson ? `${JSON.stringify({ type, at: isoTime(change.atMs) })}\n` : '';
-  if (type === 'reset') return `${isJson ? JSON.stringify({ type }) : type}\n`;
+    return isJson(format) ? `${JSON.stringify({ type, at: isoTime(change.atMs) })}\n` : '';
+  if (type === 'reset') return `${isJson(format) ? JSON.stringify({ type }) : type}\n`;
   const entry = type === 'put' ? change : Object.assign(change, { value: undefined });
-  if (isJson) return `${JSON.stringify({ type, ...entryView(entry) })}\n`;
+  if (isJson(format)) return `${JSON.stringify({ type, ...entryView(entry) })}\n`;
   if (format === 'raw') return Buffer.concat([Buffer.from(`${type}\t`), rawLine(entry)]);
   const cells = [type.padEnd('delete'.length), bytesToDisplay(entry.key), preview(entry.value)];
   return `${cells.join('  ')}  ${formatVersion(entry.version)}\n`;

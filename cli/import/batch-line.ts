@@ -2,8 +2,11 @@ import type { BatchOperation, BatchResult } from '../../src/index.js';
 import { bytesToJson, jsonToBytes } from '../output/byte-text.js';
 import { entryView } from '../output/entry-view.js';
 import { errorView, usageError } from '../failure.js';
+import type { Input } from '../input.js';
 import { parseTtlMs, TTL_RULE } from '../settings.js';
 import { writtenView } from '../output/written-view.js';
+import { readJson } from './import-source.js';
+import { openText } from './text-encoding.js';
 
 const NAMES = { get: 'get', put: 'put', del: 'delete', delete: 'delete' } as const;
 
@@ -69,7 +72,8 @@ function line(view: unknown): string {
   return `${JSON.stringify(view)}\n`;
 }
 
-/** Any other array is an invalid line, which does not stop the lines after it. */
-export function isArrayOfObjects(start: Uint8Array): boolean {
-  return /^\s*\[\s*(?:\{|\]?\s*$)/.test(Buffer.from(start).toString());
+/** Only an array of objects is taken apart. Any other is an invalid line, and later ones are read. */
+export async function readOperations({ chunks }: Input, encoding: string | undefined) {
+  const text = await openText(chunks, encoding);
+  return readJson(text, /^\s*\[\s*(?:\{|\]?\s*$)/.test(Buffer.from(text.start).toString()));
 }

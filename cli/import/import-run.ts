@@ -1,8 +1,7 @@
 import type { Kv } from '../../src/index.js';
 import { formatCount } from '../output/durations.js';
-import { EXIT } from '../exit-code.js';
 import { BrokenInput } from './broken-input.js';
-import { CommandFailure } from '../failure.js';
+import { CommandFailure, EXIT } from '../failure.js';
 import { entryOf, type ImportPlan } from './import-entry.js';
 import type { ImportProgress } from './import-progress.js';
 import { ImportPump } from './import-pump.js';

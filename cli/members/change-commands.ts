@@ -5,14 +5,14 @@ import { KvError } from '../../src/core/errors.js';
 import type { MemberChange } from '../../src/core/members/member-change.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 import type { ChangeBegun, ChangeProgress } from '../../src/io/messages/member-rpcs.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure, usageError } from '../failure.js';
+import { CommandFailure, EXIT, usageError } from '../failure.js';
 import { printable } from '../output/byte-text.js';
 import { formatCount } from '../output/durations.js';
-import { jsonText, note, writeData } from '../output/output.js';
-import { warnOfFewReplicas } from '../../src/node/settings.js';
-import { settingsOf, type Settings } from '../settings.js';
+import { note, printView } from '../output/output.js';
+import { warnOfFewReplicas } from '../../src/node/few-replicas.js';
+import { listArgument, settingsOf, type Settings } from '../settings.js';
 import { ChangeClient, type ChangeWatcher } from './follow-change.js';
+import { KvCommand } from '../kv-command.js';
 
 /** Most waits are over within this time, and not worth a line. */
 const QUIET_MS = 2_000;
@@ -63,40 +63,36 @@ export function changeCommands(): Command[] {
         if (!/^[1-5]$/.test(text)) throw usageError('replicas: must be a whole number from 1 to 5');
         return run(self, { kind: 'replication', replication: Number(text), absent });
       }),
-    new Command('changes')
-      .description('show the member change under way, and whom it waits for')
-      .action((_: unknown, self: Command) => show(settingsOf(self))),
-    new Command('abort')
-      .description('give up the member change, as long as data is only copied ahead')
-      .action((_: unknown, self: Command) => run(self, { kind: 'abort', absent: [] })),
-    new Command('rescue')
-      .description('go on without members that are gone for ever; acknowledged writes may be lost')
-      .requiredOption('--lost <nodes>', 'for example n2,n3', listOf)
+    new KvCommand('changes', 'show the member change under way, and whom it waits for').run(show),
+    new KvCommand(
+      'abort',
+      'give up the member change, as long as data is only copied ahead',
+    ).action((_: unknown, self: Command) => run(self, { kind: 'abort', absent: [] })),
+    new KvCommand(
+      'rescue',
+      'go on without members that are gone for ever; acknowledged writes may be lost',
+    )
+      .requiredOption('--lost <nodes>', 'for example n2,n3', listArgument)
       .option('--yes', 'do it; without this, only say what may be lost')
-      .addHelpText(
-        'after',
-        '\nAll other members must run. Never start the lost ones again with their folders.',
-      )
+      .details('\nAll other members must run. Never start the lost ones again with their folders.')
       .action(({ lost }: { lost: string[] }, self: Command) =>
         run(self, { kind: 'rescue', lost, absent: [] }),
       ),
   ];
 }
 
-function changing(name: string, description: string): Command {
-  return new Command(name)
-    .description(description)
+function changing(name: string, description: string): KvCommand {
+  return new KvCommand(name, description)
     .addOption(
       new Option(
         '--absent <nodes>',
         'do not wait for these members: they are down, and no client reaches them',
       )
-        .argParser(listOf)
+        .argParser(listArgument)
         .default([], 'none'),
     )
     .option('--dry-run', 'only check the change, and say what it would do')
-    .addHelpText(
-      'after',
+    .details(
       '\nThe change goes on if this command is interrupted. Type it again to see the progress.',
     );
 }
@@ -146,7 +142,7 @@ class ChangeView implements ChangeWatcher {
       this.#bar ??= startProgress(
         Object.assign(this.#shown, { startDone: copied, startItems: copied }),
       );
-      this.#bar.update(copied, copied);
+      this.#bar.update(copied);
     } else this.stop();
     const text = waits.map(waitLine).join('\n');
     if (text !== this.#waits) this.#tellAtMs = performance.now() + QUIET_MS;
@@ -254,12 +250,8 @@ export function seedsWarning(id: string): string {
   return `warning: with an empty folder, ${id} would begin a new cluster. Add --seeds to its flags.`;
 }
 
-async function print({ output }: Settings, value: object, lines: readonly string[]): Promise<void> {
-  await writeData(
-    output === 'json' || output === 'jsonl'
-      ? jsonText(output, value)
-      : `${lines.map(printable).join('\n')}\n`,
-  );
+function print({ output }: Settings, view: object, lines: readonly string[]): Promise<void> {
+  return printView(output, view, `${lines.map(printable).join('\n')}\n`);
 }
 
 function nodeOf(text: string, zone = ''): Member {
@@ -270,8 +262,4 @@ function nodeOf(text: string, zone = ''): Member {
 
 function absentOf(id: string, { absent, dead }: Flags): string[] {
   return dead ? [...absent, id] : absent;
-}
-
-function listOf(text: string, earlier: string[] = []): string[] {
-  return [...earlier, ...text.split(',').map((id) => id.trim())];
 }

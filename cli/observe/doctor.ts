@@ -6,15 +6,16 @@ import { reservedKey } from '../../src/core/reserved-keys.js';
 import type { Welcome } from '../../src/io/messages/link.js';
 import type { SlowResponse } from '../../src/io/observations.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
-import { EXIT } from '../exit-code.js';
 import { printable } from '../output/byte-text.js';
 import { reportNodes } from '../output/node-reports.js';
-import { jsonText, note, writeData } from '../output/output.js';
-import { settingsOf, type Settings } from '../settings.js';
+import { isJson, note, printView } from '../output/output.js';
+import type { Settings } from '../settings.js';
 import { findingsOf } from './findings.js';
 import { running } from './look.js';
 import { isLocalCluster } from './setting-findings.js';
 import { verdictOf, type Finding } from './verdict.js';
+import { asKvError, EXIT } from '../failure.js';
+import { KvCommand } from '../kv-command.js';
 
 const BETWEEN_LOOKS_MS = 1_000;
 const ANSWER_WITHIN_MS = 3_000;
@@ -32,16 +33,13 @@ export interface Diagnosis {
 }
 
 export function doctorCommand(): Command {
-  return new Command('doctor')
-    .description('say what is wrong with the cluster, and what to do')
+  return new KvCommand('doctor', 'say what is wrong with the cluster, and what to do')
     .option('--quiet', 'print nothing if nothing is found, so that cron sends no mail')
     .option('--probe', 'also write, read and delete a hidden key through every node')
-    .addHelpText(
-      'after',
+    .details(
       '\nExit codes: 0 nothing found, 1 something will cause trouble, 5 something fails now.',
     )
-    .action(async (options: { quiet?: true; probe?: true }, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings, options: { quiet?: true; probe?: true }, command: Command) => {
       const { output, timeoutMs } = settings;
       const isDefault = command.getOptionValueSourceWithGlobals('timeout') === 'default';
       const scaledMs = Math.min(Math.round(START_TIMES * performance.now()), MAX_TIMEOUT_MS);
@@ -51,9 +49,8 @@ export function doctorCommand(): Command {
       if (findings.length > 0) {
         process.exitCode = findings.some(({ fails }) => fails) ? EXIT.unavailable : EXIT.error;
       } else if (options.quiet) return;
-      const isJson = output === 'json' || output === 'jsonl';
-      await writeData(isJson ? jsonText(output, diagnosis) : diagnosisText(diagnosis));
-      if (!isJson) for (const line of notes) note(line);
+      await printView(output, diagnosis, diagnosisText(diagnosis));
+      if (!isJson(output)) for (const line of notes) note(line);
     });
 }
 
@@ -66,8 +63,8 @@ export async function diagnose(given: Settings, probes = false): Promise<Diagnos
   const { cluster, nodes } = await reportNodes(settings, async (client, { nodeId, load }) => {
     const pause = sleep(BETWEEN_LOOKS_MS);
     welcomes.set(nodeId, await client.describe());
-    if (load) slow.set(nodeId, await client.slow().catch(asResult));
-    if (load && probes) probed.set(nodeId, await probe(client, nodeId).catch(asResult));
+    if (load) slow.set(nodeId, await client.slow().catch(asKvError));
+    if (load && probes) probed.set(nodeId, await probe(client, nodeId).catch(asKvError));
     await pause;
   }).catch((cause: unknown) => {
     if (!(cause instanceof KvError) || cause.code !== 'TIMED_OUT') throw cause;
@@ -105,11 +102,6 @@ export function diagnosisText({ verdict, findings }: Diagnosis): string {
   });
   if (lines.length === 0) lines.push('Nothing found.');
   return `${[verdict, ...lines].map(printable).join('\n')}\n`;
-}
-
-function asResult(error: unknown): KvError {
-  if (error instanceof KvError) return error;
-  throw error;
 }
 
 function isForbidden(result: unknown): boolean {

@@ -6,25 +6,22 @@ import { KEPT_LINES } from '../../src/observe/event-log.js';
 import { printable } from '../output/byte-text.js';
 import { isoTime } from '../output/entry-view.js';
 import { reportNodes } from '../output/node-reports.js';
-import { note, printRows, writeData } from '../output/output.js';
-import { settingsOf, type Settings } from '../settings.js';
+import { isJson, note, printRows, writeData } from '../output/output.js';
+import type { Settings } from '../settings.js';
 import { answersOf, askEach, clusterTime, lookAgain, type Look } from './look.js';
+import { KvCommand } from '../kv-command.js';
 
 export type NodeEvent = LoggedEvent & { readonly node: string };
 
 export function eventsCommand(): Command {
-  return new Command('events')
-    .description('show the last 1,000 log lines of every node, ordered by time')
+  return new KvCommand('events', 'show the last 1,000 log lines of every node, ordered by time')
     .option('-f, --follow', 'go on, and show new lines every second')
-    .action(async ({ follow }: { follow?: true }, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings, { follow }: { follow?: true }) => {
       const look = await reportNodes(settings);
       const events = await readEvents(settings, look);
       const output = follow && settings.output === 'json' ? 'jsonl' : settings.output;
       const print = (rows: NodeEvent[]) =>
-        output === 'json' || output === 'jsonl'
-          ? printRows(output, [], rows, (row) => row)
-          : writeData(rows.map(eventLine).join(''));
+        isJson(output) ? printRows(output, [], rows) : writeData(rows.map(eventLine).join(''));
       await print(events);
       if (follow) for await (const more of laterEvents(settings, look, events)) await print(more);
     });

@@ -7,6 +7,7 @@ import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { reportNodes, withNode, type NodeReport } from '../output/node-reports.js';
 import { note } from '../output/output.js';
 import type { Settings } from '../settings.js';
+import { asKvError } from '../failure.js';
 
 /** A member now, and a moment earlier. */
 export interface Seen extends NodeReport {
@@ -92,8 +93,7 @@ export async function askEach<T>(
       if (!report.load) throw new KvError('NOT_SUPPORTED', `release ${report.release} cannot tell`);
       found.answers.set(id, await withNode(endpoint, settings, (client) => ask(client, id)));
     } catch (error) {
-      if (!(error instanceof KvError)) throw error;
-      found.failures.set(id, error);
+      found.failures.set(id, asKvError(error));
     }
   };
   await Promise.all(nodes.map(askOne));

@@ -1,15 +1,15 @@
 import { Command, InvalidArgumentError } from 'commander';
 import type { LoggedCommit, LoggedRequest } from '../../src/io/observations.js';
-import { usageError } from '../failure.js';
 import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { formatItems, formatMs } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
-import { reportNodes } from '../output/node-reports.js';
+import { memberNamed, reportNodes } from '../output/node-reports.js';
 import { note, printRows, renderTable, writeData, type Column } from '../output/output.js';
-import { settingsOf, type Settings } from '../settings.js';
+import type { Settings } from '../settings.js';
 import { eventLine, type NodeEvent } from './events.js';
 import { hotKeys } from './load-findings.js';
 import { answersOf, clusterTime, type Look } from './look.js';
+import { KvCommand } from '../kv-command.js';
 
 /** How well the clocks of two nodes can be compared. */
 const CLOCK_SLACK_MS = 5;
@@ -43,13 +43,14 @@ const COLUMNS: readonly Column<Row>[] = [
 ];
 
 export function slowCommand(): Command {
-  return new Command('slow')
-    .description('list the slowest requests of the last 15 minutes, and what they waited for')
+  return new KvCommand(
+    'slow',
+    'list the slowest requests of the last 15 minutes, and what they waited for',
+  )
     .option('--failed', 'list the last failed requests instead')
     .option('--node <id>', 'only requests that went through this node, or waited for it')
     .option('--limit <count>', 'how many to list', limitArgument, 20)
-    .action(async (options: SlowOptions, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings, options: SlowOptions) => {
       const { output = 'table' } = settings;
       const { rows, notes } = await readSlow(settings, await reportNodes(settings), options);
       if (output === 'table') await writeData(slowText(rows));
@@ -68,10 +69,7 @@ export async function readSlow(
   look: Look,
   { failed, node: only, limit, withoutLog }: SlowOptions,
 ): Promise<{ rows: Row[]; notes: string[] }> {
-  const ids = look.nodes.map(({ id }) => id);
-  if (only !== undefined && !ids.includes(only)) {
-    throw usageError(`there is no node "${only}"`, `The cluster has ${ids.join(', ')}.`);
-  }
+  if (only !== undefined) memberNamed(only, look.nodes);
   const answers = await answersOf(settings, look, async (client) => ({
     ...(await client.slow()),
     ...(withoutLog ? { events: [] } : await client.events()),

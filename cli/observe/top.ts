@@ -1,18 +1,19 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
-import { KvError } from '../../src/core/errors.js';
 import type { LoadStatus } from '../../src/io/observations.js';
 import { quantileMs, sum } from '../../src/observe/histogram.js';
 import { NO_FAULT } from '../../src/observe/request-log.js';
 import { formatBytes, formatCount, formatMs } from '../output/durations.js';
 import { reportNodes } from '../output/node-reports.js';
-import { printRows, renderTable, writeData, type Column } from '../output/output.js';
-import { settingsOf, type Settings } from '../settings.js';
+import { figure, printRows, renderTable, writeData, type Column } from '../output/output.js';
+import type { Settings } from '../settings.js';
 import { diagnose, diagnosisText } from './doctor.js';
 import { eventLine, readEvents } from './events.js';
 import { busyShare, lately, lookAgain, perSecond, type Look, type Seen } from './look.js';
 import { readSlow, slowText } from './slow.js';
 import { verdictOf } from './verdict.js';
+import { KvCommand } from '../kv-command.js';
+import { asKvError } from '../failure.js';
 
 const EVERY_MS = 1_000;
 const KEYS = 'n nodes   d doctor   s slow   e events   q quit';
@@ -27,14 +28,14 @@ type Row = ReturnType<typeof rowOf>;
 const COLUMNS: readonly Column<Row>[] = [
   { title: 'NODE', cell: ({ id }) => id },
   { title: 'STATE', cell: ({ state }) => state },
-  figure('REQ/S', 'requestsPerSecond', formatCount),
-  figure('ERR/S', 'errorsPerSecond', formatCount),
-  figure('GET P99', 'getP99Ms', formatMs),
-  figure('PUT P99', 'putP99Ms', formatMs),
-  figure('SYNC P99', 'syncP99Ms', formatMs),
-  figure('BUSY', 'busyShare', (share) => `${Math.round(share * 100)} %`),
-  figure('HINTS', 'hints', formatCount),
-  figure('MEMORY', 'memoryBytes', formatBytes),
+  load('REQ/S', 'requestsPerSecond', formatCount),
+  load('ERR/S', 'errorsPerSecond', formatCount),
+  load('GET P99', 'getP99Ms', formatMs),
+  load('PUT P99', 'putP99Ms', formatMs),
+  load('SYNC P99', 'syncP99Ms', formatMs),
+  load('BUSY', 'busyShare', (share) => `${Math.round(share * 100)} %`),
+  load('HINTS', 'hints', formatCount),
+  load('MEMORY', 'memoryBytes', formatBytes),
 ];
 
 type View = (settings: Settings, look: Look, lines: number) => string | Promise<string>;
@@ -48,14 +49,11 @@ const VIEWS: Readonly<Record<string, View>> = {
 };
 
 export function topCommand(): Command {
-  return new Command('top')
-    .description('show the load and the latency of every node, each second')
-    .addHelpText(
-      'after',
+  return new KvCommand('top', 'show the load and the latency of every node, each second')
+    .details(
       `\nKeys: ${KEYS}\nWithout a terminal, or with --output, it prints one second and ends.`,
     )
-    .action(async (_options: unknown, command: Command) => {
-      const settings = settingsOf(command);
+    .run(async (settings) => {
       const { output = 'table' } = settings;
       const first = await reportNodes(settings);
       if (!settings.output && process.stdout.isTTY && process.stdin.isTTY)
@@ -63,7 +61,7 @@ export function topCommand(): Command {
       await sleep(EVERY_MS);
       const look = await lookAgain(settings, first);
       if (output === 'table') await writeData(nodesText(look));
-      else await printRows(output, COLUMNS, look.nodes.map(rowOf), (row) => row);
+      else await printRows(output, COLUMNS, look.nodes.map(rowOf));
     });
 }
 
@@ -91,8 +89,7 @@ async function live(settings: Settings, first: Look): Promise<never> {
       look = await lookAgain(settings, look);
       text = await view(settings, look, lines);
     } catch (error) {
-      if (!(error instanceof KvError)) throw error;
-      text = error.message;
+      text = asKvError(error).message;
     }
     await writeData(`${CLEAR}${KEYS}\n\n${text.split('\n', lines).join('\n')}`);
     await due;
@@ -132,14 +129,10 @@ export function rowOf(node: Seen) {
   };
 }
 
-function figure(
+function load(
   title: string,
   field: Exclude<keyof Row, 'id' | 'state'>,
   format: (value: number) => string,
 ): Column<Row> {
-  return {
-    title,
-    align: 'right',
-    cell: ({ [field]: value }) => (value === undefined ? '-' : format(value)),
-  };
+  return figure(title, ({ [field]: value }) => (value === undefined ? '-' : format(value)));
 }

@@ -1,40 +1,28 @@
 import { formatVersion, parseVersion } from '../../src/core/records/version.js';
 import type { CasResult, Entry, Expect } from '../../src/index.js';
-import { bytesToDisplay, bytesToJson, type BytesJson } from './byte-text.js';
-import { entryView, type EntryView } from './entry-view.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure, receiptView, usageError, type ReceiptView } from '../failure.js';
-import { jsonText, writeData, type OutputFormat } from './output.js';
+import { bytesToDisplay, bytesToJson } from './byte-text.js';
+import { entryView } from './entry-view.js';
+import { CommandFailure, EXIT, receiptView, usageError } from '../failure.js';
 import type { Settings } from '../settings.js';
-import { printWritten, writtenView, type WrittenView } from './written-view.js';
-
-/** A compare-and-set in machine output. Documented in cli/README.md. */
-type CasView =
-  | (WrittenView & { readonly swapped: true })
-  | {
-      readonly key: BytesJson;
-      readonly swapped: false;
-      readonly requestId: string;
-      /** The current entry. Left out if the key is absent. */
-      readonly found?: EntryView;
-      readonly receipt?: ReceiptView;
-    };
+import { printWritten, writtenView } from './written-view.js';
+import { isJson, printView, type Format } from './output.js';
 
 /** Prints the result of a compare-and-set. Throws if nothing was written, so that people notice. */
 export async function printCas(
-  format: OutputFormat,
+  format: Format,
   key: Uint8Array,
   result: CasResult<Uint8Array>,
 ): Promise<void> {
-  const isJson = format === 'json' || format === 'jsonl';
   if (result.swapped) {
     const written = writtenView(key, result);
-    if (isJson) await writeData(jsonText(format, casView(key, result)));
-    else await printWritten(format, [written]);
-    return;
+    const { key: name, ...rest } = written;
+    if (!isJson(format)) return printWritten(format, [written]);
+    return printView(format, { key: name, swapped: true, ...rest }, '');
   }
-  if (isJson) await writeData(jsonText(format, casView(key, result)));
-  throw lostTo(key, result.found);
+  const { found, requestId, receipt } = result;
+  const details = { found: found && entryView(found), receipt: receipt && receiptView(receipt) };
+  await printView(format, { key: bytesToJson(key), swapped: false, requestId, ...details }, '');
+  throw lostTo(key, found);
 }
 
 /** The key does not hold what was expected. */
@@ -47,21 +35,6 @@ export function lostTo(key: Uint8Array, found: Entry<Uint8Array> | undefined): C
       ? `${name} is absent; nothing was written`
       : `${name} holds ${bytesToDisplay(found.value)}, version ${formatVersion(found.version)}; nothing was written`,
   );
-}
-
-function casView(key: Uint8Array, result: CasResult<Uint8Array>): CasView {
-  if (result.swapped) {
-    const { key: name, ...rest } = writtenView(key, result);
-    return { key: name, swapped: true, ...rest };
-  }
-  const { found, requestId, receipt } = result;
-  return {
-    key: bytesToJson(key),
-    swapped: false,
-    requestId,
-    ...(found !== undefined && { found: entryView(found) }),
-    ...(receipt !== undefined && { receipt: receiptView(receipt) }),
-  };
 }
 
 export interface ExpectFlags {

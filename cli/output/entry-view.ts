@@ -1,28 +1,25 @@
 import { formatVersion, type Version } from '../../src/core/records/version.js';
 import type { Entry } from '../../src/index.js';
-import { bytesToJson, type BytesJson } from './byte-text.js';
-import { receiptView, type ReceiptView } from '../failure.js';
+import { bytesToJson } from './byte-text.js';
+import { receiptView } from '../failure.js';
 
 /** An entry in machine output. Documented in cli/README.md. */
-export interface EntryView {
-  readonly key: BytesJson;
-  readonly value?: BytesJson;
-  readonly version: string;
-  readonly writtenAt: string;
-  readonly expiresAt?: string;
-  readonly receipt?: ReceiptView;
-}
-
-export function entryView(entry: Entry<Uint8Array | undefined>): EntryView {
-  const { key, value, version, expiresAtMs, receipt } = entry;
+export function entryView(entry: Entry<Uint8Array | undefined>) {
+  const { key, value, receipt } = entry;
   return {
     key: bytesToJson(key),
-    ...(value !== undefined && { value: bytesToJson(value) }),
-    version: formatVersion(version),
-    writtenAt: writtenAt(version),
-    ...(expiresAtMs !== undefined && { expiresAt: isoTime(expiresAtMs) }),
-    ...(receipt !== undefined && { receipt: receiptView(receipt) }),
+    value: value && bytesToJson(value),
+    ...timesView(entry),
+    receipt: receipt && receiptView(receipt),
   };
+}
+
+export function timesView({
+  version,
+  expiresAtMs,
+}: Pick<Entry<unknown>, 'version' | 'expiresAtMs'>) {
+  const expiresAt = expiresAtMs === undefined ? undefined : isoTime(expiresAtMs);
+  return { version: formatVersion(version), writtenAt: writtenAt(version), expiresAt };
 }
 
 /** The time of a write, by the clock of its writer. */

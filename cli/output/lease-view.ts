@@ -1,22 +1,20 @@
-import { KvError } from '../../src/core/errors.js';
-import { parseVersion, type Version } from '../../src/core/records/version.js';
+import { parseVersion } from '../../src/core/records/version.js';
 import type { Entry, Kv } from '../../src/index.js';
 import { formatDuration } from './durations.js';
 import { writtenAt } from './entry-view.js';
+import { parseJson } from '../import/json-text.js';
+import { asKvError } from '../failure.js';
 
 /** Tells people who holds the lock or leadership `what`, whose record is at `key`. */
 export async function whyWaiting(kv: Kv<Uint8Array>, key: string, what: string): Promise<string> {
   try {
     return waitingText(what, await kv.getEntry(key), Date.now());
   } catch (error) {
-    if (!(error instanceof KvError)) throw error;
-    return `waiting for ${what}; its holder could not be read: ${error.message}`;
+    return `waiting for ${what}; its holder could not be read: ${asKvError(error).message}`;
   }
 }
 
-/**
- * `entry` is the record of the lock, as the SDK writes it. Undefined: nobody holds the lock now.
- */
+/** `entry` is the record of the lock, as the SDK writes it. Undefined: nobody holds it now. */
 export function waitingText(
   what: string,
   entry: Entry<Uint8Array> | undefined,
@@ -33,27 +31,13 @@ export function waitingText(
   return `waiting for ${what}: held${by} since ${since}, renewed ${renewed} ago${free}`;
 }
 
-interface LeaseView {
-  readonly value?: string;
-  readonly ttlMs?: number;
-  /** The version of the write that acquired it. */
-  readonly token?: Version;
-}
-
-/** Reads the record of a lock. Empty for any other value, which users may have put at the key. */
-function leaseOf(bytes: Uint8Array): LeaseView {
-  let record: unknown;
-  try {
-    record = JSON.parse(Buffer.from(bytes).toString());
-  } catch {
-    return {};
-  }
-  if (typeof record !== 'object' || record === null) return {};
-  const { value, ttlMs, token } = record as Record<string, unknown>;
-  const taken = typeof token === 'string' ? parseVersion(token) : undefined;
+/** Users may have put any value at the key of a lock, so every field may be missing. */
+function leaseOf(bytes: Uint8Array) {
+  const parsed = parseJson(Buffer.from(bytes).toString());
+  const { value, ttlMs, token } = Object(parsed.ok && parsed.value) as Record<string, unknown>;
   return {
-    ...(typeof value === 'string' && { value }),
-    ...(typeof ttlMs === 'number' && { ttlMs }),
-    ...(taken !== undefined && { token: taken }),
+    value: typeof value === 'string' ? value : undefined,
+    ttlMs: typeof ttlMs === 'number' ? ttlMs : undefined,
+    token: typeof token === 'string' ? parseVersion(token) : undefined,
   };
 }

@@ -7,6 +7,7 @@ import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { usageError } from '../failure.js';
 import { MemberSearch, noAnswer, type NodeReport } from '../observe/member-search.js';
+import { figure, type Column } from './output.js';
 import type { Settings } from '../settings.js';
 
 /** After a first, incomplete answer, how long to wait for a better one. */
@@ -199,4 +200,17 @@ export function adviceOnSilent(nodes: readonly NodeReport[], advice: string): st
   const silent = nodes.filter(({ report }) => report === undefined);
   const isHealthy = silent.length > 0 && silent.every(({ isOutOfReach }) => isOutOfReach);
   return isHealthy ? OUT_OF_REACH_ADVICE : advice;
+}
+
+/** A column of what each node reports. It has a dash if a node does not say. */
+export function reported<T>(
+  title: string,
+  pick: (report: NodeStatusReport) => T | undefined,
+  formatFigure?: (value: T) => string,
+): Column<NodeReport> {
+  const cell = ({ report }: NodeReport) => {
+    const value = report && pick(report);
+    return value === undefined ? '-' : (formatFigure ?? String)(value);
+  };
+  return formatFigure ? figure(title, cell) : { title, cell };
 }

@@ -35,6 +35,17 @@ export class OutputFile {
     return new OutputFile(place, part, handle);
   }
 
+  static async replace(path: string, text: string): Promise<void> {
+    const file = await OutputFile.open(path);
+    try {
+      await file.write(text);
+      await file.commit();
+    } catch (error) {
+      await file.abandon();
+      throw error;
+    }
+  }
+
   async write(text: string): Promise<void> {
     await this.handle.appendFile(text);
   }

@@ -4,7 +4,10 @@ import { printable } from './byte-text.js';
 export const OUTPUT_FORMATS = ['table', 'json', 'jsonl', 'raw'] as const;
 export type OutputFormat = (typeof OUTPUT_FORMATS)[number];
 
-/** A column of a table whose rows are of type `T`. */
+/** Undefined means `table`. */
+export type Format = OutputFormat | undefined;
+export type Field = readonly [name: string, value: string];
+
 export interface Column<T> {
   readonly title: string;
   readonly align?: 'right';
@@ -33,47 +36,50 @@ export function note(line: string): void {
   process.stderr.write(`${line}\n`);
 }
 
-/** Prints one object. `table`: a field per line. `raw`: name, tab and value per line. */
-export async function printFields(
-  format: OutputFormat,
-  fields: readonly (readonly [name: string, value: string])[],
-  view: unknown,
-): Promise<void> {
-  await writeData(
-    format === 'json' || format === 'jsonl'
-      ? jsonText(format, view)
-      : format === 'raw'
-        ? fields.map(([name, value]) => `${printable(name)}\t${printable(value)}\n`).join('')
-        : renderFields(fields),
-  );
+export function isJson(format: string | undefined): format is 'json' | 'jsonl' {
+  return format === 'json' || format === 'jsonl';
 }
 
-/**
- * Prints a list. `json`: an array. `jsonl`: an object per line. `raw`: cells with tabs, no header.
- */
+/** Prints `view` in the formats of JSON, and else `text`. */
+export async function printView(format: Format, view: unknown, text: string): Promise<void> {
+  await writeData(isJson(format) ? jsonText(format, view) : text);
+}
+
+/** Prints one object. `table`: a field per line. `raw`: name, tab and value per line. */
+export function printFields(
+  format: Format,
+  fields: readonly Field[],
+  view: unknown,
+): Promise<void> {
+  const width = Math.max(...fields.map(([name]) => widthOf(name)));
+  const lineOf = ([name, value]: Field) =>
+    format === 'raw'
+      ? `${printable(name)}\t${printable(value)}`
+      : `${name.padEnd(width)}  ${printable(value)}`.trimEnd();
+  return printView(format, view, fields.map((field) => `${lineOf(field)}\n`).join(''));
+}
+
+/** Prints a list. `json`: an array. `jsonl`: an object per line. `raw`: tabs, and no header. */
 export async function printRows<T>(
-  format: OutputFormat,
+  format: Format,
   columns: readonly Column<T>[],
   rows: readonly T[],
-  view: (row: T) => unknown,
+  view: (row: T) => unknown = (row) => row,
 ): Promise<void> {
-  switch (format) {
-    case 'json':
-      await writeData(jsonText('json', rows.map(view)));
-      return;
-    case 'jsonl':
-      await writeData(rows.map((row) => `${JSON.stringify(view(row))}\n`).join(''));
-      return;
-    case 'raw':
-      await writeData(rows.map((row) => `${cellsOf(columns, row).join('\t')}\n`).join(''));
-      return;
-    case 'table':
-      await writeData(renderTable(columns, rows));
-  }
+  const lineOf = (row: T) =>
+    format === 'jsonl' ? jsonText(format, view(row)) : `${cellsOf(columns, row).join('\t')}\n`;
+  if (format === 'json') await writeData(jsonText(format, rows.map(view)));
+  else if (format === 'jsonl' || format === 'raw') await writeData(rows.map(lineOf).join(''));
+  else await writeData(renderTable(columns, rows));
 }
 
 export function jsonText(format: 'json' | 'jsonl', view: unknown): string {
-  return `${format === 'json' ? JSON.stringify(view, null, 2) : JSON.stringify(view)}\n`;
+  return `${JSON.stringify(view, null, format === 'json' ? 2 : 0)}\n`;
+}
+
+/** A column of numbers. */
+export function figure<T>(title: string, cell: (row: T) => string): Column<T> {
+  return { title, align: 'right', cell };
 }
 
 /** Formats a table with a header, two spaces between columns, and no trailing spaces. */
@@ -90,14 +96,6 @@ export function renderTable<T>(columns: readonly Column<T>[], rows: readonly T[]
       });
       return `${padded.join('  ').trimEnd()}\n`;
     })
-    .join('');
-}
-
-function renderFields(fields: readonly (readonly [string, string])[]): string {
-  const width = Math.max(...fields.map(([name]) => widthOf(name)));
-  return fields
-    .map(([name, value]) => `${name.padEnd(width)}  ${printable(value)}`.trimEnd())
-    .map((line) => `${line}\n`)
     .join('');
 }
 

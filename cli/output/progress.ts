@@ -1,21 +1,12 @@
 import { formatCount, formatDuration } from './durations.js';
 import { note } from './output.js';
 
-/** Progress of a long command on stderr: a bar on a terminal, else a line every few seconds. */
-export interface Progress {
-  /** `done` is in the unit of `total`, such as bytes. `items` is the number of items done. */
-  update(done: number, items: number): void;
-  /** Prints a line without breaking the bar. */
-  note(line: string): void;
-  stop(): void;
-}
-
 export interface ProgressOptions {
   readonly verb: string;
   /** Name of the items: records, keys, operations. */
   readonly items: string;
   /** Read again for each line. Undefined: not known, so neither a bar nor the time left is shown. */
-  readonly total: number | undefined;
+  readonly total?: number | undefined;
   /** What earlier runs have done, which does not count for the rate. */
   readonly startDone?: number;
   readonly startItems?: number;
@@ -27,11 +18,6 @@ const CLEAR_LINE = '\r\u001b[2K';
 /** Width of a terminal that does not report one. */
 const DEFAULT_COLUMNS = 80;
 const LINE_EVERY_MS = 5_000;
-
-export function startProgress(options: ProgressOptions): Progress {
-  const meter = new RateMeter(options, performance.now());
-  return process.stderr.isTTY ? barProgress(options, meter) : lineProgress(meter);
-}
 
 /** Computes the rate since the start, and the time left. */
 export class RateMeter {
@@ -46,7 +32,8 @@ export class RateMeter {
     this.#items = options.startItems ?? 0;
   }
 
-  update(done: number, items: number): void {
+  /** `done` is in the unit of `total`, such as bytes. */
+  update(done: number, items = done): void {
     this.#done = done;
     this.#items = items;
   }
@@ -70,41 +57,44 @@ export class RateMeter {
   }
 }
 
-function lineProgress(meter: RateMeter): Progress {
-  const timer = setInterval(() => note(meter.line(performance.now())), LINE_EVERY_MS);
-  timer.unref();
-  return {
-    update: (done, items) => meter.update(done, items),
-    note,
-    stop: () => clearInterval(timer),
-  };
-}
+/** Progress of a long command on stderr: a bar on a terminal, else a line every few seconds. */
+export class Progress extends RateMeter {
+  readonly #isBar = process.stderr.isTTY;
+  readonly #timer = setInterval(
+    () => this.#show(),
+    this.#isBar ? BAR_EVERY_MS : LINE_EVERY_MS,
+  ).unref();
 
-function barProgress({ total }: ProgressOptions, meter: RateMeter): Progress {
-  const draw = () => {
-    const bar = total === undefined ? '' : `${barText(meter.percent())} `;
+  constructor(options: ProgressOptions) {
+    super(options, performance.now());
+    if (this.#isBar) this.#show();
+  }
+
+  /** Prints a line without breaking the bar. */
+  note(line: string): void {
+    if (this.#isBar) process.stderr.write(CLEAR_LINE);
+    note(line);
+    if (this.#isBar) this.#show();
+  }
+
+  stop(): void {
+    clearInterval(this.#timer);
+    if (this.#isBar) process.stderr.write(CLEAR_LINE);
+  }
+
+  [Symbol.dispose](): void {
+    this.stop();
+  }
+
+  #show(): void {
+    const line = this.line(performance.now());
+    if (!this.#isBar) return note(line);
+    const full = '█'.repeat(Math.round((this.percent() / 100) * BAR_LENGTH));
+    const bar = this.options.total === undefined ? '' : `${full.padEnd(BAR_LENGTH, '░')} `;
     const width = (process.stderr.columns || DEFAULT_COLUMNS) - 1;
     // The line must not wrap, because only its last part could then be cleared.
-    process.stderr.write(CLEAR_LINE + (bar + meter.line(performance.now())).slice(0, width));
-  };
-  draw();
-  const timer = setInterval(draw, BAR_EVERY_MS);
-  timer.unref();
-  return {
-    update: (done, items) => meter.update(done, items),
-    note(line) {
-      process.stderr.write(CLEAR_LINE);
-      note(line);
-      draw();
-    },
-    stop() {
-      clearInterval(timer);
-      process.stderr.write(CLEAR_LINE);
-    },
-  };
+    process.stderr.write(CLEAR_LINE + (bar + line).slice(0, width));
+  }
 }
 
-function barText(percent: number): string {
-  const full = Math.round((percent / 100) * BAR_LENGTH);
-  return '█'.repeat(full).padEnd(BAR_LENGTH, '░');
-}
+export const startProgress = (options: ProgressOptions): Progress => new Progress(options);

@@ -4,27 +4,16 @@ import type {
   RoundReport,
 } from '../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from './durations.js';
-import type { NodeReport } from './node-reports.js';
+import { reported, type NodeReport } from './node-reports.js';
 import type { Column } from './output.js';
 
 /** Columns about the repair of each node's data. */
 export const REPAIR_COLUMNS: readonly Column<NodeReport>[] = [
   { title: 'NODE', cell: ({ id }) => id },
-  { title: 'HINTS OWED', cell: ({ report }) => (report ? hintedText(report.hints) : '-') },
-  {
-    title: 'DIFFERING',
-    align: 'right',
-    cell: ({ report }) => (report ? differingText(report.repair) : '-'),
-  },
-  {
-    title: 'REPAIRED',
-    align: 'right',
-    cell: ({ report }) => (report ? formatBytes(report.repair.bytes) : '-'),
-  },
-  {
-    title: 'LAST COMPARED',
-    cell: ({ report }) => (report ? report.repair.rounds.map(roundText).join('; ') : '-'),
-  },
+  reported('HINTS OWED', ({ hints }) => hintedText(hints)),
+  reported('DIFFERING', ({ repair }) => repair, differingText),
+  reported('REPAIRED', ({ repair }) => repair.bytes, formatBytes),
+  reported('LAST COMPARED', ({ repair }) => repair.rounds.map(roundText).join('; ')),
 ];
 
 /** What an operator should know about the repair of a node. Empty if all is well. */

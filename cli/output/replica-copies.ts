@@ -42,10 +42,8 @@ export function copyView(replica: ExplainedReplica) {
   return {
     node,
     result,
-    ...(version !== undefined && {
-      version: formatVersion(version),
-      writtenAt: writtenAt(version),
-    }),
+    version: version && formatVersion(version),
+    writtenAt: version && writtenAt(version),
     ...(result === 'found' && { digest, tombstone, hidden }),
     ...(recordBytes > 0 && { recordBytes, valueBytes }),
     ...(replica.expiresAtMs !== undefined && {

@@ -1,33 +1,21 @@
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Written } from '../../src/index.js';
 import { bytesToDisplay, bytesToJson, type BytesJson } from './byte-text.js';
-import { isoTime, writtenAt } from './entry-view.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure, receiptView, replicaLine, type ReceiptView } from '../failure.js';
-import { jsonText, printRows, writeData, type Column, type OutputFormat } from './output.js';
+import { CommandFailure, EXIT, receiptView, replicaLine } from '../failure.js';
+import { jsonText, printRows, writeData, type Column, type Format } from './output.js';
+import { timesView } from './entry-view.js';
+
+type WrittenView = ReturnType<typeof writtenView>;
 
 /** An acknowledged write in machine output. Documented in cli/README.md. */
-export interface WrittenView {
-  readonly key: BytesJson;
-  readonly version: string;
-  readonly writtenAt: string;
-  readonly expiresAt?: string;
-  readonly shadowedBy?: string;
-  /** Only for LINEARIZABLE writes. */
-  readonly requestId?: string;
-  readonly receipt?: ReceiptView;
-}
-
-export function writtenView(key: Uint8Array, written: Written): WrittenView {
-  const { version, expiresAtMs, shadowedBy, requestId, receipt } = written;
+export function writtenView(key: Uint8Array, written: Written) {
+  const { shadowedBy, requestId, receipt } = written;
   return {
     key: bytesToJson(key),
-    version: formatVersion(version),
-    writtenAt: writtenAt(version),
-    ...(expiresAtMs !== undefined && { expiresAt: isoTime(expiresAtMs) }),
-    ...(shadowedBy !== undefined && { shadowedBy: formatVersion(shadowedBy) }),
-    ...(requestId !== undefined && { requestId }),
-    ...(receipt !== undefined && { receipt: receiptView(receipt) }),
+    ...timesView(written),
+    shadowedBy: shadowedBy && formatVersion(shadowedBy),
+    requestId,
+    receipt: receipt && receiptView(receipt),
   };
 }
 
@@ -49,10 +37,7 @@ const COLUMNS: readonly Column<WrittenView>[] = [
 ];
 
 /** `raw` prints only versions. `json` prints an object for one write, and an array for several. */
-export async function printWritten(
-  format: OutputFormat,
-  written: readonly WrittenView[],
-): Promise<void> {
+export async function printWritten(format: Format, written: readonly WrittenView[]): Promise<void> {
   if (format === 'raw') {
     await writeData(written.map(({ version }) => `${version}\n`).join(''));
   } else if (format === 'json' && written.length === 1) {
@@ -60,20 +45,20 @@ export async function printWritten(
   } else {
     const isUsed = (column: Column<WrittenView>) =>
       written.some((view) => column.cell(view) !== '');
-    await printRows(format, COLUMNS.filter(isUsed), written, (view) => view);
+    await printRows(format, COLUMNS.filter(isUsed), written);
   }
 }
 
-/** Undefined if every write is now the newest version of its key. */
-export function shadowFailure(written: readonly Written[]): CommandFailure | undefined {
-  const lost = written.filter(({ shadowedBy }) => shadowedBy !== undefined);
-  if (lost.length === 0) return undefined;
-  return new CommandFailure(
+/** Throws unless every write is now the newest version of its key. */
+export function failIfShadowed(written: readonly Written[]): void {
+  const { length } = written.filter(({ shadowedBy }) => shadowedBy !== undefined);
+  if (length === 0) return;
+  throw new CommandFailure(
     EXIT.conflict,
     'SHADOWED',
-    lost.length === 1
+    length === 1
       ? 'the write has no effect: the key has a newer version'
-      : `${lost.length} of the writes have no effect: their keys have newer versions`,
+      : `${length} of the writes have no effect: their keys have newer versions`,
     'Either somebody else wrote at the same time, or a clock is wrong. See `kvctl explain KEY` and `kvctl clock`.',
   );
 }

@@ -1,9 +1,9 @@
 import { KvError } from '../../src/core/errors.js';
 import { CommandGroup } from './command-group.js';
 import { OrphanGuard } from './orphan-guard.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure } from '../failure.js';
+import { EXIT } from '../failure.js';
 import { note } from '../output/output.js';
+import { interrupted, interruption } from './interruption.js';
 
 /** A lock or leadership that this process holds. */
 export interface Held {
@@ -15,6 +15,14 @@ export interface Held {
   isHeld(): boolean;
   /** Releases it. Resolves with false if it had been lost before. */
   giveUp(): Promise<boolean>;
+}
+
+export function heldOf(
+  what: string,
+  lease: Pick<Held, 'token' | 'signal'> & { readonly held: boolean },
+  giveUp: Held['giveUp'],
+): Held {
+  return { what, token: lease.token, signal: lease.signal, isHeld: () => lease.held, giveUp };
 }
 
 const PASSED_ON: readonly NodeJS.Signals[] = ['SIGINT', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2'];
@@ -86,36 +94,26 @@ export async function onceHeld(
   why: () => Promise<string>,
   use: (held: Held, signal: AbortSignal) => Promise<number>,
 ): Promise<number> {
-  const controller = new AbortController();
   let isOver = false;
   const tell = async (): Promise<void> => {
     const reason = await why();
     if (!isOver) note(reason);
   };
   const timer = setTimeout(() => void tell(), TELL_AFTER_MS);
-  const stop = (signal: NodeJS.Signals): void => controller.abort(signal);
-  process.on('SIGINT', stop).on('SIGTERM', stop);
-  try {
-    const { signal } = controller;
-    const held = await wait(signal)
-      .catch((error: unknown) => {
-        if (!signal.aborted) throw error;
-      })
-      .finally(() => {
-        isOver = true;
-        clearTimeout(timer);
-      });
-    if (held && !signal.aborted) return await use(held, signal);
-    // The signal may have come while the lock was being granted.
-    if (held) await givenUp(held);
-    throw new CommandFailure(
-      EXIT.interrupted,
-      'INTERRUPTED',
-      'interrupted while waiting; nothing was run',
-    );
-  } finally {
-    process.off('SIGINT', stop).off('SIGTERM', stop);
-  }
+  using stopped = interruption();
+  const { signal } = stopped;
+  const held = await wait(signal)
+    .catch((error: unknown) => {
+      if (!signal.aborted) throw error;
+    })
+    .finally(() => {
+      isOver = true;
+      clearTimeout(timer);
+    });
+  if (held && !signal.aborted) return await use(held, signal);
+  // The signal may have come while the lock was being granted.
+  if (held) await givenUp(held);
+  throw interrupted('interrupted while waiting; nothing was run');
 }
 
 /**

@@ -7,9 +7,9 @@ import {
   type NodeConfig,
   type SettingName,
 } from '../../src/node/settings.js';
-import { openIdentity } from '../cert/identity-option.js';
 import { decodeText } from '../import/text-encoding.js';
 import { dataFolderOf, identityOf, meantPath } from './config-paths.js';
+import { openIdentity } from '../settings.js';
 
 export { SETTINGS };
 

@@ -10,24 +10,25 @@ import { OrphanGuard } from '../process/orphan-guard.js';
 import { countArgument } from '../settings.js';
 import { loadConfig } from './config.js';
 import { serve } from './serve.js';
+import { KvCommand } from '../kv-command.js';
 
 const DEFAULT_PORT = 7101;
 const CLEAN_UP_MS = 30_000;
 
 /** `kvctl dev`: one node without configuration, or the local cluster with its faults. */
 export function devCommand(): Command {
-  const cluster = new Command('cluster')
-    .description('run several nodes in the background, and make them fail')
+  const cluster = new KvCommand(
+    'cluster',
+    'run several nodes in the background, and make them fail',
+  )
     .argument('[command...]', 'see kvctl dev cluster --help')
     .helpOption(false)
     .allowUnknownOption()
     .action(() => runCluster(process.argv.slice(process.argv.indexOf('cluster') + 1)));
-  return new Command('dev')
-    .description('run one node for development on 127.0.0.1, until Ctrl-C')
+  return new KvCommand('dev', 'run one node for development on 127.0.0.1, until Ctrl-C')
     .option('--port <port>', 'port to listen on', countArgument(1, 65_535), DEFAULT_PORT)
     .option('--data <folder>', 'keep the data there (default: it is deleted at the end)')
-    .addHelpText(
-      'after',
+    .details(
       `
 Examples:
   kvctl dev

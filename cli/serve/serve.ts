@@ -12,8 +12,8 @@ import {
   type NodeConfig,
 } from '../../src/node/settings.js';
 import { environmentName, loadConfig } from './config.js';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure } from '../failure.js';
+import { CommandFailure, EXIT } from '../failure.js';
+import { warnOfFewReplicas } from '../../src/node/few-replicas.js';
 import { formatBytes } from '../output/durations.js';
 import { note } from '../output/output.js';
 import type { MetricsServer, StatusSource } from './metrics.js';
@@ -21,19 +21,20 @@ import { systemClock } from '../../src/io/ports/clock.js';
 import { memoryLimitBytes } from '../../src/io/resources.js';
 import { EventLog } from '../../src/observe/event-log.js';
 import { collectBuffersEarly } from '../../src/io/level/native-garbage.js';
+import { KvCommand } from '../kv-command.js';
 
 /** `kvctl serve`: runs one node in the foreground until SIGTERM or SIGINT. */
 export function serveCommand(): Command {
-  const command = new Command('serve')
-    .description('run one node until SIGTERM or SIGINT')
-    .option('--config <file>', 'TOML file with the settings below as keys [env: QUORATE_CONFIG]');
+  const command = new KvCommand('serve', 'run one node until SIGTERM or SIGINT').option(
+    '--config <file>',
+    'TOML file with the settings below as keys [env: QUORATE_CONFIG]',
+  );
   for (const { name, placeholder, help } of SETTINGS) {
     const flag = placeholder === '' ? `--${name}` : `--${name} <${placeholder}>`;
     command.addOption(new Option(flag, `${help} [env: ${environmentName(name)}]`));
   }
   return command
-    .addHelpText(
-      'after',
+    .details(
       `
 A flag wins over the environment, the environment over the file. Paths in the file go by its folder.
 

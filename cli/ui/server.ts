@@ -3,8 +3,7 @@ import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http';
 import type { AddressInfo } from 'node:net';
-import { EXIT } from '../exit-code.js';
-import { CommandFailure, errorView, usageError } from '../failure.js';
+import { CommandFailure, errorView, EXIT, usageError } from '../failure.js';
 
 /** Answers a call of api.ts. `input` is JSON that nobody has checked yet. */
 export type Dispatch = (name: string, input: unknown) => Promise<unknown>;

@@ -1,7 +1,12 @@
 import { readFileSync } from 'node:fs';
 import { describe, expect, test } from 'vitest';
-import { exitCodeOf } from '../../cli/exit-code.js';
-import { CommandFailure, errorLines, errorView, usageError } from '../../cli/failure.js';
+import {
+  CommandFailure,
+  errorLines,
+  errorView,
+  exitCodeOf,
+  usageError,
+} from '../../cli/failure.js';
 import { KvError, type ErrorCode } from '../../src/core/errors.js';
 
 describe('exit codes', () => {

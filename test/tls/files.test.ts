@@ -13,7 +13,6 @@ import { join } from 'node:path';
 import { inspect } from 'node:util';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
 import { CaFolder } from '../../cli/cert/ca-folder.js';
-import { openIdentity } from '../../cli/cert/identity-option.js';
 import { loadConfig } from '../../cli/serve/config.js';
 import { parseSetting } from '../../src/node/settings.js';
 import { connect } from '../../src/index.js';
@@ -21,6 +20,7 @@ import { isSignedBy } from '../../src/wire/tls/certificate.js';
 import { endpointsOf, parseIdentity, type Identity } from '../../src/wire/tls/identity.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
 import { DAY_MS, TestCa } from '../support/identities.js';
+import { openIdentity } from '../../cli/settings.js';
 
 const MEMBERS = parseSetting('members', 'n1=127.0.0.1:1/a,n2=[::1]:2/b,n3=localhost:3', 'members');
 let home: string;
