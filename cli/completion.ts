@@ -25,7 +25,7 @@ export function complete(program: Command, words: readonly string[]): Completion
       valueOf = undefined;
     } else if (word.startsWith('-')) {
       const option = word.includes('=') ? undefined : findOption(command, word);
-      valueOf = option !== undefined && takesValue(option) ? option : undefined;
+      valueOf = option?.required || option?.optional ? option : undefined;
     } else {
       const sub = command.commands.find((known) => known.name() === word);
       if (sub === undefined) argumentsSeen++;
@@ -34,7 +34,8 @@ export function complete(program: Command, words: readonly string[]): Completion
   }
   if (valueOf !== undefined) return valuesOf(valueOf, current, '');
   if (current.startsWith('-')) return completeOption(command, current);
-  const commands = visibleCommands(command).map((sub) => [sub.name(), sub.description()] as const);
+  const visible = command.createHelp().visibleCommands(command);
+  const commands = visible.map((sub) => [sub.name(), sub.description()] as const);
   const { registeredArguments } = command;
   const argument = registeredArguments[Math.min(argumentsSeen, registeredArguments.length - 1)];
   const choices = (argument?.argChoices ?? []).map((choice) => [choice, ''] as const);
@@ -80,14 +81,6 @@ function optionsOf(command: Command): readonly Option[] {
     : [...command.options, ...optionsOf(command.parent)];
 }
 
-function takesValue(option: Option): boolean {
-  return option.required || option.optional;
-}
-
-function visibleCommands(command: Command): readonly Command[] {
-  return command.createHelp().visibleCommands(command);
-}
-
 /**
  * One line per word: the word, a tab, its description. A last line `:files` asks for file names.
  */
@@ -96,14 +89,11 @@ export function completionText({ words, files }: Completion): string {
   return lines.join('') + (files ? ':files\n' : '');
 }
 
-export const SHELLS = ['bash', 'zsh', 'fish'] as const;
-export type Shell = (typeof SHELLS)[number];
-
 /**
  * Scripts for the shell to source. They pass the typed words to `kvctl complete --` as arguments
  * and never evaluate them: completing a half-typed command must not run any part of it.
  */
-export const COMPLETION_SCRIPTS: Readonly<Record<Shell, string>> = {
+export const COMPLETION_SCRIPTS = {
   bash: `# kvctl completion for bash. Add to ~/.bashrc:  source <(kvctl completion bash)
 _kvctl() {
   local line word=\${COMP_WORDS[COMP_CWORD]} words=() i joined

@@ -97,7 +97,8 @@ function isReadByShell(): boolean {
   });
 }
 
-function linuxTells(read: () => boolean): boolean {
+/** False where /proc cannot be read. */
+export function linuxTells(read: () => boolean): boolean {
   try {
     return read();
   } catch {

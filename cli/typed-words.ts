@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs';
 import type { Command } from 'commander';
 import { printable } from './output/byte-text.js';
 import { usageError } from './failure.js';
+import { linuxTells } from './input.js';
 
 /** Advice for a key or value that was taken for an option. */
 export const AFTER_DASHES =
@@ -39,28 +40,18 @@ const REPLACEMENT = '\u{fffd}';
  */
 export function refuseInvalidUtf8(words: readonly string[]): void {
   const changed = words.find((word) => word.includes(REPLACEMENT));
-  if (changed === undefined || wereTypedSo()) return;
+  // U+FFFD itself may have been typed.
+  if (changed === undefined || linuxTells(() => isUtf8(readFileSync('/proc/self/cmdline')))) return;
   throw usageError(
     `the argument "${printable(changed)}" is not UTF-8`,
     'Give the key in hexadecimal digits with --key-hex; give - as the value, and pipe the value in.',
   );
 }
 
-/** Whether U+FFFD itself was typed. Known on Linux only; elsewhere it counts as a replacement. */
-function wereTypedSo(): boolean {
-  try {
-    return isUtf8(readFileSync('/proc/self/cmdline'));
-  } catch {
-    return false;
-  }
-}
-
 /** `-V` prints the release only before a command. After one it was probably meant as a value. */
 export function refuseLateVersion(program: Command, words: readonly string[]): void {
-  const before = words.slice(
-    0,
-    words.findIndex((word) => word.startsWith('-V') || word === '--version'),
-  );
+  const at = words.findIndex((word) => word.startsWith('-V') || word === '--version');
+  const before = words.slice(0, at);
   const command = program.commands.find((one) => before.includes(one.name()));
   if (command === undefined) return;
   const word = words[before.length] ?? '';

@@ -1,38 +1,26 @@
 import { prefixEnd } from '../../src/core/scans/key-range.js';
-import { KvError } from '../../src/core/errors.js';
-import type { Codec } from '../../src/index.js';
+import { sum } from '../../src/observe/histogram.js';
+import type { Codec, Kv } from '../../src/index.js';
 import { AcknowledgedPrefix } from '../import/acknowledged-prefix.js';
 import { Dice } from './dice.js';
-import { createKeyChooser, type Distribution, type KeyChooser } from './key-chooser.js';
-import { Latencies, type LatencySummary } from './latencies.js';
+import { createKeyChooser, type KeyChooser } from './key-chooser.js';
 import { runClosedLoop, runOpenLoop, type Extent } from './load.js';
 import { BenchRecords } from './records.js';
 import { createMix, OPERATIONS, type OperationKind, type Workload } from './workloads.js';
+import { Tally } from './latencies.js';
+import { perSecondOf } from '../output/durations.js';
 
 export interface BenchOptions {
-  readonly workload: Workload;
   readonly records: number;
   readonly valueBytes: number;
-  readonly distribution: Distribution;
   readonly inFlight: number;
   /** Operations started each second in an open loop. Undefined: a closed loop. */
-  readonly perSecond: number | undefined;
+  readonly rate?: number;
   readonly prefix: string;
   readonly seed: number;
 }
 
-export interface BenchResult {
-  readonly seconds: number;
-  readonly operations: number;
-  readonly perSecond: number;
-  /** How many operations failed, by error code. */
-  readonly errors: Readonly<Record<string, number>>;
-  /** The message of the first failure. */
-  readonly firstError?: string;
-  /** Reads that found no record. With --no-load, this means that the records were never loaded. */
-  readonly missing: number;
-  readonly latencies: Partial<Readonly<Record<OperationKind, LatencySummary>>>;
-}
+export type BenchResult = ReturnType<BenchRun['result']>;
 
 const LOAD_IN_FLIGHT = 512;
 /** With large values, fewer puts run at once. Otherwise the last ones would miss their deadline. */
@@ -46,18 +34,6 @@ export const sharedBytesCodec: Codec<Uint8Array> = {
   decode: (bytes) => bytes,
 };
 
-/** The part of `Kv` that workloads use. */
-export interface BenchStore {
-  get(key: Uint8Array): Promise<Uint8Array | undefined>;
-  put(key: Uint8Array, value: Uint8Array): Promise<unknown>;
-  scan(range: {
-    readonly gte: Uint8Array;
-    readonly lt?: Uint8Array;
-    readonly limit?: number;
-    readonly pageSize?: number;
-  }): AsyncIterable<unknown>;
-}
-
 /** Runs one workload on one connection, and measures it. */
 export class BenchRun {
   readonly #dice: Dice;
@@ -69,33 +45,29 @@ export class BenchRun {
   #next: number;
   /** Reads ask only for records whose inserts have ended. */
   readonly #inserted: AcknowledgedPrefix;
+  /** Reads that found no record. With --no-load, the records were never loaded. */
   #missing = 0;
   #durationMs = 0;
-  #latencies!: Record<OperationKind, Latencies>;
-  #errors!: Record<string, number>;
-  #firstError: unknown;
+  #tally = new Tally<OperationKind>();
 
   constructor(
-    private readonly kv: BenchStore,
+    private readonly kv: Kv<Uint8Array>,
     private readonly options: BenchOptions,
+    { shares, distribution }: Workload,
   ) {
     this.#dice = new Dice(options.seed);
     this.#store = new BenchRecords(options.prefix, options.valueBytes, this.#dice);
-    this.#mix = createMix(options.workload.shares, this.#dice);
-    this.#choose = createKeyChooser(options.distribution, this.#dice);
+    this.#mix = createMix(shares, this.#dice);
+    this.#choose = createKeyChooser(distribution, this.#dice);
     this.#end = prefixEnd(Buffer.from(options.prefix));
     this.#next = options.records;
     this.#inserted = new AcknowledgedPrefix(options.records);
-    this.forget();
   }
 
-  /**
-   * Stores all records except the first `present` ones, which are there already. Throws the first
-   * failure, because without all records the workload would measure something else.
-   */
-  async load(onProgress: (stored: number) => void, present = 0): Promise<void> {
-    let next = present;
-    let stored = present;
+  /** Throws the first failure, because without all records the workload would measure something else. */
+  async load(onProgress: (stored: number) => void): Promise<void> {
+    let next = 0;
+    let stored = 0;
     const follow = async () => {
       while (next < this.options.records) {
         await this.kv.put(this.#store.key(next++), this.#store.nextValue());
@@ -109,57 +81,38 @@ export class BenchRun {
 
   /** Runs the workload without measuring it, so that caches and compiled code are ready. */
   async warmUp(durationMs: number): Promise<void> {
-    await this.measure({ operations: Number.POSITIVE_INFINITY, durationMs });
-    this.forget();
+    await this.measure({ operations: Infinity, durationMs });
+    this.#tally = new Tally();
+    this.#missing = this.#durationMs = 0;
   }
 
   /** Runs the workload for `extent`, and adds to the result. */
   async measure(extent: Extent): Promise<void> {
-    const { inFlight, perSecond } = this.options;
-    const run = (beganMs: number) => this.#operate(beganMs);
-    this.#durationMs +=
-      perSecond === undefined
-        ? await runClosedLoop(run, inFlight, extent)
-        : await runOpenLoop(run, perSecond, inFlight, extent);
+    const { inFlight, rate } = this.options;
+    const run = (beganMs: number) => {
+      const operation = this.#mix();
+      return this.#tally.count(operation, beganMs, this.#carryOut(operation));
+    };
+    this.#durationMs += await (rate === undefined
+      ? runClosedLoop(run, inFlight, extent)
+      : runOpenLoop(run, rate, inFlight, extent));
   }
 
   /** Everything measured so far. Throws the first failure if no operation succeeded. */
-  result(): BenchResult {
-    const durationMs = this.#durationMs;
-    const measured = OPERATIONS.filter((operation) => this.#latencies[operation].count > 0);
-    const operations = measured.reduce((sum, name) => sum + this.#latencies[name].count, 0);
-    if (operations === 0 && this.#firstError !== undefined) throw this.#firstError;
+  result() {
+    const { errors, firstError } = this.#tally;
+    const all = OPERATIONS.map((kind) => [kind, this.#tally.of(kind).summary()] as const);
+    const operations = sum(all.map(([, { count }]) => count));
+    if (operations === 0 && firstError !== undefined) throw firstError;
     return {
-      seconds: Math.round(durationMs) / 1_000,
+      seconds: Math.round(this.#durationMs) / 1_000,
       operations,
-      perSecond: Math.round((operations / Math.max(durationMs, 1)) * 1_000),
-      errors: this.#errors,
-      ...(this.#firstError instanceof Error && { firstError: this.#firstError.message }),
+      perSecond: perSecondOf(operations, this.#durationMs),
+      errors,
+      firstError: firstError instanceof Error ? firstError.message : undefined,
       missing: this.#missing,
-      latencies: Object.fromEntries(
-        measured.map((operation) => [operation, this.#latencies[operation].summary()]),
-      ),
+      latencies: Object.fromEntries(all.filter(([, { count }]) => count > 0)),
     };
-  }
-
-  /** Latencies of all successful operations of all kinds. */
-  overall(): LatencySummary {
-    const all = new Latencies();
-    for (const operation of OPERATIONS) all.add(this.#latencies[operation]);
-    return all.summary();
-  }
-
-  async #operate(beganMs: number): Promise<void> {
-    const operation = this.#mix();
-    try {
-      await this.#carryOut(operation);
-    } catch (error) {
-      this.#firstError ??= error;
-      const code = error instanceof KvError ? error.code : 'INTERNAL';
-      this.#errors[code] = (this.#errors[code] ?? 0) + 1;
-      return;
-    }
-    this.#latencies[operation].record(performance.now() - beganMs);
   }
 
   #carryOut(operation: OperationKind): Promise<unknown> {
@@ -193,12 +146,7 @@ export class BenchRun {
 
   async #scan(): Promise<void> {
     const limit = 1 + this.#dice.below(LONGEST_SCAN);
-    const entries = this.kv.scan({
-      gte: this.#chosenKey(),
-      ...(this.#end !== undefined && { lt: this.#end }),
-      limit,
-      pageSize: limit,
-    });
+    const entries = this.kv.scan({ gte: this.#chosenKey(), lt: this.#end, limit, pageSize: limit });
     for await (const _ of entries);
   }
 
@@ -210,16 +158,5 @@ export class BenchRun {
 
   #chosenKey(): Uint8Array {
     return this.#store.key(this.#choose(this.#inserted.records));
-  }
-
-  /** Discards the measurements so far. The records stay. */
-  forget(): void {
-    this.#latencies = Object.fromEntries(
-      OPERATIONS.map((operation) => [operation, new Latencies()]),
-    ) as Record<OperationKind, Latencies>;
-    this.#errors = {};
-    this.#missing = 0;
-    this.#durationMs = 0;
-    this.#firstError = undefined;
   }
 }

@@ -1,6 +1,4 @@
-/**
- * A fast seeded random generator (mulberry32), so that two runs of a workload use the same keys.
- */
+/** A seeded random generator (mulberry32), so that two runs of a workload use the same keys. */
 export class Dice {
   #state: number;
 

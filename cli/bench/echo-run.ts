@@ -3,13 +3,9 @@ import { once } from 'node:events';
 import { createInterface } from 'node:readline';
 import type { EchoClient } from '../../src/wire/server/echo.js';
 import { CommandFailure } from '../failure.js';
-import { Latencies, type LatencySummary } from './latencies.js';
+import { Latencies } from './latencies.js';
 import { runClosedLoop, type Extent } from './load.js';
-
-export interface EchoResult {
-  readonly perSecond: number;
-  readonly latency: LatencySummary;
-}
+import { perSecondOf } from '../output/durations.js';
 
 /**
  * Measures how many unary calls per second a bare grpc-js echo server answers, in its own process.
@@ -58,14 +54,12 @@ export class EchoRun {
     this.#durationMs += await runClosedLoop(run, this.inFlight, extent);
   }
 
-  result(): EchoResult {
-    return {
-      perSecond: Math.round((this.#latencies.count / this.#durationMs) * 1_000),
-      latency: this.#latencies.summary(),
-    };
+  result() {
+    const latency = this.#latencies.summary();
+    return { perSecond: perSecondOf(latency.count, this.#durationMs), latency };
   }
 
-  async stop(): Promise<void> {
+  async [Symbol.asyncDispose](): Promise<void> {
     this.client.close();
     // The server ends when its standard input closes. So it ends too if this process dies.
     this.server.stdin?.end();

@@ -37,38 +37,36 @@ const THETA = 0.99;
  * Gray et al. 1994, "Quickly generating billion-record synthetic databases".
  */
 export class Zipf {
-  readonly #dice: Dice;
-  #count: number;
-  /** The sum of 1/i^theta for i from 1 to `count`. */
-  #zeta: number;
   #eta = 0;
 
-  constructor(dice: Dice, count = 0, zeta = 0) {
-    this.#dice = dice;
-    this.#count = count;
-    this.#zeta = zeta;
+  /** `zeta` is the sum of 1/i^theta for i from 1 to `count`. */
+  constructor(
+    private readonly dice: Dice,
+    private count = 0,
+    private zeta = 0,
+  ) {
     if (count > 0) this.#setEta();
   }
 
   /** A rank below `count`. `count` may grow between calls, and must not shrink. */
   rank(count: number): number {
-    if (count > this.#count) this.#grow(count);
-    const drawn = this.#dice.fraction();
-    const scaled = drawn * this.#zeta;
+    if (count > this.count) this.#grow(count);
+    const drawn = this.dice.fraction();
+    const scaled = drawn * this.zeta;
     if (scaled < 1) return 0;
     if (scaled < 1 + 0.5 ** THETA) return Math.min(1, count - 1);
-    const rank = Math.floor(this.#count * (this.#eta * drawn - this.#eta + 1) ** (1 / (1 - THETA)));
+    const rank = Math.floor(this.count * (this.#eta * drawn - this.#eta + 1) ** (1 / (1 - THETA)));
     return Math.min(rank, count - 1);
   }
 
   #grow(count: number): void {
-    for (let i = this.#count + 1; i <= count; i++) this.#zeta += 1 / i ** THETA;
-    this.#count = count;
+    for (let i = this.count + 1; i <= count; i++) this.zeta += 1 / i ** THETA;
+    this.count = count;
     this.#setEta();
   }
 
   #setEta(): void {
     const zetaOfTwo = 1 + 0.5 ** THETA;
-    this.#eta = (1 - (2 / this.#count) ** (1 - THETA)) / (1 - zetaOfTwo / this.#zeta);
+    this.#eta = (1 - (2 / this.count) ** (1 - THETA)) / (1 - zetaOfTwo / this.zeta);
   }
 }

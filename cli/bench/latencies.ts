@@ -1,4 +1,5 @@
 import { createHistogram } from 'node:perf_hooks';
+import { KvError } from '../../src/core/errors.js';
 
 const LONGEST_US = 600_000_000;
 
@@ -18,7 +19,7 @@ export class Latencies {
     return this.#histogram.count;
   }
 
-  summary(): LatencySummary {
+  summary() {
     const at = (percentile: number) => this.#histogram.percentile(percentile) / 1_000;
     return {
       count: this.count,
@@ -33,12 +34,30 @@ export class Latencies {
   }
 }
 
-export interface LatencySummary {
-  readonly count: number;
-  readonly meanMs: number;
-  readonly p50Ms: number;
-  readonly p90Ms: number;
-  readonly p99Ms: number;
-  readonly p999Ms: number;
-  readonly maxMs: number;
+export type LatencySummary = ReturnType<Latencies['summary']>;
+
+/** What has been measured of some kinds of operation. */
+export class Tally<Kind extends string> {
+  /** How many operations failed, by error code. */
+  readonly errors: Record<string, number> = {};
+  firstError: unknown;
+  readonly #latencies = new Map<Kind, Latencies>();
+
+  of(kind: Kind): Latencies {
+    let latencies = this.#latencies.get(kind);
+    if (latencies === undefined) this.#latencies.set(kind, (latencies = new Latencies()));
+    return latencies;
+  }
+
+  /** Counts an operation that began at `beganMs`. Never rejects. */
+  async count(kind: Kind, beganMs: number, operation: Promise<unknown>): Promise<void> {
+    try {
+      await operation;
+      this.of(kind).record(performance.now() - beganMs);
+    } catch (error) {
+      this.firstError ??= error;
+      const code = error instanceof KvError ? error.code : 'INTERNAL';
+      this.errors[code] = (this.errors[code] ?? 0) + 1;
+    }
+  }
 }

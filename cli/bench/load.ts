@@ -1,13 +1,17 @@
-/**
- * Runs one operation. Latency counts from `beganMs`. Never rejects: the operation counts its own
- * failures.
- */
+/** Runs one operation, whose latency counts from `beganMs`. It must not reject. */
 export type Run = (beganMs: number) => Promise<void>;
 
 /** When to stop: at the first of both limits. */
 export interface Extent {
   readonly operations: number;
   readonly durationMs: number;
+}
+
+/** Measurements that are compared take turns, so that a slow phase of the machine slows them all. */
+export const ROUNDS = 5;
+
+export function oneRoundOf({ operations, durationMs }: Extent): Extent {
+  return { operations: Math.ceil(operations / ROUNDS), durationMs: durationMs / ROUNDS };
 }
 
 /** Closed loop: keeps `inFlight` operations under way. Resolves with the duration in ms. */

@@ -2,7 +2,7 @@ import { sum } from '../../src/observe/histogram.js';
 import { unavailable, usageError } from '../failure.js';
 import { formatCount, formatItems, formatMs } from '../output/durations.js';
 import { reportNodes } from '../output/node-reports.js';
-import { jsonText, note, renderTable, writeData, type Column } from '../output/output.js';
+import { figure, note, printView, renderTable, type Column } from '../output/output.js';
 import type { Settings } from '../settings.js';
 import type { Latency, LevelPair } from '../ui/api.js';
 import { DELAYS_MS, StalenessProbe } from './staleness.js';
@@ -15,7 +15,7 @@ const COLUMNS: readonly Column<LevelPair>[] = [
   figure('GET P50', ({ readLatency }) => latencyText(readLatency, 'p50Ms')),
   figure('P99', ({ readLatency }) => latencyText(readLatency, 'p99Ms')),
   ...DELAYS_MS.map((ms, at) =>
-    figure(ms === 0 ? 'STALE AT ONCE' : `+${ms} MS`, ({ after }) => {
+    figure<LevelPair>(ms === 0 ? 'STALE AT ONCE' : `+${ms} MS`, ({ after }) => {
       const { reads = 0, stale = 0 } = after[at] ?? {};
       return reads === 0 ? '-' : `${((100 * stale) / reads).toFixed(1)} %`;
     }),
@@ -38,19 +38,13 @@ export async function reportStaleness(
   note(`measuring for ${seconds} s`);
   await probe.run();
   const result = probe.result();
-  const { output } = settings;
-  const isJson = output === 'json' || output === 'jsonl';
-  await writeData(isJson ? jsonText(output, result) : renderTable(COLUMNS, result.pairs));
+  await printView(settings.output, result, renderTable(COLUMNS, result.pairs));
   if (result.keysLeft > 0)
     note(
       `${formatItems(result.keysLeft, 'key')} could not be deleted, and will expire in a minute`,
     );
   if (result.pairs.every(({ readLatency }) => readLatency.count === 0))
     throw unavailable('no read succeeded', 'Run kvctl doctor.');
-}
-
-function figure(title: string, cell: (pair: LevelPair) => string): Column<LevelPair> {
-  return { title, align: 'right', cell };
 }
 
 function latencyText(latency: Latency, quantile: 'p50Ms' | 'p99Ms'): string {

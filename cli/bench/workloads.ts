@@ -10,45 +10,30 @@ export interface Workload {
   /** Percentage of each kind of operation. */
   readonly shares: Partial<Readonly<Record<OperationKind, number>>>;
   readonly distribution: Distribution;
-  /** Whether the records are stored before the measurement. */
-  readonly isLoaded: boolean;
 }
 
 /** The core workloads of YCSB (Cooper et al. 2010), and two that only put or only get. */
 export const WORKLOADS = {
-  A: {
-    about: '50 reads, 50 updates',
-    shares: { read: 50, update: 50 },
-    distribution: 'zipfian',
-    isLoaded: true,
-  },
-  B: {
-    about: '95 reads, 5 updates',
-    shares: { read: 95, update: 5 },
-    distribution: 'zipfian',
-    isLoaded: true,
-  },
-  C: { about: 'reads', shares: { read: 100 }, distribution: 'zipfian', isLoaded: true },
+  A: { about: '50 reads, 50 updates', shares: { read: 50, update: 50 }, distribution: 'zipfian' },
+  B: { about: '95 reads, 5 updates', shares: { read: 95, update: 5 }, distribution: 'zipfian' },
+  C: { about: 'reads', shares: { read: 100 }, distribution: 'zipfian' },
   D: {
     about: '95 reads of the latest, 5 inserts',
     shares: { read: 95, insert: 5 },
     distribution: 'latest',
-    isLoaded: true,
   },
   E: {
     about: '95 short scans, 5 inserts',
     shares: { scan: 95, insert: 5 },
     distribution: 'zipfian',
-    isLoaded: true,
   },
   F: {
     about: '50 reads, 50 read-modify-writes',
     shares: { read: 50, modify: 50 },
     distribution: 'zipfian',
-    isLoaded: true,
   },
-  put: { about: 'puts', shares: { update: 100 }, distribution: 'uniform', isLoaded: false },
-  get: { about: 'gets', shares: { read: 100 }, distribution: 'uniform', isLoaded: true },
+  put: { about: 'puts', shares: { update: 100 }, distribution: 'uniform' },
+  get: { about: 'gets', shares: { read: 100 }, distribution: 'uniform' },
 } as const satisfies Record<string, Workload>;
 
 export type WorkloadName = keyof typeof WORKLOADS;

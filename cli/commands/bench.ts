@@ -1,42 +1,32 @@
 import { Command, Option } from 'commander';
 import { DEFAULT_CONSISTENCY } from '../../src/core/quorums/consistency.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
-import type { BenchResult, BenchRun } from '../bench/bench-run.js';
-import type { EchoResult } from '../bench/echo-run.js';
-import { casReport } from '../bench/cas-report.js';
+import type { BenchRun, BenchOptions } from '../bench/bench-run.js';
 import { DISTRIBUTIONS, type Distribution } from '../bench/key-chooser.js';
 import type { LatencySummary } from '../bench/latencies.js';
-import { latencyColumns } from '../bench/latency-columns.js';
-import type { Extent } from '../bench/load.js';
+import { oneRoundOf, ROUNDS, type Extent } from '../bench/load.js';
 import { WORKLOADS, type Workload, type WorkloadName } from '../bench/workloads.js';
 import { printable } from '../output/byte-text.js';
 import { withKv } from '../connection.js';
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { usageError } from '../failure.js';
-import { jsonText, note, renderTable, writeData, type Column } from '../output/output.js';
+import { figure, note, printView, renderTable, type Column } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
 import { countArgument, durationArgument, type Settings } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
 
-interface BenchFlags {
+interface BenchFlags extends BenchOptions {
   readonly workload: WorkloadName | 'cas';
-  readonly records: number;
   readonly operations?: number;
   readonly seconds?: number;
   readonly warmup: number;
-  readonly inFlight: number;
-  readonly rate?: number;
-  readonly valueBytes: number;
   readonly distribution?: Distribution;
-  readonly prefix: string;
-  readonly seed: number;
   readonly load: boolean;
   readonly echo?: true;
   readonly staleness?: true;
 }
 
 const DEFAULT_SECONDS = 10;
-const ECHO_ROUNDS = 5;
 
 export function benchCommand(): Command {
   return new KvCommand('bench', 'measure throughput and latency with the workloads of YCSB')
@@ -115,55 +105,10 @@ Examples:
       if (flags.prefix === '') throw usageError('--prefix: must not be empty');
       if (flags.staleness) {
         const { reportStaleness } = await import('../bench/staleness-report.js');
-        await reportStaleness(settings, flags.prefix, flags.seconds ?? DEFAULT_SECONDS);
-        return;
+        return reportStaleness(settings, flags.prefix, flags.seconds ?? DEFAULT_SECONDS);
       }
-      if (flags.workload === 'cas') {
-        await measureCas(flags, settings);
-        return;
-      }
-      const workload: Workload = WORKLOADS[flags.workload];
-      const distribution = flags.distribution ?? workload.distribution;
-      const extent = extentOf(flags);
-      const { result, echo } = await withKv(settings, async (kv) => {
-        const { BenchRun, sharedBytesCodec } = await import('../bench/bench-run.js');
-        const run = new BenchRun(kv.withCodec(sharedBytesCodec), {
-          workload,
-          distribution,
-          records: flags.records,
-          valueBytes: flags.valueBytes,
-          inFlight: flags.inFlight,
-          perSecond: flags.rate,
-          prefix: flags.prefix,
-          seed: flags.seed,
-        });
-        if (flags.load && workload.isLoaded) await load(run, flags.records);
-        return flags.echo === true
-          ? measureBesideEcho(run, flags, extent)
-          : { result: await measureAlone(run, flags, extent), echo: undefined };
-      });
-      const view = {
-        workload: flags.workload,
-        consistency: settings.consistency ?? DEFAULT_CONSISTENCY,
-        loop: flags.rate === undefined ? 'closed' : 'open',
-        inFlight: flags.inFlight,
-        ...(flags.rate !== undefined && { rate: flags.rate }),
-        records: flags.records,
-        valueBytes: flags.valueBytes,
-        distribution,
-        ...result,
-        ...(echo !== undefined && { echo, timesEcho: timesEcho(result, echo) }),
-      };
-      const format = settings.output ?? 'table';
-      await writeData(
-        format === 'json' || format === 'jsonl' ? jsonText(format, view) : report(result, echo),
-      );
-      for (const [code, times] of Object.entries(result.errors)) {
-        note(`${formatItems(times, 'operation')} failed with ${code}`);
-      }
-      if (result.firstError !== undefined)
-        note(`The first failure: ${printable(result.firstError)}`);
-      if (result.missing > 0) note(`${formatItems(result.missing, 'read')} found no record`);
+      if (flags.workload === 'cas') return measureCas(flags, settings);
+      return measureWorkload(WORKLOADS[flags.workload], flags, settings);
     });
 }
 
@@ -173,36 +118,75 @@ function count(flags: string, about: string, min: number, max: number): Option {
 
 /** Ends at the first of --operations and --seconds, and after ten seconds if neither is given. */
 function extentOf({ operations, seconds, rate }: BenchFlags): Extent {
-  const most = operations ?? Number.POSITIVE_INFINITY;
+  const most = operations ?? Infinity;
   if (seconds !== undefined) return { operations: most, durationMs: seconds * 1_000 };
   if (operations === undefined) return { operations: most, durationMs: DEFAULT_SECONDS * 1_000 };
-  const durationMs = rate === undefined ? Number.POSITIVE_INFINITY : (operations / rate) * 1_000;
+  const durationMs = rate === undefined ? Infinity : (operations / rate) * 1_000;
   return { operations, durationMs };
 }
 
 async function load(run: Pick<BenchRun, 'load'>, records: number): Promise<void> {
-  const progress = startProgress({ verb: 'loaded', items: 'records', total: records });
-  try {
-    await run.load((stored) => progress.update(stored));
-  } finally {
-    progress.stop();
-  }
+  using progress = startProgress({ verb: 'loaded', items: 'records', total: records });
+  await run.load((stored) => progress.update(stored));
 }
 
-async function measureAlone(
-  run: BenchRun,
-  flags: BenchFlags,
-  extent: Extent,
-): Promise<BenchResult> {
+async function measureWorkload(workload: Workload, flags: BenchFlags, settings: Settings) {
+  const { records, valueBytes, inFlight, rate, distribution = workload.distribution } = flags;
+  const { result, echo } = await withKv(settings, async (kv) => {
+    const { BenchRun, sharedBytesCodec } = await import('../bench/bench-run.js');
+    const run = new BenchRun(kv.withCodec(sharedBytesCodec), flags, { ...workload, distribution });
+    if (flags.load && flags.workload !== 'put') await load(run, records);
+    const beside = await (flags.echo ? measureBesideEcho : measureAlone)(run, flags);
+    return { result: run.result(), echo: beside };
+  });
+  const timesEcho =
+    echo && Math.round((result.perSecond / Math.max(echo.perSecond, 1)) * 100) / 100;
+  const view = {
+    workload: flags.workload,
+    consistency: settings.consistency ?? DEFAULT_CONSISTENCY,
+    loop: rate === undefined ? 'closed' : 'open',
+    inFlight,
+    rate,
+    records,
+    valueBytes,
+    distribution,
+    ...result,
+    echo,
+    timesEcho,
+  };
+  const table = latencyTable({ ...result.latencies, ...(echo && { 'gRPC echo': echo.latency }) });
+  const summary = `${formatCount(result.perSecond)} operations/s (${formatCount(result.operations)} in ${result.seconds.toFixed(1)} s)`;
+  const compared = echo
+    ? `, ${timesEcho} times the ${formatCount(echo.perSecond)}/s of a bare gRPC echo`
+    : '';
+  await printView(settings.output, view, `${table}\n${summary}${compared}\n`);
+  noteErrors(result.errors);
+  if (result.firstError !== undefined) note(`The first failure: ${printable(result.firstError)}`);
+  if (result.missing > 0) note(`${formatItems(result.missing, 'read')} found no record`);
+}
+
+async function measureAlone(run: BenchRun, flags: BenchFlags): Promise<undefined> {
   note(`warming up for ${formatDuration(flags.warmup)}`);
   await run.warmUp(flags.warmup);
   note('measuring');
-  await run.measure(extent);
-  return run.result();
+  await run.measure(extentOf(flags));
+}
+
+/** Resolves with the result of the echo server. */
+async function measureBesideEcho(run: BenchRun, flags: BenchFlags) {
+  const { EchoRun } = await import('../bench/echo-run.js');
+  await using echo = await EchoRun.start(flags.valueBytes, flags.inFlight);
+  note(`warming up for ${formatDuration(flags.warmup)}, the cluster and a bare gRPC echo server`);
+  for (const each of [run, echo]) await each.warmUp(flags.warmup);
+  for (let round = 1; round <= ROUNDS; round++) {
+    note(`measuring both, round ${round} of ${ROUNDS}`);
+    for (const each of [run, echo]) await each.measure(oneRoundOf(extentOf(flags)));
+  }
+  return echo.result();
 }
 
 async function measureCas(flags: BenchFlags, settings: Settings): Promise<void> {
-  const { records, valueBytes, inFlight, prefix, seed } = flags;
+  const { records, valueBytes, inFlight } = flags;
   if (flags.rate !== undefined || flags.echo === true || settings.consistency !== undefined) {
     throw usageError('--workload cas: does not go with --rate, --echo or --consistency');
   }
@@ -214,71 +198,52 @@ async function measureCas(flags: BenchFlags, settings: Settings): Promise<void> 
   const result = await withKv(settings, async (kv) => {
     const { sharedBytesCodec } = await import('../bench/bench-run.js');
     const { CasRun } = await import('../bench/cas-run.js');
-    const options = { records, valueBytes, inFlight, prefix, seed };
-    const run = new CasRun(kv.withCodec(sharedBytesCodec), options);
+    const run = new CasRun(kv.withCodec(sharedBytesCodec), flags);
     await load(run, records);
     note(`warming up for ${formatDuration(flags.warmup)} each`);
     await run.warmUp(flags.warmup);
-    await run.measure(extentOf(flags), (round, of) => note(`measuring, round ${round} of ${of}`));
+    for (let round = 1; round <= ROUNDS; round++) {
+      note(`measuring, round ${round} of ${ROUNDS}`);
+      await run.measure(oneRoundOf(extentOf(flags)));
+    }
     return run.result();
   });
-  const format = settings.output ?? 'table';
-  const { measures, ...rest } = result;
-  const view = { workload: 'cas', inFlight, records, valueBytes, measures, ...rest };
-  await writeData(
-    format === 'json' || format === 'jsonl' ? jsonText(format, view) : casReport(result),
-  );
-  for (const [code, times] of Object.entries(result.errors)) {
-    note(`${formatItems(times, 'operation')} failed with ${code}`);
-  }
+  const table = latencyTable(result.measures, [
+    figure('PER SECOND', ([, it]) => formatCount(it.perSecond)),
+  ]);
+  const [cas, gets] = [result.casOfPuts, result.linearOfQuorumGets].map((x) => Math.round(x * 100));
+  const summary = `compare-and-sets at ${cas} % of the rate of QUORUM puts, LINEARIZABLE gets at ${gets} % of QUORUM gets`;
+  const view = { workload: 'cas', inFlight, records, valueBytes, ...result };
+  await printView(settings.output, view, `${table}\n${summary}\n`);
+  noteErrors(result.errors);
   if (result.lost > 0) note(`${formatItems(result.lost, 'compare-and-set')} lost`);
 }
 
-/** Measures both in turn, so that a machine that is slow for a while slows both. */
-async function measureBesideEcho(
-  run: BenchRun,
-  flags: BenchFlags,
-  extent: Extent,
-): Promise<{ readonly result: BenchResult; readonly echo: EchoResult }> {
-  const { EchoRun } = await import('../bench/echo-run.js');
-  const echo = await EchoRun.start(flags.valueBytes, flags.inFlight);
-  try {
-    note(`warming up for ${formatDuration(flags.warmup)}, the cluster and a bare gRPC echo server`);
-    await run.warmUp(flags.warmup);
-    await echo.warmUp(flags.warmup);
-    const part: Extent = {
-      operations: Math.ceil(extent.operations / ECHO_ROUNDS),
-      durationMs: extent.durationMs / ECHO_ROUNDS,
-    };
-    for (let round = 1; round <= ECHO_ROUNDS; round++) {
-      note(`measuring both, round ${round} of ${ECHO_ROUNDS}`);
-      await run.measure(part);
-      await echo.measure(part);
-    }
-    return { result: run.result(), echo: echo.result() };
-  } finally {
-    await echo.stop();
-  }
+function noteErrors(errors: Readonly<Record<string, number>>): void {
+  for (const [code, times] of Object.entries(errors))
+    note(`${formatItems(times, 'operation')} failed with ${code}`);
 }
 
-function timesEcho(result: BenchResult, echo: EchoResult): number {
-  return Math.round((result.perSecond / Math.max(echo.perSecond, 1)) * 100) / 100;
-}
+const LATENCIES = {
+  MEAN: 'meanMs',
+  P50: 'p50Ms',
+  P90: 'p90Ms',
+  P99: 'p99Ms',
+  'P99.9': 'p999Ms',
+  MAX: 'maxMs',
+} as const;
 
-type Row = readonly [name: string, latency: LatencySummary];
-
-const COLUMNS: readonly Column<Row>[] = [
-  { title: 'OPERATION', cell: ([name]) => name },
-  ...latencyColumns<Row>(([, latency]) => latency),
-];
-
-function report(result: BenchResult, echo: EchoResult | undefined): string {
-  const rows: Row[] = Object.entries(result.latencies);
-  if (echo !== undefined) rows.push(['gRPC echo', echo.latency]);
-  const summary = `${formatCount(result.perSecond)} operations/s (${formatCount(result.operations)} in ${result.seconds.toFixed(1)} s)`;
-  const compared =
-    echo === undefined
-      ? ''
-      : `, ${timesEcho(result, echo)} times the ${formatCount(echo.perSecond)}/s of a bare gRPC echo`;
-  return `${renderTable(COLUMNS, rows)}\n${summary}${compared}\n`;
+/** A row for each kind of operation. */
+function latencyTable<T extends LatencySummary>(
+  rows: Record<string, T>,
+  more: Column<[string, T]>[] = [],
+): string {
+  const columns: Column<[string, T]>[] = [
+    { title: 'OPERATION', cell: ([name]) => name },
+    ...more,
+    figure('COUNT', ([, row]) => formatCount(row.count)),
+  ];
+  for (const [title, field] of Object.entries(LATENCIES))
+    columns.push(figure(title, ([, row]) => `${row[field].toFixed(2)} ms`));
+  return renderTable(columns, Object.entries(rows));
 }

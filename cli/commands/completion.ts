@@ -1,18 +1,18 @@
 import { Argument, Command } from 'commander';
-import { complete, COMPLETION_SCRIPTS, completionText, SHELLS, type Shell } from '../completion.js';
+import { complete, COMPLETION_SCRIPTS, completionText } from '../completion.js';
 import { writeData } from '../output/output.js';
 import { KvCommand } from '../kv-command.js';
 
 export function completionCommand(): Command {
   return new KvCommand('completion', 'print the script that completes kvctl commands in a shell')
-    .addArgument(new Argument('<shell>').choices(SHELLS))
+    .addArgument(new Argument('<shell>').choices(Object.keys(COMPLETION_SCRIPTS)))
     .details(
       `
 bash:  source <(kvctl completion bash)                  in ~/.bashrc
 zsh:   source <(kvctl completion zsh)                   in ~/.zshrc, after compinit
 fish:  kvctl completion fish | source                   in ~/.config/fish/config.fish`,
     )
-    .action(async (shell: Shell) => {
+    .action(async (shell: keyof typeof COMPLETION_SCRIPTS) => {
       await writeData(COMPLETION_SCRIPTS[shell]);
     });
 }

@@ -2,7 +2,7 @@ import { Command, InvalidArgumentError, Option } from 'commander';
 import { BrokenInput } from '../import/broken-input.js';
 import { printable } from '../output/byte-text.js';
 import { withKv } from '../connection.js';
-import { formatCount, formatDuration, formatItems } from '../output/durations.js';
+import { formatCount, formatDuration, formatItems, perSecondOf } from '../output/durations.js';
 import { EXIT, usageError } from '../failure.js';
 import { FOREIGN_STORES, type ForeignStore } from '../import/foreign-export.js';
 import { openInput } from '../input.js';
@@ -10,7 +10,7 @@ import { neededFields, planText } from '../import/import-entry.js';
 import { ImportProgress } from '../import/import-progress.js';
 import { runImport } from '../import/import-run.js';
 import { parseKeyTemplate } from '../import/key-template.js';
-import { note, printFields } from '../output/output.js';
+import { note, printFields, type Format } from '../output/output.js';
 import { RECORD_FORMATS, type RecordFormat } from '../import/record-reader.js';
 import { identityOf } from '../import/resume-point.js';
 import { countArgument, durationArgument, encodingOption, ttlArgument } from '../settings.js';
@@ -152,9 +152,8 @@ Examples:
         importProgress.close();
         noteProblems(importProgress, options.rejects);
       }
-      const report = reportOf(importProgress, performance.now() - beganMs);
-      await printFields(settings.output, fieldsOf(report), report);
-      if (report.rejected > 0) process.exitCode = EXIT.error;
+      await printReport(settings.output, importProgress, performance.now() - beganMs);
+      if (importProgress.rejected > 0) process.exitCode = EXIT.error;
     });
 }
 
@@ -178,49 +177,29 @@ function separatorArgument(text: string): string {
   return separator;
 }
 
-/** What `import` prints at the end of its input. Documented in cli/README.md. */
-interface ImportReport {
-  /** Records stored by this run. */
-  readonly stored: number;
-  /** Records rejected by this run and by those that it continues. */
-  readonly rejected: number;
-  /** Records of this run that were not stored, because they had expired. */
-  readonly expired: number;
-  /** Records of this run with the key of an earlier one. */
-  readonly duplicates: number;
-  /** True if there may be more duplicates: the memory for keys was full. */
-  readonly duplicatesAreMore: boolean;
-  readonly resumedAfter: number;
-  readonly durationMs: number;
-  readonly perSecond: number;
-}
-
-function reportOf(importProgress: ImportProgress, durationMs: number): ImportReport {
-  return {
-    stored: importProgress.stored,
-    rejected: importProgress.rejected,
-    expired: importProgress.expired,
-    duplicates: importProgress.duplicates.count,
-    duplicatesAreMore: importProgress.duplicates.isFull,
-    resumedAfter: importProgress.resumedAfter,
+/** Documented in cli/README.md. `rejected` includes the runs that this one continues. */
+function printReport(format: Format, progress: ImportProgress, durationMs: number): Promise<void> {
+  const { stored, rejected, expired, duplicates, resumedAfter } = progress;
+  const view = {
+    stored,
+    rejected,
+    expired,
+    duplicates: duplicates.count,
+    duplicatesAreMore: duplicates.isFull,
+    resumedAfter,
     durationMs: Math.round(durationMs),
-    perSecond: Math.round((importProgress.stored / Math.max(durationMs, 1)) * 1_000),
+    perSecond: perSecondOf(stored, durationMs),
   };
-}
-
-function fieldsOf(report: ImportReport): [string, string][] {
-  const atLeast = report.duplicatesAreMore ? 'at least ' : '';
-  const { expired } = report;
-  const ended: [string, string][] = expired === 0 ? [] : [['had expired', formatCount(expired)]];
-  return [
-    ['stored', formatCount(report.stored)],
-    ['rejected', formatCount(report.rejected)],
-    ...ended,
-    ['duplicate keys', `${atLeast}${formatCount(report.duplicates)}`],
-    ['resumed after', formatCount(report.resumedAfter)],
-    ['took', formatDuration(report.durationMs)],
-    ['rate', `${formatCount(report.perSecond)}/s`],
-  ];
+  const fields = Object.entries({
+    stored: formatCount(stored),
+    rejected: formatCount(rejected),
+    ...(expired > 0 && { 'had expired': formatCount(expired) }),
+    'duplicate keys': `${duplicates.isFull ? 'at least ' : ''}${formatCount(duplicates.count)}`,
+    'resumed after': formatCount(resumedAfter),
+    took: formatDuration(view.durationMs),
+    rate: `${formatCount(view.perSecond)}/s`,
+  });
+  return printFields(format, fields, view);
 }
 
 function noteProblems(
@@ -230,11 +209,11 @@ function noteProblems(
   for (const { line, reason } of firstRejections)
     note(`rejected: line ${line}: ${printable(reason)}`);
   if (rejected > firstRejections.length) {
-    note(
+    const where =
       file === undefined
-        ? `${formatCount(rejected)} records were rejected. To get all of them in a file, give --rejects FILE.`
-        : `${formatCount(rejected)} records were rejected. All of them are in ${file}.`,
-    );
+        ? 'To get all of them in a file, give --rejects FILE'
+        : `All of them are in ${file}`;
+    note(`${formatCount(rejected)} records were rejected. ${where}.`);
   }
   for (const { line, key } of duplicates.first) {
     note(

@@ -7,6 +7,7 @@ import { renderTable, writeData, type Column } from '../output/output.js';
 import { countArgument, keyArgument, keyHexOption } from '../settings.js';
 import type { Entry } from '../../src/index.js';
 import { KvCommand } from '../kv-command.js';
+import { arrayWriter } from '../import/export-writer.js';
 
 export interface ScanOptions {
   readonly prefix?: string;
@@ -116,13 +117,9 @@ async function printEach(
 }
 
 async function printArray(entries: AsyncIterable<Found>): Promise<void> {
-  let before = '[\n';
-  await printEach(entries, (entry) => {
-    const text = `${before}  ${JSON.stringify(entryView(entry))}`;
-    before = ',\n';
-    return text;
-  });
-  await writeData(before === '[\n' ? '[]\n' : '\n]\n');
+  const array = arrayWriter((entry: Found) => `  ${JSON.stringify(entryView(entry))}`);
+  await printEach(entries, (entry) => array.entry(entry));
+  await writeData(array.end());
 }
 
 async function printBlocks(

@@ -4,39 +4,29 @@
  * done.
  */
 export class AcknowledgedPrefix {
-  /** Length of the prefix, in records and in bytes of the input. */
-  #records: number;
-  #byte: number;
   /** Records that are done beyond the prefix: index to end byte. */
   readonly #doneEnds = new Map<number, number>();
 
-  constructor(records = 0, byte = 0) {
-    this.#records = records;
-    this.#byte = byte;
-  }
-
-  get records(): number {
-    return this.#records;
-  }
-
-  get byte(): number {
-    return this.#byte;
-  }
+  /** The length of the prefix, in records and in bytes of the input. */
+  constructor(
+    public records = 0,
+    public byte = 0,
+  ) {}
 
   /** Marks record `index` (from 0) as done. Call it once for each record, in any order. */
   done(index: number, endByte: number): void {
-    if (index !== this.#records) {
+    if (index !== this.records) {
       this.#doneEnds.set(index, endByte);
       return;
     }
-    this.#records = index + 1;
-    this.#byte = endByte;
+    this.records = index + 1;
+    this.byte = endByte;
     for (;;) {
-      const next = this.#doneEnds.get(this.#records);
+      const next = this.#doneEnds.get(this.records);
       if (next === undefined) return;
-      this.#doneEnds.delete(this.#records);
-      this.#records++;
-      this.#byte = next;
+      this.#doneEnds.delete(this.records);
+      this.records++;
+      this.byte = next;
     }
   }
 }

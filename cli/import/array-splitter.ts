@@ -1,23 +1,14 @@
-import { BoundedText, MAX_RECORD_BYTES } from './bounded-text.js';
+import { BoundedText, MAX_RECORD_BYTES, type TakenText } from './bounded-text.js';
 import { BrokenInput } from './broken-input.js';
+import type { Place } from './record-assembler.js';
 
 /** The text of one array element. It may be invalid JSON. */
-export interface RawRecord {
-  /** Line on which it begins, from 1. */
-  readonly line: number;
-  /** Offset of its end in the input, in bytes. */
-  readonly endByte: number;
-  readonly text: string;
-  /** Why the text cannot be used: too long, or not UTF-8. */
-  readonly problem: string | undefined;
-}
+export type RawRecord = Place & TakenText;
 
 export interface ArrayOptions {
   /** The input has only the elements, without brackets around them or commas between them. */
   readonly isBare?: boolean;
-  /**
-   * The input was decoded, so byte offsets do not match the file, and errors name only the line.
-   */
+  /** The input was decoded, so byte offsets do not match the file. Errors name only the line. */
   readonly isDecoded?: boolean;
   /** What may follow the array, compared without white space. Undefined: nothing. */
   readonly tail?: RegExp;
@@ -46,7 +37,9 @@ type Expecting = 'array' | 'first' | 'element' | 'inside' | 'nothing';
  * elements before the error, and the next call throws {@link BrokenInput}.
  */
 export class ArraySplitter {
-  readonly #record: BoundedText;
+  /** The text after the array, without white space. */
+  tail = '';
+  readonly #record = new BoundedText(MAX_RECORD_BYTES);
   readonly #isBare: boolean;
   #expecting: Expecting = 'array';
   #depth = 0;
@@ -56,17 +49,10 @@ export class ArraySplitter {
   #startLine = 1;
   #byte = 0;
   #fault: BrokenInput | undefined;
-  #tail = '';
 
   constructor(private readonly options: ArrayOptions = {}) {
     this.#isBare = options.isBare === true;
     if (this.#isBare) this.#expecting = 'first';
-    this.#record = new BoundedText(MAX_RECORD_BYTES);
-  }
-
-  /** The text after the array, without white space. */
-  get tail(): string {
-    return this.#tail;
   }
 
   push(chunk: Uint8Array): RawRecord[] {
@@ -86,7 +72,7 @@ export class ArraySplitter {
     if (this.#fault !== undefined) throw this.#fault;
     if (this.#isBare && this.#expecting === 'first') return;
     if (this.#expecting === 'nothing') {
-      if (this.options.tail?.test(this.#tail) === false) this.#broken(0, FOLLOWED);
+      if (this.options.tail?.test(this.tail) === false) this.#broken(0, FOLLOWED);
       return;
     }
     if (this.#expecting === 'array') {
@@ -147,8 +133,8 @@ export class ArraySplitter {
       return false;
     }
     if (this.#expecting === 'nothing') {
-      this.#tail += String.fromCharCode(code);
-      if (this.options.tail === undefined || this.#tail.length > LONGEST_TAIL) {
+      this.tail += String.fromCharCode(code);
+      if (this.options.tail === undefined || this.tail.length > LONGEST_TAIL) {
         this.#broken(at, FOLLOWED);
       }
       return false;

@@ -1,4 +1,5 @@
 import { isUtf8 } from 'node:buffer';
+import { bufferOf } from '../../src/core/bytes.js';
 
 /** Largest size of a line or record. It bounds memory for any input. */
 export const MAX_RECORD_BYTES = 16 * 1024 * 1024;
@@ -7,10 +8,8 @@ export const NOT_UTF8 = 'is not UTF-8; if it is Windows-1252, give --encoding wi
 
 export interface TakenText {
   readonly text: string;
-  /**
-   * Why the text cannot be used: {@link NOT_UTF8}, or too long. Text that is too long is dropped.
-   */
-  readonly problem?: string;
+  /** Why the text cannot be used: {@link NOT_UTF8}, or too long, in which case it is empty. */
+  readonly problem?: string | undefined;
 }
 
 /** Joins the parts of a text that spans chunks. Drops a text that is too long. */
@@ -40,7 +39,7 @@ export class BoundedText {
     if (bytes > this.maxBytes) {
       return { text: '', problem: `is ${bytes} bytes long, the limit is ${this.maxBytes}` };
     }
-    const buffer = Buffer.from(whole!.buffer, whole!.byteOffset, whole!.byteLength);
+    const buffer = bufferOf(whole as Uint8Array);
     return isUtf8(buffer)
       ? { text: buffer.toString('utf8') }
       : { text: buffer.toString('latin1'), problem: NOT_UTF8 };

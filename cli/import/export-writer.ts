@@ -9,7 +9,6 @@ import { exportedEntry } from './import-entry.js';
 import { compactJson, memberTexts, parseJson } from './json-text.js';
 import type { RecordFormat } from './record-reader.js';
 
-/** Formats the entries of an export. */
 export interface ExportWriter {
   /**
    * Throws if the format cannot represent the entry: an export is complete, or it fails.
@@ -31,14 +30,9 @@ export interface ExportPlan {
 
 export function createExportWriter(plan: ExportPlan): ExportWriter {
   const text = plan.valuesOnly ? valueText : entryText;
-  switch (plan.format) {
-    case 'jsonl':
-      return { entry: (entry) => `${text(entry)}\n`, end: () => '' };
-    case 'json':
-      return arrayWriter(text);
-    case 'csv':
-      return plan.valuesOnly ? recordTable(plan) : entryTable(plan);
-  }
+  if (plan.format === 'json') return arrayWriter(text);
+  if (plan.format === 'csv') return plan.valuesOnly ? recordTable(plan) : entryTable(plan);
+  return { entry: (entry) => `${text(entry)}\n`, end: () => '' };
 }
 
 function entryText({ key, value, version, expiresAtMs }: Entry<Uint8Array>): string {
@@ -54,10 +48,10 @@ function valueText(entry: Entry<Uint8Array>): string {
   return compactJson(text);
 }
 
-function arrayWriter(text: (entry: Entry<Uint8Array>) => string): ExportWriter {
+export function arrayWriter<E>(text: (entry: E) => string) {
   let isFirst = true;
   return {
-    entry(entry) {
+    entry(entry: E) {
       const before = isFirst ? '[\n' : ',\n';
       isFirst = false;
       return before + text(entry);
@@ -120,16 +114,12 @@ function recordTable(plan: ExportPlan): ExportWriter {
       });
       // Import and spreadsheets skip a row of blanks, unless it is in quotes.
       const quoted = cells.every((cell) => cell.trim() === '');
-      const before = isFirst ? headerText(known, separator) : '';
+      const before = isFirst ? csvRow(known, separator, ODD_NAME) : '';
       isFirst = false;
       return before + csvRow(cells, separator, quoted ? /^/ : undefined);
     },
-    end: () => (isFirst && columns !== undefined ? headerText(columns, separator) : ''),
+    end: () => (isFirst && columns !== undefined ? csvRow(columns, separator, ODD_NAME) : ''),
   };
-}
-
-function headerText(names: readonly string[], separator: string): string {
-  return csvRow(names, separator, ODD_NAME);
 }
 
 /**

@@ -1,7 +1,7 @@
 import { latin1Of } from '../../src/core/bytes.js';
 import { ArraySplitter } from './array-splitter.js';
 import { BrokenInput } from './broken-input.js';
-import type { InputRecord } from './record-assembler.js';
+import type { InputRecord, RecordBatches } from './record-assembler.js';
 import { readArray } from './record-reader.js';
 import type { TextInput } from './text-encoding.js';
 
@@ -33,10 +33,12 @@ export async function* readForeign(
   store: ForeignStore,
   { start, chunks, isDecoded }: TextInput,
   note: (text: string) => void,
-): AsyncGenerator<readonly InputRecord[]> {
+): RecordBatches {
   if (store === 'consul') {
     for await (const records of readArray(chunks, new ArraySplitter({ isDecoded }))) {
-      yield records.map((record) => asEntry(record, consulEntry));
+      yield records.map((record) =>
+        asEntry(record, ({ key, value }) => ({ key, value: { base64: value } })),
+      );
     }
     return;
   }
@@ -90,10 +92,6 @@ type Fields = Readonly<Record<string, unknown>>;
 
 function etcdEntry({ key, value = '' }: Fields): unknown {
   return { key: { base64: key }, value: { base64: value } };
-}
-
-function consulEntry({ key, value }: Fields): unknown {
-  return { key, value: { base64: value } };
 }
 
 function asEntry(record: InputRecord, entryOf: (fields: Fields) => unknown): InputRecord {

@@ -18,14 +18,8 @@ export interface ImportPlan {
 export type ImportedExpiry = { readonly expiresAtMs: number } | { readonly ttlMs: number };
 
 export type ImportEntry =
-  | {
-      readonly ok: true;
-      readonly key: Uint8Array;
-      readonly value: Uint8Array;
-      /** Undefined: it does not expire. */
-      readonly expiry: ImportedExpiry | undefined;
-    }
-  | { readonly ok: false; readonly reason: string; readonly text: string };
+  | { ok: true; key: Uint8Array; value: Uint8Array; expiry: ImportedExpiry | undefined }
+  | { ok: false; reason: string; text: string };
 
 /** Describes the plan in a resume point. Equal texts mean equal plans. */
 export function planText({ key, valueField, ttlMs }: ImportPlan): string {

@@ -27,61 +27,41 @@ export interface PendingRecord {
   readonly text: string;
 }
 
-export interface Rejection {
-  readonly line: number;
-  readonly reason: string;
-}
-
 /** Counts stored and rejected records, and saves where an interrupted import can continue. */
 export class ImportProgress {
   readonly #prefix: AcknowledgedPrefix;
   readonly #pending = new Map<number, PendingRecord>();
   readonly #rejects: number | undefined;
-  readonly #rejectedBefore: number;
   /** How many records earlier runs have finished. This run skips them. */
   readonly resumedAfter: number;
   readonly duplicates = new DuplicateKeys();
   /** The first rejections, to show to people. */
-  readonly firstRejections: Rejection[] = [];
-  #stored = 0;
-  #rejected = 0;
-  #expired = 0;
+  readonly firstRejections: { readonly line: number; readonly reason: string }[] = [];
+  /** Records that this run has stored, and those that had expired before. */
+  stored = 0;
+  expired = 0;
+  /** Records rejected by this run and those that it continues. */
+  rejected: number;
+  /** Whether the last {@link save} succeeded, and its resume point is still there. */
+  isSaved = false;
   /**
    * Rejected records that may lie beyond the resume point. The next run will reject them again, so
    * the resume point must not count them.
    */
   readonly #rejectedAhead = new Set<number>();
-  #isSaved = false;
 
-  /**
-   * Reads the resume point. Throws if it does not fit this import, or if a file cannot be written.
-   */
+  /** Throws if the resume point does not fit this import, or if a file cannot be written. */
   constructor(private readonly options: ImportProgressOptions) {
     const { resumeFile, rejectsFile, input, plan, isRestart } = options;
     const point =
       resumeFile === undefined || isRestart ? undefined : readResumePoint(resumeFile, input, plan);
     this.resumedAfter = point?.records ?? 0;
-    this.#rejectedBefore = point?.rejected ?? 0;
+    this.rejected = point?.rejected ?? 0;
     this.#prefix = new AcknowledgedPrefix(point?.records, point?.byte);
     this.#rejects =
       rejectsFile === undefined
         ? undefined
         : openSync(rejectsFile, point === undefined ? 'w' : 'a', PRIVATE);
-  }
-
-  /** Records stored by this run. */
-  get stored(): number {
-    return this.#stored;
-  }
-
-  /** Records that this run did not store, because they had expired. */
-  get expired(): number {
-    return this.#expired;
-  }
-
-  /** Records rejected by this run and those that it continues. */
-  get rejected(): number {
-    return this.#rejectedBefore + this.#rejected;
   }
 
   /** Length of the prefix of records that are all finished, by this run or earlier ones. */
@@ -93,28 +73,23 @@ export class ImportProgress {
     return this.#prefix.byte;
   }
 
-  /** Whether the last {@link save} succeeded, and its resume point is still there. */
-  get isSaved(): boolean {
-    return this.#isSaved;
-  }
-
   begin(index: number, record: PendingRecord): void {
     this.#pending.set(index, record);
   }
 
   recordStored(index: number): void {
-    this.#stored++;
+    this.stored++;
     this.#end(index);
   }
 
   recordExpired(index: number): void {
-    this.#expired++;
+    this.expired++;
     this.#end(index);
   }
 
   recordRejected(index: number, reason: string): void {
     const { line, text } = this.#pending.get(index) as PendingRecord;
-    this.#rejected++;
+    this.rejected++;
     if (this.options.resumeFile !== undefined) this.#rejectedAhead.add(index);
     if (this.firstRejections.length < REJECTIONS_SHOWN) this.firstRejections.push({ line, reason });
     if (this.#rejects !== undefined) {
@@ -127,19 +102,19 @@ export class ImportProgress {
   save(): void {
     const { resumeFile, input, plan } = this.options;
     if (resumeFile === undefined || this.records === 0) return;
-    this.#isSaved = false;
+    this.isSaved = false;
     const { records, byte } = this;
     for (const index of this.#rejectedAhead) {
       if (index < records) this.#rejectedAhead.delete(index);
     }
     const rejected = this.rejected - this.#rejectedAhead.size;
     writeResumePoint(resumeFile, { input, plan, records, byte, rejected });
-    this.#isSaved = true;
+    this.isSaved = true;
   }
 
   /** Removes the resume point, because there is nothing left to continue. */
   finish(): void {
-    this.#isSaved = false;
+    this.isSaved = false;
     if (this.options.resumeFile !== undefined) removeResumePoint(this.options.resumeFile);
   }
 
@@ -162,28 +137,21 @@ const REJECTIONS_SHOWN = 10;
  */
 export class DuplicateKeys {
   readonly #hashes = new Set<number>();
-  readonly #capacity: number;
-  #count = 0;
+  count = 0;
   /** The first duplicates, to show to people. */
   readonly first: { readonly line: number; readonly key: string }[] = [];
 
-  constructor(capacity = 2_000_000) {
-    this.#capacity = capacity;
-  }
-
-  get count(): number {
-    return this.#count;
-  }
+  constructor(private readonly capacity = 2_000_000) {}
 
   /** True if not all keys could be remembered. Then there may be more duplicates. */
   get isFull(): boolean {
-    return this.#hashes.size >= this.#capacity;
+    return this.#hashes.size >= this.capacity;
   }
 
   see(key: Uint8Array, line: number): void {
     const hash = hash32(key) * 0x20_0000 + (hash32(key, 1) >>> 11);
     if (this.#hashes.has(hash)) {
-      this.#count++;
+      this.count++;
       if (this.first.length < 3) this.first.push({ line, key: bytesToDisplay(key) });
     } else if (!this.isFull) {
       this.#hashes.add(hash);

@@ -111,7 +111,7 @@ export class ImportPump {
     for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(pauseMs * 2, LONGEST_PAUSE_MS)) {
       try {
         await this.kv.put(key, value, expiry);
-        this.#recovered();
+        this.#setTrouble(undefined);
         this.options.onDone(index);
         return;
       } catch (error) {
@@ -123,15 +123,11 @@ export class ImportPump {
         }
         const isLate = performance.now() - beganMs >= this.options.giveUpMs;
         if (!error.retryable || isLate) throw error;
-        this.#inTrouble(error);
-        if (!this.#stop.signal.aborted) await this.#pause(pauseMs);
-        if (this.#stop.signal.aborted) throw error;
+        this.#setTrouble(error);
+        const { signal } = this.#stop;
+        await sleep(pauseMs, undefined, { signal }).catch(() => Promise.reject(error));
       }
     }
-  }
-
-  async #pause(pauseMs: number): Promise<void> {
-    await sleep(pauseMs, undefined, { signal: this.#stop.signal }).catch(() => undefined);
   }
 
   #fail(error: unknown, index: number): void {
@@ -141,16 +137,10 @@ export class ImportPump {
     this.options.onFailure(error, index);
   }
 
-  #inTrouble(error: KvError): void {
-    if (this.#troubled) return;
-    this.#troubled = true;
+  #setTrouble(error: KvError | undefined): void {
+    if (this.#troubled === (error !== undefined)) return;
+    this.#troubled = !this.#troubled;
     this.options.onTrouble(error);
-  }
-
-  #recovered(): void {
-    if (!this.#troubled) return;
-    this.#troubled = false;
-    this.options.onTrouble(undefined);
   }
 
   #ended(name: string, valueBytes: number): void {

@@ -4,17 +4,16 @@ import { BrokenInput } from './broken-input.js';
 import { CommandFailure, EXIT } from '../failure.js';
 import { entryOf, type ImportPlan } from './import-entry.js';
 import type { ImportProgress } from './import-progress.js';
-import { ImportPump } from './import-pump.js';
+import { ImportPump, type PumpOptions } from './import-pump.js';
 import { openRecords, type SourceOptions } from './import-source.js';
 import type { Input } from '../input.js';
 import { note } from '../output/output.js';
 import { startProgress, type Progress } from '../output/progress.js';
-import type { InputRecord } from './record-assembler.js';
+import type { RecordBatches } from './record-assembler.js';
+import { interrupted } from '../process/interruption.js';
 
-export interface ImportSettings {
+export interface ImportSettings extends Pick<PumpOptions, 'concurrency' | 'giveUpMs'> {
   readonly source: SourceOptions;
-  readonly concurrency: number;
-  readonly giveUpMs: number;
 }
 
 const SAVE_EVERY_MS = 2_000;
@@ -39,8 +38,7 @@ export async function runImport(
   let progress: Progress | undefined;
   const tell = (text: string) => (progress ?? { note }).note(text);
   const pump = new ImportPump(kv, {
-    concurrency: settings.concurrency,
-    giveUpMs: settings.giveUpMs,
+    ...settings,
     onDone: (index) => importProgress.recordStored(index),
     onRejected: (index, error) => importProgress.recordRejected(index, error.message),
     onExpired: (index) => importProgress.recordExpired(index),
@@ -81,10 +79,8 @@ export async function runImport(
   };
   process.once('SIGINT', interrupt).once('SIGTERM', interrupt);
   const saving = setInterval(save, SAVE_EVERY_MS);
-  const showing = setInterval(
-    () => progress?.update(importProgress.byte, importProgress.records),
-    PROGRESS_EVERY_MS,
-  );
+  const show = () => progress?.update(importProgress.byte, importProgress.records);
+  const showing = setInterval(show, PROGRESS_EVERY_MS);
   try {
     const { batches, hasPlaces } = await openRecords(input, settings.source, tell);
     progress = startProgress({
@@ -100,27 +96,22 @@ export async function runImport(
   } catch (error) {
     // The records before a fault in the input are valid, so their puts are retried as usual.
     if (!(error instanceof BrokenInput)) pump.stop();
-    const failure = await pump.drain().then(
-      () => undefined,
-      (putFailure: unknown) => putFailure,
-    );
+    const failure = await pump.drain().catch((putFailure: unknown) => putFailure);
     // Once the input is corrected it is a different file, for which no resume point is valid.
     if (error instanceof BrokenInput) importProgress.finish();
     else save();
     if (signal === undefined) throw failure ?? error;
-    const after = `${signal} after ${formatCount(importProgress.records)} records`;
-    throw new CommandFailure(EXIT.interrupted, 'INTERRUPTED', after);
+    throw interrupted(`${signal} after ${formatCount(importProgress.records)} records`);
   } finally {
     clearInterval(saving);
     clearInterval(showing);
     process.off('SIGINT', interrupt).off('SIGTERM', interrupt);
-    progress?.update(importProgress.byte, importProgress.records);
     progress?.stop();
   }
 }
 
 async function pumpRecords(
-  batches: AsyncIterable<readonly InputRecord[]>,
+  batches: RecordBatches,
   pump: ImportPump,
   plan: ImportPlan,
   importProgress: ImportProgress,
@@ -136,11 +127,8 @@ async function pumpRecords(
         continue;
       }
       while (index - importProgress.records >= LONGEST_LEAD) await pump.ended();
-      importProgress.begin(index, {
-        line,
-        endByte,
-        text: 'json' in record ? record.json : record.text,
-      });
+      const text = 'json' in record ? record.json : record.text;
+      importProgress.begin(index, { line, endByte, text });
       const entry = entryOf(plan, record);
       if (entry.ok) {
         importProgress.duplicates.see(entry.key, line);

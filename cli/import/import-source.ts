@@ -3,7 +3,6 @@ import { ArraySplitter } from './array-splitter.js';
 import { BrokenInput } from './broken-input.js';
 import { foreignStoreOf, readForeign, type ForeignStore } from './foreign-export.js';
 import type { Input } from '../input.js';
-import type { InputRecord } from './record-assembler.js';
 import {
   checkUtf8,
   detectFormat,
@@ -13,6 +12,7 @@ import {
   type RecordFormat,
 } from './record-reader.js';
 import { openText, type TextInput } from './text-encoding.js';
+import type { RecordBatches } from './record-assembler.js';
 
 /** How to read a file. What is undefined is detected from the beginning of the file. */
 export interface SourceOptions {
@@ -28,7 +28,7 @@ export interface SourceOptions {
 }
 
 export interface RecordSource {
-  readonly batches: AsyncIterable<readonly InputRecord[]>;
+  readonly batches: RecordBatches;
   /** Whether `endByte` of records is an offset in the file. False if the file had to be decoded. */
   readonly hasPlaces: boolean;
 }
@@ -48,9 +48,7 @@ export async function openRecords(
   const { encoding, separator, from, fields } = options;
   const text = await openText(input.chunks, encoding);
   const { chunks, start, isDecoded } = text;
-  const source = (batches: AsyncIterable<readonly InputRecord[]>) => {
-    return { batches, hasPlaces: !isDecoded };
-  };
+  const source = (batches: RecordBatches) => ({ batches, hasPlaces: !isDecoded });
   if (from !== undefined) return source(readForeign(from, text, note));
   if (options.format === undefined && separator === undefined) refuseForeign(start);
   const format =
@@ -62,10 +60,7 @@ export async function openRecords(
 }
 
 /** Reads JSON values, from one array or one after the other. */
-export function readJson(
-  { start, chunks, isDecoded }: TextInput,
-  isArray: boolean,
-): AsyncIterable<readonly InputRecord[]> {
+export function readJson({ start, chunks, isDecoded }: TextInput, isArray: boolean): RecordBatches {
   if (isArray) return readArray(chunks, new ArraySplitter({ isDecoded }));
   // Values without line breaks between them would be one line, which may be too long to keep.
   const isOneLine = start.length >= LONG_LINE && !/[\r\n]/.test(Buffer.from(start).toString());

@@ -37,8 +37,6 @@ export class JsonLines implements RecordForm {
     return this.#problem;
   }
 
-  end(): void {}
-
   #goOn(line: string): Taken {
     const end = this.#endIn(line);
     if (end === 'fault') return { fault: this.giveUp() };

@@ -1,15 +1,12 @@
-import { BoundedText, MAX_RECORD_BYTES } from './bounded-text.js';
+import { BoundedText, MAX_RECORD_BYTES, type TakenText } from './bounded-text.js';
 
-export interface Line {
+export interface Line extends TakenText {
   /** Line number, from 1. */
   readonly number: number;
   /** Offset of the next line in the input, in bytes. */
   readonly endByte: number;
-  readonly text: string;
   /** CR, LF, CR and LF, or empty at the end of the input. */
   readonly lineBreak: string;
-  /** Why the text cannot be used: too long, or not UTF-8. */
-  readonly problem: string | undefined;
 }
 
 const LF = 0x0a;

@@ -1,22 +1,21 @@
 import type { Line } from './line-cutter.js';
 
-/** A record of the input, or text that is not a valid record, with the problem. */
-export type InputRecord =
-  | {
-      /** Line on which it begins, from 1. */
-      readonly line: number;
-      /** Offset of its end in the input, in bytes. */
-      readonly endByte: number;
-      readonly value: unknown;
-      /** The record as compact JSON, with all digits of its numbers. */
-      readonly json: string;
-    }
-  | {
-      readonly line: number;
-      readonly endByte: number;
-      readonly problem: string;
-      readonly text: string;
-    };
+/** Where a record is in the input. */
+export interface Place {
+  /** Line on which it begins, from 1. */
+  readonly line: number;
+  /** Offset of its end, in bytes. */
+  readonly endByte: number;
+}
+
+/** A record, also as compact JSON with all digits of its numbers; or a text with its problem. */
+export type InputRecord = Place &
+  (
+    | { readonly value: unknown; readonly json: string }
+    | { readonly problem: string; readonly text: string }
+  );
+
+export type RecordBatches = AsyncIterable<readonly InputRecord[]>;
 
 /** The result of reading a line. */
 export type Taken =
@@ -43,7 +42,7 @@ export interface RecordForm {
   /** Drops the record that has not ended, and returns what is wrong with it. */
   giveUp(): string;
   /** Called at the end of the input. */
-  end(): void;
+  end?(): void;
 }
 
 /**
@@ -54,17 +53,15 @@ export interface RecordForm {
  * when it is too long. Then only its first line is rejected, and the others are read again.
  */
 export class RecordAssembler {
-  readonly #form: RecordForm;
-  readonly #maxBytes: number;
   /** The lines so far of a record that has not ended. */
   #open: Line[] = [];
   /** Lines to read again before any other, in reverse order. */
   readonly #again: Line[] = [];
 
-  constructor(form: RecordForm, maxBytes = MAX_OPEN_BYTES) {
-    this.#form = form;
-    this.#maxBytes = maxBytes;
-  }
+  constructor(
+    private readonly form: RecordForm,
+    private readonly maxBytes = MAX_OPEN_BYTES,
+  ) {}
 
   push(lines: readonly Line[]): InputRecord[] {
     const records: InputRecord[] = [];
@@ -78,10 +75,10 @@ export class RecordAssembler {
   end(): InputRecord[] {
     const records: InputRecord[] = [];
     while (this.#open.length > 0) {
-      this.#reject(this.#form.giveUp(), records);
+      this.#reject(this.form.giveUp(), records);
       this.#takeAgain(records);
     }
-    this.#form.end();
+    this.form.end?.();
     return records;
   }
 
@@ -94,18 +91,18 @@ export class RecordAssembler {
   #take(line: Line, records: InputRecord[]): void {
     const [first = line] = this.#open;
     if (line.problem !== undefined) {
-      const fault = first === line ? line.problem : this.#form.giveUp();
+      const fault = first === line ? line.problem : this.form.giveUp();
       this.#open.push(line);
       this.#reject(fault, records);
       return;
     }
-    const taken = this.#form.take(line);
+    const taken = this.form.take(line);
     if (taken === 'nothing') return;
     if (taken === 'open' || 'fault' in taken) {
       this.#open.push(line);
       if (taken !== 'open') this.#reject(taken.fault, records);
-      else if (line.endByte - first.endByte > this.#maxBytes) {
-        const fault = `${this.#form.giveUp()}; it does not end within ${this.#maxBytes} bytes`;
+      else if (line.endByte - first.endByte > this.maxBytes) {
+        const fault = `${this.form.giveUp()}; it does not end within ${this.maxBytes} bytes`;
         this.#reject(fault, records);
       }
       return;

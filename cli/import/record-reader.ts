@@ -5,7 +5,7 @@ import type { CsvOptions } from './csv-header.js';
 import { JsonLines } from './json-lines.js';
 import { compactJson, parseJson } from './json-text.js';
 import { LineCutter, type Line } from './line-cutter.js';
-import { RecordAssembler, type InputRecord } from './record-assembler.js';
+import { RecordAssembler, type InputRecord, type RecordBatches } from './record-assembler.js';
 import { ArraySplitter, type RawRecord } from './array-splitter.js';
 
 export const RECORD_FORMATS = ['jsonl', 'json', 'csv'] as const;
@@ -40,15 +40,13 @@ export function detectFormat(fileName: string, start: Uint8Array): RecordFormat 
 export async function* readArray(
   chunks: AsyncIterable<Uint8Array>,
   splitter = new ArraySplitter(),
-): AsyncGenerator<readonly InputRecord[]> {
+): RecordBatches {
   for await (const chunk of chunks) yield splitter.push(chunk).map(parseRecord);
   splitter.end();
 }
 
 /** Reads JSON values in UTF-8 that follow each other. */
-export async function* readJsonLines(
-  chunks: AsyncIterable<Uint8Array>,
-): AsyncGenerator<readonly InputRecord[]> {
+export async function* readJsonLines(chunks: AsyncIterable<Uint8Array>): RecordBatches {
   const records = new RecordAssembler(new JsonLines());
   for await (const lines of linesOf(chunks)) yield records.push(lines);
   yield records.end();
@@ -62,7 +60,7 @@ export async function* readJsonLines(
 export async function* readCsv(
   chunks: AsyncIterable<Uint8Array>,
   options: CsvOptions & { readonly isUtf8: boolean },
-): AsyncGenerator<readonly InputRecord[]> {
+): RecordBatches {
   const records = new RecordAssembler(new CsvRows(options));
   for await (const lines of linesOf(chunks)) {
     if (!options.isUtf8) refuseOtherEncodings(lines);

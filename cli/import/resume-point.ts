@@ -2,34 +2,23 @@ import { readFileSync, renameSync, rmSync, writeFileSync, type Stats } from 'nod
 import * as v from 'valibot';
 import { CommandFailure } from '../failure.js';
 
-/** Where an interrupted import continues. */
-export interface ResumePoint {
-  readonly input: InputIdentity;
-  /** The options that decide keys and values. All runs of one import must use the same ones. */
-  readonly plan: string;
-  /** How many records, from the first of the input on, are stored or rejected. */
-  readonly records: number;
-  /** Offset of the end of these records in the input. */
-  readonly byte: number;
-  readonly rejected: number;
-}
-
-/** Tells whether the input is still the same file. For standard input, size and time are 0. */
-export interface InputIdentity {
-  readonly path: string;
-  readonly bytes: number;
-  readonly modifiedMs: number;
-}
-
 const count = v.pipe(v.number(), v.integer(), v.minValue(0));
 const schema = v.strictObject({
   format: v.literal(1),
+  /** Tells whether the input is still the same file. For standard input, size and time are 0. */
   input: v.object({ path: v.string(), bytes: v.number(), modifiedMs: v.number() }),
+  /** The options that decide keys and values. All runs of one import must use the same ones. */
   plan: v.string(),
+  /** How many records, from the first of the input on, are stored or rejected. */
   records: count,
+  /** Offset of the end of these records in the input. */
   byte: count,
   rejected: count,
 });
+
+/** Where an interrupted import continues. */
+type ResumePoint = Omit<v.InferOutput<typeof schema>, 'format'>;
+export type InputIdentity = ResumePoint['input'];
 
 export function identityOf(path: string, stats: Stats | undefined): InputIdentity {
   return { path, bytes: stats?.size ?? 0, modifiedMs: Math.floor(stats?.mtimeMs ?? 0) };
@@ -61,9 +50,7 @@ export function readResumePoint(
 
 /** Replaces the file atomically, so that a crash cannot leave half of it. */
 export function writeResumePoint(file: string, point: ResumePoint): void {
-  const { input, plan, records, byte, rejected } = point;
-  const content = { format: 1, input, plan, records, byte, rejected };
-  writeFileSync(`${file}.new`, `${JSON.stringify(content)}\n`);
+  writeFileSync(`${file}.new`, `${JSON.stringify({ format: 1, ...point })}\n`);
   renameSync(`${file}.new`, file);
 }
 

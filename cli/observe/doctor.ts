@@ -25,7 +25,7 @@ const ANSWER_WITHIN_MS = 3_000;
  */
 const START_TIMES = 4;
 
-export interface Diagnosis {
+interface Diagnosis {
   readonly verdict: string;
   readonly findings: readonly Finding[];
   /** What could not be examined, or is harmless here. */

@@ -8,6 +8,8 @@ import { reportNodes, withNode, type NodeReport } from '../output/node-reports.j
 import { note } from '../output/output.js';
 import type { Settings } from '../settings.js';
 import { asKvError } from '../failure.js';
+import { hash32 } from '../../src/core/records/hash.js';
+import { createPlacement, partitionOf } from '../../src/core/cluster/placement.js';
 
 /** A member now, and a moment earlier. */
 export interface Seen extends NodeReport {
@@ -74,19 +76,13 @@ export function lagMs(node: Seen): number {
   return 2 * meanMs(lately(node, ({ loop }) => [loop.delay]));
 }
 
-export interface Answers<T> {
-  /** By node id. */
-  readonly answers: Map<string, T>;
-  readonly failures: Map<string, KvError>;
-}
-
-/** Asks all members at once. Those that gave no status are not asked again. */
+/** Asks all members at once; results are by node id. Those that gave no status are not asked again. */
 export async function askEach<T>(
   settings: Settings,
   { nodes }: Look,
   ask: (client: UnaryClient, id: string) => Promise<T>,
-): Promise<Answers<T>> {
-  const found: Answers<T> = { answers: new Map(), failures: new Map() };
+) {
+  const found = { answers: new Map<string, T>(), failures: new Map<string, KvError>() };
   const askOne = async ({ id, endpoint, report, reason }: Seen): Promise<void> => {
     try {
       if (report === undefined) throw new KvError('UNAVAILABLE', reason ?? 'no answer');
@@ -117,4 +113,17 @@ export async function answersOf<T>(
 /** A time of one node's clock, as the median clock of the cluster has it. */
 export function clusterTime({ nodes }: Look, nodeId: string, atMs: number): number {
   return atMs - (nodes.find(({ id }) => id === nodeId)?.report?.offsetMs ?? 0);
+}
+
+/** The replicas of a key, in the order in which they are asked. */
+export function replicasOf({ cluster, nodes }: Look, key: Uint8Array): Seen[] {
+  const { members, preference } = createPlacement(cluster.members, cluster.replicationFactor);
+  const slots = preference[partitionOf(hash32(key))] ?? [];
+  return slots.flatMap((at) => nodes.find(({ id }) => id === members[at]?.id) ?? []);
+}
+
+/** Those of the nodes that serve. If none does, all: their errors then say why. */
+export function servingAmong(nodes: readonly Seen[]): readonly Seen[] {
+  const serving = nodes.filter(({ report }) => report?.state === 'serving');
+  return serving.length > 0 ? serving : nodes;
 }

@@ -58,3 +58,7 @@ export function formatNames(names: readonly string[]): string {
 export function formatItems(count: number, item: string): string {
   return `${formatCount(count)} ${item}${count === 1 ? '' : 's'}`;
 }
+
+export function perSecondOf(count: number, durationMs: number): number {
+  return Math.round((count / Math.max(durationMs, 1)) * 1_000);
+}

@@ -11,9 +11,7 @@ import { TERMINAL_JOB } from './terminal-job.js';
 
 /** How a command ended. */
 export interface Ending {
-  /**
-   * As in shells: 128 plus the number of the signal that ended it; 126 or 127 if it could not run.
-   */
+  /** As in shells: 128 plus the signal that ended it; 126 or 127 if it could not run. */
   readonly code: number;
   /** Why it could not run. */
   readonly problem?: string;

@@ -1,6 +1,6 @@
 import { readFileSync } from 'node:fs';
 import { parse as parseToml, TomlError } from 'smol-toml';
-import { KvError } from '../../src/core/errors.js';
+import { invalidArgument, KvError } from '../../src/core/errors.js';
 import {
   configFrom,
   SETTINGS,
@@ -10,8 +10,6 @@ import {
 import { decodeText } from '../import/text-encoding.js';
 import { dataFolderOf, identityOf, meantPath } from './config-paths.js';
 import { openIdentity } from '../settings.js';
-
-export { SETTINGS };
 
 const PATHS: Partial<Record<SettingName, typeof dataFolderOf>> = {
   data: dataFolderOf,
@@ -89,12 +87,11 @@ function readFile(path: string): Record<string, unknown> {
   }
   const known: string[] = SETTINGS.map(({ name }) => name);
   for (const key of Object.keys(table)) {
-    if (!known.includes(key)) {
-      throw new KvError(
-        'INVALID_ARGUMENT',
-        `config file ${path}: unknown key "${key}"; known are ${known.join(', ')}`,
-      );
-    }
+    if (known.includes(key)) continue;
+    throw invalidArgument(
+      `config file ${path}`,
+      `unknown key "${key}"; known are ${known.join(', ')}`,
+    );
   }
   return table;
 }

@@ -40,10 +40,7 @@ Examples:
     .action(runDevNode);
 }
 
-async function runDevNode(options: {
-  readonly port: number;
-  readonly data?: string;
-}): Promise<void> {
+async function runDevNode(options: { port: number; data?: string }): Promise<void> {
   const data = options.data ?? mkdtempSync(join(tmpdir(), 'quorate-dev-'));
   const endpoint = `127.0.0.1:${options.port}`;
   const flags = { cluster: 'dev', node: 'n1', members: `n1=${endpoint}`, replication: 1, data };

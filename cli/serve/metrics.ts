@@ -1,8 +1,15 @@
 import { once } from 'node:events';
 import { createServer, type ServerResponse } from 'node:http';
+import type { AddressInfo } from 'node:net';
 import { listenOptions } from '../../src/wire/server/listen.js';
 import { NODE_STATES, type NodeStatusReport } from '../../src/wire/messages/reports.js';
-import { metric, PROMETHEUS_TEXT, prometheusText, type Metric } from './prometheus-text.js';
+import {
+  metric,
+  PROMETHEUS_TEXT,
+  prometheusText,
+  type Metric,
+  type Sample,
+} from './prometheus-text.js';
 import { loadMetrics } from './load-metrics.js';
 import { reachesMajority } from '../observe/peers.js';
 
@@ -25,38 +32,28 @@ export async function serveMetrics(
   host = '127.0.0.1',
 ): Promise<MetricsServer> {
   const server = createServer((request, response) => {
-    switch (request.url?.split('?', 1)[0] ?? '') {
-      case '/metrics':
-        void answer(response, status, (report) => {
-          const text = metricsText(report);
-          response.writeHead(200, { 'content-type': PROMETHEUS_TEXT }).end(text);
-        });
-        return;
-      case '/health/live':
-        response.end('ok\n');
-        return;
-      case '/health/ready':
-        void answer(response, status, (report) => answerReady(response, report));
-        return;
-      default:
-        response.writeHead(404).end('There are /metrics, /health/live and /health/ready.\n');
-    }
+    const [path] = (request.url ?? '').split('?', 1);
+    if (path === '/health/live') response.end('ok\n');
+    else if (path === '/health/ready') void answer(response, status, answerReady);
+    else if (path === '/metrics') void answer(response, status, answerMetrics);
+    else response.writeHead(404).end('There are /metrics, /health/live and /health/ready.\n');
   });
   await once(server.listen(listenOptions(host.replace(/^\[|\]$/g, ''), port)), 'listening');
   // Accepting fails while file handles are used up, which must not end the node.
   server.on('error', () => {});
-  const address = server.address();
   return {
-    port: typeof address === 'object' && address !== null ? address.port : port,
-    close() {
-      server.close();
-      server.closeAllConnections();
-    },
+    port: (server.address() as AddressInfo).port,
+    close: () => server.close().closeAllConnections(),
   };
 }
 
+function answerMetrics(response: ServerResponse, report: NodeStatusReport): void {
+  const text = metricsText(report);
+  response.writeHead(200, { 'content-type': PROMETHEUS_TEXT }).end(text);
+}
+
 /** States in which a node takes no requests, not even reads. */
-const NOT_READY: ReadonlySet<NodeStatusReport['state']> = new Set([
+const NOT_READY = new Set<NodeStatusReport['state']>([
   'waiting',
   'removed',
   'refilling',
@@ -74,12 +71,12 @@ function answerReady(response: ServerResponse, report: NodeStatusReport): void {
 async function answer(
   response: ServerResponse,
   status: StatusSource,
-  reply: (report: NodeStatusReport) => void,
+  reply: typeof answerReady,
 ): Promise<void> {
   try {
     const report = await status();
     if (typeof report === 'string') response.writeHead(503).end(`waiting: ${report}\n`);
-    else reply(report);
+    else reply(response, report);
   } catch (error) {
     response.writeHead(500).end(`${String(error)}\n`);
   }
@@ -88,21 +85,16 @@ async function answer(
 /** Units are seconds and bytes, as Prometheus recommends. */
 function statusMetrics(report: NodeStatusReport): Metric[] {
   const { contents, hints, identity, memberChange, members, peers, repair, watches } = report;
+  const { clusterName: cluster, clusterId: cluster_id, release, transactions } = report;
+  const owedTo = (id: string) => hints.owed.find(({ target }) => target === id)?.keys ?? 0;
   return [
     metric('info', 'Always 1. The labels name the node, its cluster and its release.', [
-      {
-        labels: {
-          cluster: report.clusterName,
-          cluster_id: report.clusterId,
-          release: report.release,
-        },
-        value: 1,
-      },
+      sample({ cluster, cluster_id, release }, 1),
     ]),
     metric(
       'state',
       '1 for the current state of the node, 0 for the others. A quarantined node coordinates no writes.',
-      NODE_STATES.map((state) => ({ labels: { state }, value: Number(report.state === state) })),
+      NODE_STATES.map((state) => sample({ state }, report.state === state)),
     ),
     metric('uptime_seconds', 'Time since the node started.', report.uptimeMs / 1_000),
     metric(
@@ -133,16 +125,11 @@ function statusMetrics(report: NodeStatusReport): Metric[] {
     metric(
       'transactions_total',
       'Attempts at transactions that this node has coordinated.',
-      (['committed', 'lost', 'aborted'] as const).map((result) => ({
-        labels: { result },
-        value: report.transactions?.[result] ?? 0,
-      })),
+      (['committed', 'lost', 'aborted'] as const).map((result) =>
+        sample({ result }, transactions?.[result] ?? 0),
+      ),
     ),
-    metric(
-      'intents',
-      'Keys on which a transaction is under way.',
-      report.transactions?.intents ?? 0,
-    ),
+    metric('intents', 'Keys on which a transaction is under way.', transactions?.intents ?? 0),
     metric('store_bytes', 'Size of the store on disk.', report.storeBytes),
     metric(
       'live_bytes',
@@ -154,10 +141,7 @@ function statusMetrics(report: NodeStatusReport): Metric[] {
     metric(
       'hints_owed',
       'Keys kept for a node that missed the write.',
-      members.map(({ nodeId }) => ({
-        labels: { target: nodeId },
-        value: hints.owed.find(({ target }) => target === nodeId)?.keys ?? 0,
-      })),
+      members.map(({ nodeId }) => sample({ target: nodeId }, owedTo(nodeId))),
     ),
     metric('hints_delivered_total', 'Hints delivered.', hints.delivered),
     metric('hints_dropped_total', 'Hints dropped. Anti-entropy repairs those keys.', hints.dropped),
@@ -179,7 +163,7 @@ function statusMetrics(report: NodeStatusReport): Metric[] {
       'Time since the last comparison with the peer.',
       repair.rounds
         .filter(({ result }) => result !== 'never')
-        .map(({ peer, agoMs }) => ({ labels: { peer }, value: agoMs / 1_000 })),
+        .map(({ peer, agoMs }) => sample({ peer }, agoMs / 1_000)),
     ),
     metric(
       'insecure',
@@ -194,28 +178,25 @@ function statusMetrics(report: NodeStatusReport): Metric[] {
     metric(
       'certificate_ends_seconds',
       'Unix time at which a certificate in use expires; the 64 most urgent.',
-      (identity?.certificates ?? []).map(({ name, role, endsAtMs }) => ({
-        labels: { name, role },
-        value: endsAtMs / 1_000,
-      })),
+      (identity?.certificates ?? []).map(({ name, role, endsAtMs }) =>
+        sample({ name, role }, endsAtMs / 1_000),
+      ),
     ),
     metric(
       'peer_connected',
       '1 while the node is connected to the peer.',
-      peers.map(({ nodeId, state }) => ({
-        labels: { peer: nodeId },
-        value: Number(state === 'connected'),
-      })),
+      peers.map(({ nodeId, state }) => sample({ peer: nodeId }, state === 'connected')),
     ),
     metric(
       'peer_alive',
       '1 while the node believes the peer to be alive.',
-      members.map(({ nodeId, status }) => ({
-        labels: { peer: nodeId },
-        value: Number(status === 'alive'),
-      })),
+      members.map(({ nodeId, status }) => sample({ peer: nodeId }, status === 'alive')),
     ),
   ];
+}
+
+function sample(labels: Record<string, string>, value: number | boolean): Sample {
+  return { labels, value: Number(value) };
 }
 
 /** The status of a node in the text format of Prometheus. */

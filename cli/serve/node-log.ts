@@ -42,22 +42,19 @@ export function createNodeLog({ node, logLevel, logFormat }: NodeConfig): Log {
  * space.
  */
 export class LogOutput {
-  readonly #write: (bytes: Uint8Array) => number;
   #waiting = Buffer.alloc(0);
   #lost = 0;
   #reason = '';
   #retry: NodeJS.Timeout | undefined;
 
   /**
-   * `write` returns how many bytes it has written, or throws. `onLost` is called with the number of
+   * `writeBytes` returns how many bytes it has written, or throws. `onLost` is called with the number of
    * dropped lines and the reason, once lines can be written again.
    */
   constructor(
-    write: (bytes: Uint8Array) => number,
+    private readonly writeBytes: (bytes: Uint8Array) => number,
     private readonly onLost: (lines: number, reason: string) => void,
-  ) {
-    this.#write = write;
-  }
+  ) {}
 
   write(line: string): void {
     this.#flush();
@@ -73,7 +70,7 @@ export class LogOutput {
   #flush(): void {
     try {
       while (this.#waiting.length > 0) {
-        this.#waiting = this.#waiting.subarray(this.#write(this.#waiting));
+        this.#waiting = this.#waiting.subarray(this.writeBytes(this.#waiting));
       }
     } catch (error) {
       const { code, message } = error as NodeJS.ErrnoException;

@@ -105,11 +105,7 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
 async function start(options: NodeOptions, log: Log): Promise<RunningNode> {
   const { runNode } = await import('../../src/node/run-node.js');
   if (options.memory?.isTight === true) collectBuffersEarly();
-  const node = await runNode({ ...options, environment: process.env }, log).catch(
-    (error: unknown) => {
-      throw cannotListen(error);
-    },
-  );
+  const node = await runNode({ ...options, environment: process.env }, log).catch(cannotListen);
   const { endpoint, clusterName: cluster, clusterId } = node;
   log.info(
     { event: 'node.started', endpoint, cluster, clusterId, pid: process.pid },
@@ -203,9 +199,8 @@ async function metricsOf(
 }
 
 /** At a start, UNAVAILABLE means that the node cannot listen. Its usual advice would mislead. */
-function cannotListen(error: unknown): unknown {
-  if (!(error instanceof KvError) || error.code !== 'UNAVAILABLE') return error;
-  return new CommandFailure(EXIT.error, 'CANNOT_LISTEN', `listen: ${error.message}`, error.advice, {
-    cause: error,
-  });
+function cannotListen(cause: unknown): never {
+  if (!(cause instanceof KvError) || cause.code !== 'UNAVAILABLE') throw cause;
+  const message = `listen: ${cause.message}`;
+  throw new CommandFailure(EXIT.error, 'CANNOT_LISTEN', message, cause.advice, { cause });
 }

@@ -1,3 +1,4 @@
+import { once } from 'node:events';
 import { note, writeData } from '../output/output.js';
 import type { Settings } from '../settings.js';
 import { consoleCalls, type LocalCluster } from './calls.js';
@@ -6,6 +7,7 @@ import { KeptConnections } from './kept-connections.js';
 import { LightLoad } from './light-load.js';
 import { ProbeRunner } from './probe-runner.js';
 import { startServer } from './server.js';
+import { interruption } from '../process/interruption.js';
 
 export interface ConsoleFlags {
   readonly port?: number;
@@ -42,9 +44,8 @@ export async function serveConsole(
   local?: LocalCluster,
 ): Promise<void> {
   await using running = await startConsole(settings, flags, local);
-  const ended = new Promise((resolve) => {
-    for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, resolve);
-  });
+  using stopped = interruption('once');
+  const ended = once(stopped.signal, 'abort');
   note('Open this address in a browser. Keep it to yourself: it holds the token. Ctrl-C ends it.');
   await writeData(`${running.address}\n`);
   await ended;

@@ -2,17 +2,13 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
-import {
-  environmentName,
-  loadConfig,
-  SETTINGS,
-  type ConfigSources,
-} from '../../cli/serve/config.js';
+import { environmentName, loadConfig, type ConfigSources } from '../../cli/serve/config.js';
 import { KvError } from '../../src/core/errors.js';
 import { defaultMemoryBytes, planMemory } from '../../src/core/memory-plan.js';
 import { memoryLimitBytes } from '../../src/io/resources.js';
 import { DEFAULT_TEMPO } from '../../src/core/tempo.js';
 import { TestCa } from '../support/identities.js';
+import { SETTINGS } from '../../src/node/settings.js';
 
 const MEMBERS = 'n1=127.0.0.1:7101/z1,n2=127.0.0.1:7102/z2';
 const COMPLETE = { node: 'n1', members: MEMBERS, data: 'data' };

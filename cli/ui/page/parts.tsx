@@ -125,12 +125,14 @@ export function Await<N extends Name>(props: {
   return data ? <>{props.children(data)}</> : <Loading />;
 }
 
-export function Choice<T extends string>(props: {
+interface ChoiceProps<T> {
   label: string;
   value: T;
   options: readonly T[];
   onChange: (value: T) => void;
-}) {
+}
+
+export function Choice<T extends string>(props: ChoiceProps<T>) {
   return (
     <label class="field">
       <span>{props.label}</span>
@@ -169,12 +171,7 @@ export function KeyInput({ name, onKey, ...more }: KeyInputProps) {
   );
 }
 
-export function Segments<T extends string>(props: {
-  label: string;
-  value: T;
-  options: readonly T[];
-  onChange: (value: T) => void;
-}) {
+export function Segments<T extends string>(props: ChoiceProps<T>) {
   return (
     <div class="segments" role="group" aria-label={props.label}>
       {props.options.map((option) => (
