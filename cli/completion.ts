@@ -1,10 +1,7 @@
 import type { Command, Option } from 'commander';
 
-/** What may complete a command line. */
 export interface Completion {
-  /** Word and description. */
   readonly words: readonly (readonly [word: string, description: string])[];
-  /** Whether file names may complete it too. */
   readonly files: boolean;
 }
 

@@ -10,7 +10,6 @@ import type { Readable } from 'node:stream';
 import { DEFAULT_LIMITS } from '../src/core/limits.js';
 import { usageError } from './failure.js';
 
-/** An opened file, or standard input. */
 export interface Input {
   /** `-` for standard input. */
   readonly path: string;

@@ -1,4 +1,4 @@
-import { Command } from 'commander';
+import { Command, Option } from 'commander';
 import { settingsOf, type Settings } from './settings.js';
 
 /** A command of kvctl. */
@@ -13,8 +13,13 @@ export class KvCommand extends Command {
     return this.addHelpText('after', text);
   }
 
+  /** An option that takes one of `values`. */
+  choice(flags: string, description: string, values: readonly string[], byDefault?: string): this {
+    return this.addOption(new Option(flags, description).choices(values).default(byDefault));
+  }
+
   /** As `action`, with the global options before the arguments and the command's own options. */
-  run<Args extends unknown[]>(action: (settings: Settings, ...args: Args) => Promise<void>): this {
-    return this.action((...args) => action(settingsOf(this), ...(args as Args)));
+  run(action: (settings: Settings, ...args: never[]) => Promise<void>): this {
+    return this.action((...args) => action(settingsOf(this), ...(args as never[])));
   }
 }

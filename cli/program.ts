@@ -10,9 +10,7 @@ import { benchCommand } from './commands/bench.js';
 import { casCommand } from './commands/cas.js';
 import { clockCommand } from './commands/clock.js';
 import { clusterCommand } from './commands/cluster.js';
-import { completeCommand, completionCommand } from './commands/completion.js';
 import { delCommand } from './commands/del.js';
-import { echoServerCommand } from './commands/echo-server.js';
 import { electCommand } from './commands/elect.js';
 import { explainCommand } from './commands/explain.js';
 import { exportCommand } from './commands/export.js';
@@ -27,7 +25,6 @@ import { sagaCommand } from './commands/saga.js';
 import { transactCommand } from './commands/transact.js';
 import { scanCommand } from './commands/scan.js';
 import { verifyCommand } from './commands/verify.js';
-import { versionCommand } from './commands/version.js';
 import { devCommand } from './serve/dev.js';
 import { watchCommand } from './commands/watch.js';
 import { serveCommand } from './serve/serve.js';
@@ -42,6 +39,12 @@ import { slowCommand } from './observe/slow.js';
 import { eventsCommand } from './observe/events.js';
 import { traceCommand } from './observe/trace.js';
 import { uiCommand } from './ui/ui-command.js';
+import {
+  completeCommand,
+  completionCommand,
+  echoServerCommand,
+  versionCommand,
+} from './commands/itself.js';
 
 /** The commands, under their titles in the help. */
 const GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {

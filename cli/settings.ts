@@ -123,7 +123,6 @@ export function parseEndpoints(list: string): readonly string[] {
   return [...new Set(endpoints)];
 }
 
-/** A KEY argument as bytes. */
 export function keyArgument(key: string, isHex = false): Uint8Array {
   if (!isHex) return Buffer.from(key, 'utf8');
   const bytes = hexToBytes(key);

@@ -69,10 +69,7 @@ export async function changeAccess(settings: Settings, change: AccessChange): Pr
     asked.map((node) => untilInForce(node, version, settings, change)),
   );
   const inForce = idsOf(asked.filter((_, at) => reasons[at] === undefined));
-  const pending = asked.flatMap(({ id }, at) => {
-    const reason = reasons[at];
-    return reason === undefined ? [] : [{ id, reason }];
-  });
+  const pending = asked.flatMap(({ id }, at) => (reasons[at] ? { id, reason: reasons[at] } : []));
   await printFields(
     settings.output,
     [
@@ -128,11 +125,13 @@ async function store(kv: Kv<Uint8Array>, { edit }: AccessChange, nowMs: number) 
 
 /** Resolves with undefined once the node follows this version or a later one, or with why not. */
 function untilInForce(
-  { id, endpoint, report, isOutOfReach, reason: why }: NodeReport,
+  member: NodeReport,
   version: string,
   settings: Settings,
-  { revokes }: AccessChange,
+  change: AccessChange,
 ): Promise<string | undefined> {
+  const { revokes } = change;
+  const { id, address, endpoint, report, isOutOfReach, reason: why } = member;
   if (isOutOfReach) return Promise.resolve(why);
   const deadlineMs = performance.now() + IN_FORCE_WITHIN_MS;
   const isOwn = revokes !== undefined && revokes === settings.identity?.identity.holder.name;
@@ -148,10 +147,9 @@ function untilInForce(
         if (!(error instanceof KvError)) throw error;
         // An admin that revokes its own name sees the effect: a node that has answered it refuses it.
         if (isOwn && report !== undefined && error.code === 'UNAUTHENTICATED') {
-          const isEntry = error.node === id || !endpoint.includes('/');
-          return isEntry
-            ? undefined
-            : `${error.node} refuses this identity now, so it cannot be asked`;
+          if (!endpoint.includes('/')) return undefined;
+          // The node that forwards has refused, which says nothing about the member.
+          return untilInForce({ ...member, endpoint: address }, version, settings, change);
         }
         reason = error.message;
       }

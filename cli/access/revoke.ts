@@ -1,5 +1,4 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Command } from 'commander';
 import { settingsOf } from '../settings.js';
 import { changeAccess, storedAccess } from './change-access.js';
 import { KvCommand } from '../kv-command.js';
@@ -7,7 +6,7 @@ import { KvCommand } from '../kv-command.js';
 /** Certificates state whole seconds. One from the second of the revocation counts as revoked. */
 const NEXT_SECOND_MS = 1_000;
 
-export function revokeCommand(): Command {
+export function revokeCommand(): KvCommand {
   return new KvCommand('revoke', 'shut out all certificates that a name has had until now')
     .argument('<name>', 'name of a program, a person or a node, as kvctl cert show prints it')
     .details(
@@ -20,7 +19,7 @@ Waits up to 10 s for all nodes. Exit code 5 names those that do not follow yet.
 Example:
   kvctl revoke shop --identity prod/admin.pem`,
     )
-    .action(async (name: string, _options: unknown, command: Command) => {
+    .action(async (name: string, _options: unknown, command: KvCommand) => {
       let nextSecond: Promise<void> | undefined;
       await changeAccess(settingsOf(command), {
         revokes: name,

@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import {
   ACCESS_KEY,
   accessToJson,
@@ -29,7 +28,7 @@ const REVOKED_COLUMNS: readonly Column<readonly [string, number]>[] = [
   { title: 'IF ISSUED BEFORE', cell: ([, atMs]) => isoTime(atMs) },
 ];
 
-export function roleCommand(): Command {
+export function roleCommand(): KvCommand {
   return new KvCommand('role', 'show or change which keys each role may read and write')
     .details(
       `
@@ -47,7 +46,7 @@ Examples:
     .addCommand(loadCommand());
 }
 
-function listCommand(): Command {
+function listCommand(): KvCommand {
   return new KvCommand('list', 'show custom roles and revocations (the default)').run(
     async (settings) => {
       const { output = 'table' } = settings;
@@ -65,7 +64,7 @@ function listCommand(): Command {
   );
 }
 
-function setCommand(): Command {
+function setCommand(): KvCommand {
   return new KvCommand('set', 'define a role, or replace all its rules')
     .argument('<name>', 'the role, as given to kvctl cert add --role')
     .option('--read <prefix>', "may read keys that begin so; '' for all (repeatable)", collect)
@@ -75,7 +74,7 @@ function setCommand(): Command {
       'on each node, for all identities of the role together (default: no limit)',
       countArgument(1, MAX_PER_SECOND),
     )
-    .action(async (name: string, options: Partial<RoleRules>, command: Command) => {
+    .action(async (name: string, options: Partial<RoleRules>, command: KvCommand) => {
       const { read = [], write = [], perSecond } = options;
       if (read.length + write.length === 0) {
         throw usageError('give --read or --write', 'This command replaces all rules of the role.');
@@ -93,10 +92,10 @@ function setCommand(): Command {
     });
 }
 
-function deleteCommand(): Command {
+function deleteCommand(): KvCommand {
   return new KvCommand('delete', 'delete a role; its identities can then use no key')
     .argument('<name>', 'a custom role')
-    .action(async (name: string, _options: unknown, command: Command) => {
+    .action(async (name: string, _options: unknown, command: KvCommand) => {
       await changeAccess(settingsOf(command), {
         edit(stored) {
           const before = storedAccess(stored);
@@ -109,14 +108,14 @@ function deleteCommand(): Command {
     });
 }
 
-function loadCommand(): Command {
+function loadCommand(): KvCommand {
   return new KvCommand(
     'load',
     'replace all custom roles by those of a file, and add its revocations',
   )
     .argument('<file>', 'what kvctl role -o json has printed; - for standard input')
     .option('--replace-revocations', 'also lift the revocations that the file does not have')
-    .action(async (file: string, options: { replaceRevocations?: true }, command: Command) => {
+    .action(async (file: string, options: { replaceRevocations?: true }, command: KvCommand) => {
       const loaded = decodeAccess(
         await readWhole(openInput(file, ''), 2 * DEFAULT_LIMITS.maxValueBytes),
       );

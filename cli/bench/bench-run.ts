@@ -20,8 +20,6 @@ export interface BenchOptions {
   readonly seed: number;
 }
 
-export type BenchResult = ReturnType<BenchRun['result']>;
-
 const LOAD_IN_FLIGHT = 512;
 /** With large values, fewer puts run at once. Otherwise the last ones would miss their deadline. */
 const LOAD_BYTES_IN_FLIGHT = 16 * 1024 * 1024;
@@ -34,7 +32,6 @@ export const sharedBytesCodec: Codec<Uint8Array> = {
   decode: (bytes) => bytes,
 };
 
-/** Runs one workload on one connection, and measures it. */
 export class BenchRun {
   readonly #dice: Dice;
   readonly #store: BenchRecords;

@@ -82,12 +82,10 @@ export class StalenessProbe {
     for (const end of ends) if (end.status === 'rejected') throw end.reason;
   }
 
-  /** Makes `run` end early. */
   stop(): void {
     this.#isStopped = true;
   }
 
-  /** What has been measured so far. */
   result(): Staleness {
     const pairs = this.#pairs.map(({ write, read, overlaps, after, writes, reads, errors }) => {
       const latencies = { writeLatency: writes.summary(), readLatency: reads.summary() };

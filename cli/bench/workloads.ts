@@ -38,7 +38,6 @@ export const WORKLOADS = {
 
 export type WorkloadName = keyof typeof WORKLOADS;
 
-/** Draws random operations with the given percentages. */
 export function createMix(shares: Workload['shares'], dice: Dice): () => OperationKind {
   const drawn: OperationKind[] = OPERATIONS.flatMap((operation) =>
     Array.from({ length: shares[operation] ?? 0 }, () => operation),

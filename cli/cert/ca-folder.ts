@@ -32,10 +32,8 @@ export interface Issued {
   readonly host?: string | undefined;
 }
 
-/** How identities are renewed. */
 export interface Renewal {
   readonly lifeMs?: number | undefined;
-  /** The new member list. */
   readonly members?: readonly Member[] | undefined;
   /** When which name was revoked. It gets the identities that may ask the cluster, admins first. */
   readonly revoked?:

@@ -1,4 +1,4 @@
-import { Command, Option } from 'commander';
+import { Option } from 'commander';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { NODE_ROLE, toSecond } from '../../src/wire/tls/certificate.js';
 import { usageError } from '../failure.js';
@@ -36,7 +36,7 @@ type RenewOptions = IssueOptions & {
   address?: string;
 };
 
-export function certCommand(): Command {
+export function certCommand(): KvCommand {
   return new KvCommand('cert', 'make, renew and check identity files')
     .addCommand(initCommand())
     .addCommand(addCommand())
@@ -45,7 +45,7 @@ export function certCommand(): Command {
     .addCommand(checkCommand());
 }
 
-function initCommand(): Command {
+function initCommand(): KvCommand {
   return new KvCommand(
     'init',
     'make a folder with a CA, an identity for each node, and one for you',
@@ -57,7 +57,7 @@ function initCommand(): Command {
     .requiredOption('--members <list>', 'all nodes: ID=HOST:PORT/ZONE,... (/ZONE is optional)')
     .option('--in <folder>', 'the folder to make (default: the name of the cluster)')
     .addOption(validForOption('398d'))
-    .action(async (name: string, options: InitOptions, command: Command) => {
+    .action(async (name: string, options: InitOptions, command: KvCommand) => {
       const cluster = parseSetting('cluster', name, 'cluster');
       const members = parseSetting('members', options.members, '--members');
       const CaFolder = await loadCaFolder();
@@ -66,14 +66,14 @@ function initCommand(): Command {
     });
 }
 
-function addCommand(): Command {
+function addCommand(): KvCommand {
   return new KvCommand('add', 'make an identity for a program, a person or a new node')
     .argument('<name>', 'who it is; appears in the audit log, and can be revoked')
     .requiredOption('--role <role>', 'reader, writer, admin, node, or a role of `kvctl role`')
     .addOption(folderOption())
     .option('--address <address>', 'for a new node: HOST:PORT/ZONE (/ZONE is optional)')
     .addOption(validForOption('398d'))
-    .action(async (given: string, options: AddOptions, command: Command) => {
+    .action(async (given: string, options: AddOptions, command: KvCommand) => {
       // Names and roles follow the rule for node ids.
       const name = parseSetting('node', given, 'name');
       const role = parseSetting('node', options.role, '--role');
@@ -88,7 +88,7 @@ function addCommand(): Command {
     });
 }
 
-function renewCommand(): Command {
+function renewCommand(): KvCommand {
   return new KvCommand(
     'renew',
     'give identities a new key and certificate; nothing needs a restart',
@@ -110,7 +110,7 @@ function renewCommand(): Command {
     .option('--offline', 'do not ask the cluster which names are revoked')
     .addOption(validForOption('as long as before'))
     .details('\nRevoked names and nodes that are no members are skipped, unless you name them.')
-    .action(async (names: string[], options: RenewOptions, command: Command) => {
+    .action(async (names: string[], options: RenewOptions, command: KvCommand) => {
       if (names.length > 0 && (options.all ?? options.newCa)) {
         throw usageError('names: --all and --new-ca renew all identities, and take no names');
       }

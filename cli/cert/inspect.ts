@@ -1,5 +1,4 @@
 import type { X509Certificate } from 'node:crypto';
-import { Command } from 'commander';
 import type { CertificateReport } from '../../src/wire/messages/reports.js';
 import { toSecond, validityOf } from '../../src/wire/tls/certificate.js';
 import { unreachableFailure } from '../commands/cluster.js';
@@ -17,10 +16,10 @@ const COLUMNS: readonly Column<CertificateReport>[] = [
   { title: 'ENDS', cell: ({ endsAtMs }) => whenText(endsAtMs - Date.now()) },
 ];
 
-export function showCommand(): Command {
+export function showCommand(): KvCommand {
   return new KvCommand('show', 'say whose identity a file is, and until when it is valid')
     .argument('[file]', 'an identity file, folder or context (default: --identity)')
-    .action(async (file: string | undefined, _options: unknown, command: Command) => {
+    .action(async (file: string | undefined, _options: unknown, command: KvCommand) => {
       const source = file === undefined ? settingsOf(command).identity : openIdentity(file);
       if (source === undefined)
         throw usageError('file: missing; name one, or set QUORATE_IDENTITY');
@@ -49,7 +48,7 @@ function authorityView(certificate: X509Certificate) {
   return { subject: certificate.subject.replaceAll('\n', ', '), ...validityOf(certificate) };
 }
 
-export function checkCommand(): Command {
+export function checkCommand(): KvCommand {
   return new KvCommand(
     'check',
     'list the certificates in use; exit code 1 if one ends soon, or a node cannot take its file',
@@ -59,7 +58,7 @@ export function checkCommand(): Command {
       'what counts as soon: 30d (default: the last fifth of its life)',
       durationArgument,
     )
-    .action(async ({ within }: { readonly within?: number }, command: Command) => {
+    .action(async ({ within }: { readonly within?: number }, command: KvCommand) => {
       const { nodes } = await reportNodes(settingsOf(command));
       const nowMs = Date.now();
       const certificates = certificatesInUse(nodes);

@@ -13,7 +13,6 @@ import { isIP } from 'node:net';
 import * as x509 from '@peculiar/x509';
 import type { Validity } from '../../src/wire/tls/certificate.js';
 
-/** A private key with its certificate. */
 export interface Certified {
   readonly key: KeyObject;
   readonly certificate: X509Certificate;

@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import type { Kv } from '../../src/index.js';
 import { parseOperation, problemLine, readOperations, resultLine } from '../import/batch-line.js';
 import { withKv } from '../connection.js';
@@ -9,7 +8,7 @@ import { countArgument, encodingOption } from '../settings.js';
 import { EXIT } from '../failure.js';
 import { KvCommand } from '../kv-command.js';
 
-export function batchCommand(): Command {
+export function batchCommand(): KvCommand {
   return new KvCommand('batch', 'run many operations, one JSON object per line')
     .argument('[file]', 'file of operations (default, and -: standard input)')
     .option(

@@ -1,4 +1,4 @@
-import { Command, Option } from 'commander';
+import { Option } from 'commander';
 import { DEFAULT_CONSISTENCY } from '../../src/core/quorums/consistency.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import type { BenchRun, BenchOptions } from '../bench/bench-run.js';
@@ -28,13 +28,9 @@ interface BenchFlags extends BenchOptions {
 
 const DEFAULT_SECONDS = 10;
 
-export function benchCommand(): Command {
+export function benchCommand(): KvCommand {
   return new KvCommand('bench', 'measure throughput and latency with the workloads of YCSB')
-    .addOption(
-      new Option('--workload <name>', 'see below')
-        .choices([...Object.keys(WORKLOADS), 'cas'])
-        .default('A'),
-    )
+    .choice('--workload <name>', 'see below', [...Object.keys(WORKLOADS), 'cas'], 'A')
     .addOption(count('--records <n>', 'records to work on', 1, 10_000_000).default(10_000))
     .addOption(count('--operations <n>', 'stop after so many operations', 1, 1e12))
     .addOption(
@@ -54,9 +50,7 @@ export function benchCommand(): Command {
         256,
       ),
     )
-    .addOption(
-      new Option('--distribution <name>', 'which records get most requests').choices(DISTRIBUTIONS),
-    )
+    .choice('--distribution <name>', 'which records get most requests', DISTRIBUTIONS)
     .option('--prefix <prefix>', 'prefix of the keys it writes', 'bench/')
     .addOption(count('--seed <n>', 'seed of the random choices', 0, 0xffff_ffff).default(1))
     .option('--no-load', 'use the records of an earlier run')

@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { printCas, requireLinearizable } from '../output/cas-view.js';
 import { withKv } from '../connection.js';
 import { usageError } from '../failure.js';
@@ -12,7 +11,7 @@ interface Options {
   readonly receipt?: true;
 }
 
-export function casCommand(): Command {
+export function casCommand(): KvCommand {
   return new KvCommand('cas', 'replace a value if it is still the expected one (compare-and-set)')
     .argument('<key>', 'key as text')
     .argument('<expected>', 'expected current value, as text')

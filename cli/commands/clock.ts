@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { formatVersion } from '../../src/core/records/version.js';
 import { formatMs } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
@@ -17,7 +16,7 @@ const COLUMNS: readonly Column<NodeReport>[] = [
   { title: 'STATE', cell: ({ report }) => report?.state ?? 'unreachable' },
 ];
 
-export function clockCommand(): Command {
+export function clockCommand(): KvCommand {
   return new KvCommand('clock', "show each node's clock and its offset from the others")
     .details(
       `

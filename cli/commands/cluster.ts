@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { hash32 } from '../../src/core/records/hash.js';
 import {
   createPlacement,
@@ -10,8 +9,8 @@ import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { bytesToDisplay, bytesToJson, printable } from '../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatMs } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
-import { warnOfFewReplicas } from '../../src/node/few-replicas.js';
-import { CommandFailure, unavailable } from '../failure.js';
+import { warnOfFewReplicas } from '../../src/node/settings.js';
+import { unavailable, type CommandFailure } from '../failure.js';
 import {
   adviceOnSilent,
   describeCluster,
@@ -39,7 +38,7 @@ import { changeCommands, seedsWarning } from '../members/change-commands.js';
 import { reachesMajority } from '../observe/peers.js';
 import { KvCommand } from '../kv-command.js';
 
-export function clusterCommand(): Command {
+export function clusterCommand(): KvCommand {
   const command = new KvCommand(
     'cluster',
     'look at the cluster, change its members, and finalize an upgrade',
@@ -83,7 +82,7 @@ const RAW_STATUS_COLUMNS = STATUS_COLUMNS.filter(
   ({ title }) => !['LIVE', 'DEAD', 'RELEASE'].includes(title),
 ).map((column) => (column.title === 'KEYS' ? COMMIT : column));
 
-function statusCommand(): Command {
+function statusCommand(): KvCommand {
   return new KvCommand(
     'status',
     'show the state of every node; exit code 5 unless all serve, and a majority is connected',
@@ -197,7 +196,7 @@ function nodeView({ id, address, zone, report, roundTripMs, reason }: NodeReport
   return { id, address, zone, reachable: true, roundTripMs, ...status };
 }
 
-function placementCommand(): Command {
+function placementCommand(): KvCommand {
   return new KvCommand(
     'placement',
     'show how many partitions each node stores, or which nodes store a key',

@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import type { Written } from '../../src/index.js';
 import { bytesToDisplay } from '../output/byte-text.js';
@@ -20,7 +19,7 @@ interface DelOptions {
   readonly receipt?: true;
 }
 
-export function delCommand(): Command {
+export function delCommand(): KvCommand {
   return new KvCommand('del', 'delete keys')
     .argument('[keys...]', 'keys as text')
     .option('--prefix <prefix>', 'delete all keys that start with this')

@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { once } from 'node:events';
 import type { Kv, Leader } from '../../src/index.js';
 import { withKv } from '../connection.js';
@@ -10,7 +9,7 @@ import { leaseAsOption, thisProcess, withLeaseOptions, type LeaseFlags } from '.
 import { interruption } from '../process/interruption.js';
 import { KvCommand } from '../kv-command.js';
 
-export function electCommand(): Command {
+export function electCommand(): KvCommand {
   const command = new KvCommand('elect', 'run for leader, or watch who leads')
     .argument('<name>', 'name of the election; its key is election/NAME')
     .argument('[command...]', 'what to run while leading; without it: lead until SIGINT or SIGTERM')

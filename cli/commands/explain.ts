@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import { formatVersion, type Version } from '../../src/core/records/version.js';
 import type {
@@ -8,7 +7,7 @@ import type {
 } from '../../src/wire/messages/reports.js';
 import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { isoTime, writtenAt } from '../output/entry-view.js';
-import { asKvError, CommandFailure, differs, unavailable } from '../failure.js';
+import { asKvError, differs, unavailable, type CommandFailure } from '../failure.js';
 import { askForMost, withMembers } from '../output/node-reports.js';
 import { figure, printView, renderTable, type Column } from '../output/output.js';
 import { roundText } from '../output/repair-view.js';
@@ -16,7 +15,7 @@ import { copyView } from '../output/replica-copies.js';
 import { keyArgument, keyHexOption, type Settings } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
 
-export function explainCommand(): Command {
+export function explainCommand(): KvCommand {
   return new KvCommand('explain', "show every replica's copy of a key, and why the winner wins")
     .argument('<key>', 'key as text')
     .addOption(keyHexOption())

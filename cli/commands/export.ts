@@ -1,4 +1,3 @@
-import { Command, Option } from 'commander';
 import type { Entry } from '../../src/index.js';
 import { withKv } from '../connection.js';
 import { formatDuration, formatItems } from '../output/durations.js';
@@ -26,24 +25,18 @@ const SEPARATORS = [',', ';', '|', 'tab'];
 /** Text is collected to this length before it is written. */
 const PIECE_CHARACTERS = 64 * 1024;
 
-export function exportCommand(): Command {
+export function exportCommand(): KvCommand {
   return new KvCommand('export', 'write keys and values to a file that import can read')
     .argument('[file]', 'file to write (default, and -: standard output)')
     .option('--prefix <prefix>', 'only keys that start with this')
     .addOption(keyHexOption())
     .option('--values', 'only values, which must be JSON, as imported records are')
-    .addOption(
-      new Option('--format <format>', 'default: by file name, else jsonl').choices(RECORD_FORMATS),
-    )
+    .choice('--format <format>', 'default: by file name, else jsonl', RECORD_FORMATS)
     .option(
       '--columns <names>',
       'columns of CSV with --values (default: the fields of the first record)',
     )
-    .addOption(
-      new Option('--separator <character>', 'between the cells of CSV (default: ,)').choices(
-        SEPARATORS,
-      ),
-    )
+    .choice('--separator <character>', 'between the cells of CSV (default: ,)', SEPARATORS)
     .option('--bom', 'start CSV with a byte order mark, which Excel needs for accents')
     .details(
       `

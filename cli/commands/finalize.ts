@@ -1,11 +1,10 @@
-import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import { reportNodes, withNode, type NodeReport } from '../output/node-reports.js';
 import { listArgument } from '../settings.js';
 import { printView } from '../output/output.js';
 import { KvCommand } from '../kv-command.js';
 
-export function finalizeCommand(): Command {
+export function finalizeCommand(): KvCommand {
   return new KvCommand(
     'finalize',
     'end an upgrade: afterwards no node can go back to the earlier release',

@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { formatVersion } from '../../src/core/records/version.js';
 import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { withKv } from '../connection.js';
@@ -14,7 +13,7 @@ interface GetOptions {
   readonly receipt?: true;
 }
 
-export function getCommand(): Command {
+export function getCommand(): KvCommand {
   return new KvCommand('get', 'print the value of a key')
     .argument('<key>', 'key as text')
     .addOption(keyHexOption())

@@ -1,4 +1,4 @@
-import { Command, InvalidArgumentError, Option } from 'commander';
+import { InvalidArgumentError, Option } from 'commander';
 import { BrokenInput } from '../import/broken-input.js';
 import { printable } from '../output/byte-text.js';
 import { withKv } from '../connection.js';
@@ -31,27 +31,22 @@ interface ImportOptions {
   readonly restart?: true;
 }
 
-export function importCommand(): Command {
+export function importCommand(): KvCommand {
   return new KvCommand('import', 'store the records of a file: JSON lines, a JSON array or CSV')
     .argument('[file]', 'file to read (default, and -: standard input)')
     .option('--key <template>', 'how to make the key from fields of the record (see below)')
     .option('--value <field>', 'store this field instead of the whole record')
-    .addOption(
-      new Option('--format <format>', 'default: by file name or first character').choices(
-        RECORD_FORMATS,
-      ),
-    )
+    .choice('--format <format>', 'default: by file name or first character', RECORD_FORMATS)
     .addOption(encodingOption())
     .option(
       '--separator <character>',
       'between the cells of CSV: , ; | tab (default: as in the header)',
       separatorArgument,
     )
-    .addOption(
-      new Option(
-        '--from <store>',
-        'read output of "etcdctl get -w json" or "consul kv export"; etcd-keys: keys only',
-      ).choices(FOREIGN_STORES),
+    .choice(
+      '--from <store>',
+      'read output of "etcdctl get -w json" or "consul kv export"; etcd-keys: keys only',
+      FOREIGN_STORES,
     )
     .option(
       '--concurrency <n>',
@@ -168,7 +163,6 @@ function readingText({ encoding, separator, from }: ImportOptions): string {
     .join('');
 }
 
-/** For `argParser`. */
 function separatorArgument(text: string): string {
   const separator = text === 'tab' || text === '\\t' ? '\t' : text;
   if (separator.length !== 1 || /["\r\n]/.test(separator)) {

@@ -1,11 +1,10 @@
-import { Command } from 'commander';
 import { withKv } from '../connection.js';
 import { heldOf, onceHeld, runWhile } from '../process/run-while.js';
 import { whyWaiting } from '../output/lease-view.js';
 import { leaseAsOption, thisProcess, withLeaseOptions, type LeaseFlags } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
 
-export function lockCommand(): Command {
+export function lockCommand(): KvCommand {
   const command = new KvCommand('lock', 'run a command while holding a lock')
     .argument('<name>', 'name of the lock; its key is lock/NAME')
     .argument('<command...>', 'the command and its arguments')

@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import type { BeliefReport } from '../../src/wire/messages/reports.js';
 import { formatDuration } from '../output/durations.js';
 import { reportNodes, type NodeReport } from '../output/node-reports.js';
@@ -10,7 +9,7 @@ const MAX_MATRIX = 9;
 
 type MemberRow = ReturnType<typeof memberRows>[number];
 
-export function membersCommand(): Command {
+export function membersCommand(): KvCommand {
   return new KvCommand('members', 'show the member list, and which nodes believe each other alive')
     .details(
       `

@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { formatVersion } from '../../src/core/records/version.js';
 import type {
   ContentsReport,
@@ -26,14 +25,14 @@ const PEER_COLUMNS: readonly Column<PeerStatusReport>[] = [
   { title: 'REASON', cell: ({ reason }) => reason },
 ];
 
-export function nodeCommand(): Command {
+export function nodeCommand(): KvCommand {
   const command = new KvCommand(
     'status',
     'show the state of one node and its peers; exit code 5 unless it serves',
   )
     .argument('[node]', 'id or HOST:PORT (default: the first endpoint)')
     .run(async (settings, name: string | undefined) => {
-      const { endpoint, status } = await statusOf(
+      const { endpoint, through, status } = await statusOf(
         name ?? (settings.endpoints[0] as string),
         settings,
       );
@@ -76,7 +75,12 @@ export function nodeCommand(): Command {
         ['memory', formatBytes(status.memoryBytes)],
         ...faults.map((fault) => ['injected fault', printable(fault)] as const),
       ];
-      await printFields(format, fields, { endpoint, ...status, hlc: formatVersion(status.hlc) });
+      await printFields(format, fields, {
+        endpoint,
+        through,
+        ...status,
+        hlc: formatVersion(status.hlc),
+      });
       if (format === 'table' && peers.length > 0) {
         await writeData(`\n${renderTable(PEER_COLUMNS, peers)}`);
       }

@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { parseRequestId } from '../../src/core/paxos/request-id.js';
 import { formatVersion } from '../../src/core/records/version.js';
 import { withKv } from '../connection.js';
@@ -14,7 +13,7 @@ const RESULTS = {
   forgotten: [EXIT.error, 'too old to know whether it took effect; if it has not, it never will'],
 } as const;
 
-export function outcomeCommand(): Command {
+export function outcomeCommand(): KvCommand {
   return new KvCommand('outcome', 'find out whether a LINEARIZABLE write took effect')
     .argument('<id>', 'request id from the result or error of the write: VERSION@KEY')
     .details(

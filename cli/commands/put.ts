@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { expectOf, printCas, requireLinearizable, type ExpectFlags } from '../output/cas-view.js';
 import { withKv } from '../connection.js';
@@ -15,7 +14,7 @@ interface Options extends ExpectFlags {
   readonly receipt?: true;
 }
 
-export function putCommand(): Command {
+export function putCommand(): KvCommand {
   return new KvCommand('put', 'store a value under a key')
     .argument('<key>', 'key as text')
     .argument('[value]', 'value as text (default, and -: standard input)')

@@ -1,8 +1,7 @@
-import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import type { PeerRepairReport } from '../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatDuration } from '../output/durations.js';
-import { asKvError, CommandFailure, unavailable, usageError } from '../failure.js';
+import { asKvError, unavailable, usageError, type CommandFailure } from '../failure.js';
 import { adviceOnSilent, reportNodes, withNode, type NodeReport } from '../output/node-reports.js';
 import { withoutName } from '../output/repair-view.js';
 import { note, printRows, type Column } from '../output/output.js';
@@ -33,7 +32,7 @@ interface Flags {
   readonly acceptLoss?: boolean;
 }
 
-export function repairCommand(): Command {
+export function repairCommand(): KvCommand {
   return new KvCommand('repair', 'compare all nodes with each other now, and repair what differs')
     .option('--node <id>', 'only this node, with each of its peers')
     .option('--accept-loss', 'with --node: give up damaged records that cannot be repaired')
@@ -55,7 +54,7 @@ Examples:
   kvctl repair --node n2 && kvctl verify
   kvctl repair --node n2 --accept-loss`,
     )
-    .action(async ({ node: only, acceptLoss: accepts }: Flags, command: Command) => {
+    .action(async ({ node: only, acceptLoss: accepts }: Flags, command: KvCommand) => {
       if (accepts === true && only === undefined) {
         throw usageError(
           '--accept-loss needs --node',
@@ -105,7 +104,6 @@ async function repairAll(nodes: readonly NodeReport[], settings: Settings): Prom
   return rows;
 }
 
-/** One sentence for people. */
 export function summaryOf(rows: readonly RepairRow[]): string {
   const done = rows.filter((row) => !row.unreachable);
   const copied = done.reduce((sum, { pulled, pushed }) => sum + pulled + pushed, 0);

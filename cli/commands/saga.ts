@@ -1,4 +1,4 @@
-import { Command, Option } from 'commander';
+import { Option } from 'commander';
 import { logIn, statusOf } from '../../src/client/sagas/run-log.js';
 import type { Kv, SagaStatus } from '../../src/index.js';
 import { withKv } from '../connection.js';
@@ -41,7 +41,7 @@ function namespaceOption(): Option {
   return new Option('--namespace <prefix>', 'the namespace in which the program defines the saga');
 }
 
-export function sagaCommand(): Command {
+export function sagaCommand(): KvCommand {
   const list = new KvCommand('list', 'list the open runs')
     .argument('[saga]', 'only those of this saga')
     .option('--all', 'also runs that have ended')

@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { withKv } from '../connection.js';
 import { entryView, isoTime } from '../output/entry-view.js';
@@ -41,7 +40,7 @@ export function rangeCommand(name: string, description: string): KvCommand {
     .option('--to <key>', 'to this key, exclusive');
 }
 
-export function scanCommand(): Command {
+export function scanCommand(): KvCommand {
   return rangeCommand('scan', 'print keys in order, with their values')
     .option('--reverse', 'from the last key to the first')
     .option('--limit <n>', 'print at most so many keys', countArgument(1, Number.MAX_SAFE_INTEGER))

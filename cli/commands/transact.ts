@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import { formatVersion, parseVersion } from '../../src/core/records/version.js';
 import { MAX_TRANSACTION_KEYS } from '../../src/core/transactions/transaction.js';
@@ -21,7 +20,7 @@ type Line = Record<string, unknown>;
 /** A check and a change for each key. */
 const MAX_LINES = 2 * MAX_TRANSACTION_KEYS;
 
-export function transactCommand(): Command {
+export function transactCommand(): KvCommand {
   return new KvCommand(
     'transact',
     'check and change several keys in one step, one JSON object per line',

@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import { PARTITIONS } from '../../src/core/cluster/placement.js';
 import type {
   DifferenceReport,
@@ -7,7 +6,7 @@ import type {
 } from '../../src/wire/messages/reports.js';
 import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
-import { asKvError, CommandFailure, differs, unavailable } from '../failure.js';
+import { asKvError, differs, unavailable, type CommandFailure } from '../failure.js';
 import { bestConnected, reportNodes, withNode } from '../output/node-reports.js';
 import { jsonText, note, renderTable, writeData } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
@@ -35,7 +34,7 @@ interface CheckedDisk extends DiskCheckReport {
   readonly reason?: string;
 }
 
-export function verifyCommand(): Command {
+export function verifyCommand(): KvCommand {
   return new KvCommand('verify', 'compare all replicas of all keys, and show where they differ')
     .option(
       '--limit <n>',
@@ -136,7 +135,6 @@ async function checkDisks(settings: Settings): Promise<CheckedDisk[]> {
   return disks;
 }
 
-/** The result for people. */
 export function summaryLines(found: Verification): string[] {
   const { damaged = [], disks = [] } = found;
   return [

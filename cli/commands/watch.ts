@@ -1,5 +1,5 @@
+import type { KvCommand } from '../kv-command.js';
 import { readFile } from 'node:fs/promises';
-import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Change } from '../../src/index.js';
@@ -27,7 +27,7 @@ type Seen = Change<Uint8Array | undefined>;
 /** A healthy watch hears from the cluster every few seconds. */
 const SILENT_MS = 15_000;
 
-export function watchCommand(): Command {
+export function watchCommand(): KvCommand {
   return rangeCommand('watch', 'print changes of keys as they happen')
     .option('--key <key>', 'only this key')
     .option('--all', 'first print the keys that are there')

@@ -41,7 +41,6 @@ export function parseOperation(json: unknown): BatchOperation<Uint8Array> | { pr
   return ttlMs === undefined ? { problem: `ttl: must be ${TTL_RULE}` } : { ...put, ttlMs };
 }
 
-/** The answer to an operation. */
 export function resultLine(
   operation: BatchOperation<Uint8Array>,
   result: BatchResult<Uint8Array>,

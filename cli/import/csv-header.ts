@@ -2,7 +2,6 @@ import { BrokenInput } from './broken-input.js';
 import { printable } from '../output/byte-text.js';
 import { CsvRow } from './csv-row.js';
 
-/** How to read the rows of a CSV file. */
 export interface CsvHeader {
   readonly separator: string;
   /** Whether to trim cells. True if the header has white space around its names. */

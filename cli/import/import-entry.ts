@@ -4,7 +4,6 @@ import { fieldOf, renderKey, type KeyTemplate } from './key-template.js';
 import type { InputRecord } from './record-assembler.js';
 import { parseTtlMs, TTL_RULE } from '../settings.js';
 
-/** How to make keys and values from records. */
 export interface ImportPlan {
   /** Undefined: records are entries, `{"key": ..., "value": ...}`, as `export` writes them. */
   readonly key: KeyTemplate | undefined;

@@ -35,7 +35,6 @@ export class ImportProgress {
   /** How many records earlier runs have finished. This run skips them. */
   readonly resumedAfter: number;
   readonly duplicates = new DuplicateKeys();
-  /** The first rejections, to show to people. */
   readonly firstRejections: { readonly line: number; readonly reason: string }[] = [];
   /** Records that this run has stored, and those that had expired before. */
   stored = 0;
@@ -138,7 +137,6 @@ const REJECTIONS_SHOWN = 10;
 export class DuplicateKeys {
   readonly #hashes = new Set<number>();
   count = 0;
-  /** The first duplicates, to show to people. */
   readonly first: { readonly line: number; readonly key: string }[] = [];
 
   constructor(private readonly capacity = 2_000_000) {}

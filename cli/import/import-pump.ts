@@ -7,11 +7,9 @@ import type { Kv } from '../../src/index.js';
 import type { ImportedExpiry } from './import-entry.js';
 
 export interface PumpOptions {
-  /** Largest number of puts under way. */
   readonly concurrency: number;
   /** How long a record is retried before the import stops. */
   readonly giveUpMs: number;
-  /** A put was acknowledged. */
   onDone(index: number): void;
   /** A record was refused because of its content, such as a value that is too long. */
   onRejected(index: number, error: KvError): void;

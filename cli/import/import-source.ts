@@ -19,7 +19,6 @@ export interface SourceOptions {
   readonly format: RecordFormat | undefined;
   /** Name of the encoding in `TextDecoder`. */
   readonly encoding: string | undefined;
-  /** Separator of CSV cells. */
   readonly separator: string | undefined;
   /** The other store that has exported the file. Undefined: none. */
   readonly from: ForeignStore | undefined;

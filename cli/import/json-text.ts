@@ -30,11 +30,9 @@ export function compactJson(text: string): string {
   return from === 0 ? text : kept + text.slice(from);
 }
 
-/** The parsed value, or why the text is not JSON. */
-export function parseJson(
-  text: string,
-):
-  { readonly ok: true; readonly value: unknown } | { readonly ok: false; readonly reason: string } {
+type Parsed = { ok: true; value: unknown } | { ok: false; reason: string };
+
+export function parseJson(text: string): Parsed {
   try {
     return { ok: true, value: JSON.parse(text) as unknown };
   } catch (error) {

@@ -17,7 +17,6 @@ export type InputRecord = Place &
 
 export type RecordBatches = AsyncIterable<readonly InputRecord[]>;
 
-/** The result of reading a line. */
 export type Taken =
   /** The line has no record. */
   | 'nothing'
@@ -41,7 +40,6 @@ export interface RecordForm {
   take(line: Line): Taken;
   /** Drops the record that has not ended, and returns what is wrong with it. */
   giveUp(): string;
-  /** Called at the end of the input. */
   end?(): void;
 }
 

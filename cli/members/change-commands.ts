@@ -1,5 +1,5 @@
 import { startProgress, type Progress } from '../output/progress.js';
-import { Command, Option } from 'commander';
+import { Option } from 'commander';
 import { PARTITIONS, type Member } from '../../src/core/cluster/placement.js';
 import { KvError } from '../../src/core/errors.js';
 import type { MemberChange } from '../../src/core/members/member-change.js';
@@ -9,7 +9,7 @@ import { CommandFailure, EXIT, usageError } from '../failure.js';
 import { printable } from '../output/byte-text.js';
 import { formatCount } from '../output/durations.js';
 import { note, printView } from '../output/output.js';
-import { warnOfFewReplicas } from '../../src/node/few-replicas.js';
+import { warnOfFewReplicas } from '../../src/node/settings.js';
 import { listArgument, settingsOf, type Settings } from '../settings.js';
 import { ChangeClient, type ChangeWatcher } from './follow-change.js';
 import { KvCommand } from '../kv-command.js';
@@ -25,8 +25,7 @@ interface Flags {
   readonly yes?: true;
 }
 
-/** The commands below `kvctl cluster` that change its members. */
-export function changeCommands(): Command[] {
+export function changeCommands(): KvCommand[] {
   const dead = ['--dead', 'the node is down, and no client reaches it'] as const;
   return [
     changing('add', 'add nodes that were started with --seeds')
@@ -34,32 +33,32 @@ export function changeCommands(): Command[] {
         '<nodes...>',
         'ID, or ID=HOST:PORT; each may end in /ZONE (default: --zone, or as certified)',
       )
-      .action((texts: string[], { absent }: Flags, self: Command) => {
+      .action((texts: string[], { absent }: Flags, self: KvCommand) => {
         const nodes = texts.map((text) => nodeOf(text, settingsOf(self).zone));
         return run(self, { kind: 'add', nodes, absent });
       }),
     changing('remove', 'remove a node; the others take over its keys')
       .argument('<node>')
       .option(...dead)
-      .action((id: string, flags: Flags, self: Command) =>
+      .action((id: string, flags: Flags, self: KvCommand) =>
         run(self, { kind: 'remove', id, absent: absentOf(id, flags) }),
       ),
     changing('replace', 'remove a node, and give a new one exactly its keys and its zone')
       .argument('<node>')
       .requiredOption('--with <node>', 'ID, or ID=HOST:PORT')
       .option(...dead)
-      .action((id: string, flags: Flags & { with: string }, self: Command) =>
+      .action((id: string, flags: Flags & { with: string }, self: KvCommand) =>
         run(self, { kind: 'replace', id, by: nodeOf(flags.with), absent: absentOf(id, flags) }),
       ),
     changing('zone', 'put a node into another zone')
       .argument('<node>')
       .argument('<zone>')
-      .action((id: string, zone: string, { absent }: Flags, self: Command) =>
+      .action((id: string, zone: string, { absent }: Flags, self: KvCommand) =>
         run(self, { kind: 'zone', id, zone, absent }),
       ),
     changing('replication', 'change how many replicas each key has')
       .argument('<replicas>', '1 to 5; it can be lowered by one at a time')
-      .action((text: string, { absent }: Flags, self: Command) => {
+      .action((text: string, { absent }: Flags, self: KvCommand) => {
         if (!/^[1-5]$/.test(text)) throw usageError('replicas: must be a whole number from 1 to 5');
         return run(self, { kind: 'replication', replication: Number(text), absent });
       }),
@@ -67,7 +66,7 @@ export function changeCommands(): Command[] {
     new KvCommand(
       'abort',
       'give up the member change, as long as data is only copied ahead',
-    ).action((_: unknown, self: Command) => run(self, { kind: 'abort', absent: [] })),
+    ).action((_: unknown, self: KvCommand) => run(self, { kind: 'abort', absent: [] })),
     new KvCommand(
       'rescue',
       'go on without members that are gone for ever; acknowledged writes may be lost',
@@ -75,7 +74,7 @@ export function changeCommands(): Command[] {
       .requiredOption('--lost <nodes>', 'for example n2,n3', listArgument)
       .option('--yes', 'do it; without this, only say what may be lost')
       .details('\nAll other members must run. Never start the lost ones again with their folders.')
-      .action(({ lost }: { lost: string[] }, self: Command) =>
+      .action(({ lost }: { lost: string[] }, self: KvCommand) =>
         run(self, { kind: 'rescue', lost, absent: [] }),
       ),
   ];
@@ -97,7 +96,7 @@ function changing(name: string, description: string): KvCommand {
     );
 }
 
-async function run(command: Command, change: MemberChange): Promise<void> {
+async function run(command: KvCommand, change: MemberChange): Promise<void> {
   const settings = settingsOf(command);
   const { dryRun, yes } = command.opts<Flags>();
   const client = new ChangeClient(settings);

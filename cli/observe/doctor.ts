@@ -1,5 +1,4 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../src/core/limits.js';
 import { reservedKey } from '../../src/core/reserved-keys.js';
@@ -32,14 +31,14 @@ interface Diagnosis {
   readonly notes: readonly string[];
 }
 
-export function doctorCommand(): Command {
+export function doctorCommand(): KvCommand {
   return new KvCommand('doctor', 'say what is wrong with the cluster, and what to do')
     .option('--quiet', 'print nothing if nothing is found, so that cron sends no mail')
     .option('--probe', 'also write, read and delete a hidden key through every node')
     .details(
       '\nExit codes: 0 nothing found, 1 something will cause trouble, 5 something fails now.',
     )
-    .run(async (settings, options: { quiet?: true; probe?: true }, command: Command) => {
+    .run(async (settings, options: { quiet?: true; probe?: true }, command: KvCommand) => {
       const { output, timeoutMs } = settings;
       const isDefault = command.getOptionValueSourceWithGlobals('timeout') === 'default';
       const scaledMs = Math.min(Math.round(START_TIMES * performance.now()), MAX_TIMEOUT_MS);

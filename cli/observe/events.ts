@@ -1,5 +1,4 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import type { LoggedEvent } from '../../src/io/observations.js';
 import { KEPT_LINES } from '../../src/observe/event-log.js';
@@ -13,7 +12,7 @@ import { KvCommand } from '../kv-command.js';
 
 export type NodeEvent = LoggedEvent & { readonly node: string };
 
-export function eventsCommand(): Command {
+export function eventsCommand(): KvCommand {
   return new KvCommand('events', 'show the last 1,000 log lines of every node, ordered by time')
     .option('-f, --follow', 'go on, and show new lines every second')
     .run(async (settings, { follow }: { follow?: true }) => {

@@ -21,58 +21,58 @@ const HOT_SHARE = 0.15;
 /** With fewer samples, the key has too few requests to matter. */
 const HOT_SAMPLES = 50;
 
-/** What is wrong with the load and the resources of the nodes. */
+type OfNode = Omit<Finding, 'node'>;
+
 export function* loadFindings(look: Look): Iterable<Finding> {
   const usualSyncsMs = running(look).map(({ report: { load } }) => load && meanMs(load.disk.sync));
   const bestSyncMs = Math.min(...usualSyncsMs.map((ms) => ms || Infinity));
   const slowSyncMs = Math.max(SLOW_SYNC_TIMES * bestSyncMs, HARMLESS_SYNC_MS);
   for (const node of running(look)) {
     const { load } = node.report;
-    yield* shedding(node);
-    yield* oldIntents(node);
-    if (load === undefined) continue;
-    yield* delays(node, load, slowSyncMs);
-    yield* shortages(node, load);
-    yield* memorySetting(node, load);
+    const found = [...shedding(node), ...oldIntents(node)];
+    if (load)
+      found.push(
+        ...delays(node, load, slowSyncMs),
+        ...shortages(node, load),
+        ...memorySetting(node, load),
+      );
+    yield* found.map((finding) => ({ ...finding, node: node.id }));
   }
   yield* hotKeys(look);
 }
 
-function* shedding({ id, report, before, slow }: Running): Iterable<Finding> {
+function* shedding({ id, report, before, slow }: Running): Iterable<OfNode> {
   const shed = report.shed - (before ?? report).shed;
   if (shed === 0) return;
   const busiest = slow?.clients[0];
   const who = busiest?.inFlight ? ` ${busiest.address} has most under way.` : '';
   yield {
     trouble: 'overloaded',
-    node: id,
     fails: true,
     sentence: `${id} has just refused ${formatItems(shed, 'request')}.${who}`,
     advice: 'Lower the concurrency of the clients.',
   };
 }
 
-function* oldIntents({ id, report: { transactions } }: Running): Iterable<Finding> {
+function* oldIntents({ id, report: { transactions } }: Running): Iterable<OfNode> {
   if (transactions === undefined || transactions.oldestIntentMs <= OLD_INTENT_MS) return;
   const { intents, oldestIntentMs, obstacle } = transactions;
   const why = obstacle === '' ? '' : ` A decision cannot be reached: ${obstacle}.`;
   yield {
     trouble: 'transaction-stuck',
-    node: id,
     fails: true,
     sentence: `On ${id}, transactions have held ${formatItems(intents, 'key')} for up to ${formatDuration(oldestIntentMs)}.${why}`,
     advice: 'Bring the missing nodes back. Until then, these keys take no writes.',
   };
 }
 
-function* delays(node: Running, { disk, loop }: LoadStatus, slowSyncMs: number): Iterable<Finding> {
+function* delays(node: Running, { disk, loop }: LoadStatus, slowSyncMs: number): Iterable<OfNode> {
   const { id } = node;
   const isLong = disk.committingMs > LONG_COMMIT_MS + loop.worstMs;
   const syncMs = isLong ? disk.committingMs : meanMs(lately(node, (load) => [load.disk.sync]));
   if (diskHangs(node.report)) {
     yield {
       trouble: 'disk-hangs',
-      node: id,
       fails: true,
       sentence: `The disk of ${id} has not answered for ${formatDuration(syncMs)}. It takes no writes.`,
       advice: 'Check the volume, and the log of the kernel.',
@@ -80,7 +80,6 @@ function* delays(node: Running, { disk, loop }: LoadStatus, slowSyncMs: number):
   } else if (syncMs > slowSyncMs + lagMs(node)) {
     yield {
       trouble: 'disk-slow',
-      node: id,
       sentence: `A sync takes ${id} ${formatDuration(syncMs)}.`,
       advice: 'Check the volume and what else uses it.',
     };
@@ -88,19 +87,17 @@ function* delays(node: Running, { disk, loop }: LoadStatus, slowSyncMs: number):
   if (loop.worstMs > BLOCKED_MS) {
     yield {
       trouble: 'loop-blocked',
-      node: id,
       sentence: `${id} answered nothing for ${formatDuration(loop.worstMs)} in the last minute.`,
       advice: `Look for CPU limits, and for large requests: kvctl slow --node ${id}`,
     };
   }
 }
 
-function* shortages({ id, report }: Running, { resources: has }: LoadStatus): Iterable<Finding> {
+function* shortages({ id, report }: Running, { resources: has }: LoadStatus): Iterable<OfNode> {
   const wantedBytes = Math.max(0.1 * has.diskSizeBytes, 2 * has.diskReservedBytes);
   if (has.diskFreeBytes < wantedBytes && report.state !== 'read-only') {
     yield {
       trouble: 'disk-full',
-      node: id,
       sentence: `The disk of ${id} has only ${formatBytes(has.diskFreeBytes)} of ${formatBytes(has.diskSizeBytes)} free.${has.diskReservedBytes > 0 ? ` It takes no new data once only ${formatBytes(has.diskReservedBytes)} are.` : ''}`,
       advice: 'Delete keys, free space, or enlarge the volume.',
     };
@@ -108,7 +105,6 @@ function* shortages({ id, report }: Running, { resources: has }: LoadStatus): It
   if (has.maxFiles > 0 && has.openFiles > 0.8 * has.maxFiles) {
     yield {
       trouble: 'files-low',
-      node: id,
       sentence: `${id} has ${has.openFiles} of ${has.maxFiles} files and connections open.`,
       advice: 'Raise LimitNOFILE.',
     };
@@ -119,17 +115,16 @@ function* shortages({ id, report }: Running, { resources: has }: LoadStatus): It
   ] as const) {
     if (used <= 0.85 * limit) continue;
     const sentence = `${id} uses ${formatBytes(used)} of its ${formatBytes(limit)} of ${what}.`;
-    yield { trouble: 'memory-low', node: id, sentence, advice };
+    yield { trouble: 'memory-low', sentence, advice };
   }
 }
 
-function* memorySetting(node: Running, { resources: has }: LoadStatus): Iterable<Finding> {
+function* memorySetting(node: Running, { resources: has }: LoadStatus): Iterable<OfNode> {
   const { id, report, before = report } = node;
   const setting = formatBytes(has.memorySettingBytes);
   if (has.memorySettingBytes > has.memoryLimitBytes) {
     yield {
       trouble: 'memory-low',
-      node: id,
       sentence: `${id} may take ${setting} of memory, but its container or machine has ${formatBytes(has.memoryLimitBytes)}.`,
       advice: 'Lower --memory, or give it more.',
     };
@@ -137,7 +132,6 @@ function* memorySetting(node: Running, { resources: has }: LoadStatus): Iterable
   if (has.memorySettingBytes > 0 && report.memoryBytes > has.memorySettingBytes) {
     yield {
       trouble: 'memory-over',
-      node: id,
       sentence: `${id} uses ${formatBytes(report.memoryBytes)} of memory, but its setting is ${formatBytes(has.memorySettingBytes)}.`,
       advice:
         'Raise --memory and its container, or use fewer connections. If the node is embedded, its program counts too.',
@@ -151,7 +145,6 @@ function* memorySetting(node: Running, { resources: has }: LoadStatus): Iterable
   const needed = memoryForIndex((1.25 * indexBytes * records) / has.indexCapacity);
   yield {
     trouble: 'memory-small',
-    node: id,
     sentence: `${id} has ${formatItems(records, 'record')}, and its ${setting} of memory index ${formatCount(has.indexCapacity)}. Writes of the others must read the disk first.`,
     advice: `Start it with --memory ${needed / 2 ** 20}MiB.`,
   };

@@ -11,7 +11,6 @@ const SHARED = [
   ['max-drift-ms', 'maxDriftMs', 'They disagree on which clocks and stamps are wrong.'],
 ] as const;
 
-/** What is wrong with the settings of nodes and roles. */
 export function* settingFindings(look: Look): Iterable<Finding> {
   const nodes = running(look);
   for (const node of nodes) {

@@ -1,4 +1,4 @@
-import { Command, InvalidArgumentError } from 'commander';
+import { InvalidArgumentError } from 'commander';
 import type { LoggedCommit, LoggedRequest } from '../../src/io/observations.js';
 import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { formatItems, formatMs } from '../output/durations.js';
@@ -42,7 +42,7 @@ const COLUMNS: readonly Column<Row>[] = [
   { title: 'DETAILS', cell: details },
 ];
 
-export function slowCommand(): Command {
+export function slowCommand(): KvCommand {
   return new KvCommand(
     'slow',
     'list the slowest requests of the last 15 minutes, and what they waited for',

@@ -1,5 +1,4 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Command } from 'commander';
 import type { LoadStatus } from '../../src/io/observations.js';
 import { quantileMs, sum } from '../../src/observe/histogram.js';
 import { NO_FAULT } from '../../src/observe/request-log.js';
@@ -48,7 +47,7 @@ const VIEWS: Readonly<Record<string, View>> = {
     (await readEvents(settings, look)).slice(-lines).map(eventLine).join(''),
 };
 
-export function topCommand(): Command {
+export function topCommand(): KvCommand {
   return new KvCommand('top', 'show the load and the latency of every node, each second')
     .details(
       `\nKeys: ${KEYS}\nWithout a terminal, or with --output, it prints one second and ends.`,

@@ -1,4 +1,3 @@
-import { Command } from 'commander';
 import type { Span } from '../../src/io/observations.js';
 import { casCommand } from '../commands/cas.js';
 import { delCommand } from '../commands/del.js';
@@ -13,7 +12,7 @@ import { answersOf, type Look } from './look.js';
 import { traceText } from './trace-view.js';
 import { KvCommand } from '../kv-command.js';
 
-export function traceCommand(): Command {
+export function traceCommand(): KvCommand {
   const trace = new KvCommand(
     'trace',
     'run one request, and draw where its time went on all nodes',
@@ -31,7 +30,7 @@ Example:
   }
   const show = new KvCommand('show', 'draw a trace that the nodes still remember')
     .argument('<id>', 'a trace id, from a log or from your tracing system')
-    .action(async (id: string, _options: unknown, command: Command) => {
+    .action(async (id: string, _options: unknown, command: KvCommand) => {
       if (!/^[\da-f]{32}$/i.test(id)) throw usageError('id: must be 32 hexadecimal digits');
       const settings = settingsOf(command);
       const { output } = settings;

@@ -185,14 +185,15 @@ export async function statusOf(name: string, settings: Settings) {
   const cluster = await describeCluster(settings);
   const patient = { ...settings, statusTimeoutMs: settings.timeoutMs };
   const [found] = await withMembers(patient, cluster, [name], (each) => each);
-  const { endpoint, report, failure, reason, isOutOfReach } = found as NodeReport;
-  if (report !== undefined) return { endpoint, status: report };
+  const { endpoint, address, report, failure, reason, isOutOfReach } = found as NodeReport;
+  const through = endpoint === address ? undefined : endpoint.replace(/\/.*/, '');
+  if (report !== undefined) return { endpoint: address, through, status: report };
   if (failure instanceof KvError) throw failure;
   const advice = isOutOfReach && { advice: OUT_OF_REACH_ADVICE };
   throw new KvError('UNAVAILABLE', `${name} cannot be reached: ${reason}`, { ...advice });
 }
 
-export const OUT_OF_REACH_ADVICE =
+const OUT_OF_REACH_ADVICE =
   'The cluster works with such a node. Add a way to it to --endpoints, run kvctl beside the nodes, or upgrade them.';
 
 /** `advice`, unless all nodes without a status are only out of reach from here. */

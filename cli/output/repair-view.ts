@@ -7,7 +7,6 @@ import { formatBytes, formatCount, formatDuration, formatItems } from './duratio
 import { reported, type NodeReport } from './node-reports.js';
 import type { Column } from './output.js';
 
-/** Columns about the repair of each node's data. */
 export const REPAIR_COLUMNS: readonly Column<NodeReport>[] = [
   { title: 'NODE', cell: ({ id }) => id },
   reported('HINTS OWED', ({ hints }) => hintedText(hints)),

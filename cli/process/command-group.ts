@@ -9,7 +9,6 @@ import { getSystemErrorMap } from 'node:util';
 import type { OrphanGuard } from './orphan-guard.js';
 import { TERMINAL_JOB } from './terminal-job.js';
 
-/** How a command ended. */
 export interface Ending {
   /** As in shells: 128 plus the signal that ended it; 126 or 127 if it could not run. */
   readonly code: number;

@@ -5,7 +5,6 @@ import { invalidArgument, KvError } from '../../src/core/errors.js';
 import { contextFile } from '../../src/node/identity-file.js';
 import { refuseUrl } from '../../src/node/paths.js';
 
-/** A path as it was set. */
 export interface GivenPath {
   readonly path: string;
   /** What messages call the setting. */

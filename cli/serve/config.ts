@@ -11,6 +11,8 @@ import { decodeText } from '../import/text-encoding.js';
 import { dataFolderOf, identityOf, meantPath } from './config-paths.js';
 import { openIdentity } from '../settings.js';
 
+export { SETTINGS };
+
 const PATHS: Partial<Record<SettingName, typeof dataFolderOf>> = {
   data: dataFolderOf,
   identity: identityOf,

@@ -4,7 +4,6 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { constants, tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { Command } from 'commander';
 import { note } from '../output/output.js';
 import { OrphanGuard } from '../process/orphan-guard.js';
 import { countArgument } from '../settings.js';
@@ -15,8 +14,7 @@ import { KvCommand } from '../kv-command.js';
 const DEFAULT_PORT = 7101;
 const CLEAN_UP_MS = 30_000;
 
-/** `kvctl dev`: one node without configuration, or the local cluster with its faults. */
-export function devCommand(): Command {
+export function devCommand(): KvCommand {
   const cluster = new KvCommand(
     'cluster',
     'run several nodes in the background, and make them fail',

@@ -1,7 +1,7 @@
 import { resolve as resolvePath } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isatty } from 'node:tty';
-import { Command, Option } from 'commander';
+import { Option } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import type { Log } from '../../src/io/ports/log.js';
 import type { NodeOptions, RunningNode } from '../../src/node/run-node.js';
@@ -13,7 +13,6 @@ import {
 } from '../../src/node/settings.js';
 import { environmentName, loadConfig } from './config.js';
 import { CommandFailure, EXIT } from '../failure.js';
-import { warnOfFewReplicas } from '../../src/node/few-replicas.js';
 import { formatBytes } from '../output/durations.js';
 import { note } from '../output/output.js';
 import type { MetricsServer, StatusSource } from './metrics.js';
@@ -23,8 +22,7 @@ import { EventLog } from '../../src/observe/event-log.js';
 import { collectBuffersEarly } from '../../src/io/level/native-garbage.js';
 import { KvCommand } from '../kv-command.js';
 
-/** `kvctl serve`: runs one node in the foreground until SIGTERM or SIGINT. */
-export function serveCommand(): Command {
+export function serveCommand(): KvCommand {
   const command = new KvCommand('serve', 'run one node until SIGTERM or SIGINT').option(
     '--config <file>',
     'TOML file with the settings below as keys [env: QUORATE_CONFIG]',
@@ -42,7 +40,7 @@ Examples:
   kvctl serve --identity n1.pem --data /var/lib/quorate
   kvctl serve --node n1 --members n1=10.0.0.1:7101/a,n2=10.0.0.2:7101/b,n3=10.0.0.3:7101/c --data /var/lib/quorate`,
     )
-    .action(async (_options: unknown, self: Command) => {
+    .action(async (_options: unknown, self: KvCommand) => {
       // --identity is also an option of kvctl itself, which takes it first.
       const given = self.optsWithGlobals<Record<string, unknown>>();
       const flags = Object.fromEntries(SETTINGS.map(({ name }) => [name, given[camelCase(name)]]));

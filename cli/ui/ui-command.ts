@@ -1,4 +1,4 @@
-import { Command } from 'commander';
+import type { Command } from 'commander';
 import { countArgument } from '../settings.js';
 import type { ConsoleFlags } from './start-console.js';
 import { KvCommand } from '../kv-command.js';
@@ -9,7 +9,7 @@ export function withConsoleOptions<C extends Command>(command: C): C {
     .option('--read-only', 'refuse everything that would change keys or nodes');
 }
 
-export function uiCommand(): Command {
+export function uiCommand(): KvCommand {
   return withConsoleOptions(
     new KvCommand('ui', 'serve a console for the browser on 127.0.0.1, until Ctrl-C'),
   )

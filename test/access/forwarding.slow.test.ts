@@ -65,6 +65,15 @@ test('through a tunnel, the audit log of each node names the operator', async ()
   );
 });
 
+test('a node forwards a bounded number of requests at once, and any number in turn', async () => {
+  await askAs(nodes.fileOf('n3'), `${n1}/n2`, async (n2) => {
+    const get = () => codeOf(n2.get(text('k')));
+    const burst = await Promise.all(Array.from({ length: 500 }, get));
+    expect(new Set(burst)).toEqual(new Set(['ok', 'OVERLOADED']));
+    for (let i = 0; i < 100; i++) expect(await get()).toBe('ok');
+  });
+});
+
 test('only a node may name another caller', async () => {
   for (const role of ['orders', 'admin']) {
     const pem = await nodes.ca.identity(role, 'app');

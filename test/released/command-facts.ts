@@ -1,6 +1,6 @@
 import type { Command, Option } from 'commander';
+import type { EXIT, exitCodeOf } from '../../cli/exit-code.js';
 import type { ERROR_CODES, KvError } from '../../src/core/errors.js';
-import type { EXIT, exitCodeOf } from '../../cli/failure.js';
 
 /** A command that takes any number of arguments is recorded with up to this many. */
 const MANY_WORDS = 3;

@@ -1,8 +1,7 @@
 import type { createProgram } from '../../cli/program.js';
-import type { environmentName } from '../../cli/serve/config.js';
+import type { environmentName, SETTINGS } from '../../cli/serve/config.js';
 import { commandFacts, exitFacts, type ExitCodes } from './command-facts.js';
 import { loadModule } from './releases.js';
-import type { SETTINGS } from '../../src/node/settings.js';
 
 /** The commands, options and exit codes of kvctl in a built checkout, a line each. */
 export async function surfaceOf(checkout: string): Promise<string[]> {

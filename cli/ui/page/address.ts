@@ -12,7 +12,6 @@ export type Params = Partial<
   >
 >;
 
-/** What each view is given. */
 export interface ViewProps {
   readonly cluster: ClusterState;
   readonly params: Params;

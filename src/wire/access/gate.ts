@@ -30,6 +30,7 @@ interface Method<Services> {
   /** As the audit log has it. */
   readonly name: string;
   readonly right: Right;
+  readonly responseStream: boolean;
   readonly handlerOf: (services: Services) => Handler;
 }
 
@@ -56,10 +57,11 @@ export class Gate<Services> {
     handlersOf: (services: Services) => UntypedServiceImplementation,
   ): UntypedServiceImplementation {
     const gated: UntypedServiceImplementation = {};
-    for (const [key, { path, requestStream }] of Object.entries(service)) {
+    for (const [key, { path, requestStream, responseStream }] of Object.entries(service)) {
       const method: Method<Services> = {
         name: path.slice(path.lastIndexOf('.') + 1).replace('/', '.'),
         right: rights[key as keyof Service],
+        responseStream,
         handlerOf: (services) => handlersOf(services)[key] as Handler,
       };
       const isForward = path === CLUSTER_SERVICE.forward.path;
@@ -121,7 +123,7 @@ export class Gate<Services> {
       });
     } else if (request.caller) {
       throw new KvError('UNAVAILABLE', `${nodeId} answers at the address of another member`);
-    } else this.forwarder.forward(call, request, caller);
+    } else this.forwarder.forward(call, request, caller, method.responseStream);
   }
 
   /**
@@ -129,14 +131,16 @@ export class Gate<Services> {
    * itself, so it gains none by naming another caller. The audit log names both.
    */
   #vouchedFor(told: v1.IForwardedCaller, sender: Caller): Caller {
-    if (sender.principal === undefined) return sender;
+    const from = `${told.from?.slice(0, 64)} through ${sender.principal?.name ?? sender.from}`;
+    if (sender.principal === undefined) return { from, principal: undefined };
     const forbidden = this.#guardOf(sender).checkMethod('Cluster.Forward for others', 'node');
     if (forbidden !== undefined) throw forbidden;
-    const { from, role, name, serial, notBeforeMs } = told as v1.ForwardedCaller;
+    const { role, name, serial, notBeforeMs } = told as v1.ForwardedCaller;
     const principal = { role, name, serial, notBeforeMs };
     // The forwarding node may not have read a revocation yet.
     const revoked = this.options.access?.revocations.refusalOf(principal);
-    if (revoked !== undefined) throw new KvError('UNAUTHENTICATED', revoked);
-    return { from: `${from} through ${sender.principal.name}`, principal };
+    if (revoked === undefined) return { from, principal };
+    this.options.access?.audit.record({ audit: 'refused', principal, from, message: revoked });
+    throw new KvError('UNAUTHENTICATED', revoked);
   }
 }

@@ -1,6 +1,6 @@
 import { status as grpcStatus, type ServerWritableStream } from '@grpc/grpc-js';
 import type { Caller } from '../../core/access/caller.js';
-import { ByteAccount, type ByteBudget } from '../../core/byte-budget.js';
+import { ByteAccount, SMALL_BYTES, type ByteBudget } from '../../core/byte-budget.js';
 import { KvError } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { systemClock } from '../../io/ports/clock.js';
@@ -15,6 +15,9 @@ import { toGrpcStatus } from '../messages/status.js';
 import type { NodeSecurity } from '../tls/node-security.js';
 
 const SYSTEM = { clock: systemClock, timers: systemTimers, random: systemRandom };
+
+/** Each call with values may hold a whole frame here, until its caller has read the answer. */
+const MAX_LARGE_CALLS = 64;
 
 export type ForwardCall = ServerWritableStream<Buffer, Buffer>;
 
@@ -34,6 +37,7 @@ export interface ForwarderOptions {
 export class Forwarder {
   /** At most two for a member: with TLS, and without. */
   readonly #connections = new Map<string, Connection>();
+  #largeCalls = 0;
 
   /** `answers` counts what callers have not read yet. */
   constructor(
@@ -42,9 +46,24 @@ export class Forwarder {
   ) {}
 
   /** Throws a KvError if nothing was sent. */
-  forward(call: ForwardCall, request: v1.ForwardRequest, { from, principal }: Caller): void {
+  forward(
+    call: ForwardCall,
+    request: v1.ForwardRequest,
+    { from, principal }: Caller,
+    isStream: boolean,
+  ): void {
     const { node, method } = request;
     const connection = this.#connectionTo(node, principal !== undefined);
+    if (method.startsWith('/quorate.v1.Kv/') || request.request.length > SMALL_BYTES) {
+      if (this.#largeCalls >= MAX_LARGE_CALLS)
+        throw new KvError(
+          'OVERLOADED',
+          `a node forwards at most ${MAX_LARGE_CALLS} requests at once`,
+        );
+      this.#largeCalls++;
+      // grpc-js emits this at the end of every call.
+      call.once('cancelled', () => this.#largeCalls--);
+    }
     const forwarded = { node, method, request: request.request, caller: { from, ...principal } };
     const leftMs = Number(call.getDeadline()) - systemClock.wallMs();
     const unread = new ByteAccount(this.answers, () => http2OfServer(call)?.destroy());
@@ -57,7 +76,7 @@ export class Forwarder {
       path: CLUSTER_SERVICE.forward.path,
       bytes: v1.ForwardRequest.encode(forwarded).finish(),
       outcome: 'unknown',
-      isStream: leftMs === Infinity,
+      isStream: isStream || leftMs === Infinity,
       timeoutMs: Math.min(leftMs, MAX_TIMEOUT_MS),
       traceparent: call.metadata.get('traceparent')[0]?.toString(),
       signal: gone.signal,

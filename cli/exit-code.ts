@@ -1,0 +1,2 @@
+// test/released reads the exit codes of every release at this path.
+export { EXIT, exitCodeOf } from './failure.js';
