@@ -1,7 +1,9 @@
 import { hash32 } from '../../core/records/hash.js';
 import type { Connection } from '../connection.js';
 
-/** A worker that has claimed nothing for so long is busy or gone, and its share goes to others. */
+/** An idle worker leaves a job to a busy one for this time. */
+export const STEAL_AFTER_MS = 50;
+/** A worker that has claimed nothing for this time is busy or gone, and its share goes to others. */
 const ACTIVE_MS = 2_000;
 
 /**

@@ -41,7 +41,7 @@ export class Attempt<T> {
   readonly #lost = guardedController();
   /** When the request was sent that last set the lease. */
   #leasedAtMs: number;
-  /** The same, by the clock that counts sleep. */
+  /** `#leasedAtMs` by the clock that counts sleep. */
   #confirmedAtMs: number;
   #wasRenewed = false;
 

@@ -2,7 +2,7 @@ import { KvError } from '../../core/errors.js';
 import { callGuarded, reasonOf } from '../reason.js';
 import { checkFunction, checkInteger } from '../requests/request-options.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
-import { DueJobs, SWEEP_MS } from './due-jobs.js';
+import { DueJobs } from './due-jobs.js';
 import { Attempt, MAX_BACKOFF_MS, type Work } from './job.js';
 import {
   AFTER_LAST_KEY,
@@ -14,6 +14,7 @@ import {
   type QueueKeys,
 } from './job-record.js';
 import { JobSharding } from './job-sharding.js';
+import { SWEEP_MS } from './job-view.js';
 import { isTransient } from '../pattern-context.js';
 import type { Job, JobHandler, QueueWorker, StopOptions, WorkOptions } from './queue-types.js';
 import { Tasks } from '../tasks.js';
@@ -21,8 +22,8 @@ import { checkOptions, KNOWN, reportUnknown } from '../requests/known-options.js
 
 /** The wall clock may be set, so a worker looks at it this often. That sends nothing. */
 const LOOK_MS = 100;
-/** A worker is quick if its handlers, side by side, take at most so long for a job. */
-const QUICK_MS = 8;
+/** A worker is fast if it ends a job at least this often, all its handlers together. */
+const FAST_MS = 8;
 const DAY_MS = 86_400_000;
 /** The time for aborted handlers to end, and for their jobs to be given back. */
 const ABORT_GRACE_MS = 1_000;
@@ -126,8 +127,8 @@ class Worker<T> implements QueueWorker {
     // The next job is claimed while the result of the last one is stored.
     const hasRoom =
       this.#handling.size < this.#concurrency && this.#running.size < 2 * this.#concurrency;
-    const isQuick = this.#handlerMs <= QUICK_MS * this.#concurrency;
-    const next = hasRoom ? await this.#due.next(isQuick, signal) : LOOK_MS;
+    const isFast = this.#handlerMs <= FAST_MS * this.#concurrency;
+    const next = hasRoom ? await this.#due.next(isFast, signal) : LOOK_MS;
     if (typeof next === 'number') return this.#rest(Math.min(next, LOOK_MS));
     const { key, value, version } = next;
     if (value instanceof Unreadable) {
