@@ -22,7 +22,7 @@ import { removeOldChains } from './chain.js';
 import { diskFolder } from './folder.js';
 import { checkLatest, printResult } from './inspect.js';
 import { giveUpOption, withLongRun, type LongRun } from './long-run.js';
-import { Pace } from './pace.js';
+import { BackupPace } from './pace.js';
 
 interface BackupOptions {
   readonly prefix?: string;
@@ -94,7 +94,7 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
     let saved: Saved;
     try {
       const ids = options.fast ? [] : run.kv.cluster().members.map(({ id }) => id);
-      const pace = new Pace(ids.length, run.connection, ended.signal);
+      const pace = new BackupPace(ids.length, run.connection, ended.signal);
       // If the nodes cannot be asked, the backup rests.
       if (!options.fast) followLoad(settings, ids, pace).catch(() => {});
       const source = sourceOf(run, options, settings.timeoutMs, progress, pace);
@@ -113,7 +113,7 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
   });
 }
 
-async function followLoad(settings: Settings, ids: readonly string[], pace: Pace): Promise<void> {
+async function followLoad(settings: Settings, ids: readonly string[], pace: BackupPace): Promise<void> {
   await withMembers(settings, await describeCluster(settings), ids, (_, node) => pace.follow(node));
 }
 
@@ -122,7 +122,7 @@ function sourceOf(
   options: BackupOptions,
   timeoutMs: number,
   progress: Progress,
-  pace: Pace,
+  pace: BackupPace,
 ): Source {
   const { name: cluster, identity } = kv.cluster();
   const prefix = bytesToJson(keyArgument(options.prefix ?? '', options.keyHex === true));

@@ -12,7 +12,7 @@ export interface AskedNode {
 }
 
 /** Makes a backup rest half of the time, unless every node says that it has few other requests. */
-export class Pace {
+export class BackupPace {
   readonly #idle = new Set<AskedNode>();
   #workingSinceMs: number | undefined;
 

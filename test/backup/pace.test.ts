@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { Pace, type AskedNode } from '../../cli/backup/pace.js';
+import { BackupPace, type AskedNode } from '../../cli/backup/pace.js';
 import { connectionOf } from '../../src/client/connect-through.js';
 import { holdSnapshot } from '../../src/client/snapshots/snapshot.js';
 import { NO_BYTES } from '../sim/stage.js';
@@ -21,7 +21,7 @@ test('a backup rests as long as it has worked, unless all nodes are known to be 
     const ended = new AbortController();
     let other = serving('put', 0);
     const nodes = [serving('backup', 100), { status: () => other.status() }];
-    const pace = new Pace(nodes.length, connection, ended.signal);
+    const pace = new BackupPace(nodes.length, connection, ended.signal);
     for (const node of nodes) void pace.follow(node);
     const restBeside = async (node: AskedNode): Promise<number> => {
       other = node;

@@ -4,6 +4,7 @@ import { determinismViolations } from './determinism.js';
 import { layerViolations } from './layers.js';
 import { fileNameViolations, linkViolations } from './pages.js';
 import { listFiles, parseSource, readPages, readSources, type SourceFile } from './source-tree.js';
+import { sharedClassNames } from './class-names.js';
 
 const src = readSources('src');
 const cli = readSources('cli');
@@ -149,6 +150,15 @@ describe('imports', () => {
     ];
     expect(circleViolations(circle)).toEqual(['src/a.ts <-> src/b.ts <-> src/c/c.ts']);
   });
+});
+
+test('no two exported classes share a name', () => {
+  expect(sharedClassNames([...src, ...cli, ...cluster])).toEqual([]);
+  const twins = [
+    parseSource('src/a.ts', 'export class A {} export class B {}'),
+    parseSource('src/b.ts', 'export abstract class A {} class B {}'),
+  ];
+  expect(sharedClassNames(twins)).toEqual(['A: src/a.ts, src/b.ts']);
 });
 
 const files = ['src', 'cli', 'cluster', 'test', 'proto'].flatMap(listFiles);
