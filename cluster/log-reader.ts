@@ -12,7 +12,7 @@ export interface LogLine {
   readonly text: string;
 }
 
-/** At most so much of the end of a log is read. */
+/** At most this much of the end of a log is read. */
 const TAIL_BYTES = 4 * 1024 * 1024;
 const NEWLINE = 0x0a;
 

@@ -113,7 +113,11 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
   });
 }
 
-async function followLoad(settings: Settings, ids: readonly string[], pace: BackupPace): Promise<void> {
+async function followLoad(
+  settings: Settings,
+  ids: readonly string[],
+  pace: BackupPace,
+): Promise<void> {
   await withMembers(settings, await describeCluster(settings), ids, (_, node) => pace.follow(node));
 }
 

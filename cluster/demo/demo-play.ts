@@ -24,7 +24,7 @@ const LINE_EVERY_MS = 500;
 export interface DemoNode {
   readonly id: string;
   readonly client: UnaryClient;
-  /** The same with a short timeout, for requests that are repeated until they succeed. */
+  /** A client with a short timeout, for requests that are repeated until they succeed. */
   readonly impatient: UnaryClient;
 }
 

@@ -1,7 +1,7 @@
 /** Work on so few bytes is bounded by its count, and never waits for a budget. */
 export const SMALL_BYTES = 1024;
 
-/** A budget that has granted nothing for so many checks in a row is stalled. */
+/** A budget that has granted nothing for this many checks in a row is stalled. */
 const STALLED_CHECKS = 2;
 const CHECK_MS = 1_000;
 

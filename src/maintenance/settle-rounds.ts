@@ -8,7 +8,7 @@ import type { SystemPorts } from '../io/ports/system-ports.js';
 const EVERY_MS = 1_000;
 /** Maximum number of rounds in one check. They run at the same time. */
 const MOST_AT_ONCE = 64;
-/** The same for open records. A coordinator that dies under load leaves hundreds. */
+/** Maximum number of open records in one check. A coordinator that dies under load leaves hundreds. */
 const MOST_OPEN = 512;
 const TIMEOUT_MS = 2_000;
 /**

@@ -4,7 +4,7 @@ import type { Change } from '../watch/change.js';
 import type { LeaseKv, LeaseRecord } from './lease-record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 
-/** A feed that has been silent for so long may be behind. */
+/** A feed that has been silent for this long may be behind. */
 const SILENT_MS = 5_000;
 
 /**

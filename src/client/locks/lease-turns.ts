@@ -3,7 +3,7 @@ import type { Turn } from '../../core/watch/lock-ticket.js';
 /** Those that wait for a lease learn of its release within this time, also without a queue. */
 export const LOOK_MS = 200;
 /**
- * A connection that has met no rival takes the lease again for so long without asking the queue.
+ * A connection that has met no rival takes the lease again for this long without asking the queue.
  */
 const ALONE_MS = 20;
 
@@ -11,7 +11,7 @@ const ALONE_MS = 20;
 export interface Taking {
   /** When the request was sent that took it. */
   readonly sentAtMs: number;
-  /** The same, by the clock that counts sleep. */
+  /** That moment by the clock that counts sleep. */
   readonly confirmedAtMs: number;
   /** What the queue said, if it gave a turn. */
   readonly turn: Turn | undefined;

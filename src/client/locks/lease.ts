@@ -34,7 +34,7 @@ export const HOLD_SHARE = 0.9;
 const RETRY_MS = 100;
 const TAKEN_ADVICE =
   'Stop the work that it protects. Its time ran out, or its key was deleted, as by deletePrefix.';
-/** Those that waited behind this holder are taken to be there still for so long. */
+/** For this time after they were seen, the waiters behind this holder count as still waiting. */
 const STILL_WAITING_MS = 1_000;
 /**
  * A holder watches its key, to hear at once if that is deleted. Opening a watch costs more than a

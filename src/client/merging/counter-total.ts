@@ -7,7 +7,7 @@ import type { Entry } from '../options.js';
 import type { Connection } from '../connection.js';
 import type { PatternContext } from '../pattern-context.js';
 
-/** A connection never writes again to a share that it has not written for so long. */
+/** A connection never writes again to a share that it has not written for this long. */
 export const ABANDONED_AFTER_MS = 600_000;
 /** Readers wait much longer, to allow for retries and for clocks that differ. */
 const JOINED_AFTER_MS = 3_600_000;

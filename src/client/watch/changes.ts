@@ -10,7 +10,7 @@ import { Delivered } from './delivered.js';
 import type { FeedPage } from './feed.js';
 import { ownKey } from '../keys.js';
 
-/** Repeats are dropped for at least so many keys that changed last, and at most twice as many. */
+/** Repeats are dropped for at least this many keys that changed last, and at most twice as many. */
 const REMEMBERED = 16_384;
 /** A `resolved` is delivered when it is this much later than the last one. */
 const RESOLVED_STEP_MS = 500;

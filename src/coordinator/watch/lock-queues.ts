@@ -10,11 +10,11 @@ import type { ChangeBuffer } from '../../replica/commit/change-buffer.js';
 import type { HeldKey } from '../../replica/commit/held-key.js';
 import type { Context } from '../context.js';
 
-/** A waiter has so long to use its turn. It may have died, so the next one gets a turn then. */
+/** The time that a waiter has to take the lock. It may have died, so the next one is woken then. */
 const TURN_MS = 100;
 /** A waiter that is passed and comes back was only far away. The time then doubles, up to this. */
 const MAX_TURN_MS = 1_600;
-/** An empty queue is kept for so long, because it knows the state of the lock. */
+/** An empty queue is kept for this long, because it knows the state of the lock. */
 const KEEP_MS = 1_000;
 const MAX_QUEUES = 20_000;
 

@@ -16,7 +16,7 @@ const PAGE_BYTES = 2 * 1024 * 1024;
 /** Keys that a page reads at once: before it knows how large their records are, and at most. */
 const FIRST_READS = 32;
 const MOST_READS = 512;
-/** A call stops waiting so long before its deadline, to have time for its page. */
+/** A call stops waiting this long before its deadline, to have time for its page. */
 export const PAGE_MS = 1_000;
 
 /** One call, and the page that is being made for it. */

@@ -7,7 +7,7 @@ import type { Timers } from '../../io/ports/timers.js';
 import { changedKeys, isFor, type Watched } from './changed-keys.js';
 import { SharedReads } from './key-reads.js';
 
-/** A node begins at most so many pages a millisecond. More watchers get fewer, larger pages. */
+/** A node begins at most this many pages a millisecond. More watchers get fewer, larger pages. */
 const PAGES_PER_MS = 10;
 /** A lower rate saves CPU. It is used as long as the pause stays below `MAX_SLOW_PAUSE_MS`. */
 const SLOW_PAGES_PER_MS = 2;

@@ -9,7 +9,7 @@ import { Comparisons } from './comparisons.js';
 const LENGTH_AT = 1;
 const ENTRY_VERSION_AT = 3;
 const KEY_AT = ENTRY_VERSION_AT + VERSION_BYTES;
-/** The ring remembers at most one entry for so many of its bytes. */
+/** The ring remembers at most one entry for this many of its bytes. */
 const BYTES_PER_SLOT = 56;
 
 /**

@@ -9,7 +9,7 @@ import { leaveToCollector } from './native-garbage.js';
 
 /** How many bytes a cursor reads ahead at once, however many entries are asked for. */
 const CURSOR_READ_BYTES = 256 * 1024;
-/** The binding reserves so much for each entry that is asked for, whether it exists or not. */
+/** The binding reserves this much for each entry that is asked for, whether it exists or not. */
 const SLOT_BYTES = 64;
 /** Most ranges are short. So reads begin with at most this many entries, and then double. */
 const FIRST_ENTRIES = 128;

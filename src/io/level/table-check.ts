@@ -9,7 +9,7 @@ import { checkTable, correctTable } from './level-table.js';
 // large store would start late, so it is checked while it serves. If that check finds damage, or the
 // process dies before it ends, the next start checks first.
 
-/** Checking so much takes about half a second. */
+/** Checking this much takes about half a second. */
 const SMALL_STORE_BYTES = 256 * 1024 * 1024;
 /** This file exists until a check of the open store has found nothing, and after one has. */
 const SUSPECT_NAME = 'check-tables';

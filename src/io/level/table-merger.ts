@@ -2,7 +2,7 @@ import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import { sleep, systemTimers } from '../ports/timers.js';
 import { tablesIn, type Table } from './level-parts.js';
 
-/** LevelDB merges a table down after so many reads in vain: one for each 16 KiB, and at least 100. */
+/** LevelDB merges a table down after this many reads in vain: one for each 16 KiB, and at least 100. */
 const BYTES_FOR_A_MISS = 16_384;
 const LEAST_MISSES = 100;
 const LOOK_MS = 10;
@@ -10,7 +10,7 @@ const LOOK_MS = 10;
 const LOOKS_PER_STEP = 100;
 /**
  * New tables may keep coming on top of a key, and after a failure LevelDB merges nothing. So a key
- * is left after so many steps. They are enough for all levels of a slow disk.
+ * is left after this many steps. They are enough for all levels of a slow disk.
  */
 const STEPS_PER_KEY = 64;
 

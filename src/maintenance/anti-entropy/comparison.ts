@@ -23,7 +23,7 @@ const LOOKS_AT_ONCE = 32;
  * 256 KiB.
  */
 const PARTITIONS_AT_ONCE = 32;
-/** The same while the node serves requests: listing keys reads the disks of both replicas. */
+/** Fewer while the node serves requests: listing keys reads the disks of both replicas. */
 const BUSY_PARTITIONS_AT_ONCE = 1;
 /** Maximum number of segments in one request, so that others need not wait long behind it. */
 const SEGMENTS_AT_ONCE = 128;

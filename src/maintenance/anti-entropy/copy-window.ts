@@ -7,7 +7,7 @@ import { type SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Maximum number of copies in flight with a near peer. */
 const MAX_WINDOW = 256;
-/** The same while the node serves requests. */
+/** The window while the node serves requests. */
 const BUSY_WINDOW = 4;
 /** The pause before a replica is asked again that was overloaded. */
 const OVERLOAD_PAUSE_MS = 20;
@@ -19,7 +19,7 @@ const ANSWER_BYTES = 8;
 export interface CopyCounts {
   /** Taken by the own replica, or it had a newer record by then. */
   pulled: number;
-  /** The same for the peer. */
+  /** Taken by the peer, or it had a newer record by then. */
   pushed: number;
   /**
    * Refused, because the receiver has committed a tombstone GC horizon that the sender has not.

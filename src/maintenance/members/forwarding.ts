@@ -6,7 +6,7 @@ import type { MemberPorts } from './member-ports.js';
 import { bareCopy } from '../bootstrap/rebuild.js';
 
 /**
- * While so much is unanswered, nothing more is sent. Each call counts as `CALL_BYTES` more than its
+ * While this much is unanswered, nothing more is sent. Each call counts as `CALL_BYTES` more than its
  * record. So these copies take at most a quarter of a channel's bytes and calls, and requests get the rest.
  */
 const MAX_BYTES = 16 * 1024 * 1024;

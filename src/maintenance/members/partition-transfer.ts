@@ -13,7 +13,7 @@ import type { ListExchange, Reports } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
 import { AdaptiveTimeout } from './adaptive-timeout.js';
 
-/** While either side serves requests, copying ahead rests so many times as long as it works. */
+/** While either side serves requests, copying ahead rests this many times as long as it works. */
 const REST_SHARE = 6;
 /** How often a source is asked whether it serves requests. */
 const BUSY_CHECK_MS = 1_000;

@@ -29,7 +29,7 @@ const BUSY_PART = 0.05;
 const BUSY_TRIES = 20;
 const ASK_TIMEOUT_MS = 5_000;
 /**
- * The first replica of a partition runs its votes. If it has moved no horizon for so many rounds,
+ * The first replica of a partition runs its votes. If it has moved no horizon for this many rounds,
  * the second one takes over, and so on.
  */
 const TAKEOVER_ROUNDS = 10;

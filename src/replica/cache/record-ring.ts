@@ -7,7 +7,7 @@ export const MAX_RECORD_BYTES = 4_096;
 const LENGTH_BYTES = 2;
 const FIRST_BYTES = 8 * 1024 * 1024;
 
-/** The table of places has a set of four for so many bytes of the ring. */
+/** The table of places has a set of four for this many bytes of the ring. */
 const WAYS = 4;
 const BYTES_A_SET = 256;
 const SET_BYTES = WAYS * Float64Array.BYTES_PER_ELEMENT;

@@ -7,9 +7,9 @@ import type { HeldKey } from './held-key.js';
 import { horizonVersion } from '../../core/records/horizon.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
-/** The buffer is filled for so long after it was last needed, so that a watcher can come back. */
+/** The buffer is filled for this long after it was last needed, so that a watcher can come back. */
 const KEEP_MS = 3_600_000;
-/** A node counts as watched for so long after a call. It is longer than any call waits. */
+/** A node counts as watched for this long after a call. It is longer than any call waits. */
 const WATCHED_MS = 60_000;
 
 export interface ChangeBufferOptions extends Pick<SystemPorts, 'clock' | 'random'> {}

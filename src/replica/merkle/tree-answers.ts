@@ -16,7 +16,7 @@ import { segmentOfEntry } from '../store/layout.js';
 import { indexedRecords, readScattered } from '../store/segment-index.js';
 
 /**
- * For so long after each step of a comparison, other nodes that want to compare are told to wait.
+ * For this long after each step of a comparison, other nodes that want to compare are told to wait.
  */
 const LEASE_MS = 1_000;
 /** The most keys in a reply, and the most bytes of them. A single segment may exceed this. */

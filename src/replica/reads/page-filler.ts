@@ -17,7 +17,7 @@ import { recordRange } from '../store/layout.js';
 const LOOKS_PER_ENTRY = 4;
 const LOOKS_AT_LEAST = 1_024;
 
-/** A page also ends when it has read so many bytes of records, even if it keeps only their heads. */
+/** A page also ends when it has read this many bytes of records, even if it keeps only their heads. */
 const MAX_READ_BYTES = 4 * 1024 * 1024;
 
 const COPIES_BYTES = 32 * 1024;

@@ -11,7 +11,7 @@ const AT_ONCE = 8;
 
 /**
  * A cursor holds a block of each level of the store, and a block is at least one record. So with
- * large records fewer pages are read at once: each counts as so many of the largest.
+ * large records fewer pages are read at once: each counts as this many of the largest.
  */
 const RECORDS_A_CURSOR = 4;
 

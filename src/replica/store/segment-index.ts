@@ -4,7 +4,7 @@ import { recordKey, segmentEntries, segmentOfEntry, userKeyOfEntry } from './lay
 import { lookUp, type Lookup } from './lookup.js';
 
 const ENTRIES_AT_ONCE = 512;
-/** Opening a cursor costs about as much as skipping so many entries. */
+/** Opening a cursor costs about as much as skipping this many entries. */
 const ENTRIES_FOR_A_CURSOR = 64;
 const RUNS_AT_ONCE = 4;
 /**

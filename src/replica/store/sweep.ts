@@ -21,7 +21,7 @@ import { indexedRecords, readPage, readSegments } from './segment-index.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
- * A step reads whole segments, and stops after the one in which it has read so much: a few
+ * A step reads whole segments, and stops after the one in which it has read this much: a few
  * milliseconds of disk time.
  */
 const STEP_RECORDS = 256;
