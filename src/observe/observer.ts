@@ -152,7 +152,7 @@ export class Observer implements Observations {
   }
 }
 
-export const TICK_MS = 100;
+const TICK_MS = 100;
 const BLOCKED_MS = 500;
 
 /** Measures how late a timer fires. `monitorEventLoopDelay` would cost an idle node more. */
