@@ -141,7 +141,7 @@ export async function withMembers<T>(
   }
 }
 
-function memberNamed<M extends Member>(id: string, members: readonly M[]): M {
+export function memberNamed<M extends Member>(id: string, members: readonly M[]): M {
   const member = members.find((each) => each.id === id);
   if (member !== undefined) return member;
   throw usageError(`there is no node "${id}"`, `The cluster has ${idsOf(members).join(', ')}.`);
