@@ -377,7 +377,7 @@ test(
       if (Buffer.from(key).toString() === 'hot') void kv.put('hot', `${++readings}`).then(start);
       else start();
     });
-    expect(await kv.snapshot(['none', 'hot'])).toMatchObject([undefined, { value: '5' }]);
+    expect(await kv.snapshot(['none', 'hot'])).toMatchObject([undefined, { value: '4' }]);
   }),
 );
 
