@@ -11,7 +11,7 @@ import { down, start, removeFiles } from './lifecycle.js';
 import { findTakenPort } from './node-process.js';
 import { viewNodes, isThere } from './node-view.js';
 import { Problem } from './problem.js';
-import { Progress } from './progress.js';
+import { WaitingLine } from './progress.js';
 import { writeState, type ClusterState } from './state/state.js';
 import { existingState, type Workplace } from './state/workplace.js';
 
@@ -112,7 +112,7 @@ async function withNewNodes(
 }
 
 async function carryOut(at: Workplace, change: MemberChange): Promise<ChangeProgress> {
-  const progress = new Progress();
+  const progress = new WaitingLine();
   try {
     const over = await changeClientOf(at).carryOut(change, {
       onBegun: (begun) => at.say(`Changing: ${begun.change}.`),

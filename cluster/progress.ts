@@ -1,5 +1,5 @@
 /** Progress on stderr. On a terminal, one line is redrawn. Otherwise each change prints a line. */
-export class Progress {
+export class WaitingLine {
   #shown = '';
 
   show(line: string): void {

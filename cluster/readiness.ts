@@ -4,7 +4,7 @@ import { LogReader } from './log-reader.js';
 import { isListening, type StartedNode } from './node-process.js';
 import { notServing, unreadyReason, viewNodes, type NodeView } from './node-view.js';
 import { Problem } from './problem.js';
-import { Progress } from './progress.js';
+import { WaitingLine } from './progress.js';
 import type { ClusterState } from './state/state.js';
 import type { Workplace } from './state/workplace.js';
 
@@ -21,7 +21,7 @@ export async function waitUntilReady(
   at: Workplace,
   started: readonly StartedNode[],
 ): Promise<readonly NodeView[]> {
-  const progress = new Progress();
+  const progress = new WaitingLine();
   const giveUpAtMs = performance.now() + READY_WITHIN_MS;
   try {
     for (;;) {
