@@ -15,7 +15,7 @@ import {
 import type { Pace } from './pace.js';
 
 const MIN_WINDOW = 16;
-/** Maximum number of records that are read here at once, because their size is only estimated. */
+/** Sizes are only estimated. So more reads than this start only at a peer, and if the largest record so far would fit. */
 const MAX_READING = 128;
 /** Approximate bounds on the bytes in flight, near and at any distance. One record may be larger. */
 const MAX_BYTES = 2 * 1024 * 1024;
@@ -65,9 +65,9 @@ export interface CopyFlowOptions<T> {
  * Copies records between replicas, many at once.
  *
  * A receiver that is slow, or has just come back, must not be overloaded. So the number of copies
- * in flight follows how it answers (core/load/aimd-window.ts), and grows with the distance. Each record is read just before it
- * is sent, so the newest one is copied. It carries the committed horizon of the replica that it
- * comes from.
+ * in flight follows how it answers (core/load/aimd-window.ts), and grows with the distance. Each
+ * record is read just before it is sent, so the newest one is copied. It carries the committed
+ * horizon of the replica that it comes from.
  */
 export class CopyFlow<T> {
   readonly #window: AimdWindow;
@@ -77,6 +77,7 @@ export class CopyFlow<T> {
   #sendingBytes = 0;
   /** Estimated upper bound on the size of recent records; 0 until one was read. */
   #recordBytes = 0;
+  #largestBytes = 0;
   #isPaused = false;
   #isStopped = false;
 
@@ -134,6 +135,7 @@ export class CopyFlow<T> {
     if (answer.kind === 'found' && answer.record !== undefined) {
       const bytes = answer.record.length;
       this.#recordBytes = Math.max(bytes, this.#recordBytes * FORGETTING);
+      this.#largestBytes = Math.max(bytes, this.#largestBytes);
       this.#sending += 1;
       this.#sendingBytes += bytes;
       copy.send(answer.record, answer.horizon ?? NO_HORIZON, this.options.clock.monotonicMs());
@@ -149,7 +151,7 @@ export class CopyFlow<T> {
     this.#sendingBytes -= copy.record.length;
     const { clock, pace } = this.options;
     const nowMs = clock.monotonicMs();
-    if (!isReplicaFailure(answer)) pace.answered(copy.begunAtMs);
+    if (!isReplicaFailure(answer)) pace.answered(copy.begunAtMs, copy.again.to.roundTripMs);
     const isQueued = nowMs - copy.begunAtMs - 2 * pace.roundTripMs > MAX_QUEUED_MS;
     const isTrouble = isReplicaFailure(answer) && !OF_THE_KEY.has(answer.code);
     if (isQueued || isTrouble) this.#window.cut(copy.begunAtMs, nowMs);
@@ -164,6 +166,8 @@ export class CopyFlow<T> {
 
   #mayBegin(): boolean {
     if (this.#isStopped || this.#isPaused || this.#readingHere >= MAX_READING) return false;
+    if (this.#reading >= Math.max(MAX_READING, MAX_DISTANT_BYTES / this.#largestBytes))
+      return false;
     const { pace, busyWindow } = this.options;
     const widening = this.#recordBytes === 0 ? 1 : pace.widening;
     const window = pace.busy ? Math.min(busyWindow, this.#window.size) : this.#window.size;

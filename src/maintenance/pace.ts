@@ -43,9 +43,10 @@ export class Pace {
     return wideningAt(this.roundTripMs);
   }
 
-  /** The peer has carried out a call that was sent at this time. */
-  answered(sentAtMs: number): void {
-    this.#quickestMs = Math.min(this.#quickestMs ?? Infinity, this.clock.monotonicMs() - sentAtMs);
+  /** The peer has carried out a call that was sent at this time. With `pingMs`, a slow disk does not pass for distance. */
+  answered(sentAtMs: number, pingMs = Infinity): void {
+    const elapsedMs = this.clock.monotonicMs() - sentAtMs;
+    this.#quickestMs = Math.min(this.#quickestMs ?? Infinity, elapsedMs, pingMs);
   }
 
   forgetDistance(): void {

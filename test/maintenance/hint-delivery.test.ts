@@ -305,6 +305,16 @@ describe('the pace', () => {
     expect(target.most).toBeGreaterThan(2_000);
   });
 
+  test('does not take a slow disk of a near target for distance', async () => {
+    const world = await worldOn(memoryStoreOpener());
+    const { target, time, replica } = world;
+    Object.assign(target, { roundTripMs: 1, delayMs: () => 150 });
+    await miss(world, 200);
+    connect(world);
+    await time.until(() => replica.hints.hinted === 0, 20_000);
+    expect(target.most).toBe(16);
+  });
+
   test('stays at the minimum if the target answers more slowly than it can', async () => {
     const world = await worldOn(memoryStoreOpener());
     const { target, time, replica } = world;

@@ -19,6 +19,8 @@ export interface Peer {
   readonly unavailable?: ReplicaFailure | undefined;
   /** Whether a large frame is moving over a slow link, so that answers are late for that reason. */
   readonly isTransferring?: boolean | undefined;
+  /** The round trip of the last ping, which waits for no disk. */
+  readonly roundTripMs?: number | undefined;
   /** Sends the record to the replica. */
   apply(call: ApplyCall, slot: number): void;
   /** Asks for the whole record or for its header. */
@@ -42,6 +44,10 @@ export interface Peer {
 export abstract class ForwardingPeer implements Peer {
   protected abstract readonly inner: Peer;
   abstract readonly nodeId: string;
+
+  get roundTripMs(): number | undefined {
+    return this.inner.roundTripMs;
+  }
 
   get isTransferring(): boolean | undefined {
     return this.inner.isTransferring;

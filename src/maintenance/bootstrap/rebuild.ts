@@ -408,19 +408,21 @@ export class Rebuild {
   ): Promise<ReplicaPage | ReplicaFailure> {
     const { clock, placementVersion } = this.ports;
     const share = (this.#pace.busy ? BUSY_PAGE_SHARE : 1) * this.#pace.widening;
+    const maxBytes = Math.min(PAGE_BYTES * share, MAX_PAGE_BYTES);
     return from.scan(
       {
         gte,
         lt: NO_BYTES,
         reverse: false,
         limit: Math.min(Math.ceil(limit * share), MAX_SCAN_LIMIT),
-        maxBytes: Math.min(PAGE_BYTES * share, MAX_PAGE_BYTES),
+        maxBytes,
         partitions,
         whole: partitions,
         asDigest: false,
         placementVersion: placementVersion(),
       },
-      clock.monotonicMs() + CALL_TIMEOUT_MS,
+      // A far link may be a thin one too, on which a larger page takes longer.
+      clock.monotonicMs() + CALL_TIMEOUT_MS * Math.max(maxBytes / PAGE_BYTES, 1),
     );
   }
 

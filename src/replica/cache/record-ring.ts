@@ -73,7 +73,7 @@ export class RecordRing {
 
   /**
    * The record at `place`, unless it has been overwritten. A view, valid until the next record is
-   * added.
+   * added or replaced.
    */
   get(place: number): Uint8Array | undefined {
     const slab = this.#slab;

@@ -130,6 +130,10 @@ export class IntroducedPeer implements Peer {
     return this.#peer;
   }
 
+  get roundTripMs(): number | undefined {
+    return this.#peer.roundTripMs;
+  }
+
   get isTransferring(): boolean | undefined {
     return this.#peer.isTransferring;
   }
