@@ -622,7 +622,7 @@ describe('what operators ask of a node', () => {
     expect(error.message).toBe(
       'cannot listen on 192.0.2.1:7101: the address does not belong to this machine',
     );
-    expect(error.advice).toContain('0.0.0.0');
+    expect(error.advice).toContain('[::]:PORT');
   });
 
   test('a node that is not there is UNAVAILABLE, and a write to it is in doubt', async () => {
