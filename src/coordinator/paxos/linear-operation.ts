@@ -211,10 +211,10 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
 
   onPromised(): void {
     if (this.#isLate) return this.expire();
-    const { ballot, prepared } = this.#round as Round;
+    const { ballot, prepared, wasHedged } = this.#round as Round;
     const { context, prepares } = this.shared;
     const nowMs = context.clock.monotonicMs();
-    prepares.measured(nowMs - this.#preparedMs, nowMs);
+    if (!wasHedged) prepares.measured(nowMs - this.#preparedMs, nowMs);
     const record = withCoveredIntent(this.#request.key, prepared.record, prepared.records);
     this.#propose(readVersion(ballot, 0), record, horizonVersion(prepared.horizon));
   }

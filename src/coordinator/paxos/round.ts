@@ -96,6 +96,11 @@ export class Round implements PrepareCall, ApplyCall {
     this.#incarnationsVersion = context.incarnations.version;
   }
 
+  /** Whether the present phase has waited for a silent replica. Its time then says nothing of distance. */
+  get wasHedged(): boolean {
+    return this.#overdue !== NO_SLOTS;
+  }
+
   /** Asks the nearest majority, and one more replica for each that does not promise. */
   prepare(): void {
     this.#preparedMs = this.context.clock.monotonicMs();
