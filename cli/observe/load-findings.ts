@@ -88,7 +88,7 @@ function* delays(node: Running, { disk, loop }: LoadStatus, slowSyncMs: number):
     yield {
       trouble: 'loop-blocked',
       sentence: `${id} answered nothing for ${formatDuration(loop.worstMs)} in the last minute.`,
-      advice: `Look for CPU limits, and for large requests: kvctl slow --node ${id}`,
+      advice: `Look for CPU limits or a paused machine, and for large requests: kvctl slow --node ${id}`,
     };
   }
 }

@@ -58,7 +58,7 @@ export interface Updated<V> {
   readonly value: V | undefined;
   /** The version of that value; undefined if the key was absent and still is. */
   readonly version: Version | undefined;
-  /** False if nothing was written: the value stayed the same, and there was no `ttlMs`. */
+  /** False if nothing was written: the value and its expiry stayed the same. */
   readonly changed: boolean;
 }
 

@@ -173,7 +173,7 @@ export class KvError extends Error {
 
   /**
    * For INVALID_ARGUMENT, the argument or option that was refused. Nodes of all releases send it as
-   * the beginning of the message, as {@link invalidArgument} writes it. Only this getter reads that.
+   * the beginning of the message.
    */
   get field(): string | undefined {
     return this.code === 'INVALID_ARGUMENT' ? /^([^\s:]+): /.exec(this.message)?.[1] : undefined;
