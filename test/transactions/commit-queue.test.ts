@@ -88,15 +88,3 @@ test('at five times its capacity a node keeps its rate of commits, and none time
   expect(count() - halfway).toBeGreaterThan((0.9 * perMs * stormMs) / 2);
   expect(count('TIMED_OUT')).toBe(0);
 });
-
-test('a node runs few commits until some have ended in time, and fewer again if they take too long', async () => {
-  const burst = (takesMs: (n: number) => number) =>
-    beginnings(
-      5_000,
-      ...Array.from({ length: 200 }, (_, n): [string, number] => [`${n}`, takesMs(n)]),
-    );
-  const quick = await burst(() => 100);
-  expect([0, 100, 200].map((ms) => quick.filter((at) => at === ms).length)).toEqual([16, 32, 64]);
-  const slow = await burst((n) => (n < 16 ? 100 : 30_000));
-  expect([0, 100, 1_100].map((ms) => slow.filter((at) => at === ms).length)).toEqual([16, 32, 16]);
-});

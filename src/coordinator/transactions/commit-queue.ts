@@ -1,7 +1,6 @@
 import { latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
-import { AimdWindow } from '../../core/load/aimd-window.js';
-import { LONG_SILENCE_MS, COMMIT_WINDOW, FIRST_COMMITS } from '../../core/load/tuning.js';
+import { LONG_SILENCE_MS, COMMIT_WINDOW } from '../../core/load/tuning.js';
 import { KeyWindows, Permit, Window } from '../../core/load/window.js';
 import type { Part } from '../../core/transactions/transaction.js';
 import type { Context } from '../context.js';
@@ -13,15 +12,11 @@ import type { StepwiseRequest } from './stepwise-request.js';
  * in their order, so none waits in a circle. Safety does not depend on this.
  *
  * A commit that has its keys then waits for a permit to run. Each SDK bounds its own
- * commits, but only the node sees those of all. Commits that run together end together, and replicas
- * abort those that take over a second. So a cold or starved node would end none of a full window:
- * the window starts small, grows with each commit that ends in time, and halves otherwise.
+ * commits, but only the node sees those of all.
  */
 export class CommitQueue {
   readonly #keys = new KeyWindows<string>({ calls: 1, bytes: Infinity });
-  readonly #limit = new AimdWindow(FIRST_COMMITS, COMMIT_WINDOW.calls);
-  readonly #size = { ...COMMIT_WINDOW, calls: FIRST_COMMITS };
-  readonly #running = new Window(this.#size);
+  readonly #running = new Window(COMMIT_WINDOW);
 
   constructor(private readonly context: Context) {}
 
@@ -37,7 +32,6 @@ export class CommitQueue {
     const place = new Permit(arrivedMs, request.deadlineMs);
     const release = (): void => {
       const nowMs = clock.monotonicMs();
-      this.#size.calls = this.#limit.size;
       this.#running.leave(place, nowMs);
       permits.forEach((permit, at) => this.#keys.leave(names[at] as string, permit, nowMs));
     };
@@ -52,15 +46,10 @@ export class CommitQueue {
       }
       request.onEnd = () => this.#running.leave(place, clock.monotonicMs());
       // It may be stuck. The next commit of its keys then begins, and can abort it.
-      const beganMs = clock.monotonicMs();
-      cancelHold = timers.after(LONG_SILENCE_MS, () => {
-        this.#limit.cut(beganMs, clock.monotonicMs());
-        release();
-      });
+      cancelHold = timers.after(LONG_SILENCE_MS, release);
       return await commit();
     } finally {
       cancelHold?.();
-      if (place.state === 'running') this.#limit.grow();
       release();
     }
   }
