@@ -49,8 +49,9 @@ export class Pace {
     this.#quickestMs = Math.min(this.#quickestMs ?? Infinity, elapsedMs, pingMs);
   }
 
-  forgetDistance(): void {
-    this.#quickestMs = undefined;
+  /** `pingMs` stands in until the peer answers. */
+  forgetDistance(pingMs?: number): void {
+    this.#quickestMs = pingMs;
   }
 
   /** Work starts after a time without any. */

@@ -81,6 +81,8 @@ test('a watch goes on without a reset while its nodes are replaced', () =>
     })();
     for (const by of ['n4', 'n5']) {
       await stage.sleep(4_000);
+      // Between two calls of the watch, no node has one.
+      expect(await stage.until(() => stage.feeders.length > 0)).toBeLessThan(50);
       const id = stage.feeders[0]?.id ?? '';
       await stage.begin(replacing(id, by), id);
       await kv.put(`during ${by}`, '');

@@ -88,6 +88,8 @@ export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
     /** Those that are only compared, and not copied in pages first. */
     readonly begun: PartitionSet;
     readonly pace: Pace | undefined;
+    /** So many copy at once. They divide the size of a page, so that all fit the queue of writes. */
+    readonly atOnce?: number;
   };
 }
 
@@ -141,23 +143,12 @@ export class Rebuild {
    * disk here, or something newer is.
    */
   async from(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
-    const begun = (this.#begun ??= await this.#partitionsWithData());
-    if (begun === undefined) return { blocked: 'the data folder of this node cannot be read' };
     this.#pace.forgetDistance();
     // Promises must be read before records. A promise that ends in between is followed by a
     // record, which is then read.
     const noPromises = await this.#readPromises(source, partitions);
     if (noPromises !== undefined) return blockedBy(source, noPromises.message);
-    const untouched = without(partitions, begun);
-    let pacedMs = COMPARE_TIMEOUT_MS;
-    if (countPartitions(untouched) > 0) {
-      const beganMs = this.ports.clock.monotonicMs();
-      const failure = await this.#copyPages(source, untouched);
-      if (failure !== undefined) return blockedBy(source, failure.message);
-      for (const partition of partitionsIn(untouched)) addPartition(begun, partition);
-      pacedMs = this.ports.clock.monotonicMs() - beganMs;
-    }
-    const problem = await this.#compare(source, partitions, pacedMs);
+    const problem = await this.#copyRecords(source, partitions);
     if (problem !== undefined) return problem;
     // Horizons must be read after records. Any tombstone that was missing by then lies at or below
     // these horizons.
@@ -168,6 +159,12 @@ export class Rebuild {
       this.#sources[partition] = (this.#sources[partition] ?? 0) + 1;
     }
     return undefined;
+  }
+
+  /** Copies only records, which shortens a later rebuild. Nothing may rely on them. */
+  ahead(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
+    this.#pace.forgetDistance(source.roundTripMs);
+    return this.#copyRecords(source, partitions);
   }
 
   /**
@@ -213,6 +210,19 @@ export class Rebuild {
       if (!(error instanceof KvError)) throw error;
       return { blocked: error.message };
     }
+  }
+
+  async #copyRecords(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
+    const begun = (this.#begun ??= await this.#partitionsWithData());
+    if (begun === undefined) return { blocked: 'the data folder of this node cannot be read' };
+    const untouched = without(partitions, begun);
+    if (countPartitions(untouched) === 0)
+      return this.#compare(source, partitions, COMPARE_TIMEOUT_MS);
+    const beganMs = this.ports.clock.monotonicMs();
+    const failure = await this.#copyPages(source, untouched);
+    if (failure !== undefined) return blockedBy(source, failure.message);
+    for (const partition of partitionsIn(untouched)) addPartition(begun, partition);
+    return this.#compare(source, partitions, this.ports.clock.monotonicMs() - beganMs);
   }
 
   async #readHorizons(source: Peer, partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
@@ -409,13 +419,14 @@ export class Rebuild {
     const { clock, placementVersion } = this.ports;
     const share = (this.#pace.busy ? BUSY_PAGE_SHARE : 1) * this.#pace.widening;
     const maxBytes = Math.min(PAGE_BYTES * share, MAX_PAGE_BYTES);
+    const atOnce = this.ports.part?.atOnce ?? 1;
     return from.scan(
       {
         gte,
         lt: NO_BYTES,
         reverse: false,
-        limit: Math.min(Math.ceil(limit * share), MAX_SCAN_LIMIT),
-        maxBytes,
+        limit: Math.ceil(Math.min(limit * share, MAX_SCAN_LIMIT) / atOnce),
+        maxBytes: Math.ceil(maxBytes / atOnce),
         partitions,
         whole: partitions,
         asDigest: false,

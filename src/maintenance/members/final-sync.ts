@@ -8,7 +8,7 @@ import { isAtOrBelow } from '../../core/records/horizon.js';
 import { compareRecords, versionOf } from '../../core/records/record.js';
 import { encodeVersion } from '../../core/records/version.js';
 import { readFrom, type Peer } from '../../io/messages/peer.js';
-import { untilAborted, type Blocked } from '../loop.js';
+import { forEachAtOnce, untilAborted, type Blocked } from '../loop.js';
 import { exchange } from '../anti-entropy/exchange.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
 import type { ListExchange } from './list-exchange.js';
@@ -48,22 +48,21 @@ export class FinalSync {
     const sources = [...new Set(idsOf(moving.flatMap((at) => layout.formerOf(at))))].sort();
     const reports = await untilAborted(this.lists.collectReports(layout, sources), signal);
     const unread: string[] = [];
-    for (const id of sources) {
+    const readAll = async (id: string): Promise<void> => {
+      signal.throwIfAborted();
       const source = peerOf(id);
       const read = this.#read.get(id) ?? new Set();
       this.#read.set(id, read);
       const open = moving.filter(
         (at) => !read.has(at) && layout.formerOf(at).some((former) => former.id === id),
       );
-      if (source === undefined || open.length === 0) continue;
+      if (source === undefined || open.length === 0) return;
       const able = open.filter((at) => isSource(reports.get(id)?.places[at]));
-      const taken =
-        able.length === 0
-          ? []
-          : await untilAborted(this.#pull(layout, source, able, signal), signal);
+      const taken = able.length === 0 ? [] : await this.#pull(layout, source, able, signal);
       for (const partition of taken) read.add(partition);
       if (taken.length < open.length) unread.push(id);
-    }
+    };
+    await untilAborted(forEachAtOnce(sources, layout.list.replication, readAll), signal);
     const isDone = moving.every((partition) =>
       isSynced({
         layout,
@@ -75,7 +74,7 @@ export class FinalSync {
     );
     return isDone
       ? undefined
-      : { blocked: `it has yet to compare its records with ${unread.join(', ')}` };
+      : { blocked: `it has yet to compare its records with ${unread.sort().join(', ')}` };
   }
 
   /** Returns the partitions in which this replica now has all that the source had. */

@@ -12,7 +12,7 @@ import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messa
 import { problemIn, type MemberPorts } from './member-ports.js';
 
 const TIMEOUT_MS = 2_000;
-/** A node that was declared dead must not slow every step down. */
+/** A node that was declared dead must not slow every step down. It gets this beyond its distance. */
 const ABSENT_MS = 200;
 /** How long the address of a node that waits to be added is remembered. */
 const JOIN_REQUEST_MS = 10_000;
@@ -71,10 +71,14 @@ export class ListExchange {
     return isBehind ? this.sync(peer, reply.version, timeoutMs) : reply;
   }
 
-  /** The reports of the nodes that answer, this one included. Partition states are by `layout`. */
+  /**
+   * The reports of the nodes that answer, this one included. Partition states are by `layout`.
+   * `theirs` is as for {@link sync}.
+   */
   async collectReports(
     layout: Layout,
     ids: readonly string[] = idsOf(layout.nodes),
+    theirs = Infinity,
   ): Promise<Reports> {
     const { replica, peerOf } = this.ports;
     const reports = new Map<string, MemberReport>();
@@ -86,8 +90,8 @@ export class ListExchange {
         if (peer?.raw.connected !== true || !layout.has(id)) return;
         // Before its introduction, a node may not know that its folder is an old copy.
         const wasIntroduced = peer.connected;
-        const timeoutMs = layout.awaits(id) ? TIMEOUT_MS : ABSENT_MS;
-        const reply = await this.sync(peer.raw, Infinity, timeoutMs);
+        const timeoutMs = layout.awaits(id) ? TIMEOUT_MS : ABSENT_MS + 2 * (peer.roundTripMs ?? 0);
+        const reply = await this.sync(peer.raw, theirs, timeoutMs);
         if (isReplicaFailure(reply)) return;
         const isReliable = (wasIntroduced && peer.connected) || reply.report.places.length === 0;
         take(id, reply.report, isReliable && reply.version === layout.list.version);

@@ -1,11 +1,12 @@
 import { partitionSetOf } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
+import { wideningAt } from '../../core/load/distance.js';
 import { isFilled, sourcesOf, type SourceProgress } from '../../core/members/sources.js';
 import type { Layout } from '../../core/members/layout.js';
 import { idsOf } from '../../core/members/member-list.js';
 import { isSource, isUnfilled } from '../../core/members/partition-states.js';
 import type { Peer } from '../../io/messages/peer.js';
-import { untilAborted, type Blocked } from '../loop.js';
+import { forEachAtOnce, untilAborted, type Blocked } from '../loop.js';
 import { Rebuild } from '../bootstrap/rebuild.js';
 import { Pace } from '../pace.js';
 import { sourceAmong } from './forwarding.js';
@@ -120,19 +121,21 @@ export class PartitionTransfer {
         return { blocked: `it needs one of ${replicas.join(', ')} to copy from` };
       bySource.set(source, [...(bySource.get(source) ?? []), partition]);
     }
-    for (const [id, partitions] of bySource) {
+    // Distant sources are read at once, so that they share their round trips.
+    const distanceMs = Math.max(0, ...[...bySource.keys()].map((id) => peerOf(id)?.roundTripMs ?? 0));
+    const atOnce = Math.min(bySource.size, wideningAt(distanceMs));
+    let problem: Blocked | undefined;
+    const copying = forEachAtOnce([...bySource], atOnce, async ([id, partitions]) => {
+      if (problem !== undefined) return;
       const isBusy = this.#watchLoad(layout, id, reports);
       // For an empty partition the source reads all its records, in any pass.
       const rests = isFirstPass || partitions.some((at) => replica.trees.counts(at).records === 0);
-      const pace = rests ? new Pace(clock, timers, isBusy, REST_SHARE) : undefined;
-      const rebuild = this.#rebuild(layout, partitions, true, signal, pace);
-      const problem = await untilAborted(
-        rebuild.from(peerOf(id) as Peer, partitionSetOf(partitions)),
-        signal,
-      );
-      if (problem !== undefined) return problem;
-    }
-    return undefined;
+      const pace = rests ? new Pace(clock, timers, isBusy, REST_SHARE * atOnce) : undefined;
+      const rebuild = this.#rebuild(layout, partitions, true, signal, pace, atOnce);
+      problem = (await rebuild.ahead(peerOf(id) as Peer, partitionSetOf(partitions))) ?? problem;
+    });
+    await untilAborted(copying, signal);
+    return problem;
   }
 
   /** Deletes the records and promises of partitions that the node has given up. */
@@ -176,6 +179,7 @@ export class PartitionTransfer {
     byPages: boolean,
     signal: AbortSignal,
     pace?: Pace,
+    atOnce = 1,
   ): Rebuild {
     signal.throwIfAborted();
     const { replica, clock, timers } = this.ports;
@@ -184,7 +188,7 @@ export class PartitionTransfer {
     const begun = partitions.filter(
       (partition) => !byPages || replica.trees.counts(partition).records > 0,
     );
-    const part = { partitions: partitionSetOf(partitions), begun: partitionSetOf(begun), pace };
+    const part = { partitions: partitionSetOf(partitions), begun: partitionSetOf(begun), pace, atOnce };
     return new Rebuild(
       { self, horizons, sweeper, promises, clock, timers, placementVersion, part },
       signal,

@@ -90,7 +90,8 @@ export class Reconfiguration implements Part {
     this.forwarding.follow(layout);
     this.#logList();
     this.restart();
-    void this.exchange.collectReports(layout);
+    // Asking first whether they have the list would cost a round trip.
+    void this.exchange.collectReports(layout, idsOf(layout.nodes), 0);
   }
 
   #logList(): void {
