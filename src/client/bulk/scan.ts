@@ -11,6 +11,7 @@ import {
   type RecordFields,
 } from '../../core/records/record.js';
 import type { NodePage, NodeScan } from '../../io/messages/link.js';
+import { nextTurn } from '../../io/ports/timers.js';
 import { retryPage, type PageFailure } from '../requests/page-attempts.js';
 import type { Plan } from '../requests/request-options.js';
 import type { Connection } from '../connection.js';
@@ -93,6 +94,8 @@ export async function* scanRecords(
         // A failure is thrown when this page is awaited. Without a handler it would end the process
         // before that.
         next.catch(() => undefined);
+        // The request leaves at the end of this turn, which the caller's work would put off.
+        await nextTurn(connection.timers);
       }
       yield left < 0 ? records.slice(0, left) : records;
     }
