@@ -32,14 +32,15 @@ export function nodeCommand(): KvCommand {
   )
     .argument('[node]', 'id or HOST:PORT (default: the first endpoint)')
     .run(async (settings, name: string | undefined) => {
-      const { endpoint, through, status } = await statusOf(
+      const { endpoint, address, through, status } = await statusOf(
         name ?? (settings.endpoints[0] as string),
         settings,
       );
       const format = settings.output ?? 'table';
       const { peers, faults } = status;
+      const way = [...new Set([address || endpoint, through ?? endpoint])].join(', through ');
       const fields: Field[] = [
-        ['node', `${status.nodeId} at ${endpoint}`],
+        ['node', `${status.nodeId} at ${way}`],
         ['cluster', `${status.clusterName} (${status.clusterId})`],
         ['cluster identity', status.clusterIdentity || 'not known'],
         ['release', status.release],

@@ -180,14 +180,19 @@ export async function reportNodes(
 
 /** The status of a node, given by id or endpoint. Throws if it does not answer. */
 export async function statusOf(name: string, settings: Settings) {
-  if (name.includes(':'))
-    return { endpoint: name, status: await withNode(name, settings, (node) => node.status()) };
+  if (name.includes(':')) {
+    const [status, { members }] = await withNode(name, settings, (node) =>
+      Promise.all([node.status(), node.describe()]),
+    );
+    const address = members.find(({ id }) => id === status.nodeId)?.address;
+    return { endpoint: name, address, status };
+  }
   const cluster = await describeCluster(settings);
   const patient = { ...settings, statusTimeoutMs: settings.timeoutMs };
   const [found] = await withMembers(patient, cluster, [name], (each) => each);
   const { endpoint, address, report, failure, reason, isOutOfReach } = found as NodeReport;
   const through = endpoint === address ? undefined : endpoint.replace(/\/.*/, '');
-  if (report !== undefined) return { endpoint: address, through, status: report };
+  if (report !== undefined) return { endpoint: address, address, through, status: report };
   if (failure instanceof KvError) throw failure;
   const advice = isOutOfReach && { advice: OUT_OF_REACH_ADVICE };
   throw new KvError('UNAVAILABLE', `${name} cannot be reached: ${reason}`, { ...advice });

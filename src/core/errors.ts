@@ -34,7 +34,7 @@ export const ERROR_CODES = {
   UNAVAILABLE: {
     retryable: true,
     advice:
-      'The node cannot serve this now; the message says why. If it cannot be reached, check that it runs and that the endpoints name it.',
+      'The node cannot serve this now; the message says why. If it cannot be reached, check that it runs, and that its address is right.',
   },
   TIMED_OUT: {
     retryable: true,

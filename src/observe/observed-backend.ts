@@ -35,6 +35,7 @@ export class ObservedBackend implements KvBackend {
   ) {}
 
   execute(operation: KvOperation): void {
+    if (operation.options.probe && operation.kind === 'get') return this.backend.execute(operation);
     const { requests, hotKeys } = this.records;
     const timed = requests.timedFromNow();
     const passed = operation.options.traceparent.length === 0 ? operation : this.#traced(operation);

@@ -94,6 +94,7 @@ export function describeLink(name: string, onStage: OnStage): void {
           maxLagMs: 200,
           openMs: 30,
           lockAge: true,
+          probe: true,
         };
         const record = recordOf('k', 'v', 5);
         const answer: Required<Omit<NodeAnswer, 'isUnsent'>> = {

@@ -3,6 +3,9 @@ import { createServer, type AddressInfo } from 'node:net';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import type { ClusterState } from '../../cli/ui/api.js';
 import { KvError } from '../../src/core/errors.js';
+import { connect } from '../../src/index.js';
+import { memoryStoreOpener } from '../../src/io/memory-store.js';
+import { ObservedBackend } from '../../src/observe/observed-backend.js';
 import { Forwarder } from '../../src/wire/server/forwarder.js';
 import { runConsole } from '../browser/browser.js';
 import { kvctl, startStage, type Stage } from '../support/observed-cluster.js';
@@ -87,6 +90,15 @@ describe('a healthy cluster', () => {
     }
   });
 
+  test('behind a balancer, a node is shown at its own address', async () => {
+    using tunnel = await openTunnel(stage.endpoints);
+    for (const [at, words] of ['node status', 'node status n2'].entries()) {
+      expect((await tunnel.kvctl(words)).stdout).toContain(
+        `${IDS[at]} at ${stage.endpoints[at]}, through ${tunnel.endpoint}\n`,
+      );
+    }
+  });
+
   test('that cannot forward is not blamed for what kvctl cannot reach', async () => {
     using forward = vi.spyOn(Forwarder.prototype, 'forward');
     forward.mockImplementation(() => {
@@ -120,6 +132,36 @@ test('through a tunnel, doctor names the node that the cluster has lost', async 
   await expect.poll(() => troubles(tunnel.kvctl), POLL).toEqual(['link-cut n3']);
   await stage.nodes[2].running.stop();
   await expect.poll(() => troubles(tunnel.kvctl), POLL).toEqual(['node-down n3']);
+});
+
+test('through a tunnel, a node that is down is no matter of endpoints, and is seen when it waits', async () => {
+  await using stage = await startStage(SAFE);
+  const [, n2, n3] = stage.nodes;
+  using tunnel = await openTunnel(stage.endpoints);
+  await Promise.all([n2.running.stop(), n3.running.stop()]);
+  const { stderr } = await tunnel.kvctl('node status n3');
+  expect(stderr).toContain('as n1 sees it');
+  expect(stderr).not.toContain('endpoints');
+  n3.disk = memoryStoreOpener();
+  await n3.start(SAFE);
+  const stateOfN3 = async () => /^n3 .*/m.exec((await tunnel.kvctl('cluster status')).stdout)?.[0];
+  await expect.poll(stateOfN3, POLL).toMatch(/ (waiting|refilling) /);
+});
+
+test('the reads by which the SDK tests a silent node are in no list of requests', async () => {
+  await using stage = await startStage(SAFE);
+  await using kv = await connect({ endpoints: stage.endpoints, timeoutMs: 60_000 });
+  using execute = vi.spyOn(ObservedBackend.prototype, 'execute');
+  for (const node of stage.nodes) node.inject({ delayMs: 100 });
+  stage.nodes[0].inject({ dropTo: ['n2', 'n3'] });
+  const hasProbed = () => execute.mock.calls.some(([{ kind }]) => kind === 'get');
+  for (let i = 0; !hasProbed(); i++) await kv.put(`key ${i}`, '');
+  await kv.put('last', '');
+  const rows = await json<{ operation: string }[]>(
+    (words) => kvctl(stage.endpoints, words),
+    'slow --limit 9999',
+  );
+  expect(new Set(rows.map(({ operation }) => operation))).toEqual(new Set(['put']));
 });
 
 test('doctor finds nothing in three regions, even if one direction takes all the time', async () => {

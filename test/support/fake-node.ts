@@ -45,6 +45,7 @@ import { systemTimers } from '../../src/io/ports/timers.js';
 import { startServer } from '../../src/node/server.js';
 import type { NodeRepairs } from '../../src/wire/server/cluster-service.js';
 import type { GrpcServer } from '../../src/wire/server/grpc-server.js';
+import type { PeerLink } from '../../src/wire/links/peer-link.js';
 import type { InjectedFaults } from '../../src/wire/links/link-faults.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { HEALTH_SERVICES } from '../../src/wire/messages/services.js';
@@ -314,6 +315,7 @@ export interface FakeNodeOptions {
   readonly limits?: Limits;
   readonly listen?: string;
   readonly wideChannels?: number;
+  readonly links?: readonly PeerLink[];
   readonly repairs?: NodeRepairs;
 }
 
@@ -370,6 +372,7 @@ export async function startFakeNode(options: FakeNodeOptions = {}): Promise<Fake
     ...(options.faults === undefined ? {} : { faults: options.faults }),
     ...(options.budgets === undefined ? {} : { budgets: options.budgets }),
     wideChannels: options.wideChannels,
+    links: options.links ?? [],
     limits: options.limits ?? DEFAULT_LIMITS,
     clock: systemClock,
     timers: systemTimers,

@@ -46,6 +46,7 @@ const call: fc.Arbitrary<v1.Call.$Properties> = fc.record(
     inTurn: fc.boolean(),
     maxLagMs: number,
     openMs: number,
+    probe: fc.boolean(),
     fresh: fc.boolean(),
   } satisfies EachFieldOf<v1.Call.$Properties>,
   { requiredKeys: [] },

@@ -34,6 +34,7 @@ import {
   type FakeNode,
   type FakeNodeOptions,
 } from '../support/fake-node.js';
+import { freePorts } from '../support/processes.js';
 
 const PING = { from: 'n9', rumours: [] };
 
@@ -119,6 +120,19 @@ test('a node that is stopping asks no seed, and starts no timer for it', async (
   const answer = await askSeed(options, systemClock.monotonicMs() + 5_000, AbortSignal.abort());
   expect(after).not.toHaveBeenCalled();
   expect(answer).toMatchObject({ kind: 'unreachable' });
+});
+
+test('a member that was down is dialled as soon as it greets, and not after the pause', async () => {
+  const listen = `127.0.0.1:${(await freePorts(1))[0]}`;
+  const never: Timers = { ...systemTimers, after: () => () => {} };
+  const back = link(listen, { timers: never });
+  await until(() => back.state.reason.includes('refused'));
+  await node({ listen });
+  // Every fake node is n1, so the link stands for one to the n2 that greets.
+  const own = await node({ links: [Object.assign(back, { nodeId: 'n2' })] });
+  link(own.endpoint);
+  await until(() => back.connected);
+  expect(back.state.kind).toBe('connected');
 });
 
 describe('a replica over the wire', () => {

@@ -117,6 +117,7 @@ export function planRequest(
     add: 0,
     maxLagMs: 0,
     openMs: 0,
+    probe: false,
     version: version === undefined ? undefined : checkVersion('version', version),
     ttlMs,
     expiresAtMs,

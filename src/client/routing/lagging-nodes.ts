@@ -17,7 +17,7 @@ import {
 import type { ClusterMap } from './cluster-map.js';
 import type { NodeState } from './node-state.js';
 
-const PROBE_OPTIONS = { ...PLAIN, level: 'QUORUM' } as const;
+const PROBE_OPTIONS = { ...PLAIN, level: 'QUORUM', probe: true } as const;
 
 /** Resolves with whether the node has answered it. */
 type Probe = (node: NodeState) => Promise<boolean>;

@@ -127,6 +127,8 @@ const RARE_DEFAULTS = {
   maxLagMs: 0,
   /** For a put at LINEARIZABLE: how much older its writer's oldest open request for the key is. */
   openMs: 0,
+  /** For a get by which the SDK tests a node. No metric or list of requests has it. */
+  probe: false,
 };
 
 export type RareOptions = Readonly<typeof RARE_DEFAULTS>;

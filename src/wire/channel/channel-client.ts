@@ -109,6 +109,10 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     return this.#life.step;
   }
 
+  hurry(): void {
+    this.#life.hurry();
+  }
+
   get inFlight(): number {
     return this.#calls.size;
   }

@@ -68,6 +68,8 @@ export class LinkLife {
   /** Also those that only finish their calls, because the node takes no new ones on them. */
   readonly #all = new Set<NodeConnection>();
   #isStopped = false;
+  /** Whether the last attempt did not reach the node, as opposed to being refused or cut off later. */
+  #isDown = false;
   #failures = 0;
   #openedAtMs = 0;
   /** Ends the time of the attempt's step, or the pause before the next attempt. */
@@ -92,6 +94,13 @@ export class LinkLife {
     if (session?.closed === true || session?.destroyed === true) this.#release();
     if (this.#inUse === undefined) this.#dial();
     return this.#inUse;
+  }
+
+  /** The node is known to run again, so the pause after an attempt that did not reach it ends. */
+  hurry(): void {
+    if (!this.#isDown || this.#attempt !== undefined) return;
+    this.#endWait();
+    this.connect();
   }
 
   /** The node has greeted on this connection. Returns whether it is the one to use from now on. */
@@ -168,6 +177,7 @@ export class LinkLife {
       this.#attempt = undefined;
       this.#endWait();
     } else return;
+    this.#isDown = !wasInUse && why.code === 'UNAVAILABLE';
     if (this.#attempt === undefined) this.#pause(why, wasInUse);
     if (this.#inUse === undefined) this.user.onDown(why);
   }

@@ -162,6 +162,11 @@ export class PeerLink implements Peer, AnsweringPeer {
     });
   }
 
+  /** The node has greeted this one. If it was down, it is dialled at once. */
+  hurry(): void {
+    this.#channel.hurry();
+  }
+
   /** Connects to the node's new address. Calls in flight fail as if the channel had broken. */
   moveTo(address: string): void {
     if (address === this.address || this.#closed) return;

@@ -25,10 +25,10 @@ type WireOptions = Exhaustive<CallOptions, Common | keyof RareOptions>;
 
 /** Runs for every call, so it names the options: a loop over the table costs some 60 ns. */
 export function hasRareOptions(
-  options: Exhaustive<RareOptions, 'add' | 'inTurn' | 'lockAge' | 'maxLagMs' | 'openMs'>,
+  options: Exhaustive<RareOptions, 'add' | 'inTurn' | 'lockAge' | 'maxLagMs' | 'openMs' | 'probe'>,
 ): boolean {
-  const { add, inTurn, lockAge, maxLagMs, openMs } = options;
-  return add !== 0 || inTurn || lockAge || maxLagMs !== 0 || openMs !== 0;
+  const { add, inTurn, lockAge, maxLagMs, openMs, probe } = options;
+  return add !== 0 || inTurn || lockAge || maxLagMs !== 0 || openMs !== 0 || probe;
 }
 
 /** Only the rare options of a request. */
@@ -70,5 +70,6 @@ export function optionsFromWire(call: v1.Call, kind: CallKind): CallOptions {
     lockAge: call.lockAge,
     maxLagMs: call.maxLagMs,
     openMs: call.openMs,
+    probe: call.probe,
   };
 }

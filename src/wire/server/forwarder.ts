@@ -24,7 +24,7 @@ export type ForwardCall = ServerWritableStream<Buffer, Buffer>;
 export interface ForwarderOptions {
   readonly nodeId: string;
   /** The links to the other members, as of now. */
-  readonly links?: readonly Pick<PeerLink, 'nodeId' | 'address' | 'state'>[];
+  readonly links?: readonly Pick<PeerLink, 'nodeId' | 'address' | 'state' | 'hurry'>[];
   readonly security?: NodeSecurity | undefined;
 }
 

@@ -36,6 +36,7 @@ import type {
 import { welcomeToWire } from '../messages/codec.js';
 import type { OutgoingAnswer } from '../channel/frame-writer.js';
 import { checkHello } from '../messages/greeting.js';
+import type { ForwarderOptions } from './forwarder.js';
 import { failedAnswer, unknownKind } from './kv-channel.js';
 import type { LinkFaults } from '../links/link-faults.js';
 import { hexToWire, v1 } from '../messages/messages.js';
@@ -51,7 +52,7 @@ const UNLISTED: ReplicaFailure = {
   message: 'the sender is not in the member list of the replica',
 };
 
-export interface PeerChannelOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
+export interface PeerChannelOptions extends Pick<SystemPorts, 'clock' | 'timers'>, Pick<ForwarderOptions, 'links'> {
   readonly guard: Guard;
   /** This node's own replica. */
   readonly replica: Peer;
@@ -85,12 +86,13 @@ export class PeerChannelHost implements ChannelHost {
 
   greet(hello: v1.Hello): v1.Welcome.$Properties | KvError {
     const welcome = this.options.welcome();
-    return (
+    const refusal =
       this.options.guard.checkNodeId('Peer.Channel', hello.nodeId) ??
       checkHello(hello, this.nodeId, welcome) ??
-      this.#checkNode(hello, welcome) ??
-      welcomeToWire(welcome, this.options.release)
-    );
+      this.#checkNode(hello, welcome);
+    if (refusal !== undefined) return refusal;
+    this.options.links?.find(({ nodeId }) => nodeId === hello.nodeId)?.hurry();
+    return welcomeToWire(welcome, this.options.release);
   }
 
   start(call: v1.Call, channel: ServerChannel): CancellableCall | undefined {
