@@ -6,7 +6,7 @@ import { bytesToJson } from '../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
 import { describeCluster, withMembers } from '../output/node-reports.js';
-import { note, writeData, type OutputFormat } from '../output/output.js';
+import { note, printView, writeData, type OutputFormat } from '../output/output.js';
 import { startProgress, type Progress } from '../output/progress.js';
 import {
   countArgument,
@@ -20,7 +20,7 @@ import {
 import { backUp, backUpToPipe, type Saved, type Source } from './back-up.js';
 import { removeOldChains } from './chain.js';
 import { diskFolder } from './folder.js';
-import { checkLatest, printResult } from './inspect.js';
+import { checkLatest } from './inspect.js';
 import { giveUpOption, withLongRun, type LongRun } from './long-run.js';
 import { BackupPace } from './pace.js';
 
@@ -181,15 +181,6 @@ async function printSaved(
       ? `${formatItems(keys, 'key')},`
       : `${formatItems(changed, 'key')} changed, ${formatCount(deleted)} deleted, of ${formatCount(keys)};`;
   const text = `${file}  ${what} ${formatBytes(bytes)} in ${formatDuration(durationMs)}`;
-  await printResult(format, text, {
-    file,
-    kind,
-    at,
-    keys,
-    changed,
-    deleted,
-    bytes,
-    durationMs,
-    removed,
-  });
+  const view = { file, kind, at, keys, changed, deleted, bytes, durationMs, removed };
+  await printView(format, view, `${text}\n`);
 }

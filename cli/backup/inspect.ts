@@ -1,7 +1,7 @@
 import { CommandFailure, EXIT } from '../failure.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
-import { jsonText, printRows, writeData, type OutputFormat } from '../output/output.js';
+import { figure, printRows, printView, type Column, type OutputFormat } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
 import type { BackupFile } from './backup-file.js';
 import {
@@ -15,10 +15,6 @@ import {
 } from './chain.js';
 import type { Folder } from './folder.js';
 import { checkNoneLostAfter } from './gaps.js';
-
-export async function printResult(format: OutputFormat, text: string, view: object): Promise<void> {
-  await writeData(format === 'json' || format === 'jsonl' ? jsonText(format, view) : `${text}\n`);
-}
 
 /** The chain of the last snapshot up to this time. */
 export async function chainAt(folder: Folder, atMs = Infinity): Promise<Chain> {
@@ -36,13 +32,9 @@ export async function chainAt(folder: Folder, atMs = Infinity): Promise<Chain> {
 
 /** Reads a chain as a restore does, and returns the number of its keys. */
 export async function checkChain(chain: Chain): Promise<number> {
-  const progress = startProgress({ verb: 'checked', items: 'keys', total: undefined });
+  using progress = startProgress({ verb: 'checked', items: 'keys' });
   let keys = 0;
-  try {
-    for await (const { length } of readChain(chain)) progress.update((keys += length), keys);
-  } finally {
-    progress.stop();
-  }
+  for await (const { length } of readChain(chain)) progress.update((keys += length));
   return keys;
 }
 
@@ -53,7 +45,7 @@ export async function printCheck(format: OutputFormat, chains: readonly Chain[])
   const files = chains.flat();
   const { at } = (files.at(-1) as BackupFile).header;
   const text = `${formatItems(files.length, 'file')} intact; the snapshot of ${at} has ${formatItems(keys, 'key')}`;
-  await printResult(format, text, { at, keys, files: files.map(({ name }) => name) });
+  await printView(format, { at, keys, files: files.map(({ name }) => name) }, `${text}\n`);
 }
 
 /** Chains that together have every file, oldest first. */
@@ -94,6 +86,14 @@ interface Listed {
   readonly keys?: number;
 }
 
+const COLUMNS: readonly Column<Listed>[] = [
+  { title: 'TIME', cell: ({ at }) => at ?? '-' },
+  { title: 'KIND', cell: ({ kind }) => kind },
+  figure('KEYS', ({ keys }) => (keys === undefined ? '-' : formatCount(keys))),
+  figure('SIZE', ({ bytes }) => formatBytes(bytes)),
+  { title: 'FILE', cell: ({ file }) => file },
+];
+
 /** Lists damaged files too, and then throws for the first one. */
 export async function printList(format: OutputFormat, folder: Folder): Promise<void> {
   const names = await backupNames(folder);
@@ -113,22 +113,7 @@ export async function printList(format: OutputFormat, folder: Folder): Promise<v
     progress.update(rows.length, rows.length);
   }
   progress.stop();
-  await printRows<Listed>(
-    format,
-    [
-      { title: 'TIME', cell: ({ at }) => at ?? '-' },
-      { title: 'KIND', cell: ({ kind }) => kind },
-      {
-        title: 'KEYS',
-        align: 'right',
-        cell: ({ keys }) => (keys === undefined ? '-' : formatCount(keys)),
-      },
-      { title: 'SIZE', align: 'right', cell: ({ bytes }) => formatBytes(bytes) },
-      { title: 'FILE', cell: ({ file }) => file },
-    ],
-    rows,
-    (row) => row,
-  );
+  await printRows(format, COLUMNS, rows);
   if (failure !== undefined) throw failure;
   const newest = names.at(-1);
   if (newest !== undefined) await checkNoneLostAfter(folder, newest, Infinity);

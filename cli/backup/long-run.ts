@@ -2,7 +2,8 @@ import { Option } from 'commander';
 import type { Connection } from '../../src/client/connection.js';
 import type { Kv } from '../../src/index.js';
 import { withKv } from '../connection.js';
-import { CommandFailure, EXIT, usageError } from '../failure.js';
+import { usageError } from '../failure.js';
+import { interrupted, interruption } from '../process/interruption.js';
 import { durationArgument, type Settings } from '../settings.js';
 
 export interface LongRun {
@@ -27,22 +28,9 @@ export async function withLongRun(
   }
   const { connectionOf } = await import('../../src/client/connect-through.js');
   await withKv(settings, async (kv) => {
-    const stopped = new AbortController();
-    const stop = (signal: NodeJS.Signals): void => {
-      stopped.abort(
-        new CommandFailure(
-          EXIT.interrupted,
-          'INTERRUPTED',
-          `${signal}: stopped`,
-          'Run the same command again to finish.',
-        ),
-      );
-    };
-    process.once('SIGINT', stop).once('SIGTERM', stop);
-    try {
-      await use({ kv, connection: connectionOf(kv), signal: stopped.signal });
-    } finally {
-      process.off('SIGINT', stop).off('SIGTERM', stop);
-    }
+    using stopped = interruption('once', (name) =>
+      interrupted(`${name}: stopped`, 'Run the same command again to finish.'),
+    );
+    await use({ kv, connection: connectionOf(kv), signal: stopped.signal });
   });
 }

@@ -2,7 +2,7 @@ import type { Connection } from '../../src/client/connection.js';
 import type { LoadStatus } from '../../src/io/observations.js';
 
 const ASK_EVERY_MS = 1_000;
-/** Requests of one node between two answers. Probes and renewals of leases stay below this. */
+/** Requests of one node between two answers. Renewals of leases stay below this. */
 const FEW_REQUESTS = 20;
 /** Timers cannot rest for less, and a long wait for a node is no work. */
 const REST_MS = { least: 4, most: 1_000 };

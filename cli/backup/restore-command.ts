@@ -3,14 +3,14 @@ import { Command, InvalidArgumentError, Option } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import { usageError } from '../failure.js';
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
-import { note, writeData, type OutputFormat } from '../output/output.js';
+import { note, printView, writeData, type OutputFormat } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
 import { keyArgument, keyHexOption, outputOf, settingsOf } from '../settings.js';
 import type { BackupFile } from './backup-file.js';
 import type { Chain } from './chain.js';
 import { lineText } from './file-format.js';
 import { diskFolder } from './folder.js';
-import { allChains, chainAt, checkChain, printCheck, printList, printResult } from './inspect.js';
+import { allChains, chainAt, checkChain, printCheck, printList } from './inspect.js';
 import { giveUpOption, withLongRun, type LongRun } from './long-run.js';
 import {
   checkRestore,
@@ -162,7 +162,7 @@ async function write(
     .filter(([result, count]) => count > 0 || result === 'written')
     .map(([result, count]) => `${formatCount(count)} ${result}`);
   const text = `${formatItems(keys, 'key')} in ${formatDuration(durationMs)}: ${each.join(', ')}`;
-  await printResult(format, text, { at, keys, ...counts, durationMs });
+  await printView(format, { at, keys, ...counts, durationMs }, `${text}\n`);
 }
 
 /** The error of one write may say that it had no effect, but earlier writes had. */

@@ -78,8 +78,10 @@ Examples:
           const write = (text: string) =>
             output === undefined ? writeData(text) : output.write(text);
           if (options.bom === true) await write('\ufeff');
-          await writeAll(entries, writer, write);
+          const beganMs = performance.now();
+          const keys = await writeAll(entries, writer, write);
           await output?.commit();
+          note(`${formatItems(keys, 'key')} in ${formatDuration(performance.now() - beganMs)}`);
         } catch (error) {
           await output?.abandon();
           throw signal.aborted ? interrupted(`${signal.reason}: stopped`) : error;
@@ -88,30 +90,25 @@ Examples:
     });
 }
 
+/** Returns the number of keys. */
 async function writeAll(
   entries: AsyncIterable<Entry<Uint8Array>>,
   writer: ExportWriter,
   write: (text: string) => Promise<unknown> | undefined,
-): Promise<void> {
-  const beganMs = performance.now();
-  const progress = startProgress({ verb: 'exported', items: 'keys' });
+): Promise<number> {
+  using progress = startProgress({ verb: 'exported', items: 'keys' });
   let keys = 0;
   let piece = '';
-  try {
-    for await (const entry of entries) {
-      piece += writer.entry(entry);
-      keys++;
-      if (piece.length >= PIECE_CHARACTERS) {
-        await write(piece);
-        piece = '';
-        progress.update(keys);
-      }
-    }
-    await write(piece + writer.end());
-  } finally {
-    progress.stop();
+  for await (const entry of entries) {
+    piece += writer.entry(entry);
+    keys++;
+    if (piece.length < PIECE_CHARACTERS) continue;
+    await write(piece);
+    piece = '';
+    progress.update(keys);
   }
-  note(`${formatItems(keys, 'key')} in ${formatDuration(performance.now() - beganMs)}`);
+  await write(piece + writer.end());
+  return keys;
 }
 
 function formatOf(file: string | undefined): RecordFormat {

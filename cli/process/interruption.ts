@@ -1,12 +1,12 @@
 import { CommandFailure, EXIT } from '../failure.js';
 
 /**
- * A signal that SIGINT and SIGTERM abort, with their name as the reason, until it is disposed of.
- * With `once`, a second one ends the process as usual.
+ * A signal that SIGINT and SIGTERM abort, until it is disposed of. By default their name is the
+ * reason. With `once`, a second one ends the process as usual.
  */
-export function interruption(listen: 'on' | 'once' = 'on'): Disposable & { signal: AbortSignal } {
+export function interruption(listen: 'on' | 'once' = 'on', reasonOf: (name: string) => unknown = String): Disposable & { signal: AbortSignal } {
   const controller = new AbortController();
-  const abort = (signal: NodeJS.Signals): void => controller.abort(signal);
+  const abort = (signal: NodeJS.Signals): void => controller.abort(reasonOf(signal));
   process[listen]('SIGINT', abort)[listen]('SIGTERM', abort);
   return {
     signal: controller.signal,
@@ -14,6 +14,6 @@ export function interruption(listen: 'on' | 'once' = 'on'): Disposable & { signa
   };
 }
 
-export function interrupted(message: string): CommandFailure {
-  return new CommandFailure(EXIT.interrupted, 'INTERRUPTED', message);
+export function interrupted(message: string, advice?: string): CommandFailure {
+  return new CommandFailure(EXIT.interrupted, 'INTERRUPTED', message, advice);
 }
