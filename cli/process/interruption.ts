@@ -4,7 +4,10 @@ import { CommandFailure, EXIT } from '../failure.js';
  * A signal that SIGINT and SIGTERM abort, until it is disposed of. By default their name is the
  * reason. With `once`, a second one ends the process as usual.
  */
-export function interruption(listen: 'on' | 'once' = 'on', reasonOf: (name: string) => unknown = String): Disposable & { signal: AbortSignal } {
+export function interruption(
+  listen: 'on' | 'once' = 'on',
+  reasonOf: (name: string) => unknown = String,
+): Disposable & { signal: AbortSignal } {
   const controller = new AbortController();
   const abort = (signal: NodeJS.Signals): void => controller.abort(reasonOf(signal));
   process[listen]('SIGINT', abort)[listen]('SIGTERM', abort);

@@ -7,7 +7,7 @@ import { adding, onChangeStage, removing, type ChangeStage } from './change-stag
 function setApart(stage: ChangeStage, id: string, roundTripMs: number): Disposable {
   const { network, nodes } = stage.world;
   const far = stage.machine(id).parts.host;
-  for (const { host } of nodes.map(({ parts }) => parts).filter(({ host }) => host !== far)) {
+  for (const host of nodes.map(({ parts }) => parts.host).filter((each) => each !== far)) {
     network.delay(far, host, roundTripMs / 2);
     network.delay(host, far, roundTripMs / 2);
   }

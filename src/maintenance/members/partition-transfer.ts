@@ -122,7 +122,10 @@ export class PartitionTransfer {
       bySource.set(source, [...(bySource.get(source) ?? []), partition]);
     }
     // Distant sources are read at once, so that they share their round trips.
-    const distanceMs = Math.max(0, ...[...bySource.keys()].map((id) => peerOf(id)?.roundTripMs ?? 0));
+    const distanceMs = Math.max(
+      0,
+      ...[...bySource.keys()].map((id) => peerOf(id)?.roundTripMs ?? 0),
+    );
     const atOnce = Math.min(bySource.size, wideningAt(distanceMs));
     let problem: Blocked | undefined;
     const copying = forEachAtOnce([...bySource], atOnce, async ([id, partitions]) => {
@@ -188,7 +191,12 @@ export class PartitionTransfer {
     const begun = partitions.filter(
       (partition) => !byPages || replica.trees.counts(partition).records > 0,
     );
-    const part = { partitions: partitionSetOf(partitions), begun: partitionSetOf(begun), pace, atOnce };
+    const part = {
+      partitions: partitionSetOf(partitions),
+      begun: partitionSetOf(begun),
+      pace,
+      atOnce,
+    };
     return new Rebuild(
       { self, horizons, sweeper, promises, clock, timers, placementVersion, part },
       signal,

@@ -52,7 +52,8 @@ const UNLISTED: ReplicaFailure = {
   message: 'the sender is not in the member list of the replica',
 };
 
-export interface PeerChannelOptions extends Pick<SystemPorts, 'clock' | 'timers'>, Pick<ForwarderOptions, 'links'> {
+export interface PeerChannelOptions
+  extends Pick<SystemPorts, 'clock' | 'timers'>, Pick<ForwarderOptions, 'links'> {
   readonly guard: Guard;
   /** This node's own replica. */
   readonly replica: Peer;
