@@ -36,7 +36,7 @@ export function* loadFindings(look: Look): Iterable<Finding> {
         ...shortages(node, load),
         ...memorySetting(node, load),
       );
-    yield* found.map((finding) => ({ ...finding, node: node.id }));
+    yield* found.map(({ trouble, ...rest }) => ({ trouble, node: node.id, ...rest }));
   }
   yield* hotKeys(look);
 }
@@ -103,9 +103,11 @@ function* shortages({ id, report }: Running, { resources: has }: LoadStatus): It
     };
   }
   if (has.maxFiles > 0 && has.openFiles > 0.8 * has.maxFiles) {
+    const fails = has.openFiles >= has.maxFiles;
     yield {
-      trouble: 'files-low',
-      sentence: `${id} has ${has.openFiles} of ${has.maxFiles} files and connections open.`,
+      trouble: fails ? 'no-connections' : 'files-low',
+      ...(fails && { fails }),
+      sentence: `${id}${fails ? ' takes no new connections: it' : ''} has ${has.openFiles} of ${has.maxFiles} files and connections open.`,
       advice: 'Raise LimitNOFILE.',
     };
   }

@@ -3,15 +3,24 @@ import { readdir, statfs } from 'node:fs/promises';
 import { totalmem } from 'node:os';
 import { performance } from 'node:perf_hooks';
 import { getHeapStatistics } from 'node:v8';
+import { isOutOfHandles } from './file-handles.js';
 import type { Resources } from './observations.js';
+
+const readMaxFiles = () => Number(/^Max open files\s+(\d+)/m.exec(procText('limits'))?.[1] ?? 0);
+/** The last limit that could be read: reading it takes a handle. */
+let maxFiles = readMaxFiles();
 
 /** What this process uses, and its limits. Never rejects. Open files are known only on Linux. */
 export async function readResources(
   dataFolder: string,
 ): Promise<Omit<Resources, 'diskReservedBytes' | 'memorySettingBytes' | 'indexCapacity'>> {
-  const [disk, files] = await Promise.all([
+  maxFiles = readMaxFiles() || maxFiles;
+  const [disk, openFiles] = await Promise.all([
     statfs(dataFolder).catch(() => ({ bavail: 0, blocks: 0, bsize: 0 })),
-    readdir('/proc/self/fd').catch(() => []),
+    readdir('/proc/self/fd').then(
+      ({ length }) => length,
+      (error: unknown) => (isOutOfHandles(error) ? maxFiles : 0),
+    ),
   ]);
   const heap = getHeapStatistics();
   const { user, system } = process.cpuUsage();
@@ -22,8 +31,8 @@ export async function readResources(
     heapLimitBytes: heap.heap_size_limit,
     residentBytes: residentBytes(),
     memoryLimitBytes: memoryLimitBytes(),
-    openFiles: files.length,
-    maxFiles: Number(/^Max open files\s+(\d+)/m.exec(procText('limits'))?.[1] ?? 0),
+    openFiles,
+    maxFiles,
     cpuMs: (user + system) / 1_000,
     loopBusyMs: performance.eventLoopUtilization().active,
     startedAtMs: performance.timeOrigin,
