@@ -138,3 +138,44 @@ test('a commit of the longest key leaves a coordinator that is cut off from its 
     await kv.transaction().put(key, 'w').commit();
     expect(stage.wallMs - beganMs).toBeLessThan(600);
   }));
+
+test('a request leaves a frozen node, however slow its last answers were', () =>
+  onStage(3, {}, async (stage) => {
+    const kv = await stage.connect();
+    const { receipt } = await kv.put('key', 'v', { ...LINEARIZABLE, receipt: true });
+    const node = stage.machine(receipt?.coordinator as string);
+    const delayAll = (ms: number) => {
+      for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, ms);
+    };
+    delayAll(450);
+    for (let n = 0; n < 20; n++) await kv.put('key', 'v', LINEARIZABLE);
+    delayAll(0);
+    await stage.sleep(2_000);
+    node.pause();
+    const beganMs = stage.wallMs;
+    await kv.put('key', 'w', LINEARIZABLE);
+    expect(stage.wallMs - beganMs).toBeLessThan(1_500);
+  }));
+
+test('a burst of commits is hedged one by one, until the other node has ended one', () =>
+  onStage(3, {}, async (stage) => {
+    const kv = await stage.connect();
+    const { receipt } = await kv.put('key', 'v', { ...LINEARIZABLE, receipt: true });
+    for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 50);
+    stage.machine(receipt?.coordinator as string).pause();
+    const commits = upTo(100).map((n) => kv.transaction().put(`${n}`, 'v').commit());
+    await stage.sleep(700);
+    expect(kv.cluster().hedgedRequests).toBeGreaterThan(0);
+    expect(kv.cluster().hedgedRequests).toBeLessThan(20);
+    await Promise.all(commits);
+  }));
+
+test('nodes that are far apart begin a whole window of commits at once', () =>
+  onStage(3, {}, async (stage) => {
+    for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 100);
+    await stage.sleep(5_000);
+    const kv = await stage.connect();
+    const beganMs = stage.wallMs;
+    await Promise.all(upTo(256).map((n) => kv.transaction().put(`${n}`, 'v').commit()));
+    expect(stage.wallMs - beganMs).toBeLessThan(1_000);
+  }));

@@ -3,17 +3,20 @@ import type { Context } from '../../src/coordinator/context.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from '../../src/coordinator/in-flight.js';
 import { CommitQueue } from '../../src/coordinator/transactions/commit-queue.js';
 import { StepwiseRequest } from '../../src/coordinator/transactions/stepwise-request.js';
+import { PARTITIONS } from '../../src/core/cluster/placement.js';
 import type { Part } from '../../src/core/transactions/transaction.js';
 import { SUCCEEDED } from '../../src/io/messages/link.js';
 import { sleep } from '../../src/io/ports/timers.js';
 import { getOf } from '../coordinator/fixture.js';
 import { createVirtualTime } from '../support/virtual-time.js';
 
-function createQueue(timeoutMs: number) {
+function createQueue(timeoutMs: number, areSilent = false) {
   const time = createVirtualTime();
   const { clock, timers } = time;
   const inFlight = new InFlight(clock, timers, DEFAULT_IN_FLIGHT);
-  const context = { clock, timers, inFlight, counters: { shed: 0 } } as unknown as Context;
+  const route = { peers: [{ local: true }, ...[0, 1].map(() => ({ isAvoided: () => areSilent }))] };
+  const routes = () => ({ members: [], routes: Array.from({ length: PARTITIONS }, () => route) });
+  const context = { clock, timers, inFlight, routes, counters: { shed: 0 } } as unknown as Context;
   const queue = new CommitQueue(context);
   const offer = (keys: string, commit: () => Promise<unknown>) => {
     const operation = getOf(keys, { deadlineMs: clock.monotonicMs() + timeoutMs });
@@ -87,4 +90,25 @@ test('at five times its capacity a node keeps its rate of commits, and none time
   }
   expect(count() - halfway).toBeGreaterThan((0.9 * perMs * stormMs) / 2);
   expect(count('TIMED_OUT')).toBe(0);
+});
+
+const burst = (takesMs: (n: number) => number) =>
+  beginnings(
+    5_000,
+    ...Array.from({ length: 200 }, (_, n): [string, number] => [`${n}`, takesMs(n)]),
+  );
+
+test('a node runs few commits until some have ended in time, and fewer again if they take too long', async () => {
+  const quick = await burst(() => 100);
+  expect([0, 100, 200].map((ms) => quick.filter((at) => at === ms).length)).toEqual([16, 32, 64]);
+  const slow = await burst((n) => (n < 16 ? 100 : 30_000));
+  expect([0, 100, 1_100].map((ms) => slow.filter((at) => at === ms).length)).toEqual([16, 32, 16]);
+});
+
+test('commits whose replicas are silent make room for others', async () => {
+  const { time, offer } = createQueue(5_000, true);
+  for (let n = 0; n < 100; n++) offer(`${n}`, () => new Promise(() => {}));
+  const last = offer('last', async () => {});
+  await time.advance(300);
+  expect(last.answers).toEqual([SUCCEEDED]);
 });

@@ -1,5 +1,5 @@
 import type { RetryBudget } from '../../core/load/retry-budget.js';
-import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
+import { LONG_SILENCE_MS, MIN_SILENCE_MS } from '../../core/load/tuning.js';
 import type { CallClass } from '../routing/call-class.js';
 import type { ClusterMap } from '../routing/cluster-map.js';
 import type { LaggingNodes } from '../routing/lagging-nodes.js';
@@ -23,6 +23,7 @@ export interface HedgedRequest extends RouteRequest {
 export class Hedging {
   /** How many attempts were sent while another one of their request was unanswered. */
   count = 0;
+  #hedgedCommitAtMs = -Infinity;
 
   constructor(
     private readonly map: ClusterMap,
@@ -37,7 +38,7 @@ export class Hedging {
     sentAtMs: number,
     nowMs: number,
   ): number {
-    const silentAtMs = heardAtMs(node, callClass, sentAtMs) + silenceMs(node, callClass);
+    const silentAtMs = heardAtMs(node, callClass, sentAtMs) + probeAfterMs(node, callClass);
     return Math.max(silentAtMs, nowMs + SWEEP_MS / 2);
   }
 
@@ -67,14 +68,23 @@ export class Hedging {
   ): NodeState | undefined {
     const { callClass } = request;
     if (node.link.isTransferring === true) node.transferredAtMs = nowMs;
-    const silentMs = nowMs - heardAtMs(node, callClass, sentAtMs);
-    if (silentMs < silenceMs(node, callClass)) return undefined;
+    const heardMs = heardAtMs(node, callClass, sentAtMs);
+    if (nowMs - heardMs < probeAfterMs(node, callClass)) return undefined;
     // A second coordinator preempts the rounds of the first, so a moment's delay is no reason for one.
     this.lagging.suspect(node, request.key, isRound(callClass) ? SILENCE_MS.linear : undefined);
     const mayBeLost =
-      silentMs >= LONG_SILENCE_MS && node.answeredProbeAtMs > sentAtMs && !isRound(callClass);
+      nowMs - heardMs >= node.times[callClass].silenceMs(LONG_SILENCE_MS) &&
+      node.answeredProbeAtMs > sentAtMs &&
+      !isRound(callClass);
     const other = node.lagging || mayBeLost ? this.map.route(request, nowMs, node) : undefined;
-    if (other === undefined || !this.budget.withdraw(nowMs)) return undefined;
+    if (other === undefined) return undefined;
+    // Two coordinators of a commit slow each other down. If the first was only slow, a whole burst of
+    // hedges would let none end. So they go one by one, until the other node has ended a commit.
+    if (callClass === 'commit' && other.times.commit.answeredMs <= heardMs) {
+      if (nowMs - this.#hedgedCommitAtMs < MIN_SILENCE_MS) return undefined;
+      this.#hedgedCommitAtMs = nowMs;
+    }
+    if (!this.budget.withdraw(nowMs)) return undefined;
     this.count++;
     return other;
   }
@@ -88,8 +98,9 @@ function heardAtMs(node: NodeState, callClass: CallClass, sentAtMs: number): num
   return Math.max(sentAtMs, node.times[callClass].answeredMs, node.transferredAtMs);
 }
 
-function silenceMs(node: NodeState, callClass: CallClass): number {
-  return node.times[callClass].silenceMs(
-    SILENCE_MS[isRound(callClass) ? callClass : 'plain'] + node.distanceMs,
-  );
+/** Bounded, because four times the usual time of a node that has been slow may exceed a timeout. */
+function probeAfterMs(node: NodeState, callClass: CallClass): number {
+  const leastMs = SILENCE_MS[isRound(callClass) ? callClass : 'plain'];
+  const usualMs = Math.min(node.times[callClass].silenceMs(), LONG_SILENCE_MS);
+  return Math.max(usualMs, leastMs + node.distanceMs);
 }

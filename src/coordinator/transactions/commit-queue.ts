@@ -1,9 +1,18 @@
 import { latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
-import { LONG_SILENCE_MS, COMMIT_WINDOW } from '../../core/load/tuning.js';
+import { AimdWindow } from '../../core/load/aimd-window.js';
+import { wideningAt } from '../../core/load/distance.js';
+import {
+  LONG_SILENCE_MS,
+  COMMIT_WINDOW,
+  FIRST_COMMITS,
+  STUCK_CALL_MS,
+} from '../../core/load/tuning.js';
 import { KeyWindows, Permit, Window } from '../../core/load/window.js';
+import { hash32 } from '../../core/records/hash.js';
 import type { Part } from '../../core/transactions/transaction.js';
 import type { Context } from '../context.js';
+import { routeOf } from '../routes.js';
 import type { StepwiseRequest } from './stepwise-request.js';
 
 /**
@@ -12,11 +21,16 @@ import type { StepwiseRequest } from './stepwise-request.js';
  * in their order, so none waits in a circle. Safety does not depend on this.
  *
  * A commit that has its keys then waits for a permit to run. Each SDK bounds its own
- * commits, but only the node sees those of all.
+ * commits, but only the node sees those of all. Commits that run together end together, and replicas
+ * abort those that take over a second. So a cold or starved node would end none of a full window:
+ * the window starts small, grows with each commit that ends in time, and halves otherwise. A commit
+ * that waits for silent replicas uses no core, so it gives up its place.
  */
 export class CommitQueue {
   readonly #keys = new KeyWindows<string>({ calls: 1, bytes: Infinity });
-  readonly #running = new Window(COMMIT_WINDOW);
+  readonly #limit = new AimdWindow(FIRST_COMMITS, COMMIT_WINDOW.calls);
+  readonly #size = { ...COMMIT_WINDOW, calls: FIRST_COMMITS };
+  readonly #running = new Window(this.#size);
 
   constructor(private readonly context: Context) {}
 
@@ -30,12 +44,19 @@ export class CommitQueue {
     const arrivedMs = clock.monotonicMs();
     const permits = names.map(() => new Permit(arrivedMs, request.deadlineMs));
     const place = new Permit(arrivedMs, request.deadlineMs);
+    let isLate = false;
+    const leave = (): void => {
+      if (place.state === 'running' && !isLate) this.#limit.grow();
+      this.#resize();
+      this.#running.leave(place, clock.monotonicMs());
+    };
     const release = (): void => {
+      leave();
       const nowMs = clock.monotonicMs();
-      this.#running.leave(place, nowMs);
       permits.forEach((permit, at) => this.#keys.leave(names[at] as string, permit, nowMs));
     };
     let cancelHold;
+    this.#resize();
     try {
       for (const [at, permit] of [...permits, place].entries()) {
         if (permit === place) this.#running.enter(permit, clock.monotonicMs());
@@ -44,14 +65,36 @@ export class CommitQueue {
           await new Promise<void>((resolve) => (permit.onDecided = request.onEnd = resolve));
         if (permit.state !== 'running' || !request.isInFlight) throw this.#refusal(request);
       }
-      request.onEnd = () => this.#running.leave(place, clock.monotonicMs());
+      request.onEnd = leave;
+      const beganMs = clock.monotonicMs();
       // It may be stuck. The next commit of its keys then begins, and can abort it.
-      cancelHold = timers.after(LONG_SILENCE_MS, release);
+      const giveUp = (): void => {
+        isLate = true;
+        if (place.state === 'running') this.#limit.cut(beganMs, clock.monotonicMs());
+        release();
+      };
+      cancelHold = timers.after(STUCK_CALL_MS, () => {
+        if (parts.some(({ key }) => this.#lacksMajority(key))) leave();
+        cancelHold = timers.after(LONG_SILENCE_MS - STUCK_CALL_MS, giveUp);
+      });
       return await commit();
     } finally {
       cancelHold?.();
       release();
     }
+  }
+
+  /** Far from a majority, commits spend most of their time waiting, so more of them may run. */
+  #resize(): void {
+    const distances = this.context.routes().members.map(({ distanceMs }) => distanceMs);
+    const majorityMs = distances.sort((a, b) => a - b)[distances.length >> 1] ?? 0;
+    this.#size.calls = Math.min(this.#limit.size * wideningAt(majorityMs), COMMIT_WINDOW.calls);
+  }
+
+  #lacksMajority(key: Uint8Array): boolean {
+    const nowMs = this.context.clock.monotonicMs();
+    const { peers } = routeOf(this.context.routes(), hash32(key));
+    return 2 * peers.filter((peer) => !peer.local && peer.isAvoided(nowMs)).length >= peers.length;
   }
 
   #refusal(request: StepwiseRequest): KvError {

@@ -8,8 +8,10 @@ export const OVERLOAD_SLICES = 4;
 export const GROWTH = 1.1;
 /** Under overload a call may wait for this share of its timeout. The rest is for its work. */
 export const WAITING_SHARE = 0.25;
-/** Commits at once, on a connection and on a node. One core ends that many within a second. */
+/** Commits at once, on a connection and on a node. A warm core ends that many within a second. */
 export const COMMIT_WINDOW = { calls: 256, bytes: Infinity };
+/** A node begins with so many. Before its code is compiled, it takes ten times as long for each. */
+export const FIRST_COMMITS = 16;
 
 /** The weight of an answer in the usual time of a node. One slow answer must not double that. */
 export const USUAL_WEIGHT = 0.1;
