@@ -1,5 +1,5 @@
 import type { Connection } from '../../src/client/connection.js';
-import type { LoadStatus } from '../../src/io/observations.js';
+import type { LoadStatus } from '../../src/wire/messages/reports.js';
 
 const ASK_EVERY_MS = 1_000;
 /** Requests of one node between two answers. Renewals of leases stay below this. */

@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../src/core/errors.js';
-import type { LoggedEvent } from '../../src/io/observations.js';
 import { KEPT_LINES } from '../../src/observe/event-log.js';
+import type { LoggedEvent } from '../../src/wire/messages/reports.js';
 import { printable } from '../output/byte-text.js';
 import { isoTime } from '../output/entry-view.js';
 import { reportNodes } from '../output/node-reports.js';

@@ -1,6 +1,6 @@
 import { memoryForIndex, planMemory } from '../../src/core/memory-plan.js';
-import type { LoadStatus } from '../../src/io/observations.js';
 import { meanMs, sum } from '../../src/observe/histogram.js';
+import type { LoadStatus } from '../../src/wire/messages/reports.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { lagMs, lately, running, type Look, type Running } from './look.js';

@@ -1,9 +1,13 @@
 import { KvError } from '../../src/core/errors.js';
 import type { Welcome } from '../../src/io/messages/link.js';
-import type { Durations, LoadStatus, SlowResponse } from '../../src/io/observations.js';
 import { deltaOf, meanMs } from '../../src/observe/histogram.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
-import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
+import type {
+  Durations,
+  LoadStatus,
+  NodeStatusReport,
+  SlowResponse,
+} from '../../src/wire/messages/reports.js';
 import { reportNodes, withNode, type NodeReport } from '../output/node-reports.js';
 import { note } from '../output/output.js';
 import type { Settings } from '../settings.js';

@@ -1,5 +1,5 @@
 import { InvalidArgumentError } from 'commander';
-import type { LoggedCommit, LoggedRequest } from '../../src/io/observations.js';
+import type { LoggedCommit, LoggedRequest } from '../../src/wire/messages/reports.js';
 import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { formatItems, formatMs } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';

@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { LoadStatus } from '../../src/io/observations.js';
 import { quantileMs, sum } from '../../src/observe/histogram.js';
 import { NO_FAULT } from '../../src/observe/request-log.js';
+import type { LoadStatus } from '../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatMs } from '../output/durations.js';
 import { reportNodes } from '../output/node-reports.js';
 import { figure, printRows, renderTable, writeData, type Column } from '../output/output.js';

@@ -1,6 +1,6 @@
 import { randomBytes } from 'node:crypto';
 import type { TraceApi, TraceContext, TraceSpan } from '../../src/client/options.js';
-import type { Span } from '../../src/io/observations.js';
+import type { Span } from '../../src/wire/messages/reports.js';
 
 const PARENT = Symbol('parent');
 

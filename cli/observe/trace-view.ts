@@ -1,4 +1,4 @@
-import type { Span } from '../../src/io/observations.js';
+import type { Span } from '../../src/wire/messages/reports.js';
 import { formatMs } from '../output/durations.js';
 import { renderTable } from '../output/output.js';
 

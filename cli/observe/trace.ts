@@ -1,4 +1,4 @@
-import type { Span } from '../../src/io/observations.js';
+import type { Span } from '../../src/wire/messages/reports.js';
 import { casCommand } from '../commands/cas.js';
 import { delCommand } from '../commands/del.js';
 import { getCommand } from '../commands/get.js';

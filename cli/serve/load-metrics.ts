@@ -1,5 +1,5 @@
-import type { Durations, LoadStatus } from '../../src/io/observations.js';
 import { BUCKETS_MS, sum } from '../../src/observe/histogram.js';
+import type { Durations, LoadStatus } from '../../src/wire/messages/reports.js';
 import { metric, type Metric, type Sample } from './prometheus-text.js';
 
 /** The metrics of requests, the disk, the event loop and the process. */

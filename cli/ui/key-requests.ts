@@ -4,9 +4,9 @@ import { checkKey, checkValue, DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { isLocal } from '../../src/core/quorums/consistency.js';
 import type { Receipt } from '../../src/core/quorums/receipt.js';
 import { compareVersions, parseVersion } from '../../src/core/records/version.js';
-import type { Span } from '../../src/io/observations.js';
 import { sum } from '../../src/observe/histogram.js';
 import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
+import type { Span } from '../../src/wire/messages/reports.js';
 import type {
   UnaryEntry,
   UnaryWriteOptions,

@@ -18,7 +18,7 @@ interface CodeFacts {
 }
 
 /**
- * Every way in which an operation can fail. `wire/messages/status.ts` has their numbers on the
+ * Every way in which an operation can fail. `proto/quorate.proto` has their numbers on the
  * wire and gRPC statuses.
  */
 export const ERROR_CODES = {

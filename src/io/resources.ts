@@ -4,16 +4,13 @@ import { totalmem } from 'node:os';
 import { performance } from 'node:perf_hooks';
 import { getHeapStatistics } from 'node:v8';
 import { isOutOfHandles } from './file-handles.js';
-import type { Resources } from './observations.js';
 
 const readMaxFiles = () => Number(/^Max open files\s+(\d+)/m.exec(procText('limits'))?.[1] ?? 0);
 /** The last limit that could be read: reading it takes a handle. */
 let maxFiles = readMaxFiles();
 
 /** What this process uses, and its limits. Never rejects. Open files are known only on Linux. */
-export async function readResources(
-  dataFolder: string,
-): Promise<Omit<Resources, 'diskReservedBytes' | 'memorySettingBytes' | 'indexCapacity'>> {
+export async function readResources(dataFolder: string) {
   maxFiles = readMaxFiles() || maxFiles;
   const [disk, openFiles] = await Promise.all([
     statfs(dataFolder).catch(() => ({ bavail: 0, blocks: 0, bsize: 0 })),

@@ -2,12 +2,7 @@ import type { Member } from '../core/cluster/placement.js';
 import type { Log } from '../io/ports/log.js';
 import type { Peer, PeerEvents } from '../io/messages/peer.js';
 import type { NodePorts } from '../maintenance/node-ports.js';
-import {
-  createPeerLink,
-  type PeerLink,
-  type PeerLinkOptions,
-  type PeerLinkState,
-} from '../wire/links/peer-link.js';
+import { PeerLink, type PeerLinkOptions, type PeerLinkState } from '../wire/links/peer-link.js';
 import { askSeed } from '../wire/links/seed.js';
 import type { NodeSecurity } from '../wire/tls/node-security.js';
 
@@ -36,7 +31,7 @@ export function createPeerLinks(
   const links: PeerLink[] = [];
   const seeding = new AbortController();
   const peerTo = (member: Member, events: PeerEvents, clusterIdentity: () => string): PeerLink => {
-    const link: PeerLink = createPeerLink({
+    const link: PeerLink = new PeerLink({
       ...shared,
       clusterIdentity,
       nodeId: member.id,

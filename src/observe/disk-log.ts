@@ -1,5 +1,6 @@
 import type { Log } from '../io/ports/log.js';
-import type { DiskLoad, DiskMeter, LoggedCommit } from '../io/observations.js';
+import type { DiskMeter } from '../io/observations.js';
+import type { DiskLoad, LoggedCommit } from '../wire/messages/reports.js';
 import { Histogram } from './histogram.js';
 import { Slowest } from './recent.js';
 import type { OpenSpan } from './spans.js';

@@ -1,6 +1,6 @@
 import type { Clock } from '../io/ports/clock.js';
 import type { Log, LogFields } from '../io/ports/log.js';
-import type { LoggedEvent } from '../io/observations.js';
+import type { LoggedEvent } from '../wire/messages/reports.js';
 import { Ring } from './recent.js';
 
 export const KEPT_LINES = 1_000;

@@ -1,4 +1,4 @@
-import type { Durations } from '../io/observations.js';
+import type { Durations } from '../wire/messages/reports.js';
 
 /** Upper bounds: 0.25 ms, doubled up to 8.192 s. They never change, so that all nodes add up. */
 export const BUCKETS_MS = Array.from({ length: 16 }, (_, at) => 0.25 * 2 ** at);

@@ -1,5 +1,5 @@
 import { hash32 } from '../core/records/hash.js';
-import type { SlowResponse } from '../io/observations.js';
+import type { SlowResponse } from '../wire/messages/reports.js';
 
 /** A prime: if a client cycles through a few keys, the samples must not all hit the same one. */
 const SAMPLE_EVERY = 61;

@@ -1,14 +1,14 @@
-import type {
-  LoadStatus,
-  LoggedEvent,
-  Observations,
-  SlowResponse,
-  Span,
-  LoopLoad,
-} from '../io/observations.js';
 import type { Peer } from '../io/messages/peer.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import type { CancelTimer } from '../io/ports/timers.js';
+import type {
+  LoadStatus,
+  LoggedEvent,
+  LoopLoad,
+  SlowResponse,
+  Span,
+} from '../wire/messages/reports.js';
+import type { Observations } from '../wire/server/cluster-service.js';
 import { DiskLog } from './disk-log.js';
 import { EventLog } from './event-log.js';
 import { HotKeys } from './hot-keys.js';
@@ -133,7 +133,7 @@ export class Observer implements Observations {
       failed: this.requests.failed.list(),
       commits: this.disk.slowest.list(),
       ...this.hotKeys.report(),
-      clients: clients.sort((a, b) => b.inFlight - a.inFlight).slice(0, LISTED_CLIENTS),
+      clients: clients.toSorted((a, b) => b.inFlight - a.inFlight).slice(0, LISTED_CLIENTS),
     };
   }
 

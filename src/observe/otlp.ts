@@ -1,10 +1,10 @@
 import { messageOf } from '../core/errors.js';
 import { backoffMs } from '../core/load/backoff.js';
 import { httpPost, type PostTarget } from '../io/http-post.js';
-import type { Span } from '../io/observations.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import { sleep } from '../io/ports/timers.js';
 import type { PROTOBUF_ENCODING } from '../wire/messages/otlp-protobuf.js';
+import type { Span } from '../wire/messages/reports.js';
 
 const STOP_WITHIN_MS = 2_000;
 const RETRY = { baseMs: 500, maxMs: 30_000 };

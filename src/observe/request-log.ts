@@ -3,7 +3,7 @@ import type { Receipt } from '../core/quorums/receipt.js';
 import { decodeTraceParent } from '../core/traceparent.js';
 import { operationName, type CallOptions } from '../io/messages/link.js';
 import type { Log } from '../io/ports/log.js';
-import type { LoadStatus, LoggedRequest } from '../io/observations.js';
+import type { LoadStatus, LoggedRequest } from '../wire/messages/reports.js';
 import { Histogram, sum } from './histogram.js';
 import { keptKey } from './hot-keys.js';
 import { Ring, Slowest } from './recent.js';

@@ -1,6 +1,6 @@
 import { decodeTraceParent } from '../core/traceparent.js';
-import type { Span } from '../io/observations.js';
 import type { Random } from '../io/ports/random.js';
+import type { Span } from '../wire/messages/reports.js';
 import { Ring } from './recent.js';
 import type { Stopwatch } from './stopwatch.js';
 

@@ -64,7 +64,7 @@ export class TestNode {
 
   /** Drops all messages to and from these nodes, and no others. */
   cutOffFrom(ids: readonly string[]): void {
-    this.#faults.set({ ...this.#faults.settings, dropTo: ids, dropFrom: ids });
+    this.#faults.settings = { ...this.#faults.settings, dropTo: ids, dropFrom: ids };
   }
 
   /** Breaks its connections at once, without the answers that are due. */

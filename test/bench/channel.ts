@@ -1,6 +1,7 @@
 import { fork } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 import { Client, credentials } from '@grpc/grpc-js';
+import { bufferOf } from '../../src/core/bytes.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { encodeRecord } from '../../src/core/records/record.js';
@@ -9,8 +10,8 @@ import type { ApplyAnswer, ApplyCall, ApplySource } from '../../src/io/messages/
 import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { v1 } from '../../src/wire/messages/messages.js';
-import { createPeerLink, type PeerLink } from '../../src/wire/links/peer-link.js';
-import { asBuffer, asIs, KV_SERVICE } from '../../src/wire/messages/services.js';
+import { PeerLink } from '../../src/wire/links/peer-link.js';
+import { asIs, KV_SERVICE } from '../../src/wire/messages/services.js';
 import { startFakeNode, welcomeOf } from '../support/fake-node.js';
 
 // What a call costs on a channel beside a unary call, in the same run: `node
@@ -83,7 +84,7 @@ async function measure(): Promise<void> {
   });
   await runUnary(unary, 2_000);
   print('unary  ', await cost(unaryCalls, () => runUnary(unary, unaryCalls)));
-  const peer = createPeerLink({
+  const peer = new PeerLink({
     nodeId: 'n1',
     address: endpoint,
     selfId: 'n2',
@@ -153,7 +154,7 @@ function runChannel(peer: PeerLink, total: number): Promise<void> {
 
 function runUnary(client: Client, total: number): Promise<void> {
   const request = { key: Buffer.from('k'), value: new Uint8Array(RECORD_BYTES) };
-  const message = asBuffer(v1.PutRequest.encode(request).finish());
+  const message = bufferOf(v1.PutRequest.encode(request).finish());
   return new Promise((resolve, reject) => {
     let sent = 0;
     let answered = 0;

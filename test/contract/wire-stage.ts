@@ -5,7 +5,7 @@ import { systemClock } from '../../src/io/ports/clock.js';
 import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers, type Timers } from '../../src/io/ports/timers.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
-import { createPeerLink } from '../../src/wire/links/peer-link.js';
+import { PeerLink } from '../../src/wire/links/peer-link.js';
 import { startFakeNode, until, welcomeOf } from '../support/fake-node.js';
 import { CLUSTER_IDENTITY, type OnStage } from './stage.js';
 
@@ -31,7 +31,7 @@ export const overGrpc: OnStage = async (act) => {
       },
       openPeer: (events, bounds) =>
         closedAtEnd(
-          createPeerLink({
+          new PeerLink({
             ...ports,
             ...(bounds === undefined ? {} : { bounds }),
             nodeId: 'n1',

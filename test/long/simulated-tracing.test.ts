@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest';
 import { TraceRecorder } from '../../cli/observe/trace-recorder.js';
-import type { Span } from '../../src/io/observations.js';
 import { ObservedBackend } from '../../src/observe/observed-backend.js';
 import type { Observer } from '../../src/observe/observer.js';
+import type { Span } from '../../src/wire/messages/reports.js';
 import { idleObserver } from '../observe/idle-observer.js';
 import type { Defect } from '../sim/defect.js';
 import type { SimProcess } from '../sim/process.js';

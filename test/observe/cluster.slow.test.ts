@@ -11,12 +11,12 @@ import { findingsOf } from '../../cli/observe/findings.js';
 import { askEach } from '../../cli/observe/look.js';
 import { reportNodes } from '../../cli/output/node-reports.js';
 import { metricsText } from '../../cli/serve/metrics.js';
+import { bufferOf } from '../../src/core/bytes.js';
 import { connect, type Kv } from '../../src/index.js';
-import type { LoadStatus } from '../../src/io/observations.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { v1 } from '../../src/wire/messages/messages.js';
-import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
-import { asBuffer, asIs, KV_SERVICE } from '../../src/wire/messages/services.js';
+import type { LoadStatus, NodeStatusReport } from '../../src/wire/messages/reports.js';
+import { asIs, KV_SERVICE } from '../../src/wire/messages/services.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
 import { eventually } from '../support/processes.js';
 import { days } from '../support/identities.js';
@@ -104,7 +104,7 @@ test('a unary call is traced by its metadata', async () => {
   onTestFinished(() => client.close());
   const metadata = new Metadata();
   metadata.set('traceparent', `00-${'a'.repeat(32)}-${'b'.repeat(16)}-01`);
-  const request = asBuffer(v1.GetRequest.encode({ key: Buffer.from('k') }).finish());
+  const request = bufferOf(v1.GetRequest.encode({ key: Buffer.from('k') }).finish());
   await new Promise((resolve) =>
     client.makeUnaryRequest(KV_SERVICE.get.path, asIs, asIs, request, metadata, resolve),
   );

@@ -11,11 +11,11 @@ import { NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trac
 import { Reader } from 'protobufjs-8';
 import { expect, onTestFinished, test } from 'vitest';
 import { systemClock } from '../../src/io/ports/clock.js';
-import type { Span } from '../../src/io/observations.js';
 import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers, type Timers } from '../../src/io/ports/timers.js';
 import { OtlpExporter } from '../../src/observe/otlp.js';
 import { otlpSettings } from '../../src/node/otlp-settings.js';
+import type { Span } from '../../src/wire/messages/reports.js';
 import { TestCa } from '../support/identities.js';
 import { startCollector } from './collector.js';
 

@@ -3,10 +3,10 @@ import { expect, test } from 'vitest';
 import { traceText } from '../../cli/observe/trace-view.js';
 import { encodeTraceParent, parseTraceParent } from '../../src/core/traceparent.js';
 import { silentLog, type LogFields } from '../../src/io/ports/log.js';
-import type { Span } from '../../src/io/observations.js';
 import { BUCKETS_MS, Histogram } from '../../src/observe/histogram.js';
 import { HotKeys } from '../../src/observe/hot-keys.js';
 import { Slowest } from '../../src/observe/recent.js';
+import type { Span } from '../../src/wire/messages/reports.js';
 import { idleObserver } from './idle-observer.js';
 
 const SPAN: Span = {

@@ -8,9 +8,9 @@ import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { startServer } from '../../src/node/server.js';
 import type { FrameSender } from '../../src/wire/channel/channel-server.js';
+import { PeerLink } from '../../src/wire/links/peer-link.js';
 import type { ClusterFacts } from '../../src/wire/messages/greeting.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
-import { createPeerLink } from '../../src/wire/links/peer-link.js';
 import { idleObserver } from '../observe/idle-observer.js';
 
 const system = { clock: systemClock, timers: systemTimers, random: systemRandom };
@@ -39,7 +39,7 @@ export async function startRelay(
   let incarnations: Incarnations = { incarnation: new Uint8Array(0), known: [] };
   let commitCounter = 0;
   const [link, welcome] = await openLink(target, facts.clusterIdentity);
-  const peer = createPeerLink({
+  const peer = new PeerLink({
     ...system,
     nodeId: welcome.nodeId,
     address: target,

@@ -50,7 +50,7 @@ class StageNode {
   }
 
   inject(faults: Partial<FaultSettings>): void {
-    this.#faults.set({ ...this.#faults.settings, ...faults });
+    this.#faults.settings = { ...this.#faults.settings, ...faults };
   }
 
   #opener(): StoreOpener {

@@ -7,7 +7,7 @@ import { connect, type KvError } from '../../src/index.js';
 import { systemClock } from '../../src/io/ports/clock.js';
 import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
-import { createPeerLink, type PeerLinkState } from '../../src/wire/links/peer-link.js';
+import { PeerLink, type PeerLinkState } from '../../src/wire/links/peer-link.js';
 import { dial } from '../../src/wire/tls/dial.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
 import { eventually } from '../support/processes.js';
@@ -34,7 +34,7 @@ describe.each([
   async function asPeer(identity: string, address = n1): Promise<string> {
     const facts = await askAs(nodes.fileOf('n1'), n1, (client) => client.describe());
     const { kind, reason } = await new Promise<PeerLinkState>((resolve) => {
-      const link = createPeerLink({
+      const link = new PeerLink({
         nodeId: 'n1',
         selfId: 'n2',
         address,

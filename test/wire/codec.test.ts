@@ -30,7 +30,6 @@ import {
   codeToWire,
   fromGrpcStatus,
   toGrpcStatus,
-  WIRE_STATUS,
 } from '../../src/wire/messages/status.js';
 import { text } from '../support/fake-node.js';
 import { written } from './written.js';
@@ -230,7 +229,9 @@ describe('malformed input', () => {
 
 describe('the numbers of error codes', () => {
   test('never change', () => {
-    const numbers = Object.entries(WIRE_STATUS).map(([code, { number }]) => `${code} ${number}`);
+    const numbers = (Object.keys(ERROR_CODES) as ErrorCode[])
+      .sort((a, b) => codeToWire(a) - codeToWire(b))
+      .map((code) => `${code} ${codeToWire(code)}`);
     expect(numbers).toEqual([
       'INVALID_ARGUMENT 1',
       'NO_QUORUM 2',
@@ -257,7 +258,7 @@ describe('the numbers of error codes', () => {
   });
 
   test('are turned back into codes; unknown ones become INTERNAL', () => {
-    for (const code of Object.keys(WIRE_STATUS) as ErrorCode[]) {
+    for (const code of Object.keys(ERROR_CODES) as ErrorCode[]) {
       expect(codeFromWire(codeToWire(code))).toBe(code);
     }
     expect(codeFromWire(0)).toBeUndefined();

@@ -18,11 +18,7 @@ import type {
 import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers, type Timers } from '../../src/io/ports/timers.js';
 import { InjectedFaults } from '../../src/wire/links/link-faults.js';
-import {
-  createPeerLink,
-  type PeerLink,
-  type PeerLinkOptions,
-} from '../../src/wire/links/peer-link.js';
+import { PeerLink, type PeerLinkOptions } from '../../src/wire/links/peer-link.js';
 import { askSeed } from '../../src/wire/links/seed.js';
 import {
   recordOf,
@@ -74,7 +70,7 @@ afterEach(async () => {
 });
 
 function link(address: string, options: Partial<PeerLinkOptions> = {}): PeerLink {
-  const opened = createPeerLink({
+  const opened = new PeerLink({
     nodeId: 'n1',
     address,
     selfId: 'n2',
@@ -450,11 +446,11 @@ describe('what frames tell about their sender', () => {
       faults,
       onIncarnations: (heard) => incarnations.push(heard),
     });
-    faults.set({ ...cut, dropFrom: ['n1'] });
+    faults.settings = { ...cut, dropFrom: ['n1'] };
     remote.replica.incarnations = LATER;
     await peer.ping(PING, systemClock.monotonicMs() + 30);
     expect(incarnations.length).toBe(1);
-    faults.set(cut);
+    faults.settings = cut;
     await peer.ping(PING, systemClock.monotonicMs() + 5_000);
     expect(incarnations[1]).toEqual(LATER);
   });
@@ -533,7 +529,7 @@ describe('injected faults', () => {
   test('calls to a node that is cut off wait for their deadline', async () => {
     const faults = new InjectedFaults();
     const { peer, remote } = await pair({ faults });
-    faults.set({ ...cut, dropTo: ['n1'] });
+    faults.settings = { ...cut, dropTo: ['n1'] };
     const attempt = soon();
     peer.apply(attempt, 0);
     await until(() => attempt.applied.length > 0);
@@ -544,13 +540,13 @@ describe('injected faults', () => {
   test('answers of a node are dropped if everything from it is', async () => {
     const faults = new InjectedFaults();
     const { peer, remote } = await pair({ faults });
-    faults.set({ ...cut, dropFrom: ['n1'] });
+    faults.settings = { ...cut, dropFrom: ['n1'] };
     const attempt = soon();
     peer.apply(attempt, 0);
     await until(() => attempt.applied.length > 0);
     expect(attempt.applied).toMatchObject([[0, { kind: 'failed', code: 'TIMED_OUT' }]]);
     expect(remote.replica.records.size).toBe(1);
-    faults.set(cut);
+    faults.settings = cut;
     const healed = new Attempt(text('k'), recordOf('k', 'v', 6));
     peer.apply(healed, 0);
     await until(() => healed.applied.length > 0);
@@ -560,13 +556,13 @@ describe('injected faults', () => {
   test('the other side drops calls and answers too', async () => {
     const faults = new InjectedFaults();
     const { peer, remote } = await pair({}, { faults });
-    faults.set({ ...cut, dropFrom: ['n2'] });
+    faults.settings = { ...cut, dropFrom: ['n2'] };
     const unheard = soon();
     peer.apply(unheard, 0);
     await until(() => unheard.applied.length > 0);
     expect(unheard.applied).toMatchObject([[0, { kind: 'failed', code: 'TIMED_OUT' }]]);
     expect(remote.replica.applied.length).toBe(0);
-    faults.set({ ...cut, dropTo: ['n2'] });
+    faults.settings = { ...cut, dropTo: ['n2'] };
     const unanswered = soon();
     peer.apply(unanswered, 0);
     await until(() => unanswered.applied.length > 0);
@@ -577,7 +573,7 @@ describe('injected faults', () => {
   test('delays hold calls back', async () => {
     const faults = new InjectedFaults();
     const { peer } = await pair({ faults });
-    faults.set({ ...cut, delayMs: 40 });
+    faults.settings = { ...cut, delayMs: 40 };
     const startedMs = systemClock.monotonicMs();
     await peer.ping(PING, startedMs + 5_000);
     expect(systemClock.monotonicMs() - startedMs).toBeGreaterThanOrEqual(39);

@@ -7,7 +7,7 @@ import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { LinkLife } from '../../src/wire/connection/link-life.js';
-import { createPeerLink, type PeerLinkState } from '../../src/wire/links/peer-link.js';
+import { PeerLink, type PeerLinkState } from '../../src/wire/links/peer-link.js';
 import { startFakeNode, text, until, welcomeOf, type FakeNode } from '../support/fake-node.js';
 import { TcpProxy } from '../support/tcp-proxy.js';
 import { createVirtualTime, type VirtualTime } from '../support/virtual-time.js';
@@ -31,7 +31,7 @@ afterEach(async () => {
 
 async function openPeer() {
   const states: PeerLinkState[] = [];
-  const peer = createPeerLink({
+  const peer = new PeerLink({
     nodeId: 'n1',
     address: proxy.endpoint,
     selfId: 'n2',

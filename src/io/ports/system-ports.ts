@@ -1,7 +1,7 @@
-import type { Clock } from './clock.js';
+import { systemClock, type Clock } from './clock.js';
 import type { Log } from './log.js';
-import type { Random } from './random.js';
-import type { Timers } from './timers.js';
+import { systemRandom, type Random } from './random.js';
+import { systemTimers, type Timers } from './timers.js';
 
 /** The ports that nearly every part needs. The simulation gives each node its own. */
 export interface SystemPorts {
@@ -10,3 +10,6 @@ export interface SystemPorts {
   readonly random: Random;
   readonly log: Log;
 }
+
+/** Those of this machine, without a log. */
+export const systemPorts = { clock: systemClock, timers: systemTimers, random: systemRandom };

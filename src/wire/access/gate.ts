@@ -1,11 +1,12 @@
 import type { EventEmitter } from 'node:events';
 import type { ServiceDefinition, StatusObject, UntypedServiceImplementation } from '@grpc/grpc-js';
 import type { Caller, CallerOf } from '../../core/access/caller.js';
+import { bufferOf } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import type { Clock } from '../../io/ports/clock.js';
 import { v1 } from '../messages/messages.js';
 import { decodeBody } from '../messages/range-codec.js';
-import { asBuffer, CLUSTER_SERVICE } from '../messages/services.js';
+import { CLUSTER_SERVICE } from '../messages/services.js';
 import { toGrpcStatus, toKvError } from '../messages/status.js';
 import type { ForwardCall, Forwarder } from '../server/forwarder.js';
 import { Guard, type AccessControl } from './guard.js';
@@ -114,7 +115,7 @@ export class Gate<Services> {
     if (method === undefined) throw invalidArgument('method', 'is none that can be forwarded');
     const { nodeId } = this.options;
     if (request.node === nodeId) {
-      Object.assign(call, { request: asBuffer(request.request) });
+      Object.assign(call, { request: bufferOf(request.request) });
       const handler = this.#admit(caller, method);
       handler(call, (error, answer) => {
         if (error) return void call.emit('error', error);

@@ -8,7 +8,13 @@ import { LinkLife, type LinkLifeOptions, type LinkUser } from '../connection/lin
 import type { NodeConnection } from '../connection/node-connection.js';
 import { v1 } from '../messages/messages.js';
 import protobuf from '../messages/protobuf.js';
-import { CLUSTER_SERVICE, type HealthService, type RawMethod } from '../messages/services.js';
+import {
+  CLUSTER_SERVICE,
+  type Decoded,
+  type Fields,
+  type HealthService,
+  type Rpc,
+} from '../messages/services.js';
 import { toKvError } from '../messages/status.js';
 import { maxMessageBytes } from './grpc-options.js';
 
@@ -17,12 +23,10 @@ export type HealthAnswer = 'SERVING' | 'NOT_SERVING' | 'UNKNOWN';
 /** The header `grpc-timeout` has at most eight digits. */
 const MAX_SENT_TIMEOUT_MS = 99_999_999;
 
-export interface Encoded {
-  finish(): Uint8Array;
-}
-
-export interface Decoder<T> {
-  decode(bytes: Uint8Array): T;
+/** What a client needs of a method. */
+export interface Method extends Pick<Rpc, 'path'> {
+  readonly request: Pick<Rpc['request'], 'encode'>;
+  readonly response: Pick<Rpc['response'], 'decode'>;
 }
 
 interface Request {
@@ -182,42 +186,41 @@ function asMessage(bytes: Uint8Array): Buffer {
 }
 
 /** `outcome` is assumed for a failure if the node did not report one. */
-export async function call<T>(
+export async function call<M extends Method>(
   caller: Caller,
-  { path }: Pick<RawMethod, 'path'>,
-  request: Encoded,
-  response: Decoder<T>,
+  method: M,
+  fields: Fields<M['request']>,
   outcome: Outcome = 'none',
-): Promise<T> {
+): Promise<Decoded<M['response']>> {
   let answer: Uint8Array | undefined;
   const onMessage = (bytes: Uint8Array) => (answer = bytes);
-  await caller.run({ path, bytes: request.finish(), outcome, isStream: false, onMessage });
-  return decodeAnswer(caller, response, answer, outcome);
+  const bytes = method.request.encode(fields).finish();
+  await caller.run({ path: method.path, bytes, outcome, isStream: false, onMessage });
+  return decodeAnswer(caller, method, answer, outcome) as Decoded<M['response']>;
 }
 
 /** Resolves when the stream has ended. If `onMessage` throws, the stream is cancelled. */
-export function eachMessage<T>(
+export function eachMessage<M extends Method>(
   caller: Caller,
-  { path }: RawMethod,
-  request: Encoded,
-  response: Decoder<T>,
-  onMessage: (message: T) => void,
+  method: M,
+  fields: Fields<M['request']>,
+  onMessage: (message: unknown) => void,
 ): Promise<void> {
   return caller.run({
-    path,
-    bytes: request.finish(),
+    path: method.path,
+    bytes: method.request.encode(fields).finish(),
     outcome: 'unknown',
     isStream: true,
-    onMessage: (bytes) => onMessage(decodeAnswer(caller, response, bytes, 'unknown')),
+    onMessage: (bytes) => onMessage(decodeAnswer(caller, method, bytes, 'unknown')),
   });
 }
 
-function decodeAnswer<T>(
+function decodeAnswer(
   caller: Caller,
-  response: Decoder<T>,
+  { response }: Method,
   bytes: Uint8Array | undefined,
   outcome: Outcome,
-): T {
+): unknown {
   const node = caller.target.endpoint;
   try {
     if (bytes === undefined) throw new Error('The call ended without a message.');
@@ -228,14 +231,14 @@ function decodeAnswer<T>(
   }
 }
 
-const HEALTH_CHECK = { path: '/grpc.health.v1.Health/Check' };
 const HEALTH_ANSWERS: readonly HealthAnswer[] = ['UNKNOWN', 'SERVING', 'NOT_SERVING'];
 
 /** The two messages of the health check have one field each, so they are encoded by hand. */
-export function health(caller: Caller, service: HealthService): Promise<HealthAnswer> {
-  const request = protobuf.Writer.create().uint32(10).string(service);
-  return call(caller, HEALTH_CHECK, request, { decode: decodeHealth });
-}
+export const HEALTH_CHECK = {
+  path: '/grpc.health.v1.Health/Check',
+  request: { encode: (name: HealthService) => protobuf.Writer.create().uint32(10).string(name) },
+  response: { decode: decodeHealth },
+};
 
 function decodeHealth(bytes: Uint8Array): HealthAnswer {
   const reader = protobuf.Reader.create(bytes);

@@ -71,18 +71,13 @@ export interface PeerLinkState {
 /** Stands for any node. No node has this id. */
 export const ANY_NODE = '';
 
-/**
- * Creates a link, which connects at once. Headers and records in answers are views of their frame:
- * copy what is kept for long.
- */
-export function createPeerLink(options: PeerLinkOptions): PeerLink {
-  return new PeerLink(options);
-}
-
 const CONNECTING: PeerLinkState = { kind: 'connecting', reason: 'it is still connecting' };
 const CONNECTED: PeerLinkState = { kind: 'connected', reason: '' };
 
-/** Another node's replica, over a channel that stays open until it is closed. */
+/**
+ * Another node's replica, over a channel that connects at once and stays open until it is closed.
+ * Headers and records in answers are views of their frame: copy what is kept for long.
+ */
 export class PeerLink implements Peer, AnsweringPeer {
   readonly nodeId: string;
   /** The present `host:port`. */

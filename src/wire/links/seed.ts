@@ -1,6 +1,6 @@
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import type { RpcReply } from '../../io/messages/peer-rpcs.js';
-import { ANY_NODE, createPeerLink, type PeerLinkOptions } from './peer-link.js';
+import { ANY_NODE, PeerLink, type PeerLinkOptions } from './peer-link.js';
 
 /**
  * Asks the node at `options.address`, whichever it is, for the members of the cluster. Uses its own
@@ -27,7 +27,7 @@ export function askSeed(
       resolve(answer);
     };
     const giveUp = (): void => settle(unreachable(link.state.reason));
-    const link = createPeerLink({
+    const link = new PeerLink({
       ...options,
       nodeId: ANY_NODE,
       onState({ kind }) {

@@ -15,23 +15,13 @@ import {
 } from '../../core/records/version.js';
 import type { Welcome } from '../../io/messages/link.js';
 import { hexToWire, v1, PROTOCOLS } from './messages.js';
-import { reportedWord } from './plain-message.js';
 
 const WRITER_BYTES = 8;
 
 /** Levels by their number in messages. 0 means that none was given, which is the default level. */
 const LEVEL_OF_NUMBER: readonly Consistency[] = [DEFAULT_CONSISTENCY, ...CONSISTENCY_LEVELS];
 
-const NUMBER_OF_LEVEL: Readonly<Record<Consistency, v1.Consistency>> = {
-  ONE: v1.Consistency.ONE,
-  TWO: v1.Consistency.TWO,
-  THREE: v1.Consistency.THREE,
-  QUORUM: v1.Consistency.QUORUM,
-  ALL: v1.Consistency.ALL,
-  LOCAL_ONE: v1.Consistency.LOCAL_ONE,
-  LOCAL_QUORUM: v1.Consistency.LOCAL_QUORUM,
-  LINEARIZABLE: v1.Consistency.LINEARIZABLE,
-};
+const NUMBER_OF_LEVEL: Readonly<Record<Consistency, v1.Consistency>> = { ...v1.Consistency };
 
 export function consistencyToWire(level: Consistency): v1.Consistency {
   return NUMBER_OF_LEVEL[level];
@@ -85,19 +75,13 @@ export function versionFromWire(version: v1.Version.$Properties, field: string):
 }
 
 export function receiptToWire(receipt: Receipt): v1.Receipt.$Properties {
-  return {
-    coordinator: receipt.coordinator,
-    needed: receipt.needed,
-    answered: receipt.answered,
-    replicas: receipt.replicas.map((replica) => ({
-      node: replica.node,
-      result: replica.result,
-      ...(replica.version === undefined ? {} : { version: versionToWire(replica.version) }),
-      ...(replica.reason === undefined ? {} : { reason: replica.reason }),
-    })),
-    ...(receipt.shadowedBy === undefined ? {} : { shadowedBy: versionToWire(receipt.shadowedBy) }),
-  };
+  const replicas = receipt.replicas.map((one) => ({ ...one, version: versionOrNull(one.version) }));
+  return { ...receipt, replicas, shadowedBy: versionOrNull(receipt.shadowedBy) };
 }
+
+/** Encoders leave out a field that is null. */
+export const versionOrNull = (version?: Version) => (version ? versionToWire(version) : null);
+export const receiptOrNull = (receipt?: Receipt) => (receipt ? receiptToWire(receipt) : null);
 
 /** Throws INVALID_ARGUMENT if the receipt is malformed. */
 export function receiptFromWire(receipt: v1.Receipt.$Properties): Receipt {
@@ -109,10 +93,8 @@ export function receiptFromWire(receipt: v1.Receipt.$Properties): Receipt {
       const field = `receipt.replicas[${index}]`;
       return {
         node: replica.node ?? '',
-        result: reportedWord<ReplicaOutcome['result']>(replica.result),
-        ...(replica.version
-          ? { version: versionFromWire(replica.version, `${field}.version`) }
-          : {}),
+        result: (replica.result ?? '') as ReplicaOutcome['result'],
+        ...(replica.version && { version: versionFromWire(replica.version, `${field}.version`) }),
         ...(replica.reason ? { reason: replica.reason } : {}),
       };
     }),

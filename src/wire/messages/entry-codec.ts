@@ -24,14 +24,8 @@ export function scanEntryToWire(
   return expiresAtMs === undefined ? { key, version } : { key, version, expiresAtMs };
 }
 
-interface ValueFields {
-  value: Uint8Array;
-  version: v1.Version.$Properties;
-  expiresAtMs?: number;
-}
-
 /** The version is the one at which the value last changed. */
-function valueFields(fields: RecordFields): ValueFields {
+function valueFields(fields: RecordFields) {
   const { value, expiresAtMs } = fields;
   const version = versionToWire(fields.changed ?? fields.version);
   return expiresAtMs === undefined ? { value, version } : { value, version, expiresAtMs };

@@ -6,7 +6,7 @@ import { versionOf } from '../../core/records/record.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
 import { readVersion, type Version } from '../../core/records/version.js';
 import type { NodeAnswer } from '../../io/messages/link.js';
-import { receiptToWire, versionFromWire, versionToWire } from './codec.js';
+import { receiptOrNull, versionFromWire, versionToWire } from './codec.js';
 import { entryToWire } from './entry-codec.js';
 import type { KvOperation } from '../server/kv-backend.js';
 import { v1 } from './messages.js';
@@ -38,10 +38,7 @@ export function expectationFromWire(
 /** The answer to a LINEARIZABLE write with the version `id`. */
 export function linearToReply(id: Version, answer: NodeAnswer): v1.PutResponse.$Properties {
   const { result, record, receipt } = answer;
-  const told = {
-    requestId: versionToWire(id),
-    ...(receipt === undefined ? {} : { receipt: receiptToWire(receipt) }),
-  };
+  const told = { requestId: versionToWire(id), receipt: receiptOrNull(receipt) };
   if (result === ANSWERED.never) {
     throw new KvError(
       'REFUSED',

@@ -1,12 +1,9 @@
 import type { Version } from '../../core/records/version.js';
-import { versionFromWire, versionToWire } from './codec.js';
+import { versionOrNull, versionToWire } from './codec.js';
 import type { v1 } from './messages.js';
-import { featuresFromWire } from './rpc-fields.js';
 import type { Features } from '../../core/cluster/features.js';
 import type { MemberChangeReport } from '../../io/messages/member-rpcs.js';
-import type { LoadStatus } from '../../io/observations.js';
-import { plainMessage, reportedWord, type Plain } from './plain-message.js';
-import { NO_BYTES } from '../../core/bytes.js';
+import { plainMessage, type Plain } from './plain-message.js';
 
 // What operators are told. The proto file says what the fields mean.
 
@@ -69,6 +66,27 @@ export type VerifyProgressReport = Plain<v1.VerifyProgress>;
 export type VerifySummaryReport = Plain<v1.VerifySummary>;
 export type DifferenceReport = Plain<v1.Difference, { replicas: readonly ExplainedReplica[] }>;
 export type DiskCheckReport = Plain<v1.DiskCheck>;
+export type RepairEvent = Partial<Plain<v1.RepairEvent>>;
+export type VerifyEvent = Partial<Plain<v1.VerifyEvent, { difference: DifferenceReport }>>;
+
+export type LoadStatus = Plain<v1.LoadStatus>;
+export type Durations = Plain<v1.Durations>;
+export type DiskLoad = Plain<v1.DiskLoad>;
+export type LoopLoad = Plain<v1.LoopLoad>;
+export type Resources = Plain<v1.Resources>;
+export type PeerLoad = Plain<v1.PeerLoad>;
+export type SlowResponse = Plain<v1.SlowResponse>;
+export type LoggedRequest = Plain<v1.LoggedRequest>;
+export type LoggedCommit = Plain<v1.LoggedCommit>;
+export type LoggedEvent = Plain<v1.LoggedEvent>;
+export type Span = Plain<
+  v1.Span,
+  {
+    kind: 'INTERNAL' | 'SERVER' | 'CLIENT';
+    texts: Record<string, string>;
+    numbers: Record<string, number>;
+  }
+>;
 
 /** What every replica of a key holds, and which record wins. */
 export type ExplainReport = Plain<
@@ -102,122 +120,16 @@ export function statusToWire(report: NodeStatusReport): v1.NodeStatus.$Propertie
   return { ...report, hlc: versionToWire(report.hlc), contents: report.contents ?? null };
 }
 
-/** The order of the fields is that of `kvctl node status -o json`. */
 export function statusFromWire(decoded: v1.NodeStatus): NodeStatusReport {
-  const status = plainMessage(decoded) as NodeStatusReport;
-  return {
-    nodeId: status.nodeId,
-    clusterName: status.clusterName,
-    clusterId: status.clusterId,
-    clusterIdentity: status.clusterIdentity,
-    release: status.release,
-    ...(status.upgrade && {
-      upgrade: { ...featuresFromWire(status.upgrade), pending: status.upgrade.pending },
-    }),
-    ...(status.snapshots && { snapshots: status.snapshots }),
-    ...(status.transactions && { transactions: status.transactions }),
-    ...(status.watches && { watches: status.watches }),
-    ...(status.memberChange && { memberChange: status.memberChange }),
-    state: status.state,
-    reason: status.reason,
-    uptimeMs: status.uptimeMs,
-    wallMs: status.wallMs,
-    hlc: versionFromWire(decoded.hlc ?? {}, 'hlc'),
-    offsetMs: status.offsetMs,
-    driftRefusals: status.driftRefusals,
-    commitCounter: status.commitCounter,
-    storeBytes: status.storeBytes,
-    storeReads: status.storeReads,
-    digest: status.digest,
-    inFlight: status.inFlight,
-    memoryBytes: status.memoryBytes,
-    peers: status.peers,
-    faults: status.faults,
-    writes: status.writes,
-    reads: status.reads,
-    repairs: status.repairs,
-    shed: status.shed,
-    writer: status.writer,
-    incarnation: status.incarnation,
-    hints: status.hints,
-    repair: status.repair,
-    members: status.members,
-    setAside: status.setAside,
-    ...(status.load && { load: status.load }),
-    ...(status.access && { access: status.access }),
-    ...(status.identity && { identity: status.identity }),
-    contents: status.contents,
-    ...(status.conditions && { conditions: status.conditions }),
-    ...(decoded.partitionDigests.length > 0 && { partitionDigests: decoded.partitionDigests }),
-  };
-}
-
-export function explainToWire(report: ExplainReport): v1.ExplainResponse.$Properties {
-  return { ...report, replicas: report.replicas.map(replicaToWire) };
-}
-
-export function explainFromWire(response: v1.ExplainResponse): ExplainReport {
-  return {
-    partition: response.partition,
-    winner: response.winner,
-    why: response.why,
-    replicas: response.replicas.map(replicaFromWire),
-  };
+  const { partitionDigests, ...status } = plainMessage(decoded) as NodeStatusReport;
+  return partitionDigests?.length ? { ...status, partitionDigests } : status;
 }
 
 export function localKeyToWire(local: LocalKeyReport): v1.LocalKey.$Properties {
-  const { node, hintsOwed, promised, committed, rounds } = local;
-  return {
-    node,
-    hintsOwed,
-    ...(promised === undefined ? {} : { promised: versionToWire(promised) }),
-    ...(committed === undefined ? {} : { committed: versionToWire(committed) }),
-    rounds,
-  };
+  const { promised, committed } = local;
+  return { ...local, promised: versionOrNull(promised), committed: versionOrNull(committed) };
 }
 
-export function localKeyFromWire(
-  local: v1.LocalKey.$Properties | null | undefined,
-): LocalKeyReport {
-  return {
-    node: local?.node ?? '',
-    hintsOwed: local?.hintsOwed ?? [],
-    ...(local?.promised ? { promised: versionFromWire(local.promised, 'local.promised') } : {}),
-    ...(local?.committed ? { committed: versionFromWire(local.committed, 'local.committed') } : {}),
-    rounds: plainMessage(local?.rounds ?? []) as RoundReport[],
-  };
-}
-
-export function differenceToWire(difference: DifferenceReport): v1.Difference.$Properties {
-  const { partition, key, replicas } = difference;
-  return { partition, key, replicas: replicas.map(replicaToWire) };
-}
-
-export function differenceFromWire(difference: v1.Difference.$Properties): DifferenceReport {
-  return {
-    partition: difference.partition ?? 0,
-    key: difference.key ?? NO_BYTES,
-    replicas: (difference.replicas ?? []).map(replicaFromWire),
-  };
-}
-
-function replicaToWire(report: ExplainedReplica): v1.ExplainReplica.$Properties {
-  const { version, ...rest } = report;
-  return { ...rest, ...(version === undefined ? {} : { version: versionToWire(version) }) };
-}
-
-function replicaFromWire(replica: v1.ExplainReplica.$Properties): ExplainedReplica {
-  return {
-    node: replica.node ?? '',
-    result: reportedWord(replica.result),
-    ...(replica.version ? { version: versionFromWire(replica.version, 'replicas.version') } : {}),
-    digest: replica.digest ?? '',
-    recordBytes: replica.recordBytes ?? 0,
-    valueBytes: replica.valueBytes ?? 0,
-    tombstone: replica.tombstone ?? false,
-    ...(replica.expiresAtMs ? { expiresAtMs: replica.expiresAtMs } : {}),
-    expired: replica.expired ?? false,
-    hidden: replica.hidden ?? false,
-    reason: replica.reason ?? '',
-  };
+export function replicasToWire({ replicas }: ExplainReport | DifferenceReport) {
+  return replicas.map((replica) => ({ ...replica, version: versionOrNull(replica.version) }));
 }

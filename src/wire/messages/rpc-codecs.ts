@@ -30,7 +30,6 @@ import {
 import {
   hexFromWire,
   progressFromWire,
-  progressToWire,
   requireBelow,
   requireBytes,
   requireCount,
@@ -51,12 +50,6 @@ import { decodeBody } from './range-codec.js';
 
 /** The maximum number of keys in one `store-hints` request. */
 const MAX_HINTED = 16_384;
-
-const STATE_TO_WIRE: Readonly<Record<ReplicaState, v1.ReplicaState>> = {
-  serving: v1.ReplicaState.REPLICA_SERVING,
-  waiting: v1.ReplicaState.REPLICA_WAITING,
-  refilling: v1.ReplicaState.REPLICA_REFILLING,
-};
 
 /** Index: the number on the wire. */
 const STATES: readonly ReplicaState[] = ['serving', 'waiting', 'refilling'];
@@ -94,7 +87,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     }),
     replyToWire: (reply): v1.Introduced.$Properties => ({
       ...introducedToWire(reply),
-      state: STATE_TO_WIRE[reply.state],
+      state: STATES.indexOf(reply.state),
       listVersion: reply.listVersion ?? null,
     }),
     replyFromWire: (reply: v1.Introduced) => ({
@@ -366,8 +359,8 @@ export function decodeRpcReply<K extends RpcKind>(
 /** What both an introduction and its reply say. */
 function introducedToWire(node: Introduced) {
   return {
-    self: progressToWire(node),
-    remembers: node.remembers ? progressToWire(node.remembers) : null,
+    self: { incarnation: node.incarnation, commitCounter: node.commitCounter },
+    remembers: node.remembers ?? null,
     clusterIdentity: hexToWire(node.clusterIdentity),
     features: node.features ?? null,
   };

@@ -7,7 +7,7 @@ import { PARTITIONS } from '../../core/cluster/placement.js';
 import { HORIZON_BYTES } from '../../core/records/horizon.js';
 import type { Incarnations } from '../../io/messages/peer.js';
 import type { Progress } from '../../io/messages/peer-rpcs.js';
-import { v1 } from './messages.js';
+import type { v1 } from './messages.js';
 import type { Features } from '../../core/cluster/features.js';
 import { requireAtMost } from './codec.js';
 
@@ -73,11 +73,6 @@ export function requireName(name: string, field: string): string {
   );
 }
 
-export function progressToWire(progress: Progress): v1.NodeProgress.$Properties {
-  const { incarnation, commitCounter } = progress;
-  return { incarnation, commitCounter };
-}
-
 export function progressFromWire(
   progress: v1.NodeProgress.$Properties | null | undefined,
   field: string,
@@ -113,22 +108,11 @@ export function incarnationsFromWire({
   };
 }
 
-const STATUS_TO_WIRE: Readonly<Record<MemberStatus, v1.MemberStatus>> = {
-  alive: v1.MemberStatus.MEMBER_ALIVE,
-  suspect: v1.MemberStatus.MEMBER_SUSPECT,
-  dead: v1.MemberStatus.MEMBER_DEAD,
-};
-
 /** Index: the number on the wire. */
 const STATUSES: readonly MemberStatus[] = ['alive', 'suspect', 'dead'];
 
 export function rumoursToWire(rumours: readonly Rumour[]): v1.Rumour.$Properties[] {
-  return rumours.map(({ nodeId, address, generation, status }) => ({
-    nodeId,
-    address,
-    generation,
-    status: STATUS_TO_WIRE[status],
-  }));
+  return rumours.map((rumour) => ({ ...rumour, status: STATUSES.indexOf(rumour.status) }));
 }
 
 /** Throws INVALID_ARGUMENT with the part of `field` that is out of bounds. */

@@ -1,4 +1,5 @@
 import type { MethodDefinition } from '@grpc/grpc-js';
+import { v1 } from './messages.js';
 
 /**
  * The services of `proto/quorate.proto` for grpc-js. gRPC passes messages on as bytes, and our own
@@ -6,11 +7,35 @@ import type { MethodDefinition } from '@grpc/grpc-js';
  */
 export type RawMethod = MethodDefinition<Buffer, Buffer>;
 
-export function method(path: string, stream: 'no' | 'answers' | 'both' = 'no'): RawMethod {
+/** A generated message class. */
+interface MessageType {
+  readonly name: string;
+  encode(fields: never): { finish(): Uint8Array };
+  decode(bytes: Uint8Array): unknown;
+}
+
+/** A method whose requests and answers are each one message of the proto file. */
+export interface Rpc extends RawMethod {
+  readonly request: MessageType;
+  readonly response: MessageType;
+}
+
+export type Fields<Type extends Pick<MessageType, 'encode'>> = Parameters<Type['encode']>[0];
+export type Decoded<Type extends Pick<MessageType, 'decode'>> = ReturnType<Type['decode']>;
+
+function unary<Request, Response>(name: string, request: Request, response: Response) {
+  return { ...method(`/quorate.v1.${name}`), request, response };
+}
+
+function stream<Request, Response>(name: string, request: Request, response: Response) {
+  return { ...unary(name, request, response), responseStream: true as const };
+}
+
+export function method(path: string, streams: 'no' | 'both' = 'no'): RawMethod {
   return {
     path,
-    requestStream: stream === 'both',
-    responseStream: stream !== 'no',
+    requestStream: streams === 'both',
+    responseStream: streams === 'both',
     requestSerialize: asIs,
     requestDeserialize: asIs,
     responseSerialize: asIs,
@@ -24,15 +49,15 @@ export function asIs(bytes: Buffer): Buffer {
 }
 
 export const KV_SERVICE = {
-  get: method('/quorate.v1.Kv/Get'),
-  put: method('/quorate.v1.Kv/Put'),
-  delete: method('/quorate.v1.Kv/Delete'),
-  batch: method('/quorate.v1.Kv/Batch'),
-  outcome: method('/quorate.v1.Kv/Outcome'),
-  commit: method('/quorate.v1.Kv/Commit'),
-  scan: method('/quorate.v1.Kv/Scan'),
-  hold: method('/quorate.v1.Kv/Hold'),
-  changes: method('/quorate.v1.Kv/Changes'),
+  get: unary('Kv/Get', v1.GetRequest, v1.GetResponse),
+  put: unary('Kv/Put', v1.PutRequest, v1.PutResponse),
+  delete: unary('Kv/Delete', v1.DeleteRequest, v1.PutResponse),
+  batch: unary('Kv/Batch', v1.BatchRequest, v1.BatchResponse),
+  outcome: unary('Kv/Outcome', v1.OutcomeRequest, v1.OutcomeResponse),
+  commit: unary('Kv/Commit', v1.CommitRequest, v1.CommitResponse),
+  scan: unary('Kv/Scan', v1.ScanRequest, v1.ScanResponse),
+  hold: unary('Kv/Hold', v1.HoldRequest, v1.HoldResponse),
+  changes: unary('Kv/Changes', v1.ChangesRequest, v1.ChangesResponse),
   channel: method('/quorate.v1.Kv/Channel', 'both'),
 };
 
@@ -41,24 +66,24 @@ export const PEER_SERVICE = {
 };
 
 export const CLUSTER_SERVICE = {
-  describe: method('/quorate.v1.Cluster/Describe'),
-  status: method('/quorate.v1.Cluster/Status'),
-  explain: method('/quorate.v1.Cluster/Explain'),
-  verify: method('/quorate.v1.Cluster/Verify', 'answers'),
-  checkDisk: method('/quorate.v1.Cluster/CheckDisk', 'answers'),
-  repair: method('/quorate.v1.Cluster/Repair', 'answers'),
-  finalize: method('/quorate.v1.Cluster/Finalize'),
-  changeMembers: method('/quorate.v1.Cluster/ChangeMembers'),
-  followChange: method('/quorate.v1.Cluster/FollowChange', 'answers'),
-  trace: method('/quorate.v1.Cluster/Trace'),
-  slow: method('/quorate.v1.Cluster/Slow'),
-  events: method('/quorate.v1.Cluster/Events'),
-  forward: method('/quorate.v1.Cluster/Forward', 'answers'),
+  describe: unary('Cluster/Describe', v1.DescribeRequest, v1.Welcome),
+  status: unary('Cluster/Status', v1.StatusRequest, v1.NodeStatus),
+  explain: unary('Cluster/Explain', v1.ExplainRequest, v1.ExplainResponse),
+  verify: stream('Cluster/Verify', v1.VerifyRequest, v1.VerifyEvent),
+  checkDisk: stream('Cluster/CheckDisk', v1.CheckDiskRequest, v1.DiskCheck),
+  repair: stream('Cluster/Repair', v1.RepairRequest, v1.RepairEvent),
+  finalize: unary('Cluster/Finalize', v1.FinalizeRequest, v1.FinalizeResponse),
+  changeMembers: unary('Cluster/ChangeMembers', v1.ChangeMembersRequest, v1.ChangeMembersResponse),
+  followChange: stream('Cluster/FollowChange', v1.FollowChangeRequest, v1.ChangeProgress),
+  trace: unary('Cluster/Trace', v1.TraceRequest, v1.TraceResponse),
+  slow: unary('Cluster/Slow', v1.SlowRequest, v1.SlowResponse),
+  events: unary('Cluster/Events', v1.EventsRequest, v1.EventsResponse),
+  forward: stream('Cluster/Forward', v1.ForwardRequest, v1.ForwardedAnswer),
 };
 
 export const ADMIN_SERVICE = {
-  setFaults: method('/quorate.v1.Admin/SetFaults'),
-  getFaults: method('/quorate.v1.Admin/GetFaults'),
+  setFaults: unary('Admin/SetFaults', v1.Faults, v1.Faults),
+  getFaults: unary('Admin/GetFaults', v1.GetFaultsRequest, v1.Faults),
 };
 
 /**
@@ -83,13 +108,3 @@ export const HEALTH_SERVICES = [
 export const IDENTITY_HEALTH = 'quorate.v1.identity';
 
 export type HealthService = (typeof HEALTH_SERVICES)[number] | typeof IDENTITY_HEALTH;
-
-/**
- * The bytes as a Buffer, without copying. In Node.js protobufjs returns Buffers, although its types
- * say Uint8Array.
- */
-export function asBuffer(bytes: Uint8Array): Buffer {
-  return Buffer.isBuffer(bytes)
-    ? bytes
-    : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-}

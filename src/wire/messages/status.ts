@@ -1,4 +1,5 @@
 import { Metadata, status as grpc, type ServiceError, type StatusObject } from '@grpc/grpc-js';
+import { bufferOf } from '../../core/bytes.js';
 import {
   ERROR_CODES,
   KvError,
@@ -9,42 +10,34 @@ import {
 import type { Receipt } from '../../core/quorums/receipt.js';
 import { receiptFromWire, receiptToWire } from './codec.js';
 import { v1 } from './messages.js';
-import { asBuffer } from './services.js';
 
-interface WireStatus {
-  /** In `Answer.code` and `BatchResult.code`. Never reused. */
-  readonly number: v1.ErrorCode;
-  /** The gRPC status, for clients in other languages. */
-  readonly grpc: grpc;
-}
-
-/** How each error code is sent. Numbers are never reused; a new code takes the next one. */
-export const WIRE_STATUS: Readonly<Record<ErrorCode, WireStatus>> = {
-  INVALID_ARGUMENT: { number: v1.ErrorCode.ERROR_INVALID_ARGUMENT, grpc: grpc.INVALID_ARGUMENT },
-  NO_QUORUM: { number: v1.ErrorCode.ERROR_NO_QUORUM, grpc: grpc.UNAVAILABLE },
-  UNAVAILABLE: { number: v1.ErrorCode.ERROR_UNAVAILABLE, grpc: grpc.UNAVAILABLE },
-  TIMED_OUT: { number: v1.ErrorCode.ERROR_TIMED_OUT, grpc: grpc.DEADLINE_EXCEEDED },
-  CANCELLED: { number: v1.ErrorCode.ERROR_CANCELLED, grpc: grpc.CANCELLED },
-  OVERLOADED: { number: v1.ErrorCode.ERROR_OVERLOADED, grpc: grpc.RESOURCE_EXHAUSTED },
-  CLOCK_DRIFT: { number: v1.ErrorCode.ERROR_CLOCK_DRIFT, grpc: grpc.FAILED_PRECONDITION },
-  QUARANTINED: { number: v1.ErrorCode.ERROR_QUARANTINED, grpc: grpc.UNAVAILABLE },
-  STALE: { number: v1.ErrorCode.ERROR_STALE, grpc: grpc.ABORTED },
-  NOT_SUPPORTED: { number: v1.ErrorCode.ERROR_NOT_SUPPORTED, grpc: grpc.UNIMPLEMENTED },
-  WRONG_CLUSTER: { number: v1.ErrorCode.ERROR_WRONG_CLUSTER, grpc: grpc.FAILED_PRECONDITION },
-  INCOMPATIBLE: { number: v1.ErrorCode.ERROR_INCOMPATIBLE, grpc: grpc.FAILED_PRECONDITION },
-  PLACEMENT_CHANGED: { number: v1.ErrorCode.ERROR_PLACEMENT_CHANGED, grpc: grpc.ABORTED },
-  STORE_FAILED: { number: v1.ErrorCode.ERROR_STORE_FAILED, grpc: grpc.UNAVAILABLE },
-  RECORD_CORRUPT: { number: v1.ErrorCode.ERROR_RECORD_CORRUPT, grpc: grpc.DATA_LOSS },
-  LOCKED: { number: v1.ErrorCode.ERROR_LOCKED, grpc: grpc.FAILED_PRECONDITION },
-  REFUSED: { number: v1.ErrorCode.ERROR_REFUSED, grpc: grpc.PERMISSION_DENIED },
-  INTERNAL: { number: v1.ErrorCode.ERROR_INTERNAL, grpc: grpc.INTERNAL },
-  FORBIDDEN: { number: v1.ErrorCode.ERROR_FORBIDDEN, grpc: grpc.PERMISSION_DENIED },
-  UNAUTHENTICATED: { number: v1.ErrorCode.ERROR_UNAUTHENTICATED, grpc: grpc.UNAUTHENTICATED },
-  DISK_FULL: { number: v1.ErrorCode.ERROR_DISK_FULL, grpc: grpc.RESOURCE_EXHAUSTED },
+/** The gRPC status of each error code, for clients in other languages. */
+const GRPC_STATUS: Readonly<Record<ErrorCode, grpc>> = {
+  INVALID_ARGUMENT: grpc.INVALID_ARGUMENT,
+  NO_QUORUM: grpc.UNAVAILABLE,
+  UNAVAILABLE: grpc.UNAVAILABLE,
+  TIMED_OUT: grpc.DEADLINE_EXCEEDED,
+  CANCELLED: grpc.CANCELLED,
+  OVERLOADED: grpc.RESOURCE_EXHAUSTED,
+  CLOCK_DRIFT: grpc.FAILED_PRECONDITION,
+  QUARANTINED: grpc.UNAVAILABLE,
+  STALE: grpc.ABORTED,
+  NOT_SUPPORTED: grpc.UNIMPLEMENTED,
+  WRONG_CLUSTER: grpc.FAILED_PRECONDITION,
+  INCOMPATIBLE: grpc.FAILED_PRECONDITION,
+  PLACEMENT_CHANGED: grpc.ABORTED,
+  STORE_FAILED: grpc.UNAVAILABLE,
+  RECORD_CORRUPT: grpc.DATA_LOSS,
+  LOCKED: grpc.FAILED_PRECONDITION,
+  REFUSED: grpc.PERMISSION_DENIED,
+  INTERNAL: grpc.INTERNAL,
+  FORBIDDEN: grpc.PERMISSION_DENIED,
+  UNAUTHENTICATED: grpc.UNAUTHENTICATED,
+  DISK_FULL: grpc.RESOURCE_EXHAUSTED,
 };
 
 const CODE_OF_NUMBER = new Map(
-  Object.entries(WIRE_STATUS).map(([code, { number }]) => [number, code as ErrorCode]),
+  (Object.keys(GRPC_STATUS) as ErrorCode[]).map((code) => [codeToWire(code), code]),
 );
 
 /**
@@ -74,7 +67,7 @@ const MAX_RECEIPT_BYTES = 8_192;
 const MAX_REQUEST_ID_CHARACTERS = 2_048;
 
 export function codeToWire(code: ErrorCode): v1.ErrorCode {
-  return WIRE_STATUS[code].number;
+  return v1.ErrorCode[`ERROR_${code}`];
 }
 
 /** Undefined for success. Codes of newer releases become INTERNAL. */
@@ -109,7 +102,7 @@ export function toGrpcStatus(error: KvError, node: string): StatusObject {
   metadata.set(TRAILER_NODE, (error.node ?? node).replace(/[^ -~]/g, '?'));
   if (error.receipt !== undefined) {
     const bytes = v1.Receipt.encode(receiptToWire(error.receipt)).finish();
-    if (bytes.length <= MAX_RECEIPT_BYTES) metadata.set(TRAILER_RECEIPT, asBuffer(bytes));
+    if (bytes.length <= MAX_RECEIPT_BYTES) metadata.set(TRAILER_RECEIPT, bufferOf(bytes));
   }
   if (error.advice !== ERROR_CODES[error.code].advice) {
     metadata.set(TRAILER_ADVICE, Buffer.from(error.advice.slice(0, MAX_MESSAGE_CHARACTERS)));
@@ -119,7 +112,7 @@ export function toGrpcStatus(error: KvError, node: string): StatusObject {
     metadata.set(TRAILER_REQUEST_ID, requestId);
   }
   return {
-    code: WIRE_STATUS[error.code].grpc,
+    code: GRPC_STATUS[error.code],
     details: wellFormed(error.message.slice(0, MAX_MESSAGE_CHARACTERS)),
     metadata,
   };
@@ -138,7 +131,7 @@ export function fromGrpcStatus(
 ): KvError {
   const { metadata } = failure;
   const code = textTrailer(metadata, TRAILER_CODE);
-  if (code === undefined || !Object.hasOwn(WIRE_STATUS, code)) {
+  if (code === undefined || !Object.hasOwn(GRPC_STATUS, code)) {
     const message = `${endpoint}: ${failure.details}${proxy ? ` (through ${proxy})` : ''}`;
     const details = { outcome, node: endpoint };
     return new KvError(CODE_OF_GRPC[failure.code] ?? 'INTERNAL', message, details);

@@ -3,35 +3,37 @@ import { invalidArgument, KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
 import { checkKey, type Limits } from '../../core/limits.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
-import type { Clock } from '../../io/ports/clock.js';
 import type { Welcome } from '../../io/messages/link.js';
 import type { Timers } from '../../io/ports/timers.js';
 import type { Guard } from '../access/guard.js';
 import { welcomeToWire, requireAtMost } from '../messages/codec.js';
 import { explain, explainIntent, type Copy } from '../messages/explanation.js';
 import type { InjectedFaults } from '../links/link-faults.js';
-import { v1 } from '../messages/messages.js';
+import type { v1 } from '../messages/messages.js';
 import { plainMessage } from '../messages/plain-message.js';
 import {
-  explainToWire,
-  statusToWire,
-  differenceToWire,
   localKeyToWire,
-  type NodeStatusReport,
-  type StatusAsked,
-  type FaultSettings,
+  replicasToWire,
+  statusToWire,
   type DifferenceReport,
+  type DiskCheckReport,
+  type FaultSettings,
   type LocalKeyReport,
+  type LoggedEvent,
+  type NodeStatusReport,
   type PeerRepairReport,
   type RepairProgressReport,
-  type DiskCheckReport,
+  type SlowResponse,
+  type Span,
+  type StatusAsked,
   type VerifyProgressReport,
   type VerifySummaryReport,
 } from '../messages/reports.js';
-import { streamHandler } from './stream-handler.js';
-import { unaryHandler, type UnaryPorts } from './unary-handler.js';
-import type { GivenUpRecord, Observations } from '../../io/observations.js';
+import type { GivenUpRecord } from '../../io/observations.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
+import { ADMIN_SERVICE, CLUSTER_SERVICE } from '../messages/services.js';
+import { handlersOf, type Answers } from './handlers.js';
+import { memberCalls, type MemberChanges } from './member-calls.js';
 
 /**
  * The longest injected delay. It exceeds every deadline; to cut the network, use `drop_to` and
@@ -47,9 +49,17 @@ const DEFAULT_VERIFY_TIMEOUT_MS = 5_000;
 const MAX_SKEW_MS = 86_400_000;
 
 export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
+  readonly nodeId: string;
   readonly guard: Guard;
+  /** What the node tells whoever connects: itself and its cluster, as of now. */
   readonly welcome: () => Welcome;
+  /** The version of the package. */
   readonly release: string;
+  /** Without it, the members cannot change. */
+  readonly members?: MemberChanges;
+  readonly observer?: Observations;
+  /** Absent if the node was started without --unsafe-faults. Admin then refuses all calls. */
+  readonly faults?: InjectedFaults | undefined;
   readonly limits: Limits;
   readonly status: (asked: StatusAsked) => NodeStatusReport | Promise<NodeStatusReport>;
   /** What every replica of a key holds. */
@@ -89,47 +99,37 @@ export interface NodeRepairs {
   local(key: Uint8Array): LocalKeyReport;
 }
 
+/** What a node remembers of its recent past. */
+export interface Observations {
+  trace(traceId: string): Span[];
+  slow(): SlowResponse;
+  events(): LoggedEvent[];
+}
+
 /** The service Cluster, for operators. */
 export function createClusterService(options: ClusterServiceOptions): UntypedServiceImplementation {
-  const { welcome, release, limits, status, copies, repairs, clock, timers } = options;
-  const ports = { nodeId: welcome().nodeId, clock };
-  return {
-    describe: unaryHandler(ports, v1.DescribeRequest, v1.Welcome, () =>
-      welcomeToWire(welcome(), release),
-    ),
-    status: unaryHandler(ports, v1.StatusRequest, v1.NodeStatus, async (asked) =>
-      statusToWire(await status(asked)),
-    ),
-    explain: unaryHandler(
-      ports,
-      v1.ExplainRequest,
-      v1.ExplainResponse,
-      async ({ key, local, waitMs }, at) => {
-        const { guard } = options;
-        const problem =
-          checkKey(key, limits) ?? guard.checkKey('explain', key, 'read') ?? guard.checkRate();
-        if (problem !== undefined) throw problem;
-        if (local) return { local: localKeyToWire(repairs.local(key)) };
-        const copiesOf = (of: Uint8Array) =>
-          copies(of, Math.min(at.deadlineMs, clock.monotonicMs() + (waitMs || Infinity)));
-        const held = await copiesOf(key);
-        const report = explain(hash32(key), held, clock.wallMs());
-        const more = await explainIntent(held, copiesOf, clock.wallMs()).catch(
-          () => ' The key has an intent of a transaction.',
-        );
-        return explainToWire({ ...report, why: report.why + more });
-      },
-    ),
-    finalize: unaryHandler(
-      ports,
-      v1.FinalizeRequest,
-      v1.FinalizeResponse,
-      async ({ dead }, at) => ({
-        finalized: await options.finalize(dead, at.deadlineMs),
-      }),
-    ),
-    verify: streamHandler(ports, v1.VerifyRequest, v1.VerifyEvent, async (request, context) => {
-      const { send, signal } = context;
+  const { guard, welcome, release, limits, status, copies, repairs, clock, timers } = options;
+  return handlersOf(options, CLUSTER_SERVICE, {
+    ...(options.members && memberCalls(timers, options.members)),
+    ...(options.observer && observationCalls(options.observer)),
+    describe: () => welcomeToWire(welcome(), release),
+    status: async (asked) => statusToWire(await status(asked)),
+    async explain({ key, local, waitMs }, at) {
+      const problem =
+        checkKey(key, limits) ?? guard.checkKey('explain', key, 'read') ?? guard.checkRate();
+      if (problem !== undefined) throw problem;
+      if (local) return { local: localKeyToWire(repairs.local(key)) };
+      const copiesOf = (of: Uint8Array) =>
+        copies(of, Math.min(at.deadlineMs, clock.monotonicMs() + (waitMs || Infinity)));
+      const held = await copiesOf(key);
+      const report = explain(hash32(key), held, clock.wallMs());
+      const more = await explainIntent(held, copiesOf, clock.wallMs()).catch(
+        () => ' The key has an intent of a transaction.',
+      );
+      return { ...report, why: report.why + more, replicas: replicasToWire(report) };
+    },
+    finalize: async ({ dead }, at) => ({ finalized: await options.finalize(dead, at.deadlineMs) }),
+    async verify(request, { send, signal }) {
       requireAtMost(request.limit, MAX_LISTED, 'limit');
       const nothing: VerifyProgressReport = { partitions: PARTITIONS, done: 0, differing: 0 };
       const tell = (progress: VerifyProgressReport) => send({ progress });
@@ -139,18 +139,18 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
           timeoutMs: request.timeoutMs === 0 ? DEFAULT_VERIFY_TIMEOUT_MS : request.timeoutMs,
           signal,
           onProgress,
-          onDifference: (found) => send({ difference: differenceToWire(found) }),
+          onDifference: (one) => send({ difference: { ...one, replicas: replicasToWire(one) } }),
         });
         send({ summary });
       });
-    }),
-    checkDisk: streamHandler(ports, v1.CheckDiskRequest, v1.DiskCheck, (_, { send, signal }) => {
+    },
+    checkDisk(_, { send, signal }) {
       const nothing: DiskCheckReport = { records: 0, misread: 0, misreadKeys: [] };
       return withProgress(timers, nothing, send, async (onProgress) =>
         send(await repairs.checkDisk(signal, onProgress)),
       );
-    }),
-    repair: streamHandler(ports, v1.RepairRequest, v1.RepairEvent, (request, { send, signal }) => {
+    },
+    repair(request, { send, signal }) {
       const nothing = { peer: '', partitions: 0, done: 0, copied: 0, bytes: 0 };
       const tell = (progress: RepairProgressReport) => send({ progress });
       return withProgress(timers, nothing, tell, async (onProgress) =>
@@ -158,8 +158,8 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
           ? repairs.acceptLoss((givenUp) => send({ givenUp }), signal)
           : repairs.repair({ signal, onProgress, onPeer: (peer) => send({ peer }) }),
       );
-    }),
-  };
+    },
+  });
 }
 
 /**
@@ -177,38 +177,25 @@ function withProgress<Progress>(
   return work((progress) => (latest = progress)).finally(stop);
 }
 
-export interface AdminServiceOptions {
-  readonly guard: Guard;
-  readonly nodeId: string;
-  readonly members: () => Welcome['members'];
-  /** Undefined if the node was started without --unsafe-faults. It then refuses all calls. */
-  readonly faults: InjectedFaults | undefined;
-  readonly clock: Clock;
-}
-
 /** The service Admin. It injects faults, for tests and demonstrations. */
-export function createAdminService(options: AdminServiceOptions): UntypedServiceImplementation {
-  const { nodeId, clock } = options;
-  const ports = { nodeId, clock };
+export function createAdminService(options: ClusterServiceOptions): UntypedServiceImplementation {
+  const { nodeId, guard } = options;
   const faults = (): InjectedFaults => {
     if (options.faults !== undefined) return options.faults;
     throw new KvError('REFUSED', `node ${nodeId} was not started with --unsafe-faults`, {
       node: nodeId,
     });
   };
-  return {
-    getFaults: unaryHandler(ports, v1.GetFaultsRequest, v1.Faults, () => faults().settings),
-    setFaults: unaryHandler(ports, v1.Faults, v1.Faults, (request) => {
+  return handlersOf(options, ADMIN_SERVICE, {
+    getFaults: () => faults().settings,
+    setFaults(request) {
       const injected = faults();
-      checkFaults(request, nodeId, options.members());
-      injected.set(plainMessage(request) as FaultSettings);
-      options.guard.recordAction(
-        'Admin.SetFaults',
-        `injected ${JSON.stringify(injected.settings)}`,
-      );
+      checkFaults(request, nodeId, options.welcome().members);
+      injected.settings = plainMessage(request) as FaultSettings;
+      guard.recordAction('Admin.SetFaults', `injected ${JSON.stringify(injected.settings)}`);
       return injected.settings;
-    }),
-  };
+    },
+  });
 }
 
 function checkFaults(faults: v1.Faults, nodeId: string, members: Welcome['members']): void {
@@ -232,18 +219,13 @@ function checkFaults(faults: v1.Faults, nodeId: string, members: Welcome['member
 }
 
 /** The methods of service Cluster that tell what a node remembers. */
-export function observationCalls(
-  ports: UnaryPorts,
-  node: Observations,
-): UntypedServiceImplementation {
+function observationCalls(node: Observations): Answers<typeof CLUSTER_SERVICE> {
   return {
-    trace: unaryHandler(ports, v1.TraceRequest, v1.TraceResponse, ({ traceId }) => {
+    trace({ traceId }) {
       if (/^[\da-f]{32}$/.test(traceId)) return { spans: node.trace(traceId) };
       throw invalidArgument('trace_id', 'must be 32 hexadecimal digits in lower case');
-    }),
-    slow: unaryHandler(ports, v1.SlowRequest, v1.SlowResponse, () => node.slow()),
-    events: unaryHandler(ports, v1.EventsRequest, v1.EventsResponse, ({ after }) => ({
-      events: node.events().filter(({ sequence }) => sequence > after),
-    })),
+    },
+    slow: () => node.slow(),
+    events: ({ after }) => ({ events: node.events().filter(({ sequence }) => sequence > after) }),
   };
 }

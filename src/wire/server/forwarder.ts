@@ -1,20 +1,18 @@
 import { status as grpcStatus, type ServerWritableStream } from '@grpc/grpc-js';
 import type { Caller } from '../../core/access/caller.js';
 import { ByteAccount, SMALL_BYTES, type ByteBudget } from '../../core/byte-budget.js';
+import { bufferOf } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { systemClock } from '../../io/ports/clock.js';
-import { systemRandom } from '../../io/ports/random.js';
-import { systemTimers } from '../../io/ports/timers.js';
+import { systemPorts } from '../../io/ports/system-ports.js';
 import { http2OfServer } from '../channel/http2-streams.js';
 import { Caller as Connection } from '../client/unary-calls.js';
 import type { PeerLink } from '../links/peer-link.js';
 import { v1 } from '../messages/messages.js';
-import { asBuffer, CLUSTER_SERVICE } from '../messages/services.js';
+import { CLUSTER_SERVICE } from '../messages/services.js';
 import { toGrpcStatus } from '../messages/status.js';
 import type { NodeSecurity } from '../tls/node-security.js';
-
-const SYSTEM = { clock: systemClock, timers: systemTimers, random: systemRandom };
 
 /** Each call with values may hold a whole frame here, until its caller has read the answer. */
 const MAX_LARGE_CALLS = 64;
@@ -82,7 +80,7 @@ export class Forwarder {
       signal: gone.signal,
       onMessage(answer) {
         unread.take(answer.length);
-        call.write(asBuffer(answer), () => unread.giveBack(answer.length));
+        call.write(bufferOf(answer), () => unread.giveBack(answer.length));
       },
     });
     answered.then(
@@ -120,7 +118,8 @@ export class Forwarder {
     known?.close();
     const tls =
       hasIdentity && security ? { ...security.dialOptions(member), allowPlain: false } : undefined;
-    const made = new Connection({ ...SYSTEM, endpoint: link.address, tls }, DEFAULT_TIMEOUT_MS);
+    const target = { ...systemPorts, endpoint: link.address, tls };
+    const made = new Connection(target, DEFAULT_TIMEOUT_MS);
     this.#connections.set(name, made);
     return made;
   }

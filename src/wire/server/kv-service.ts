@@ -8,13 +8,15 @@ import { encodeVersion, readVersion, type Version } from '../../core/records/ver
 import { PLAIN, type CallOptions, type NodeAnswer } from '../../io/messages/link.js';
 import { sleep } from '../../io/ports/timers.js';
 import {
-  receiptToWire,
+  receiptOrNull,
+  requireAtMost,
   requireConsistency,
   versionFromWire,
+  versionOrNull,
   versionToWire,
-  requireAtMost,
 } from '../messages/codec.js';
 import { entryToWire } from '../messages/entry-codec.js';
+import { KV_SERVICE } from '../messages/services.js';
 import type { KvBackend, KvOperation } from './kv-backend.js';
 import {
   expectationFromWire,
@@ -26,7 +28,7 @@ import {
 import type { LinkFaults } from '../links/link-faults.js';
 import { v1 } from '../messages/messages.js';
 import { toKvError, codeToWire, outcomeToWire } from '../messages/status.js';
-import { unaryHandler, type UnaryContext } from './unary-handler.js';
+import { handlersOf, type UnaryContext } from './handlers.js';
 import { answerChanges, answerHold, answerScan } from './range-calls.js';
 import { answerCommit } from './commit-call.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
@@ -51,36 +53,19 @@ export interface KvServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> 
 
 /** The unary calls of service Kv, for clients of every language. */
 export function createKvService(options: KvServiceOptions): UntypedServiceImplementation {
+  const { backend, budgets } = options;
   const service = new KvService(options);
-  const ports = { nodeId: options.nodeId, clock: options.clock, answers: options.budgets.answers };
-  const { GetRequest, GetResponse, PutRequest, PutResponse, DeleteRequest } = v1;
-  const { BatchRequest, BatchResponse, ScanRequest, ScanResponse } = v1;
-  const { OutcomeRequest, OutcomeResponse } = v1;
-  return {
-    get: unaryHandler(ports, GetRequest, GetResponse, (request, at) => service.get(request, at)),
-    put: unaryHandler(ports, PutRequest, PutResponse, (request, at) => service.write(request, at)),
-    delete: unaryHandler(ports, DeleteRequest, PutResponse, (request, at) =>
-      service.write(request, at),
-    ),
-    batch: unaryHandler(ports, BatchRequest, BatchResponse, (request, at) =>
-      service.batch(request, at),
-    ),
-    outcome: unaryHandler(ports, OutcomeRequest, OutcomeResponse, (request, at) =>
-      service.outcome(request, at),
-    ),
-    commit: unaryHandler(ports, v1.CommitRequest, v1.CommitResponse, (request, at) =>
-      service.commit(request, at),
-    ),
-    scan: unaryHandler(ports, ScanRequest, ScanResponse, (request, at) =>
-      service.page((backend) => answerScan(backend, options.budgets, request, at)),
-    ),
-    hold: unaryHandler(ports, v1.HoldRequest, v1.HoldResponse, (request, at) =>
-      service.page((backend) => answerHold(backend, request, at)),
-    ),
-    changes: unaryHandler(ports, v1.ChangesRequest, v1.ChangesResponse, (request, at) =>
-      service.page((backend) => answerChanges(backend, request, at)),
-    ),
-  };
+  return handlersOf({ ...options, answers: budgets.answers }, KV_SERVICE, {
+    get: (request, at) => service.get(request, at),
+    put: (request, at) => service.write(request, at),
+    delete: (request, at) => service.write(request, at),
+    batch: (request, at) => service.batch(request, at),
+    outcome: (request, at) => service.outcome(request, at),
+    commit: (request, at) => service.commit(request, at),
+    scan: (request, at) => service.delayed(answerScan(backend, budgets, request, at)),
+    hold: (request, at) => service.delayed(answerHold(backend, request, at)),
+    changes: (request, at) => service.delayed(answerChanges(backend, request, at)),
+  });
 }
 
 /** A put or delete of any unary call. */
@@ -118,10 +103,7 @@ class KvService {
     const minVersion = least ? encodeVersion(versionFromWire(least, 'min_version')) : NO_BYTES;
     const options = { level: requireConsistency(request.consistency), zone, receipt, minVersion };
     const answer = await this.#execute({ kind: 'get', key, options }, context);
-    return {
-      ...entryToWire(answer.record),
-      ...(answer.receipt === undefined ? {} : { receipt: receiptToWire(answer.receipt) }),
-    };
+    return { ...entryToWire(answer.record), receipt: receiptOrNull(answer.receipt) };
   }
 
   commit(request: v1.CommitRequest, context: UnaryContext): Promise<v1.CommitResponse.$Properties> {
@@ -158,10 +140,9 @@ class KvService {
     request: v1.BatchRequest,
     context: UnaryContext,
   ): Promise<v1.BatchResponse.$Properties> {
-    const { items, zone } = request;
+    const { items, consistency, zone } = request;
     const { signal } = context;
     requireAtMost(items.length, MAX_BATCH_ITEMS, 'items');
-    const { consistency } = request;
     requireConsistency(consistency);
     const results = Array.from<v1.BatchResult.$Properties>({ length: items.length });
     let next = 0;
@@ -191,11 +172,12 @@ class KvService {
     return { results };
   }
 
-  /** Answers a page, after the injected delay. */
-  async page<T>(answer: (backend: KvBackend) => Promise<T>): Promise<T> {
-    const page = await answer(this.options.backend);
-    await this.#injectedDelay();
-    return page;
+  /** Resolves with the answer, after the injected delay. */
+  async delayed<T>(answering: Promise<T>): Promise<T> {
+    const answer = await answering;
+    const { faults, timers } = this.options;
+    if (faults.delayMs > 0) await sleep(timers, faults.delayMs);
+    return answer;
   }
 
   async #item(
@@ -215,15 +197,8 @@ class KvService {
       return entryToWire(answer.record);
     }
     if (kind === PUT || kind === DELETE) {
-      const write = {
-        key,
-        ...(kind === PUT && { value }),
-        ttlMs,
-        version,
-        ...level,
-        receipt: false,
-      };
-      const written = await this.write(write, context);
+      const write = { key, ttlMs, version, ...level, receipt: false };
+      const written = await this.write(kind === PUT ? { ...write, value } : write, context);
       return { version: written.version ?? null, shadowedBy: written.shadowedBy ?? null };
     }
     throw invalidArgument('kind', `${String(kind)} is none of GET, PUT, DELETE`);
@@ -254,10 +229,8 @@ class KvService {
     if (answer.result !== undefined) return linearToReply(version, answer);
     return {
       version: versionToWire(answer.version ? readVersion(answer.version, 0) : version),
-      ...(answer.shadow === undefined
-        ? {}
-        : { shadowedBy: versionToWire(versionOf(answer.shadow)) }),
-      ...(answer.receipt === undefined ? {} : { receipt: receiptToWire(answer.receipt) }),
+      shadowedBy: versionOrNull(answer.shadow && versionOf(answer.shadow)),
+      receipt: receiptOrNull(answer.receipt),
     };
   }
 
@@ -295,7 +268,7 @@ class KvService {
     const { kind, key, record = NO_BYTES, wasSentBefore = false } = target;
     const options = { ...PLAIN, ...target.options, traceparent: context.traceparent };
     if (signal.aborted) throw callerGone(wasSentBefore ? 'unknown' : 'none');
-    const answer = await new Promise<NodeAnswer>((resolve) => {
+    const answering = new Promise<NodeAnswer>((resolve) => {
       const operation: KvOperation = {
         kind,
         key,
@@ -313,7 +286,7 @@ class KvService {
       signal.addEventListener('abort', onAbort);
       backend.execute(operation);
     });
-    await this.#injectedDelay();
+    const answer = await this.delayed(answering);
     if (answer.code === undefined) {
       if (kind === 'get') budgets.sizes.saw(answer.record?.length ?? 0);
       return answer;
@@ -325,11 +298,6 @@ class KvService {
       ...requestIdOf({ kind, key, record, options }, outcome),
       ...(answer.receipt === undefined ? {} : { receipt: answer.receipt }),
     });
-  }
-
-  async #injectedDelay(): Promise<void> {
-    const { faults, timers } = this.options;
-    if (faults.delayMs > 0) await sleep(timers, faults.delayMs);
   }
 
   #checkedKey(key: Uint8Array): Uint8Array {

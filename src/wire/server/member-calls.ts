@@ -1,4 +1,3 @@
-import type { UntypedServiceImplementation } from '@grpc/grpc-js';
 import type { Member } from '../../core/cluster/placement.js';
 import { invalidArgument } from '../../core/errors.js';
 import type { MemberChange } from '../../core/members/member-change.js';
@@ -6,9 +5,9 @@ import { MAX_MEMBERS, MAX_REPLICATION } from '../../core/members/member-list.js'
 import type { ChangeBegun, ChangeProgress } from '../../io/messages/member-rpcs.js';
 import { sleep, type Timers } from '../../io/ports/timers.js';
 import { membersFromWire, requireFromOne } from '../messages/codec.js';
-import { v1 } from '../messages/messages.js';
-import { streamHandler } from './stream-handler.js';
-import { unaryHandler, type UnaryPorts } from './unary-handler.js';
+import type { v1 } from '../messages/messages.js';
+import type { CLUSTER_SERVICE } from '../messages/services.js';
+import type { Answers } from './handlers.js';
 
 const PROGRESS_MS = 100;
 const NAME = /^[\w.-]{1,64}$/;
@@ -20,31 +19,17 @@ export interface MemberChanges {
 }
 
 /** The methods of service Cluster that change members. */
-export function memberCalls(
-  ports: UnaryPorts,
-  timers: Timers,
-  node: MemberChanges,
-): UntypedServiceImplementation {
+export function memberCalls(timers: Timers, node: MemberChanges): Answers<typeof CLUSTER_SERVICE> {
   return {
-    changeMembers: unaryHandler(
-      ports,
-      v1.ChangeMembersRequest,
-      v1.ChangeMembersResponse,
-      (request, { deadlineMs }) => node.request(changeOf(request), deadlineMs, request.dryRun),
-    ),
-    followChange: streamHandler(
-      ports,
-      v1.FollowChangeRequest,
-      v1.ChangeProgress,
-      async ({ once }, { send, signal }) => {
-        while (!signal.aborted) {
-          const progress = await node.progress();
-          send(progress);
-          if (once || progress.step === 'none') return;
-          await sleep(timers, PROGRESS_MS);
-        }
-      },
-    ),
+    changeMembers: (request, at) => node.request(changeOf(request), at.deadlineMs, request.dryRun),
+    async followChange({ once }, { send, signal }) {
+      while (!signal.aborted) {
+        const progress = await node.progress();
+        send(progress);
+        if (once || progress.step === 'none') return;
+        await sleep(timers, PROGRESS_MS);
+      }
+    },
   };
 }
 
