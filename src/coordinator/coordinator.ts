@@ -5,7 +5,7 @@ import { hash32 } from '../core/records/hash.js';
 import { checkKey } from '../core/limits.js';
 import type { MemberStatus } from '../core/cluster/membership.js';
 import { isTombstone } from '../core/records/record.js';
-import { readVersion } from '../core/records/version.js';
+import { readVersion, type Version } from '../core/records/version.js';
 import type {
   NodeAnswer,
   NodeFailure,
@@ -13,6 +13,7 @@ import type {
   NodeScan,
   PageRequest,
 } from '../io/messages/link.js';
+import type { ReplicaCopy } from '../io/messages/peer.js';
 import { refusal } from './answers.js';
 import type { Context, CoordinatorOptions } from './context.js';
 import { readKey, startRead } from './read-operation.js';
@@ -30,7 +31,7 @@ import {
 import { Explanation } from './explain.js';
 import { checkRoom } from './full-disks.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from './in-flight.js';
-import type { Coordinator, CoordinatorCounters, Operation, ReplicaCopy } from './request.js';
+import type { Coordinator, CoordinatorCounters, Operation } from './request.js';
 import { HedgePolicy } from './hedge-policy.js';
 import { LinearRounds } from './paxos/linear-rounds.js';
 import { routeOf, Router } from './routes.js';
@@ -40,70 +41,24 @@ import { Feeder } from './watch/feeder.js';
 import { KeyCalls } from './transactions/key-calls.js';
 import { pageForClients, Transactions } from './transactions/transactions.js';
 
-/** The coordinator as its own node sees it. */
-export interface NodeCoordinator extends Coordinator {
-  readonly feeder: Feeder;
-  readonly transactions: Transactions;
-  /** Reports the round trip of a ping, or undefined if no answer came. */
-  pinged(nodeId: string, roundTripMs: number | undefined): void;
-  /** A node that gossip believes dead is sent nothing until it answers. A suspect is asked last. */
-  believed(nodeId: string, status: MemberStatus): void;
-  /**
-   * Runs a round that changes nothing. Afterwards the replicas of the key are equal, and none holds
-   * a promise above its record. A transaction on the key is finished.
-   *
-   * `above` (16 bytes) is what this node's own replica has promised. The ballot must exceed it:
-   * otherwise a majority of the others could complete the round, and the promise would remain
-   * here.
-   */
-  settle(key: Uint8Array, above: Uint8Array, deadlineMs: number): Promise<NodeAnswer>;
-  /** A QUORUM read for the node itself. It is not counted as a request, and never shed. */
-  readOwn(key: Uint8Array, deadlineMs: number): Promise<NodeAnswer>;
-  /** Whether calls to the peer fail at once, because it has long been silent. */
-  tripped(nodeId: string): boolean;
-  /** Whether calls can reach the peer: its channel is open, and the nodes have been introduced. */
-  reaches(nodeId: string): boolean;
-}
-
 const QUORUM = { level: 'QUORUM', zone: '', traceparent: NO_BYTES } as const;
 
-/** Builds a coordinator. It holds no resource except a timer while requests are in flight. */
-export function createCoordinator(options: CoordinatorOptions): NodeCoordinator {
-  const router = new Router(options);
-  const dispatcher = new Dispatcher(options, router);
-  const { context, feeder, transactions } = dispatcher;
-  return {
-    counters: context.counters,
-    feeder,
-    transactions,
-    stamp: context.stamp,
-    execute: (operation) => dispatcher.execute(operation),
-    cancel: (operation) => context.inFlight.find(operation)?.cancel(),
-    page: (request, deadlineMs, signal) => dispatcher.page(request, deadlineMs, signal),
-    explain: (key, deadlineMs) => dispatcher.explain(key, deadlineMs),
-    settle: (key, above, deadlineMs) => dispatcher.settle(key, above, deadlineMs),
-    drain: (graceMs) => dispatcher.drain(graceMs),
-    readOwn: (key, deadlineMs) => readKey(context, QUORUM, deadlineMs, key, NO_BYTES),
-    pinged: (peerId, roundTripMs) => router.peer(peerId)?.pinged(roundTripMs),
-    tripped: (peerId) => router.peer(peerId)?.isTripped === true,
-    reaches: (peerId) => router.peer(peerId)?.peer.connected === true,
-    believed(peerId, status) {
-      const state = router.peer(peerId);
-      if (state !== undefined && !state.local) state.believed = status;
-    },
-  };
-}
-
-/** Admits and validates each request, and starts the operation that carries it out. */
-class Dispatcher {
-  readonly context: Context;
+/**
+ * Admits and validates each request, and starts the operation that carries it out. It holds no
+ * resource except a timer while requests are in flight.
+ */
+export class NodeCoordinator implements Coordinator {
+  readonly counters: Readonly<CoordinatorCounters>;
+  private readonly context: Context;
+  readonly #router: Router;
   readonly feeder: Feeder;
   readonly transactions: Transactions;
   readonly #rounds: LinearRounds;
   /** Set once the node is stopping. */
   #stopped: KvError | undefined;
 
-  constructor(options: CoordinatorOptions, router: Router) {
+  constructor(options: CoordinatorOptions) {
+    this.#router = new Router(options);
     const inFlight = new InFlight(
       options.clock,
       options.timers,
@@ -116,7 +71,7 @@ class Dispatcher {
       inFlight,
       hedging: new HedgePolicy(),
       counters: countersOf(inFlight),
-      routes: () => router.routes(),
+      routes: () => this.#router.routes(),
       // A stamp from a wrong clock would keep all later versions of the node too high.
       stamp: () => (options.quarantined() ? Promise.reject(this.#quarantine()) : options.stamp()),
     } as Context;
@@ -124,6 +79,7 @@ class Dispatcher {
     this.transactions = new Transactions(context, new KeyCalls(context, this.#rounds));
     this.context = Object.assign(context, { rounds: this.#rounds, intents: this.transactions });
     this.feeder = new Feeder(context);
+    this.counters = context.counters;
   }
 
   execute(operation: Operation): void {
@@ -180,12 +136,55 @@ class Dispatcher {
     return explanation.copies;
   }
 
+  cancel(operation: Operation): void {
+    this.context.inFlight.find(operation)?.cancel();
+  }
+
+  stamp(): Promise<Version> {
+    return this.context.stamp();
+  }
+
+  /** A QUORUM read for the node itself. It is not counted as a request, and never shed. */
+  readOwn(key: Uint8Array, deadlineMs: number): Promise<NodeAnswer> {
+    return readKey(this.context, QUORUM, deadlineMs, key, NO_BYTES);
+  }
+
+  /** Reports the round trip of a ping, or undefined if no answer came. */
+  pinged(nodeId: string, roundTripMs: number | undefined): void {
+    this.#router.peer(nodeId)?.pinged(roundTripMs);
+  }
+
+  /** A node that gossip believes dead is sent nothing until it answers. A suspect is asked last. */
+  believed(nodeId: string, status: MemberStatus): void {
+    const state = this.#router.peer(nodeId);
+    if (state !== undefined && !state.local) state.believed = status;
+  }
+
+  /** Whether calls to the peer fail at once, because it has long been silent. */
+  tripped(nodeId: string): boolean {
+    return this.#router.peer(nodeId)?.isTripped === true;
+  }
+
+  /** Whether calls can reach the peer: its channel is open, and the nodes have been introduced. */
+  reaches(nodeId: string): boolean {
+    return this.#router.peer(nodeId)?.peer.connected === true;
+  }
+
+  /**
+   * Runs a round that changes nothing. Afterwards the replicas of the key are equal, and none holds
+   * a promise above its record. A transaction on the key is finished.
+   *
+   * `above` (16 bytes) is what this node's own replica has promised. The ballot must exceed it:
+   * otherwise a majority of the others could complete the round, and the promise would remain
+   * here.
+   */
   async settle(key: Uint8Array, above: Uint8Array, deadlineMs: number): Promise<NodeAnswer> {
     if (this.#stopped !== undefined) return refusal(this.#stopped);
     const scope = { deadlineMs, traceparent: NO_BYTES };
     return this.transactions.settle(key, readVersion(above, 0), scope);
   }
 
+  /** Refuses new requests. Resolves when all others are answered, or after `graceMs`. */
   drain(graceMs: number): Promise<void> {
     const { nodeId, timers, inFlight } = this.context;
     this.#stopped = new KvError('UNAVAILABLE', `${nodeId} is stopping`);

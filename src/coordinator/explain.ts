@@ -1,7 +1,6 @@
 import { NO_BYTES } from '../core/bytes.js';
-import type { ReadAnswer, ReadCall } from '../io/messages/peer.js';
+import type { ReadAnswer, ReadCall, ReplicaCopy } from '../io/messages/peer.js';
 import { InFlightRequest, type InFlight } from './in-flight.js';
-import type { ReplicaCopy } from './request.js';
 import type { Route } from './routes.js';
 
 const LATE: ReadAnswer = { kind: 'failed', code: 'TIMED_OUT', message: 'no answer in time' };

@@ -8,9 +8,8 @@ import { hash32 } from '../core/records/hash.js';
 import type { NodeAnswer } from '../io/messages/link.js';
 import { sleep } from '../io/ports/timers.js';
 import { failure } from './answers.js';
-import type { NodeCoordinator } from './coordinator.js';
 import { DEFAULT_IN_FLIGHT } from './in-flight.js';
-import type { Operation } from './request.js';
+import type { Coordinator, Operation } from './request.js';
 import { failureOf } from './scan-operation.js';
 import { type SystemPorts } from '../io/ports/system-ports.js';
 
@@ -30,10 +29,7 @@ export interface RetryOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
  * the coordinator's member list and their data. So a request that misses its level is retried
  * under the newest list, with the same record or request id.
  */
-export function retryDuringMemberChange(
-  inner: NodeCoordinator,
-  options: RetryOptions,
-): NodeCoordinator {
+export function retryDuringMemberChange(inner: Coordinator, options: RetryOptions): Coordinator {
   const { nodeId, layout, clock, timers } = options;
   const noMember = failure('UNAVAILABLE', 'none', `${nodeId} is no member of the cluster`);
   const cancels = new Map<Operation, () => void>();
@@ -94,7 +90,7 @@ export function retryDuringMemberChange(
     attempt();
   };
 
-  const pageWithRetries: NodeCoordinator['page'] = async (request, deadlineMs, signal) => {
+  const pageWithRetries: Coordinator['page'] = async (request, deadlineMs, signal) => {
     const pauseAfter = pausesUntil(deadlineMs);
     for (;;) {
       const { code, message = '' } = obstacle(EVERY_PARTITION, request.level) ?? {};
@@ -109,7 +105,8 @@ export function retryDuringMemberChange(
   };
 
   return {
-    ...inner,
+    explain: (key, deadlineMs) => inner.explain(key, deadlineMs),
+    stamp: () => inner.stamp(),
     execute: (operation) => (isStable() ? inner.execute(operation) : executeWithRetries(operation)),
     page: (request, ...rest) =>
       isStable() || request.kind === 'watch' || request.kind === 'lock-wait'

@@ -8,7 +8,7 @@ import type {
   NodePage,
   PageRequest,
 } from '../io/messages/link.js';
-import type { ReadAnswer } from '../io/messages/peer.js';
+import type { ReplicaCopy } from '../io/messages/peer.js';
 
 /** One request to coordinate. The caller passes its own object, so a request needs no closures. */
 export interface Operation {
@@ -48,14 +48,6 @@ export interface Coordinator {
   explain(key: Uint8Array, deadlineMs: number): Promise<readonly ReplicaCopy[]>;
   /** A version for a request that came without one. May wait until the clock bound is on disk. */
   stamp(): Promise<Version>;
-  readonly counters: Readonly<CoordinatorCounters>;
-  /** Refuses new requests. Resolves when all others are answered, or after `graceMs`. */
-  drain(graceMs: number): Promise<void>;
-}
-
-export interface ReplicaCopy {
-  readonly node: string;
-  readonly answer: ReadAnswer;
 }
 
 export interface CoordinatorCounters {

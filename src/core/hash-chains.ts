@@ -15,11 +15,7 @@ export interface Chained<Entry> {
  */
 export class HashChains<Entry extends Chained<Entry>> {
   #chains: (Entry | undefined)[] = emptyChains<Entry>(FIRST_CHAINS);
-  #size = 0;
-
-  get size(): number {
-    return this.#size;
-  }
+  size = 0;
 
   /** The first entry of the chain for this hash. The chain also has entries with other hashes. */
   chain(keyHash: number): Entry | undefined {
@@ -28,8 +24,8 @@ export class HashChains<Entry extends Chained<Entry>> {
 
   /** Adds an entry, which must not be in any table. */
   add(entry: Entry): void {
-    if (this.#size >= this.#chains.length) this.#grow();
-    this.#size += 1;
+    if (this.size >= this.#chains.length) this.#grow();
+    this.size += 1;
     this.#link(entry);
   }
 
@@ -46,7 +42,7 @@ export class HashChains<Entry extends Chained<Entry>> {
     if (before === undefined) this.#chains[chain] = entry.next;
     else before.next = entry.next;
     entry.next = undefined;
-    this.#size -= 1;
+    this.size -= 1;
   }
 
   /** Iterates over all entries, in no particular order. Do not add or delete any meanwhile. */

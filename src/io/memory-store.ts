@@ -1,6 +1,6 @@
 import { NO_BYTES } from '../core/bytes.js';
 import { invariant } from '../core/invariant.js';
-import { compareKeys } from '../core/scans/key-range.js';
+import { compareKeys, firstFrom } from '../core/scans/key-range.js';
 import {
   StoreError,
   type Store,
@@ -50,7 +50,7 @@ class SortedEntries {
   }
 
   get(key: Uint8Array): Uint8Array | undefined {
-    const at = firstFrom(this.#entries, key);
+    const at = firstFrom(this.#entries, key, keyOf);
     const entry = this.#entries[at];
     return entry !== undefined && compareKeys(entry[0], key) === 0 ? entry[1] : undefined;
   }
@@ -60,7 +60,7 @@ class SortedEntries {
       this.#entries = [...this.#entries];
       this.#shared = false;
     }
-    const at = firstFrom(this.#entries, key);
+    const at = firstFrom(this.#entries, key, keyOf);
     const entry = this.#entries[at];
     const present = entry !== undefined && compareKeys(entry[0], key) === 0 ? 1 : 0;
     if (value === undefined) this.#entries.splice(at, present);
@@ -72,17 +72,7 @@ class SortedEntries {
   }
 }
 
-/** The index of the first entry whose key is not below `key`. */
-function firstFrom(entries: readonly StoreEntry[], key: Uint8Array): number {
-  let low = 0;
-  let high = entries.length;
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if (compareKeys((entries[middle] as StoreEntry)[0], key) < 0) low = middle + 1;
-    else high = middle;
-  }
-  return low;
-}
+const keyOf = ([key]: StoreEntry): Uint8Array => key;
 
 class MemoryStore implements Store {
   #closed = false;
@@ -118,8 +108,8 @@ class MemoryStore implements Store {
 
   cursor(range: StoreRange, snapshot = this.entries.snapshot()): StoreCursor {
     this.#assertOpen();
-    const from = firstFrom(snapshot, range.gte);
-    const to = Math.max(from, firstFrom(snapshot, range.lt));
+    const from = firstFrom(snapshot, range.gte, keyOf);
+    const to = Math.max(from, firstFrom(snapshot, range.lt, keyOf));
     const step = range.reverse === true ? -1 : 1;
     const withValues = range.values !== false;
     let at = range.reverse === true ? to - 1 : from;

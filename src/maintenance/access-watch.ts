@@ -90,7 +90,8 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
   protected readonly name = 'reading the access record';
   #record = EMPTY_ACCESS;
   #roles = rolesOf(EMPTY_ACCESS.roles);
-  #version = '';
+  /** The version of the record in force; empty if there is none. Versions sort as text. */
+  version = '';
   #readIn: Uint8Array | undefined;
   #lastReadFailed = true;
   #invalidVersion = '';
@@ -105,11 +106,6 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
   /** Undefined while the node does not know the rules. It is a new object after each change. */
   get roles(): Roles | undefined {
     return this.#readIn === this.options.replica.incarnation ? this.#roles : undefined;
-  }
-
-  /** The version of the record in force; empty if there is none. Versions sort as text. */
-  get version(): string {
-    return this.#version;
   }
 
   /** The version that would be in force after a crash. */
@@ -151,7 +147,7 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
   #consider(stored: Uint8Array): void {
     const { log } = this.options;
     const version = formatVersion(changedOf(stored));
-    if (version <= this.#version || version === this.#invalidVersion) return;
+    if (version <= this.version || version === this.#invalidVersion) return;
     const fields = decodeRecord(stored);
     const record = fields && decodeAccessIfValid(fields.value);
     if (record === undefined) {
@@ -168,7 +164,7 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
 
   #enforce(record: AccessRecord, version: string): void {
     this.#record = record;
-    this.#version = version;
+    this.version = version;
     this.#roles = rolesOf(record.roles, this.#roles);
     this.options.revocations.replace(record.revoked);
   }
@@ -176,7 +172,7 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
   async #save(): Promise<void> {
     if (this.#readIn === undefined) return;
     const readIn = hexOf(this.#readIn);
-    const version = this.#version;
+    const version = this.version;
     if (this.#saved?.readIn === readIn && this.#saved.version === version) return;
     const saved = { readIn, version, record: Buffer.from(encodeAccess(this.#record)).toString() };
     try {

@@ -3,31 +3,17 @@ import type { Clock } from '../io/ports/clock.js';
 /** The node counts as busy for this long after a request, because more will probably follow. */
 const LINGER_MS = 100;
 
-export interface ForegroundOptions {
-  readonly clock: Clock;
-  /** Number of requests in flight. */
-  readonly underWay: () => number;
-  /** Requests so far, in any unit that grows with them. */
-  readonly begun: () => number;
-}
-
-/** Whether the node has client requests to serve. Background work then slows down. */
-export class Foreground {
-  #begun: number;
-  #lastMs = Number.NEGATIVE_INFINITY;
-
-  constructor(private readonly options: ForegroundOptions) {
-    this.#begun = options.begun();
-  }
-
-  get busy(): boolean {
-    const { clock, underWay, begun } = this.options;
+/**
+ * Returns a check of whether the node has client requests to serve. Background work then slows down.
+ * `underWay` counts the requests in flight, and `begun` all so far, in any unit that grows with them.
+ */
+export function watchForeground(clock: Clock, underWay: () => number, begun: () => number) {
+  let seen = begun();
+  let lastMs = -Infinity;
+  return (): boolean => {
     const nowMs = clock.monotonicMs();
-    const begunNow = begun();
-    if (underWay() > 0 || begunNow !== this.#begun) {
-      this.#begun = begunNow;
-      this.#lastMs = nowMs;
-    }
-    return nowMs - this.#lastMs < LINGER_MS;
-  }
+    if (underWay() > 0 || begun() !== seen) lastMs = nowMs;
+    seen = begun();
+    return nowMs - lastMs < LINGER_MS;
+  };
 }

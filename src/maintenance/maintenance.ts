@@ -1,14 +1,11 @@
-import { hasPartition, type PartitionSet } from '../core/cluster/partition-set.js';
-import type { Placement } from '../core/cluster/placement.js';
-import type { Tempo } from '../core/tempo.js';
+import { hasPartition } from '../core/cluster/partition-set.js';
 import type { Peer } from '../io/messages/peer.js';
-import type { SystemPorts } from '../io/ports/system-ports.js';
-import type { LocalReplica } from '../replica/local-replica.js';
 import { AntiEntropy } from './anti-entropy/anti-entropy.js';
 import { CatchUp } from './anti-entropy/catch-up.js';
 import { ExchangeTurns } from './anti-entropy/exchange-turns.js';
-import { Foreground } from './foreground.js';
+import { watchForeground } from './foreground.js';
 import { HintDelivery } from './hints/hint-delivery.js';
+import type { AllParts } from './node-parts.js';
 import { HorizonRounds } from './tombstones/horizon-round.js';
 import type { Part } from './loop.js';
 import { Reclaim } from './tombstones/reclaim.js';
@@ -17,25 +14,16 @@ import { Scrub } from './scrub.js';
 import { SettleRounds, type SettleRoundsOptions } from './settle-rounds.js';
 import { verify, type VerifyOptions, type VerifyReport } from './anti-entropy/verify.js';
 
-export interface MaintenanceOptions extends SystemPorts {
-  readonly replica: LocalReplica;
+export interface MaintenanceOptions extends AllParts<'busy'> {
   /** A new array for each member list. */
   readonly others: () => readonly Peer[];
   readonly mayRepair: NonNullable<RecordRepairOptions['mayRepair']>;
-  /** Returns the peer of a member, or the node's own replica. */
-  readonly peerOf: (nodeId: string) => Peer | undefined;
-  /** The partitions that both this node and that member have. */
-  readonly sharedWith: (nodeId: string) => PartitionSet;
-  readonly placement: () => Placement;
   /**
    * The requests that this node coordinates: how many are in flight, and how many have started so
    * far.
    */
   readonly requests: { readonly underWay: () => number; readonly begun: () => number };
   readonly settle: SettleRoundsOptions['settle'];
-  /** Whether the node's clock is wrong at present. */
-  readonly quarantined: () => boolean;
-  readonly tempo: Tempo;
 }
 
 /** All background work that keeps replicas equal and the disk in order. */
@@ -53,8 +41,7 @@ export class Maintenance implements Part {
     const { replica, others, sharedWith, placement, requests, tempo, clock, timers } = options;
     const placementVersion = (): number => placement().version;
     const begun = (): number => requests.begun() + replica.writesTaken;
-    const foreground = new Foreground({ clock, underWay: requests.underWay, begun });
-    const busy = (this.busy = () => foreground.busy);
+    const busy = (this.busy = watchForeground(clock, requests.underWay, begun));
     this.#catchUp = new CatchUp(clock, (id) => replica.hints.hintedTo(id));
     const isCatchingUp = (id: string): boolean => this.#catchUp.isUnderWay(id);
     replica.compared.isCatchingUp = isCatchingUp;

@@ -2,23 +2,22 @@ import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../core/records/horizo
 import { KvError } from '../core/errors.js';
 import { lastOfLease, leaseRefuses } from '../core/paxos/ballot-lease.js';
 import { hasPartition } from '../core/cluster/partition-set.js';
-import { partitionOf, type Placement } from '../core/cluster/placement.js';
+import { partitionOf } from '../core/cluster/placement.js';
 import { compareRecords, VERSION_AT } from '../core/records/record.js';
 import { rebuilds, replicaGroups } from '../core/cluster/replica-groups.js';
 import { sourcesOf } from '../core/members/sources.js';
 import type { Layout } from '../core/members/layout.js';
 import { isSource } from '../core/members/partition-states.js';
 import { compareBytesAt, VERSION_BYTES } from '../core/records/version.js';
-import type { Peer, ReadAnswer } from '../io/messages/peer.js';
+import type { ReadAnswer } from '../io/messages/peer.js';
 import { StoreError } from '../io/ports/store.js';
 import type { CorruptKey } from '../replica/store/corrupt-keys.js';
-import type { LocalReplica } from '../replica/local-replica.js';
 import { untilAborted, Loop } from './loop.js';
 import { withCoveredIntent } from '../core/transactions/intent.js';
 import { orSavedAccess } from './access-watch.js';
+import type { AllParts } from './node-parts.js';
 import { askReplica } from './repair-source.js';
 import type { GivenUpRecord } from '../io/observations.js';
-import type { SystemPorts } from '../io/ports/system-ports.js';
 
 /** A replica that fails in these ways may well answer the next time. */
 const TRANSIENT = new Set<string>(['OVERLOADED', 'TIMED_OUT']);
@@ -28,16 +27,15 @@ const KEYS_LOGGED = 10;
 
 export const IF_DAMAGE_STAYS = 'if that lasts, see --accept-loss in `kvctl repair --help`';
 
-export interface RecordRepairOptions extends Pick<SystemPorts, 'clock' | 'timers' | 'log'> {
-  readonly replica: LocalReplica;
-  readonly placement: () => Placement;
+export interface RecordRepairOptions extends AllParts<
+  'random' | 'tempo' | 'sharedWith' | 'busy' | 'quarantined'
+> {
   /** Whether these are enough sources for a partition that moves (core/members/sources.ts). */
   readonly mayRepair?: (
     layout: Layout,
     partition: number,
     heard: ReadonlySet<string>,
   ) => Promise<boolean>;
-  readonly peerOf: (nodeId: string) => Peer | undefined;
   /** How often the repair of records that are known to be damaged is tried. */
   readonly everyMs: number;
 }

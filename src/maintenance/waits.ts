@@ -7,16 +7,12 @@ import type { Timers } from '../io/ports/timers.js';
  */
 export class Waits {
   readonly #ends = new Set<() => void>();
-  #stopped = false;
+  stopped = false;
 
   constructor(
     private readonly clock: Clock,
     private readonly timers: Timers,
   ) {}
-
-  get stopped(): boolean {
-    return this.#stopped;
-  }
 
   /** Resolves with false at `atMs`, or when the node stops. */
   until(atMs: number): Promise<boolean> {
@@ -25,7 +21,7 @@ export class Waits {
 
   /** Ends all waits. Later ones end at once. */
   stop(): void {
-    this.#stopped = true;
+    this.stopped = true;
     for (const end of this.#ends) end();
   }
 
@@ -35,7 +31,7 @@ export class Waits {
    */
   within(answer: Promise<boolean> | undefined, untilMs: number): Promise<boolean> {
     return new Promise((resolve) => {
-      if (this.#stopped) {
+      if (this.stopped) {
         resolve(false);
         return;
       }

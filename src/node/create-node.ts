@@ -1,4 +1,5 @@
 import { retryDuringMemberChange } from '../coordinator/member-change-retry.js';
+import type { Coordinator } from '../coordinator/request.js';
 import { ByteBudget } from '../core/byte-budget.js';
 import { SMALL_MEMORY } from '../core/memory-plan.js';
 import type { RecordSizes } from '../core/record-sizes.js';
@@ -7,7 +8,7 @@ import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
 import type { Rumour } from '../core/cluster/membership.js';
 import type { Member, Placement } from '../core/cluster/placement.js';
 import { DEFAULT_TEMPO } from '../core/tempo.js';
-import { createCoordinator, type NodeCoordinator } from '../coordinator/coordinator.js';
+import { NodeCoordinator } from '../coordinator/coordinator.js';
 import { firstList, idsOf } from '../core/members/member-list.js';
 import { KNOWS, type Welcome } from '../io/messages/link.js';
 import type { Peer, ReplicaFailure, PingRequest } from '../io/messages/peer.js';
@@ -70,6 +71,8 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
  */
 export class Node {
   readonly coordinator: NodeCoordinator;
+  /** The coordinator as clients use it: with retries during a member change. */
+  readonly requests: Coordinator;
   /** What the server shares with the coordinator, to bound the memory of calls. */
   readonly budgets: { readonly answers: ByteBudget; readonly sizes: RecordSizes };
   readonly watch: ClockWatch;
@@ -79,8 +82,6 @@ export class Node {
   readonly maintenance: Maintenance;
   readonly reconfiguration: Reconfiguration;
   readonly members: ChangeRequests;
-  /** The coordinator without the retries during a member change. */
-  readonly #direct: NodeCoordinator;
   readonly #bootstrap: Bootstrap;
   readonly #agreement: IdentityAgreement;
   readonly #limits: Limits;
@@ -112,7 +113,8 @@ export class Node {
       quarantined: (): boolean => this.watch.quarantined(),
       others: (): readonly IntroducedPeer[] => this.connections.others,
       peerOf: (id: string): Peer | undefined => (id === nodeId ? replica : this.#introduced(id)),
-      settle: (...round: Parameters<NodeCoordinator['settle']>) => this.#direct.settle(...round),
+      settle: (...round: Parameters<NodeCoordinator['settle']>) =>
+        this.coordinator.settle(...round),
     });
     this.#limits = { ...DEFAULT_LIMITS, maxValueBytes };
     const answers = new ByteBudget((settings.memory ?? SMALL_MEMORY).callBytes, timers);
@@ -120,16 +122,16 @@ export class Node {
     this.watch = new ClockWatch({ ...shared, peers: () => this.connections.ids });
     this.connections = this.#connect();
     this.hintHolders = new HintHolders(shared);
-    this.#direct = this.#coordinate();
+    this.coordinator = this.#coordinate();
     const layout = () => replica.list.layout;
-    this.coordinator = retryDuringMemberChange(this.#direct, { nodeId, layout, clock, timers });
-    replica.snapshots.decisionOf = (intent) => this.#direct.transactions.decisionOf(intent);
+    this.requests = retryDuringMemberChange(this.coordinator, { nodeId, layout, clock, timers });
+    replica.snapshots.decisionOf = (intent) => this.coordinator.transactions.decisionOf(intent);
     this.connections.follow();
 
     this.#bootstrap = this.#newBootstrap();
     this.#agreement = new IdentityAgreement({ ...shared, others: this.connections.others });
     this.finalizer = new Finalizer(shared);
-    const { counters } = this.#direct;
+    const { counters } = this.coordinator;
     this.maintenance = new Maintenance({
       ...shared,
       sharedWith: this.connections.sharedWith,
@@ -159,7 +161,7 @@ export class Node {
    * connections to the peers closes them.
    */
   async stop(graceMs: number): Promise<void> {
-    await this.#direct.drain(graceMs);
+    await this.coordinator.drain(graceMs);
     // All parts are told to stop before any is waited for, since one may wait for another.
     await Promise.all(this.#parts.toReversed().map((part) => part.stop()));
     this.hintHolders.stop();
@@ -240,7 +242,7 @@ export class Node {
 
   #coordinate(): NodeCoordinator {
     const { nodeId, replica, peerOf } = this.#shared;
-    return createCoordinator({
+    return new NodeCoordinator({
       ...this.#shared,
       ...this.budgets,
       clusterId: this.clusterId,
@@ -280,8 +282,8 @@ export class Node {
         else this.#fullDisks.delete(id);
         this.reconfiguration.onListVersion(id, pong.placementVersion);
       },
-      onPing: (id, roundTripMs) => this.#direct.pinged(id, roundTripMs),
-      onStatus: (id, status) => this.#direct.believed(id, status),
+      onPing: (id, roundTripMs) => this.coordinator.pinged(id, roundTripMs),
+      onStatus: (id, status) => this.coordinator.believed(id, status),
       isRecognized: (id) => this.#introduced(id)?.reachable === true,
       // Until the node knows its cluster, one wrong address would lead it to all nodes of another.
       seeds: () => (clusterIdentity() === '' ? seeds : [...seeds, ...given]),

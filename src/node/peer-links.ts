@@ -15,24 +15,14 @@ type Shared = Pick<
   'selfId' | 'facts' | 'limits' | 'faults' | 'clock' | 'timers' | 'random'
 >;
 
-export interface PeerLinks {
-  /** Changes with the member list. */
-  readonly all: readonly PeerLink[];
-  readonly ports: Pick<NodePorts, 'peerTo' | 'release' | 'onMoved' | 'askSeed'>;
-  close(): Promise<void>;
-}
-
 /** The gRPC connections of a node to the other members, and to seeds. */
-export function createPeerLinks(
-  shared: Shared,
-  security: NodeSecurity | undefined,
-  log: Log,
-): PeerLinks {
+export function createPeerLinks(shared: Shared, security: NodeSecurity | undefined, log: Log) {
   const links: PeerLink[] = [];
   const seeding = new AbortController();
   const peerTo = (member: Member, events: PeerEvents, clusterIdentity: () => string): PeerLink => {
     const link: PeerLink = new PeerLink({
       ...shared,
+      ...events,
       clusterIdentity,
       nodeId: member.id,
       address: member.address,
@@ -43,9 +33,6 @@ export function createPeerLinks(
         () => link.address,
         () => events.onConnected(),
       ),
-      onGreeted: (identity) => events.onGreeted(identity),
-      onIncarnations: (incarnations) => events.onIncarnations(incarnations),
-      onCommitCounter: (commitCounter) => events.onCommitCounter(commitCounter),
     });
     links.push(link);
     return link;
@@ -57,7 +44,8 @@ export function createPeerLinks(
     return reason;
   };
   return {
-    all: links,
+    /** Changes with the member list. */
+    all: links as readonly PeerLink[],
     ports: {
       peerTo,
       release,
@@ -68,7 +56,7 @@ export function createPeerLinks(
           deadlineMs,
           seeding.signal,
         ),
-    },
+    } satisfies Partial<NodePorts>,
     async close() {
       seeding.abort();
       await Promise.all(links.map((link) => link.close(0)));

@@ -58,8 +58,7 @@ export function repairsOf(node: Node, clock: Clock): NodeRepairs {
     async repair({ signal, onProgress, onPeer }) {
       const results = await node.maintenance.antiEntropy.repair(
         clock.monotonicMs() + REPAIR_WITHIN_MS,
-        (peer, { partitions, done, copied, bytes }) =>
-          onProgress({ peer, partitions, done, copied, bytes }),
+        (peer, progress) => onProgress({ peer, ...progress }),
         signal,
       );
       for (const { nodeId: peer, result } of results) onPeer(peerRepair(peer, result));

@@ -4,10 +4,10 @@ import { systemClock, type Clock } from '../io/ports/clock.js';
 import { watchFileHandles } from '../io/file-handles.js';
 import { lockFolder, type FolderLock } from '../io/level/folder-lock.js';
 import { levelStoreOpener } from '../io/level/level-opener.js';
+import { systemPorts } from '../io/ports/system-ports.js';
 import { storeFailure } from '../replica/failure.js';
 import { restartAfterDamage } from './restart.js';
 import { silentLog, type Log } from '../io/ports/log.js';
-import { systemRandom } from '../io/ports/random.js';
 import type { StoreError, StoreOpener } from '../io/ports/store.js';
 import { systemTimers } from '../io/ports/timers.js';
 import { createNode, type Node } from './create-node.js';
@@ -132,7 +132,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       return features.needs;
     },
   };
-  const system = { clock, timers: systemTimers, random: systemRandom };
+  const system = { ...systemPorts, clock };
   const shared = { ...system, selfId: options.node, facts, limits, faults };
   const links = createPeerLinks(shared, security, log);
   const folder = new FolderGuard(options.data);
@@ -195,7 +195,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       access: security && accessControlOf(node, { revocations, audit }, limited),
       listen: `${options.listen.host}:${options.listen.port}`,
       links: links.all,
-      coordinator: node.coordinator,
+      coordinator: node.requests,
       replica: node.replica,
       budgets: node.budgets,
       wideChannels: options.memory?.wideChannels,
@@ -284,13 +284,12 @@ function openerOf(
 
 function createObserver(options: NodeOptions, clock: Clock, output: Log): Observer {
   return new Observer({
+    ...systemPorts,
     nodeId: options.node,
     release: RELEASE,
     otlp: otlpSettings(options, output),
     // A test store that sets its clock forward has not been slow.
     clock: { ...systemClock, wallMs: () => clock.wallMs() },
-    timers: systemTimers,
-    random: systemRandom,
     log: output,
   });
 }
@@ -305,9 +304,7 @@ function createSecurity(
     revocations,
     audit,
     log,
-    clock: systemClock,
-    timers: systemTimers,
-    random: systemRandom,
+    ...systemPorts,
   });
 }
 

@@ -6,47 +6,15 @@ import {
   MAX_MEMORY_BYTES,
   MIN_MEMORY_BYTES,
   planMemory,
-  type MemoryPlan,
 } from '../core/memory-plan.js';
 import type { Member } from '../core/cluster/placement.js';
-import { DEFAULT_TEMPO, type Tempo } from '../core/tempo.js';
+import { DEFAULT_TEMPO } from '../core/tempo.js';
 import { memoryLimitBytes } from '../io/resources.js';
 import { NODE_ROLE } from '../wire/tls/certificate.js';
 import type { IdentitySource } from '../wire/tls/identity-source.js';
 
 /** The configuration of a node. */
-export interface NodeConfig {
-  readonly cluster: string;
-  readonly node: string;
-  /** Its address and zone in its identity file. */
-  readonly certified?: Member | undefined;
-  /** Address to listen on. Other nodes use the node's address in the member list. */
-  readonly listen: { readonly host: string; readonly port: number };
-  readonly members: readonly Member[];
-  /**
-   * Nodes to ask for the current addresses of members, if no address in the member list answers.
-   */
-  readonly seeds: readonly string[];
-  readonly replication: number;
-  readonly data: string;
-  readonly memory: MemoryPlan;
-  readonly maxDriftMs: number;
-  readonly maxValueBytes: number;
-  readonly tempo: Tempo;
-  /** At a stop, how long to wait for requests under way. */
-  readonly graceMs: number;
-  /** Port for Prometheus and health probes. Undefined: no metrics are served. */
-  readonly metricsPort: number | undefined;
-  readonly metricsHost: string | undefined;
-  readonly otlpEndpoint?: string | undefined;
-  readonly identity: IdentitySource | undefined;
-  /** Whether connections without TLS are accepted on purpose. */
-  readonly insecure: boolean;
-  readonly trustFolder: boolean;
-  readonly unsafeFaults: boolean;
-  readonly logLevel: 'debug' | 'info' | 'warn' | 'error';
-  readonly logFormat: 'json' | 'pretty';
-}
+export type NodeConfig = Readonly<ReturnType<typeof complete>>;
 
 /**
  * A setting. `name` is the key in a TOML file. Flag and environment variable are derived from it.
@@ -57,88 +25,42 @@ export interface Setting {
   readonly help: string;
 }
 
-export const SETTINGS: readonly Setting[] = [
-  {
-    name: 'identity',
-    placeholder: 'FILE',
-    help: 'identity file of this node, from `kvctl cert init`. Turns TLS on, and gives cluster, node and members',
-  },
-  {
-    name: 'insecure',
-    placeholder: '',
-    help: 'accept connections without TLS: whoever reaches the node can read and write',
-  },
-  { name: 'cluster', placeholder: 'NAME', help: 'name of the cluster (default: quorate)' },
-  { name: 'node', placeholder: 'ID', help: 'id of this node in the member list' },
-  {
-    name: 'listen',
-    placeholder: 'HOST:PORT',
-    help: "address to listen on (default: this node's address in the member list)",
-  },
-  {
-    name: 'members',
-    placeholder: 'LIST',
-    help: 'the first nodes of the cluster, the same list on every node: ID=HOST:PORT/ZONE,... (/ZONE is optional)',
-  },
-  {
-    name: 'seeds',
-    placeholder: 'LIST',
-    help: 'addresses of running nodes, by which a new or emptied node finds its cluster: HOST:PORT,...',
-  },
-  { name: 'replication', placeholder: 'N', help: 'replicas of each key, 1 to 5 (default: 3)' },
-  { name: 'data', placeholder: 'FOLDER', help: 'data folder, created if it does not exist' },
-  {
-    name: 'memory',
-    placeholder: 'SIZE',
-    help: 'the most memory for the node, such as 256MB or 2GiB; it is taken as keys come (default: half of the container or machine, from 192MiB to 1GiB)',
-  },
-  {
-    name: 'max-drift-ms',
-    placeholder: 'MS',
-    help: `tolerated clock drift, 10 to 60000 (default: ${DEFAULT_MAX_DRIFT_MS})`,
-  },
-  {
-    name: 'max-value-bytes',
-    placeholder: 'BYTES',
-    help: `largest value, 1 to 2097152 (default: ${DEFAULT_LIMITS.maxValueBytes})`,
-  },
-  {
-    name: 'anti-entropy-ms',
-    placeholder: 'MS',
-    help: `how often the node compares its data with one of its peers, 100 to 86400000 (default: ${DEFAULT_TEMPO.antiEntropyMs})`,
-  },
-  {
-    name: 'grace-ms',
-    placeholder: 'MS',
-    help: 'at a stop, how long to wait for requests under way, 0 to 600000 (default: 10000)',
-  },
-  {
-    name: 'metrics-port',
-    placeholder: '[HOST:]PORT',
-    help: 'where /metrics and /health/ready are served, without TLS; HOST is 127.0.0.1 unless given (default: nowhere)',
-  },
-  {
-    name: 'otlp-endpoint',
-    placeholder: 'URL',
-    help: 'OpenTelemetry collector for the spans of traced requests, by OTLP over HTTP (default: none)',
-  },
-  {
-    name: 'trust-folder',
-    placeholder: '',
-    help: 'DANGER: serve although the data folder may have lost writes. Use it for one start only, if the peers cannot rebuild the node',
-  },
-  {
-    name: 'unsafe-faults',
-    placeholder: '',
-    help: 'allow anyone who reaches the node to inject faults; only for tests and demonstrations',
-  },
-  { name: 'log-level', placeholder: 'LEVEL', help: 'debug, info, warn or error (default: info)' },
-  {
-    name: 'log-format',
-    placeholder: 'FORMAT',
-    help: 'json or pretty (default: pretty on a terminal, else json)',
-  },
-];
+/** Each setting with the placeholder of its value, if it takes one, and its help. */
+const HELP = {
+  'identity FILE':
+    'identity file of this node, from `kvctl cert init`. Turns TLS on, and gives cluster, node and members',
+  insecure: 'accept connections without TLS: whoever reaches the node can read and write',
+  'cluster NAME': 'name of the cluster (default: quorate)',
+  'node ID': 'id of this node in the member list',
+  'listen HOST:PORT': "address to listen on (default: this node's address in the member list)",
+  'members LIST':
+    'the first nodes of the cluster, the same list on every node: ID=HOST:PORT/ZONE,... (/ZONE is optional)',
+  'seeds LIST':
+    'addresses of running nodes, by which a new or emptied node finds its cluster: HOST:PORT,...',
+  'replication N': 'replicas of each key, 1 to 5 (default: 3)',
+  'data FOLDER': 'data folder, created if it does not exist',
+  'memory SIZE':
+    'the most memory for the node, such as 256MB or 2GiB; it is taken as keys come (default: half of the container or machine, from 192MiB to 1GiB)',
+  'max-drift-ms MS': `tolerated clock drift, 10 to 60000 (default: ${DEFAULT_MAX_DRIFT_MS})`,
+  'max-value-bytes BYTES': `largest value, 1 to 2097152 (default: ${DEFAULT_LIMITS.maxValueBytes})`,
+  'anti-entropy-ms MS': `how often the node compares its data with one of its peers, 100 to 86400000 (default: ${DEFAULT_TEMPO.antiEntropyMs})`,
+  'grace-ms MS': 'at a stop, how long to wait for requests under way, 0 to 600000 (default: 10000)',
+  'metrics-port [HOST:]PORT':
+    'where /metrics and /health/ready are served, without TLS; HOST is 127.0.0.1 unless given (default: nowhere)',
+  'otlp-endpoint URL':
+    'OpenTelemetry collector for the spans of traced requests, by OTLP over HTTP (default: none)',
+  'trust-folder':
+    'DANGER: serve although the data folder may have lost writes. Use it for one start only, if the peers cannot rebuild the node',
+  'unsafe-faults':
+    'allow anyone who reaches the node to inject faults; only for tests and demonstrations',
+  'log-level LEVEL': 'debug, info, warn or error (default: info)',
+  'log-format FORMAT': 'json or pretty (default: pretty on a terminal, else json)',
+} satisfies Partial<Record<SettingName | `${SettingName} ${string}`, string>>;
+
+export const SETTINGS = Object.entries(HELP).map(([usage, help]): Setting => {
+  const [name, placeholder = ''] = usage.split(' ') as [SettingName, string?];
+  return { name, placeholder, help };
+});
 
 const NAME = /^[a-zA-Z0-9._-]{1,64}$/;
 const NAME_RULE = 'must be 1 to 64 characters of a-z A-Z 0-9 . _ -';
@@ -266,7 +188,7 @@ export function configFrom(source: SettingSource): NodeConfig {
   return complete(values, source);
 }
 
-function complete(values: Values, source: SettingSource): NodeConfig {
+function complete(values: Values, source: SettingSource) {
   const missing = (setting: SettingName): never => {
     throw invalidArgument(setting, source.whenMissing(setting));
   };
@@ -295,10 +217,7 @@ function complete(values: Values, source: SettingSource): NodeConfig {
   return {
     cluster: values.cluster ?? holder?.cluster ?? 'quorate',
     node,
-    listen: parseAddress(values.listen ?? self?.address ?? missing('listen')) as {
-      host: string;
-      port: number;
-    },
+    listen: parseAddress(values.listen ?? self?.address ?? missing('listen')) as Address,
     members: hasGrown
       ? parseSetting('members', founders, 'founders in the identity file')
       : members,
@@ -361,7 +280,9 @@ function parseMember(text: string): Member | undefined {
   return { id, address: hostAndPort, zone };
 }
 
-function parseAddress(text: string): { host: string; port: number } | undefined {
+type Address = { readonly host: string; readonly port: number };
+
+function parseAddress(text: string): Address | undefined {
   const match = /^(\[[0-9a-fA-F:.]+\]|[^:[\]/\s]+):(\d{1,5})$/.exec(text);
   if (match === null) return undefined;
   const port = Number(match[2]);

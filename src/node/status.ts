@@ -9,7 +9,6 @@ import { anonymousMemoryBytes, readResources } from '../io/resources.js';
 import { listSetAside } from '../io/level/set-aside.js';
 import type { Node } from './create-node.js';
 import { RELEASE } from '../release.js';
-import type { ReplicaStatus } from '../replica/replica-status.js';
 import { beliefReports, hintsReport, repairStatus } from './repairs.js';
 import type { InjectedFaults } from '../wire/links/link-faults.js';
 import type { PeerLink } from '../wire/links/peer-link.js';
@@ -140,7 +139,10 @@ export function memberStateOf({
     : undefined;
 }
 
-function contentsOf(status: ReplicaStatus, node: Node): ContentsReport {
+function contentsOf(
+  status: Awaited<ReturnType<Node['replica']['status']>>,
+  node: Node,
+): ContentsReport {
   const { records, tombstones, storeBytes, liveBytes } = status;
   const holdsAccess =
     Boolean(node.access?.version) &&

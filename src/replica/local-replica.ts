@@ -36,7 +36,6 @@ import { PromiseTransfer } from './paxos/promise-transfer.js';
 import { PromisedBallots } from './paxos/promised-ballots.js';
 import { ReadBatching } from './reads/read-batching.js';
 import { saveTrees, loadTrees } from './merkle/saved-trees.js';
-import type { ReplicaStatus } from './replica-status.js';
 import { ReplicaValidator } from './replica-validation.js';
 import { ServingState } from './serving-state.js';
 import { checkDisk, type DiskCheck } from './store/disk-check.js';
@@ -107,7 +106,12 @@ export class LocalReplica extends ForwardingPeer {
   #stopping = false;
   #closing: Promise<void> | undefined;
 
-  constructor(options: LocalReplicaOptions, folder: DataFolder, trees: Trees) {
+  constructor(
+    options: LocalReplicaOptions,
+    folder: DataFolder,
+    /** The hash trees: what is on disk, in digests. */
+    readonly trees: Trees,
+  ) {
     super();
     const { clock, timers, log, maxDriftMs, memory = SMALL_MEMORY } = options;
     const { longestRequestMs, horizonLagMs } = { ...DEFAULT_TEMPO, ...options };
@@ -212,11 +216,6 @@ export class LocalReplica extends ForwardingPeer {
   /** Keys with damaged records, for which it does not answer until they are repaired. */
   get corruptKeys(): readonly CorruptKey[] {
     return this.#known.corrupt.list();
-  }
-
-  /** The hash trees: what is on disk, in digests. */
-  get trees(): Trees {
-    return this.#known.trees;
   }
 
   /** The most memory that the node is to take. */
@@ -345,18 +344,20 @@ export class LocalReplica extends ForwardingPeer {
     });
   }
 
-  /** The size of the store takes a look at each of its files. */
-  async status(withSize = true): Promise<ReplicaStatus> {
+  /** What `kvctl node status` and metrics show. The size of the store takes a look at each of its files. */
+  async status(withSize = true) {
     const [commit, known, sweeper] = [this.#commit, this.#known, this.sweeper];
     const { records, tombstones, expiring } = known.trees.totals();
     return {
       commitCounter: commit.commitCounter,
+      /** Records that have become the newest of their key on disk. */
       applied: commit.applied,
       kept: commit.kept,
       waiting: commit.waiting,
       filterComplete: known.filterComplete,
       treesReady: known.trees.ready,
       digest: known.trees.ready ? known.trees.combined(allPartitions()) : NO_BYTES,
+      /** Tombstones included. These three mean nothing until the trees are ready. */
       records,
       tombstones,
       expiring,

@@ -1,6 +1,6 @@
 import type { IncarnationChanges } from '../../src/coordinator/incarnations.js';
 import { seededRandom } from '../support/seeded-random.js';
-import { createCoordinator, type NodeCoordinator } from '../../src/coordinator/coordinator.js';
+import { NodeCoordinator } from '../../src/coordinator/coordinator.js';
 import type { InFlightBounds } from '../../src/coordinator/in-flight.js';
 import type { Operation } from '../../src/coordinator/request.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
@@ -89,7 +89,7 @@ export function createWorld(options: WorldOptions): World {
     observed,
     alive,
     quarantined: false,
-    coordinator: createCoordinator({
+    coordinator: new NodeCoordinator({
       nodeId: options.self ?? 'n1',
       clusterId: 'test',
       placement: () => options.placement,

@@ -2,8 +2,8 @@ import { expect, test } from 'vitest';
 import { silentLog } from '../../src/io/ports/log.js';
 import { AntiEntropy } from '../../src/maintenance/anti-entropy/anti-entropy.js';
 import { CatchUp } from '../../src/maintenance/anti-entropy/catch-up.js';
+import { watchForeground } from '../../src/maintenance/foreground.js';
 import { ExchangeTurns } from '../../src/maintenance/anti-entropy/exchange-turns.js';
-import { Foreground } from '../../src/maintenance/foreground.js';
 import { DEFAULT_TEMPO } from '../../src/core/tempo.js';
 import { seededRandom } from '../support/seeded-random.js';
 import { createVirtualTime } from '../support/virtual-time.js';
@@ -223,17 +223,17 @@ test('comparisons that one node starts run one after another', async () => {
 test('a node counts as busy while requests are in flight, and for a moment afterwards', () => {
   const time = createVirtualTime();
   let [underWay, begun] = [0, 0];
-  const foreground = new Foreground({
-    clock: time.clock,
-    underWay: () => underWay,
-    begun: () => begun,
-  });
-  expect(foreground.busy).toBe(false);
+  const isBusy = watchForeground(
+    time.clock,
+    () => underWay,
+    () => begun,
+  );
+  expect(isBusy()).toBe(false);
   begun += 1;
-  expect(foreground.busy).toBe(true);
+  expect(isBusy()).toBe(true);
   underWay = 1;
   void time.advance(10_000);
-  expect(foreground.busy).toBe(true);
+  expect(isBusy()).toBe(true);
 });
 
 test('comparing waits while hints are delivered, but only for a bounded time', async () => {

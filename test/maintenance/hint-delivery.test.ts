@@ -1,11 +1,11 @@
 import { describe, expect, test } from 'vitest';
+import { latin1Of } from '../../src/core/bytes.js';
 import { memoryStoreOpener } from '../../src/io/memory-store.js';
 import { silentLog } from '../../src/io/ports/log.js';
 import type { ApplyCall, ReplicaFailure } from '../../src/io/messages/peer.js';
 import type { StoreOpener } from '../../src/io/ports/store.js';
 import { HintDelivery } from '../../src/maintenance/hints/hint-delivery.js';
 import { ALL_HINTS, recordKey, WHOLE_STORE } from '../../src/replica/store/layout.js';
-import { markOf } from '../../src/replica/hints/hinted-keys.js';
 import { MemoryPeer } from '../coordinator/memory-peer.js';
 import { createFaultyDisk } from '../replica/faulty-disk.js';
 import {
@@ -31,7 +31,7 @@ class Target extends MemoryPeer {
   refusal: ((key: string) => ReplicaFailure | undefined) | undefined;
 
   override apply(call: ApplyCall, slot: number): void {
-    const key = markOf(call.key);
+    const key = latin1Of(call.key);
     this.arrived.push(key);
     this.horizons.push(call.horizon);
     this.most = Math.max(this.most, ++this.underWay);

@@ -95,7 +95,7 @@ const all = (held: readonly Held[]) => NODES.map(() => held);
 /** The committed horizon of KEY on each replica; 0 if there is none. */
 function committed({ three }: Cluster): readonly number[] {
   return NODES.map((_, node) => {
-    const horizon = three.of(node).horizons.committed(PARTITION);
+    const horizon = three.of(node).horizons.of(PARTITION).committed;
     return horizon.length === 0 ? 0 : Buffer.from(horizon).readUIntBE(0, 6);
   });
 }

@@ -1,8 +1,10 @@
 import { expect, test } from 'vitest';
 import { silentLog } from '../../src/io/ports/log.js';
 import { Reclaim } from '../../src/maintenance/tombstones/reclaim.js';
-import type { ReplicaStatus } from '../../src/replica/replica-status.js';
 import { createVirtualTime } from '../support/virtual-time.js';
+import type { LocalReplica } from '../../src/replica/local-replica.js';
+
+type ReplicaStatus = Awaited<ReturnType<LocalReplica['status']>>;
 
 const EVERY_MS = 1_000;
 const MB = 1024 * 1024;

@@ -1,4 +1,4 @@
-import type { Coordinator, CoordinatorCounters, Operation } from '../../src/coordinator/request.js';
+import type { Coordinator, Operation } from '../../src/coordinator/request.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { systemClock } from '../../src/io/ports/clock.js';
 import type { Link, NodeCall, Welcome } from '../../src/io/messages/link.js';
@@ -124,8 +124,6 @@ function coordinatorThrough(link: Link): Coordinator {
     cancel: notAsked,
     explain: notAsked,
     stamp: notAsked,
-    drain: () => Promise.resolve(),
-    counters: {} as CoordinatorCounters,
   };
 }
 

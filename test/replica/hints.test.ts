@@ -1,12 +1,12 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
+import { latin1Of } from '../../src/core/bytes.js';
 import { KvError } from '../../src/core/errors.js';
 import { silentLog } from '../../src/io/ports/log.js';
 import { memoryStoreOpener } from '../../src/io/memory-store.js';
 import type { Store, StoreBatch } from '../../src/io/ports/store.js';
 import { Hints, type HintBounds } from '../../src/replica/hints/hints.js';
 import { ALL_HINTS, hintKey, partsOfHint, PRESENT } from '../../src/replica/store/layout.js';
-import { markOf } from '../../src/replica/hints/hinted-keys.js';
 import { createVirtualTime, type VirtualTime } from '../support/virtual-time.js';
 import { bytes } from './fixtures.js';
 
@@ -56,7 +56,7 @@ async function saved(store: Store): Promise<string[]> {
   await cursor.close();
   return entries.map(([key]) => {
     const { target, userKey } = partsOfHint(key) ?? { target: bytes('nobody'), userKey: key };
-    return `${markOf(target)} ${markOf(userKey)}`;
+    return `${latin1Of(target)} ${latin1Of(userKey)}`;
   });
 }
 
@@ -203,7 +203,7 @@ describe('hints', () => {
         first.hints.mark('n2', key);
         await first.time.advance(SAVED_MS);
         const { hints } = await holderOver(store);
-        expect(hints.take('n2')).toBe(markOf(key));
+        expect(hints.take('n2')).toBe(latin1Of(key));
         expect(hints.isHinted('n2', key)).toBe(true);
       }),
       { seed: 2, numRuns: 50 },

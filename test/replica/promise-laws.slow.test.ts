@@ -53,7 +53,7 @@ function enforced({ replica }: TestReplica): readonly (readonly [number, boolean
   return KEYS.map((key) => {
     const keyHash = hash32(key);
     const ballot = atOf(replica.promises.of(key, keyHash));
-    if (ballot <= atOf(replica.horizons.committed(partitionOf(keyHash)))) return [0, false];
+    if (ballot <= atOf(replica.horizons.of(partitionOf(keyHash)).committed)) return [0, false];
     return [ballot, replica.promises.checkNotInDoubt({ key, keyHash }) !== undefined];
   });
 }
@@ -226,7 +226,7 @@ describe('promises on disk', () => {
           const { node, answered, asked } = run;
           for (const [i, [ballot]] of enforced(node).entries()) {
             const key = KEYS[i] as Buffer;
-            const horizon = atOf(node.replica.horizons.committed(partitionOf(hash32(key))));
+            const horizon = atOf(node.replica.horizons.of(partitionOf(hash32(key))).committed);
             const passedTo = Math.max(await heldAt(node, key), horizon);
             expect(Math.max(ballot, passedTo)).toBeGreaterThanOrEqual(answered[i] as number);
             expect(ballot).toBeLessThanOrEqual(asked[i] as number);

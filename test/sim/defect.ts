@@ -1,4 +1,4 @@
-import type { NodeCoordinator } from '../../src/coordinator/coordinator.js';
+import type { Coordinator } from '../../src/coordinator/request.js';
 import type { Node } from '../../src/node/create-node.js';
 import type { Linker } from '../../src/io/messages/link.js';
 import type { Peer } from '../../src/io/messages/peer.js';
@@ -22,7 +22,7 @@ export interface Defect {
   /** Called with each new node. It may change any part that it can reach. */
   node?(node: Node, process: SimProcess): void;
   /** A node's coordinator, as it serves clients. */
-  coordinator?(coordinator: NodeCoordinator, process: SimProcess): NodeCoordinator;
+  coordinator?(coordinator: Coordinator, process: SimProcess): Coordinator;
   /** The network, as an SDK sees it. */
   linker?(linker: Linker, process: SimProcess): Linker;
   /** What records the spans of a node, and those of the SDKs. They must change nothing. */

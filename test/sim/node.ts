@@ -180,8 +180,8 @@ export class SimNode {
     defect?.node?.(node, process);
     // On the wire, a release ignores the fields that it does not know.
     const own = node.replica.features.knows.includes('add')
-      ? node.coordinator
-      : wrapCoordinator(node.coordinator, () => ({
+      ? node.requests
+      : wrapCoordinator(node.requests, () => ({
           options: { add: 0, inTurn: false, openMs: 0 },
         }));
     const coordinator = defect?.coordinator?.(own, process) ?? own;

@@ -97,7 +97,7 @@ export class Strangers {
       const { node, clock } = this.#nodes[0] as SimNode;
       if (node !== undefined) {
         const servingNode = {
-          coordinator: node.coordinator,
+          coordinator: node.requests,
           welcome: () => node.welcome(),
           onStamp: () => {},
         };

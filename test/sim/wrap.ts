@@ -1,7 +1,6 @@
 import { decodeRecord, encodeRecord } from '../../src/core/records/record.js';
 import type { Version } from '../../src/core/records/version.js';
-import type { NodeCoordinator } from '../../src/coordinator/coordinator.js';
-import type { Operation } from '../../src/coordinator/request.js';
+import type { Coordinator, Operation } from '../../src/coordinator/request.js';
 import type { CallOptions, Link, Linker, NodeCall } from '../../src/io/messages/link.js';
 import type { ApplyAnswer, ApplyCall, Peer } from '../../src/io/messages/peer.js';
 import type { Store, StoreBatch, StoreOpener } from '../../src/io/ports/store.js';
@@ -116,15 +115,12 @@ type Changed<Call extends { readonly options: CallOptions }> = Partial<Omit<Call
  * Each operation is changed before the coordinator sees it, or its answer before the client does.
  */
 export function wrapCoordinator(
-  coordinator: NodeCoordinator,
+  coordinator: Coordinator,
   change: (operation: Operation) => Changed<Operation>,
-): NodeCoordinator {
+): Coordinator {
   const others = new WeakMap<Operation, Operation>();
   return {
     ...coordinator,
-    get counters() {
-      return coordinator.counters;
-    },
     execute(operation) {
       const changed = change(operation);
       const other: Operation = {

@@ -1,9 +1,4 @@
-import type {
-  Coordinator,
-  CoordinatorCounters,
-  Operation,
-  ReplicaCopy,
-} from '../../src/coordinator/request.js';
+import type { Coordinator, CoordinatorCounters, Operation } from '../../src/coordinator/request.js';
 import { clusterIdOf } from '../../src/core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS, type Limits } from '../../src/core/limits.js';
 import type { Rumour } from '../../src/core/cluster/membership.js';
@@ -35,6 +30,7 @@ import type {
   PingRequest,
   PrepareCall,
   ReadCall,
+  ReplicaCopy,
   ReplicaFailure,
   ReplicaPage,
   ReplicaScan,

@@ -8,7 +8,12 @@ import { compareVersions, type Version } from '../../core/records/version.js';
 export class BatchVersions {
   readonly #versions: Version[];
   #isAtBallot = false;
-  #mayChange = true;
+  /**
+   * No version is left above the ballot. Additions can share it, since they learn only their sums.
+   * Once another request has learned it with a value, the round takes no further change: a
+   * compare-and-set that expects this version would overwrite it unseen.
+   */
+  mayChange = true;
 
   /**
    * Stamps of an earlier millisecond than the
@@ -27,15 +32,6 @@ export class BatchVersions {
     return version !== undefined && compareVersions(version, above) > 0 ? version : undefined;
   }
 
-  /**
-   * No version is left above the ballot. Additions can share it, since they learn only their sums.
-   * Once another request has learned it with a value, the round takes no further change: a
-   * compare-and-set that expects this version would overwrite it unseen.
-   */
-  get mayChange(): boolean {
-    return this.#mayChange;
-  }
-
   /** A change has got `version`, or the ballot. Later ones must get higher versions. */
   use(version: Version | undefined): void {
     this.#isAtBallot = version === undefined;
@@ -44,6 +40,6 @@ export class BatchVersions {
 
   /** A request will be told the present value and its version. */
   reveal(): void {
-    if (this.#isAtBallot) this.#mayChange = false;
+    if (this.#isAtBallot) this.mayChange = false;
   }
 }

@@ -39,13 +39,6 @@ const MAX_CALLS = 10_000;
 /** A feeder that is cut off sees no changes. So a waiting call looks for a majority this often. */
 const CHECK_MS = 1_000;
 
-export interface WatchesStatus {
-  /** Calls of watches and of waiters for locks that are not answered yet. */
-  readonly calls: number;
-  /** How old the resolved timestamp is. Absent if nobody watches, or there is none yet. */
-  readonly resolvedAgeMs?: number;
-}
-
 /** What follows from one placement. */
 interface Layout {
   readonly table: RouteTable;
@@ -101,7 +94,8 @@ export class Feeder {
     }
   }
 
-  status(): WatchesStatus {
+  /** The calls that are not answered yet, and the age of the resolved timestamp, if there is one. */
+  status(): { calls: number; resolvedAgeMs?: number } {
     const calls = this.#calls;
     const epoch = this.context.changes?.watched;
     if (epoch === undefined) return { calls };

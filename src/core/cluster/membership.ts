@@ -105,8 +105,8 @@ export class Membership {
   readonly #fresh = new Map<string, number>();
   readonly #order: readonly string[];
   #next = 0;
-  #strangers = 0;
-  #refutations = 0;
+  /** How many rumours were about nodes that are no members. */
+  strangers = 0;
 
   /**
    * The node itself is alive in `generation`. Nothing is known about the others yet, so they count
@@ -130,16 +130,6 @@ export class Membership {
     this.#order = [...this.#entries.keys()].sort();
     this.#maxSends = sendsOf(members.length);
     this.#suspicionRounds = suspicionRoundsOf(members.length);
-  }
-
-  /** How many rumours were about nodes that are no members. */
-  get strangers(): number {
-    return this.#strangers;
-  }
-
-  /** How often the node refuted an untrue rumour about itself. */
-  get refutations(): number {
-    return this.#refutations;
   }
 
   get self(): Rumour {
@@ -170,7 +160,7 @@ export class Membership {
     const { nodeId, generation } = rumour;
     const entry = this.#entries.get(nodeId);
     if (entry === undefined || !(generation <= MAX_GENERATION)) {
-      this.#strangers++;
+      this.strangers++;
       return 'stranger';
     }
     if (nodeId === this.selfId) return this.#takeAboutSelf(rumour, entry.rumour, nowMs);
@@ -258,7 +248,6 @@ export class Membership {
     // A generation higher than our own can only come from an earlier start of this node, when its
     // clock was ahead.
     this.#believe({ ...self, generation: rumour.generation + 1 }, nowMs);
-    this.#refutations++;
     return 'refuted';
   }
 

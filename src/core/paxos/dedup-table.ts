@@ -135,12 +135,7 @@ export function withOverflow(dedupTable: Uint8Array, overflow: Uint8Array): Uint
   return Buffer.concat([dedupTable.subarray(0, at), overflow, dedupTable.subarray(at)]);
 }
 
-interface MutableVersion {
-  wallMs: number;
-  logical: number;
-  writerHi: number;
-  writerLo: number;
-}
+type MutableVersion = Record<keyof Version, number>;
 
 /**
  * Iterates over the requests of a table. On bytes that are not a table it yields meaningless

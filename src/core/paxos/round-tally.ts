@@ -39,7 +39,7 @@ export class PrepareTally {
   /** The records of the slots that have promised. */
   readonly #records: (Uint8Array | undefined)[] = [];
   readonly #horizons: Uint8Array[] = [];
-  #preemptedBy: Uint8Array | undefined;
+  preemptedBy: Uint8Array | undefined;
 
   constructor(readonly needed: number) {}
 
@@ -57,7 +57,7 @@ export class PrepareTally {
   /** The replica has promised, or holds, the version `by`. The next ballot must be above it. */
   preempted(slot: number, by: Uint8Array): void {
     this.lost(slot);
-    this.#preemptedBy = higher(this.#preemptedBy, by);
+    this.preemptedBy = higher(this.preemptedBy, by);
   }
 
   /** The replica does not promise for some other reason, or its promise no longer counts. */
@@ -74,10 +74,6 @@ export class PrepareTally {
 
   get answered(): number {
     return countSlots(this.#promised);
-  }
-
-  get preemptedBy(): Uint8Array | undefined {
-    return this.#preemptedBy;
   }
 
   /** The highest horizon that these replicas have committed. It is the version of absence. */
@@ -124,16 +120,12 @@ export class PrepareTally {
  * is chosen. After `missed`, a later round may still find the record and choose it.
  */
 export class AcceptTally extends WriteTally {
-  #preemptedBy: Uint8Array | undefined;
+  preemptedBy: Uint8Array | undefined;
 
   /** The replica has promised, or holds, the higher version `by`. It never stores the record. */
   preempted(slot: number, by: Uint8Array): void {
     this.refused(slot);
-    this.#preemptedBy = higher(this.#preemptedBy, by);
-  }
-
-  get preemptedBy(): Uint8Array | undefined {
-    return this.#preemptedBy;
+    this.preemptedBy = higher(this.preemptedBy, by);
   }
 }
 

@@ -35,3 +35,14 @@ export function prefixEnd(prefix: Uint8Array): Uint8Array | undefined {
   end[length - 1] = (end[length - 1] as number) + 1;
   return end;
 }
+
+/** The index of the first of the sorted items whose key is not below `key`. */
+export function firstFrom<T>(items: readonly T[], key: Uint8Array, keyOf: (item: T) => Uint8Array) {
+  let [low, high] = [0, items.length];
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if (compareKeys(keyOf(items[middle] as T), key) < 0) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}

@@ -22,7 +22,8 @@ export class Epoch {
   /** Where the last entries begin, counted over all laps of the ring. */
   readonly #starts: Float64Array;
   #end = 0;
-  #position = 0;
+  /** How many entries it has received. */
+  position = 0;
   /** The position from which it has the entries of a partition that the node has gained. */
   readonly #gainedAt = new Map<number, number>();
 
@@ -35,18 +36,13 @@ export class Epoch {
     this.#starts = new Float64Array(Math.ceil(bytes / BYTES_PER_SLOT));
   }
 
-  /** How many entries it has received. */
-  get position(): number {
-    return this.#position;
-  }
-
   /** `header` is that of the key's record on disk; undefined if there is none. */
   add(key: Uint8Array, keyHash: number, header: Uint8Array | undefined): void {
     const bytes = this.#bytes;
     const room = bytes.length - (this.#end % bytes.length);
     if (room < KEY_AT + key.length) this.#end += room;
     const at = this.#end % bytes.length;
-    this.#starts[this.#position++ % this.#starts.length] = this.#end;
+    this.#starts[this.position++ % this.#starts.length] = this.#end;
     this.#end += KEY_AT + key.length;
     bytes[at] = partitionOf(keyHash);
     bytes.writeUInt16BE(key.length, at + LENGTH_AT);
@@ -58,7 +54,7 @@ export class Epoch {
 
   /** Whether it has all entries from this position on. Only those may be read. */
   remembers(position: number): boolean {
-    const behind = this.#position - position;
+    const behind = this.position - position;
     if (behind <= 0) return behind === 0;
     return (
       behind <= this.#starts.length && this.#end - this.#startOf(position) <= this.#bytes.length
@@ -70,7 +66,7 @@ export class Epoch {
     if (partitions.length === 0) return;
     // An entry that watches pass over, so that no earlier token has the new position.
     this.add(ACCESS_KEY, 0, undefined);
-    for (const partition of partitions) this.#gainedAt.set(partition, this.#position);
+    for (const partition of partitions) this.#gainedAt.set(partition, this.position);
   }
 
   /** Whether the node has served all these partitions since that position. */

@@ -6,7 +6,7 @@ const POLYNOMIAL = 0x82f63b78;
  * zero bytes follow it.
  */
 const TABLES = makeTables();
-type Table = Uint32Array;
+type Four = [Uint32Array, Uint32Array, Uint32Array, Uint32Array];
 
 function makeTables(): readonly Uint32Array[] {
   const first = Uint32Array.from({ length: 256 }, (_, byte) => {
@@ -24,16 +24,7 @@ function makeTables(): readonly Uint32Array[] {
 
 /** The CRC32C of `bytes` from `start` up to `end`, unsigned. */
 export function crc32c(bytes: Uint8Array, start = 0, end = bytes.length): number {
-  const [t0, t1, t2, t3, t4, t5, t6, t7] = TABLES as [
-    Table,
-    Table,
-    Table,
-    Table,
-    Table,
-    Table,
-    Table,
-    Table,
-  ];
+  const [t0, t1, t2, t3, t4, t5, t6, t7] = TABLES as [...Four, ...Four];
   const at = (i: number): number => bytes[i] as number;
   let crc = 0xffffffff;
   let i = start;

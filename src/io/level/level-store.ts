@@ -53,7 +53,6 @@ export interface OpenedLevel {
  */
 export class LevelStore implements Store {
   readonly space: DiskSpace;
-  readonly #folder: string;
   readonly #database: Database;
   readonly #gate = new SnapshotGate();
   readonly #batches: LevelBatches;
@@ -68,7 +67,6 @@ export class LevelStore implements Store {
 
   constructor(private readonly opened: OpenedLevel) {
     const { folder, database, writeBufferBytes } = opened;
-    this.#folder = folder;
     this.#database = database;
     this.#bufferLeft = this.#bufferBytes();
     this.#batches = new LevelBatches(database, this.#gate, new LogWatch(folder), this.#wrote);
@@ -124,7 +122,7 @@ export class LevelStore implements Store {
   }
 
   sizeBytes(): Promise<number> {
-    return attempt('cannot determine the size of the store', () => levelBytes(this.#folder));
+    return attempt('cannot determine the size of the store', () => levelBytes(this.opened.folder));
   }
 
   compact(from?: Uint8Array): Promise<Uint8Array | undefined> {
@@ -156,10 +154,10 @@ export class LevelStore implements Store {
       for (const number of sizesIn(this.listing()).keys()) {
         if (number % parts !== part) continue;
         if (this.#database.status !== 'open') throw new StoreError('failed', 'the store is closed');
-        const damage = await checkWhileOpen(this.#folder, fileName(number, 'ldb'));
+        const damage = await checkWhileOpen(this.opened.folder, fileName(number, 'ldb'));
         if (damage === undefined) continue;
         this.#isDamaged = true;
-        await markSuspect(this.#folder, true);
+        await markSuspect(this.opened.folder, true);
         this.opened.onDamage(damage);
         throw new StoreError('corrupt', damage);
       }
@@ -168,11 +166,11 @@ export class LevelStore implements Store {
 
   /** Begins to check all tables. If the process dies meanwhile, the next start checks them first. */
   async checkInBackground(): Promise<void> {
-    await markSuspect(this.#folder, true);
+    await markSuspect(this.opened.folder, true);
     // Damage is reported by `onDamage`. After other failures, the scrub comes to the tables.
     this.#firstCheck = this.checkFiles()
       .catch(() => {})
-      .then(() => markSuspect(this.#folder, this.#isDamaged));
+      .then(() => markSuspect(this.opened.folder, this.#isDamaged));
   }
 
   /** Turns the memtable into a table, and so frees its log. */
@@ -186,12 +184,12 @@ export class LevelStore implements Store {
    * Resolves after it. Its only sign is a new log file.
    */
   async #beginFlush(): Promise<{ done: Promise<void> }> {
-    const log = await newestLog(this.#folder);
+    const log = await newestLog(this.opened.folder);
     const done = this.#database.compactRange(BEYOND_ALL_KEYS, BEYOND_ALL_KEYS);
     const ended = done.then(() => true);
     do {
       if (await Promise.race([ended, sleep(systemTimers, 1)])) break;
-    } while ((await newestLog(this.#folder).catch(() => log)) <= log);
+    } while ((await newestLog(this.opened.folder).catch(() => log)) <= log);
     return { done };
   }
 
@@ -220,7 +218,7 @@ export class LevelStore implements Store {
     }
     log.warn(
       { event: 'disk.full', reservedBytes: this.space.reservedBytes },
-      `the disk of ${this.#folder} is full but for the room that deletes and compactions need: puts are refused, and reads and deletes go on. Delete keys, or free space`,
+      `the disk of ${this.opened.folder} is full but for the room that deletes and compactions need: puts are refused, and reads and deletes go on. Delete keys, or free space`,
     );
     this.opened.onFull();
     // With an empty log, the next opening needs hardly any room.

@@ -4,14 +4,6 @@ import { systemClock } from '../ports/clock.js';
 import { sumOfSizes } from './level-files.js';
 import { syncFolder } from '../sync-folder.js';
 
-/** A damaged store that was moved to a folder of its own, and is kept for people to inspect. */
-export interface SetAsideStore {
-  readonly folder: string;
-  readonly atMs: number;
-  readonly reason: string;
-  readonly bytes: number;
-}
-
 /** All files of a LevelDB except LOG, which every attempt to open the store creates anew. */
 const LEVELDB_FILE = /^(?:CURRENT|MANIFEST-\d+|\d+\.(?:ldb|sst|log|dbtmp)|\d+-\d+\.kept)$/;
 const SET_ASIDE = /^damaged-(\d{4}-\d\d-\d\d)T(\d\d)-(\d\d)-(\d\d\.\d{3}Z)-/;
@@ -92,8 +84,8 @@ async function levelFiles(folder: string): Promise<string[]> {
   return (await readdir(folder)).filter((name) => LEVELDB_FILE.test(name));
 }
 
-/** The damaged stores that are kept in the folder, oldest first. */
-export async function listSetAside(folder: string): Promise<readonly SetAsideStore[]> {
+/** The damaged stores that are kept in the folder for people to inspect, oldest first. */
+export async function listSetAside(folder: string) {
   const names = (await readdir(folder)).filter((name) => SET_ASIDE.test(name)).sort();
   return Promise.all(
     names.map(async (name) => {

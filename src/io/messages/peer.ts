@@ -100,20 +100,24 @@ export abstract class ForwardingPeer implements Peer {
  */
 export type ApplySource = 'write' | 'accept' | 'copy';
 
-export interface ApplyCall {
+/** What every call about one key has. */
+export interface KeyCall {
   readonly key: Uint8Array;
   /** `hash32(key)`. */
   readonly keyHash: number;
-  readonly record: Uint8Array;
-  readonly source: ApplySource;
-  /** For a copy: the committed horizon of the replica that it comes from, 16 bytes, or empty. */
-  readonly horizon: Uint8Array;
   /** On the monotonic clock of the caller. After this the replica drops the call. */
   readonly deadlineMs: number;
   /** The version of the placement that the coordinator used. */
   readonly placementVersion: number;
   /** The W3C trace parent, 25 bytes. Empty if there is none. */
   readonly traceparent: Uint8Array;
+}
+
+export interface ApplyCall extends KeyCall {
+  readonly record: Uint8Array;
+  readonly source: ApplySource;
+  /** For a copy: the committed horizon of the replica that it comes from, 16 bytes, or empty. */
+  readonly horizon: Uint8Array;
   onApplied(slot: number, answer: ApplyAnswer): void;
 }
 
@@ -125,9 +129,7 @@ export type ApplyAnswer =
   | ReplicaFailure;
 
 /** The first phase of a CASPaxos round: core/paxos/round-tally.ts explains what a promise means. */
-export interface PrepareCall {
-  readonly key: Uint8Array;
-  readonly keyHash: number;
+export interface PrepareCall extends KeyCall {
   /** 16 bytes: the version of the record that the round will propose. */
   readonly ballot: Uint8Array;
   /** {@link ReplicaFailure.promised} of an earlier, refused ballot, 16 bytes, or empty. */
@@ -137,9 +139,6 @@ export interface PrepareCall {
    * send that record again. Empty if there is none.
    */
   readonly known: Uint8Array;
-  readonly deadlineMs: number;
-  readonly placementVersion: number;
-  readonly traceparent: Uint8Array;
   onPrepared(slot: number, answer: PrepareAnswer): void;
 }
 
@@ -158,12 +157,7 @@ export type PrepareAnswer =
     }
   | ReplicaFailure;
 
-export interface ReadCall {
-  readonly key: Uint8Array;
-  readonly keyHash: number;
-  readonly deadlineMs: number;
-  readonly placementVersion: number;
-  readonly traceparent: Uint8Array;
+export interface ReadCall extends KeyCall {
   /** True while the call is being sent because another replica is slow. */
   readonly isHedging?: boolean;
   onRead(slot: number, answer: ReadAnswer): void;
@@ -199,6 +193,12 @@ export interface ReplicaFailure {
    * version that the next ballot must exceed, 16 bytes.
    */
   readonly promised?: Uint8Array;
+}
+
+/** What one replica holds of a key, or why it can't tell. */
+export interface ReplicaCopy {
+  readonly node: string;
+  readonly answer: ReadAnswer;
 }
 
 /** {@link Peer.read} as a promise, for callers that are not on the hot path. */

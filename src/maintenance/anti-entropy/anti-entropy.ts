@@ -1,8 +1,8 @@
-import { countPartitions, type PartitionSet } from '../../core/cluster/partition-set.js';
-import type { Tempo } from '../../core/tempo.js';
+import { countPartitions } from '../../core/cluster/partition-set.js';
 import type { Peer } from '../../io/messages/peer.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { sleep } from '../../io/ports/timers.js';
+import type { Parts } from '../node-parts.js';
 import type { DialogueEnd } from './dialogue.js';
 import type { ExchangeProgress, ExchangeResult } from './exchange.js';
 import type { ExchangeTurns } from './exchange-turns.js';
@@ -24,17 +24,12 @@ const SOON = 0.3;
 /** Longest pause of an operator's repair before it asks a busy peer again. */
 const BUSY_PAUSE_MS = 500;
 
-export interface AntiEntropyOptions extends SystemPorts {
+export interface AntiEntropyOptions extends SystemPorts, Parts<'sharedWith' | 'tempo' | 'busy'> {
   readonly turns: ExchangeTurns;
   /** The other members. It is a new array whenever the member list changes. */
   readonly peers: () => readonly Peer[];
-  /** The partitions that both this node and that member have. */
-  readonly sharedWith: (nodeId: string) => PartitionSet;
-  readonly tempo: Tempo;
   /** Whether this node serves. If not, it neither asks nor answers. */
   readonly serving: () => boolean;
-  /** Whether the node has client requests to serve. */
-  readonly busy: () => boolean;
   /** Whether hints are being delivered to that member. Comparing waits until they have arrived. */
   readonly isCatchingUp: (nodeId: string) => boolean;
   /** While there are watches, this buffer records each comparison that left no difference. */

@@ -64,7 +64,6 @@ export interface ExchangeProgress {
   /** Partitions that differ, and how many of them are finished. */
   readonly partitions: number;
   readonly done: number;
-  readonly differing: number;
   readonly copied: number;
   readonly bytes: number;
 }
@@ -206,15 +205,9 @@ class Findings {
     const { left, keptOut, corrupt } = this.of(partition);
     this.#done += 1;
     if (left + keptOut + corrupt === 0) this.#equal += 1;
-    const { onProgress } = this.options;
-    if (onProgress === undefined) return;
-    let differing = 0;
     let copied = 0;
-    for (const found of this.#found.values()) {
-      differing += found.differing;
-      copied += found.pulled + found.pushed;
-    }
+    for (const { pulled, pushed } of this.#found.values()) copied += pulled + pushed;
     const bytes = this.traffic.bytesSent + this.traffic.bytesReceived;
-    onProgress({ partitions: this.#partitions, done: this.#done, differing, copied, bytes });
+    this.options.onProgress?.({ partitions: this.#partitions, done: this.#done, copied, bytes });
   }
 }

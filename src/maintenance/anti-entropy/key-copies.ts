@@ -1,9 +1,9 @@
 import { isAtOrBelow, NO_HORIZON } from '../../core/records/horizon.js';
 import { hash32 } from '../../core/records/hash.js';
-import { partitionOf, type Placement } from '../../core/cluster/placement.js';
+import { partitionOf } from '../../core/cluster/placement.js';
 import { compareRecords, isBareTombstone } from '../../core/records/record.js';
-import type { Clock } from '../../io/ports/clock.js';
-import { readFrom, type Peer, type ReadAnswer } from '../../io/messages/peer.js';
+import { readFrom, type ReplicaCopy } from '../../io/messages/peer.js';
+import type { Parts } from '../node-parts.js';
 
 const READS_AT_ONCE = 64;
 
@@ -13,25 +13,14 @@ const NOT_CONNECTED = {
   message: 'not connected',
 } as const;
 
-export interface KeyReadPorts {
-  readonly placement: () => Placement;
-  /** Returns the peer of a member, or the node's own replica. */
-  readonly peerOf: (nodeId: string) => Peer | undefined;
-  readonly clock: Clock;
-}
+type KeyReadPorts = Parts<'clock' | 'placement' | 'peerOf'>;
 
 /** A key, and what each of its replicas holds. */
 export interface KeyCopies {
   readonly key: Uint8Array;
   readonly partition: number;
   /** The answers of the replicas, in the order of the preference list. */
-  readonly copies: readonly KeyCopy[];
-}
-
-/** The header that a replica holds, if any, or why it can't tell. */
-interface KeyCopy {
-  readonly node: string;
-  readonly answer: ReadAnswer;
+  readonly copies: readonly ReplicaCopy[];
 }
 
 export interface ReadUntil {
@@ -66,7 +55,7 @@ async function readKey(
   const partition = partitionOf(keyHash);
   const { version: placementVersion, members, preference } = placement();
   const call = { key, keyHash, deadlineMs, placementVersion };
-  const read = async (node: string): Promise<KeyCopy> => {
+  const read = async (node: string): Promise<ReplicaCopy> => {
     const peer = peerOf(node);
     return { node, answer: peer ? await readFrom(peer, 'header', call) : NOT_CONNECTED };
   };

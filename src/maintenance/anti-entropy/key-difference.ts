@@ -2,15 +2,10 @@ import { latin1Of } from '../../core/bytes.js';
 import { compareHorizons, isAtOrBelow } from '../../core/records/horizon.js';
 import { hash32 } from '../../core/records/hash.js';
 import { compareRecords, isBareTombstone } from '../../core/records/record.js';
+import type { KeysReply } from '../../io/messages/peer-rpcs.js';
 
 /** The keys of some segments on one replica, with the headers of their records. */
-export interface ListedKeys {
-  readonly keys: readonly Uint8Array[];
-  readonly headers: readonly Uint8Array[];
-  readonly corrupt: readonly Uint8Array[];
-  /** The committed tombstone GC horizon of the partition; empty if there is none. */
-  readonly committed: Uint8Array;
-}
+export type ListedKeys = Omit<KeysReply, 'kind' | 'listed'>;
 
 /** A key on which two replicas differ. */
 export interface KeyDifference {

@@ -4,12 +4,12 @@ import { partitionSetOf } from '../../core/cluster/partition-set.js';
 import { PARTITIONS, partitionOf, type Placement } from '../../core/cluster/placement.js';
 import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
 import { sleep } from '../../io/ports/timers.js';
+import type { Parts } from '../node-parts.js';
 import { compareReplicas } from './comparison.js';
 import { differ, readCopies, type KeyCopies } from './key-copies.js';
 import { Dialogue } from './dialogue.js';
 import type { ExchangeTurns } from './exchange-turns.js';
 import { Pace } from '../pace.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
  * Differences are checked again after this time. Those caused by writes in progress are gone by
@@ -24,21 +24,16 @@ const READ_AGAIN_MS = 5_000;
 /** Maximum number of keys that are checked again. Further keys count as they were found. */
 const MAX_SUSPECTS = 100_000;
 
-export interface VerifyPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
+export interface VerifyPorts extends Parts<'clock' | 'timers' | 'placement' | 'peerOf'> {
   /** The node that runs the check. It need not be a replica. */
   readonly nodeId: string;
   readonly turns: ExchangeTurns;
-  readonly placement: () => Placement;
-  /** Returns the peer of a member, or the node's own replica. */
-  readonly peerOf: (nodeId: string) => Peer | undefined;
 }
 
 export interface VerifyOptions {
   readonly deadlineMs: number;
   /** Maximum number of keys in the report; all are counted. Default: 1,000. */
   readonly maxKeys?: number;
-  /** Default: 1,000. */
-  readonly settleMs?: number;
   /**
    * If a replica leaves one question unanswered for this long, it is asked nothing more and counts
    * as not compared. Default: 5 s.
@@ -118,10 +113,10 @@ class Verification {
     private readonly signal: AbortSignal,
   ) {
     this.#placement = ports.placement();
-    const { deadlineMs, settleMs = SETTLE_MS, timeoutMs = TIMEOUT_MS } = options;
+    const { deadlineMs, timeoutMs = TIMEOUT_MS } = options;
     this.#timeoutMs = timeoutMs;
     const halfMs = (deadlineMs - ports.clock.monotonicMs()) / 2;
-    this.#compareUntilMs = deadlineMs - Math.min(settleMs + READ_AGAIN_MS, halfMs);
+    this.#compareUntilMs = deadlineMs - Math.min(SETTLE_MS + READ_AGAIN_MS, halfMs);
   }
 
   async run(): Promise<VerifyReport> {
@@ -265,7 +260,7 @@ class Verification {
     const { maxKeys = 1_000 } = this.options;
     const told: KeyCopies[] = [];
     if (this.#suspects.size === 0) return told;
-    await sleep(this.ports.timers, this.options.settleMs ?? SETTLE_MS);
+    await sleep(this.ports.timers, SETTLE_MS);
     const keys = [...this.#suspects].map((name) => Buffer.from(name, 'latin1'));
     const { deadlineMs } = this.options;
     const ports: VerifyPorts = {

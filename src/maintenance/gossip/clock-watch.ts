@@ -1,4 +1,5 @@
 import { checkClockHealth, type ClockHealth } from '../../core/clocks/clock-health.js';
+import type { PingAnswer } from '../../io/messages/peer.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
@@ -39,11 +40,7 @@ export interface WatchedPeer {
 }
 
 /** What the answer to a ping says about a peer's clock. */
-export interface ClockReading {
-  readonly wallMs: number;
-  /** Whether the peer says that it is in quarantine. */
-  readonly quarantined: boolean;
-}
+export type ClockReading = Pick<PingAnswer, 'wallMs' | 'quarantined'>;
 
 /**
  * One reading of a peer's wall clock. It is stored relative to this node's monotonic clock. So if

@@ -168,11 +168,6 @@ export class Gossip implements Part {
     return this.#members.strangers;
   }
 
-  /** How often others believed something wrong about this node, and it corrected them. */
-  get refutations(): number {
-    return this.#members.refutations;
-  }
-
   /** The address of a member; undefined if there is no such member. */
   addressOf(nodeId: string): string | undefined {
     return this.#members.of(nodeId)?.address;

@@ -2,11 +2,11 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
 import type { ErrorCode } from '../../core/errors.js';
 import type { Peer, ReplicaFailure } from '../../io/messages/peer.js';
-import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { Hints } from '../../replica/hints/hints.js';
 import { keyOfMark, type Mark } from '../../replica/hints/hinted-keys.js';
 import { CopyFlow, type Copy, type CopyEnd, type KeyToCopy } from '../copy-flow.js';
 import { Loop } from '../loop.js';
+import type { Parts } from '../node-parts.js';
 import { Pace } from '../pace.js';
 
 /** How often hints are tried again that could not be delivered. */
@@ -36,15 +36,11 @@ export interface HintHolder extends Peer {
   readonly problem: string | undefined;
 }
 
-export interface HintDeliveryOptions extends Omit<SystemPorts, 'random'> {
+export interface HintDeliveryOptions extends Parts<'clock' | 'timers' | 'log' | 'peerOf' | 'busy'> {
   readonly holder: HintHolder;
-  /** Returns the peer of a member; undefined for a node that is no member. */
-  readonly peerOf: (nodeId: string) => Peer | undefined;
   readonly placementVersion: () => number;
   /** Whether both this node and that one are replicas of the partition. Default: they are. */
   readonly shares?: (nodeId: string, partition: number) => boolean;
-  /** Whether the node has client requests to serve. */
-  readonly busy: () => boolean;
 }
 
 /**

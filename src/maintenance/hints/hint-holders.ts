@@ -1,10 +1,10 @@
 import { checkKey, type Limits } from '../../core/limits.js';
 import { DONE } from '../../io/messages/peer-rpcs.js';
-import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
+import { isReplicaFailure } from '../../io/messages/peer.js';
 import { refused, replicaFailureOf } from '../../replica/failure.js';
 import type { Hints } from '../../replica/hints/hints.js';
 import type { RpcHandlers } from '../../replica/membership/rpc-dispatcher.js';
-import type { SystemPorts } from '../../io/ports/system-ports.js';
+import type { Parts } from '../node-parts.js';
 
 /** Keys wait this long, so that several for the same holder and target can be sent together. */
 const BATCH_MS = 10;
@@ -13,10 +13,6 @@ const BYTES_AT_ONCE = 1024 * 1024;
 const TIMEOUT_MS = 5_000;
 /** Bound on all keys that are waiting or being sent. */
 const MAX_KEYS = 10_000;
-
-export interface HintHoldersOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
-  readonly peerOf: (nodeId: string) => Peer | undefined;
-}
 
 /** Keys for which one replica should keep hints for one target. */
 interface HintsFor {
@@ -34,20 +30,16 @@ interface HintsFor {
 export class HintHolders {
   readonly #batches = new Map<string, HintsFor>();
   #keys = 0;
-  #dropped = 0;
+  /** Hints that were lost, or may have been. */
+  dropped = 0;
   #isStopped = false;
 
-  constructor(private readonly options: HintHoldersOptions) {}
-
-  /** Hints that were lost, or may have been. */
-  get dropped(): number {
-    return this.#dropped;
-  }
+  constructor(private readonly options: Parts<'clock' | 'timers' | 'peerOf'>) {}
 
   /** `holder` has the record, and `target` missed it. */
   keepHint(holder: string, target: string, key: Uint8Array): void {
     if (this.#isStopped || this.#keys >= MAX_KEYS) {
-      this.#dropped++;
+      this.dropped++;
       return;
     }
     const name = `${holder} ${target}`;
@@ -79,7 +71,7 @@ export class HintHolders {
       const keys = batch.keys.splice(0, end === -1 ? Infinity : end);
       const wasTold = await this.#ask(batch, keys);
       this.#keys -= keys.length;
-      if (!wasTold) this.#dropped += keys.length;
+      if (!wasTold) this.dropped += keys.length;
     }
     batch.isTelling = false;
   }

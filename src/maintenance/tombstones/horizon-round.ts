@@ -7,15 +7,12 @@ import {
   type HorizonState,
 } from '../../core/records/horizon.js';
 import { KvError } from '../../core/errors.js';
-import type { Placement } from '../../core/cluster/placement.js';
-import type { Tempo } from '../../core/tempo.js';
 import { encodeVersion } from '../../core/records/version.js';
 import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
-import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { sleep } from '../../io/ports/timers.js';
-import type { LocalReplica } from '../../replica/local-replica.js';
 import type { ExchangeTurns } from '../anti-entropy/exchange-turns.js';
 import type { ExchangeResult } from '../anti-entropy/exchange.js';
+import type { AllParts } from '../node-parts.js';
 import { HorizonVote } from './horizon-vote.js';
 import { untilAborted, Loop, jittered, forEachAtOnce } from '../loop.js';
 
@@ -34,17 +31,8 @@ const ASK_TIMEOUT_MS = 5_000;
  */
 const TAKEOVER_ROUNDS = 10;
 
-export interface HorizonRoundsOptions extends SystemPorts {
-  readonly replica: LocalReplica;
+export interface HorizonRoundsOptions extends AllParts<'sharedWith'> {
   readonly turns: ExchangeTurns;
-  /** Returns the peer of a member, or the node's own replica. */
-  readonly peerOf: (nodeId: string) => Peer | undefined;
-  readonly placement: () => Placement;
-  readonly tempo: Tempo;
-  /** Whether the node has client requests to serve. */
-  readonly busy: () => boolean;
-  /** Whether the node's clock is wrong. If so, it must not choose horizons. */
-  readonly quarantined: () => boolean;
 }
 
 /** What one round did, for people. */
@@ -99,6 +87,7 @@ export class HorizonRounds extends Loop<HorizonRoundsOptions> {
 
   async #round(signal: AbortSignal): Promise<HorizonRoundReport> {
     const { replica, tempo, quarantined } = this.options;
+    // A node whose clock is wrong must not choose horizons.
     if (quarantined() || !replica.trees.ready) return NOTHING;
     await untilAborted(replica.horizons.dropHidden(), signal);
     const wallMs = replica.horizons.wallMs - tempo.horizonLagMs;

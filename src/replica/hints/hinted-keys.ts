@@ -1,14 +1,8 @@
-import { latin1Of } from '../../core/bytes.js';
-
 /**
  * A key as a string, with one character for each byte. It can be an element of a Set, and takes
  * half as much memory as a buffer.
  */
 export type Mark = string;
-
-export function markOf(key: Uint8Array): Mark {
-  return latin1Of(key);
-}
 
 export function keyOfMark(mark: Mark): Buffer {
   return Buffer.from(mark, 'latin1');

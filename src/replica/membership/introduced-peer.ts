@@ -2,13 +2,12 @@ import { KvError } from '../../core/errors.js';
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
 import { backoffMs, type Backoff } from '../../core/load/backoff.js';
 import {
+  ForwardingPeer,
   isReplicaFailure,
   type ApplyCall,
   type Incarnations,
   type Peer,
   type PeerEvents,
-  type PingAnswer,
-  type PingRequest,
   type PrepareCall,
   type ReadCall,
   type ReplicaFailure,
@@ -75,9 +74,9 @@ export interface IntroductionPorts extends Pick<SystemPorts, 'clock' | 'timers'>
  * each other. Requests are sent only if both belong to the same cluster and neither has lost
  * data.
  */
-export class IntroducedPeer implements Peer {
+export class IntroducedPeer extends ForwardingPeer {
   readonly nodeId: string;
-  readonly #peer: Peer;
+  protected readonly inner: Peer;
   #closed = false;
   /** The incarnation in which the other serves; undefined while it is not introduced. */
   #incarnation: Uint8Array | undefined;
@@ -110,8 +109,9 @@ export class IntroducedPeer implements Peer {
   #heardAt = -1;
 
   constructor(private readonly ports: IntroductionPorts) {
+    super();
     this.nodeId = ports.nodeId;
-    this.#peer = ports.connect({
+    this.inner = ports.connect({
       onGreeted: (clusterIdentity) => this.#onGreeted(clusterIdentity),
       onConnected: () => this.#onConnected(),
       onIncarnations: (incarnations) => this.#onIncarnations(incarnations),
@@ -127,19 +127,11 @@ export class IntroducedPeer implements Peer {
    * data.
    */
   get raw(): Peer {
-    return this.#peer;
+    return this.inner;
   }
 
-  get roundTripMs(): number | undefined {
-    return this.#peer.roundTripMs;
-  }
-
-  get isTransferring(): boolean | undefined {
-    return this.#peer.isTransferring;
-  }
-
-  get connected(): boolean {
-    return this.#incarnation !== undefined && this.#peer.connected;
+  override get connected(): boolean {
+    return this.#incarnation !== undefined && this.inner.connected;
   }
 
   /**
@@ -147,7 +139,7 @@ export class IntroducedPeer implements Peer {
    * is.
    */
   get reachable(): boolean {
-    return this.#recognized && this.#peer.connected;
+    return this.#recognized && this.inner.connected;
   }
 
   /**
@@ -155,46 +147,45 @@ export class IntroducedPeer implements Peer {
    * known.
    */
   get refusal(): ReplicaFailure | undefined {
-    return this.#peer.connected ? this.#refusal : undefined;
+    return this.inner.connected ? this.#refusal : undefined;
   }
 
   get unavailable(): ReplicaFailure | undefined {
-    return this.#peer.connected && !this.connected ? this.#unusable() : undefined;
+    return this.inner.connected && !this.connected ? this.#unusable() : undefined;
   }
 
-  apply(call: ApplyCall, slot: number): void {
-    if (this.#incarnation !== undefined) this.#peer.apply(call, slot);
+  override apply(call: ApplyCall, slot: number): void {
+    if (this.#incarnation !== undefined) this.inner.apply(call, slot);
     else this.ports.timers.turn(() => call.onApplied(slot, this.#unusable()));
   }
 
-  read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
-    if (this.#incarnation !== undefined) this.#peer.read(call, slot, part);
+  override read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
+    if (this.#incarnation !== undefined) this.inner.read(call, slot, part);
     else this.ports.timers.turn(() => call.onRead(slot, this.#unusable()));
   }
 
-  prepare(call: PrepareCall, slot: number): void {
-    if (this.#incarnation !== undefined) this.#peer.prepare(call, slot);
+  override prepare(call: PrepareCall, slot: number): void {
+    if (this.#incarnation !== undefined) this.inner.prepare(call, slot);
     else this.ports.timers.turn(() => call.onPrepared(slot, this.#unusable()));
   }
 
-  async scan(request: ReplicaScan, deadlineMs: number): Promise<ReplicaPage | ReplicaFailure> {
+  override async scan(
+    request: ReplicaScan,
+    deadlineMs: number,
+  ): Promise<ReplicaPage | ReplicaFailure> {
     return this.#incarnation !== undefined
-      ? this.#peer.scan(request, deadlineMs)
+      ? this.inner.scan(request, deadlineMs)
       : this.#unusable();
   }
 
-  ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure> {
-    return this.#peer.ping(request, deadlineMs);
-  }
-
-  async ask<K extends RpcKind>(
+  override async ask<K extends RpcKind>(
     kind: K,
     request: RpcRequest<K>,
     deadlineMs: number,
   ): Promise<RpcReply<K> | ReplicaFailure> {
     if (this.#incarnation === undefined && !RPC_RULES[kind].beforeIntroduction)
       return this.#unusable();
-    return this.#peer.ask(kind, request, deadlineMs);
+    return this.inner.ask(kind, request, deadlineMs);
   }
 
   /** The other has introduced itself. If it has changed since, it is asked again at once. */
@@ -207,7 +198,7 @@ export class IntroducedPeer implements Peer {
   /** The own node has changed. The other is told now, not at the next attempt. */
   announce(): void {
     if (this.#retryNow !== undefined) this.#retryNow();
-    else if (this.#incarnation !== undefined && this.#peer.connected) void this.#introduce();
+    else if (this.#incarnation !== undefined && this.inner.connected) void this.#introduce();
   }
 
   /**
@@ -237,7 +228,7 @@ export class IntroducedPeer implements Peer {
     if (this.#recognized) this.ports.memory.learnAll(known);
     if (!this.#incarnation || compareIncarnations(incarnation, this.#incarnation) === 0) return;
     this.#incarnation = undefined;
-    if (this.#peer.connected) this.#startIntroducing();
+    if (this.inner.connected) this.#startIntroducing();
   }
 
   #onGreeted(clusterIdentity: string): KvError | undefined {
@@ -270,7 +261,7 @@ export class IntroducedPeer implements Peer {
 
   async #keepIntroducing(attempts: number): Promise<void> {
     const isCurrent = (): boolean =>
-      !this.#closed && attempts === this.#attempts && this.#peer.connected;
+      !this.#closed && attempts === this.#attempts && this.inner.connected;
     for (let retry = 0; isCurrent(); retry++) {
       const incarnation = await this.#introduce();
       if (!isCurrent()) return;
@@ -298,7 +289,7 @@ export class IntroducedPeer implements Peer {
     // A node of another cluster with an earlier release would conclude from an introduction that
     // it has lost data.
     if (this.#isOfOtherCluster(said.nodeId)) return this.refuse(this.#wrongCluster());
-    const reply = await this.#peer.ask('introduce', said, clock.monotonicMs() + TIMEOUT_MS);
+    const reply = await this.inner.ask('introduce', said, clock.monotonicMs() + TIMEOUT_MS);
     if (this.#closed || attempts !== this.#attempts) return undefined;
     if (isReplicaFailure(reply)) return this.refuse(reply);
     const { incarnation } = reply;
@@ -322,7 +313,7 @@ export class IntroducedPeer implements Peer {
   /** The answer to a request that is not sent, because the other is not introduced. */
   #unusable(): ReplicaFailure {
     const doing = this.#isRebuilding ? 'it is being rebuilt' : 'not known to serve yet';
-    const state = this.#peer.connected ? doing : 'not connected';
+    const state = this.inner.connected ? doing : 'not connected';
     return { kind: 'unreachable', code: 'UNAVAILABLE', message: this.refusal?.message ?? state };
   }
 

@@ -29,18 +29,18 @@ export class NodeFeatures {
   /** Called when more is needed or final than before, and that is on disk. */
   onChange: () => void = () => {};
   readonly knows: readonly string[];
-  readonly #replica: OwnReplica;
-  readonly #commit: GroupCommit;
   readonly #known = new Map<string, readonly string[]>();
   /** The incarnation of the empty folder that this process found, if it found one. */
   readonly #newIn: Uint8Array | undefined;
   #wanted: Finalized;
   #onDisk: Finalized;
 
-  constructor(replica: OwnReplica, { features, isUnused }: DataFolder, commit: GroupCommit) {
+  constructor(
+    private readonly replica: OwnReplica,
+    { features, isUnused }: DataFolder,
+    private readonly commit: GroupCommit,
+  ) {
     this.knows = features.knows;
-    this.#replica = replica;
-    this.#commit = commit;
     this.#newIn = isUnused ? replica.servingState.incarnation : undefined;
     this.#wanted = features;
     this.#onDisk = features;
@@ -59,12 +59,12 @@ export class NodeFeatures {
 
   /** Whether the node has never served from another folder, or with another release. */
   get isNew(): boolean {
-    return this.#newIn === this.#replica.servingState.incarnation;
+    return this.#newIn === this.replica.servingState.incarnation;
   }
 
   /** The features of a member at its last introduction; undefined if there has been none. */
   knownBy(nodeId: string): readonly string[] | undefined {
-    return nodeId === this.#replica.nodeId ? this.knows : this.#known.get(nodeId);
+    return nodeId === this.replica.nodeId ? this.knows : this.#known.get(nodeId);
   }
 
   /**
@@ -79,7 +79,7 @@ export class NodeFeatures {
     const refusal = this.#checkKnown(features) ?? this.refusalOf(nodeId);
     if (refusal !== undefined) return refusal;
     // A wrong address must not let another cluster finalize this one.
-    const { known } = this.#replica.clusterIdentity;
+    const { known } = this.replica.clusterIdentity;
     if (known !== '' && clusterIdentity === known && this.#join(features)) {
       // If this fails, maintenance/bootstrap/bootstrap.ts calls it again.
       this.persist().catch(() => {});
@@ -98,20 +98,20 @@ export class NodeFeatures {
     const wanted = this.#wanted;
     if (wanted === this.#onDisk) return;
     // Other nodes take `needs` over only from a node that names their cluster.
-    await this.#replica.clusterIdentity.persist();
-    await this.#commit.change((batch) => void writeFormat(batch, this.#wanted));
+    await this.replica.clusterIdentity.persist();
+    await this.commit.change((batch) => void writeFormat(batch, this.#wanted));
     this.#onDisk = wanted === this.#wanted ? wanted : joinFinalized(this.#onDisk, wanted);
     this.onChange();
   }
 
   async #answer(step: Finalized): Promise<RpcReply<'finalize'> | ReplicaFailure> {
-    if (this.#replica.clusterIdentity.known === '') {
+    if (this.replica.clusterIdentity.known === '') {
       return refused('UNAVAILABLE', 'it does not know the identity of the cluster yet');
     }
     const refusal = this.#checkKnown(step);
     if (refusal !== undefined) return refusal;
     // The first step must find a full disk, because the second cannot be undone.
-    const { problem } = this.#commit;
+    const { problem } = this.commit;
     if (problem !== undefined) return refused('STORE_FAILED', problem);
     this.#join(step);
     const failure = await failureOf(this.persist());
@@ -121,7 +121,7 @@ export class NodeFeatures {
 
   #checkKnown(other: Finalized): ReplicaFailure | undefined {
     const { needs } = joinFinalized(this.#wanted, other);
-    return incompatible(whyTooOld(this.#replica.nodeId, this.knows, needs));
+    return incompatible(whyTooOld(this.replica.nodeId, this.knows, needs));
   }
 
   /** Returns whether `other` had anything new. */

@@ -15,9 +15,11 @@ export class PeerMemory {
   onLaterIncarnation: (nodeId: string) => void = () => {};
   readonly #nodes = new Map<string, Progress>();
   readonly #changedAt = new Map<string, number>();
-  #version = 0;
+  /** Grows each time a later incarnation of a node is learnt. */
+  version = 0;
   #known: Incarnations['known'] | undefined = NO_ONE;
-  #dirty = false;
+  /** Whether anything has changed since the last {@link encode}. */
+  dirty = false;
 
   /** `self` is left out of {@link known}, but counts for {@link changedAt}. */
   constructor(
@@ -32,11 +34,6 @@ export class PeerMemory {
         this.#nodes.set(nodeId, { incarnation, commitCounter });
     }
     this.#known = undefined;
-  }
-
-  /** Grows each time a later incarnation of a node is learnt. */
-  get version(): number {
-    return this.#version;
   }
 
   /**
@@ -60,17 +57,12 @@ export class PeerMemory {
     return this.#known;
   }
 
-  /** Whether anything has changed since the last {@link encode}. */
-  get dirty(): boolean {
-    return this.#dirty;
-  }
-
   /** The node has, or had, this incarnation, and had committed so much in it. */
   learn(nodeId: string, incarnation: Uint8Array, commitCounter: number): void {
     const before = this.#nodes.get(nodeId);
     const order = before === undefined ? 1 : compareIncarnations(incarnation, before.incarnation);
     if (order < 0 || (order === 0 && commitCounter <= (before?.commitCounter ?? 0))) return;
-    this.#dirty = true;
+    this.dirty = true;
     if (order === 0 && before !== undefined) {
       this.#nodes.set(nodeId, { incarnation: before.incarnation, commitCounter });
       return;
@@ -79,7 +71,7 @@ export class PeerMemory {
     this.#known = undefined;
     // No answer of a node that was unknown until now can have been counted here.
     if (before === undefined) return;
-    this.#changedAt.set(nodeId, ++this.#version);
+    this.#changedAt.set(nodeId, ++this.version);
     this.onLaterIncarnation(nodeId);
   }
 
@@ -92,7 +84,7 @@ export class PeerMemory {
 
   /** Everything, to be written to disk. Clears `dirty`. */
   encode(): Uint8Array {
-    this.#dirty = false;
+    this.dirty = false;
     const lines = [...this.#nodes]
       .filter(([nodeId]) => nodeId !== this.self)
       .map(([nodeId, node]) => [nodeId, hexOf(node.incarnation), node.commitCounter]);
@@ -101,7 +93,7 @@ export class PeerMemory {
 
   /** What was encoded did not reach the disk. */
   lost(): void {
-    this.#dirty = true;
+    this.dirty = true;
   }
 }
 

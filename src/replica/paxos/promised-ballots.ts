@@ -75,12 +75,13 @@ export class PromisedBallots {
   /** Keys of which a copy was refused because of a ballot lease, by the key as text. */
   readonly #refusedCopies = new Map<string, UnsettledKey>();
 
-  readonly #checkBallot: CheckBallot;
   /** The partitions whose promises are enforced. */
   #enforced = allPartitions();
 
-  constructor(stored: readonly StoredEntry[] = [], checkBallot: CheckBallot = () => undefined) {
-    this.#checkBallot = checkBallot;
+  constructor(
+    stored: readonly StoredEntry[] = [],
+    private readonly checkBallot: CheckBallot = () => undefined,
+  ) {
     for (const { number, size, promises } of stored) {
       const taken = promises.flatMap((promise) => this.#load(promise) ?? []);
       this.#entries.found(number, size, taken);
@@ -212,7 +213,7 @@ export class PromisedBallots {
     }
     if (compareHorizons(ballot, promisedHorizon) <= 0) return preempted(promisedHorizon);
     const nearMs = Math.max(wallOf(before), reservedUntilMs(holds), wallOf(above));
-    const refusal = this.#checkBallot(ballot, nearMs);
+    const refusal = this.checkBallot(ballot, nearMs);
     if (refusal !== undefined) return refusal;
     if (before === undefined && this.#promised.size >= MAX_PROMISES) return OVERLOADED;
     this.#setBallot(known ?? this.#add(key, keyHash), ballot);

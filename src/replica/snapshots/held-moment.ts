@@ -2,7 +2,7 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { compareRecords, encodeRecord, hasIntent, isIntact } from '../../core/records/record.js';
-import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
+import { compareKeys, firstFrom, keyAfter } from '../../core/scans/key-range.js';
 import { isAfter } from '../../core/scans/moment.js';
 import type { ApplyCall, ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 import { firstPageOf, type StoreCursor, type StoreView } from '../../io/ports/store.js';
@@ -30,7 +30,7 @@ export class HeldMoment {
   #lateBytes = 0;
   /** Records with intents that may take effect up to the moment. */
   readonly #intents: KeyRecord[] = [];
-  #isClosed = false;
+  isClosed = false;
   /** In the order of keys. Undefined until the snapshot can be read. */
   #late: readonly KeyRecord[] | undefined;
 
@@ -40,10 +40,6 @@ export class HeldMoment {
     readonly served: readonly boolean[],
     private readonly takeView: () => StoreView,
   ) {}
-
-  get isClosed(): boolean {
-    return this.#isClosed;
-  }
 
   get isReadable(): boolean {
     return this.#late !== undefined;
@@ -92,7 +88,7 @@ export class HeldMoment {
   /** Takes no more late records. No batch may be under way. */
   close(): void {
     this.#view ??= this.takeView();
-    this.#isClosed = true;
+    this.isClosed = true;
   }
 
   /**
@@ -127,8 +123,9 @@ export class HeldMoment {
   async page(request: ReplicaScan): Promise<ReplicaPage> {
     const page = new PageFiller(request, NO_HORIZONS);
     const all = this.#late ?? [];
-    const from = firstFrom(all, request.gte);
-    const to = request.lt.length === 0 ? all.length : firstFrom(all, request.lt);
+    const indexOf = (bound: Uint8Array): number => firstFrom(all, bound, ({ key }) => key);
+    const from = indexOf(request.gte);
+    const to = request.lt.length === 0 ? all.length : indexOf(request.lt);
     const late = all.slice(from, Math.min(to, from + page.looksLeft + 1));
     const cursor = (this.#view as StoreView).cursor(page.rest);
     try {
@@ -177,15 +174,4 @@ function offer(page: PageFiller, key: Uint8Array, record: Uint8Array, rival?: Ui
   else if (!isIntact(keyHash, record)) page.addCorrupt(key);
   else return page.add(key, keyHash, rival && compareRecords(rival, record) > 0 ? rival : record);
   return true;
-}
-
-/** The index of the first record whose key is not below `key`. */
-function firstFrom(records: readonly KeyRecord[], key: Uint8Array): number {
-  let [low, high] = [0, records.length];
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if (compareKeys((records[middle] as KeyRecord).key, key) < 0) low = middle + 1;
-    else high = middle;
-  }
-  return low;
 }

@@ -7,11 +7,11 @@ import type {
   ReplicaPage,
   ReplicaScan,
 } from '../../io/messages/peer.js';
-import { DONE, type RpcKind, type Done } from '../../io/messages/peer-rpcs.js';
+import { DONE, type Done } from '../../io/messages/peer-rpcs.js';
 import type { Store } from '../../io/ports/store.js';
 import { sleep, type CancelTimer } from '../../io/ports/timers.js';
 import { describeStoreError, refused } from '../failure.js';
-import type { RpcHandlers } from '../membership/rpc-dispatcher.js';
+import type { RpcServer } from '../membership/rpc-dispatcher.js';
 import type { CorruptKeys } from '../store/corrupt-keys.js';
 import { HeldMoment } from './held-moment.js';
 import type { Version } from '../../core/records/version.js';
@@ -41,11 +41,10 @@ export interface SnapshotPorts {
   readonly commit: { alone(task: () => Promise<undefined>): Promise<void> };
 }
 
-interface Replica {
+interface Replica extends RpcServer {
   readonly open: OpenRecords;
   readonly trees: { readonly ready: boolean };
   readonly incarnation: Uint8Array;
-  answer<K extends RpcKind>(kind: K, handler: RpcHandlers[K]): void;
 }
 
 interface Held {

@@ -36,7 +36,8 @@ export interface CorruptKey {
 export class CorruptKeys {
   readonly #keys = new Map<string, CorruptKey>();
   #latestDeadlineMs: number;
-  #repaired = 0;
+  /** How many keys have been repaired. */
+  repaired = 0;
 
   constructor(
     private readonly clock: Clock,
@@ -52,11 +53,6 @@ export class CorruptKeys {
   /** There may be more damaged keys than are remembered. */
   get isFull(): boolean {
     return this.#keys.size >= MAX_KEYS;
-  }
-
-  /** How many keys have been repaired. */
-  get repaired(): number {
-    return this.#repaired;
   }
 
   /** Notes the deadline of a call, until which its answer may be counted. */
@@ -98,7 +94,7 @@ export class CorruptKeys {
 
   /** The key has been repaired. */
   delete(key: Uint8Array): void {
-    if (this.#keys.delete(latin1Of(key))) this.#repaired += 1;
+    if (this.#keys.delete(latin1Of(key))) this.repaired += 1;
   }
 
   list(): readonly CorruptKey[] {

@@ -20,7 +20,8 @@ export class ReopeningStore implements Store {
   meter: DiskMeter | undefined;
   readonly #opener: StoreOpener;
   #store: Store | undefined;
-  #reads = 0;
+  /** How many keys have been looked up and cursors opened. */
+  reads = 0;
 
   private constructor(opener: StoreOpener, store: Store) {
     this.#opener = opener;
@@ -58,19 +59,14 @@ export class ReopeningStore implements Store {
     return true;
   }
 
-  /** How many keys have been looked up and cursors opened. */
-  get reads(): number {
-    return this.#reads;
-  }
-
   async get(key: Uint8Array): Promise<Uint8Array | undefined> {
-    this.#reads += 1;
+    this.reads += 1;
     const reading = this.#open().get(key);
     return this.meter?.read(reading) ?? reading;
   }
 
   async getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
-    this.#reads += keys.length;
+    this.reads += keys.length;
     const found = await this.#open().getMany(keys);
     // The caller takes undefined for an absent key. If values were missing, it would take a
     // stored key for a new one.
@@ -83,7 +79,7 @@ export class ReopeningStore implements Store {
   }
 
   cursor(range: StoreRange): StoreCursor {
-    this.#reads += 1;
+    this.reads += 1;
     return this.#open().cursor(range);
   }
 

@@ -18,8 +18,10 @@ const RECORDS_PER_TURN = 250;
 export class StoredKeys {
   /** Counts the calls of {@link clear}. A walk ends when this changes. */
   #generation = 0;
-  #complete = false;
-  #walkFailed = false;
+  /** Whether the index has been told of all keys. */
+  complete = false;
+  /** The last walk could not read everything. Another one is needed. */
+  walkFailed = false;
   #walk: Promise<unknown> = Promise.resolve();
   /** How many records had been repaired when the walk began. */
   #repaired = 0;
@@ -35,22 +37,12 @@ export class StoredKeys {
     private readonly onCorrupt: (key: Uint8Array, keyHash: number) => void,
   ) {}
 
-  /** Whether the index has been told of all keys. */
-  get complete(): boolean {
-    return this.#complete;
-  }
-
-  /** The last walk could not read everything. Another one is needed. */
-  get walkFailed(): boolean {
-    return this.#walkFailed;
-  }
-
   /** Empties the index, and stops a walk in progress. */
   clear(): void {
     this.index.clear();
     this.#generation += 1;
-    this.#complete = false;
-    this.#walkFailed = false;
+    this.complete = false;
+    this.walkFailed = false;
   }
 
   /**
@@ -90,11 +82,11 @@ export class StoredKeys {
         await view.close();
       }
       if (this.#generation !== generation) return;
-      this.#complete = true;
+      this.complete = true;
       if (rebuildTrees) this.trees.complete();
     } catch (error) {
       if (this.#generation === generation) {
-        this.#walkFailed = true;
+        this.walkFailed = true;
         this.log.warn(
           { event: 'disk.unreadable', err: error },
           'the walk over all records failed and will be tried again. Until it succeeds, writes are slower, and anti-entropy may be off. If it keeps failing, stop the node and empty its data folder: the other nodes then rebuild it.',

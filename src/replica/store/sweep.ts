@@ -53,8 +53,10 @@ export interface SweepOptions {
  */
 export class Sweeper {
   #last: Promise<unknown> = Promise.resolve();
-  #swept = 0;
-  #differed = 0;
+  /** How many sweeps have been completed. */
+  swept = 0;
+  /** How many segments differed from the disk without a known reason. */
+  differed = 0;
   /** The result of the last sweep of each partition. */
   readonly #sizes: (SweepResult | undefined)[] = [];
 
@@ -64,16 +66,6 @@ export class Sweeper {
     private readonly known: KnownRecords,
     private readonly ports: Pick<SystemPorts, 'clock' | 'timers'>,
   ) {}
-
-  /** How many sweeps have been completed. */
-  get swept(): number {
-    return this.#swept;
-  }
-
-  /** How many segments differed from the disk without a known reason. */
-  get differed(): number {
-    return this.#differed;
-  }
 
   /**
    * About how many bytes all keys take that are not deleted. The average comes from the
@@ -181,8 +173,8 @@ export class Sweeper {
       }
     }
     const result = sweep.end();
-    this.#swept += 1;
-    this.#differed += result.differing;
+    this.swept += 1;
+    this.differed += result.differing;
     this.#sizes[partition] = result;
     return result;
   }

@@ -52,14 +52,10 @@ export class HiddenRecords {
   readonly #unreadable = new Set<number>();
   #work: Promise<void> | undefined;
   #stopping = false;
-  #dropped = 0;
+  /** How many records have been removed since the start. */
+  dropped = 0;
 
   constructor(private readonly options: HiddenRecordsOptions) {}
-
-  /** How many records have been removed since the start. */
-  get dropped(): number {
-    return this.#dropped;
-  }
 
   /** Removes soon what the committed horizon of the partition hides. */
   drop(partition: number): void {
@@ -183,7 +179,7 @@ export class HiddenRecords {
       for (const entryKey of taken) hidden.delete(entryKey);
       return () => {
         for (const removed of onSynced) removed();
-        this.#dropped += onSynced.length;
+        this.dropped += onSynced.length;
       };
     });
   }

@@ -37,9 +37,10 @@ const COPY_BELOW_HORIZON = refused(
 export class HorizonTable {
   readonly #states: HorizonState[];
   readonly #marks: number[];
-  /** For each partition, the value of `#commits` after its last commit. */
+  /** For each partition, the value of `commits` after its last commit. */
   readonly #committedAt = new Float64Array(PARTITIONS);
-  #commits = 0;
+  /** How many horizons have been committed since the start. */
+  commits = 0;
 
   /**
    * - `states`: by partition.
@@ -59,11 +60,6 @@ export class HorizonTable {
     return this.#states[partition] as HorizonState;
   }
 
-  /** How many horizons have been committed since the start. */
-  get commits(): number {
-    return this.#commits;
-  }
-
   /** Whether a horizon of the partition has been committed since there were `commits`. */
   isCommittedSince(partition: number, commits: number): boolean {
     return (this.#committedAt[partition] as number) > commits;
@@ -74,8 +70,8 @@ export class HorizonTable {
     // still accepted.
     invariant(isInOrder(state), 'a tombstone GC horizon was to skip a step');
     if (this.of(partition).committed !== state.committed) {
-      this.#commits += 1;
-      this.#committedAt[partition] = this.#commits;
+      this.commits += 1;
+      this.#committedAt[partition] = this.commits;
     }
     this.#states[partition] = state;
   }

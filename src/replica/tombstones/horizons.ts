@@ -91,21 +91,16 @@ export class Horizons {
   }
 
   /**
-   * The committed horizon of the partition; empty if there is none. To send a copy, take the
-   * horizon first and then read the record. A record that was read later may be hidden by a later
-   * horizon, but not by this one.
+   * To send a copy, take the committed horizon first and then read the record. A record that was read
+   * later may be hidden by a later horizon, but not by this one.
    */
-  committed(partition: number): Uint8Array {
-    return this.#table.of(partition).committed;
+  of(partition: number): HorizonState {
+    return this.#table.of(partition);
   }
 
   /** The wall clock that horizons go by. */
   get wallMs(): number {
     return this.#wall.wallMs();
-  }
-
-  of(partition: number): HorizonState {
-    return this.#table.of(partition);
   }
 
   async list({ partitions }: RpcBody<'horizons'>): Promise<RpcReply<'horizons'> | ReplicaFailure> {

@@ -38,7 +38,7 @@ type Passed = Pick<
   'clock' | 'timers' | 'random' | 'limits' | 'tls' | 'bounds'
 >;
 
-export interface PeerLinkOptions extends Passed {
+export interface PeerLinkOptions extends Passed, Partial<Omit<PeerEvents, 'onConnected'>> {
   /** The id of the other node in the member list, or {@link ANY_NODE} to accept any node. */
   readonly nodeId: string;
   /** `host:port`. */
@@ -53,9 +53,6 @@ export interface PeerLinkOptions extends Passed {
   readonly clusterIdentity?: () => string;
   readonly faults?: LinkFaults;
   readonly onState?: (state: PeerLinkState) => void;
-  readonly onGreeted?: PeerEvents['onGreeted'];
-  readonly onIncarnations?: PeerEvents['onIncarnations'];
-  readonly onCommitCounter?: PeerEvents['onCommitCounter'];
 }
 
 export interface PeerLinkState {
@@ -103,11 +100,6 @@ export class PeerLink implements Peer, AnsweringPeer {
 
   get connected(): boolean {
     return this.#channel.open;
-  }
-
-  /** Calls sent and not yet answered. */
-  get inFlight(): number {
-    return this.#channel.inFlight;
   }
 
   apply(call: ApplyCall, slot: number): void {

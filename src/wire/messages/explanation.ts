@@ -10,22 +10,20 @@ import {
 } from '../../core/records/record.js';
 import { compareVersions, formatVersion } from '../../core/records/version.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import type { ReadAnswer } from '../../io/messages/peer.js';
+import type { ReplicaCopy } from '../../io/messages/peer.js';
 import type { ExplainedReplica, ExplainReport } from './reports.js';
 import { decisionIn, idIn } from '../../core/transactions/decision.js';
 import { commitVersionOf, intentIn } from '../../core/transactions/intent.js';
-
-/** One replica's copy of a key. */
-export interface Copy {
-  readonly node: string;
-  readonly answer: ReadAnswer;
-}
 
 /**
  * Describes what each replica of a key holds, and which record wins and why. `nowMs` is the wall
  * time that decides what has expired.
  */
-export function explain(keyHash: number, copies: readonly Copy[], nowMs: number): ExplainReport {
+export function explain(
+  keyHash: number,
+  copies: readonly ReplicaCopy[],
+  nowMs: number,
+): ExplainReport {
   const horizons = copies.flatMap(({ answer }) =>
     answer.kind === 'absent' ? [answer.horizon ?? NO_HORIZON] : [],
   );
@@ -63,8 +61,8 @@ export function orderOf({ version, tombstone, digest }: ExplainedReplica): strin
 
 /** Sentences about the transaction that has an intent on one of the copies; empty if none has. */
 export async function explainIntent(
-  copies: readonly Copy[],
-  copiesOf: (key: Uint8Array) => Promise<readonly Copy[]>,
+  copies: readonly ReplicaCopy[],
+  copiesOf: (key: Uint8Array) => Promise<readonly ReplicaCopy[]>,
   nowMs: number,
 ): Promise<string> {
   const intent = copies.map((copy) => intentIn(recordOf(copy))).find(Boolean);
@@ -81,13 +79,13 @@ export async function explainIntent(
   return ` The key has an intent of the transaction ${formatVersion(idIn(decisionKey))}, ${ageMs} ms old. Its decision: ${views.join(', ')}.`;
 }
 
-function recordOf({ answer }: Copy): Uint8Array | undefined {
+function recordOf({ answer }: ReplicaCopy): Uint8Array | undefined {
   return answer.kind === 'found' ? answer.record : undefined;
 }
 
 /** `horizons` are the horizons committed by the replicas that hold no record. */
 function explainCopy(
-  { node, answer }: Copy,
+  { node, answer }: ReplicaCopy,
   horizons: readonly Uint8Array[],
   nowMs: number,
 ): ExplainedReplica {

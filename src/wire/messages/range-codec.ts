@@ -78,18 +78,9 @@ export function decodeReplicaScan(body: Uint8Array, placementVersion: number): R
   const request = decodeBody(() => v1.RangeRequest.decode(body), 'RangeRequest');
   requireBitmap(request.partitions, 'partitions');
   requireBitmap(request.whole, 'whole');
-  return {
-    gte: request.gte,
-    lt: request.lt,
-    reverse: request.reverse,
-    limit: Math.max(request.limit, 1),
-    maxBytes: request.maxBytes,
-    partitions: request.partitions,
-    whole: request.whole,
-    asDigest: request.asDigest,
-    ...(request.momentMs > 0 && { momentMs: request.momentMs }),
-    placementVersion,
-  };
+  const { gte, lt, reverse, maxBytes, partitions, whole, asDigest, momentMs } = request;
+  const scan = { gte, lt, reverse, maxBytes, partitions, whole, asDigest, placementVersion };
+  return { ...scan, limit: Math.max(request.limit, 1), ...(momentMs > 0 && { momentMs }) };
 }
 
 export function nodePageBody(page: NodePage): Body {

@@ -64,13 +64,14 @@ export type DecodedRpc = { readonly [K in RpcKind]: { kind: K; request: RpcReque
 interface Codec<K extends RpcKind> {
   /** Its field in the oneof of the messages Ask and AskReply. */
   readonly field: NonNullable<v1.Ask['ask']>;
-  readonly toWire: (request: RpcRequest<K>) => object;
+  /** Not needed if the request has the fields of its message. The same goes for `replyToWire`. */
+  readonly toWire?: (request: RpcRequest<K>) => object;
   readonly fromWire: (message: never, from: string) => RpcBody<K>;
-  readonly replyToWire: (reply: RpcReply<K>) => object;
+  readonly replyToWire?: (reply: RpcReply<K>) => object;
   readonly replyFromWire: (message: never, request: RpcRequest<K>) => RpcReply<K>;
 }
 
-const NO_REPLY = { replyToWire: (): v1.Done.$Properties => ({}), replyFromWire: () => DONE };
+const NO_REPLY = { replyFromWire: () => DONE };
 
 const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   ...MEMBER_CODECS,
@@ -100,7 +101,6 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   'record-incarnation': {
     field: 'recordLife',
-    toWire: ({ nodeId, incarnation }): v1.RecordLife.$Properties => ({ nodeId, incarnation }),
     fromWire: ({ nodeId, incarnation }: v1.RecordLife) => ({
       nodeId: requireName(nodeId, 'node_id'),
       incarnation: requireSmall(incarnation, INCARNATION_BYTES, 'incarnation'),
@@ -109,7 +109,6 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   horizons: {
     field: 'fences',
-    toWire: ({ partitions }): v1.FencesRequest.$Properties => ({ partitions }),
     fromWire: ({ partitions }: v1.FencesRequest) => ({ partitions: requirePartitions(partitions) }),
     replyToWire: ({ horizons }): v1.FencesReply.$Properties => ({ fences: horizons }),
     replyFromWire: ({ fences }: v1.FencesReply, { partitions }) => ({
@@ -121,7 +120,6 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     field: 'promiseFence',
     toWire: horizonToWire,
     fromWire: horizonFromWire,
-    replyToWire: (reply): v1.PromisedFence.$Properties => reply,
     replyFromWire: ({ promised, sealed, committed, mark }: v1.PromisedFence) => ({
       kind: 'reply',
       promised: requireSmall(promised, HORIZON_BYTES, 'promised'),
@@ -153,7 +151,6 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   digests: {
     field: 'digests',
-    toWire: (request): v1.DigestsRequest.$Properties => request,
     fromWire: ({ partitions, combined, takes, watched }: v1.DigestsRequest, from) => ({
       from,
       partitions: requirePartitions(partitions),
@@ -182,14 +179,12 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   segments: {
     field: 'segments',
-    toWire: (request): v1.SegmentsRequest.$Properties => request,
     fromWire: ({ partition, groups, wide }: v1.SegmentsRequest, from) => ({
       from,
       partition: requirePartition(partition),
       groups: requireGroups(groups),
       wide,
     }),
-    replyToWire: (reply): v1.SegmentsReply.$Properties => reply,
     replyFromWire: ({ digests, promised, committed }: v1.SegmentsReply, { groups, wide }) => {
       const count = groups.length === 0 ? GROUPS : groups.length * SEGMENTS_PER_GROUP;
       const bytes = count * digestBytes(wide);
@@ -203,7 +198,6 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   keys: {
     field: 'keys',
-    toWire: (request): v1.KeysRequest.$Properties => request,
     fromWire: ({ partition, segments }: v1.KeysRequest, from) => ({
       from,
       partition: requirePartition(partition),
@@ -217,7 +211,6 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   'store-hints': {
     field: 'owe',
-    toWire: (request): v1.OweRequest.$Properties => request,
     fromWire: ({ target, keys }: v1.OweRequest) => ({
       target: requireName(target, 'target'),
       keys: requireKeys(keys),
@@ -226,26 +219,21 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   'hold-snapshot': {
     field: 'hold',
-    toWire: (request): v1.HoldAsk.$Properties => request,
     fromWire: ({ momentMs, isNew }: v1.HoldAsk) => ({ momentMs, isNew }),
     ...NO_REPLY,
   },
   'release-snapshot': {
     field: 'letGo',
-    toWire: (request): v1.HoldAsk.$Properties => request,
     fromWire: ({ momentMs }: v1.HoldAsk) => ({ momentMs }),
     ...NO_REPLY,
   },
   probe: {
     field: 'probe',
-    toWire: ({ target }): v1.ProbeRequest.$Properties => ({ target }),
     fromWire: ({ target }: v1.ProbeRequest) => ({ target: requireName(target, 'target') }),
-    replyToWire: ({ reached }): v1.ProbeReply.$Properties => ({ reached }),
     replyFromWire: ({ reached }: v1.ProbeReply) => ({ kind: 'reply', reached }),
   },
   members: {
     field: 'members',
-    toWire: (): v1.MembersRequest.$Properties => ({}),
     fromWire: (_: v1.MembersRequest, from) => ({ from }),
     replyToWire: ({ members }): v1.MembersReply.$Properties => ({
       members: rumoursToWire(members),
@@ -281,12 +269,10 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   finalize: {
     field: 'finalize',
-    toWire: (request): v1.Features.$Properties => request,
     fromWire(step: v1.Features) {
       const { needs, final } = featuresFromWire(step);
       return { needs, final };
     },
-    replyToWire: (reply): v1.FinalizeReply.$Properties => reply,
     replyFromWire: ({ features, isNew }: v1.FinalizeReply) => ({
       kind: 'reply',
       features: featuresFromWire(features ?? {}),
@@ -295,7 +281,6 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   promises: {
     field: 'promises',
-    toWire: ({ partitions, after }): v1.PromisesRequest.$Properties => ({ partitions, after }),
     fromWire: ({ partitions, after }: v1.PromisesRequest) => ({
       partitions: requirePartitions(partitions),
       after,
@@ -321,7 +306,7 @@ export function encodeRpc<K extends RpcKind>(kind: K, request: RpcRequest<K>): U
   const { placementVersion = 1 } = request as Partial<PlacedRpc>;
   // Version 1 is left out: release 0.1.0 has no other, and does not send the field.
   const version = placementVersion !== 1 && { placementVersion };
-  return v1.Ask.encode({ [field]: toWire(request), ...version }).finish();
+  return v1.Ask.encode({ [field]: toWire?.(request) ?? request, ...version }).finish();
 }
 
 /**
@@ -341,7 +326,7 @@ export function decodeRpc(body: Uint8Array, from: string): DecodedRpc {
 
 export function encodeRpcReply<K extends RpcKind>(kind: K, reply: RpcReply<K>): Uint8Array {
   const { field, replyToWire } = CODECS[kind];
-  return v1.AskReply.encode({ [field]: replyToWire(reply) }).finish();
+  return v1.AskReply.encode({ [field]: replyToWire?.(reply) ?? reply }).finish();
 }
 
 /** Decodes the reply to a request. Copies and views are as in {@link decodeRpc}. */

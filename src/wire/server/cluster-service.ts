@@ -4,10 +4,11 @@ import { hash32 } from '../../core/records/hash.js';
 import { checkKey, type Limits } from '../../core/limits.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import type { Welcome } from '../../io/messages/link.js';
+import type { ReplicaCopy } from '../../io/messages/peer.js';
 import type { Timers } from '../../io/ports/timers.js';
 import type { Guard } from '../access/guard.js';
 import { welcomeToWire, requireAtMost } from '../messages/codec.js';
-import { explain, explainIntent, type Copy } from '../messages/explanation.js';
+import { explain, explainIntent } from '../messages/explanation.js';
 import type { InjectedFaults } from '../links/link-faults.js';
 import type { v1 } from '../messages/messages.js';
 import { plainMessage } from '../messages/plain-message.js';
@@ -63,7 +64,7 @@ export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'time
   readonly limits: Limits;
   readonly status: (asked: StatusAsked) => NodeStatusReport | Promise<NodeStatusReport>;
   /** What every replica of a key holds. */
-  readonly copies: (key: Uint8Array, deadlineMs: number) => Promise<readonly Copy[]>;
+  readonly copies: (key: Uint8Array, deadlineMs: number) => Promise<readonly ReplicaCopy[]>;
   readonly repairs: NodeRepairs;
   /** Ends an upgrade. Resolves with the features that were not final before. */
   readonly finalize: (dead: readonly string[], deadlineMs: number) => Promise<string[]>;

@@ -23,6 +23,7 @@ export interface ForwarderOptions {
   readonly nodeId: string;
   /** The links to the other members, as of now. */
   readonly links?: readonly Pick<PeerLink, 'nodeId' | 'address' | 'state' | 'hurry'>[];
+  /** Without it, the node accepts every connection, and none has TLS. */
   readonly security?: NodeSecurity | undefined;
 }
 

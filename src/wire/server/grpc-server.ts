@@ -39,7 +39,6 @@ import {
   type HealthService,
 } from '../messages/services.js';
 import { Listener } from '../tls/listener.js';
-import type { NodeSecurity } from '../tls/node-security.js';
 
 /** A node without an identity treats all connections alike. */
 const ANYBODY: Caller = { from: '', principal: undefined };
@@ -57,8 +56,6 @@ export interface GrpcServerOptions
   extends Omit<GateOptions<Services>, 'callerOf'>, ForwarderOptions {
   /** `host:port`; port 0 takes a free one. */
   readonly listen: string;
-  /** Without it, the node accepts every connection, and none has TLS. */
-  readonly security?: NodeSecurity | undefined;
   readonly limits: Limits;
   /** For the calls of clients, and for those of other nodes. */
   readonly budgets: CallBudgets;
@@ -69,27 +66,10 @@ export interface GrpcServerOptions
   readonly log: Log;
 }
 
-export interface GrpcServer {
-  /** `host:port` that it listens on, the real port included. */
-  readonly address: string;
-  readonly port: number;
-  /** Calls of channels that are not answered yet. */
-  readonly inFlight: number;
-  /** The channels of SDKs. */
-  clients(): { address: string; inFlight: number }[];
-  /** Ends the channels of SDKs, once their calls are answered. They may connect again. */
-  drainClients(): void;
-  /**
-   * Sets the answer of the standard health check, and notifies its watchers. All services start as
-   * not serving.
-   */
-  setServing(service: HealthService, serving: boolean): void;
-  /** Stops taking calls, waits up to `graceMs` for those in flight, and closes all connections. */
-  close(graceMs: number): Promise<void>;
-}
+export type GrpcServer = Awaited<ReturnType<typeof startGrpcServer>>;
 
 /** Starts the server. Throws UNAVAILABLE with the address if it cannot listen there. */
-export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcServer> {
+export async function startGrpcServer(options: GrpcServerOptions) {
   const { listen, security, limits, clock, timers, log } = options;
   // Stops gRPC from printing to stderr. Its callers get the same errors, and log them.
   setLogVerbosity(logVerbosity.NONE);
@@ -165,22 +145,28 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
     throw error;
   }
   return {
+    /** `host:port` that it listens on, the real port included. */
     address: listen.replace(/:\d+$/, `:${port}`),
     port,
+    /** Calls of channels that are not answered yet. */
     get inFlight() {
       let calls = 0;
       for (const channel of channels.keys()) calls += channel.inFlight;
       return calls;
     },
+    /** The channels of SDKs. */
     clients: () =>
       [...channels]
         .filter(([{ peerNodeId }]) => peerNodeId === '')
         .map(([{ inFlight }, address]) => ({ address, inFlight })),
+    /** Ends the channels of SDKs, once their calls are answered. They may connect again. */
     drainClients() {
       for (const channel of channels.keys()) if (channel.peerNodeId === '') channel.drain();
     },
+    /** Sets the answer of the standard health check. All services start as not serving. */
     setServing,
-    async close(graceMs) {
+    /** Stops taking calls, waits up to `graceMs` for those in flight, and closes all connections. */
+    async close(graceMs: number) {
       for (const service of HEALTH_SERVICES) setServing(service, false);
       refusals.stop();
       windows.stop();

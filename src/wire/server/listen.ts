@@ -58,27 +58,23 @@ export function listenOptions(host: string, port: number): ListenOptions {
   return { port, exclusive: true, ...(host !== '::' && { host }) };
 }
 
-/** A node's port. gRPC does not listen by itself, and gets its connections from here. */
-export interface Port {
-  readonly bind: Bind;
-  /** Accepts no more connections. */
-  stop(): void;
-}
-
 /**
- * Listens exclusively. By default the workers of `node:cluster` share a port, so two nodes with
+ * A node's port. gRPC does not listen by itself, and gets its connections from here.
+ *
+ * It listens exclusively. By default the workers of `node:cluster` share a port, so two nodes with
  * different data would answer under one name.
  */
-export function openPort(onConnection: (socket: Socket) => void): Port {
+export function openPort(onConnection: (socket: Socket) => void) {
   const servers: Server[] = [];
   return {
-    async bind(host, port) {
+    async bind(this: void, host: string, port: number) {
       const server = createServer({ noDelay: true }, onConnection);
       await once(server.listen(listenOptions(host, port)), 'listening');
       // Accepting fails while file handles are used up. That is logged elsewhere, and passes.
       servers.push(server.on('error', () => {}));
       return (server.address() as AddressInfo).port;
     },
+    /** Accepts no more connections. */
     stop() {
       for (const server of servers) server.close();
     },

@@ -37,7 +37,6 @@ interface Age {
  * connection is retired when that check is out of date, and the other side connects again.
  */
 export class Connections {
-  readonly #ports: SecurityPorts;
   readonly #open = new Map<Connection, Age>();
   /**
    * The certificate that each node has shown last. Its older connections may still have another.
@@ -46,13 +45,11 @@ export class Connections {
   readonly #nodeAddresses = new Map<string, string>();
   #knownAddresses = new Set<string>();
 
-  constructor(ports: SecurityPorts) {
-    this.#ports = ports;
-  }
+  constructor(private readonly ports: SecurityPorts) {}
 
   /** Why this holder may not have another connection. */
   refusalOf(holder: Holder): Refusal | undefined {
-    const { revocations, limits } = this.#ports;
+    const { revocations, limits } = this.ports;
     const revoked = revocations.refusalOf(holder);
     if (revoked !== undefined) return { kind: 'refused', why: revoked };
     if (holder.role === NODE_ROLE) return undefined;
@@ -69,7 +66,7 @@ export class Connections {
   }
 
   add(connection: Connection): void {
-    this.#open.set(connection, { sinceMs: this.#ports.clock.monotonicMs() });
+    this.#open.set(connection, { sinceMs: this.ports.clock.monotonicMs() });
     const { principal } = connection;
     if (principal?.role !== NODE_ROLE) return;
     this.#nodes.set(principal.name, principal);
@@ -102,9 +99,9 @@ export class Connections {
   destroyRevoked(): void {
     for (const connection of this.#open.keys()) {
       const { principal, from } = connection;
-      const message = principal && this.#ports.revocations.refusalOf(principal);
+      const message = principal && this.ports.revocations.refusalOf(principal);
       if (message === undefined) continue;
-      this.#ports.audit.record({ audit: 'refused', principal, from, message });
+      this.ports.audit.record({ audit: 'refused', principal, from, message });
       connection.destroy();
     }
   }
@@ -114,7 +111,7 @@ export class Connections {
    * certificate is no sign of an attack, and must not cost a quorum.
    */
   retireEnding(): void {
-    const { clock, limits } = this.#ports;
+    const { clock, limits } = this.ports;
     const nowMs = clock.wallMs();
     this.#retire((holder, _, { sinceMs }) => {
       if (holder.role === NODE_ROLE || !endsSoon(holder, nowMs)) return false;
@@ -127,7 +124,7 @@ export class Connections {
    * connected if its own certificate ends too soon for another handshake.
    */
   retireNodes(): void {
-    const { clock, limits } = this.#ports;
+    const { clock, limits } = this.ports;
     const backByMs = clock.wallMs() + limits.retireWithinMs + limits.retireGraceMs;
     this.#retire(
       (holder, { outgoing }) =>
@@ -145,7 +142,7 @@ export class Connections {
   }
 
   #retire(isDue: (holder: Holder, connection: Connection, age: Age) => boolean): void {
-    const { timers, random, limits } = this.#ports;
+    const { timers, random, limits } = this.ports;
     for (const [connection, age] of this.#open) {
       if (connection.principal === undefined || !isDue(connection.principal, connection, age))
         continue;

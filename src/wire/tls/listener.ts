@@ -38,19 +38,17 @@ interface Arrival extends Stranger {
  * Guards the port of a node that has an identity. gRPC gets only the connections that are accepted here.
  */
 export class Listener {
-  readonly #security: NodeSecurity;
-  readonly #grpc: Server;
-  readonly #drainChannels: (from: string) => void;
   readonly #strangers: Strangers;
   /** By remote `ADDRESS:PORT`, which is all that gRPC tells a handler about its connection. */
   readonly #arrivals = new Map<string, Arrival>();
   #tls: { readonly identity: Identity; readonly server: TlsServer } | undefined;
 
-  constructor(security: NodeSecurity, grpc: Server, drainChannels: (from: string) => void) {
+  constructor(
+    private readonly security: NodeSecurity,
+    private readonly grpc: Server,
+    private readonly drainChannels: (from: string) => void,
+  ) {
     const { limits, timers } = security.ports;
-    this.#security = security;
-    this.#grpc = grpc;
-    this.#drainChannels = drainChannels;
     this.#strangers = new Strangers(limits, timers, (address) =>
       security.connections.isNode(address),
     );
@@ -79,7 +77,7 @@ export class Listener {
       return;
     }
     const close = (message: string): void => {
-      this.#security.ports.audit.record({ audit: 'refused', from, message });
+      this.security.ports.audit.record({ audit: 'refused', from, message });
       arrival.top.destroy();
     };
     const sayNoRoom = (): void => {
@@ -112,7 +110,7 @@ export class Listener {
         arrival.inHandshake = true;
         if (!tcp.destroyed) this.#tlsServer().emit('connection', tcp);
       });
-    } else if (this.#security.allowPlain) {
+    } else if (this.security.allowPlain) {
       this.#accept(arrival, tcp, undefined);
     } else {
       this.#refuse(arrival, tcp, { kind: 'refused', why: NEEDS_IDENTITY });
@@ -121,7 +119,7 @@ export class Listener {
 
   /** Makes handshakes with the present identity. It listens on no port. */
   #tlsServer(): TlsServer {
-    const { identity } = this.#security;
+    const { identity } = this.security;
     if (this.#tls?.identity === identity) return this.#tls.server;
     const server = createTlsServer({
       ...identity.tlsOptions(),
@@ -143,7 +141,7 @@ export class Listener {
   }
 
   #onHandshake(socket: TLSSocket, checkedBy: Identity): void {
-    const { identity, connections, ports } = this.#security;
+    const { identity, connections, ports } = this.security;
     const arrival = this.#arrivals.get(fromOf(socket));
     socket.on('error', () => socket.destroy());
     // A handshake that began before a rotation may rest on a CA that is no longer trusted.
@@ -164,7 +162,7 @@ export class Listener {
 
   /** Sends the reason and closes. Until then the connection counts as a stranger. */
   #refuse({ from }: Arrival, socket: Socket, refusal: Refusal, principal?: Holder): void {
-    const { identity, ports } = this.#security;
+    const { identity, ports } = this.security;
     ports.audit.record({ audit: 'refused', principal, from, message: refusal.why });
     socket.end(refusalLine(identity.holder.name, refusal));
     socket.once(
@@ -174,19 +172,19 @@ export class Listener {
   }
 
   #accept(arrival: Arrival, socket: Socket, principal: Holder | undefined): void {
-    const { connections, ports } = this.#security;
+    const { connections, ports } = this.security;
     const { from, tcp } = arrival;
     if (tcp.destroyed) return;
     this.#strangers.remove(arrival);
     // gRPC can drain only all connections of an injector, so each has its own. "Insecure" means
     // that gRPC adds no TLS of its own.
-    const injector = this.#grpc.createConnectionInjector(ServerCredentials.createInsecure());
+    const injector = this.grpc.createConnectionInjector(ServerCredentials.createInsecure());
     const connection: Connection = {
       from,
       principal,
       outgoing: false,
       drain: () => {
-        this.#drainChannels(from);
+        this.drainChannels(from);
         injector.drain(ports.limits.retireGraceMs);
       },
       destroy: () => void socket.destroy(),

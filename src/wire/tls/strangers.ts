@@ -15,9 +15,6 @@ const PORTION_MS = 100;
 
 /** Bounds the sockets, the time and the CPU that strangers can take from a node. */
 export class Strangers {
-  readonly #limits: ConnectionLimits;
-  readonly #timers: Timers;
-  readonly #isNode: (address: string) => boolean;
   /** Oldest first, each with the timer of its deadline. */
   readonly #places = new Map<Stranger, CancelTimer>();
   /**
@@ -31,16 +28,16 @@ export class Strangers {
   #begun = 0;
   #cancelPortion: CancelTimer | undefined;
 
-  constructor(limits: ConnectionLimits, timers: Timers, isNode: (address: string) => boolean) {
-    this.#limits = limits;
-    this.#timers = timers;
-    this.#isNode = isNode;
-  }
+  constructor(
+    private readonly limits: ConnectionLimits,
+    private readonly timers: Timers,
+    private readonly isNode: (address: string) => boolean,
+  ) {}
 
   /** Starts the deadline of a new stranger. If a limit is exceeded, closes one stranger. */
   add(stranger: Stranger): void {
-    const { strangers, strangersPerAddress, proveWithinMs } = this.#limits;
-    const cancelDeadline = this.#timers.after(proveWithinMs, () =>
+    const { strangers, strangersPerAddress, proveWithinMs } = this.limits;
+    const cancelDeadline = this.timers.after(proveWithinMs, () =>
       this.#close(stranger, `it proved no identity within ${proveWithinMs} ms`),
     );
     this.#places.set(stranger, cancelDeadline);
@@ -50,7 +47,7 @@ export class Strangers {
       // The address with most places gives one up, and those of nodes come last.
       this.#makeRoom(
         stranger,
-        (address) => (this.#perAddress.get(address) ?? 0) + (this.#isNode(address) ? 0 : strangers),
+        (address) => (this.#perAddress.get(address) ?? 0) + (this.isNode(address) ? 0 : strangers),
       );
     }
   }
@@ -79,14 +76,14 @@ export class Strangers {
 
   #beginSome(): void {
     for (const [stranger, begin] of this.#waiting) {
-      if (this.#begun >= (this.#limits.handshakesPerSecond * PORTION_MS) / 1_000) return;
+      if (this.#begun >= (this.limits.handshakesPerSecond * PORTION_MS) / 1_000) return;
       if (this.#begun++ === 0) {
-        this.#cancelPortion = this.#timers.after(PORTION_MS, () => {
+        this.#cancelPortion = this.timers.after(PORTION_MS, () => {
           this.#begun = 0;
           this.#beginSome();
         });
       }
-      if (this.#spared.size < this.#limits.strangersPerAddress / 2) this.#spared.add(stranger);
+      if (this.#spared.size < this.limits.strangersPerAddress / 2) this.#spared.add(stranger);
       this.#waiting.delete(stranger);
       begin();
     }
