@@ -92,7 +92,8 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
   saga<I>(name: string, steps: readonly SagaStep<I, V>[], options?: SagaOptions): Saga<I>;
   /**
    * As `atomic` of one key, for up to 32 keys in one transaction. `update` gets their values of one
-   * moment, and returns a value for each. Keys whose bytes stay the same are only checked.
+   * moment, and returns a value for each. Keys whose bytes and expiry stay the same are only checked.
+   * `ttlMs` gives **all** keys an expiry.
    */
   atomic(
     keys: readonly Key[],
@@ -120,6 +121,8 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
   /**
    * Finds out whether a LINEARIZABLE write or a transaction took effect. `requestId` comes from its
    * result or its error. A Kv of any namespace may ask.
+   *
+   * Needs a majority, and rejects with NO_QUORUM or TIMED_OUT without one.
    *
    * If the write has not taken effect by now, it never will: asking rules that out. A key remembers
    * its last 127 LINEARIZABLE requests for at most about a minute, so a busy key forgets far

@@ -31,10 +31,7 @@ describe('the examples of the SDK print what their comments say', () => {
     ['watch', ['on on true']],
     ['locks', ['true true', '10.0.0.7:80']],
     ['checked-values', ['36', 'INVALID_ARGUMENT']],
-    [
-      'failures',
-      ['INVALID_ARGUMENT none true', "[ 'CANCELLED', 'unknown', 'the user left' ]", 'true'],
-    ],
+    ['failures', ['INVALID_ARGUMENT none true', 'CANCELLED the user left', 'placed']],
   ];
   test.each(expected)('%s', async (name, lines) => {
     const file = fileURLToPath(new URL(`../client/examples/${name}.js`, import.meta.url));
@@ -47,7 +44,7 @@ describe('the examples of the SDK print what their comments say', () => {
   test('and the program of README.md prints what the page shows', async () => {
     const blocks = /```js\n(.*?)```\s+```text\n(.*?)```/s.exec(readFileSync('README.md', 'utf8'));
     const [, shown = '', output] = blocks ?? [];
-    const program = shown.replace('127.0.0.1:7101', cluster.endpoints.join(','));
+    const program = shown.replace(/127[\d.:,]+/, cluster.endpoints.join(','));
     const printed = await run(process.execPath, ['--input-type=module', '--eval', program], {
       env: { ...process.env, NO_COLOR: '1' },
     });

@@ -1,5 +1,5 @@
 // Usage: node dist/test/client/examples/failures.js ENDPOINTS
-import { connect, KvError, type Version } from 'quorate';
+import { connect, KvError } from 'quorate';
 
 await using kv = await connect(process.argv[2] ?? '127.0.0.1:7101');
 
@@ -11,14 +11,17 @@ try {
   console.log(error.code, error.outcome, error.advice !== '');
 }
 
-// A signal ends a request early. The outcome `unknown` says that the value may have been written.
+// The SDK retries until the timeout, or until a signal ends the request.
 const controller = new AbortController();
 const put = kv.put('order/1', 'placed', { signal: controller.signal });
 controller.abort('the user left');
-const failure = await put.catch((error: unknown) => error as KvError);
-console.log(failure instanceof KvError && [failure.code, failure.outcome, failure.cause]);
-
-// The SDK retries by itself. To retry a write yourself, give its version again: then it is applied once.
-const { version }: { version: Version } = await kv.put('order/2', 'placed');
-await kv.put('order/2', 'placed', { version });
-console.log((await kv.getEntry('order/2'))?.version.wallMs === version.wallMs);
+try {
+  await put;
+} catch (error) {
+  // The outcome `unknown` says that the value may have been written.
+  if (!(error instanceof KvError) || error.outcome !== 'unknown') throw error;
+  console.log(error.code, error.cause);
+  // Under the same version, the write is applied once, and never replaces a later one.
+  await kv.put('order/1', 'placed', { version: error.version });
+}
+console.log(await kv.get('order/1'));
