@@ -147,13 +147,21 @@ export interface KvErrorDetails {
  */
 export class KvError extends Error {
   override readonly name = 'KvError';
+  /** What went wrong. Decide by this and not by the message, which may change. */
   readonly code: ErrorCode;
+  /** `none`: the operation has had no effect, and never will. `unknown`: it may have. */
   readonly outcome: Outcome;
+  /** Whether the same operation may succeed later. Before repeating a write, look at `outcome`. */
   readonly retryable: boolean;
+  /** The id or the endpoint of the node that failed or refused, if it was a single one. */
   readonly node: string | undefined;
+  /** Which replicas answered, if the coordinator has reported that. */
   readonly receipt: Receipt | undefined;
+  /** For a write whose outcome is unknown: send it again with this `version` to apply it once. */
   readonly version: Version | undefined;
+  /** For a LINEARIZABLE write whose outcome is unknown: the id to give to `kv.outcome`. */
   readonly requestId: string | undefined;
+  /** The system's code, such as ECONNREFUSED, if a connection failed with one. */
   readonly socketError: string | undefined;
   /** What a person can do about it, in one or two sentences. */
   readonly advice: string;
