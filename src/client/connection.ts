@@ -60,11 +60,11 @@ export class Connection {
   readonly deadlines: Timers;
   /** Called when another cluster has taken the place of this connection's. */
   readonly onReplaced = new Set<() => void>();
+  limits: Limits = DEFAULT_LIMITS;
   readonly #clock: Clock;
   readonly #random: Random;
   readonly #serverClock: ServerClock;
   #stamps: Stamps | undefined;
-  #limits: Limits = DEFAULT_LIMITS;
   #stopPings: CancelTimer | undefined;
   #onGreeted: (() => void) | undefined;
   #onLinkChange: (() => void) | undefined;
@@ -109,12 +109,9 @@ export class Connection {
         if (signal !== undefined) releaseFrom(signal, caller);
         this.#onGreeted = undefined;
         this.#onLinkChange = undefined;
-        if (error === undefined) {
-          resolve();
-        } else {
-          reject(error);
-          void this.close();
-        }
+        if (error === undefined) return resolve();
+        reject(error);
+        void this.close();
       };
       const caller = {
         abort: (cause: unknown) =>
@@ -147,10 +144,6 @@ export class Connection {
     return this.#serverClock.wallMs();
   }
 
-  get limits(): Limits {
-    return this.#limits;
-  }
-
   view(): ClusterView {
     return this.map.view(this.#serverClock.offsetMs, this.hedging.count);
   }
@@ -174,10 +167,7 @@ export class Connection {
     this.#stamps?.changeWriter();
   }
 
-  /**
-   * Makes later versions higher than `version`, unless it is too far ahead for a healthy node to
-   * accept.
-   */
+  /** See {@link Stamps.observe}. */
   observe(version: Version): void {
     this.#stamps?.observe(version);
   }
@@ -304,11 +294,8 @@ export class Connection {
     node.offsets.clear();
     this.#measured(node, welcome.wallMs, roundTripMs);
     this.#settleClock();
-    this.#limits = {
-      ...this.#limits,
-      maxKeyBytes: welcome.maxKeyBytes,
-      maxValueBytes: welcome.maxValueBytes,
-    };
+    const { maxKeyBytes, maxValueBytes } = welcome;
+    this.limits = { ...this.limits, maxKeyBytes, maxValueBytes };
     this.#stamps ??= this.#stampsFor(welcome);
     this.#stopPings ??= this.timers.every(PING_INTERVAL_MS, () => this.#onPingInterval());
     this.#onGreeted?.();

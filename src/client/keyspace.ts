@@ -3,11 +3,11 @@ import { hash32 } from '../core/records/hash.js';
 import { checkValue } from '../core/limits.js';
 import { updateAtomically } from './atomic/atomic.js';
 import { notSent } from './requests/attempts.js';
-import { runBatch, type ItemStarter } from './bulk/batch.js';
+import type { Outlet } from './requests/operation.js';
+import { Batch } from './bulk/batch.js';
 import { batchResults, checkItem, prepareItem, type PreparedItem } from './bulk/batch-item.js';
 import { bytesCodec, jsonCodec, type Codec } from './codec.js';
 import { counterCodec, counterOf } from './atomic/counter.js';
-import { electionNamed } from './locks/election.js';
 import { checkCodec, decodeValue, encodeValue, entryOf, keyEntryOf } from './requests/entry.js';
 import { expectationBytes } from './requests/expect.js';
 import { ItemIterator } from './bulk/item-iterator.js';
@@ -30,7 +30,7 @@ import type {
   WriteOptions,
   Written,
 } from './options.js';
-import { leaseCodec, noteLockAge, type LeaseRecord } from './locks/lease-record.js';
+import { leaseCodec, noteLockAge } from './locks/lease-record.js';
 import type {
   AtomicOptions,
   CasOptions,
@@ -42,7 +42,7 @@ import type {
   RequestOutcome,
   Updated,
 } from './linearizable.js';
-import { lockIfFree, lockNamed } from './locks/lock.js';
+import { Leases } from './locks/lock.js';
 import {
   checkNoLifetime,
   checkObject,
@@ -189,16 +189,9 @@ export class Keyspace<V> implements Kv<V> {
       named(`keys[${index}]`, () => this.storedKey(key)),
     );
     const itemPlan: Plan = { ...plan, signal: undefined };
-    const start: ItemStarter<V | undefined> = (index, outlet) =>
-      new Get(
-        this.#connection,
-        prepared[index] as Uint8Array,
-        itemPlan,
-        this.#values,
-        outlet,
-        index,
-      );
-    const outcome = await runBatch(this.#connection, prepared.length, start, true, plan.signal);
+    const start = (key: Uint8Array, outlet: Outlet<V | undefined>, index: number) =>
+      new Get(this.#connection, key, itemPlan, this.#values, outlet, index);
+    const outcome = await new Batch(this.#connection, prepared, start, true, plan.signal).run();
     throwFirst(outcome, 'keys', false);
     return outcome.results as (V | undefined)[];
   }
@@ -221,16 +214,14 @@ export class Keyspace<V> implements Kv<V> {
           throw invalidArgument('entry', 'must be a pair of key and value');
         const [key, value, extra] = entry as readonly [Key, V, unknown?];
         reportExtra(this.#connection, 'an entry of putMany', extra);
-        return { key: this.storedKey(key), value: this.#encodeCopy(value) };
+        return [this.storedKey(key), this.#encodeCopy(value)] as const;
       }),
     );
     const itemPlan: Plan = { ...plan, signal: undefined };
-    const ordered = inBatchOrder(() => prepared.map(({ key }) => key));
-    const start: ItemStarter<Written> = (index, outlet) => {
-      const { key, value } = prepared[index] as { key: Uint8Array; value: Uint8Array };
-      return ordered(new Write(this.#connection, key, value, itemPlan, outlet, index), index);
-    };
-    const outcome = await runBatch(this.#connection, prepared.length, start, true, plan.signal);
+    const ordered = inBatchOrder(() => prepared.map(([key]) => key));
+    const start = ([key, value]: (typeof prepared)[number], outlet: Outlet<Written>, at: number) =>
+      ordered(new Write(this.#connection, key, value, itemPlan, outlet, at), at);
+    const outcome = await new Batch(this.#connection, prepared, start, true, plan.signal).run();
     throwFirst(outcome, 'entries', true);
     return outcome.results as Written[];
   }
@@ -256,15 +247,15 @@ export class Keyspace<V> implements Kv<V> {
         item instanceof KvError || list[at]?.type === 'get' ? undefined : item.key,
       ),
     );
-    const start: ItemStarter<Entry<V> | Written | undefined> = (index, outlet) => {
-      const item = prepared[index] as PreparedItem | KvError;
+    const start = (item: PreparedItem | KvError, outlet: Outlet<unknown>, index: number) => {
       if (item instanceof KvError) return item;
       const { key, value, plan } = item;
       return list[index]?.type === 'get'
         ? new Get(this.#connection, key, plan, this.#entries, outlet, index)
         : ordered(new Write(this.#connection, key, value, plan, outlet, index), index);
     };
-    const { results, begun } = await runBatch(this.#connection, list.length, start, false, signal);
+    const batch = new Batch(this.#connection, prepared, start, false, signal);
+    const { results, begun } = await batch.run();
     return batchResults(list, results, begun);
   }
 
@@ -292,13 +283,7 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   watch(options: WatchOptions = {}): AsyncIterable<Change<V>> {
-    return new Watch(
-      this.#connection,
-      this.#prefix,
-      this.#codec,
-      this.#profile.read,
-      copyOptions(options),
-    );
+    return new Watch(this.#transactor.parts, copyOptions(options));
   }
 
   cached(options: CachedOptions<V> = {}): Promise<Cached<V>> {
@@ -363,13 +348,8 @@ export class Keyspace<V> implements Kv<V> {
     return sagaOn(this.#transactor, this, name, steps, options);
   }
 
-  async #atomicOne(
-    key: Key,
-    update: (current: V | undefined) => V | undefined,
-    options: AtomicOptions = {},
-  ): Promise<Updated<V>> {
+  async #atomicOne(key: Key, update: UpdateOne<V>, options: AtomicOptions): Promise<Updated<V>> {
     checkOptions(this.#connection, 'atomic', KNOWN.atomic, options);
-    checkObject('options', options);
     const { timeoutMs, signal, ttlMs } = options;
     const plan = this.#plan(this.#linear, { timeoutMs, signal, ttlMs });
     const stored = this.storedKey(key);
@@ -378,10 +358,7 @@ export class Keyspace<V> implements Kv<V> {
     );
   }
 
-  outcome(
-    requestId: string,
-    options?: Pick<ReadOptions, 'timeoutMs' | 'signal'>,
-  ): Promise<RequestOutcome> {
+  outcome(requestId: string, options?: TransactionOptions): Promise<RequestOutcome> {
     const result = new PromisedResult<RequestOutcome>();
     try {
       checkOptions(this.#connection, 'outcome', KNOWN.deadline, options);
@@ -396,25 +373,24 @@ export class Keyspace<V> implements Kv<V> {
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
     checkOptions(this.#connection, 'lock', KNOWN.lock, options);
     this.#connection.checkOpen();
-    return lockNamed(this.#leases(), this.#connection, name, options);
+    return this.#leases().lock(name, options);
   }
 
   async tryLock(name: string, options: LockOptions = {}): Promise<Lock | undefined> {
     checkOptions(this.#connection, 'tryLock', KNOWN.tryLock, options);
-    return lockIfFree(this.#leases(), this.#connection, name, options);
+    return this.#leases().tryLock(name, options);
   }
 
   election(name: string, options: Pick<LockOptions, 'ttlMs'> = {}): Election {
     checkOptions(this.#connection, 'election', KNOWN.election, options);
-    return electionNamed(this.#leases(), this.#connection, name, options);
+    return this.#leases().election(name, options);
   }
 
   counter(key: Key, extra?: unknown): Counter {
     reportExtra(this.#connection, 'counter', extra);
-    const stored = this.storedKey(key);
-    const own = stored.subarray(this.#prefix.length);
+    const own = this.storedKey(key).subarray(this.#prefix.length);
     const planOf = (options: AtomicOptions) => this.#plan(this.#linear, options);
-    return counterOf(this.withCodec(counterCodec), this.#connection, own, stored, planOf);
+    return counterOf(this.withCodec(counterCodec), own, planOf);
   }
 
   async touch(key: Key, options: TouchOptions): Promise<boolean> {
@@ -524,10 +500,11 @@ export class Keyspace<V> implements Kv<V> {
     return { kv, id, timeoutMs, connection: this.#connection };
   }
 
-  #leases(): Keyspace<LeaseRecord> {
+  #leases(): Leases {
     const { read, write } = this.#profile;
     const profile = { read: { ...read, isOfLock: true }, write: { ...write, isOfLock: true } };
-    return new Keyspace(this.#connection, this.#prefix, leaseCodec, profile, true);
+    const kv = new Keyspace(this.#connection, this.#prefix, leaseCodec, profile, true);
+    return new Leases(kv, this.#connection);
   }
 
   #get<R>(

@@ -62,12 +62,8 @@ export async function updateAtomically<V>(
   };
   const names = [latin1Of(key)];
   const task = { key, names, keepTtl, change };
-  const { version, versions } = await enqueue(
-    new RetryContext(connection, plan),
-    names,
-    SWAPS,
-    task,
-  );
+  const retry = new RetryContext(connection, plan);
+  const { version, versions } = await enqueue(retry, names, SWAPS, task);
   return { value, version: versions[0], changed: version !== undefined };
 }
 

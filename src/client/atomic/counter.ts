@@ -9,8 +9,8 @@ import { Add } from '../requests/requests.js';
 import type { BatchStrategy } from '../key-queues/group.js';
 import { RetryContext } from '../key-queues/retry-context.js';
 import { enqueue } from '../key-queues/key-queues.js';
-import type { Connection } from '../connection.js';
 import { checkOptions, KNOWN, reportUnknown } from '../requests/known-options.js';
+import { transactorOf } from '../transactions/inserts.js';
 
 const { MAX_SAFE_INTEGER, MIN_SAFE_INTEGER } = Number;
 
@@ -26,16 +26,16 @@ export const counterCodec: Codec<number> = {
 };
 
 /**
- * The counter under `key`, whose stored key is `stored`. Nodes do the adding. If a node cannot, a
- * compare-and-set does it instead. That also produces the error if the key holds no counter.
+ * Nodes do the adding. If a node cannot, a compare-and-set does it instead. That also produces the
+ * error if the key holds no counter.
  */
 export function counterOf(
   kv: Kv<number>,
-  connection: Connection,
   key: Uint8Array,
-  stored: Uint8Array,
   planOf: (options: AtomicOptions) => Plan,
 ): Counter {
+  const { connection, prefix } = transactorOf(kv).parts;
+  const stored = Buffer.concat([prefix, key]);
   return {
     async get(options = {}) {
       reportUnknown(connection, 'counter.get', KNOWN.deadline, options);
@@ -45,11 +45,8 @@ export function counterOf(
     async add(delta = 1, options = {}) {
       checkInteger('delta', delta, MIN_SAFE_INTEGER, MAX_SAFE_INTEGER);
       checkOptions(connection, 'counter.add', KNOWN.counterAdd, options);
-      const plan = planOf({
-        ttlMs: options.ttlMs,
-        timeoutMs: options.timeoutMs,
-        signal: options.signal,
-      });
+      const { ttlMs, signal } = options;
+      const plan = planOf({ ttlMs, signal, timeoutMs: options.timeoutMs });
       const retry = new RetryContext(connection, plan);
       if (delta !== 0 && plan.ttlMs === undefined && connection.map.knows('add')) {
         const adding = () => enqueue(retry, [latin1Of(stored)], ADDITIONS, { key: stored, delta });
@@ -57,7 +54,7 @@ export function counterOf(
         if (sum !== undefined) return sum;
       }
       const timeoutMs = Math.max(retry.leftMs, 1);
-      const keeping = { ttlMs: plan.ttlMs, signal: plan.signal, timeoutMs, keepTtl: true };
+      const keeping = { ttlMs, signal, timeoutMs, keepTtl: true };
       return (await kv.atomic(key, (sum) => addTo(sum, delta), keeping)).value ?? 0;
     },
   };

@@ -11,7 +11,6 @@ import type { Connection } from '../connection.js';
 import { notSent } from '../requests/attempts.js';
 import { KNOWN, reportUnknown } from '../requests/known-options.js';
 
-/** A checked item of a batch. */
 export interface PreparedItem {
   readonly key: Uint8Array;
   /** Undefined for a get or a delete. */
@@ -20,16 +19,11 @@ export interface PreparedItem {
 }
 
 /** What is wrong here fails the whole batch, before anything is sent. */
-export function checkItem(
-  connection: Connection,
-  item: BatchOperation<unknown>,
-  index: number,
-): void {
+export function checkItem(owner: Connection, item: BatchOperation<unknown>, index: number): void {
   checkObject(`operations[${index}]`, item);
   const { type } = item;
-  if (type === 'get') reportUnknown(connection, 'a get of a batch', KNOWN.item.get, item);
-  if (type === 'put') reportUnknown(connection, 'a put of a batch', KNOWN.item.put, item);
-  if (type === 'delete') reportUnknown(connection, 'a delete of a batch', KNOWN.item.delete, item);
+  if (type === 'get' || type === 'put' || type === 'delete')
+    reportUnknown(owner, `a ${type} of a batch`, KNOWN.item[type], item);
 }
 
 /** Checks an item of a batch. Errors call it `name`. */
@@ -43,23 +37,14 @@ export function prepareItem<V>(
   try {
     return named(name, () => {
       const key = storedKey(operation.key);
-      switch (operation.type) {
-        case 'get':
-          return { key, value: undefined, plan: plans.read };
-        case 'put':
-          return {
-            key,
-            value: encode(operation.value),
-            plan: planOfItem(plans.write, operation),
-          };
-        case 'delete': {
-          const plan = planOfItem(plans.write, operation);
-          checkNoLifetime(plan);
-          return { key, value: undefined, plan };
-        }
-        default:
-          throw invalidArgument('type', 'must be get, put or delete');
-      }
+      const { type } = operation;
+      if (type === 'get') return { key, value: undefined, plan: plans.read };
+      if (type !== 'put' && type !== 'delete')
+        throw invalidArgument('type', 'must be get, put or delete');
+      const value = type === 'put' ? encode(operation.value) : undefined;
+      const plan = planOfItem(plans.write, operation);
+      if (type === 'delete') checkNoLifetime(plan);
+      return { key, value, plan };
     });
   } catch (error) {
     return error as KvError;

@@ -14,7 +14,7 @@ const LANES = 512;
  * Creates the operation of an item, which reports to `outlet`. Returns or throws an error if there
  * is nothing to send.
  */
-export type ItemStarter<R> = (index: number, outlet: Outlet<R>) => ClientOperation | KvError;
+type ItemStarter<T, R> = (item: T, outlet: Outlet<R>, index: number) => ClientOperation | KvError;
 
 export interface BatchOutcome<R> {
   /** In the order of the items. Also undefined for items that were not started. */
@@ -29,63 +29,45 @@ export interface BatchOutcome<R> {
  * Carries out many operations, at most `LANES` at a time. Each has its own result, and its own
  * deadline counted from its start.
  *
- * With `untilFailure` no operation starts after the first failure, and the promise resolves then,
+ * With `untilFailure` no operation starts after the first failure, and `run` resolves then,
  * while others are still in flight. `signal` cancels the operations in flight and starts no more.
  */
-export function runBatch<R>(
-  connection: Connection,
-  size: number,
-  start: ItemStarter<R>,
-  untilFailure: boolean,
-  signal: AbortSignal | undefined,
-): Promise<BatchOutcome<R>> {
-  return new Promise((resolve) => {
-    new Batch(connection, size, start, untilFailure, signal, resolve).begin();
-  });
-}
-
-class Batch<R> implements Outlet<R> {
-  readonly #connection: Connection;
-  readonly #size: number;
-  readonly #start: ItemStarter<R>;
-  readonly #untilFailure: boolean;
-  readonly #signal: AbortSignal | undefined;
-  readonly #resolve: (outcome: BatchOutcome<R>) => void;
+export class Batch<T, R> implements Outlet<R> {
   /** The operation of an item while it is in flight, then its result. */
   readonly #results: (ClientOperation | R | KvError | undefined)[];
-  #firstFailure: { readonly index: number; readonly error: KvError } | undefined;
+  #firstFailure: BatchOutcome<R>['firstFailure'];
   #begun = 0;
   #underWay = 0;
   #beginning = false;
   #stopped = false;
-  #resolved = false;
+  #resolve: ((outcome: BatchOutcome<R>) => void) | undefined;
 
   constructor(
-    connection: Connection,
-    size: number,
-    start: ItemStarter<R>,
-    untilFailure: boolean,
-    signal: AbortSignal | undefined,
-    resolve: (outcome: BatchOutcome<R>) => void,
+    private readonly connection: Connection,
+    private readonly items: readonly T[],
+    private readonly start: ItemStarter<T, R>,
+    private readonly untilFailure: boolean,
+    private readonly signal: AbortSignal | undefined,
   ) {
-    this.#connection = connection;
-    this.#size = size;
-    this.#start = start;
-    this.#untilFailure = untilFailure;
-    this.#signal = signal;
-    this.#resolve = resolve;
-    this.#results = Array.from({ length: size }, () => undefined);
-    if (signal !== undefined) abortWith(signal, this);
+    this.#results = items.map(() => undefined);
+  }
+
+  run(): Promise<BatchOutcome<R>> {
+    return new Promise((resolve) => {
+      this.#resolve = resolve;
+      if (this.signal !== undefined) abortWith(this.signal, this);
+      this.#begin();
+    });
   }
 
   /**
    * Starts operations up to the limit. Starting one may settle it at once, which calls this again;
    * the flag prevents that nesting.
    */
-  begin(): void {
+  #begin(): void {
     if (this.#beginning) return;
     this.#beginning = true;
-    while (!this.#stopped && this.#begun < this.#size && this.#underWay < LANES) {
+    while (!this.#stopped && this.#begun < this.items.length && this.#underWay < LANES) {
       const index = this.#begun++;
       this.#underWay++;
       const item = this.#make(index);
@@ -93,19 +75,18 @@ class Batch<R> implements Outlet<R> {
         this.failed(index, item);
       } else {
         this.#results[index] = item;
-        this.#connection.start(item);
+        this.connection.start(item);
       }
     }
     this.#beginning = false;
-    const failedEarly = this.#untilFailure && this.#firstFailure !== undefined;
-    if (failedEarly || (this.#underWay === 0 && (this.#stopped || this.#begun === this.#size))) {
-      this.#finish();
-    }
+    const failedEarly = this.untilFailure && this.#firstFailure !== undefined;
+    const hasMore = !this.#stopped && this.#begun < this.items.length;
+    if (failedEarly || (this.#underWay === 0 && !hasMore)) this.#finish();
   }
 
   #make(index: number): ClientOperation | KvError {
     try {
-      return this.#start(index, this);
+      return this.start(this.items[index] as T, this, index);
     } catch (error) {
       if (error instanceof KvError) return error;
       throw error;
@@ -115,15 +96,15 @@ class Batch<R> implements Outlet<R> {
   done(index: number, result: R): void {
     this.#results[index] = result;
     this.#underWay--;
-    this.begin();
+    this.#begin();
   }
 
   failed(index: number, error: KvError): void {
     this.#results[index] = error;
     this.#underWay--;
     this.#firstFailure ??= { index, error };
-    if (this.#untilFailure) this.#stopped = true;
-    this.begin();
+    if (this.untilFailure) this.#stopped = true;
+    this.#begin();
   }
 
   /** Called when the signal fires. */
@@ -134,16 +115,14 @@ class Batch<R> implements Outlet<R> {
       const item = this.#results[index];
       if (item instanceof ClientOperation) item.abort(cause);
     }
-    for (let index = this.#begun; index < this.#size; index++) this.#results[index] = error;
+    for (let index = this.#begun; index < this.items.length; index++) this.#results[index] = error;
     this.#firstFailure ??= { index: this.#begun, error };
-    this.begin();
+    this.#begin();
   }
 
   #finish(): void {
-    if (this.#resolved) return;
-    this.#resolved = true;
-    if (this.#signal !== undefined) releaseFrom(this.#signal, this);
-    this.#resolve({
+    if (this.signal !== undefined) releaseFrom(this.signal, this);
+    this.#resolve?.({
       results: this.#results as (R | KvError | undefined)[],
       firstFailure: this.#firstFailure,
       begun: this.#begun,

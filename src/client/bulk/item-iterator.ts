@@ -6,8 +6,6 @@ import { rethrowWithCallerStack } from '../requests/caller-stack.js';
  * thousands of items a second.
  */
 export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
-  readonly #pages: AsyncGenerator<readonly P[], void, void>;
-  readonly #read: (item: P) => T;
   #page: readonly P[] = [];
   #at = 0;
   #isClosed = false;
@@ -17,10 +15,10 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
   #turn: Promise<void> = Promise.resolve();
 
   /** `read` turns an item into the value to return. If it throws, the iteration ends. */
-  constructor(pages: AsyncGenerator<readonly P[], void, void>, read: (item: P) => T) {
-    this.#pages = pages;
-    this.#read = read;
-  }
+  constructor(
+    private readonly pages: AsyncGenerator<readonly P[], void, void>,
+    private readonly read: (item: P) => T,
+  ) {}
 
   [Symbol.asyncIterator](): this {
     return this;
@@ -46,17 +44,17 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
   async return(): Promise<IteratorReturnResult<undefined>> {
     this.#isClosed = true;
     this.#page = [];
-    await this.#pages.return();
+    await this.pages.return();
     return { done: true, value: undefined };
   }
 
   #take(): T {
-    return this.#read(this.#page[this.#at++] as P);
+    return this.read(this.#page[this.#at++] as P);
   }
 
   async #fetch(): Promise<IteratorResult<T, undefined>> {
     while (this.#at >= this.#page.length) {
-      const { done, value } = await this.#pages.next();
+      const { done, value } = await this.pages.next();
       if (done === true || this.#isClosed) return { done: true, value: undefined };
       this.#page = value;
       this.#at = 0;

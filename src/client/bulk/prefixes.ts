@@ -5,7 +5,7 @@ import { DEFAULT_PAGE_SIZE } from './scan.js';
 import { keyBytes } from '../keys.js';
 import type { Kv } from '../kv.js';
 import type { BatchOptions, Key } from '../options.js';
-import { checkInteger, checkObject } from '../requests/request-options.js';
+import { checkFunction, checkInteger, checkObject } from '../requests/request-options.js';
 import { partlyDone } from '../pattern-context.js';
 import type { PrefixOptions, PrefixProgress } from '../patterns.js';
 
@@ -49,11 +49,8 @@ async function sumOverPages(
   options: PrefixOptions,
   countOf: (keys: Uint8Array[], request: BatchOptions) => number | Promise<number>,
 ): Promise<number> {
-  checkObject('options', options);
   const { from, onProgress, consistency = 'QUORUM', pageSize, zone, timeoutMs, signal } = options;
-  if (onProgress !== undefined && typeof onProgress !== 'function') {
-    throw invalidArgument('onProgress', 'must be a function');
-  }
+  if (onProgress !== undefined) checkFunction('onProgress', onProgress);
   const request = { consistency, zone, timeoutMs, signal };
   const first = keyBytes(NO_BYTES, prefix, 'prefix');
   const range = { gte: from === undefined ? first : resume(from, first), lt: prefixEnd(first) };

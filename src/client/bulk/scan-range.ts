@@ -13,33 +13,30 @@ import type { ScanRange } from './scan.js';
  * contradict each other.
  */
 export function rangeOf(ownPrefix: Uint8Array, options: ScanOptions): ScanRange {
-  const { prefix, gte, lt, after, reverse, limit, keysOnly, pageSize } = options;
+  const { prefix, gte, lt, after, reverse = false, limit, keysOnly = false, pageSize } = options;
   if (prefix !== undefined && (gte !== undefined || lt !== undefined)) {
     throw invalidArgument('prefix', 'cannot be combined with gte or lt');
   }
-  let from = keyBytes(
-    ownPrefix,
-    prefix ?? gte ?? NO_BYTES,
-    prefix === undefined ? 'gte' : 'prefix',
-  );
+  const field = prefix === undefined ? 'gte' : 'prefix';
+  let from = keyBytes(ownPrefix, prefix ?? gte ?? NO_BYTES, field);
   let to =
     lt === undefined
       ? prefixEnd(prefix === undefined ? ownPrefix : from)
       : keyBytes(ownPrefix, lt, 'lt');
   const last = keyBytes(ownPrefix, after ?? NO_BYTES, 'after');
   if (last.length > ownPrefix.length) {
-    if (reverse !== true && compareKeys(last, from) >= 0) from = keyAfter(last);
-    if (reverse === true && (to === undefined || compareKeys(last, to) < 0)) to = last;
+    if (!reverse && compareKeys(last, from) >= 0) from = keyAfter(last);
+    if (reverse && (to === undefined || compareKeys(last, to) < 0)) to = last;
   }
   return {
     gte: from.length === ownPrefix.length && from.length > 0 ? keyAfter(from) : from,
     // To a node an empty bound means no bound. An empty `lt` must match nothing, so it becomes the
     // lowest possible key.
     lt: to?.length === 0 ? keyAfter(to) : (to ?? NO_BYTES),
-    reverse: reverse === undefined ? false : checkFlag('reverse', reverse),
+    reverse: checkFlag('reverse', reverse),
     limit:
       limit === undefined ? Infinity : checkInteger('limit', limit, 1, Number.MAX_SAFE_INTEGER),
-    keysOnly: keysOnly === undefined ? false : checkFlag('keysOnly', keysOnly),
+    keysOnly: checkFlag('keysOnly', keysOnly),
     pageSize:
       pageSize === undefined ? undefined : checkInteger('pageSize', pageSize, 1, MAX_SCAN_LIMIT),
   };

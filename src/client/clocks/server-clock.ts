@@ -64,22 +64,16 @@ export interface MeasuredNode {
  * nodes that are not quarantined. Versions are made by this clock.
  */
 export class ServerClock {
-  readonly #clock: Clock;
-  #offsetMs = 0;
+  offsetMs = 0;
   #aheadMs: number;
 
-  constructor(clock: Clock) {
-    this.#clock = clock;
+  constructor(private readonly clock: Clock) {
     this.#aheadMs = this.#wallAheadMs();
   }
 
-  get offsetMs(): number {
-    return this.#offsetMs;
-  }
-
   wallMs(): number {
-    const localMs = this.#clock.wallMs();
-    return localMs + this.#offsetMs + this.#setBackMs(localMs - this.#clock.monotonicMs());
+    const localMs = this.clock.wallMs();
+    return localMs + this.offsetMs + this.#setBackMs(localMs - this.clock.monotonicMs());
   }
 
   /**
@@ -87,13 +81,13 @@ export class ServerClock {
    * none. A quarantined node reports itself that its clock is wrong.
    */
   settle(nodes: Iterable<MeasuredNode>): void {
-    if (this.#clock.isShared === true) return;
+    if (this.clock.isShared === true) return;
     const offsets: number[] = [];
     for (const node of nodes) {
       const offsetMs = node.quarantined ? undefined : node.offsets.best();
       if (offsetMs !== undefined) offsets.push(offsetMs);
     }
-    if (offsets.length > 0) this.#offsetMs = medianOffset(offsets);
+    if (offsets.length > 0) this.offsetMs = medianOffset(offsets);
   }
 
   /**
@@ -103,7 +97,7 @@ export class ServerClock {
   jumped(): boolean {
     const aheadMs = this.#wallAheadMs();
     const jumped = Math.abs(aheadMs - this.#aheadMs) > JUMP_MS;
-    this.#offsetMs += this.#setBackMs(aheadMs);
+    this.offsetMs += this.#setBackMs(aheadMs);
     this.#aheadMs = aheadMs;
     return jumped;
   }
@@ -114,10 +108,10 @@ export class ServerClock {
    */
   #setBackMs(aheadMs: number): number {
     const backMs = this.#aheadMs - aheadMs;
-    return backMs > JUMP_MS && this.#clock.isShared !== true ? backMs : 0;
+    return backMs > JUMP_MS && this.clock.isShared !== true ? backMs : 0;
   }
 
   #wallAheadMs(): number {
-    return this.#clock.wallMs() - this.#clock.monotonicMs();
+    return this.clock.wallMs() - this.clock.monotonicMs();
   }
 }

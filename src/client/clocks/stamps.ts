@@ -27,7 +27,6 @@ export interface StampsOptions {
  * clock by a new one.
  */
 export class Stamps {
-  readonly #options: StampsOptions;
   #clock: HybridClock;
   /**
    * The highest version that was read or acknowledged. A new clock starts above it. Versions that
@@ -35,8 +34,7 @@ export class Stamps {
    */
   #shown = ZERO_VERSION;
 
-  constructor(options: StampsOptions) {
-    this.#options = options;
+  constructor(private readonly options: StampsOptions) {
     this.#clock = this.#startAfter(ZERO_VERSION);
   }
 
@@ -70,7 +68,7 @@ export class Stamps {
   }
 
   #isTooFarAhead(version: Version): boolean {
-    return driftMs(version, this.#options.wallMs()) > this.#options.maxDriftMs;
+    return driftMs(version, this.options.wallMs()) > this.options.maxDriftMs;
   }
 
   /**
@@ -78,7 +76,7 @@ export class Stamps {
    * issued versions, and the writer id keeps those apart.
    */
   #startAfter(after: Version): HybridClock {
-    const { wallMs, maxDriftMs, random } = this.#options;
+    const { wallMs, maxDriftMs, random } = this.options;
     // Drawn at random and never stored, so that copies of a process do not share it.
     const bytes = random.bytes(8);
     const writer = { hi: readU32(bytes, 0), lo: readU32(bytes, 4) };

@@ -49,7 +49,6 @@ export class Draft<T extends Update> {
   readonly writers: Call<T, Applied>[] = [];
   /** The names on which the results depend. */
   readonly names = new Set<string>();
-  readonly #read: ReadonlyMap<string, Read | undefined>;
   readonly #last = new Map<string, Step>();
   readonly #endings: ((version: Version | undefined) => void)[] = [];
 
@@ -68,10 +67,9 @@ export class Draft<T extends Update> {
   constructor(
     { retry: { connection } }: Group<T, Applied>,
     calls: readonly Call<T, Applied>[],
-    read: ReadonlyMap<string, Read | undefined>,
+    private readonly read: ReadonlyMap<string, Read | undefined>,
     maxBytes = Infinity,
   ) {
-    this.#read = read;
     const untilMs = Math.min(
       functionsUntilMs.get(connection) ?? Infinity,
       connection.nowMs() + (calls[0]?.functionsMs ?? 0),
@@ -97,7 +95,7 @@ export class Draft<T extends Update> {
   #apply(call: Call<T, Applied>, maxBytes: number): boolean {
     const { task, scope } = call;
     const { names } = task;
-    const held = names.map((name) => this.writeOf(name) ?? this.#read.get(name));
+    const held = names.map((name) => this.writeOf(name) ?? this.read.get(name));
     let writes: readonly (Write | undefined)[];
     try {
       writes = scope.runInAsyncScope(() => task.change(held.map((one) => one?.value && one)));
@@ -122,7 +120,7 @@ export class Draft<T extends Update> {
     this.#endings.push((stored) => {
       const versions = names.map((name, at) => {
         const step = steps[at];
-        if (step === undefined) return this.#read.get(name)?.version;
+        if (step === undefined) return this.read.get(name)?.version;
         if (step.write.value === undefined && writes[at] === undefined) return undefined;
         return this.#versionOf(name, step, stored as Version);
       });

@@ -1,47 +1,13 @@
 import { KvError } from '../../core/errors.js';
-import { encodeText } from '../codec.js';
-import { Term } from './held-lease.js';
 import { tokenOf, type LeaseKv } from './lease-record.js';
 import { LOOK_MS } from './lease-turns.js';
 import { LeaseWatch } from './lease-watch.js';
-import type { Election, Leader, LockOptions } from '../linearizable.js';
-import { termsOf } from './lock.js';
-import { checkSignal } from '../requests/request-options.js';
+import type { Leader } from '../linearizable.js';
 import type { Connection } from '../connection.js';
 import { FirstOf } from '../requests/signals.js';
-import { takeLease } from './take-lease.js';
-import { checkOptions, KNOWN } from '../requests/known-options.js';
 
-/** An election is a lock whose record also has the leader's `value`. */
-export function electionNamed(
-  kv: LeaseKv,
-  connection: Connection,
-  name: string,
-  options: Pick<LockOptions, 'ttlMs'>,
-): Election {
-  const terms = termsOf('election', name, options);
-  return {
-    name,
-    async campaign(value, waiting = {}) {
-      checkOptions(connection, 'election.campaign', KNOWN.campaign, waiting);
-      encodeText('value', value);
-      const { waitMs, signal } = termsOf('election', name, waiting);
-      return new Term(value, await takeLease(kv, connection, { ...terms, waitMs, signal, value }));
-    },
-    observe(observing = {}) {
-      checkOptions(connection, 'election.observe', KNOWN.observe, observing);
-      const { signal } = observing;
-      return leaders(
-        kv,
-        connection,
-        terms.key,
-        signal === undefined ? signal : checkSignal(signal),
-      );
-    },
-  };
-}
-
-async function* leaders(
+/** The leader of the election under `key`, and then each change of it. */
+export async function* leaders(
   kv: LeaseKv,
   connection: Connection,
   key: string,

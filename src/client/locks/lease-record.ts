@@ -19,7 +19,7 @@ export interface LeaseRecord {
    */
   readonly token?: string;
   /** How the holder describes itself to others. */
-  readonly value?: string;
+  readonly value?: string | undefined;
 }
 
 /**

@@ -1,5 +1,5 @@
 import { compareVersions, type Version } from '../../core/records/version.js';
-import type { Entry } from '../options.js';
+import type { Entry, ReadOptions } from '../options.js';
 import { lockAgeOf, type LeaseKv, type LeaseRecord } from './lease-record.js';
 import type { Connection } from '../connection.js';
 import { LeaseFeed } from './lease-feed.js';
@@ -17,20 +17,17 @@ import { LOOK_MS } from './lease-turns.js';
  * lease that its holder still relies on.
  */
 export class LeaseWatch {
-  readonly #kv: LeaseKv;
-  readonly #connection: Connection;
-  readonly #key: string;
   #version: Version | undefined;
   #overAtMs = Infinity;
   /** Undefined if the lease was last seen free or over. */
   #holder: string | undefined;
   #feed: LeaseFeed | undefined;
 
-  constructor(kv: LeaseKv, connection: Connection, key: string) {
-    this.#kv = kv;
-    this.#connection = connection;
-    this.#key = key;
-  }
+  constructor(
+    private readonly kv: LeaseKv,
+    private readonly connection: Connection,
+    private readonly key: string,
+  ) {}
 
   /** When the lease that was last seen is over, unless it is renewed. Infinity if none was held. */
   get overAtMs(): number {
@@ -38,20 +35,19 @@ export class LeaseWatch {
   }
 
   /** Reads the record; undefined if the lease is free. */
-  look(options: {
-    readonly signal: AbortSignal;
-    readonly timeoutMs?: number;
-  }): Promise<Entry<LeaseRecord> | undefined> {
+  look(
+    options: Pick<ReadOptions, 'signal' | 'timeoutMs'>,
+  ): Promise<Entry<LeaseRecord> | undefined> {
     // After the first look the version shows whether the record has changed.
     const lockAge = this.#version === undefined;
     this.#holder = undefined;
-    return this.#kv.getEntry(this.#key, { ...options, consistency: 'LINEARIZABLE', lockAge });
+    return this.kv.getEntry(this.key, { ...options, consistency: 'LINEARIZABLE', lockAge });
   }
 
   /** Whether the lease is over. `found` must have been read just now. */
   isOver(found: Entry<LeaseRecord>): boolean {
     const { version, value } = found;
-    const nowMs = this.#connection.nowMs();
+    const nowMs = this.connection.nowMs();
     if (this.#version === undefined || compareVersions(version, this.#version) !== 0) {
       this.#version = version;
       this.#overAtMs = Infinity;
@@ -63,8 +59,8 @@ export class LeaseWatch {
 
   /** Waits until the lease may be free or over, or may have another holder. */
   async changed(signal: AbortSignal): Promise<void> {
-    const connection = this.#connection;
-    const feed = (this.#feed ??= new LeaseFeed(this.#kv, connection, this.#key));
+    const { connection } = this;
+    const feed = (this.#feed ??= new LeaseFeed(this.kv, connection, this.key));
     const pollAtMs = connection.nowMs() + connection.spread(LOOK_MS);
     const holder = this.#holder;
     while (!signal.aborted) {

@@ -22,7 +22,7 @@ export interface LeaseTerms {
    */
   readonly turnMs: number;
   readonly signal: AbortSignal | undefined;
-  readonly value?: string;
+  readonly value: string | undefined;
 }
 
 /**
@@ -32,6 +32,7 @@ export interface LeaseTerms {
 const RENEW_SHARE = 1 / 3;
 export const HOLD_SHARE = 0.9;
 const RETRY_MS = 100;
+const REPLACED_ADVICE = 'Acquire it again.';
 const TAKEN_ADVICE =
   'Stop the work that it protects. Its time ran out, or its key was deleted, as by deletePrefix.';
 /** For this time after they were seen, the waiters behind this holder count as still waiting. */
@@ -51,16 +52,11 @@ const MAX_WATCHED = 256;
 export class Lease {
   /** The fencing token. */
   readonly token: string;
-  readonly #kv: LeaseKv;
-  readonly #connection: Connection;
-  readonly #terms: LeaseTerms;
   readonly #record: LeaseRecord;
   readonly #lost = guardedController();
   /** Ends the renewals, also one in flight. */
   readonly #leaving = new AbortController();
   readonly #renewing: Promise<void>;
-  readonly #taking: Taking;
-  #version: Version;
   #renewedAtMs: number;
   /** `#renewedAtMs`, by the clock that counts sleep. */
   #confirmedAtMs: number;
@@ -71,22 +67,17 @@ export class Lease {
   #released: Promise<boolean> | undefined;
 
   constructor(
-    kv: LeaseKv,
-    connection: Connection,
-    terms: LeaseTerms,
+    private readonly kv: LeaseKv,
+    private readonly connection: Connection,
+    private readonly terms: LeaseTerms,
     record: LeaseRecord,
-    version: Version,
-    taking: Taking,
+    private version: Version,
+    private readonly taking: Taking,
   ) {
     this.token = formatVersion(version);
-    this.#kv = kv;
-    this.#connection = connection;
-    this.#terms = terms;
     this.#record = { ...record, token: this.token };
-    this.#version = version;
     this.#renewedAtMs = taking.sentAtMs;
     this.#confirmedAtMs = taking.confirmedAtMs;
-    this.#taking = taking;
     this.#stopGuard = connection.sleepClock.guard({
       confirmedAtMs: () => this.#confirmedAtMs,
       lifeMs: terms.ttlMs * HOLD_SHARE,
@@ -105,15 +96,15 @@ export class Lease {
   }
 
   get held(): boolean {
-    const ageMs = this.#connection.sleepClock.nowMs() - this.#confirmedAtMs;
-    return !this.#leaving.signal.aborted && ageMs < this.#terms.ttlMs * HOLD_SHARE;
+    const ageMs = this.connection.sleepClock.nowMs() - this.#confirmedAtMs;
+    return !this.#leaving.signal.aborted && ageMs < this.terms.ttlMs * HOLD_SHARE;
   }
 
   /**
    * Removes the record if it still belongs to this holder. True if the lease was held until then.
    */
   release(): Promise<boolean> {
-    this.#released ??= this.#connection.window.during(() => this.#release());
+    this.#released ??= this.connection.window.during(() => this.#release());
     return this.#released;
   }
 
@@ -125,34 +116,31 @@ export class Lease {
 
   /** How long the lease lasts by the monotonic clock, which does not count a sleep. */
   #leftMs(): number {
-    return this.#renewedAtMs + this.#terms.ttlMs * HOLD_SHARE - this.#connection.nowMs();
+    return this.#renewedAtMs + this.terms.ttlMs * HOLD_SHARE - this.connection.nowMs();
   }
 
   async #renew(): Promise<void> {
-    let waitMs = this.#terms.ttlMs * RENEW_SHARE;
+    let waitMs = this.terms.ttlMs * RENEW_SHARE;
     for (;;) {
       const signals = [this.#leaving.signal, this.#doubt.signal];
-      await this.#connection.pause(Math.min(waitMs, this.#leftMs()), ...signals);
+      await this.connection.pause(Math.min(waitMs, this.#leftMs()), ...signals);
       if (this.#leaving.signal.aborted) return;
       if (this.#doubt.signal.aborted) this.#doubt = new AbortController();
       const leftMs = this.#leftMs();
-      if (leftMs <= 0) {
-        this.#lose(`was not renewed within ${this.#terms.ttlMs} ms`);
-        return;
-      }
+      if (leftMs <= 0) return this.#lose(`was not renewed within ${this.terms.ttlMs} ms`);
       waitMs = await this.#renewOnce(leftMs);
     }
   }
 
   /** The watch only says when to renew. If it fails, the renewals go on as usual. */
   async #watch(): Promise<void> {
-    const { watchedLeases } = this.#connection;
+    const { watchedLeases } = this.connection;
     if (watchedLeases.size >= MAX_WATCHED) return;
     watchedLeases.add(this);
     const { signal } = this.#leaving;
-    const feed = new LeaseFeed(this.#kv, this.#connection, this.#terms.key);
+    const feed = new LeaseFeed(this.kv, this.connection, this.terms.key);
     while (!signal.aborted) {
-      const found = await feed.next(this.#version, this.#terms.ttlMs, signal);
+      const found = await feed.next(this.version, this.terms.ttlMs, signal);
       if (found === 'free' || (found && !this.#isOwn(found))) this.#doubt.abort('changed');
     }
     feed.close();
@@ -161,18 +149,18 @@ export class Lease {
 
   /** Renews the lease once. Returns how long to wait before the next renewal. */
   async #renewOnce(leftMs: number): Promise<number> {
-    const sentAtMs = this.#connection.nowMs();
-    const confirmedAtMs = this.#connection.sleepClock.nowMs();
-    const { key, ttlMs } = this.#terms;
+    const sentAtMs = this.connection.nowMs();
+    const confirmedAtMs = this.connection.sleepClock.nowMs();
+    const { key, ttlMs } = this.terms;
     const options = {
-      expect: { version: this.#version },
+      expect: { version: this.version },
       timeoutMs: Math.min(leftMs, MAX_TIMEOUT_MS),
       signal: this.#leaving.signal,
     };
     try {
-      const result = await this.#kv.cas(key, options, this.#record);
+      const result = await this.kv.cas(key, options, this.#record);
       if (result.swapped) {
-        this.#version = result.version;
+        this.version = result.version;
         this.#renewedAtMs = sentAtMs;
         this.#confirmedAtMs = confirmedAtMs;
         return ttlMs * RENEW_SHARE;
@@ -180,7 +168,7 @@ export class Lease {
       if (this.#isOwn(result.found)) {
         // An earlier renewal took effect although it seemed to fail. Renew again with the version
         // that it left.
-        this.#version = result.found.version;
+        this.version = result.found.version;
         return 0;
       }
       this.#lose('was taken away', { advice: TAKEN_ADVICE });
@@ -199,15 +187,11 @@ export class Lease {
   }
 
   readonly #loseWithCluster = (): void =>
-    this.#lose(
-      'is lost: its cluster was replaced',
-      { advice: 'Acquire it again.' },
-      'WRONG_CLUSTER',
-    );
+    this.#lose('is lost: its cluster was replaced', { advice: REPLACED_ADVICE }, 'WRONG_CLUSTER');
 
   #lose(why: string, details: KvErrorDetails = {}, code: ErrorCode = 'TIMED_OUT'): void {
     this.#leave();
-    this.#lost.abort(new KvError(code, `The ${this.#terms.what} ${why}.`, details));
+    this.#lost.abort(new KvError(code, `The ${this.terms.what} ${why}.`, details));
   }
 
   #leave(): void {
@@ -215,8 +199,8 @@ export class Lease {
     this.#leaving.abort('left');
     this.#stopGuard();
     this.#cancelWatch();
-    releaseFrom(this.#connection.leaving, this);
-    this.#connection.onReplaced.delete(this.#loseWithCluster);
+    releaseFrom(this.connection.leaving, this);
+    this.connection.onReplaced.delete(this.#loseWithCluster);
   }
 
   async #release(): Promise<boolean> {
@@ -226,14 +210,14 @@ export class Lease {
     this.#leave();
     // A renewal in flight would change the version that the removal expects.
     await this.#renewing;
-    const { turn, sentAtMs } = this.#taking;
+    const { turn, sentAtMs } = this.taking;
     const isWanted =
-      turn?.othersWait === true && this.#connection.nowMs() - sentAtMs < STILL_WAITING_MS;
+      turn?.othersWait === true && this.connection.nowMs() - sentAtMs < STILL_WAITING_MS;
     let mayBeRemoved = false;
     for (;;) {
-      const options = { expect: { version: this.#version } };
-      const result = await this.#kv
-        .cas(this.#terms.key, options, isWanted ? PASSED_ON : undefined)
+      const options = { expect: { version: this.version } };
+      const result = await this.kv
+        .cas(this.terms.key, options, isWanted ? PASSED_ON : undefined)
         .catch((error: unknown) => {
           if (isForgotten(error) && this.#leftMs() > 0) return undefined;
           throw error;
@@ -244,10 +228,10 @@ export class Lease {
       }
       if (result.swapped) break;
       if (!this.#isOwn(result.found)) return mayBeRemoved && wasHeld;
-      this.#version = result.found.version;
+      this.version = result.found.version;
     }
-    const { key } = this.#terms;
-    this.#connection.leaseTurns.gaveUp(key, this.#taking, this.#connection.nowMs());
+    const { key } = this.terms;
+    this.connection.leaseTurns.gaveUp(key, this.taking, this.connection.nowMs());
     return wasInTime;
   }
 }

@@ -1,16 +1,19 @@
 import { invalidArgument } from '../../core/errors.js';
 import { encodeText } from '../codec.js';
-import { HeldLock } from './held-lease.js';
+import { HeldLock, Term } from './held-lease.js';
 import type { LeaseTerms } from './lease.js';
 import type { LeaseKv } from './lease-record.js';
-import type { Lock, LockOptions } from '../linearizable.js';
-import { checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
+import type { Election, Lock, LockOptions } from '../linearizable.js';
+import { checkInteger, checkSignal } from '../requests/request-options.js';
 import type { Connection } from '../connection.js';
 import { HeldByOthers, takeLease } from './take-lease.js';
+import { leaders } from './election.js';
+import { checkOptions, KNOWN } from '../requests/known-options.js';
 
 const DEFAULT_TTL_MS = 10_000;
 const MIN_TTL_MS = 100;
 const MAX_LEASE_MS = 86_400_000;
+const MAX_WAIT_MS = Number.MAX_SAFE_INTEGER;
 /**
  * How long one connection may take a lease again and again before others get a chance. A leader
  * that resigns must not win again while others stand for election. Locks are often taken in quick
@@ -19,54 +22,62 @@ const MAX_LEASE_MS = 86_400_000;
  */
 const TURN_MS = { election: 0, lock: 2_000 } as const;
 
-export async function lockNamed(
-  kv: LeaseKv,
-  connection: Connection,
-  name: string,
-  options: LockOptions,
-): Promise<Lock> {
-  const terms = termsOf('lock', name, options);
-  return new HeldLock(name, await takeLease(kv, connection, terms));
-}
+/** The locks and elections of one Kv. */
+export class Leases {
+  constructor(
+    private readonly kv: LeaseKv,
+    private readonly connection: Connection,
+  ) {}
 
-export async function lockIfFree(
-  kv: LeaseKv,
-  connection: Connection,
-  name: string,
-  options: LockOptions,
-): Promise<Lock | undefined> {
-  try {
-    return await lockNamed(kv, connection, name, { ...options, signal: options.signal, waitMs: 0 });
-  } catch (error) {
-    if (error instanceof HeldByOthers) return undefined;
-    throw error;
+  async lock(name: string, options: LockOptions): Promise<Lock> {
+    const terms = termsOf('lock', name, options);
+    return new HeldLock(name, await takeLease(this.kv, this.connection, terms));
+  }
+
+  async tryLock(name: string, options: LockOptions): Promise<Lock | undefined> {
+    try {
+      return await this.lock(name, { ...options, signal: options.signal, waitMs: 0 });
+    } catch (error) {
+      if (error instanceof HeldByOthers) return undefined;
+      throw error;
+    }
+  }
+
+  /** An election is a lock whose record also has the leader's `value`. */
+  election(name: string, options: Pick<LockOptions, 'ttlMs'>): Election {
+    const { kv, connection } = this;
+    const terms = termsOf('election', name, options);
+    return {
+      name,
+      async campaign(value, waiting = {}) {
+        checkOptions(connection, 'election.campaign', KNOWN.campaign, waiting);
+        encodeText('value', value);
+        const { waitMs, signal } = termsOf('election', name, waiting);
+        const lease = await takeLease(kv, connection, { ...terms, waitMs, signal, value });
+        return new Term(value, lease);
+      },
+      observe(observing = {}) {
+        checkOptions(connection, 'election.observe', KNOWN.observe, observing);
+        if (observing.signal !== undefined) checkSignal(observing.signal);
+        return leaders(kv, connection, terms.key, observing.signal);
+      },
+    };
   }
 }
 
-/** Checks the options of a lock or an election. */
-export function termsOf(kind: 'lock' | 'election', name: string, options: LockOptions): LeaseTerms {
-  checkObject('options', options);
+function termsOf(kind: 'lock' | 'election', name: string, options: LockOptions): LeaseTerms {
   if (typeof name !== 'string' || name === '') {
     throw invalidArgument('name', 'must be a string, and not empty');
   }
-  const { as, ttlMs, waitMs, signal } = options;
+  const { as, ttlMs = DEFAULT_TTL_MS, waitMs = Infinity, signal } = options;
   if (as !== undefined) encodeText('as', as);
   return {
     what: `${kind} ${name}`,
     key: `${kind}/${name}`,
-    ttlMs: checkTtl(ttlMs),
-    waitMs:
-      waitMs === undefined || waitMs === Infinity
-        ? Infinity
-        : checkInteger('waitMs', waitMs, 0, Number.MAX_SAFE_INTEGER),
+    ttlMs: checkInteger('ttlMs', ttlMs, MIN_TTL_MS, MAX_LEASE_MS),
+    waitMs: waitMs === Infinity ? waitMs : checkInteger('waitMs', waitMs, 0, MAX_WAIT_MS),
     turnMs: TURN_MS[kind],
     signal: signal === undefined ? undefined : checkSignal(signal),
-    ...(as === undefined ? {} : { value: as }),
+    value: as,
   };
-}
-
-function checkTtl(ttlMs: number | undefined): number {
-  return ttlMs === undefined
-    ? DEFAULT_TTL_MS
-    : checkInteger('ttlMs', ttlMs, MIN_TTL_MS, MAX_LEASE_MS);
 }

@@ -54,10 +54,6 @@ export function takeLease(kv: LeaseKv, connection: Connection, terms: LeaseTerms
 
 /** One attempt to take a lease, until it is taken or given up. */
 class Attempt {
-  readonly #kv: LeaseKv;
-  readonly #connection: Connection;
-  readonly #terms: LeaseTerms;
-  readonly #leaving: AbortSignal;
   readonly #record: LeaseRecord;
   readonly #watch: LeaseWatch;
   readonly #startMs: number;
@@ -67,17 +63,14 @@ class Attempt {
   #place: QueuePlace | undefined;
   #turn: Turn | undefined;
 
-  constructor(kv: LeaseKv, connection: Connection, terms: LeaseTerms, leaving: AbortSignal) {
+  constructor(
+    private readonly kv: LeaseKv,
+    private readonly connection: Connection,
+    private readonly terms: LeaseTerms,
+    private readonly leaving: AbortSignal,
+  ) {
     const { key, ttlMs, value } = terms;
-    this.#kv = kv;
-    this.#connection = connection;
-    this.#terms = terms;
-    this.#leaving = leaving;
-    this.#record = {
-      holder: connection.randomId(),
-      ttlMs,
-      ...(value === undefined ? {} : { value }),
-    };
+    this.#record = { holder: connection.randomId(), ttlMs, value };
     this.#watch = new LeaseWatch(kv, connection, key);
     this.#startMs = connection.nowMs();
   }
@@ -87,17 +80,17 @@ class Attempt {
    * crowd of them would slow the holder down. So most waiters of one connection wait here.
    */
   async waitInLine(): Promise<Lease> {
-    const connection = this.#connection;
-    const { key, what, waitMs } = this.#terms;
+    const { connection } = this;
+    const { key, what, waitMs } = this.terms;
     if (waitMs === 0) return this.#wait();
     const permit = new Permit(this.#startMs, this.#startMs + waitMs);
-    const line = latin1Of(this.#kv.storedKey(key));
+    const line = latin1Of(this.kv.storedKey(key));
     connection.leaseLines.enter(line, permit, this.#startMs);
     try {
       if (permit.state === 'waiting') {
         // Its ticket is drawn now, so that waiters of other connections do not overtake it.
-        this.#place = new QueuePlace(connection, this.#kv.storedKey(key));
-        await connection.waitFor(permit, permit.deadlineMs, this.#leaving);
+        this.#place = new QueuePlace(connection, this.kv.storedKey(key));
+        await connection.waitFor(permit, permit.deadlineMs, this.leaving);
       }
       if (permit.state === 'outside') {
         const message = `The ${what} has too many waiters: more keep coming than get it.`;
@@ -110,13 +103,13 @@ class Attempt {
   }
 
   async #wait(): Promise<Lease> {
-    const { key, turnMs } = this.#terms;
-    const { leaseTurns } = this.#connection;
+    const { key, turnMs } = this.terms;
+    const { leaseTurns } = this.connection;
     await this.#pause(leaseTurns.takePauseMs(key, turnMs, this.#startMs));
     // The lease is probably free at first, so try to take it. Later a read is cheaper than a
     // compare-and-set, which the key remembers even if it loses.
     let expect: Expect<LeaseRecord> | undefined = 'absent';
-    if (this.#place !== undefined || leaseTurns.mustQueue(key, this.#connection.nowMs()))
+    if (this.#place !== undefined || leaseTurns.mustQueue(key, this.connection.nowMs()))
       expect = (await this.#queue(0)) ?? expect;
     for (;;) {
       let failure: KvError | undefined;
@@ -132,7 +125,7 @@ class Attempt {
       }
       expect = undefined;
       if (this.#leftMs <= 0) throw this.#timeoutError(failure);
-      const pollMs = this.#connection.spread(LOOK_MS);
+      const pollMs = this.connection.spread(LOOK_MS);
       if (failure === undefined) expect = await this.#queue(pollMs);
       else await this.#pause(pollMs);
     }
@@ -143,10 +136,10 @@ class Attempt {
    * without a turn; that is after `pollMs` if there is no queue.
    */
   async #queue(pollMs: number): Promise<Expect<LeaseRecord> | undefined> {
-    this.#place ??= new QueuePlace(this.#connection, this.#kv.storedKey(this.#terms.key));
-    const overInMs = this.#watch.overAtMs - this.#connection.nowMs();
+    this.#place ??= new QueuePlace(this.connection, this.kv.storedKey(this.terms.key));
+    const overInMs = this.#watch.overAtMs - this.connection.nowMs();
     const mostMs = Math.min(this.#leftMs, overInMs, TRUST_QUEUE_MS);
-    const turn = await this.#place.turn(mostMs, this.#leaving);
+    const turn = await this.#place.turn(mostMs, this.leaving);
     await this.#pause(turn === 'no queue' ? Math.min(pollMs, Math.ceil(overInMs)) : 0);
     this.#turn = turn === 'no queue' ? undefined : turn;
     if (this.#turn === undefined) return undefined;
@@ -160,32 +153,32 @@ class Attempt {
    */
   async giveBack(): Promise<void> {
     if (this.#unknownRequestId === undefined) return;
-    const { key } = this.#terms;
-    await this.#kv.outcome(this.#unknownRequestId);
-    const found = await this.#kv.getEntry(key, { consistency: 'LINEARIZABLE' });
+    const { key } = this.terms;
+    await this.kv.outcome(this.#unknownRequestId);
+    const found = await this.kv.getEntry(key, { consistency: 'LINEARIZABLE' });
     if (found === undefined || !this.#isOwn(found)) return;
-    await this.#kv.cas(key, { expect: { version: found.version } }, undefined);
+    await this.kv.cas(key, { expect: { version: found.version } }, undefined);
   }
 
   /** Takes the lease; undefined if others hold it. */
   async #take(first: Expect<LeaseRecord>): Promise<Lease | undefined> {
-    const { key, ttlMs } = this.#terms;
+    const { key, ttlMs } = this.terms;
     let expect: Expect<LeaseRecord> | undefined = first;
     while (expect !== undefined) {
-      const sentAtMs = this.#connection.nowMs();
-      const confirmedAtMs = this.#connection.sleepClock.nowMs();
+      const sentAtMs = this.connection.nowMs();
+      const confirmedAtMs = this.connection.sleepClock.nowMs();
       const options = { ...this.#within(MIN_TAKE_MS), expect };
-      const result = await this.#kv.cas(key, options, this.#record).catch((error: unknown) => {
+      const result = await this.kv.cas(key, options, this.#record).catch((error: unknown) => {
         if (error instanceof KvError)
           this.#unknownRequestId = error.requestId ?? this.#unknownRequestId;
         throw error;
       });
       if (!result.swapped) {
         expect = this.#toTake(result.found);
-      } else if (this.#connection.sleepClock.nowMs() - confirmedAtMs < ttlMs * FRESH_SHARE) {
+      } else if (this.connection.sleepClock.nowMs() - confirmedAtMs < ttlMs * FRESH_SHARE) {
         const { version } = result;
         const taking = { sentAtMs, confirmedAtMs, turn: this.#turn };
-        return new Lease(this.#kv, this.#connection, this.#terms, this.#record, version, taking);
+        return new Lease(this.kv, this.connection, this.terms, this.#record, version, taking);
       } else {
         // The answer came so late that little of the lease's time is left. Take it again.
         this.#unknownRequestId = result.requestId;
@@ -212,27 +205,27 @@ class Attempt {
   }
 
   get #leftMs(): number {
-    return this.#startMs + this.#terms.waitMs - this.#connection.nowMs();
+    return this.#startMs + this.terms.waitMs - this.connection.nowMs();
   }
 
   /** A request ends with the wait, and early enough that its answer is still of use. */
   #within(leastMs: number): { readonly signal: AbortSignal; readonly timeoutMs: number } {
-    const mostMs = Math.min(this.#terms.ttlMs * HOLD_SHARE, MAX_TIMEOUT_MS);
+    const mostMs = Math.min(this.terms.ttlMs * HOLD_SHARE, MAX_TIMEOUT_MS);
     return {
-      signal: this.#leaving,
+      signal: this.leaving,
       timeoutMs: Math.min(Math.max(this.#leftMs, leastMs), mostMs),
     };
   }
 
   async #pause(delayMs: number): Promise<void> {
     const pauseMs = Math.min(delayMs, this.#leftMs);
-    if (pauseMs > 0) await this.#connection.pause(pauseMs, this.#leaving);
-    if (this.#leaving.aborted) throw cancelled(this.#terms);
+    if (pauseMs > 0) await this.connection.pause(pauseMs, this.leaving);
+    if (this.leaving.aborted) throw cancelled(this.terms);
   }
 
   #timeoutError(failure: KvError | undefined): KvError {
-    const { what, waitMs } = this.#terms;
-    const waitedMs = Math.round(this.#connection.nowMs() - this.#startMs);
+    const { what, waitMs } = this.terms;
+    const waitedMs = Math.round(this.connection.nowMs() - this.#startMs);
     if (failure === undefined) {
       const held = waitMs === 0 ? 'is held by others' : `was held by others for ${waitedMs} ms`;
       return new HeldByOthers('TIMED_OUT', `The ${what} ${held}.`, { advice: WAIT_ADVICE });

@@ -82,11 +82,8 @@ async function join(kv: Kv<Total>, connection: Connection): Promise<void> {
       sum = exact(sum + share.value);
       if (joined.push(share.keyText) === MOST) break;
     }
-    await kv.cas(
-      TOTAL,
-      { expect: before ? { version: before.version } : 'absent' },
-      { sum, joined },
-    );
+    const expect = before ? { version: before.version } : 'absent';
+    await kv.cas(TOTAL, { expect }, { sum, joined });
   }
   // A read at ALL answers only what all replicas have.
   const total = await kv.getEntry(TOTAL);

@@ -40,8 +40,6 @@ function shareOf({ connection, id }: PatternContext, kv: Kv<number>): Share {
 
 /** One connection's part of a counter. It has one write in flight; additions join the next. */
 class Share {
-  readonly #kv: Kv<number>;
-  readonly #connection: Connection;
   #key: string;
   #sum = 0;
   /** At least the version of every write to the key. */
@@ -50,9 +48,10 @@ class Share {
   #next: Promise<void> | undefined;
   #idle: Promise<void> = Promise.resolve();
 
-  constructor(kv: Kv<number>, connection: Connection) {
-    this.#kv = kv;
-    this.#connection = connection;
+  constructor(
+    private readonly kv: Kv<number>,
+    private readonly connection: Connection,
+  ) {
     this.#key = connection.randomId();
   }
 
@@ -69,13 +68,13 @@ class Share {
     const delta = this.#waiting;
     this.#waiting = 0;
     this.#next = undefined;
-    const idleMs = this.#connection.wallMs() - this.#highest.wallMs;
+    const idleMs = this.connection.wallMs() - this.#highest.wallMs;
     if (idleMs > ABANDONED_AFTER_MS) this.#beginAnew();
     while (!(await this.#replace(exact(this.#sum + delta)))) this.#beginAnew();
   }
 
   #beginAnew(): void {
-    this.#key = this.#connection.randomId();
+    this.#key = this.connection.randomId();
     this.#sum = 0;
     this.#highest = ZERO_VERSION;
   }
@@ -83,11 +82,11 @@ class Share {
   /** False if the clock was set back, so that the earlier sum stays and a new key is needed. */
   async #replace(sum: number): Promise<boolean> {
     try {
-      return this.#wrote(sum, (await this.#kv.put(this.#key, sum)).version);
+      return this.#wrote(sum, (await this.kv.put(this.#key, sum)).version);
     } catch (error) {
       if (!(error instanceof KvError) || error.outcome === 'none') throw error;
       // Readers may have seen this sum, so later ones include it.
-      this.#wrote(sum, error.version ?? this.#connection.stamp());
+      this.#wrote(sum, error.version ?? this.connection.stamp());
       throw partlyDone(error, 'It counts once or not at all. Adding it again may count it twice.');
     }
   }

@@ -204,12 +204,9 @@ export class JobView<T> {
     const overtaken = (this.#overtaken = new Set());
     let found: FoundJob<Value<T>> | undefined;
     let bytes = 0;
+    const range = { gte: first.key, lt: keyAfter(last.key), signal };
     try {
-      for await (const job of this.keys.jobs.scan({
-        gte: first.key,
-        lt: keyAfter(last.key),
-        signal,
-      })) {
+      for await (const job of this.keys.jobs.scan(range)) {
         const name = textOf(job.key);
         const dueAtMs = dueAtMsOf(job.value);
         this.#jobBytes = bytesOf(job.value);

@@ -34,10 +34,7 @@ export const MAX_BACKOFF_MS = 3_600_000;
  */
 export class Attempt<T> {
   readonly startedAtMs: number;
-  readonly #work: Work<T>;
-  readonly #found: FoundJob<JobRecord<T>>;
   readonly name: string;
-  readonly #claim: string;
   readonly #lost = guardedController();
   /** When the request was sent that last set the lease. */
   #leasedAtMs: number;
@@ -45,13 +42,14 @@ export class Attempt<T> {
   #confirmedAtMs: number;
   #wasRenewed = false;
 
-  constructor(work: Work<T>, found: FoundJob<JobRecord<T>>, claim: string) {
+  constructor(
+    private readonly work: Work<T>,
+    private readonly found: FoundJob<JobRecord<T>>,
+    private readonly holder: string,
+  ) {
     this.startedAtMs = this.#leasedAtMs = work.connection.nowMs();
     this.#confirmedAtMs = work.connection.sleepClock.nowMs();
-    this.#work = work;
-    this.#found = found;
     this.name = textOf(found.key);
-    this.#claim = claim;
   }
 
   /**
@@ -59,11 +57,11 @@ export class Attempt<T> {
    * it is sent again: that either takes effect, or finds the first one.
    */
   async claim(): Promise<boolean> {
-    const { jobs, connection, leaseMs, retries } = this.#work;
-    const { key, value, version } = this.#found;
+    const { jobs, connection, leaseMs, retries } = this.work;
+    const { key, value, version } = this.found;
     const attempts = value.attempts + (value.attempts > retries ? 0 : 1);
     const hasWon = await this.#retrying(async () => {
-      const next = { data: value.data, attempts, claim: this.#claim, dueAtMs: this.#in(leaseMs) };
+      const next = { data: value.data, attempts, claim: this.holder, dueAtMs: this.#in(leaseMs) };
       const result = await jobs.cas(key, { expect: { version } }, next);
       return result.swapped || this.#holds(result.found?.value);
     });
@@ -74,8 +72,8 @@ export class Attempt<T> {
 
   /** Rejects if the result cannot be stored. The job then comes back when its lease ends. */
   async run(handler: JobHandler<T>, onHandled: () => void): Promise<void> {
-    const { retries, backoffMs, aborting } = this.#work;
-    const before = this.#found.value.attempts;
+    const { retries, backoffMs, aborting } = this.work;
+    const before = this.found.value.attempts;
     if (before > retries) return this.#bury('The worker died or lost its connection.');
     if (aborting.aborted) return this.#release(before, 0);
     const error = await this.#handle(handler);
@@ -84,15 +82,13 @@ export class Attempt<T> {
     // It is not the job's fault that its worker had to stop.
     if (aborting.aborted) return this.#release(before, 0);
     if (before === retries) return this.#bury(error);
-    return this.#release(
-      before + 1,
-      Math.min(backoffMs * 2 ** Math.min(before, 32), MAX_BACKOFF_MS),
-    );
+    const delayMs = Math.min(backoffMs * 2 ** Math.min(before, 32), MAX_BACKOFF_MS);
+    return this.#release(before + 1, delayMs);
   }
 
   /** Resolves with the handler's error as text, or undefined if it has succeeded. */
   async #handle(handler: JobHandler<T>): Promise<string | undefined> {
-    const { value } = this.#found;
+    const { value } = this.found;
     const id = givenIdIn(this.name) ?? this.name;
     const job = { id, attempt: value.attempts + 1, signal: this.#lost.signal };
     const stopRenewing = this.#keepLease();
@@ -100,7 +96,7 @@ export class Attempt<T> {
       await handler(value.data, job);
       return undefined;
     } catch (error) {
-      this.#work.report(error, job);
+      this.work.report(error, job);
       return reasonOf(error, MAX_ERROR_LENGTH);
     } finally {
       stopRenewing();
@@ -108,7 +104,7 @@ export class Attempt<T> {
   }
 
   #keepLease(): () => void {
-    const { connection, leaseMs, report, aborting } = this.#work;
+    const { connection, leaseMs, report, aborting } = this.work;
     const { timers } = connection;
     const lose = () => this.#lost.abort(new KvError('TIMED_OUT', 'The lease of the job is lost.'));
     const loseAtEnd = () =>
@@ -144,10 +140,10 @@ export class Attempt<T> {
 
   /** The job is done, whoever holds it by now. */
   async #finish(): Promise<void> {
-    const { jobs, ids } = this.#work;
+    const { jobs, ids } = this.work;
     // A plain delete is cheaper, but could lose to a renewal that is under way.
     const consistency = this.#wasRenewed ? 'LINEARIZABLE' : 'QUORUM';
-    await this.#retrying(() => jobs.delete(this.#found.key, { consistency }));
+    await this.#retrying(() => jobs.delete(this.found.key, { consistency }));
     const id = givenIdIn(this.name);
     if (id) await this.#retrying(() => ids.cas(id, { expect: { value: this.name } }, undefined));
   }
@@ -164,14 +160,14 @@ export class Attempt<T> {
       const held = await this.#renew();
       if (held === undefined) return;
       const letter = { data: held.data, attempts: held.attempts, error, failedAtMs: this.#in(0) };
-      await this.#work.dead.cas(this.#found.key, { expect: 'absent' }, letter);
+      await this.work.dead.cas(this.found.key, { expect: 'absent' }, letter);
       await this.#change(() => undefined);
     });
   }
 
   /** Resolves with the record; undefined if this attempt no longer holds the job. */
   async #renew(): Promise<JobRecord<T> | undefined> {
-    const { connection, leaseMs } = this.#work;
+    const { connection, leaseMs } = this.work;
     const sentMs = connection.nowMs();
     const confirmedAtMs = connection.sleepClock.nowMs();
     this.#wasRenewed = true;
@@ -184,18 +180,18 @@ export class Attempt<T> {
 
   /** Changes the job if this attempt still holds it. Resolves with what the key then has. */
   async #change(update: (held: JobRecord<T>) => JobRecord<T> | undefined) {
-    const { jobs } = this.#work;
-    return (await jobs.atomic(this.#found.key, (held) => (this.#holds(held) ? update(held) : held)))
+    const { jobs } = this.work;
+    return (await jobs.atomic(this.found.key, (held) => (this.#holds(held) ? update(held) : held)))
       .value;
   }
 
   #holds(record: JobRecord<T> | Unreadable | undefined): record is JobRecord<T> {
-    return !(record instanceof Unreadable) && record?.claim === this.#claim;
+    return !(record instanceof Unreadable) && record?.claim === this.holder;
   }
 
   /** Outlasts failures of the cluster. A worker that is stopping tries once more. */
   async #retrying<R>(request: () => Promise<R>): Promise<R> {
-    const { connection, stopping, report } = this.#work;
+    const { connection, stopping, report } = this.work;
     for (let failures = 0; ; failures++) {
       const isLast = failures > 0 && stopping.aborted;
       try {
@@ -211,6 +207,6 @@ export class Attempt<T> {
   }
 
   #in(delayMs: number): number {
-    return this.#work.connection.stamp().wallMs + delayMs;
+    return this.work.connection.stamp().wallMs + delayMs;
   }
 }

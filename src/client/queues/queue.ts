@@ -35,13 +35,14 @@ const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
  */
 export function queueOn<T>(context: PatternContext): Queue<T> {
   const transactor = transactorOf(context.kv);
+  const { connection } = context;
   const keys: QueueKeys<T> = {
     prefix: textOf(transactor.parts.prefix),
     jobs: partOf(context, 'job/').withCodec(jobCodec<T>()),
     dead: partOf(context, 'dead/'),
     ids: partOf(context, 'id/').withCodec({ ...textCodec, decode: textOf }),
     unreadable: partOf(context, 'unreadable/').withCodec(bytesCodec),
-    connection: context.connection,
+    connection,
   };
   const { jobs, dead, ids, unreadable } = keys;
   const letters = dead.withCodec(bytesCodec);
@@ -49,7 +50,7 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
     transactor.call({}, (retry) => queueCommit(retry, parts, [insert]));
   const queue: Queue<T> = {
     async add(data, options = {}, extra?: unknown) {
-      reportExtra(keys.connection, 'queue.add', extra);
+      reportExtra(connection, 'queue.add', extra);
       const { id, delayMs } = checkJob(keys, data, options);
       if (id !== undefined) {
         await commit([], insertOf(keys, data, options));
@@ -61,11 +62,11 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
     },
     work: (handler, options = {}) => startWorker(keys, handler, options),
     async stats(extra?: unknown) {
-      reportExtra(keys.connection, 'queue.stats', extra);
+      reportExtra(connection, 'queue.stats', extra);
       return statsOf(keys);
     },
     async *deadLetters(extra?: unknown) {
-      reportExtra(keys.connection, 'queue.deadLetters', extra);
+      reportExtra(connection, 'queue.deadLetters', extra);
       for await (const entry of letters.scan()) {
         const key = textOf(entry.key);
         const {
@@ -78,7 +79,7 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
       }
     },
     async retry(id, extra?: unknown) {
-      reportExtra(keys.connection, 'queue.retry', extra);
+      reportExtra(connection, 'queue.retry', extra);
       const key = (await ids.get(id)) ?? id;
       const { data } = objectIn<DeadLetter<T>>(await letters.get(key));
       if (data === undefined) return undefined;
@@ -95,7 +96,7 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
       return newId;
     },
     async remove(id, extra?: unknown) {
-      reportExtra(keys.connection, 'queue.remove', extra);
+      reportExtra(connection, 'queue.remove', extra);
       const key = (await ids.get(id)) ?? id;
       await jobs.delete(key, LINEARIZABLE);
       try {
@@ -154,11 +155,8 @@ function insertOf<T>(keys: QueueKeys<T>, given: T, options: AddOptions, replaced
     async parts(earlier, request) {
       const job = newJob(keys, data, delayMs);
       const key = id === undefined ? job.key : `${job.key}#${id}`;
-      const put = {
-        key: storedKeyIn(jobs, key),
-        expect: NO_BYTES,
-        write: { value: jsonCodec.encode(job.record) },
-      };
+      const write = { value: jsonCodec.encode(job.record) };
+      const put = { key: storedKeyIn(jobs, key), expect: NO_BYTES, write };
       if (id === undefined) return [put];
       const idKey = storedKeyIn(ids, id);
       if (partFor(idKey, earlier)) return [];

@@ -150,18 +150,14 @@ class Worker<T> implements QueueWorker {
     await this.#until(() => [...this.#running].every(isOld));
     const before = aloneUntil.get(connection);
     const begun = new AbortController();
-    const own = Promise.race([
-      before,
-      connection.pause(OTHER_WORKER_MS, begun.signal, stopping),
-    ]).then(() => {
+    const waited = connection.pause(OTHER_WORKER_MS, begun.signal, stopping);
+    const own = Promise.race([before, waited]).then(() => {
       begun.abort();
       const attempt = this.#start(found);
       return this.#until(() => attempt === undefined || !this.#running.has(attempt));
     });
-    aloneUntil.set(
-      connection,
-      Promise.allSettled([before, own]).then(() => undefined),
-    );
+    const ended = Promise.allSettled([before, own]).then(() => undefined);
+    aloneUntil.set(connection, ended);
     await own;
   }
 
@@ -199,10 +195,8 @@ class Worker<T> implements QueueWorker {
 
   /** Scans for due jobs end at the present time, and never reach keys that begin with a letter. */
   async #setAsideStrays(signal: AbortSignal): Promise<void> {
-    for await (const { key, value, version } of this.#work.jobs.scan({
-      gte: AFTER_LAST_KEY,
-      signal,
-    }))
+    const strays = this.#work.jobs.scan({ gte: AFTER_LAST_KEY, signal });
+    for await (const { key, value, version } of strays)
       if (value instanceof Unreadable)
         this.#work.report(await setAside(this.#work, { key, value, version }));
   }

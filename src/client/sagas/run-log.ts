@@ -80,16 +80,8 @@ export function statusOf<I>(
   if (silentMs > (leaseIn(lease?.value)?.ttlMs ?? 0)) state = 'abandoned';
   if (log.isOver) state = failed ? 'undone' : 'done';
   const done = log.done.map(({ name }) => name).filter((name) => name !== failed?.step);
-  return {
-    state,
-    input: input as I,
-    startedAtMs,
-    done,
-    results: resultsOf(log),
-    failed,
-    failures,
-    error,
-  };
+  const results = resultsOf(log);
+  return { state, input: input as I, startedAtMs, done, results, failed, failures, error };
 }
 
 export function resultsOf({ done, failed }: RunLog): Record<string, unknown> {

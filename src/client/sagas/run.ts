@@ -71,11 +71,8 @@ export class Run<I, V> {
     this.#logKey = kv.storedKey(`saga/${name}/run/${id}`);
     this.#leaseKey = kv.storedKey(`saga/${name}/open/${id}`);
     this.#holder = connection.randomId();
-    this.#lease = toBytes({
-      holder: this.#holder,
-      ttlMs: leaseMs,
-      cluster: connection.view().identity,
-    });
+    const cluster = connection.view().identity;
+    this.#lease = toBytes({ holder: this.#holder, ttlMs: leaseMs, cluster });
   }
 
   /** Undefined if there is no such run. */
@@ -97,7 +94,7 @@ export class Run<I, V> {
 
   /** Works on the run. Resolves with the log as it was last seen; undefined if another process has it. */
   async advance(signal: AbortSignal, permit: RunPermit): Promise<RunLog | undefined> {
-    const { leases, connection } = this.saga;
+    const { connection } = this.saga;
     const takenAtMs = this.#createdAtMs ?? connection.sleepClock.nowMs();
     const isHeld = this.#createdAtMs !== undefined || (await this.#take());
     this.#createdAtMs = undefined;
@@ -105,11 +102,9 @@ export class Run<I, V> {
     const holding = guardedController();
     abortWith(signal, holding);
     void this.#renew(holding, takenAtMs);
-    const replaceLease = (next: Uint8Array | undefined) =>
-      leases.cas(this.id, { expect: { value: this.#lease } }, next);
     try {
       let log = await this.readLog();
-      if (log?.isOver !== false) await replaceLease(undefined);
+      if (log?.isOver !== false) await this.#replaceLease(undefined);
       while (log?.isOver === false && !holding.signal.aborted) {
         log = await this.#step(log, holding, permit);
         if (log.failures === 0) continue;
@@ -118,12 +113,16 @@ export class Run<I, V> {
       }
       return log;
     } catch (error) {
-      if (error instanceof UnreadableRun) await replaceLease(toBytes(SET_ASIDE));
+      if (error instanceof UnreadableRun) await this.#replaceLease(toBytes(SET_ASIDE));
       throw error;
     } finally {
       releaseFrom(signal, holding);
       holding.abort();
     }
+  }
+
+  #replaceLease(next: Uint8Array | undefined) {
+    return this.saga.leases.cas(this.id, { expect: { value: this.#lease } }, next);
   }
 
   /** Replicas measure the silence of the holder, so no wall clock decides this. */
@@ -156,17 +155,13 @@ export class Run<I, V> {
    * each other under the name of the holder, and a commit renews the lease itself.
    */
   async #renew(holding: AbortController, takenAtMs: number): Promise<void> {
-    const { kv, leases, connection, leaseMs, report } = this.saga;
+    const { kv, connection, leaseMs, report } = this.saga;
     const { sleepClock } = connection;
     let confirmedAtMs = takenAtMs;
     const renew = async (): Promise<void> => {
       if (holding.signal.aborted) return;
       const sentAtMs = sleepClock.nowMs();
-      const { swapped } = await leases.cas(
-        this.id,
-        { expect: { value: this.#lease } },
-        this.#lease,
-      );
+      const { swapped } = await this.#replaceLease(this.#lease);
       if (swapped) confirmedAtMs = sentAtMs;
       else holding.abort();
     };
@@ -213,12 +208,8 @@ export class Run<I, V> {
       const result: unknown = await permit.releaseWhile(() =>
         failed ? step.undo?.(context) : step.run(context),
       );
-      return await this.#commit(
-        log,
-        { done: failed ? done.slice(0, -1) : [...done, this.#doneWith(name, result)] },
-        holding,
-        tx,
-      );
+      const doneNow = failed ? done.slice(0, -1) : [...done, this.#doneWith(name, result)];
+      return await this.#commit(log, { done: doneNow }, holding, tx);
     } catch (thrown) {
       if (signal.aborted) return log;
       if (thrown instanceof UnreadableRun) throw thrown;
@@ -238,11 +229,8 @@ export class Run<I, V> {
       if (length <= MAX_RESULT_BYTES) return { name, result };
       throw new RangeError(`${length} bytes`);
     } catch (cause) {
-      this.saga.report(
-        new Error(`the result of step "${name}" is left out: it is not JSON of up to 32 KiB`, {
-          cause,
-        }),
-      );
+      const message = `the result of step "${name}" is left out: it is not JSON of up to 32 KiB`;
+      this.saga.report(new Error(message, { cause }));
       return { name };
     }
   }

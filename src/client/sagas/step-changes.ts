@@ -6,12 +6,12 @@ import type { AddOptions, Queue } from '../queues/queue-types.js';
 import type { Stream } from '../streams/stream-types.js';
 import type { Insert } from '../transactions/commit.js';
 import { insertInto } from '../transactions/inserts.js';
-import { nameOf } from '../transactions/multi-key.js';
 import type { Held } from '../key-queues/draft.js';
 import type { KvOf, Lifetime } from '../transactions/transaction-types.js';
 import type { Transactor } from '../transactions/transactor.js';
 import type { SagaChanges } from './saga-types.js';
 import { checkOptions, KNOWN, reportExtra } from '../requests/known-options.js';
+import { latin1Of } from '../../core/bytes.js';
 
 type Change = (held: Write | undefined) => Write;
 
@@ -62,12 +62,12 @@ export class StepChanges<V> implements SagaChanges<V> {
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
-    this.#open().inserts.push(insertInto(this.#kv.parts.connection, 'queue', queue, data, options));
+    this.#open().inserts.push(insertInto(this.#kv, 'queue', queue, data, options));
   }
 
   append<E>(stream: Stream<E>, events: readonly E[], options?: never): void {
     if (options !== undefined) throw invalidArgument('options', 'an append of a saga takes none');
-    this.#open().inserts.push(insertInto(this.#kv.parts.connection, 'stream', stream, events, {}));
+    this.#open().inserts.push(insertInto(this.#kv, 'stream', stream, events, {}));
   }
 
   /** Takes no more changes. */
@@ -84,8 +84,8 @@ export class StepChanges<V> implements SagaChanges<V> {
   #change(own: Key, change: Change): void {
     const { changes } = this.#open();
     const key = this.#kv.storedKey(own);
-    const before = changes.get(nameOf(key))?.change;
-    changes.set(nameOf(key), { key, change: before ? (held) => change(before(held)) : change });
+    const before = changes.get(latin1Of(key))?.change;
+    changes.set(latin1Of(key), { key, change: before ? (held) => change(before(held)) : change });
   }
 
   #open(): Draft {

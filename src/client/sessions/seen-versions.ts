@@ -46,12 +46,13 @@ export class SeenVersions {
   highest = ZERO_VERSION;
   /** The most recently used key is last. */
   readonly #byKey = new Map<string, Seen>();
-  readonly #scope: Uint8Array;
   #hasForgotten = false;
 
   /** Tokens are valid only for the same `scope`. */
-  constructor(scope: Uint8Array, token: string | undefined) {
-    this.#scope = scope;
+  constructor(
+    private readonly scope: Uint8Array,
+    token: string | undefined,
+  ) {
     if (token !== undefined && !this.#load(token)) {
       throw invalidArgument('token', 'is not that of a session of this cluster and namespace');
     }
@@ -133,7 +134,7 @@ export class SeenVersions {
   }
 
   #checksum(token: Uint8Array): number {
-    return hash32(Buffer.concat([this.#scope, token.subarray(CHECKSUM_BYTES)])) >>> 0;
+    return hash32(Buffer.concat([this.scope, token.subarray(CHECKSUM_BYTES)])) >>> 0;
   }
 }
 

@@ -7,12 +7,7 @@ import type { Kv } from '../kv.js';
 import type { Entry, Key, PutOptions, ReadOptions, WriteOptions, Written } from '../options.js';
 import { notSent } from '../requests/attempts.js';
 import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
-import {
-  checkInteger,
-  checkObject,
-  planRequest,
-  type Profile,
-} from '../requests/request-options.js';
+import { checkInteger, planRequest, type Profile } from '../requests/request-options.js';
 import { Get, PromisedResult, type Reader } from '../requests/requests.js';
 import { throwIfFired } from '../requests/signals.js';
 import type { Connection } from '../connection.js';
@@ -54,38 +49,26 @@ export class SessionKv<V> implements KvSession<V> {
   }
 
   async getEntry(key: Key, options: SessionReadOptions = {}): Promise<Entry<V> | undefined> {
-    const { connection, codec } = this.#parts;
+    const { connection, codec, prefix } = this.#parts;
     checkOptions(connection, 'session.get', KNOWN.sessionGet, options);
     const maxStaleMs = maxStaleOf(options) ?? this.#maxStaleMs;
+    const entry: Reader<Entry<V>>['read'] = (stored, fields, receipt) =>
+      entryOf(ownKey(prefix, stored), decodeValue(codec, fields.value, stored), fields, receipt);
     return this.#using(key, undefined, (seen) => {
       const isStale = maxStaleMs !== undefined && connection.nowMs() - seen.freshAtMs >= maxStaleMs;
       const consistency = seen.needsQuorum || isStale ? 'QUORUM' : 'ONE';
-      return this.#read(
-        seen,
-        { ...options, signal: options.signal, consistency },
-        (stored, fields, receipt) =>
-          entryOf(
-            ownKey(this.#parts.prefix, stored),
-            decodeValue(codec, fields.value, stored),
-            fields,
-            receipt,
-          ),
-      );
+      return this.#read(seen, { ...options, signal: options.signal, consistency }, entry);
     });
   }
 
   async put(key: Key, value: V, options?: PutOptions): Promise<Written> {
     // The write may have to wait for room, and the caller may change the value meanwhile.
     const bytes = new Uint8Array(encodeValue(this.#parts.codec, value));
-    return this.#using(key, options, (seen) =>
-      this.#noted(seen, this.#kv.put(seen.key, bytes, options)),
-    );
+    return this.#write(key, options, (own) => this.#kv.put(own, bytes, options));
   }
 
   delete(key: Key, options?: WriteOptions): Promise<Written> {
-    return this.#using(key, options, (seen) =>
-      this.#noted(seen, this.#kv.delete(seen.key, options)),
-    );
+    return this.#write(key, options, (own) => this.#kv.delete(own, options));
   }
 
   async token(): Promise<string> {
@@ -115,10 +98,12 @@ export class SessionKv<V> implements KvSession<V> {
     }
   }
 
-  async #noted(seen: Seen, write: Promise<Written>): Promise<Written> {
-    const written = await write;
-    this.#seen.note(seen, written.version);
-    return written;
+  #write(key: Key, options: WriteOptions | undefined, send: (key: Key) => Promise<Written>) {
+    return this.#using(key, options, async (seen) => {
+      const written = await send(seen.key);
+      this.#seen.note(seen, written.version);
+      return written;
+    });
   }
 
   /** Unlike `kv.getEntry`, this learns the version of a delete, which must not be undone either. */
@@ -165,10 +150,7 @@ export class SessionKv<V> implements KvSession<V> {
   }
 }
 
-function maxStaleOf(options: SessionReadOptions): number | undefined {
-  checkObject('options', options);
-  const { maxStaleMs } = options;
-  return maxStaleMs === undefined
-    ? undefined
-    : checkInteger('maxStaleMs', maxStaleMs, 0, MAX_TTL_MS);
+function maxStaleOf({ maxStaleMs }: SessionReadOptions): number | undefined {
+  if (maxStaleMs !== undefined) checkInteger('maxStaleMs', maxStaleMs, 0, MAX_TTL_MS);
+  return maxStaleMs;
 }

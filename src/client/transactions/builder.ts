@@ -1,4 +1,4 @@
-import { NO_BYTES } from '../../core/bytes.js';
+import { latin1Of, NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
 import type { Part } from '../../core/transactions/transaction.js';
@@ -12,7 +12,7 @@ import { isObject } from '../requests/request-options.js';
 import { queueCommit } from './queued-commit.js';
 import type { Insert } from './commit.js';
 import { insertInto } from './inserts.js';
-import { nameOf, presentIn } from './multi-key.js';
+import { presentIn } from './multi-key.js';
 import type {
   CommitResult,
   KvOf,
@@ -73,7 +73,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): this {
-    this.#draft.inserts.push(insertInto(this.#kv.parts.connection, 'queue', queue, data, options));
+    this.#draft.inserts.push(insertInto(this.#kv, 'queue', queue, data, options));
     return this;
   }
 
@@ -82,9 +82,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     events: readonly E[],
     options: Pick<AppendOptions, 'expected'> = {},
   ): this {
-    this.#draft.inserts.push(
-      insertInto(this.#kv.parts.connection, 'stream', stream, events, options),
-    );
+    this.#draft.inserts.push(insertInto(this.#kv, 'stream', stream, events, options));
     return this;
   }
 
@@ -106,15 +104,12 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
 
   #set(own: Key, more: Partial<Part>): this {
     const key = this.#kv.storedKey(own);
-    const part = this.#draft.parts.get(nameOf(key)) ?? {
-      key,
-      expect: NO_BYTES,
-      write: undefined,
-    };
+    const name = latin1Of(key);
+    const part = this.#draft.parts.get(name) ?? { key, expect: NO_BYTES, write: undefined };
     if (part.expect.length > 0 && Buffer.compare(part.expect, more.expect ?? part.expect) !== 0) {
       throw invalidArgument('check', 'the transaction has another check of this key already');
     }
-    this.#draft.parts.set(nameOf(key), { ...part, ...more, kv: this.#kv });
+    this.#draft.parts.set(name, { ...part, ...more, kv: this.#kv });
     return this;
   }
 }

@@ -54,13 +54,12 @@ export async function commitParts(retry: RetryContext, parts: readonly Part[]): 
 
 /** A transaction under one id. It is retried as a write is. The result is undefined if it was aborted. */
 export class Commit extends ClientOperation<Committed | undefined> {
-  readonly #parts: readonly Part[];
   readonly #sent: readonly Part[];
 
   /** Throws INVALID_ARGUMENT if the parts are beyond the limits. */
   constructor(
     { connection, sinceMs }: RetryContext,
-    parts: readonly Part[],
+    private readonly parts: readonly Part[],
     plan: Plan,
     outlet: Outlet<Committed | undefined>,
   ) {
@@ -71,7 +70,6 @@ export class Commit extends ClientOperation<Committed | undefined> {
     const { key } = sent[0] as Part;
     const id = connection.stamp();
     super(connection, 'commit', key, plan, outlet);
-    this.#parts = parts;
     this.#sent = sent;
     this.version = id;
     const ttlMs = Math.min(...parts.map(({ write }) => write?.ttlMs ?? Infinity));
@@ -84,7 +82,7 @@ export class Commit extends ClientOperation<Committed | undefined> {
   }
 
   #committed(answer: NodeAnswer): Committed {
-    const parts = this.#parts;
+    const parts = this.parts;
     const version = answer.version && readVersion(answer.version, 0);
     const records = decodeFound(answer.record).map((record) => record && decodeRecord(record));
     for (const seen of [version, ...records.map((fields) => fields?.version)])
@@ -106,14 +104,8 @@ export class Commit extends ClientOperation<Committed | undefined> {
 /** Release 0.1.0 and a cluster that is not finalized refuse with one code. Only the text differs. */
 function tooOld(cause: KvError): KvError {
   const advice = 'Upgrade all nodes, then run kvctl cluster finalize.';
-  return new KvError(
-    'NOT_SUPPORTED',
-    cause.message.startsWith('kind: ')
-      ? `${cause.node} runs a release without transactions`
-      : cause.message,
-    {
-      advice,
-      cause,
-    },
-  );
+  const message = cause.message.startsWith('kind: ')
+    ? `${cause.node} runs a release without transactions`
+    : cause.message;
+  return new KvError('NOT_SUPPORTED', message, { advice, cause });
 }

@@ -3,7 +3,6 @@ import { encodeExpectation } from '../../core/paxos/expectation.js';
 import type { Part } from '../../core/transactions/transaction.js';
 import { typeOf } from '../codec.js';
 import type { Kv } from '../kv.js';
-import type { Connection } from '../connection.js';
 import type { Insert } from './commit.js';
 import { TRANSACTOR, type Transactor } from './transactor.js';
 
@@ -16,9 +15,9 @@ interface Insertable {
   [INSERT](content: never, options: never): Insert;
 }
 
-/** Throws unless `target` is a queue or stream, as `kind` says, of this connection. */
-export function insertInto(
-  connection: Connection,
+/** Throws unless `target` is a queue or stream, as `kind` says, of the connection of `kv`. */
+export function insertInto<V>(
+  kv: Transactor<V>,
   kind: 'queue' | 'stream',
   target: object,
   content: unknown,
@@ -27,7 +26,7 @@ export function insertInto(
   if (!(INSERT in Object(target) && (kind === 'queue' ? 'add' : 'append') in target))
     throw invalidArgument(kind, `must be what kv.${kind}(name) returns, got ${typeOf(target)}`);
   const insert = (target as Insertable)[INSERT](content as never, options as never);
-  if (insert.connection === connection) return insert;
+  if (insert.connection === kv.parts.connection) return insert;
   throw invalidArgument(kind, 'belongs to another connection');
 }
 

@@ -1,4 +1,4 @@
-import { NO_BYTES } from '../../core/bytes.js';
+import { latin1Of, NO_BYTES } from '../../core/bytes.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
 import type { RecordFields } from '../../core/records/record.js';
 import { formatVersion } from '../../core/records/version.js';
@@ -64,7 +64,7 @@ export function updateKeys(
   change: Update['change'],
   extras: Extras = {},
 ): Promise<Applied> {
-  const names = keys.map(nameOf);
+  const names = keys.map(latin1Of);
   const streams = extras.inserts?.flatMap(({ conflictsOn }) => conflictsOn ?? []) ?? [];
   return enqueue(retry, [...names, ...streams], COMMITS, { keys, names, change, ...extras });
 }
@@ -88,7 +88,7 @@ const COMMITS: BatchStrategy<KeysUpdate, Applied> = {
   },
   async run(group) {
     const keys = new Map<string, Uint8Array>();
-    for (const { task } of group.calls) for (const key of task.keys) keys.set(nameOf(key), key);
+    for (const { task } of group.calls) for (const key of task.keys) keys.set(latin1Of(key), key);
     const records = await readSnapshot(group.retry, [...keys.values()]);
     const read = new Map([...keys.keys()].map((name, at) => [name, readOf(records[at])]));
     const draft = await Draft.inTime(
@@ -138,10 +138,6 @@ export function readOf(fields: RecordFields | undefined): Read | undefined {
   return { value, version: changed ?? version, ...(expiresAtMs !== undefined && { expiresAtMs }) };
 }
 
-export function nameOf(key: Uint8Array): string {
-  return Buffer.from(key).toString('latin1');
-}
-
 export function presentIn(fields: RecordFields | undefined): RecordFields | undefined {
   return fields?.tombstone === true ? undefined : fields;
 }
@@ -162,9 +158,8 @@ export async function readRecord(
 
 /** A value that expires keeps its version. */
 function stateOf(fields: RecordFields | undefined): string {
-  return fields
-    ? `${formatVersion(fields.changed ?? fields.version)} ${fields.tombstone}`
-    : 'absent';
+  if (fields === undefined) return 'absent';
+  return `${formatVersion(fields.changed ?? fields.version)} ${fields.tombstone}`;
 }
 
 function expecting(held: Read | undefined): Uint8Array {

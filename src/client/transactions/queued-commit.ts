@@ -8,7 +8,8 @@ import type { RetryContext } from '../key-queues/retry-context.js';
 import { enqueue } from '../key-queues/key-queues.js';
 import { Commit, type Committed, type Insert } from './commit.js';
 import { partFor } from './inserts.js';
-import { nameOf, presentIn } from './multi-key.js';
+import { presentIn } from './multi-key.js';
+import { latin1Of } from '../../core/bytes.js';
 
 interface Built {
   readonly parts: readonly Part[];
@@ -26,13 +27,11 @@ export function queueCommit(
   const bad = hasParts ? checkParts(parts, sinceMs, connection.limits) : undefined;
   if (bad !== undefined) throw bad;
   const names = [
-    ...parts.map(({ key }) => nameOf(key)),
+    ...parts.map(({ key }) => latin1Of(key)),
     ...inserts.flatMap(({ conflictsOn }) => conflictsOn ?? []),
   ];
-  return enqueue(retry, names.length > 0 ? names : [connection.randomId()], BUILT, {
-    parts,
-    inserts,
-  });
+  if (names.length === 0) names.push(connection.randomId());
+  return enqueue(retry, names, BUILT, { parts, inserts });
 }
 
 /**
@@ -79,11 +78,8 @@ function failStale(group: Group<Built, Committed>, key: Uint8Array, found: Recor
     const part = partFor(key, call.task.parts);
     const expect = part && decodeExpectation(part.expect);
     if (!expect || meets(presentIn(found), found.changed ?? found.version, expect)) return;
-    const requestId = formatRequestId({
-      key,
-      version: group.retry.connection.stamp(),
-      isCommit: true,
-    });
+    const version = group.retry.connection.stamp();
+    const requestId = formatRequestId({ key, version, isCommit: true });
     call.done({ version: undefined, requestId, found: [], failed: { part, found } });
   }
 }

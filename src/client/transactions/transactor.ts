@@ -7,10 +7,10 @@ import type { Entry, Key } from '../options.js';
 import type { KeyspaceParts } from '../sessions/session-kv.js';
 import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
 import { named } from '../requests/items.js';
-import { checkFlag, checkFunction, checkObject, planRequest } from '../requests/request-options.js';
-import { expires, lifetimeAfter } from '../key-queues/draft.js';
+import { checkFlag, checkFunction, planRequest, type Plan } from '../requests/request-options.js';
+import { expires, lifetimeAfter, type Held } from '../key-queues/draft.js';
 import { RetryContext } from '../key-queues/retry-context.js';
-import { updateKeys, nameOf, readSnapshot } from './multi-key.js';
+import { updateKeys, readSnapshot } from './multi-key.js';
 import type {
   AtomicTogetherOptions,
   KvOf,
@@ -19,6 +19,7 @@ import type {
   UpdatedTogether,
 } from './transaction-types.js';
 import { checkOptions, KNOWN } from '../requests/known-options.js';
+import { latin1Of } from '../../core/bytes.js';
 
 /** The property of a Kv that holds its {@link Transactor}. */
 export const TRANSACTOR = Symbol.for('quorate.transactor');
@@ -33,7 +34,6 @@ export class Transactor<V> {
     work: (retry: RetryContext) => Promise<T>,
   ): Promise<T> {
     const { connection, profile } = this.parts;
-    checkObject('options', options);
     const { timeoutMs, signal } = options;
     const plan = planRequest(profile.write, { consistency: 'LINEARIZABLE', timeoutMs, signal });
     connection.checkOpen();
@@ -62,27 +62,21 @@ export class Transactor<V> {
     checkFlag('shareCommit', shareCommit);
     checkFlag('keepTtl', keepTtl);
     let values: (V | undefined)[] = [];
+    const change = (held: Held) => {
+      const current = stored.map((key, at) => this.valueIn(held[at], key));
+      values = checkedValues(update(current), stored.length);
+      return held.map((fields, at) => {
+        const value = values[at];
+        if (value === undefined) return fields && {};
+        const write = this.writeOf(value, lifetimeAfter(fields, ttlMs, keepTtl));
+        const setsExpiry = ttlMs !== undefined && !(keepTtl && expires(fields));
+        // By bytes, because `update` may have changed the object that it was given.
+        const isSame = fields?.value && Buffer.compare(write.value, fields.value) === 0;
+        return isSame === true && !setsExpiry ? undefined : write;
+      });
+    };
     const { version, versions } = await this.call(options, (retry) =>
-      updateKeys(
-        retry,
-        stored,
-        (held) => {
-          values = checkedValues(
-            update(stored.map((key, at) => this.valueIn(held[at], key))),
-            stored.length,
-          );
-          return held.map((fields, at) => {
-            const value = values[at];
-            if (value === undefined) return fields && {};
-            const write = this.writeOf(value, lifetimeAfter(fields, ttlMs, keepTtl));
-            const setsExpiry = ttlMs !== undefined && !(keepTtl && expires(fields));
-            // By bytes, because `update` may have changed the object that it was given.
-            const isSame = fields?.value && Buffer.compare(write.value, fields.value) === 0;
-            return isSame === true && !setsExpiry ? undefined : write;
-          });
-        },
-        { needsOneVersion: !shareCommit },
-      ),
+      updateKeys(retry, stored, change, { needsOneVersion: !shareCommit }),
     );
     return { values, version, versions, changed: version !== undefined };
   }
@@ -104,10 +98,8 @@ export class Transactor<V> {
   /** A copy: the caller may change its bytes before they are sent. */
   writeOf(value: V, lifetime: Lifetime = {}): Write & { readonly value: Uint8Array } {
     const { codec, profile } = this.parts;
-    const { ttlMs, expiresAtMs } = planRequest(
-      { ...profile.write, level: 'LINEARIZABLE' },
-      lifetime,
-    );
+    const linear: Plan = { ...profile.write, level: 'LINEARIZABLE' };
+    const { ttlMs, expiresAtMs } = planRequest(linear, lifetime);
     return { value: new Uint8Array(encodeValue(codec, value)), ttlMs, expiresAtMs };
   }
 
@@ -130,7 +122,7 @@ export class Transactor<V> {
     const stored = Array.from(keys, (key: Key, at) =>
       named(`keys[${at}]`, () => this.storedKey(key)),
     );
-    if (new Set(stored.map(nameOf)).size === stored.length) return stored;
+    if (new Set(stored.map((key) => latin1Of(key))).size === stored.length) return stored;
     throw invalidArgument('keys', 'must all be different');
   }
 }

@@ -191,10 +191,8 @@ class Cache<V> implements Cached<V> {
   }
 
   #alive(held: Held<V> | undefined): Held<V> | undefined {
-    const expiresAtMs = held?.expiresAtMs;
-    return expiresAtMs === undefined || expiresAtMs > this.#parts.connection.wallMs()
-      ? held
-      : undefined;
+    if (held?.expiresAtMs === undefined) return held;
+    return held.expiresAtMs > this.#parts.connection.wallMs() ? held : undefined;
   }
 
   #sweep(): void {
@@ -218,13 +216,8 @@ class Cache<V> implements Cached<V> {
 
 function endedBy(cause: unknown): KvError {
   const code = cause instanceof KvError ? cause.code : 'INTERNAL';
-  return new KvError(
-    code,
-    `This cached copy has ended, and would answer with old values: ${messageOf(cause)}`,
-    {
-      cause,
-      advice:
-        'Call cached again. Its option signal ends the copy; timeoutMs bounds only the start.',
-    },
-  );
+  const message = `This cached copy has ended, and would answer with old values: ${messageOf(cause)}`;
+  const advice =
+    'Call cached again. Its option signal ends the copy; timeoutMs bounds only the start.';
+  return new KvError(code, message, { cause, advice });
 }

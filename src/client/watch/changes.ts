@@ -2,9 +2,8 @@ import { changedOf, expiryOf, isTombstone, versionOf } from '../../core/records/
 import { compareVersions, higherVersion, type Version } from '../../core/records/version.js';
 import { nameOfKey } from '../../core/watch/range-table.js';
 import type { ScannedRecord } from '../bulk/scan.js';
-import type { Codec } from '../codec.js';
 import { decodeValue, setKeyText } from '../requests/entry.js';
-import type { Connection } from '../connection.js';
+import type { KeyspaceParts } from '../sessions/session-kv.js';
 import type { Change } from './change.js';
 import { Delivered } from './delivered.js';
 import type { FeedPage } from './feed.js';
@@ -36,11 +35,7 @@ export class Changes<V> {
   #earlier = new Delivered();
   #resolvedMs = 0;
 
-  constructor(
-    private readonly connection: Connection,
-    private readonly prefix: Uint8Array,
-    private readonly codec: Codec<V>,
-  ) {}
+  constructor(private readonly parts: KeyspaceParts<V>) {}
 
   /**
    * A page has one token. Only its last change may carry it, and the others carry that of the page
@@ -63,7 +58,7 @@ export class Changes<V> {
     }
     if (last !== undefined) last.token = after;
     // If the clocks were set back, the last time must not hold back all later ones.
-    if (this.#resolvedMs > this.connection.wallMs() + RESOLVED_STEP_MS) this.#resolvedMs = 0;
+    if (this.#resolvedMs > this.parts.connection.wallMs() + RESOLVED_STEP_MS) this.#resolvedMs = 0;
     if (atMs >= this.#resolvedMs + RESOLVED_STEP_MS) {
       this.#resolvedMs = atMs;
       changes.push({ type: 'resolved', atMs, token: after });
@@ -74,7 +69,7 @@ export class Changes<V> {
   /** Undefined for a repeat. */
   #changeOf({ key, record, fields }: ScannedRecord, token: string): KeyChange | undefined {
     // As after a get, later versions of this connection must be above all that it has read.
-    this.connection.observe(fields?.version ?? versionOf(record));
+    this.parts.connection.observe(fields?.version ?? versionOf(record));
     const name = nameOfKey(key);
     const known = this.#recent.get(name) ?? this.#earlier.get(name);
     const type = isTombstone(record) ? 'delete' : 'put';
@@ -87,12 +82,12 @@ export class Changes<V> {
     }
     this.#recent.set(name, type, version);
 
-    const change = new KeyChange(type, ownKey(this.prefix, key), version, token);
+    const change = new KeyChange(type, ownKey(this.parts.prefix, key), version, token);
     if (type === 'delete') return change;
     const expiresAtMs = expiryOf(record);
     if (expiresAtMs !== undefined) change.expiresAtMs = expiresAtMs;
     try {
-      change.value = fields && decodeValue(this.codec, fields.value, key);
+      change.value = fields && decodeValue(this.parts.codec, fields.value, key);
     } catch (error) {
       // If the watch threw, one bad value would end it again after every restart.
       Object.defineProperty(change, 'value', {

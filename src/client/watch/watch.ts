@@ -8,12 +8,11 @@ import { invalidArgument, KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
 import { keyAfter } from '../../core/scans/key-range.js';
 import { rangeOf } from '../bulk/scan-range.js';
-import type { Codec } from '../codec.js';
 import { storedKey } from '../keys.js';
 import { rethrowWithCallerStack } from '../requests/caller-stack.js';
 import { checkSignal } from '../requests/request-options.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
-import type { Connection } from '../connection.js';
+import type { KeyspaceParts } from '../sessions/session-kv.js';
 import type { Change, WatchOptions } from './change.js';
 import { Changes } from './changes.js';
 import { badFrom, Feed } from './feed.js';
@@ -34,13 +33,10 @@ export class Watch<V> implements AsyncIterableIterator<Change<V>> {
   #isDone = false;
 
   constructor(
-    private readonly connection: Connection,
-    private readonly prefix: Uint8Array,
-    codec: Codec<V>,
-    private readonly defaults: { readonly timeoutMs: number },
+    private readonly parts: KeyspaceParts<V>,
     private readonly options: WatchOptions,
   ) {
-    this.#changes = new Changes(connection, prefix, codec);
+    this.#changes = new Changes(parts);
   }
 
   [Symbol.asyncIterator](): this {
@@ -84,43 +80,38 @@ export class Watch<V> implements AsyncIterableIterator<Change<V>> {
   }
 
   #throwIfEnded(): void {
-    this.connection.checkOpen();
-    for (const signal of this.#signals) {
-      if (!signal.aborted) continue;
-      throw new KvError('CANCELLED', 'The caller ended the watch.', {
-        cause: signal.reason as unknown,
-      });
-    }
+    this.parts.connection.checkOpen();
+    const fired = this.#signals.find(({ aborted }) => aborted);
+    if (fired)
+      throw new KvError('CANCELLED', 'The caller ended the watch.', { cause: fired.reason });
   }
 
   #begin(): Feed {
-    checkOptions(this.connection, 'watch', KNOWN.watch, this.options);
+    checkOptions(this.parts.connection, 'watch', KNOWN.watch, this.options);
     const { from = 'everything', signal } = this.options;
     if (typeof from !== 'string') throw badFrom();
-    this.#signals = [
-      this.connection.leaving,
-      ...(signal === undefined ? [] : [checkSignal(signal)]),
-    ];
+    const { connection } = this.parts;
+    this.#signals = [connection.leaving, ...(signal === undefined ? [] : [checkSignal(signal)])];
     this.#throwIfEnded();
     for (const one of this.#signals) abortWith(one, this);
-    return new Feed(this.connection, this.#plan(), from);
+    return new Feed(connection, this.#plan(), from);
   }
 
   #plan(): WatchPlan {
     const { key, prefix, gte, lt, keysOnly, consistency: level = 'QUORUM' } = this.options;
     if (!['QUORUM', 'ONE'].includes(level))
       throw invalidArgument('consistency', 'a watch reads at QUORUM or ONE');
-    const range = rangeOf(this.prefix, { prefix, gte, lt, keysOnly });
+    const range = rangeOf(this.parts.prefix, { prefix, gte, lt, keysOnly });
     const plan = {
       ...range,
-      clusterId: this.connection.view().id,
+      clusterId: this.parts.connection.view().id,
       level,
-      timeoutMs: this.defaults.timeoutMs,
+      timeoutMs: this.parts.profile.read.timeoutMs,
     };
     if (key === undefined) return { ...plan, partitions: allPartitions() };
     if ((prefix ?? gte ?? lt) !== undefined)
       throw invalidArgument('key', 'cannot be combined with prefix, gte or lt');
-    const stored = storedKey(this.prefix, key, this.connection.limits);
+    const stored = storedKey(this.parts.prefix, key, this.parts.connection.limits);
     const partitions = emptyPartitionSet();
     addPartition(partitions, partitionOf(hash32(stored)));
     return { ...plan, gte: stored, lt: keyAfter(stored), partitions };
