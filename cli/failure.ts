@@ -115,24 +115,14 @@ export function errorView(error: unknown): ErrorView {
     const receipt = error.receipt && receiptView(error.receipt);
     return { code, message, outcome, retryable, advice, node, requestId, receipt };
   }
-  if (error instanceof CommandFailure) {
-    const { code, message, advice } = error;
-    return { code, message, outcome: 'none', retryable: false, advice };
-  }
-  if (isOutOfHandles(error)) {
-    const message = describeHandles();
-    return { code: 'EMFILE', message, outcome: 'none', retryable: false, advice: HANDLES_ADVICE };
-  }
+  if (error instanceof CommandFailure) return noEffect(error.code, error.message, error.advice);
+  if (isOutOfHandles(error)) return noEffect('EMFILE', describeHandles(), HANDLES_ADVICE);
   if (isSystemError(error)) {
     const { code, message, path, errno = 0 } = error;
     const problem = getSystemErrorMap().get(errno)?.[1];
-    return {
-      code,
-      message: path === undefined || problem === undefined ? message : `${path}: ${problem}`,
-      outcome: 'none',
-      retryable: false,
-      advice: 'Check that the path exists, its permissions, and the free disk space.',
-    };
+    const text = path === undefined || problem === undefined ? message : `${path}: ${problem}`;
+    const advice = 'Check that the path exists, its permissions, and the free disk space.';
+    return noEffect(code, text, advice);
   }
   return {
     code: 'INTERNAL',
@@ -141,6 +131,10 @@ export function errorView(error: unknown): ErrorView {
     retryable: false,
     advice: 'This is a bug in kvctl. Please report it with the command that you ran.',
   };
+}
+
+function noEffect(code: string, message: string, advice: string): ErrorView {
+  return { code, message, outcome: 'none', retryable: false, advice };
 }
 
 /** What happened, whether it may have taken effect, and what to do: one line each. */

@@ -9,6 +9,7 @@ import {
 import type { Readable } from 'node:stream';
 import { DEFAULT_LIMITS } from '../src/core/limits.js';
 import { usageError } from './failure.js';
+import { unlessFails } from './system.js';
 
 export interface Input {
   /** `-` for standard input. */
@@ -67,40 +68,29 @@ export async function readPiped(maxBytes: number): Promise<Uint8Array | undefine
   const stats = fstatSync(0);
   // A terminal, or /dev/null, which Node.js also opens in place of a closed standard input.
   if (stats.isCharacterDevice()) return undefined;
-  if (stats.isFile() ? isPartlyRead() : isReadByShell()) return undefined;
+  if (unlessFails(stats.isFile() ? isPartlyRead : isReadByShell)) return undefined;
   const value = await readWhole(openInput('-', ''), maxBytes);
   return value.length === 0 ? undefined : value;
 }
 
-/** Whether another process has read from the file before us. Known on Linux only; else false. */
+/** Whether another process has read from the file before us. Throws unless on Linux. */
 function isPartlyRead(): boolean {
-  return linuxTells(() => !/^pos:\s*0$/m.test(readFileSync('/proc/self/fdinfo/0', 'utf8')));
+  return !/^pos:\s*0$/m.test(readFileSync('/proc/self/fdinfo/0', 'utf8'));
 }
 
 /**
  * Whether the shell that started us has read from the same pipe, as the loop in
- * `cat list | while read key` does. Known on Linux only; else false.
+ * `cat list | while read key` does. Throws unless on Linux.
  *
  * For such a loop the shell forks. The fork has the same command line as its parent, and it has
  * read nothing but the pipe. So if it has read any bytes, they came from there.
  */
 function isReadByShell(): boolean {
-  return linuxTells(() => {
-    const shell = `/proc/${process.ppid}`;
-    const parent = /^PPid:\s*(\d+)$/m.exec(readFileSync(`${shell}/status`, 'utf8'))?.[1];
-    return (
-      readlinkSync(`${shell}/fd/0`) === readlinkSync('/proc/self/fd/0') &&
-      readFileSync(`${shell}/cmdline`).equals(readFileSync(`/proc/${parent}/cmdline`)) &&
-      !/^rchar: 0$/m.test(readFileSync(`${shell}/io`, 'utf8'))
-    );
-  });
-}
-
-/** False where /proc cannot be read. */
-export function linuxTells(read: () => boolean): boolean {
-  try {
-    return read();
-  } catch {
-    return false;
-  }
+  const shell = `/proc/${process.ppid}`;
+  const parent = /^PPid:\s*(\d+)$/m.exec(readFileSync(`${shell}/status`, 'utf8'))?.[1];
+  return (
+    readlinkSync(`${shell}/fd/0`) === readlinkSync('/proc/self/fd/0') &&
+    readFileSync(`${shell}/cmdline`).equals(readFileSync(`/proc/${parent}/cmdline`)) &&
+    !/^rchar: 0$/m.test(readFileSync(`${shell}/io`, 'utf8'))
+  );
 }

@@ -1,5 +1,5 @@
 import { Command, Option } from 'commander';
-import { settingsOf, type Settings } from './settings.js';
+import { countArgument, settingsOf, type Settings } from './settings.js';
 
 /** A command of kvctl. */
 export class KvCommand extends Command {
@@ -16,6 +16,11 @@ export class KvCommand extends Command {
   /** An option that takes one of `values`. */
   choice(flags: string, description: string, values: readonly string[], byDefault?: string): this {
     return this.addOption(new Option(flags, description).choices(values).default(byDefault));
+  }
+
+  /** An option that takes a whole number. */
+  count(flags: string, description: string, min: number, max: number, byDefault?: number): this {
+    return this.option(flags, description, countArgument(min, max), byDefault);
   }
 
   /** As `action`, with the global options before the arguments and the command's own options. */

@@ -119,30 +119,15 @@ Examples:
   return program;
 }
 
-/** For commands that use only some global options: the ones that their help shows. */
+/** Commands whose help shows all global options. Most others take no level and no zone. */
+const WITH_LEVELS = new Set(
+  'get put del scan watch batch saga import export bench trace'.split(' '),
+);
 const TO_NODES = ['--endpoints', '--identity', '--timeout', '--output'];
-const NOT_FOR_KEYS: Readonly<Record<string, readonly string[]>> = {
+const FEWER_OPTIONS: Readonly<Record<string, readonly string[]>> = {
+  // Also below `trace`, which has all.
   cas: TO_NODES,
-  lock: TO_NODES,
-  elect: TO_NODES,
-  outcome: TO_NODES,
-  transact: TO_NODES,
-  cluster: TO_NODES,
-  node: TO_NODES,
-  clock: TO_NODES,
-  cert: TO_NODES,
-  explain: TO_NODES,
-  backup: TO_NODES,
-  restore: TO_NODES,
-  verify: TO_NODES,
-  repair: TO_NODES,
-  doctor: TO_NODES,
-  top: TO_NODES,
   ui: ['--endpoints', '--identity', '--timeout'],
-  slow: TO_NODES,
-  events: TO_NODES,
-  role: TO_NODES,
-  revoke: TO_NODES,
   version: ['--output'],
   dev: [],
   serve: [],
@@ -163,7 +148,8 @@ function behaveAlike(command: Command, globalOptions: readonly Option[]): void {
     // `command-line.ts` prints errors, in the format of --output.
     .configureOutput({ outputError: () => undefined });
   for (const sub of command.commands) {
-    const names = NOT_FOR_KEYS[sub.name()];
+    const isNarrow = command.parent === null && !WITH_LEVELS.has(sub.name());
+    const names = FEWER_OPTIONS[sub.name()] ?? (isNarrow ? TO_NODES : undefined);
     const isShown = ({ long }: Option) => names === undefined || names.includes(long ?? '');
     behaveAlike(sub, globalOptions.filter(isShown));
   }

@@ -82,17 +82,14 @@ export function settingsOf(command: Command): Settings {
   const identity = options.identity ? openIdentity(options.identity) : undefined;
   const exposed = identity?.exposedFile();
   if (exposed !== undefined) note(`warning: other users can read the private key in ${exposed}`);
-  const isDefault = command.getOptionValueSourceWithGlobals('endpoints') === 'default';
-  const members = isDefault && identity ? endpointsOf(identity.identity) : undefined;
+  const isDefault = (name: string) => command.getOptionValueSourceWithGlobals(name) === 'default';
+  const members = isDefault('endpoints') && identity ? endpointsOf(identity.identity) : undefined;
   return {
     endpoints: parseEndpoints(members ?? options.endpoints),
     identity,
     consistency: options.consistency,
     timeoutMs: options.timeout,
-    statusTimeoutMs:
-      command.getOptionValueSourceWithGlobals('timeout') === 'default'
-        ? STATUS_TIMEOUT_MS
-        : options.timeout,
+    statusTimeoutMs: isDefault('timeout') ? STATUS_TIMEOUT_MS : options.timeout,
     output: options.output,
     zone: options.zone,
     tracing: options.tracing,
@@ -123,13 +120,18 @@ export function parseEndpoints(list: string): readonly string[] {
   return [...new Set(endpoints)];
 }
 
+/** The options that the commands for single keys share. Each command has only some of them. */
+export interface KeyFlags {
+  readonly keyHex?: true;
+  readonly receipt?: true;
+  readonly ttl?: number;
+}
+
 export function keyArgument(key: string, isHex = false): Uint8Array {
   if (!isHex) return Buffer.from(key, 'utf8');
   const bytes = hexToBytes(key);
-  if (bytes === undefined) {
-    throw usageError(`--key-hex: "${key}" is not an even number of hexadecimal digits`);
-  }
-  return bytes;
+  if (bytes !== undefined) return bytes;
+  throw usageError(`--key-hex: "${key}" is not an even number of hexadecimal digits`);
 }
 
 export const encodingOption = (): Option =>
@@ -199,35 +201,33 @@ export const leaseAsOption = (description: string): Option =>
 export const thisProcess = (): string => `${hostname()}:${process.pid}`;
 
 export const graceOption = (): Option =>
-  new Option('--grace <duration>', 'time for the command to end after SIGTERM, before SIGKILL')
+  durationOption('--grace', 'time for the command to end after SIGTERM, before SIGKILL', '5s');
+
+export function durationOption(name: string, description: string, byDefault: string): Option {
+  return new Option(`${name} <duration>`, description)
     .argParser(durationArgument)
-    .default(5_000, '5s');
+    .default(durationArgument(byDefault), byDefault);
+}
 
 /** For `argParser`: a whole number within bounds. */
 export function countArgument(min: number, max: number): (text: string) => number {
   return (text) => {
     const count = /^\d{1,15}$/.test(text) ? Number(text) : Number.NaN;
-    if (!(count >= min && count <= max)) {
-      throw new InvalidArgumentError(`It must be a whole number from ${min} to ${max}.`);
-    }
-    return count;
+    if (count >= min && count <= max) return count;
+    throw new InvalidArgumentError(`It must be a whole number from ${min} to ${max}.`);
   };
 }
 
 function timeoutArgument(text: string): number {
   const timeoutMs = durationArgument(text);
-  if (timeoutMs > MAX_TIMEOUT_MS) {
-    throw new InvalidArgumentError(`The limit is ${formatDuration(MAX_TIMEOUT_MS)}.`);
-  }
-  return timeoutMs;
+  if (timeoutMs <= MAX_TIMEOUT_MS) return timeoutMs;
+  throw new InvalidArgumentError(`The limit is ${formatDuration(MAX_TIMEOUT_MS)}.`);
 }
 
 function levelArgument(text: string): Consistency {
   const level = CONSISTENCY_LEVELS.find((known) => known === text.toUpperCase());
-  if (level === undefined) {
-    throw new InvalidArgumentError(`Allowed choices are ${CONSISTENCY_LEVELS.join(', ')}.`);
-  }
-  return level;
+  if (level !== undefined) return level;
+  throw new InvalidArgumentError(`Allowed choices are ${CONSISTENCY_LEVELS.join(', ')}.`);
 }
 
 /** For `argParser`: names between commas. The option may be repeated. */

@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs';
 import type { Command } from 'commander';
 import { printable } from './output/byte-text.js';
 import { usageError } from './failure.js';
-import { linuxTells } from './input.js';
+import { unlessFails } from './system.js';
 
 /** Advice for a key or value that was taken for an option. */
 export const AFTER_DASHES =
@@ -41,7 +41,8 @@ const REPLACEMENT = '\u{fffd}';
 export function refuseInvalidUtf8(words: readonly string[]): void {
   const changed = words.find((word) => word.includes(REPLACEMENT));
   // U+FFFD itself may have been typed.
-  if (changed === undefined || linuxTells(() => isUtf8(readFileSync('/proc/self/cmdline')))) return;
+  if (changed === undefined || unlessFails(() => isUtf8(readFileSync('/proc/self/cmdline'))))
+    return;
   throw usageError(
     `the argument "${printable(changed)}" is not UTF-8`,
     'Give the key in hexadecimal digits with --key-hex; give - as the value, and pipe the value in.',

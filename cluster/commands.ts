@@ -11,6 +11,7 @@ import { parseDelayMs, parseSkewMs } from './faults.js';
 import { growthDemo } from './demo/growth-demo.js';
 import {
   DEFAULT_LAYOUT,
+  endpointsOf,
   identitiesFolder,
   identityFile,
   MAX_NODES,
@@ -28,7 +29,7 @@ import {
   wipe,
   restartRolling,
 } from './lifecycle.js';
-import { showLogs } from './log-reader.js';
+import { showLogs, type LogOptions } from './log-reader.js';
 import { addNodes, removeNodes, replaceNodes } from './members.js';
 import { delay, heal, partition, skew } from './network.js';
 import { Problem } from './problem.js';
@@ -52,11 +53,7 @@ Without a command: up. Examples:
 export function clusterProgram(): Command {
   const program = new Command(SCRIPT)
     .description('run a cluster on this machine, and make its nodes fail')
-    .addOption(
-      new Option('--state-dir <folder>', 'where data, logs and state are kept').default(
-        DEFAULT_STATE_FOLDER,
-      ),
-    )
+    .option('--state-dir <folder>', 'where data, logs and state are kept', DEFAULT_STATE_FOLDER)
     .hook('preAction', refuseUrlsAsPaths)
     .addHelpText('after', EXAMPLES)
     .showSuggestionAfterError()
@@ -103,10 +100,7 @@ function addLifecycle(program: Command): void {
   program
     .command('down')
     .description('stop all nodes; their data stays')
-    .action(async () => {
-      const at = workplaceOf(program);
-      await changeIfThere(at, () => down(at));
-    });
+    .action(() => changeIfThere(workplaceOf(program), down));
   program
     .command('restart')
     .argument('[nodes...]', 'for example n2 (default: all)')
@@ -146,7 +140,7 @@ function addLifecycle(program: Command): void {
     .action(async (options: { yes?: true }) => {
       const at = workplaceOf(program);
       if (options.yes !== true && readState(at.stateFolder) !== undefined) await confirmWipe(at);
-      await changeIfThere(at, () => wipe(at));
+      await changeIfThere(at, wipe);
     });
 }
 
@@ -167,10 +161,7 @@ function addViews(program: Command): void {
     .description('show the logs of nodes, merged by time')
     .option('-f, --follow', 'keep printing new lines, until interrupted')
     .option('-n, --lines <n>', 'how many of the last lines', countArgument(0, 1_000_000), 200)
-    .action(async (ids: string[], options: { follow?: true; lines: number }) => {
-      const follow = options.follow === true;
-      await showLogs(workplaceOf(program), ids, { lines: options.lines, follow });
-    });
+    .action((ids: string[], options: LogOptions) => showLogs(workplaceOf(program), ids, options));
   withConsoleOptions(program.command('ui'))
     .description('serve a console for the browser: watch the cluster, and make it fail')
     .action(async (flags: ConsoleFlags) => {
@@ -192,7 +183,7 @@ function addViews(program: Command): void {
     )
     .action(async () => {
       const state = existingState(workplaceOf(program));
-      await writeData(`export KVCTL_ENDPOINTS=${endpointsOf(state)}\n`);
+      await writeData(`export KVCTL_ENDPOINTS=${endpointsOf(state).join()}\n`);
       const quoted = identityFile(state, 'admin')?.replaceAll("'", String.raw`'\''`);
       if (quoted !== undefined) await writeData(`export QUORATE_IDENTITY='${quoted}'\n`);
     });
@@ -207,10 +198,7 @@ function addFaults(program: Command): void {
       text.split(','),
     )
     .option('--one-way', 'the nodes can send to the others, but receive nothing')
-    .action(async (ids: string[], options: { from?: string[]; oneWay?: true }) => {
-      const { from = [], oneWay = false } = options;
-      await change(program, (at) => partition(at, ids, { from, oneWay }));
-    });
+    .action((ids: string[], options) => change(program, (at) => partition(at, ids, options)));
   program
     .command('heal')
     .description('end all network partitions and delays; clocks stay as they are')
@@ -273,9 +261,9 @@ function change(command: Command, work: (at: Workplace) => Promise<void>): Promi
 }
 
 /** Like `change`, but it is no error if there is no cluster. */
-async function changeIfThere(at: Workplace, work: () => Promise<void>): Promise<void> {
+async function changeIfThere(at: Workplace, work: (at: Workplace) => Promise<void>): Promise<void> {
   if (readState(at.stateFolder) === undefined) at.say(`There is no cluster in ${at.shownFolder}.`);
-  else await withStateLock(at.stateFolder, work);
+  else await withStateLock(at.stateFolder, () => work(at));
 }
 
 async function confirmWipe({ shownFolder }: Workplace): Promise<void> {
@@ -293,7 +281,8 @@ async function confirmWipe({ shownFolder }: Workplace): Promise<void> {
 
 function summary({ shownFolder, script }: Workplace, state: ClusterState): string {
   const isDefaultLayout =
-    state.identities === undefined && endpointsOf(state) === endpointsOf(DEFAULT_LAYOUT);
+    state.identities === undefined &&
+    endpointsOf(state).join() === endpointsOf(DEFAULT_LAYOUT).join();
   const find = `eval "$(${script.replace(/^npm run/, '$& --silent')} env)"`;
   return [
     '',
@@ -308,10 +297,4 @@ function summary({ shownFolder, script }: Workplace, state: ClusterState): strin
     '',
     `To watch it in a browser: ${script} ui`,
   ].join('\n');
-}
-
-function endpointsOf(layout: Layout): string {
-  return placesOf(layout)
-    .map(({ endpoint }) => endpoint)
-    .join(',');
 }

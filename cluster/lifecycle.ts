@@ -32,6 +32,7 @@ import {
 } from './state/state.js';
 import { existingState, SCRIPT, type Workplace } from './state/workplace.js';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { idsOf } from '../src/core/members/member-list.js';
 
 /**
  * Starts all nodes that are not running, and waits until the cluster is ready. What `wanted` leaves
@@ -115,18 +116,14 @@ export function removeFiles({ stateFolder }: Workplace, id: string): void {
 }
 
 function refuseOtherLayout(at: Workplace, state: ClusterState, wanted: Partial<Layout>): void {
-  if (wanted.identities !== undefined && state.identities === undefined) {
-    throw new Problem(
-      `The cluster in ${at.shownFolder} was made without --secure. ` +
-        `Delete it first (\`${at.script} wipe\`), or use another folder (\`--state-dir\`).`,
-    );
-  }
+  const advice = `Delete it first (\`${at.script} wipe\`), or use another folder (\`--state-dir\`).`;
+  if (wanted.identities !== undefined && state.identities === undefined)
+    throw new Problem(`The cluster in ${at.shownFolder} was made without --secure. ${advice}`);
   const present = placesOf(state).length;
   const { nodeCount = present, basePort = state.basePort } = wanted;
   if (nodeCount === present && basePort === state.basePort) return;
   throw new Problem(
-    `The cluster in ${at.shownFolder} has ${present} node(s) from port ${state.basePort}. \`add\` and \`remove\` change its nodes; for other ports it must be made anew. ` +
-      `Delete it first (\`${at.script} wipe\`), or use another folder (\`--state-dir\`).`,
+    `The cluster in ${at.shownFolder} has ${present} node(s) from port ${state.basePort}. \`add\` and \`remove\` change its nodes; for other ports it must be made anew. ${advice}`,
   );
 }
 
@@ -226,10 +223,8 @@ export async function restartRolling(
   pauseMs: number,
 ): Promise<void> {
   const state = existingState(at);
-  const chosen = selectPlaces(state, ids).map(({ id }) => id);
-  const away = placesOf(state)
-    .map(({ id }) => id)
-    .filter((id) => processOf(state, id) !== 'running');
+  const chosen = idsOf(selectPlaces(state, ids));
+  const away = idsOf(placesOf(state)).filter((id) => processOf(state, id) !== 'running');
   for (const id of away.filter((one) => !chosen.includes(one))) {
     at.say(`${id} does not run, so requests may fail while another node restarts.`);
   }

@@ -3,6 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { writeData } from '../cli/output/output.js';
 import { logFile, selectPlaces } from './state/layout.js';
 import { existingState, type Workplace } from './state/workplace.js';
+import { objectIn } from '../src/client/codec.js';
 
 export interface LogLine {
   /**
@@ -18,8 +19,6 @@ const NEWLINE = 0x0a;
 
 /** Reads the log of one node while it grows, and formats it for people. */
 export class LogReader {
-  readonly #nodeId: string;
-  readonly #file: string;
   #offset: number;
   /** Whether reading starts in the middle of a line, which is then skipped. */
   #skipsLine: boolean;
@@ -28,9 +27,11 @@ export class LogReader {
   #time = '';
 
   /** Starts at `fromByte`, but at most {@link TAIL_BYTES} before the end. */
-  constructor(nodeId: string, file: string, fromByte = 0) {
-    this.#nodeId = nodeId;
-    this.#file = file;
+  constructor(
+    private readonly nodeId: string,
+    private readonly file: string,
+    fromByte = 0,
+  ) {
     const earliest = sizeOf(file) - TAIL_BYTES;
     this.#offset = Math.max(fromByte, earliest);
     this.#skipsLine = earliest > fromByte;
@@ -41,13 +42,13 @@ export class LogReader {
    * start.
    */
   read(): LogLine[] {
-    const size = sizeOf(this.#file);
+    const size = sizeOf(this.file);
     if (size < this.#offset) {
       this.#offset = 0;
       this.#partial = Buffer.alloc(0);
     }
     if (size === this.#offset) return [];
-    const bytes = Buffer.concat([this.#partial, readRange(this.#file, this.#offset, size)]);
+    const bytes = Buffer.concat([this.#partial, readRange(this.file, this.#offset, size)]);
     this.#offset = size;
     const end = bytes.lastIndexOf(NEWLINE) + 1;
     this.#partial = bytes.subarray(end);
@@ -58,7 +59,7 @@ export class LogReader {
       this.#skipsLine = false;
     }
     return lines.map((line) => {
-      const shown = showLogLine(this.#nodeId, line);
+      const shown = showLogLine(this.nodeId, line);
       this.#time = shown.time || this.#time;
       return { time: this.#time, text: shown.text };
     });
@@ -69,8 +70,8 @@ export class LogReader {
  * `12:00:01.250Z n1 warn  message field="value"`. Other text than JSON of the log stays as it is.
  */
 export function showLogLine(nodeId: string, line: string): LogLine {
-  const entry = parseEntry(line);
-  if (entry === undefined) return { time: '', text: `${nodeId} ${line}` };
+  const entry = objectIn<Record<string, unknown>>(Buffer.from(line));
+  if (!('time' in entry && 'msg' in entry)) return { time: '', text: `${nodeId} ${line}` };
   const { level, time, node: _node, msg, ...fields } = entry;
   const details = Object.entries(fields).map(([key, value]) => ` ${key}=${JSON.stringify(value)}`);
   const clock = String(time).slice('2000-01-01T'.length);
@@ -81,16 +82,6 @@ export function showLogLine(nodeId: string, line: string): LogLine {
 /** Sorts by time. Lines of the same millisecond keep the order of `logs`. */
 export function mergeLogs(logs: readonly (readonly LogLine[])[]): LogLine[] {
   return logs.flat().sort((a, b) => (a.time < b.time ? -1 : a.time > b.time ? 1 : 0));
-}
-
-function parseEntry(line: string): Record<string, unknown> | undefined {
-  try {
-    const entry: unknown = JSON.parse(line);
-    if (typeof entry !== 'object' || entry === null) return undefined;
-    return 'time' in entry && 'msg' in entry ? { ...entry } : undefined;
-  } catch {
-    return undefined;
-  }
 }
 
 function sizeOf(file: string): number {
@@ -113,7 +104,7 @@ export interface LogOptions {
   /** How many of the last lines to show, counted over all logs. */
   readonly lines: number;
   /** Whether to keep printing new lines, until the process is ended. */
-  readonly follow: boolean;
+  readonly follow?: true;
 }
 
 /** Prints the logs of the given nodes, or of all, merged by time. */

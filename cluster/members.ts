@@ -1,19 +1,18 @@
 import { existsSync } from 'node:fs';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { ChangeClient } from '../cli/members/follow-change.js';
 import type { Member } from '../src/core/cluster/placement.js';
 import type { MemberChange } from '../src/core/members/member-change.js';
 import { idsOf } from '../src/core/members/member-list.js';
 import type { ChangeProgress } from '../src/io/messages/member-rpcs.js';
-import { IdentitySource } from '../src/wire/tls/identity-source.js';
 import { identityFile, MAX_NODES, placesOf, selectPlaces, memberAt } from './state/layout.js';
 import { down, start, removeFiles } from './lifecycle.js';
 import { findTakenPort } from './node-process.js';
-import { viewNodes, isThere } from './node-view.js';
+import { isThere, reachOf, viewNodes } from './node-view.js';
 import { Problem } from './problem.js';
 import { WaitingLine } from './progress.js';
 import { writeState, type ClusterState } from './state/state.js';
 import { existingState, type Workplace } from './state/workplace.js';
+import { holdsWithin } from '../cli/system.js';
 
 const START_MS = 30_000;
 const REPLICAS = 3;
@@ -55,13 +54,7 @@ export async function replaceNodes(at: Workplace, ids: readonly string[]): Promi
 }
 
 export function changeClientOf(at: Workplace): ChangeClient {
-  const state = existingState(at);
-  const file = identityFile(state, 'admin');
-  return new ChangeClient({
-    endpoints: placesOf(state).map(({ endpoint }) => endpoint),
-    timeoutMs: 2_000,
-    identity: file === undefined ? undefined : new IdentitySource(file),
-  });
+  return new ChangeClient({ ...reachOf(existingState(at)), timeoutMs: 2_000 });
 }
 
 /** Starts nodes that are no members yet. Resolves when they answer. */
@@ -85,13 +78,10 @@ export async function startSpares(at: Workplace, count: number): Promise<Member[
   }
   writeState(at.stateFolder, { ...state, numbers: [...used, ...numbers].sort((a, b) => a - b) });
   await start(at, idsOf(nodes), { wait: false });
-  const endMs = performance.now() + START_MS;
-  while ((await viewNodes(existingState(at), places)).some(({ report }) => report === undefined)) {
-    if (performance.now() > endMs)
-      throw new Problem(`A new node does not answer. See \`${at.script} logs\`.`, 5);
-    await sleep(100);
-  }
-  return nodes;
+  const allAnswer = async () =>
+    (await viewNodes(existingState(at), places)).every(({ report }) => report !== undefined);
+  if (await holdsWithin(START_MS, 100, allAnswer)) return nodes;
+  throw new Problem(`A new node does not answer. See \`${at.script} logs\`.`, 5);
 }
 
 async function withNewNodes(
@@ -113,20 +103,16 @@ async function withNewNodes(
 
 async function carryOut(at: Workplace, change: MemberChange): Promise<ChangeProgress> {
   const progress = new WaitingLine();
-  try {
-    const over = await changeClientOf(at).carryOut(change, {
-      onBegun: (begun) => at.say(`Changing: ${begun.change}.`),
-      onProgress({ waits }) {
-        const silent = waits.filter((wait) => wait.silent).map(({ node }) => node);
-        if (silent.length > 0) progress.show(`waiting for ${silent.join(', ')}`);
-      },
-    });
-    progress.end();
-    at.say('The change is over.');
-    return over;
-  } finally {
-    progress.end();
-  }
+  const changing = changeClientOf(at).carryOut(change, {
+    onBegun: (begun) => at.say(`Changing: ${begun.change}.`),
+    onProgress({ waits }) {
+      const silent = waits.filter((wait) => wait.silent).map(({ node }) => node);
+      if (silent.length > 0) progress.show(`waiting for ${silent.join(', ')}`);
+    },
+  });
+  const over = await changing.finally(() => progress[Symbol.dispose]());
+  at.say('The change is over.');
+  return over;
 }
 
 async function deleteNode(at: Workplace, id: string): Promise<void> {

@@ -3,28 +3,28 @@ import { formatSkew, healed, partitionCuts, withCut } from './faults.js';
 import { placesOf, selectPlaces } from './state/layout.js';
 import { processOf, withClient } from './node-view.js';
 import { Problem } from './problem.js';
-import type { ClusterState } from './state/state.js';
 import { existingState, type Workplace } from './state/workplace.js';
+import { idsOf } from '../src/core/members/member-list.js';
 
 type Change = (faults: FaultSettings) => FaultSettings;
 
-export interface PartitionOptions {
-  /** The nodes to cut off from. Empty: all others. */
-  readonly from: readonly string[];
-  readonly oneWay: boolean;
+interface PartitionOptions {
+  /** The nodes to cut off from. Default: all others. */
+  readonly from?: readonly string[];
+  readonly oneWay?: boolean;
 }
 
 /** Cuts nodes off from others. Clients still reach all nodes. */
 export async function partition(
   at: Workplace,
   ids: readonly string[],
-  { from, oneWay }: PartitionOptions,
+  { from = [], oneWay = false }: PartitionOptions = {},
 ): Promise<void> {
   const state = existingState(at);
-  const isolated = selectPlaces(state, ids).map(({ id }) => id);
-  const others = selectPlaces(state, from)
-    .map(({ id }) => id)
-    .filter((id) => from.length > 0 || !isolated.includes(id));
+  const isolated = idsOf(selectPlaces(state, ids));
+  const others = idsOf(selectPlaces(state, from)).filter(
+    (id) => from.length > 0 || !isolated.includes(id),
+  );
   const both = isolated.find((id) => others.includes(id));
   if (both !== undefined) throw new Problem(`${both} cannot be cut off from itself.`, 2);
   if (others.length === 0) throw new Problem('There is no other node to be cut off from.', 2);
@@ -32,7 +32,7 @@ export async function partition(
   for (const [id, cut] of partitionCuts(isolated, others, oneWay)) {
     changes.set(id, (faults) => withCut(faults, cut));
   }
-  await changeFaults(at, state, changes, isolated);
+  await changeFaults(at, changes, isolated);
   const names = isolated.join(', ');
   const rest = others.join(', ');
   at.say(
@@ -45,9 +45,8 @@ export async function partition(
 
 /** Ends every network partition and delay. Clocks stay as they are. */
 export async function heal(at: Workplace): Promise<void> {
-  const state = existingState(at);
-  const changes = new Map(placesOf(state).map(({ id }) => [id, healed]));
-  const now = await changeFaults(at, state, changes, []);
+  const changes = new Map(placesOf(existingState(at)).map(({ id }) => [id, healed]));
+  const now = await changeFaults(at, changes, []);
   at.say('All partitions and delays are ended.');
   for (const [id, { skewMs }] of now) {
     if (skewMs === 0) continue;
@@ -59,7 +58,7 @@ export async function heal(at: Workplace): Promise<void> {
 
 /** Makes the clock of a node differ from the machine's by `skewMs`. */
 export async function skew(at: Workplace, nodeId: string, skewMs: number): Promise<void> {
-  await changeOne(at, nodeId, (faults) => ({ ...faults, skewMs }));
+  await changeFaults(at, new Map([[nodeId, (faults) => ({ ...faults, skewMs })]]));
   at.say(
     skewMs === 0
       ? `The clock of ${nodeId} is right again.`
@@ -69,18 +68,12 @@ export async function skew(at: Workplace, nodeId: string, skewMs: number): Promi
 
 /** Makes a node wait before every answer, and before every call to another node. */
 export async function delay(at: Workplace, nodeId: string, delayMs: number): Promise<void> {
-  await changeOne(at, nodeId, (faults) => ({ ...faults, delayMs }));
+  await changeFaults(at, new Map([[nodeId, (faults) => ({ ...faults, delayMs })]]));
   at.say(
     delayMs === 0
       ? `${nodeId} is no longer delayed.`
       : `All messages of ${nodeId} are delayed by ${delayMs} ms, until \`${at.script} heal\` or its next start.`,
   );
-}
-
-async function changeOne(at: Workplace, nodeId: string, change: Change): Promise<void> {
-  const state = existingState(at);
-  selectPlaces(state, [nodeId]);
-  await changeFaults(at, state, new Map([[nodeId, change]]), [nodeId]);
 }
 
 /**
@@ -89,10 +82,10 @@ async function changeOne(at: Workplace, nodeId: string, change: Change): Promise
  */
 async function changeFaults(
   at: Workplace,
-  state: ClusterState,
   changes: ReadonlyMap<string, Change>,
-  required: readonly string[],
+  required: readonly string[] = [...changes.keys()],
 ): Promise<ReadonlyMap<string, FaultSettings>> {
+  const state = existingState(at);
   const reachable = selectPlaces(state, [...changes.keys()]).filter(({ id }) => {
     const process = processOf(state, id);
     if (process === 'running') return true;
@@ -107,12 +100,8 @@ async function changeFaults(
   });
   const now = reachable.map((place) =>
     withClient(place, async (client) => {
-      const faults = await client.getFaults();
-      const change = changes.get(place.id);
-      return [
-        place.id,
-        change === undefined ? faults : await client.setFaults(change(faults)),
-      ] as const;
+      const change = changes.get(place.id) as Change;
+      return [place.id, await client.setFaults(change(await client.getFaults()))] as const;
     }),
   );
   return new Map(await Promise.all(now));

@@ -3,7 +3,6 @@ import { randomBytes } from 'node:crypto';
 import { closeSync, mkdirSync, openSync, renameSync, statSync } from 'node:fs';
 import { connect, createServer } from 'node:net';
 import { fileURLToPath } from 'node:url';
-import { setTimeout as sleep } from 'node:timers/promises';
 import {
   identityFile,
   logFile,
@@ -20,6 +19,7 @@ import {
   type ProcessIdentity,
 } from './state/own-process.js';
 import { Problem } from './problem.js';
+import { holdsWithin } from '../cli/system.js';
 
 /** Relative to the compiled file in dist/cluster/. */
 const KVCTL_PATH = fileURLToPath(new URL('../cli/kvctl.js', import.meta.url));
@@ -130,13 +130,9 @@ function isTaken({ host, port }: NodePlace): Promise<boolean> {
   });
 }
 
-async function hasEnded(identity: ProcessIdentity, withinMs: number): Promise<boolean> {
-  const giveUpAtMs = performance.now() + withinMs;
-  while (conditionOf(identity, seeProcess(identity.pid)) !== 'gone') {
-    if (performance.now() > giveUpAtMs) return false;
-    await sleep(LOOK_EVERY_MS);
-  }
-  return true;
+function hasEnded(identity: ProcessIdentity, withinMs: number): Promise<boolean> {
+  const isGone = () => conditionOf(identity, seeProcess(identity.pid)) === 'gone';
+  return holdsWithin(withinMs, LOOK_EVERY_MS, isGone);
 }
 
 function prepareLog(file: string): number {

@@ -1,7 +1,7 @@
 import type { NodeStatusReport } from '../src/wire/messages/reports.js';
 import { openUnaryClient, type UnaryClient } from '../src/wire/client/unary-client.js';
 import { IdentitySource } from '../src/wire/tls/identity-source.js';
-import type { NodePlace } from './state/layout.js';
+import { endpointsOf, identityFile, placesOf, type NodePlace } from './state/layout.js';
 import { conditionOf, seeProcess } from './state/own-process.js';
 import { recordOf, type ClusterState } from './state/state.js';
 
@@ -33,17 +33,12 @@ export function isThere(state: ClusterState, nodeId: string): boolean {
 }
 
 /** Asks all running nodes at once. The port of any other node may belong to another process now. */
-export function viewNodes(
-  state: ClusterState,
-  places: readonly NodePlace[],
-): Promise<readonly NodeView[]> {
+export function viewNodes(state: ClusterState, places = placesOf(state)): Promise<NodeView[]> {
   return Promise.all(
     places.map(async (place): Promise<NodeView> => {
       const process = processOf(state, place.id);
-      const pid =
-        process === 'running' || process === 'paused'
-          ? recordOf(state, place.id).process?.pid
-          : undefined;
+      const hasPid = process === 'running' || process === 'paused';
+      const pid = hasPid ? recordOf(state, place.id).process?.pid : undefined;
       const view: NodeView = { place, process, pid, isHealthy: false, report: undefined };
       return process === 'running' ? { ...view, ...(await askNode(place)) } : view;
     }),
@@ -57,11 +52,8 @@ async function askNode(place: NodePlace): Promise<Pick<NodeView, 'isHealthy' | '
       client.status().catch(() => undefined),
     ]);
     // Another cluster's node may answer at the address of one that has just ended.
-    const isItself = report?.nodeId === place.id;
-    return {
-      isHealthy: isItself && health === 'SERVING',
-      report: isItself ? report : undefined,
-    };
+    if (report?.nodeId !== place.id) return { isHealthy: false, report: undefined };
+    return { isHealthy: health === 'SERVING', report };
   });
 }
 
@@ -72,8 +64,16 @@ export function notServing({ process, report }: NodeView): string | undefined {
 }
 
 export function openClient({ endpoint, adminFile }: NodePlace, timeoutMs: number): UnaryClient {
-  const identity = adminFile === undefined ? undefined : new IdentitySource(adminFile);
-  return openUnaryClient(endpoint, { timeoutMs, identity });
+  return openUnaryClient(endpoint, { timeoutMs, identity: identityIn(adminFile) });
+}
+
+/** How a client reaches the cluster as its admin. */
+export function reachOf(state: ClusterState) {
+  return { endpoints: endpointsOf(state), identity: identityIn(identityFile(state, 'admin')) };
+}
+
+function identityIn(file: string | undefined): IdentitySource | undefined {
+  return file === undefined ? undefined : new IdentitySource(file);
 }
 
 /** Uses a new connection, because an existing one might wait after an earlier failure. */

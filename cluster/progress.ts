@@ -11,8 +11,7 @@ export class WaitingLine {
   }
 
   /** Clears the line. */
-  end(): void {
+  [Symbol.dispose](): void {
     if (process.stderr.isTTY && this.#shown !== '') process.stderr.write('\r\u001B[2K');
-    this.#shown = '';
   }
 }

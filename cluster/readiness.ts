@@ -1,5 +1,5 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { logFile, placesOf } from './state/layout.js';
+import { logFile } from './state/layout.js';
 import { LogReader } from './log-reader.js';
 import { isListening, type StartedNode } from './node-process.js';
 import { notServing, unreadyReason, viewNodes, type NodeView } from './node-view.js';
@@ -21,49 +21,43 @@ export async function waitUntilReady(
   at: Workplace,
   started: readonly StartedNode[],
 ): Promise<readonly NodeView[]> {
-  const progress = new WaitingLine();
+  using progress = new WaitingLine();
   const giveUpAtMs = performance.now() + READY_WITHIN_MS;
-  try {
-    for (;;) {
-      const dead = started.find(
-        ({ child }) => child.exitCode !== null || child.signalCode !== null,
-      );
-      if (dead !== undefined) throw diedAtStart(dead, at);
-      // A view costs each node a connection and two calls, which its clients notice. So no node is
-      // asked while one does not even listen.
-      const listening = await Promise.all(started.map(({ place }) => isListening(place)));
-      if (listening.includes(false) && performance.now() <= giveUpAtMs) {
-        progress.show(started.map(({ place }) => `${place.id} starting`).join(' · '));
-        await sleep(LOOK_EVERY_MS);
-        continue;
-      }
-      const views = await viewNodes(state, placesOf(state));
-      const waiting = views
-        .filter((view) => view.process === 'running')
-        .map((view) => ({
-          id: view.place.id,
-          says: view.report?.state,
-          why: notServing(view),
-          reason: unreadyReason(view, views),
-        }));
-      progress.show(
-        waiting
-          .map(({ id, says, reason }) => `${id} ${reason ?? (says === 'serving' ? 'ready' : says)}`)
-          .join(' · '),
-      );
-      const late = waiting.filter(({ reason }) => reason !== undefined);
-      if (late.length === 0) return views;
-      if (performance.now() > giveUpAtMs) {
-        throw new Problem(
-          `Some nodes are not ready after ${READY_WITHIN_MS / 1_000} s: ${late.map(({ id, why, reason }) => `${id} ${why ?? reason ?? ''}`).join('; ')}. ` +
-            `They keep running; see \`${at.script} logs ${late.map(({ id }) => id).join(' ')}\`.`,
-          5,
-        );
-      }
+  for (;;) {
+    const dead = started.find(({ child }) => child.exitCode !== null || child.signalCode !== null);
+    if (dead !== undefined) throw diedAtStart(dead, at);
+    // A view costs each node a connection and two calls, which its clients notice. So no node is
+    // asked while one does not even listen.
+    const listening = await Promise.all(started.map(({ place }) => isListening(place)));
+    if (listening.includes(false) && performance.now() <= giveUpAtMs) {
+      progress.show(started.map(({ place }) => `${place.id} starting`).join(' · '));
       await sleep(LOOK_EVERY_MS);
+      continue;
     }
-  } finally {
-    progress.end();
+    const views = await viewNodes(state);
+    const waiting = views
+      .filter((view) => view.process === 'running')
+      .map((view) => ({
+        id: view.place.id,
+        says: view.report?.state,
+        why: notServing(view),
+        reason: unreadyReason(view, views),
+      }));
+    progress.show(
+      waiting
+        .map(({ id, says, reason }) => `${id} ${reason ?? (says === 'serving' ? 'ready' : says)}`)
+        .join(' · '),
+    );
+    const late = waiting.filter(({ reason }) => reason !== undefined);
+    if (late.length === 0) return views;
+    if (performance.now() > giveUpAtMs) {
+      throw new Problem(
+        `Some nodes are not ready after ${READY_WITHIN_MS / 1_000} s: ${late.map(({ id, why, reason }) => `${id} ${why ?? reason ?? ''}`).join('; ')}. ` +
+          `They keep running; see \`${at.script} logs ${late.map(({ id }) => id).join(' ')}\`.`,
+        5,
+      );
+    }
+    await sleep(LOOK_EVERY_MS);
   }
 }
 

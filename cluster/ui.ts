@@ -4,23 +4,19 @@ import type { LocalCluster } from '../cli/ui/calls.js';
 import { refusal } from '../cli/ui/server.js';
 import { serveConsole, type ConsoleFlags } from '../cli/ui/start-console.js';
 import { DEFAULT_TIMEOUT_MS } from '../src/core/limits.js';
-import { IdentitySource } from '../src/wire/tls/identity-source.js';
 import { kill, pause, resume, start } from './lifecycle.js';
 import { delay, heal, partition, skew } from './network.js';
-import { processOf } from './node-view.js';
+import { processOf, reachOf } from './node-view.js';
 import { Problem } from './problem.js';
-import { identityFile, placesOf } from './state/layout.js';
+import { placesOf } from './state/layout.js';
 import { withStateLock } from './state/state-lock.js';
 import { readState } from './state/state.js';
-import { existingState, type Workplace } from './state/workplace.js';
+import { existingState, quietly, type Workplace } from './state/workplace.js';
 
 /** `kvctl ui` for the local cluster, with the faults of this script. */
 export function serveLocalConsole(at: Workplace, flags: ConsoleFlags): Promise<void> {
-  const state = existingState(at);
-  const admin = identityFile(state, 'admin');
   const settings: Settings = {
-    endpoints: placesOf(state).map(({ endpoint }) => endpoint),
-    identity: admin === undefined ? undefined : new IdentitySource(admin),
+    ...reachOf(existingState(at)),
     timeoutMs: DEFAULT_TIMEOUT_MS,
     statusTimeoutMs: STATUS_TIMEOUT_MS,
     consistency: undefined,
@@ -33,11 +29,10 @@ export function serveLocalConsole(at: Workplace, flags: ConsoleFlags): Promise<v
 function localCluster(at: Workplace): LocalCluster {
   // The lock keeps other processes out. Faults of this one wait for each other here.
   let turn: Promise<unknown> = Promise.resolve();
-  const quiet = { ...at, say: () => {} };
   const injectAlone = async (fault: Fault): Promise<void> => {
     try {
       existingState(at);
-      await withStateLock(at.stateFolder, async () => inject(quiet, fault));
+      await withStateLock(at.stateFolder, async () => inject(quietly(at), fault));
     } catch (error) {
       throw error instanceof Problem ? refusal('CONFLICT', error.message) : error;
     }
@@ -69,7 +64,7 @@ function inject(at: Workplace, fault: Fault): Promise<void> | void {
     case 'resume':
       return resume(at, [fault.node]);
     case 'cut':
-      return partition(at, [fault.node], { from: [], oneWay: false });
+      return partition(at, [fault.node]);
     case 'delay':
       return delay(at, fault.node, fault.ms);
     case 'skew':

@@ -1,5 +1,4 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { settingsOf } from '../settings.js';
 import { changeAccess, storedAccess } from './change-access.js';
 import { KvCommand } from '../kv-command.js';
 
@@ -19,9 +18,9 @@ Waits up to 10 s for all nodes. Exit code 5 names those that do not follow yet.
 Example:
   kvctl revoke shop --identity prod/admin.pem`,
     )
-    .action(async (name: string, _options: unknown, command: KvCommand) => {
+    .run(async (settings, name: string) => {
       let nextSecond: Promise<void> | undefined;
-      await changeAccess(settingsOf(command), {
+      await changeAccess(settings, {
         revokes: name,
         edit(stored, nowMs) {
           nextSecond ??= sleep(NEXT_SECOND_MS);

@@ -7,7 +7,7 @@ import { createKeyChooser, type KeyChooser } from './key-chooser.js';
 import { runClosedLoop, runOpenLoop, type Extent } from './load.js';
 import { BenchRecords } from './records.js';
 import { createMix, OPERATIONS, type OperationKind, type Workload } from './workloads.js';
-import { Tally } from './latencies.js';
+import { Benchmark } from './latencies.js';
 import { perSecondOf } from '../output/durations.js';
 
 export interface BenchOptions {
@@ -32,7 +32,7 @@ export const sharedBytesCodec: Codec<Uint8Array> = {
   decode: (bytes) => bytes,
 };
 
-export class BenchRun {
+export class BenchRun extends Benchmark<OperationKind> {
   readonly #dice: Dice;
   readonly #store: BenchRecords;
   readonly #mix: () => OperationKind;
@@ -42,16 +42,13 @@ export class BenchRun {
   #next: number;
   /** Reads ask only for records whose inserts have ended. */
   readonly #inserted: AcknowledgedPrefix;
-  /** Reads that found no record. With --no-load, the records were never loaded. */
-  #missing = 0;
-  #durationMs = 0;
-  #tally = new Tally<OperationKind>();
 
   constructor(
     private readonly kv: Kv<Uint8Array>,
     private readonly options: BenchOptions,
     { shares, distribution }: Workload,
   ) {
+    super();
     this.#dice = new Dice(options.seed);
     this.#store = new BenchRecords(options.prefix, options.valueBytes, this.#dice);
     this.#mix = createMix(shares, this.#dice);
@@ -65,49 +62,40 @@ export class BenchRun {
   async load(onProgress: (stored: number) => void): Promise<void> {
     let next = 0;
     let stored = 0;
-    const follow = async () => {
-      while (next < this.options.records) {
-        await this.kv.put(this.#store.key(next++), this.#store.nextValue());
-        if (++stored % 1_000 === 0) onProgress(stored);
-      }
+    const store = async () => {
+      await this.kv.put(this.#store.key(next++), this.#store.nextValue());
+      if (++stored % 1_000 === 0) onProgress(stored);
     };
     const fitting = Math.ceil(LOAD_BYTES_IN_FLIGHT / Math.max(1, this.options.valueBytes));
-    await Promise.all(Array.from({ length: Math.min(LOAD_IN_FLIGHT, fitting) }, follow));
+    const all = { operations: this.options.records, durationMs: Infinity };
+    await runClosedLoop(store, Math.min(LOAD_IN_FLIGHT, fitting), all);
     onProgress(stored);
   }
 
-  /** Runs the workload without measuring it, so that caches and compiled code are ready. */
-  async warmUp(durationMs: number): Promise<void> {
-    await this.measure({ operations: Infinity, durationMs });
-    this.#tally = new Tally();
-    this.#missing = this.#durationMs = 0;
-  }
-
-  /** Runs the workload for `extent`, and adds to the result. */
   async measure(extent: Extent): Promise<void> {
     const { inFlight, rate } = this.options;
     const run = (beganMs: number) => {
       const operation = this.#mix();
-      return this.#tally.count(operation, beganMs, this.#carryOut(operation));
+      return this.tally.count(operation, beganMs, this.#carryOut(operation));
     };
-    this.#durationMs += await (rate === undefined
+    this.tally.durationMs += await (rate === undefined
       ? runClosedLoop(run, inFlight, extent)
       : runOpenLoop(run, rate, inFlight, extent));
   }
 
   /** Everything measured so far. Throws the first failure if no operation succeeded. */
   result() {
-    const { errors, firstError } = this.#tally;
-    const all = OPERATIONS.map((kind) => [kind, this.#tally.of(kind).summary()] as const);
+    const { errors, firstError } = this.tally;
+    const all = OPERATIONS.map((kind) => [kind, this.tally.of(kind).summary()] as const);
     const operations = sum(all.map(([, { count }]) => count));
     if (operations === 0 && firstError !== undefined) throw firstError;
     return {
-      seconds: Math.round(this.#durationMs) / 1_000,
+      seconds: Math.round(this.tally.durationMs) / 1_000,
       operations,
-      perSecond: perSecondOf(operations, this.#durationMs),
+      perSecond: perSecondOf(operations, this.tally.durationMs),
       errors,
       firstError: firstError instanceof Error ? firstError.message : undefined,
-      missing: this.#missing,
+      missing: this.tally.misses,
       latencies: Object.fromEntries(all.filter(([, { count }]) => count > 0)),
     };
   }
@@ -128,7 +116,7 @@ export class BenchRun {
   }
 
   async #read(key: Uint8Array): Promise<void> {
-    if ((await this.kv.get(key)) === undefined) this.#missing++;
+    if ((await this.kv.get(key)) === undefined) this.tally.misses++;
   }
 
   async #insert(): Promise<void> {

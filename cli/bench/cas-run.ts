@@ -3,7 +3,7 @@ import { Dice } from './dice.js';
 import { runClosedLoop, type Extent } from './load.js';
 import { BenchRecords } from './records.js';
 import { perSecondOf } from '../output/durations.js';
-import { Tally } from './latencies.js';
+import { Benchmark } from './latencies.js';
 import type { BenchOptions } from './bench-run.js';
 
 /** The kinds of operation that are measured, each in turn, in this order. */
@@ -20,7 +20,7 @@ const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
  * At most one operation per record is under way, so `records` must be at least `inFlight`. Each
  * compare-and-set expects the version that the previous one of its record wrote.
  */
-export class CasRun {
+export class CasRun extends Benchmark<CasOperation> {
   readonly #plain: BenchRecords;
   readonly #compared: BenchRecords;
   readonly #versions: Version[] = [];
@@ -28,15 +28,12 @@ export class CasRun {
   readonly #free: number[];
   #taken = 0;
   #returned = 0;
-  #tally = new Tally<CasOperation>();
-  readonly #durationsMs = new Map<CasOperation, number>();
-  /** Compare-and-sets that found another version. Only earlier operations of this run cause that. */
-  #lost = 0;
 
   constructor(
     private readonly kv: Kv<Uint8Array>,
     private readonly options: BenchOptions,
   ) {
+    super();
     const dice = new Dice(options.seed);
     const { prefix, valueBytes } = options;
     this.#plain = new BenchRecords(`${prefix}quorum/`, valueBytes, dice);
@@ -47,34 +44,25 @@ export class CasRun {
   /** Stores all records of both kinds. Throws the first failure. */
   async load(onProgress: (stored: number) => void): Promise<void> {
     let next = 0;
-    const follow = async () => {
-      while (next < this.options.records) {
-        const number = next++;
-        const value = this.#plain.nextValue();
-        await this.kv.put(this.#plain.key(number), value, QUORUM);
-        const compared = this.#compared.key(number);
-        const { version } = await this.kv.put(compared, value, LINEARIZABLE);
-        this.#versions[number] = version;
-        if (next % 1_000 === 0) onProgress(next);
-      }
+    const store = async () => {
+      const number = next++;
+      const value = this.#plain.nextValue();
+      await this.kv.put(this.#plain.key(number), value, QUORUM);
+      const { version } = await this.kv.put(this.#compared.key(number), value, LINEARIZABLE);
+      this.#versions[number] = version;
+      if (next % 1_000 === 0) onProgress(next);
     };
-    await Promise.all(Array.from({ length: this.options.inFlight }, follow));
-    onProgress(this.options.records);
-  }
-
-  async warmUp(durationMs: number): Promise<void> {
-    await this.measure({ operations: Infinity, durationMs });
-    this.#tally = new Tally();
-    this.#durationsMs.clear();
-    this.#lost = 0;
+    const { records, inFlight } = this.options;
+    await runClosedLoop(store, inFlight, { operations: records, durationMs: Infinity });
+    onProgress(records);
   }
 
   /** Measures each kind of operation for `extent`, and adds to the result. */
   async measure(extent: Extent): Promise<void> {
+    const { inFlight } = this.options;
     for (const operation of KINDS) {
       const run = (beganMs: number) => this.#operate(operation, beganMs);
-      const tookMs = await runClosedLoop(run, this.options.inFlight, extent);
-      this.#durationsMs.set(operation, (this.#durationsMs.get(operation) ?? 0) + tookMs);
+      this.tally.of(operation).durationMs += await runClosedLoop(run, inFlight, extent);
     }
   }
 
@@ -84,8 +72,8 @@ export class CasRun {
       Math.round((this.#measureOf(a).perSecond / this.#measureOf(b).perSecond) * 100) / 100;
     return {
       measures: Object.fromEntries(KINDS.map((kind) => [kind, this.#measureOf(kind)])),
-      lost: this.#lost,
-      errors: this.#tally.errors,
+      lost: this.tally.misses,
+      errors: this.tally.errors,
       casOfPuts: ratio('compare-and-set', 'QUORUM put'),
       linearOfQuorumGets: ratio('LINEARIZABLE get', 'QUORUM get'),
     };
@@ -94,7 +82,7 @@ export class CasRun {
   async #operate(operation: CasOperation, beganMs: number): Promise<void> {
     const { records } = this.options;
     const number = this.#free[this.#taken++ % records] as number;
-    await this.#tally.count(operation, beganMs, this.#carryOut(operation, number));
+    await this.tally.count(operation, beganMs, this.#carryOut(operation, number));
     this.#free[this.#returned++ % records] = number;
   }
 
@@ -119,17 +107,17 @@ export class CasRun {
       this.#versions[number] = result.version;
     } else {
       // An earlier compare-and-set of this record may have failed, and taken effect all the same.
-      this.#lost++;
+      this.tally.misses++;
       if (result.found !== undefined) this.#versions[number] = result.found.version;
     }
   }
 
   #measureOf(operation: CasOperation) {
-    const summary = this.#tally.of(operation).summary();
-    if (summary.count === 0 && this.#tally.firstError !== undefined) throw this.#tally.firstError;
+    const latencies = this.tally.of(operation);
+    if (latencies.count === 0 && this.tally.firstError !== undefined) throw this.tally.firstError;
     return {
-      ...summary,
-      perSecond: perSecondOf(summary.count, this.#durationsMs.get(operation) ?? 0),
+      ...latencies.summary(),
+      perSecond: perSecondOf(latencies.count, latencies.durationMs),
     };
   }
 }

@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { createInterface } from 'node:readline';
 import type { EchoClient } from '../../src/wire/server/echo.js';
 import { CommandFailure } from '../failure.js';
-import { Latencies } from './latencies.js';
+import { Benchmark } from './latencies.js';
 import { runClosedLoop, type Extent } from './load.js';
 import { perSecondOf } from '../output/durations.js';
 
@@ -11,17 +11,16 @@ import { perSecondOf } from '../output/durations.js';
  * Measures how many unary calls per second a bare grpc-js echo server answers, in its own process.
  * No gRPC service on this machine with one call per request can be faster.
  */
-export class EchoRun {
-  #latencies = new Latencies();
-  #durationMs = 0;
-
+export class EchoRun extends Benchmark<'echo'> {
   private constructor(
     private readonly server: ChildProcess,
     private readonly exited: Promise<unknown>,
     private readonly client: EchoClient,
     private readonly bytes: Buffer,
     private readonly inFlight: number,
-  ) {}
+  ) {
+    super();
+  }
 
   static async start(bytes: number, inFlight: number): Promise<EchoRun> {
     const server = spawn(process.execPath, [process.argv[1] as string, 'echo-server'], {
@@ -38,25 +37,17 @@ export class EchoRun {
     return new EchoRun(server, exited, openEchoClient(endpoint), value, inFlight);
   }
 
-  /** Calls the server without measuring, so that caches and compiled code are ready. */
-  async warmUp(durationMs: number): Promise<void> {
-    await this.measure({ operations: Number.POSITIVE_INFINITY, durationMs });
-    this.#latencies = new Latencies();
-    this.#durationMs = 0;
-  }
-
-  /** Calls the server for `extent`, and adds to the result. */
   async measure(extent: Extent): Promise<void> {
     const run = async (beganMs: number) => {
       await this.client.echo(this.bytes);
-      this.#latencies.record(performance.now() - beganMs);
+      this.tally.of('echo').record(performance.now() - beganMs);
     };
-    this.#durationMs += await runClosedLoop(run, this.inFlight, extent);
+    this.tally.durationMs += await runClosedLoop(run, this.inFlight, extent);
   }
 
   result() {
-    const latency = this.#latencies.summary();
-    return { perSecond: perSecondOf(latency.count, this.#durationMs), latency };
+    const latency = this.tally.of('echo').summary();
+    return { perSecond: perSecondOf(latency.count, this.tally.durationMs), latency };
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -1,10 +1,13 @@
 import { createHistogram } from 'node:perf_hooks';
 import { KvError } from '../../src/core/errors.js';
+import type { Extent } from './load.js';
 
 const LONGEST_US = 600_000_000;
 
 /** Latencies of one kind of operation, with three significant digits. */
 export class Latencies {
+  /** For how long the operations were run. */
+  durationMs = 0;
   readonly #histogram = createHistogram({ lowest: 1, highest: LONGEST_US, figures: 3 });
 
   record(latencyMs: number): void {
@@ -37,10 +40,14 @@ export class Latencies {
 export type LatencySummary = ReturnType<Latencies['summary']>;
 
 /** What has been measured of some kinds of operation. */
-export class Tally<Kind extends string> {
+class Tally<Kind extends string> {
   /** How many operations failed, by error code. */
   readonly errors: Record<string, number> = {};
   firstError: unknown;
+  /** Reads that found no record, or compare-and-sets that found another version. */
+  misses = 0;
+  /** For how long a mix of the kinds was run. */
+  durationMs = 0;
   readonly #latencies = new Map<Kind, Latencies>();
 
   of(kind: Kind): Latencies {
@@ -59,5 +66,18 @@ export class Tally<Kind extends string> {
       const code = error instanceof KvError ? error.code : 'INTERNAL';
       this.errors[code] = (this.errors[code] ?? 0) + 1;
     }
+  }
+}
+
+export abstract class Benchmark<Kind extends string> {
+  protected tally = new Tally<Kind>();
+
+  /** Runs the operations for `extent`, and adds to the result. */
+  abstract measure(extent: Extent): Promise<void>;
+
+  /** Runs them without measuring, so that caches and compiled code are ready. */
+  async warmUp(durationMs: number): Promise<void> {
+    await this.measure({ operations: Infinity, durationMs });
+    this.tally = new Tally();
   }
 }

@@ -1,4 +1,4 @@
-/** Runs one operation, whose latency counts from `beganMs`. It must not reject. */
+/** Runs one operation, whose latency counts from `beganMs`. In an open loop it must not reject. */
 export type Run = (beganMs: number) => Promise<void>;
 
 /** When to stop: at the first of both limits. */

@@ -6,13 +6,15 @@ const MOST_KEPT = 1_000_000;
 
 /** Keys and values of a benchmark. Values are random bytes, so that they do not compress. */
 export class BenchRecords {
-  readonly #prefix: string;
   readonly #keys: Uint8Array[] = [];
   readonly #values: readonly Uint8Array[];
   #puts = 0;
 
-  constructor(prefix: string, valueBytes: number, dice: Dice) {
-    this.#prefix = prefix;
+  constructor(
+    private readonly prefix: string,
+    valueBytes: number,
+    dice: Dice,
+  ) {
     this.#values = Array.from({ length: VALUES }, () =>
       Uint8Array.from({ length: valueBytes }, () => dice.below(256)),
     );
@@ -24,7 +26,7 @@ export class BenchRecords {
   }
 
   #made(number: number): Uint8Array {
-    return Buffer.from(`${this.#prefix}user${scatter32(number).toString(16).padStart(8, '0')}`);
+    return Buffer.from(`${this.prefix}user${scatter32(number).toString(16).padStart(8, '0')}`);
   }
 
   nextValue(): Uint8Array {

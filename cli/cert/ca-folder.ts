@@ -252,32 +252,24 @@ export class CaFolder {
     // Quorate checks only the URI. Clients in other languages check the host.
     const hosts = role === NODE_ROLE ? [...new Set([name, host ?? name, 'localhost'])] : [];
     const validity = fromNow(lifeMs);
-    const own = await issue(signer, {
-      name,
-      uris: [`quorate://${cluster}/${role}/${name}`],
-      hosts,
-      ...validity,
-    });
+    const uris = [`quorate://${cluster}/${role}/${name}`];
+    const own = await issue(signer, { name, uris, hosts, ...validity });
     // The signer comes last, so that a file that is cut off anywhere is no valid identity.
     const trusted = [...authorities.filter((each) => each !== signer), signer].map(
       ({ certificate }) => certificate,
     );
-    const file = this.#fileOf(name);
-    await this.#replace(file, `${memberLines(this.state)}${pemOf(own, trusted)}`);
-    return { file, name, role, endsAtMs: validity.notAfterMs, host };
+    await this.#replace(name, `${memberLines(this.state)}${pemOf(own, trusted)}`);
+    return { file: this.#fileOf(name), name, role, endsAtMs: validity.notAfterMs, host };
   }
 
   #save(): Promise<void> {
     const { cluster, authorities, runs } = this.state;
     const head = `cluster: ${cluster}\n${memberLines(this.state)}new-ca runs: ${runs}\n`;
-    return this.#replace(
-      this.#fileOf('ca'),
-      head + authorities.map((each) => pemOf(each)).join(''),
-    );
+    return this.#replace('ca', head + authorities.map((each) => pemOf(each)).join(''));
   }
 
-  async #replace(path: string, text: string): Promise<void> {
-    await OutputFile.replace(path, text);
+  async #replace(name: string, text: string): Promise<void> {
+    await OutputFile.replace(this.#fileOf(name), text);
     await syncFolder(this.folder);
   }
 
@@ -296,7 +288,7 @@ export function pemOf(
 }
 
 function parseState(text: string): CaState {
-  const { keys, certificates, members, founders } = parsePem(text);
+  const { keys, certificates, members: list, founders } = parsePem(text);
   const authorities = keys.flatMap((key) => {
     const certificate = certificates.find((each) => each.ca && each.checkPrivateKey(key));
     return certificate === undefined ? [] : { key, certificate };
@@ -306,13 +298,8 @@ function parseState(text: string): CaState {
     throw new Error('it is not the complete file of a CA');
   }
   const cluster = parseSetting('cluster', /cluster: (\S+)/.exec(text)?.[1] ?? '', 'cluster');
-  return {
-    cluster,
-    members: parseSetting('members', members, 'members'),
-    founders,
-    authorities,
-    runs,
-  };
+  const members = parseSetting('members', list, 'members');
+  return { cluster, members, founders, authorities, runs };
 }
 
 function listOf(members: readonly Member[]): string {

@@ -2,7 +2,7 @@ import { Option } from 'commander';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { NODE_ROLE, toSecond } from '../../src/wire/tls/certificate.js';
 import { usageError } from '../failure.js';
-import { note, printFields, printRows, type OutputFormat } from '../output/output.js';
+import { note, printFields, printRows } from '../output/output.js';
 import { parseSetting } from '../../src/node/settings.js';
 import { durationBetween, outputOf, settingsOf } from '../settings.js';
 import type { Issued, Renewal } from './ca-folder.js';
@@ -12,6 +12,8 @@ import { KvCommand } from '../kv-command.js';
 
 /** Loaded late: no other command, and no node, needs the library that issues certificates. */
 const loadCaFolder = async () => (await import('./ca-folder.js')).CaFolder;
+
+const FOLDER_OPTION = ['--in <folder>', 'the folder that `kvctl cert init` has made'] as const;
 
 const AGAIN =
   'Copy all files to their machines, wait 5 s, see that `kvctl cert check` passes, and then run this command again.';
@@ -62,7 +64,7 @@ function initCommand(): KvCommand {
       const members = parseSetting('members', options.members, '--members');
       const CaFolder = await loadCaFolder();
       const issued = await CaFolder.init(options.in ?? cluster, cluster, members, options.validFor);
-      await printIssued(outputOf(command), issued);
+      await printIssued(command, issued);
     });
 }
 
@@ -70,21 +72,18 @@ function addCommand(): KvCommand {
   return new KvCommand('add', 'make an identity for a program, a person or a new node')
     .argument('<name>', 'who it is; appears in the audit log, and can be revoked')
     .requiredOption('--role <role>', 'reader, writer, admin, node, or a role of `kvctl role`')
-    .addOption(folderOption())
+    .requiredOption(...FOLDER_OPTION)
     .option('--address <address>', 'for a new node: HOST:PORT/ZONE (/ZONE is optional)')
     .addOption(validForOption('398d'))
     .action(async (given: string, options: AddOptions, command: KvCommand) => {
       // Names and roles follow the rule for node ids.
       const name = parseSetting('node', given, 'name');
       const role = parseSetting('node', options.role, '--role');
+      const { address, validFor } = options;
       const [member] =
-        options.address === undefined
-          ? []
-          : parseSetting('members', [`${name}=${options.address}`], '--address');
+        address === undefined ? [] : parseSetting('members', [`${name}=${address}`], '--address');
       const folder = (await loadCaFolder()).open(options.in);
-      await printIssued(outputOf(command), [
-        await folder.add(name, role, options.validFor, member),
-      ]);
+      await printIssued(command, [await folder.add(name, role, validFor, member)]);
     });
 }
 
@@ -94,7 +93,7 @@ function renewCommand(): KvCommand {
     'give identities a new key and certificate; nothing needs a restart',
   )
     .argument('[names...]', 'whose files (default: those in the last third of their life)')
-    .addOption(folderOption())
+    .requiredOption(...FOLDER_OPTION)
     .option('--all', 'all identities in the folder')
     .option('--new-ca', 'replace the CA: run this three times, and copy all files after each run')
     .addOption(
@@ -133,13 +132,13 @@ function renewCommand(): KvCommand {
       };
       if (options.newCa) {
         const { run, issued } = await folder.replaceCa(renewal);
-        await printIssued(outputOf(command), issued);
+        await printIssued(command, issued);
         note(AFTER_RUN[run - 1] as string);
         return;
       }
       const unnamed = options.all || members ? 'all' : 'due';
       const issued = await folder.renew(names.length > 0 ? names : unnamed, renewal);
-      await printIssued(outputOf(command), issued);
+      await printIssued(command, issued);
       if (members !== undefined && names.length > 0)
         note(
           `The other files have the old member list until: kvctl cert renew --all --in ${options.in}`,
@@ -157,10 +156,8 @@ function membersAfter(
 ): Member[] | undefined {
   const parse = (texts: string[], origin: string): Member[] =>
     parseSetting('members', texts, origin).map((member, at) => {
-      const before = texts[at]?.includes('/')
-        ? undefined
-        : members.find(({ id }) => id === member.id);
-      return { ...member, zone: before?.zone ?? member.zone };
+      if (texts[at]?.includes('/')) return member;
+      return { ...member, zone: members.find(({ id }) => id === member.id)?.zone ?? member.zone };
     });
   if (list !== undefined) return parse(list.split(','), '--members');
   if (address === undefined) return undefined;
@@ -171,27 +168,15 @@ function membersAfter(
   return members.map((member) => (member.id === moved?.id ? moved : member));
 }
 
-function folderOption(): Option {
-  return new Option(
-    '--in <folder>',
-    'the folder that `kvctl cert init` has made',
-  ).makeOptionMandatory();
-}
-
 function validForOption(byDefault: string): Option {
-  return new Option(
-    '--valid-for <duration>',
-    `life of a certificate, 10s to 3650d (default: ${byDefault})`,
-  ).argParser(
-    durationBetween(
-      10_000,
-      3_650 * 86_400_000,
-      'a duration of 10s to 3650d with its unit: 12h, 90d',
-    ),
-  );
+  const about = `life of a certificate, 10s to 3650d (default: ${byDefault})`;
+  const rule = 'a duration of 10s to 3650d with its unit: 12h, 90d';
+  const parse = durationBetween(10_000, 3_650 * 86_400_000, rule);
+  return new Option('--valid-for <duration>', about).argParser(parse);
 }
 
-function printIssued(format: OutputFormat, issued: readonly Issued[]): Promise<void> {
+function printIssued(command: KvCommand, issued: readonly Issued[]): Promise<void> {
+  const format = outputOf(command);
   const fields = issued.map((each) => [each.file, adviceOn(each)] as const);
   if (format === 'table') return printFields(format, fields, issued);
   return printRows(format, [{ title: 'FILE', cell: ({ file }) => file }], issued);

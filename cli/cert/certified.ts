@@ -2,6 +2,7 @@ import { dirname, join } from 'node:path';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { parseSetting } from '../../src/node/settings.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
+import { unlessFails } from '../system.js';
 
 /**
  * The address and zone for which a node was certified. Its own file knows best, if that lies beside
@@ -9,14 +10,11 @@ import { IdentitySource } from '../../src/wire/tls/identity-source.js';
  */
 export function certifiedMember(own: IdentitySource | undefined, id: string): Member | undefined {
   if (own === undefined) return undefined;
-  const find = (open: () => IdentitySource): Member | undefined => {
-    try {
+  const find = (open: () => IdentitySource): Member | undefined =>
+    unlessFails(() => {
       const { holder, members } = open().identity;
       if (holder.cluster !== own.identity.holder.cluster) return undefined;
       return parseSetting('members', members, 'members').find((member) => member.id === id);
-    } catch {
-      return undefined;
-    }
-  };
+    });
   return find(() => new IdentitySource(join(dirname(own.given), `${id}.pem`))) ?? find(() => own);
 }

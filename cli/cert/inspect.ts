@@ -1,7 +1,7 @@
 import type { X509Certificate } from 'node:crypto';
 import type { CertificateReport } from '../../src/wire/messages/reports.js';
 import { toSecond, validityOf } from '../../src/wire/tls/certificate.js';
-import { unreachableFailure } from '../commands/cluster.js';
+import { requireAllAnswered } from '../commands/cluster.js';
 import { CommandFailure, EXIT, usageError } from '../failure.js';
 import { reportNodes } from '../output/node-reports.js';
 import { note, printFields, printRows, type Column, type Field } from '../output/output.js';
@@ -75,10 +75,7 @@ export function checkCommand(): KvCommand {
         ...staleNotes(nodes),
         ...endingNotes(ending, nowMs),
       ];
-      const failure =
-        found.length > 0
-          ? new CommandFailure(EXIT.error, 'CERTIFICATES', found.join('; '))
-          : unreachableFailure(nodes);
-      if (failure !== undefined) throw failure;
+      if (found.length > 0) throw new CommandFailure(EXIT.error, 'CERTIFICATES', found.join('; '));
+      requireAllAnswered(nodes);
     });
 }

@@ -1,22 +1,17 @@
-import type { Kv } from '../../src/index.js';
+import type { BatchResult, Kv } from '../../src/index.js';
 import { parseOperation, problemLine, readOperations, resultLine } from '../import/batch-line.js';
 import { withKv } from '../connection.js';
 import { openInput } from '../input.js';
 import { note, writeData } from '../output/output.js';
 import type { InputRecord } from '../import/record-assembler.js';
-import { countArgument, encodingOption } from '../settings.js';
+import { encodingOption } from '../settings.js';
 import { EXIT } from '../failure.js';
 import { KvCommand } from '../kv-command.js';
 
 export function batchCommand(): KvCommand {
   return new KvCommand('batch', 'run many operations, one JSON object per line')
     .argument('[file]', 'file of operations (default, and -: standard input)')
-    .option(
-      '--at-once <n>',
-      'operations that run at the same time, 1 to 10000',
-      countArgument(1, 10_000),
-      1_000,
-    )
+    .count('--at-once <n>', 'operations that run at the same time, 1 to 10000', 1, 10_000, 1_000)
     .addOption(encodingOption())
     .details(
       `
@@ -35,12 +30,13 @@ Example:
     )
     .run(async (settings, file: string | undefined, options: BatchOptions) => {
       const input = openInput(file, 'name a file of operations, or pipe them in');
-      const counts: Counts = { lines: 0, failed: 0, unknown: 0 };
+      const answers = new Answers();
       await withKv(settings, async (kv) => {
         for await (const records of await readOperations(input, options.encoding))
-          await answer(kv, records, options.atOnce, counts);
+          for (let from = 0; from < records.length; from += options.atOnce)
+            await writeData(await answers.to(records.slice(from, from + options.atOnce), kv));
       });
-      const { lines, failed, unknown } = counts;
+      const { lines, failed, unknown } = answers;
       if (failed === 0) return;
       const doubt = unknown === 0 ? '' : `; ${unknown} of them may have taken effect`;
       note(`${failed} of ${lines} operations failed${doubt}`);
@@ -53,44 +49,29 @@ interface BatchOptions {
   readonly encoding?: string;
 }
 
-interface Counts {
-  lines: number;
-  failed: number;
+class Answers {
+  lines = 0;
+  failed = 0;
   /** Failed operations that may have taken effect. */
-  unknown: number;
-}
+  unknown = 0;
 
-/** Runs `lines`, `atOnce` at a time, and prints one answer per line, in order. */
-async function answer(
-  kv: Kv<Uint8Array>,
-  lines: readonly InputRecord[],
-  atOnce: number,
-  counts: Counts,
-): Promise<void> {
-  counts.lines += lines.length;
-  for (let from = 0; from < lines.length; from += atOnce) {
-    const part = lines.slice(from, from + atOnce).map((record) => {
-      const parsed = 'problem' in record ? record : parseOperation(record.value);
-      return { line: record.line, parsed };
-    });
-    const operations = part.flatMap(({ parsed }) => ('problem' in parsed ? [] : [parsed]));
+  /** Runs the records at the same time, and returns one line for each, in order. */
+  async to(records: readonly InputRecord[], kv: Kv<Uint8Array>): Promise<string> {
+    this.lines += records.length;
+    const parsed = records.map((one) => ('problem' in one ? one : parseOperation(one.value)));
+    const operations = parsed.flatMap((one) => ('problem' in one ? [] : [one]));
     const results = operations.length === 0 ? [] : await kv.batch(operations);
     let next = 0;
-    let answers = '';
-    for (const { line, parsed } of part) {
-      if ('problem' in parsed) {
-        counts.failed++;
-        answers += problemLine(line, parsed.problem);
-        continue;
+    const lines = parsed.map((operation, at) => {
+      if ('problem' in operation) {
+        this.failed++;
+        return problemLine((records[at] as InputRecord).line, operation.problem);
       }
-      const result = results[next++];
-      if (result === undefined) continue;
-      if (!result.ok) {
-        counts.failed++;
-        if (result.error.outcome === 'unknown') counts.unknown++;
-      }
-      answers += resultLine(parsed, result);
-    }
-    await writeData(answers);
+      const result = results[next++] as BatchResult<Uint8Array>;
+      if (!result.ok) this.failed++;
+      if (!result.ok && result.error.outcome === 'unknown') this.unknown++;
+      return resultLine(operation, result);
+    });
+    return lines.join('');
   }
 }

@@ -3,7 +3,7 @@ import { DEFAULT_CONSISTENCY } from '../../src/core/quorums/consistency.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import type { BenchRun, BenchOptions } from '../bench/bench-run.js';
 import { DISTRIBUTIONS, type Distribution } from '../bench/key-chooser.js';
-import type { LatencySummary } from '../bench/latencies.js';
+import type { Benchmark, LatencySummary } from '../bench/latencies.js';
 import { oneRoundOf, ROUNDS, type Extent } from '../bench/load.js';
 import { WORKLOADS, type Workload, type WorkloadName } from '../bench/workloads.js';
 import { printable } from '../output/byte-text.js';
@@ -12,7 +12,7 @@ import { formatCount, formatDuration, formatItems } from '../output/durations.js
 import { usageError } from '../failure.js';
 import { figure, note, printView, renderTable, type Column } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
-import { countArgument, durationArgument, type Settings } from '../settings.js';
+import { durationOption, type Settings } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
 
 interface BenchFlags extends BenchOptions {
@@ -31,28 +31,16 @@ const DEFAULT_SECONDS = 10;
 export function benchCommand(): KvCommand {
   return new KvCommand('bench', 'measure throughput and latency with the workloads of YCSB')
     .choice('--workload <name>', 'see below', [...Object.keys(WORKLOADS), 'cas'], 'A')
-    .addOption(count('--records <n>', 'records to work on', 1, 10_000_000).default(10_000))
-    .addOption(count('--operations <n>', 'stop after so many operations', 1, 1e12))
-    .addOption(
-      count('--seconds <n>', `stop after so many seconds (default: ${DEFAULT_SECONDS})`, 1, 86_400),
-    )
-    .addOption(
-      new Option('--warmup <duration>', 'run so long before measuring')
-        .default(1_000, '1s')
-        .argParser(durationArgument),
-    )
-    .addOption(
-      count('--in-flight <n>', 'operations under way at the same time', 1, 100_000).default(256),
-    )
-    .addOption(count('--rate <n>', 'open loop: operations started each second', 1, 1_000_000))
-    .addOption(
-      count('--value-bytes <n>', 'size of each value', 0, DEFAULT_LIMITS.maxValueBytes).default(
-        256,
-      ),
-    )
+    .count('--records <n>', 'records to work on', 1, 10_000_000, 10_000)
+    .count('--operations <n>', 'stop after so many operations', 1, 1e12)
+    .count('--seconds <n>', `stop after so many seconds (default: ${DEFAULT_SECONDS})`, 1, 86_400)
+    .addOption(durationOption('--warmup', 'run so long before measuring', '1s'))
+    .count('--in-flight <n>', 'operations under way at the same time', 1, 100_000, 256)
+    .count('--rate <n>', 'open loop: operations started each second', 1, 1_000_000)
+    .count('--value-bytes <n>', 'size of each value', 0, DEFAULT_LIMITS.maxValueBytes, 256)
     .choice('--distribution <name>', 'which records get most requests', DISTRIBUTIONS)
     .option('--prefix <prefix>', 'prefix of the keys it writes', 'bench/')
-    .addOption(count('--seed <n>', 'seed of the random choices', 0, 0xffff_ffff).default(1))
+    .count('--seed <n>', 'seed of the random choices', 0, 0xffff_ffff, 1)
     .option('--no-load', 'use the records of an earlier run')
     .option('--echo', 'also measure a bare gRPC echo server, and compare')
     .addOption(
@@ -104,10 +92,6 @@ Examples:
       if (flags.workload === 'cas') return measureCas(flags, settings);
       return measureWorkload(WORKLOADS[flags.workload], flags, settings);
     });
-}
-
-function count(flags: string, about: string, min: number, max: number): Option {
-  return new Option(flags, about).argParser(countArgument(min, max));
 }
 
 /** Ends at the first of --operations and --seconds, and after ten seconds if neither is given. */
@@ -171,12 +155,20 @@ async function measureBesideEcho(run: BenchRun, flags: BenchFlags) {
   const { EchoRun } = await import('../bench/echo-run.js');
   await using echo = await EchoRun.start(flags.valueBytes, flags.inFlight);
   note(`warming up for ${formatDuration(flags.warmup)}, the cluster and a bare gRPC echo server`);
-  for (const each of [run, echo]) await each.warmUp(flags.warmup);
-  for (let round = 1; round <= ROUNDS; round++) {
-    note(`measuring both, round ${round} of ${ROUNDS}`);
-    for (const each of [run, echo]) await each.measure(oneRoundOf(extentOf(flags)));
-  }
+  await measureInRounds([run, echo], 'measuring both', flags);
   return echo.result();
+}
+
+async function measureInRounds(
+  runs: readonly Benchmark<string>[],
+  what: string,
+  flags: BenchFlags,
+) {
+  for (const run of runs) await run.warmUp(flags.warmup);
+  for (let round = 1; round <= ROUNDS; round++) {
+    note(`${what}, round ${round} of ${ROUNDS}`);
+    for (const run of runs) await run.measure(oneRoundOf(extentOf(flags)));
+  }
 }
 
 async function measureCas(flags: BenchFlags, settings: Settings): Promise<void> {
@@ -195,11 +187,7 @@ async function measureCas(flags: BenchFlags, settings: Settings): Promise<void> 
     const run = new CasRun(kv.withCodec(sharedBytesCodec), flags);
     await load(run, records);
     note(`warming up for ${formatDuration(flags.warmup)} each`);
-    await run.warmUp(flags.warmup);
-    for (let round = 1; round <= ROUNDS; round++) {
-      note(`measuring, round ${round} of ${ROUNDS}`);
-      await run.measure(oneRoundOf(extentOf(flags)));
-    }
+    await measureInRounds([run], 'measuring', flags);
     return run.result();
   });
   const table = latencyTable(result.measures, [

@@ -1,15 +1,10 @@
 import { printCas, requireLinearizable } from '../output/cas-view.js';
 import { withKv } from '../connection.js';
 import { usageError } from '../failure.js';
-import { keyArgument, keyHexOption, ttlArgument } from '../settings.js';
+import { keyArgument, keyHexOption, ttlArgument, type KeyFlags } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
 
-interface Options {
-  readonly keyHex?: true;
-  readonly delete?: true;
-  readonly ttl?: number;
-  readonly receipt?: true;
-}
+type Flags = KeyFlags & { readonly delete?: true };
 
 export function casCommand(): KvCommand {
   return new KvCommand('cas', 'replace a value if it is still the expected one (compare-and-set)')
@@ -31,24 +26,15 @@ Examples:
   kvctl cas stock/7 3 2
   kvctl cas owner ada --delete`,
     )
-    .run(
-      async (
-        settings,
-        keyText: string,
-        expected: string,
-        nextText: string | undefined,
-        options: Options,
-      ) => {
-        requireLinearizable(settings);
-        if ((nextText === undefined) !== (options.delete === true)) {
-          throw usageError('give either NEXT or --delete');
-        }
-        const key = keyArgument(keyText, options.keyHex);
-        const next = nextText === undefined ? undefined : Buffer.from(nextText);
-        const expect = { value: Buffer.from(expected) };
-        const how = { expect, receipt: options.receipt, ttlMs: options.ttl };
-        const result = await withKv(settings, (kv) => kv.cas(key, how, next));
-        await printCas(settings.output, key, result);
-      },
-    );
+    .run(async (settings, name: string, old: string, text: string | undefined, flags: Flags) => {
+      requireLinearizable(settings);
+      if ((text === undefined) !== (flags.delete === true)) {
+        throw usageError('give either NEXT or --delete');
+      }
+      const key = keyArgument(name, flags.keyHex);
+      const next = text === undefined ? undefined : Buffer.from(text);
+      const how = { expect: { value: Buffer.from(old) }, receipt: flags.receipt, ttlMs: flags.ttl };
+      const result = await withKv(settings, (kv) => kv.cas(key, how, next));
+      await printCas(settings.output, key, result);
+    });
 }

@@ -3,7 +3,7 @@ import { formatMs } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
 import { reported, reportNodes, type NodeReport } from '../output/node-reports.js';
 import { note, printRows, type Column } from '../output/output.js';
-import { unreachableFailure } from './cluster.js';
+import { requireAllAnswered } from './cluster.js';
 import { KvCommand } from '../kv-command.js';
 
 const COLUMNS: readonly Column<NodeReport>[] = [
@@ -32,8 +32,7 @@ REFUSALS   requests refused with CLOCK_DRIFT since the node started`,
         if (report?.state === 'quarantined') note(`${id} is quarantined: ${report.reason}`);
       }
       note(`The cluster tolerates a clock drift of ${cluster.maxDriftMs} ms.`);
-      const failure = unreachableFailure(nodes);
-      if (failure !== undefined) throw failure;
+      requireAllAnswered(nodes);
     });
 }
 

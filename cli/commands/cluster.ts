@@ -13,6 +13,7 @@ import { warnOfFewReplicas } from '../../src/node/settings.js';
 import { unavailable, type CommandFailure } from '../failure.js';
 import {
   adviceOnSilent,
+  connectedText,
   describeCluster,
   reported,
   reportNodes,
@@ -37,6 +38,7 @@ import { majority } from '../../src/core/quorums/consistency.js';
 import { changeCommands, seedsWarning } from '../members/change-commands.js';
 import { reachesMajority } from '../observe/peers.js';
 import { KvCommand } from '../kv-command.js';
+import { idsOf } from '../../src/core/members/member-list.js';
 
 export function clusterCommand(): KvCommand {
   const command = new KvCommand(
@@ -134,7 +136,8 @@ The last lines name the features that all nodes know, and what an upgrade waits 
       for (const line of identityNotes(nodes, Date.now())) note(line);
       const fewReplicas = warnOfFewReplicas(cluster.members.length, cluster.replicationFactor);
       if (fewReplicas !== undefined) note(fewReplicas);
-      const failure = unreachableFailure(nodes) ?? notServingFailure(nodes) ?? splitFailure(nodes);
+      requireAllAnswered(nodes);
+      const failure = notServingFailure(nodes) ?? splitFailure(nodes);
       if (failure !== undefined) throw failure;
     });
 }
@@ -147,11 +150,10 @@ function storeNotes({ id, report }: NodeReport): string[] {
   );
 }
 
-/** Undefined when every node answered. */
-export function unreachableFailure(nodes: readonly NodeReport[]): CommandFailure | undefined {
-  const missing = nodes.filter(({ report }) => report === undefined).map(({ id }) => id);
-  if (missing.length === 0) return undefined;
-  return unavailable(
+export function requireAllAnswered(nodes: readonly NodeReport[]): void {
+  const missing = idsOf(nodes.filter(({ report }) => report === undefined));
+  if (missing.length === 0) return;
+  throw unavailable(
     `${missing.length} of ${nodes.length} nodes did not answer: ${missing.join(', ')}`,
     adviceOnSilent(
       nodes,
@@ -242,8 +244,4 @@ export function sharesOf({ members, preference }: Placement) {
 function stateOf({ report }: NodeReport): string {
   if (report === undefined) return 'unreachable';
   return report.faults.length > 0 ? `${report.state}, faults` : report.state;
-}
-
-function connectedText(peers: NodeStatusReport['peers']): string {
-  return `${peers.filter(({ state }) => state === 'connected').length}/${peers.length}`;
 }

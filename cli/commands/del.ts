@@ -6,18 +6,12 @@ import { usageError } from '../failure.js';
 import { formatCount, formatItems } from '../output/durations.js';
 import { printFields } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
-import { keyArgument, keyHexOption, type Settings } from '../settings.js';
+import { keyArgument, keyHexOption, type KeyFlags, type Settings } from '../settings.js';
 import { failIfShadowed, printWritten, writtenView } from '../output/written-view.js';
 import { KvCommand } from '../kv-command.js';
 
 /** How many keys --prefix deletes in one batch. */
 const PAGE_KEYS = 1_000;
-
-interface DelOptions {
-  readonly prefix?: string;
-  readonly keyHex?: true;
-  readonly receipt?: true;
-}
 
 export function delCommand(): KvCommand {
   return new KvCommand('del', 'delete keys')
@@ -39,7 +33,7 @@ Examples:
   kvctl del user/42 user/43 --consistency ALL
   kvctl del --prefix user/`,
     )
-    .run(async (settings, keyTexts: string[], options: DelOptions) => {
+    .run(async (settings, keyTexts: string[], options: KeyFlags & { prefix?: string }) => {
       const { keyHex: isHex, receipt } = options;
       if (options.prefix !== undefined) {
         if (options.prefix === '')

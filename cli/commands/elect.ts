@@ -3,11 +3,12 @@ import type { Kv, Leader } from '../../src/index.js';
 import { withKv } from '../connection.js';
 import { CommandFailure, EXIT, usageError } from '../failure.js';
 import { printFields, type OutputFormat } from '../output/output.js';
-import { givenUp, heldOf, onceHeld, runWhile, type Held } from '../process/run-while.js';
-import { whyWaiting } from '../output/lease-view.js';
+import { givenUp, onceHeld, runWhile, type Held } from '../process/run-while.js';
 import { leaseAsOption, thisProcess, withLeaseOptions, type LeaseFlags } from '../settings.js';
 import { interruption } from '../process/interruption.js';
 import { KvCommand } from '../kv-command.js';
+
+type ElectFlags = LeaseFlags & { readonly observe?: true };
 
 export function electCommand(): KvCommand {
   const command = new KvCommand('elect', 'run for leader, or watch who leads')
@@ -32,34 +33,28 @@ Examples:
   kvctl elect scheduler --as "$(hostname)" ./scheduler
   kvctl elect scheduler --observe -o jsonl`,
     )
-    .run(
-      async (settings, name: string, words: string[], options: LeaseFlags & { observe?: true }) => {
-        const format = settings.output ?? 'table';
-        if (options.observe === true) {
-          if (words.length > 0) throw usageError('--observe: does not go with a command');
-          await withKv(settings, (kv) => observe(kv, name, format));
-          return;
-        }
-        process.exitCode = await withKv(settings, async (kv) => {
-          const { as: value = thisProcess(), ttl: ttlMs, wait: waitMs } = options;
-          const what = `leadership of ${name}`;
-          return onceHeld(
-            async (signal) => {
-              const term = await kv.election(name, { ttlMs }).campaign(value, { signal, waitMs });
-              return heldOf(what, term, () => term.resign());
-            },
-            () => whyWaiting(kv, `election/${name}`, what),
-            async (held, stopped) => {
-              const { token } = held;
-              const environment = { QUORATE_ELECTION: name, QUORATE_TOKEN: token };
-              if (words.length > 0) return runWhile(held, words, environment, options.grace);
-              await printLeader(format, { value, token });
-              return lead(held, stopped);
-            },
-          );
-        });
-      },
-    );
+    .run(async (settings, name: string, words: string[], options: ElectFlags) => {
+      const format = settings.output ?? 'table';
+      if (options.observe === true) {
+        if (words.length > 0) throw usageError('--observe: does not go with a command');
+        return withKv(settings, (kv) => observe(kv, name, format));
+      }
+      process.exitCode = await withKv(settings, async (kv) => {
+        const { as: value = thisProcess(), ttl: ttlMs, wait: waitMs } = options;
+        return onceHeld(
+          kv,
+          { what: `leadership of ${name}`, key: `election/${name}` },
+          (signal) => kv.election(name, { ttlMs }).campaign(value, { signal, waitMs }),
+          async (held, stopped) => {
+            const { token } = held;
+            const environment = { QUORATE_ELECTION: name, QUORATE_TOKEN: token };
+            if (words.length > 0) return runWhile(held, words, environment, options.grace);
+            await printLeader(format, { value, token });
+            return lead(held, stopped);
+          },
+        );
+      });
+    });
 }
 
 /** Holds the leadership until it is lost, or `stopped` fires. */

@@ -66,7 +66,7 @@ Example:
 /** What a replica knows about the key besides its copy. */
 interface Aside {
   readonly node: string;
-  readonly local: LocalKeyReport | undefined;
+  readonly local?: LocalKeyReport;
   /** Why the replica did not answer. */
   readonly reason?: string;
 }
@@ -78,8 +78,7 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
     settings,
     async (node) => {
       endMs = Math.min(endMs, performance.now() + settings.timeoutMs);
-      const asked = [node.explain(key, settings.timeoutMs / 2), node.describe()] as const;
-      return Promise.all(asked);
+      return Promise.all([node.explain(key, settings.timeoutMs / 2), node.describe()]);
     },
     ([answer]) => silentReplicas(answer),
   );
@@ -91,11 +90,10 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
     cluster,
     ids.filter((id) => cluster.members.some((member) => member.id === id)),
     async ({ id: node, reason }, client): Promise<Aside> => {
-      if (reason !== undefined) return { node, local: undefined, reason };
+      if (reason !== undefined) return { node, reason };
       const local = await client.explainLocal(key).catch(asKvError);
-      return local instanceof KvError
-        ? { node, local: undefined, reason: local.message }
-        : { node, local };
+      if (local instanceof KvError) return { node, reason: local.message };
+      return { node, local };
     },
   );
   return { report, cluster, asides };
@@ -134,10 +132,8 @@ function asideView({ node, local, reason }: Aside) {
 
 /** Undefined when all replicas answered and hold the same. */
 export function verdictOnCopies(report: ExplainReport): CommandFailure | undefined {
-  const answered = report.replicas.filter(
-    ({ result }) => result === 'found' || result === 'absent',
-  );
-  const copies = new Set(answered.map((replica) => copyOf(replica)));
+  const answered = report.replicas.filter(isKnown);
+  const copies = new Set(answered.map(copyOf));
   if (copies.size > 1) {
     return differs(
       `${copies.size} different copies on ${answered.length} replicas`,
@@ -152,9 +148,13 @@ export function verdictOnCopies(report: ExplainReport): CommandFailure | undefin
   );
 }
 
-/** How many replicas did not say what they store. */
+/** Whether the replica has said what it stores. */
+export function isKnown({ result }: ExplainedReplica): boolean {
+  return result === 'found' || result === 'absent';
+}
+
 function silentReplicas({ replicas }: ExplainReport): number {
-  return replicas.filter(({ result }) => result !== 'found' && result !== 'absent').length;
+  return replicas.filter((replica) => !isKnown(replica)).length;
 }
 
 /** Identifies a copy: the texts of two replicas are equal exactly if their copies are. */
@@ -173,7 +173,7 @@ function columns(winners: readonly string[]): readonly Column<ExplainedReplica>[
     { title: 'VERSION', cell: ({ version }) => (version ? formatVersion(version) : '-') },
     { title: 'WRITTEN AT', cell: ({ version }) => (version ? writtenAt(version) : '-') },
     { title: 'DIGEST', cell: ({ digest }) => digest || '-' },
-    { title: 'VALUE', align: 'right', cell: (replica) => sizeOf(replica) },
+    figure('VALUE', sizeOf),
     figure('RECORD', ({ result, recordBytes }) => (result === 'found' ? `${recordBytes} B` : '-')),
   ];
 }

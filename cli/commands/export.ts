@@ -6,7 +6,7 @@ import { usageError } from '../failure.js';
 import { note, writeData } from '../output/output.js';
 import { OutputFile } from '../output/output-file.js';
 import { startProgress } from '../output/progress.js';
-import { RECORD_FORMATS, type RecordFormat } from '../import/record-reader.js';
+import { extensionOf, RECORD_FORMATS, type RecordFormat } from '../import/record-reader.js';
 import { keyArgument, keyHexOption } from '../settings.js';
 import { interrupted, interruption } from '../process/interruption.js';
 import { KvCommand } from '../kv-command.js';
@@ -54,7 +54,8 @@ Examples:
       if (options.columns !== undefined && options.values !== true) {
         throw usageError('--columns goes with --values');
       }
-      const format = options.format ?? formatOf(file);
+      const format =
+        options.format ?? RECORD_FORMATS.find((each) => each === extensionOf(file)) ?? 'jsonl';
       if (format !== 'csv' && (options.bom === true || options.separator !== undefined)) {
         throw usageError(
           '--bom and --separator go with CSV: name the file .csv, or add --format csv',
@@ -109,9 +110,4 @@ async function writeAll(
   }
   await write(piece + writer.end());
   return keys;
-}
-
-function formatOf(file: string | undefined): RecordFormat {
-  const extension = /\.([a-z]+)$/i.exec(file ?? '')?.[1]?.toLowerCase();
-  return RECORD_FORMATS.find((format) => format === extension) ?? 'jsonl';
 }

@@ -3,6 +3,7 @@ import { reportNodes, withNode, type NodeReport } from '../output/node-reports.j
 import { listArgument } from '../settings.js';
 import { printView } from '../output/output.js';
 import { KvCommand } from '../kv-command.js';
+import { asKvError } from '../failure.js';
 
 export function finalizeCommand(): KvCommand {
   return new KvCommand(
@@ -21,10 +22,9 @@ safe to run it again. A new cluster finalizes by itself.`,
     )
     .run(async (settings, { dead = [] }: { readonly dead?: string[] }) => {
       const { nodes } = await reportNodes(settings);
-      const finalized = await withNode(newestOf(nodes), settings, (node) =>
-        node.finalize(dead),
-      ).catch((error: unknown) => {
-        throw error instanceof KvError ? withAdvice(error) : error;
+      const finalizing = withNode(newestOf(nodes), settings, (node) => node.finalize(dead));
+      const finalized = await finalizing.catch((error: unknown) => {
+        throw withAdvice(asKvError(error));
       });
       const sentence =
         finalized.length === 0

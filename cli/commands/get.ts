@@ -4,14 +4,8 @@ import { withKv } from '../connection.js';
 import { entryView, writtenAt } from '../output/entry-view.js';
 import { CommandFailure, EXIT, receiptView, replicaLine } from '../failure.js';
 import { note, printFields, printView, writeData } from '../output/output.js';
-import { keyArgument, keyHexOption } from '../settings.js';
+import { keyArgument, keyHexOption, type KeyFlags } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
-
-interface GetOptions {
-  readonly keyHex?: true;
-  readonly withVersion?: true;
-  readonly receipt?: true;
-}
 
 export function getCommand(): KvCommand {
   return new KvCommand('get', 'print the value of a key')
@@ -30,7 +24,7 @@ Examples:
   kvctl get photo > photo.jpg
   kvctl get user/42 --consistency ALL -o json`,
     )
-    .run(async (settings, keyText: string, options: GetOptions) => {
+    .run(async (settings, keyText: string, options: KeyFlags & { withVersion?: true }) => {
       const key = keyArgument(keyText, options.keyHex);
       const entry = await withKv(settings, (kv) => kv.getEntry(key, { receipt: options.receipt }));
       const format = settings.output ?? 'raw';

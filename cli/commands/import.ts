@@ -1,4 +1,4 @@
-import { InvalidArgumentError, Option } from 'commander';
+import { InvalidArgumentError } from 'commander';
 import { BrokenInput } from '../import/broken-input.js';
 import { printable } from '../output/byte-text.js';
 import { withKv } from '../connection.js';
@@ -13,7 +13,7 @@ import { parseKeyTemplate } from '../import/key-template.js';
 import { note, printFields, type Format } from '../output/output.js';
 import { RECORD_FORMATS, type RecordFormat } from '../import/record-reader.js';
 import { identityOf } from '../import/resume-point.js';
-import { countArgument, durationArgument, encodingOption, ttlArgument } from '../settings.js';
+import { durationOption, encodingOption, ttlArgument } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
 
 interface ImportOptions {
@@ -30,6 +30,8 @@ interface ImportOptions {
   readonly resumeFile?: string;
   readonly restart?: true;
 }
+
+const warn = (line: string) => note(`warning: ${line}`);
 
 export function importCommand(): KvCommand {
   return new KvCommand('import', 'store the records of a file: JSON lines, a JSON array or CSV')
@@ -48,16 +50,9 @@ export function importCommand(): KvCommand {
       'read output of "etcdctl get -w json" or "consul kv export"; etcd-keys: keys only',
       FOREIGN_STORES,
     )
-    .option(
-      '--concurrency <n>',
-      'puts under way at the same time, 1 to 4096',
-      countArgument(1, 4_096),
-      2_048,
-    )
+    .count('--concurrency <n>', 'puts under way at the same time, 1 to 4096', 1, 4_096, 2_048)
     .addOption(
-      new Option('--give-up <duration>', 'stop if a record could not be stored for this long')
-        .default(60_000, '60s')
-        .argParser(durationArgument),
+      durationOption('--give-up', 'stop if a record could not be stored for this long', '60s'),
     )
     .option(
       '--ttl <duration>',
@@ -99,56 +94,51 @@ Examples:
         throw usageError('--key does not go with --from, which keeps the keys as they are');
       }
       const plan = {
-        key:
-          options.key === undefined
-            ? undefined
-            : parseKeyTemplate(options.key, (line) => note(`warning: ${line}`)),
+        key: options.key === undefined ? undefined : parseKeyTemplate(options.key, warn),
         valueField: options.value?.split('.'),
         ttlMs: options.ttl,
       };
       const input = openInput(file, 'name a file to import, or pipe one in');
       const resumeFile =
         options.resumeFile ?? (input.path === '-' ? undefined : `${input.path}.quorate-resume`);
-      const importProgress = new ImportProgress({
+      const progress = new ImportProgress({
         input: identityOf(input.path, input.stats),
         plan: planText(plan) + readingText(options),
         resumeFile,
         rejectsFile: options.rejects,
         isRestart: options.restart === true,
       });
-      if (importProgress.resumedAfter > 0) {
-        note(
-          `Continuing after record ${formatCount(importProgress.resumedAfter)} (from ${resumeFile}).`,
-        );
+      if (progress.resumedAfter > 0) {
+        note(`Continuing after record ${formatCount(progress.resumedAfter)} (from ${resumeFile}).`);
       }
       const beganMs = performance.now();
       const { format, encoding, separator, from, concurrency, giveUp: giveUpMs } = options;
       const source = { format, encoding, separator, from, fields: neededFields(plan) };
       try {
         await withKv(settings, (kv) =>
-          runImport(kv, input, plan, { source, concurrency, giveUpMs }, importProgress),
+          runImport(kv, input, plan, { source, concurrency, giveUpMs }, progress),
         );
       } catch (error) {
-        if (importProgress.isSaved) {
+        if (progress.isSaved) {
           note(
-            `Done so far: ${formatItems(importProgress.records, 'record')}. To continue there, run the same command again (progress is in ${resumeFile}).`,
+            `Done so far: ${formatItems(progress.records, 'record')}. To continue there, run the same command again (progress is in ${resumeFile}).`,
           );
-        } else if (importProgress.stored > 0) {
+        } else if (progress.stored > 0) {
           const canGoOn = resumeFile === undefined && !(error instanceof BrokenInput);
           const again = canGoOn
             ? ' With --resume-file, the next import could continue after an interruption.'
             : '';
-          note(`Stored before the error: ${formatItems(importProgress.stored, 'record')}.${again}`);
+          note(`Stored before the error: ${formatItems(progress.stored, 'record')}.${again}`);
         } else if (error instanceof BrokenInput) {
           note('Nothing was stored.');
         }
         throw error;
       } finally {
-        importProgress.close();
-        noteProblems(importProgress, options.rejects);
+        progress.close();
+        noteProblems(progress, options.rejects);
       }
-      await printReport(settings.output, importProgress, performance.now() - beganMs);
-      if (importProgress.rejected > 0) process.exitCode = EXIT.error;
+      await printReport(settings.output, progress, performance.now() - beganMs);
+      if (progress.rejected > 0) process.exitCode = EXIT.error;
     });
 }
 
@@ -165,10 +155,8 @@ function readingText({ encoding, separator, from }: ImportOptions): string {
 
 function separatorArgument(text: string): string {
   const separator = text === 'tab' || text === '\\t' ? '\t' : text;
-  if (separator.length !== 1 || /["\r\n]/.test(separator)) {
-    throw new InvalidArgumentError('It must be one character, or "tab".');
-  }
-  return separator;
+  if (separator.length === 1 && !/["\r\n]/.test(separator)) return separator;
+  throw new InvalidArgumentError('It must be one character, or "tab".');
 }
 
 /** Documented in cli/README.md. `rejected` includes the runs that this one continues. */

@@ -1,6 +1,5 @@
 import { withKv } from '../connection.js';
-import { heldOf, onceHeld, runWhile } from '../process/run-while.js';
-import { whyWaiting } from '../output/lease-view.js';
+import { onceHeld, runWhile } from '../process/run-while.js';
 import { leaseAsOption, thisProcess, withLeaseOptions, type LeaseFlags } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
 
@@ -36,14 +35,11 @@ Examples:
     )
     .run(async (settings, name: string, words: string[], options: LeaseFlags) => {
       process.exitCode = await withKv(settings, (kv) => {
-        const what = `lock ${name}`;
         const { as = thisProcess(), ttl: ttlMs, wait: waitMs, grace } = options;
         return onceHeld(
-          async (signal) => {
-            const lock = await kv.lock(name, { as, signal, ttlMs, waitMs });
-            return heldOf(what, lock, () => lock.release());
-          },
-          () => whyWaiting(kv, `lock/${name}`, what),
+          kv,
+          { what: `lock ${name}`, key: `lock/${name}` },
+          (signal) => kv.lock(name, { as, signal, ttlMs, waitMs }),
           (held) => runWhile(held, words, { QUORATE_LOCK: name, QUORATE_TOKEN: held.token }, grace),
         );
       });

@@ -3,16 +3,11 @@ import { expectOf, printCas, requireLinearizable, type ExpectFlags } from '../ou
 import { withKv } from '../connection.js';
 import { usageError } from '../failure.js';
 import { openInput, readPiped, readWhole } from '../input.js';
-import { keyArgument, keyHexOption, ttlArgument } from '../settings.js';
+import { keyArgument, keyHexOption, ttlArgument, type KeyFlags } from '../settings.js';
 import { failIfShadowed, printWritten, writtenView } from '../output/written-view.js';
 import { KvCommand } from '../kv-command.js';
 
-interface Options extends ExpectFlags {
-  readonly keyHex?: true;
-  readonly file?: string;
-  readonly ttl?: number;
-  readonly receipt?: true;
-}
+type Options = KeyFlags & ExpectFlags & { readonly file?: string };
 
 export function putCommand(): KvCommand {
   return new KvCommand('put', 'store a value under a key')

@@ -4,12 +4,13 @@ import { formatBytes, formatCount, formatDuration } from '../output/durations.js
 import { asKvError, unavailable, usageError, type CommandFailure } from '../failure.js';
 import { adviceOnSilent, reportNodes, withNode, type NodeReport } from '../output/node-reports.js';
 import { withoutName } from '../output/repair-view.js';
-import { note, printRows, type Column } from '../output/output.js';
+import { figure, note, printRows, type Column } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
 import { settingsOf, type Settings } from '../settings.js';
 import { acceptLoss } from './accept-loss.js';
 import { KvCommand } from '../kv-command.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
+import { idsOf } from '../../src/core/members/member-list.js';
 
 /** The comparison of one node with one peer, or `unreachable` if the node did not answer. */
 export type RepairRow =
@@ -20,11 +21,11 @@ const COLUMNS: readonly Column<RepairRow>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   { title: 'WITH', cell: (row) => (row.unreachable ? '-' : row.peer) },
   { title: 'RESULT', cell: (row) => resultOf(row) },
-  { title: 'KEYS', align: 'right', cell: numbers(({ differing }) => formatCount(differing)) },
-  { title: 'PULLED', align: 'right', cell: numbers(({ pulled }) => formatCount(pulled)) },
-  { title: 'PUSHED', align: 'right', cell: numbers(({ pushed }) => formatCount(pushed)) },
-  { title: 'BYTES', align: 'right', cell: numbers(({ bytes }) => formatBytes(bytes)) },
-  { title: 'TOOK', align: 'right', cell: numbers(({ durationMs }) => formatDuration(durationMs)) },
+  counted('KEYS', ({ differing }) => formatCount(differing)),
+  counted('PULLED', ({ pulled }) => formatCount(pulled)),
+  counted('PUSHED', ({ pushed }) => formatCount(pushed)),
+  counted('BYTES', ({ bytes }) => formatBytes(bytes)),
+  counted('TOOK', ({ durationMs }) => formatDuration(durationMs)),
 ];
 
 interface Flags {
@@ -65,7 +66,7 @@ Examples:
       const { nodes } = await reportNodes(settings);
       const named = nodes.find(({ id }) => id === only);
       if (only !== undefined && named === undefined) {
-        const known = nodes.map(({ id }) => id).join(', ');
+        const known = idsOf(nodes).join(', ');
         throw usageError(`--node: there is no node "${only}"`, `The cluster has ${known}.`);
       }
       if (accepts === true && named !== undefined) {
@@ -153,8 +154,8 @@ function resultOf(row: RepairRow): string {
   return row.differing === 0 ? 'equal' : 'mended';
 }
 
-function numbers(cell: (row: PeerRepairReport) => string): (row: RepairRow) => string {
-  return (row) => (row.unreachable ? '-' : cell(row));
+function counted(title: string, cell: (row: PeerRepairReport) => string): Column<RepairRow> {
+  return figure(title, (row) => (row.unreachable ? '-' : cell(row)));
 }
 
 /** A row in machine output. Documented in cli/README.md. */

@@ -61,13 +61,9 @@ Examples:
       const { keysOnly = false, reverse, limit } = options;
       const columns = keysOnly ? [KEY, VERSION] : [KEY, VALUE, VERSION];
       await withKv(settings, async (kv) => {
-        const entries: AsyncIterable<Found> = kv.scan({
-          ...range,
-          consistency: settings.consistency,
-          keysOnly,
-          reverse,
-          limit,
-        });
+        // Named here too, because a scan at a default of LINEARIZABLE would silently read at QUORUM.
+        const { consistency } = settings;
+        const entries = kv.scan({ ...range, consistency, keysOnly, reverse, limit });
         switch (settings.output ?? 'table') {
           case 'table':
             return printBlocks(entries, columns);
@@ -84,9 +80,8 @@ Examples:
 
 /** Key, tab, value, line break: bytes as they are. */
 export function rawLine({ key, value }: Found): Uint8Array {
-  return value === undefined
-    ? Buffer.concat([key, Buffer.from('\n')])
-    : Buffer.concat([key, Buffer.from('\t'), value, Buffer.from('\n')]);
+  const cells = value === undefined ? [key] : [key, Buffer.from('\t'), value];
+  return Buffer.concat([...cells, Buffer.from('\n')]);
 }
 
 export function rangeOf(argument: string | undefined, options: ScanOptions) {

@@ -46,12 +46,9 @@ Example:
     .run(async (settings, file: string | undefined, { encoding }: { encoding?: string }) => {
       requireLinearizable(settings, 'a transaction');
       const lines = await readLines(file, encoding).catch((error: unknown) => {
-        throw error instanceof BrokenInput
-          ? new BrokenInput(
-              `${error.message}; nothing was written`,
-              'See --help for the form of the input, and for --encoding.',
-            )
-          : error;
+        if (!(error instanceof BrokenInput)) throw error;
+        const advice = 'See --help for the form of the input, and for --encoding.';
+        throw new BrokenInput(`${error.message}; nothing was written`, advice);
       });
       const result = await withKv(settings, (kv) => {
         const transaction = kv.transaction();

@@ -8,15 +8,16 @@ import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { asKvError, differs, unavailable, type CommandFailure } from '../failure.js';
 import { bestConnected, reportNodes, withNode } from '../output/node-reports.js';
-import { jsonText, note, renderTable, writeData } from '../output/output.js';
+import { jsonText, note, renderTable, writeData, type Format } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
 import { withoutName } from '../output/repair-view.js';
 import { COPY_COLUMNS, copyRows, copyView } from '../output/replica-copies.js';
-import { countArgument, type Settings } from '../settings.js';
+import type { Settings } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
 
 const DEFAULT_LISTED = 100;
 const MAX_LISTED = 10_000;
+const LIMIT_HELP = `show at most so many of the differing keys, up to ${formatCount(MAX_LISTED)}`;
 
 export interface Verification {
   readonly summary: VerifySummaryReport;
@@ -36,12 +37,7 @@ interface CheckedDisk extends DiskCheckReport {
 
 export function verifyCommand(): KvCommand {
   return new KvCommand('verify', 'compare all replicas of all keys, and show where they differ')
-    .option(
-      '--limit <n>',
-      `show at most so many of the differing keys, up to ${formatCount(MAX_LISTED)}`,
-      countArgument(1, MAX_LISTED),
-      DEFAULT_LISTED,
-    )
+    .count('--limit <n>', LIMIT_HELP, 1, MAX_LISTED, DEFAULT_LISTED)
     .option('--deep', 'first have each node read all its records from disk, by scan and by key')
     .details(
       `
@@ -62,24 +58,7 @@ Examples:
     )
     .run(async (settings, { limit, deep }: { limit: number; deep?: true }) => {
       const found = await verify(settings, limit, deep);
-      const { differences } = found;
-      switch (settings.output ?? 'table') {
-        case 'json':
-          await writeData(jsonText('json', verificationView(found)));
-          break;
-        case 'jsonl': {
-          const { differences: views, ...summary } = verificationView(found);
-          const lines = [...views.map((difference) => ({ difference })), { summary }];
-          await writeData(lines.map((line) => jsonText('jsonl', line)).join(''));
-          break;
-        }
-        case 'raw':
-          await writeData(rowsText(found).replace(/^.*\n/, ''));
-          break;
-        case 'table':
-          if (differences.length > 0) await writeData(`${rowsText(found)}\n`);
-          await writeData(`${summaryLines(found).join('\n')}\n`);
-      }
+      await writeData(textOf(found, settings.output));
       const verdict = verdictOn(found);
       if (verdict !== undefined) throw verdict;
     });
@@ -98,12 +77,8 @@ async function verify(settings: Settings, limit: number, deep?: true): Promise<V
     }),
   );
   const isEqual = summary.differing === 0 && summary.compared === summary.partitions;
-  return {
-    summary,
-    differences,
-    disks,
-    damaged: isEqual ? await damagedNodes(settings, deep) : [],
-  };
+  const damaged = isEqual ? await damagedNodes(settings, deep) : [];
+  return { summary, differences, disks, damaged };
 }
 
 /** A replica without others differs from nothing, whatever has happened to its records. */
@@ -160,14 +135,12 @@ function comparisonLines(found: Verification): string[] {
     ({ node, reason }) => `${node} was not compared: ${withoutName(node, reason)}`,
   );
   if (differing === 0) {
-    if (compared === partitions && verdictOn(found) !== undefined) return [`Compared in ${took}.`];
-    return compared === partitions
-      ? [`All replicas of all keys are equal. Compared in ${took}.`]
-      : [
-          `No difference was found, but in ${partitions - compared} of ${partitions} partitions not all replicas could be compared.` +
-            ` Compared in ${took}.`,
-          ...missing,
-        ];
+    if (compared < partitions) {
+      const lacking = `in ${partitions - compared} of ${partitions} partitions not all replicas could be compared`;
+      return [`No difference was found, but ${lacking}. Compared in ${took}.`, ...missing];
+    }
+    const equal = verdictOn(found) === undefined ? 'All replicas of all keys are equal. ' : '';
+    return [`${equal}Compared in ${took}.`];
   }
   const unlisted = differing - differences.length;
   return [
@@ -246,6 +219,14 @@ export function verificationView(found: Verification) {
   };
 }
 
-function rowsText({ differences }: Verification): string {
-  return renderTable(COPY_COLUMNS, differences.flatMap(copyRows));
+function textOf(found: Verification, format: Format): string {
+  if (format === 'json') return jsonText(format, verificationView(found));
+  if (format === 'jsonl') {
+    const { differences, ...summary } = verificationView(found);
+    const lines = [...differences.map((difference) => ({ difference })), { summary }];
+    return lines.map((line) => jsonText(format, line)).join('');
+  }
+  const table = renderTable(COPY_COLUMNS, found.differences.flatMap(copyRows));
+  if (format === 'raw') return table.replace(/^.*\n/, '');
+  return `${found.differences.length > 0 ? `${table}\n` : ''}${summaryLines(found).join('\n')}\n`;
 }

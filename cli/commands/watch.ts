@@ -1,5 +1,4 @@
 import type { KvCommand } from '../kv-command.js';
-import { readFile } from 'node:fs/promises';
 import { KvError } from '../../src/core/errors.js';
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Change } from '../../src/index.js';
@@ -13,6 +12,7 @@ import { ChangeCommand } from '../process/change-command.js';
 import { graceOption, keyArgument, keyHexOption } from '../settings.js';
 import { preview, rangeCommand, rangeOf, rawLine, type ScanOptions } from './scan.js';
 import { interruption } from '../process/interruption.js';
+import { readIfThere } from '../system.js';
 
 interface WatchOptions extends ScanOptions {
   readonly key?: string;
@@ -64,7 +64,7 @@ Examples:
       const key = options.key === undefined ? undefined : keyArgument(options.key, options.keyHex);
       if (key !== undefined && Object.keys(range).length > 0)
         throw usageError('--key does not go with a prefix, --from and --to');
-      const from = (await savedToken(resume)) || (options.all === true ? 'everything' : 'now');
+      const from = savedToken(resume) || (options.all === true ? 'everything' : 'now');
       await withKv(settings, async (kv) => {
         using ended = interruption('once');
         const { signal } = ended;
@@ -119,14 +119,12 @@ async function follow(
 }
 
 /** Empty if there is none yet. */
-async function savedToken(path: string | undefined): Promise<string> {
+function savedToken(path: string | undefined): string {
   if (path === undefined) return '';
   try {
-    return (await readFile(path, 'utf8')).trim();
+    return readIfThere(path)?.trim() ?? '';
   } catch (error) {
-    const { code, message } = error as NodeJS.ErrnoException;
-    if (code === 'ENOENT') return '';
-    throw usageError(`--resume: ${path} cannot be read: ${message}`);
+    throw usageError(`--resume: ${path} cannot be read: ${(error as Error).message}`);
   }
 }
 

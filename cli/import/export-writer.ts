@@ -2,10 +2,9 @@ import { isUtf8 } from 'node:buffer';
 import { decodeText } from '../../src/client/codec.js';
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Entry } from '../../src/index.js';
-import { bytesToDisplay } from '../output/byte-text.js';
+import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { isoTime } from '../output/entry-view.js';
 import { CommandFailure } from '../failure.js';
-import { exportedEntry } from './import-entry.js';
 import { compactJson, memberTexts, parseJson } from './json-text.js';
 import type { RecordFormat } from './record-reader.js';
 
@@ -35,9 +34,10 @@ export function createExportWriter(plan: ExportPlan): ExportWriter {
   return { entry: (entry) => `${text(entry)}\n`, end: () => '' };
 }
 
-function entryText({ key, value, version, expiresAtMs }: Entry<Uint8Array>): string {
+export function entryText({ key, value, version, expiresAtMs }: Entry<Uint8Array>): string {
   const expiresAt = expiresAtMs === undefined ? undefined : isoTime(expiresAtMs);
-  return exportedEntry(key, value, formatVersion(version), expiresAt);
+  const texts = { key: bytesToJson(key), value: bytesToJson(value) };
+  return JSON.stringify({ ...texts, version: formatVersion(version), expiresAt });
 }
 
 function valueText(entry: Entry<Uint8Array>): string {
@@ -89,9 +89,9 @@ function recordTable(plan: ExportPlan): ExportWriter {
   let isFirst = true;
   return {
     entry(entry) {
-      const text = decodeText(entry.value);
-      const parsed = text === undefined ? undefined : parseJson(text);
-      const record = parsed?.ok === true ? parsed.value : undefined;
+      const text = decodeText(entry.value) ?? '';
+      const parsed = parseJson(text);
+      const record = parsed.ok && parsed.value;
       if (typeof record !== 'object' || record === null || Array.isArray(record)) {
         throw unsayable(entry, 'is not a JSON object', 'Use --format jsonl.');
       }
@@ -106,7 +106,7 @@ function recordTable(plan: ExportPlan): ExportWriter {
           'Name all columns with --columns, or use --format jsonl.',
         );
       }
-      const written = memberTexts(compactJson(text as string));
+      const written = memberTexts(compactJson(text));
       const cells = known.map((name) => {
         const value = Object.hasOwn(fields, name) ? fields[name] : undefined;
         if (value === undefined || value === null) return '';

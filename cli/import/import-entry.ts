@@ -1,4 +1,4 @@
-import { bytesToJson, jsonToBytes } from '../output/byte-text.js';
+import { jsonToBytes } from '../output/byte-text.js';
 import { fieldText } from './json-text.js';
 import { fieldOf, renderKey, type KeyTemplate } from './key-template.js';
 import type { InputRecord } from './record-assembler.js';
@@ -54,16 +54,6 @@ export function entryOf(plan: ImportPlan, record: InputRecord): ImportEntry {
   const valueBytes = jsonToBytes(text);
   if (valueBytes === undefined) return reject('its value holds half a surrogate pair');
   return { ok: true, key: keyBytes, value: valueBytes, expiry };
-}
-
-/** An entry as `export` writes it. */
-export function exportedEntry(
-  key: Uint8Array,
-  value: Uint8Array,
-  version: string,
-  expiresAt: string | undefined,
-): string {
-  return JSON.stringify({ key: bytesToJson(key), value: bytesToJson(value), version, expiresAt });
 }
 
 function entryAsExported(

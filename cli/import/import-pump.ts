@@ -71,13 +71,9 @@ export class ImportPump {
     }
     this.#keys.add(name);
     this.#bytes += value.length;
-    void this.#putUntilDone(index, key, value, expiry).then(
-      () => this.#ended(name, value.length),
-      (error: unknown) => {
-        this.#fail(error, index);
-        this.#ended(name, value.length);
-      },
-    );
+    void this.#putUntilDone(index, key, value, expiry)
+      .catch((error: unknown) => this.#fail(error, index))
+      .then(() => this.#ended(name, value.length));
     return undefined;
   }
 

@@ -10,7 +10,7 @@ import type { Input } from '../input.js';
 import { note } from '../output/output.js';
 import { startProgress, type Progress } from '../output/progress.js';
 import type { RecordBatches } from './record-assembler.js';
-import { interrupted } from '../process/interruption.js';
+import { interrupted, interruption } from '../process/interruption.js';
 
 export interface ImportSettings extends Pick<PumpOptions, 'concurrency' | 'giveUpMs'> {
   readonly source: SourceOptions;
@@ -49,35 +49,30 @@ export async function runImport(
           : `Puts fail and are retried: ${error.message} [${error.code}]`,
       ),
     onFailure: (_error, index) => {
-      if (signal === undefined)
+      if (!signal.aborted)
         tell(`Stopping, because record ${formatCount(index + 1)} could not be stored.`);
       // The loop that reads the input may be waiting for more. This ends it.
       input.chunks.destroy();
     },
   });
-  let signal: NodeJS.Signals | undefined;
-  const interrupt = (received: NodeJS.Signals) => {
-    signal = received;
-    tell(`${received}: waiting for the puts under way`);
+  using stopped = interruption('once');
+  const { signal } = stopped;
+  signal.addEventListener('abort', () => {
+    tell(`${signal.reason}: waiting for the puts under way`);
     pump.stop();
     input.chunks.destroy();
-  };
+  });
   let isWarned = false;
   const save = () => {
     try {
       importProgress.save();
     } catch (error) {
       // The import can go on. But after an interruption it would start from the beginning.
-      if (!isWarned) {
-        const { message } = error as Error;
-        tell(
-          `warning: the progress cannot be saved, and an interruption would lose it: ${message}`,
-        );
-      }
+      const warning = 'warning: the progress cannot be saved, and an interruption would lose it';
+      if (!isWarned) tell(`${warning}: ${(error as Error).message}`);
       isWarned = true;
     }
   };
-  process.once('SIGINT', interrupt).once('SIGTERM', interrupt);
   const saving = setInterval(save, SAVE_EVERY_MS);
   const show = () => progress?.update(importProgress.byte, importProgress.records);
   const showing = setInterval(show, PROGRESS_EVERY_MS);
@@ -100,12 +95,11 @@ export async function runImport(
     // Once the input is corrected it is a different file, for which no resume point is valid.
     if (error instanceof BrokenInput) importProgress.finish();
     else save();
-    if (signal === undefined) throw failure ?? error;
-    throw interrupted(`${signal} after ${formatCount(importProgress.records)} records`);
+    if (!signal.aborted) throw failure ?? error;
+    throw interrupted(`${signal.reason} after ${formatCount(importProgress.records)} records`);
   } finally {
     clearInterval(saving);
     clearInterval(showing);
-    process.off('SIGINT', interrupt).off('SIGTERM', interrupt);
     progress?.stop();
   }
 }
@@ -132,11 +126,8 @@ async function pumpRecords(
       const entry = entryOf(plan, record);
       if (entry.ok) {
         importProgress.duplicates.see(entry.key, line);
-        let room = pump.offer(index, entry.key, entry.value, entry.expiry);
-        while (room !== undefined) {
-          await room;
-          room = pump.offer(index, entry.key, entry.value, entry.expiry);
-        }
+        const offer = () => pump.offer(index, entry.key, entry.value, entry.expiry);
+        for (let room = offer(); room !== undefined; room = offer()) await room;
       } else {
         importProgress.recordRejected(index, entry.reason);
       }

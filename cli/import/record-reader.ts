@@ -6,7 +6,7 @@ import { JsonLines } from './json-lines.js';
 import { compactJson, parseJson } from './json-text.js';
 import { LineCutter, type Line } from './line-cutter.js';
 import { RecordAssembler, type InputRecord, type RecordBatches } from './record-assembler.js';
-import { ArraySplitter, type RawRecord } from './array-splitter.js';
+import type { ArraySplitter, RawRecord } from './array-splitter.js';
 
 export const RECORD_FORMATS = ['jsonl', 'json', 'csv'] as const;
 /**
@@ -15,12 +15,16 @@ export const RECORD_FORMATS = ['jsonl', 'json', 'csv'] as const;
  */
 export type RecordFormat = (typeof RECORD_FORMATS)[number];
 
+export function extensionOf(fileName = ''): string | undefined {
+  return /\.([a-z]+)$/i.exec(fileName)?.[1]?.toLowerCase();
+}
+
 /**
  * Detects the format from the extension, or else from the first character that is not blank: `[`
  * begins an array, `{` a JSON value, and anything else CSV.
  */
 export function detectFormat(fileName: string, start: Uint8Array): RecordFormat {
-  const extension = /\.([a-z]+)$/i.exec(fileName)?.[1]?.toLowerCase();
+  const extension = extensionOf(fileName);
   if (extension === 'csv') return 'csv';
   const text = Buffer.from(start).toString('utf8').trim();
   const isArray = text.startsWith('[');
@@ -39,7 +43,7 @@ export function detectFormat(fileName: string, start: Uint8Array): RecordFormat 
  */
 export async function* readArray(
   chunks: AsyncIterable<Uint8Array>,
-  splitter = new ArraySplitter(),
+  splitter: ArraySplitter,
 ): RecordBatches {
   for await (const chunk of chunks) yield splitter.push(chunk).map(parseRecord);
   splitter.end();

@@ -1,6 +1,7 @@
-import { readFileSync, renameSync, rmSync, writeFileSync, type Stats } from 'node:fs';
+import { renameSync, rmSync, writeFileSync, type Stats } from 'node:fs';
 import * as v from 'valibot';
 import { CommandFailure } from '../failure.js';
+import { readIfThere } from '../system.js';
 
 const count = v.pipe(v.number(), v.integer(), v.minValue(0));
 const schema = v.strictObject({
@@ -30,13 +31,8 @@ export function readResumePoint(
   input: InputIdentity,
   plan: string,
 ): ResumePoint | undefined {
-  let text: string;
-  try {
-    text = readFileSync(file, 'utf8');
-  } catch (error) {
-    if ((error as NodeJS.ErrnoException).code === 'ENOENT') return undefined;
-    throw error;
-  }
+  const text = readIfThere(file);
+  if (text === undefined) return undefined;
   const { success, output: point } = v.safeParse(v.pipe(v.string(), v.parseJson(), schema), text);
   if (!success) throw refusal(file, 'is damaged, or not a resume file');
   if (point.input.bytes !== input.bytes || point.input.modifiedMs !== input.modifiedMs) {

@@ -1,6 +1,7 @@
 import { isUtf8 } from 'node:buffer';
 import { latin1Of } from '../../src/core/bytes.js';
 import { BrokenInput } from './broken-input.js';
+import { unlessFails } from '../system.js';
 
 /** The text of an input, converted to UTF-8. */
 export interface TextInput {
@@ -50,11 +51,7 @@ export function decodeText(bytes: Uint8Array): string {
 
 /** The standard name of an encoding. Undefined if `TextDecoder` does not know it. */
 export function encodingName(label: string): string | undefined {
-  try {
-    return new TextDecoder(label).encoding;
-  } catch {
-    return undefined;
-  }
+  return unlessFails(() => new TextDecoder(label).encoding);
 }
 
 function encodingOf(start: Uint8Array): 'utf-8' | 'utf-16le' | 'utf-16be' {

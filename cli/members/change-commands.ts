@@ -164,13 +164,9 @@ async function show(settings: Settings): Promise<void> {
     step === 'copying'
       ? `${formatCount(copied)} of about ${formatCount(total)} records copied ahead`
       : 'requests go by the new list';
-  await print(
-    settings,
-    progress,
-    step === 'none'
-      ? [`No change is under way. ${membersLine(progress)}`]
-      : [`${change}: ${far}`, ...waits.map(waitLine)],
-  );
+  const idle = [`No change is under way. ${membersLine(progress)}`];
+  const busy = [`${change}: ${far}`, ...waits.map(waitLine)];
+  await print(settings, progress, step === 'none' ? idle : busy);
 }
 
 function linesOf({ change, endangered, withoutCopy }: ChangeBegun): string[] {
@@ -231,13 +227,8 @@ function* adviceAfter(
     for (const id of idsOf(change.nodes).filter((one) => unzoned.includes(one)))
       yield `warning: ${id} is in the zone "default". To move it: kvctl cluster zone ${id} ZONE`;
   if (end.members.length > 1) yield* end.withoutSeeds.map(seedsWarning);
-  const gone =
-    change.kind === 'rescue'
-      ? change.lost
-      : 'id' in change && change.kind !== 'zone'
-        ? [change.id]
-        : [];
-  for (const id of gone) {
+  const isOfOne = change.kind === 'remove' || change.kind === 'replace';
+  for (const id of change.kind === 'rescue' ? change.lost : isOfOne ? [change.id] : []) {
     yield change.kind === 'rescue'
       ? `Never start ${id} again with its data folder.`
       : `${id} is no longer needed, and neither is its data folder.`;

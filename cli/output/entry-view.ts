@@ -1,5 +1,5 @@
 import { formatVersion, type Version } from '../../src/core/records/version.js';
-import type { Entry } from '../../src/index.js';
+import type { Entry, Written } from '../../src/index.js';
 import { bytesToJson } from './byte-text.js';
 import { receiptView } from '../failure.js';
 
@@ -14,10 +14,7 @@ export function entryView(entry: Entry<Uint8Array | undefined>) {
   };
 }
 
-export function timesView({
-  version,
-  expiresAtMs,
-}: Pick<Entry<unknown>, 'version' | 'expiresAtMs'>) {
+export function timesView({ version, expiresAtMs }: Entry<unknown> | Written) {
   const expiresAt = expiresAtMs === undefined ? undefined : isoTime(expiresAtMs);
   return { version: formatVersion(version), writtenAt: writtenAt(version), expiresAt };
 }

@@ -2,8 +2,8 @@ import { parseVersion } from '../../src/core/records/version.js';
 import type { Entry, Kv } from '../../src/index.js';
 import { formatDuration } from './durations.js';
 import { writtenAt } from './entry-view.js';
-import { parseJson } from '../import/json-text.js';
 import { asKvError } from '../failure.js';
+import { objectIn } from '../../src/client/codec.js';
 
 /** Tells people who holds the lock or leadership `what`, whose record is at `key`. */
 export async function whyWaiting(kv: Kv<Uint8Array>, key: string, what: string): Promise<string> {
@@ -33,8 +33,7 @@ export function waitingText(
 
 /** Users may have put any value at the key of a lock, so every field may be missing. */
 function leaseOf(bytes: Uint8Array) {
-  const parsed = parseJson(Buffer.from(bytes).toString());
-  const { value, ttlMs, token } = Object(parsed.ok && parsed.value) as Record<string, unknown>;
+  const { value, ttlMs, token } = objectIn<Record<string, unknown>>(bytes);
   return {
     value: typeof value === 'string' ? value : undefined,
     ttlMs: typeof ttlMs === 'number' ? ttlMs : undefined,

@@ -213,10 +213,14 @@ export function reported<T>(
   title: string,
   pick: (report: NodeStatusReport) => T | undefined,
   formatFigure?: (value: T) => string,
-): Column<NodeReport> {
-  const cell = ({ report }: NodeReport) => {
+): Column<Pick<NodeReport, 'report'>> {
+  const cell = ({ report }: Pick<NodeReport, 'report'>) => {
     const value = report && pick(report);
     return value === undefined ? '-' : (formatFigure ?? String)(value);
   };
   return formatFigure ? figure(title, cell) : { title, cell };
+}
+
+export function connectedText(peers: NodeStatusReport['peers']): string {
+  return `${peers.filter(({ state }) => state === 'connected').length}/${peers.length}`;
 }

@@ -36,11 +36,9 @@ export function repairNotes({ id, report }: NodeReport): string[] {
       report.peers.some(({ nodeId, state }) => nodeId === target && state === 'connected') &&
       report.members.some(({ nodeId, status }) => nodeId === target && status === 'alive');
     const owed = `${id} owes ${formatItems(keys, 'key')} to ${target}`;
-    notes.push(
-      isReached
-        ? `${owed}, and is delivering ${keys === 1 ? 'it' : 'them'} now`
-        : `${owed}, and will deliver ${keys === 1 ? 'it' : 'them'} once ${target} is reachable again`,
-    );
+    const them = keys === 1 ? 'it' : 'them';
+    if (isReached) notes.push(`${owed}, and is delivering ${them} now`);
+    else notes.push(`${owed}, and will deliver ${them} once ${target} is reachable again`);
   }
   return notes;
 }

@@ -2,7 +2,7 @@ import { formatVersion } from '../../src/core/records/version.js';
 import type { Written } from '../../src/index.js';
 import { bytesToDisplay, bytesToJson, type BytesJson } from './byte-text.js';
 import { CommandFailure, EXIT, receiptView, replicaLine } from '../failure.js';
-import { jsonText, printRows, writeData, type Column, type Format } from './output.js';
+import { printRows, printView, type Column, type Format } from './output.js';
 import { timesView } from './entry-view.js';
 
 type WrittenView = ReturnType<typeof writtenView>;
@@ -38,15 +38,11 @@ const COLUMNS: readonly Column<WrittenView>[] = [
 
 /** `raw` prints only versions. `json` prints an object for one write, and an array for several. */
 export async function printWritten(format: Format, written: readonly WrittenView[]): Promise<void> {
-  if (format === 'raw') {
-    await writeData(written.map(({ version }) => `${version}\n`).join(''));
-  } else if (format === 'json' && written.length === 1) {
-    await writeData(jsonText('json', written[0]));
-  } else {
-    const isUsed = (column: Column<WrittenView>) =>
-      written.some((view) => column.cell(view) !== '');
-    await printRows(format, COLUMNS.filter(isUsed), written);
-  }
+  const versions = written.map(({ version }) => `${version}\n`).join('');
+  if (format === 'raw' || (format === 'json' && written.length === 1))
+    return printView(format, written[0], versions);
+  const isUsed = (column: Column<WrittenView>) => written.some((view) => column.cell(view) !== '');
+  await printRows(format, COLUMNS.filter(isUsed), written);
 }
 
 /** Throws unless every write is now the newest version of its key. */

@@ -4,10 +4,10 @@ import { closeSync, existsSync, openSync, readdirSync, readFileSync } from 'node
 import { constants } from 'node:os';
 import { createInterface } from 'node:readline';
 import type { Duplex, Writable } from 'node:stream';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { getSystemErrorMap } from 'node:util';
 import type { OrphanGuard } from './orphan-guard.js';
 import { TERMINAL_JOB } from './terminal-job.js';
+import { holdsWithin, procStatFields, unlessFails } from '../system.js';
 
 export interface Ending {
   /** As in shells: 128 plus the signal that ended it; 126 or 127 if it could not run. */
@@ -80,12 +80,8 @@ export class CommandGroup {
   }
 
   signal(signal: NodeJS.Signals): void {
-    if (this.#id === undefined) return;
-    try {
-      process.kill(HAS_GROUPS ? -this.#id : this.#id, signal);
-    } catch {
-      // No process is left, or they run as another user.
-    }
+    // It fails if no process is left, or if they run as another user.
+    if (this.#id !== undefined) signalGroup(this.#id, signal);
   }
 
   /** Ends all processes of the group: with SIGTERM, and after `graceMs` with SIGKILL. */
@@ -115,13 +111,8 @@ export class CommandGroup {
     }
   }
 
-  async #isGoneWithin(limitMs: number): Promise<boolean> {
-    const untilMs = performance.now() + limitMs;
-    while (this.isRunning()) {
-      if (performance.now() >= untilMs) return false;
-      await sleep(LOOK_MS);
-    }
-    return true;
+  #isGoneWithin(limitMs: number): Promise<boolean> {
+    return holdsWithin(limitMs, LOOK_MS, () => !this.isRunning());
   }
 
   /**
@@ -154,12 +145,9 @@ export class CommandGroup {
 
 /** Whether kvctl runs in a terminal, even if stdin and stdout are redirected. */
 function hasTerminal(): boolean {
-  try {
-    closeSync(openSync('/dev/tty', 'r+'));
-    return true;
-  } catch {
-    return false;
-  }
+  const terminal = unlessFails(() => openSync('/dev/tty', 'r+'));
+  if (terminal !== undefined) closeSync(terminal);
+  return terminal !== undefined;
 }
 
 /** Starts the command in a new session, which has no terminal. */
@@ -197,11 +185,8 @@ async function startInTerminal(
     // Keeps Perl from warning about a missing locale.
     env: { ...env, PERL_BADLANG: '0' },
   });
-  const isSpawned = await once(job, 'spawn').then(
-    () => true,
-    () => false,
-  );
-  if (!isSpawned) return undefined;
+  // It has no id if it could not be started.
+  if (job.on('error', () => {}).pid === undefined) return undefined;
   const exited = once(job, 'exit');
   const channel = job.stdio[3] as Duplex;
   const lines = createInterface({ input: channel })[Symbol.asyncIterator]();
@@ -253,12 +238,12 @@ function notRun(file: string, errno: string, message: string): Ending {
   return { code: 126, problem: `${file}: ${why}` };
 }
 
+function signalGroup(group: number, signal: NodeJS.Signals | 0): boolean {
+  return unlessFails(() => process.kill(HAS_GROUPS ? -group : group, signal)) === true;
+}
+
 function hasProcesses(group: number): boolean {
-  try {
-    process.kill(HAS_GROUPS ? -group : group, 0);
-  } catch {
-    return false;
-  }
+  if (!signalGroup(group, 0)) return false;
   // /proc may be missing, or show another PID namespace, in which the ids mean other processes.
   if (process.platform !== 'linux' || !existsSync(`/proc/self/task/${process.pid}`)) return true;
   return readdirSync('/proc').some((pid) => runsIn(group, pid));
@@ -266,12 +251,7 @@ function hasProcesses(group: number): boolean {
 
 function runsIn(group: number, pid: string): boolean {
   if (!/^\d+$/.test(pid)) return false;
-  try {
-    // The program's name comes before, in parentheses, and may itself contain parentheses.
-    const stat = readFileSync(`/proc/${pid}/stat`, 'latin1');
-    const [state = '', , of] = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
-    return Number(of) === group && !'ZX'.includes(state);
-  } catch {
-    return false;
-  }
+  const stat = unlessFails(() => readFileSync(`/proc/${pid}/stat`, 'latin1'));
+  const [state = '', , of] = procStatFields(stat ?? '');
+  return Number(of) === group && !'ZX'.includes(state);
 }

@@ -1,9 +1,11 @@
 import { KvError } from '../../src/core/errors.js';
+import type { Kv, Leadership, Lock } from '../../src/index.js';
 import { CommandGroup } from './command-group.js';
 import { OrphanGuard } from './orphan-guard.js';
 import { EXIT } from '../failure.js';
 import { note } from '../output/output.js';
 import { interrupted, interruption } from './interruption.js';
+import { whyWaiting } from '../output/lease-view.js';
 
 /** A lock or leadership that this process holds. */
 export interface Held {
@@ -17,11 +19,8 @@ export interface Held {
   giveUp(): Promise<boolean>;
 }
 
-export function heldOf(
-  what: string,
-  lease: Pick<Held, 'token' | 'signal'> & { readonly held: boolean },
-  giveUp: Held['giveUp'],
-): Held {
+function heldOf(what: string, lease: Lock | Leadership): Held {
+  const giveUp = () => ('resign' in lease ? lease.resign() : lease.release());
   return { what, token: lease.token, signal: lease.signal, isHeld: () => lease.held, giveUp };
 }
 
@@ -47,10 +46,8 @@ export async function runWhile(
   const passOn = (signal: NodeJS.Signals): void =>
     void starting.then((group) => group.signal(signal));
   const onLost = (): void => {
-    const { reason } = held.signal as { readonly reason: unknown };
-    note(
-      `error: ${reason instanceof Error ? reason.message : held.what} The command is being ended.`,
-    );
+    const what = held.signal.reason instanceof Error ? held.signal.reason.message : held.what;
+    note(`error: ${what} The command is being ended.`);
     end();
   };
   for (const signal of PASSED_ON) process.on(signal, passOn);
@@ -87,22 +84,24 @@ const TELL_AFTER_MS = 1_000;
 
 /**
  * Waits for a lock or leadership, and calls `use` with it. SIGINT and SIGTERM end the wait with exit
- * code 130; later they abort the signal of `use`. If the wait is long, prints the result of `why`.
+ * code 130; later they abort the signal of `use`. If the wait is long, says who holds `key`.
  */
 export async function onceHeld(
-  wait: (signal: AbortSignal) => Promise<Held>,
-  why: () => Promise<string>,
+  kv: Kv<Uint8Array>,
+  { what, key }: { readonly what: string; readonly key: string },
+  wait: (signal: AbortSignal) => Promise<Lock | Leadership>,
   use: (held: Held, signal: AbortSignal) => Promise<number>,
 ): Promise<number> {
   let isOver = false;
   const tell = async (): Promise<void> => {
-    const reason = await why();
+    const reason = await whyWaiting(kv, key, what);
     if (!isOver) note(reason);
   };
   const timer = setTimeout(() => void tell(), TELL_AFTER_MS);
   using stopped = interruption();
   const { signal } = stopped;
   const held = await wait(signal)
+    .then((lease) => heldOf(what, lease))
     .catch((error: unknown) => {
       if (!signal.aborted) throw error;
     })

@@ -88,12 +88,8 @@ function readFile(path: string): Record<string, unknown> {
     throw new KvError('INVALID_ARGUMENT', `config file ${path}: ${why}`, { cause: error });
   }
   const known: string[] = SETTINGS.map(({ name }) => name);
-  for (const key of Object.keys(table)) {
-    if (known.includes(key)) continue;
-    throw invalidArgument(
-      `config file ${path}`,
-      `unknown key "${key}"; known are ${known.join(', ')}`,
-    );
-  }
-  return table;
+  const key = Object.keys(table).find((name) => !known.includes(name));
+  if (key === undefined) return table;
+  const problem = `unknown key "${key}"; known are ${known.join(', ')}`;
+  throw invalidArgument(`config file ${path}`, problem);
 }

@@ -33,10 +33,9 @@ export async function serveMetrics(
 ): Promise<MetricsServer> {
   const server = createServer((request, response) => {
     const [path] = (request.url ?? '').split('?', 1);
-    if (path === '/health/live') response.end('ok\n');
-    else if (path === '/health/ready') void answer(response, status, answerReady);
-    else if (path === '/metrics') void answer(response, status, answerMetrics);
-    else response.writeHead(404).end('There are /metrics, /health/live and /health/ready.\n');
+    answer(path, status, response).catch((error: unknown) => {
+      response.writeHead(500).end(`${String(error)}\n`);
+    });
   });
   await once(server.listen(listenOptions(host.replace(/^\[|\]$/g, ''), port)), 'listening');
   // Accepting fails while file handles are used up, which must not end the node.
@@ -47,39 +46,23 @@ export async function serveMetrics(
   };
 }
 
-function answerMetrics(response: ServerResponse, report: NodeStatusReport): void {
-  const text = metricsText(report);
-  response.writeHead(200, { 'content-type': PROMETHEUS_TEXT }).end(text);
-}
-
 /** States in which a node takes no requests, not even reads. */
-const NOT_READY = new Set<NodeStatusReport['state']>([
-  'waiting',
-  'removed',
-  'refilling',
-  'stopping',
-]);
+const NOT_READY: ReadonlySet<string> = new Set(['waiting', 'removed', 'refilling', 'stopping']);
 
-function answerReady(response: ServerResponse, report: NodeStatusReport): void {
-  const { state, reason } = report;
-  if (NOT_READY.has(state)) response.writeHead(503).end(`${state}: ${reason}\n`);
-  else if (!reachesMajority(report))
-    response.writeHead(503).end('cut off: it reaches no majority of the members\n');
-  else response.end(`${state}\n`);
-}
-
-async function answer(
-  response: ServerResponse,
-  status: StatusSource,
-  reply: typeof answerReady,
-): Promise<void> {
-  try {
-    const report = await status();
-    if (typeof report === 'string') response.writeHead(503).end(`waiting: ${report}\n`);
-    else reply(response, report);
-  } catch (error) {
-    response.writeHead(500).end(`${String(error)}\n`);
+async function answer(path: string | undefined, status: StatusSource, response: ServerResponse) {
+  const notReady = (why: string) => response.writeHead(503).end(`${why}\n`);
+  if (path === '/health/live') return response.end('ok\n');
+  if (path !== '/health/ready' && path !== '/metrics')
+    return response.writeHead(404).end('There are /metrics, /health/live and /health/ready.\n');
+  const report = await status();
+  if (typeof report === 'string') return notReady(`waiting: ${report}`);
+  if (path === '/metrics') {
+    const text = metricsText(report);
+    return response.writeHead(200, { 'content-type': PROMETHEUS_TEXT }).end(text);
   }
+  if (NOT_READY.has(report.state)) return notReady(`${report.state}: ${report.reason}`);
+  if (!reachesMajority(report)) return notReady('cut off: it reaches no majority of the members');
+  return response.end(`${report.state}\n`);
 }
 
 /** Units are seconds and bytes, as Prometheus recommends. */

@@ -83,10 +83,10 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
   let waitsFor = 'it is starting';
   const metrics = await metricsOf(() => node?.status() ?? Promise.resolve(waitsFor), config, log);
   const stopping = new AbortController();
-  const starting = start(
-    { ...config, signal: stopping.signal, onWaiting: (reason) => (waitsFor = reason) },
-    log,
-  ).then((started) => (node = started));
+  const onWaiting = (reason: string) => (waitsFor = reason);
+  const starting = start({ ...config, signal: stopping.signal, onWaiting }, log).then(
+    (started) => (node = started),
+  );
   const signal = await Promise.race([signalled, starting.then(() => signalled)]);
   log.info(
     { event: 'node.stopping', signal, graceMs: config.graceMs },

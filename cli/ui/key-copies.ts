@@ -5,7 +5,7 @@ import { sum } from '../../src/observe/histogram.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { winnerOf } from '../../src/wire/messages/explanation.js';
 import type { ExplainedReplica } from '../../src/wire/messages/reports.js';
-import { verdictOnCopies } from '../commands/explain.js';
+import { isKnown, verdictOnCopies } from '../commands/explain.js';
 import { replicasOf, type Seen } from '../observe/look.js';
 import { withNode } from '../output/node-reports.js';
 import type { Settings } from '../settings.js';
@@ -104,10 +104,6 @@ export async function askReplicas<T>(
 export function versionParts(version: Version): VersionParts {
   const text = formatVersion(version);
   return { text, wallMs: version.wallMs, counter: version.logical, writer: text.slice(-16) };
-}
-
-function isKnown({ result }: ExplainedReplica): boolean {
-  return result === 'found' || result === 'absent';
 }
 
 function holdsOf({ result, tombstone, expired }: ExplainedReplica): Copy['holds'] {

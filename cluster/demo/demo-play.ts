@@ -1,10 +1,13 @@
-import { setTimeout as sleep } from 'node:timers/promises';
 import { formatCount } from '../../cli/output/durations.js';
-import { renderTable } from '../../cli/output/output.js';
+import { figure, renderTable } from '../../cli/output/output.js';
 import { KvError } from '../../src/core/errors.js';
 import type { VerifySummaryReport } from '../../src/wire/messages/reports.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { Problem } from '../problem.js';
+import { holdsWithin } from '../../cli/system.js';
+import { asKvError } from '../../cli/failure.js';
+import { quietly, type Workplace } from '../state/workplace.js';
+import { heal, partition } from '../network.js';
 
 /** Keys written before the partition. */
 const FIRST = 200;
@@ -33,9 +36,9 @@ export interface Demo {
   readonly nodes: readonly DemoNode[];
   /** Prefix of all keys of the demo. No other keys may begin with it. */
   readonly prefix: string;
-  readonly cut: (id: string) => Promise<void>;
-  readonly heal: () => Promise<void>;
-  readonly say: (line: string) => void;
+  /** The newest value of each key. */
+  readonly expected: Map<string, string>;
+  readonly at: Workplace;
   /** If aborted, the demo stops at its next step. */
   readonly signal: AbortSignal;
 }
@@ -52,21 +55,20 @@ export interface Holding {
  * Shows a network partition, and how the nodes recover. Throws a Problem if a step takes too long.
  */
 export async function play(demo: Demo): Promise<void> {
-  const { nodes, say } = demo;
-  const [n1, n2, n3] = nodes as readonly [DemoNode, DemoNode, DemoNode];
+  const say = (line: string) => demo.at.say(line);
+  const [n1, n2, n3] = demo.nodes as readonly [DemoNode, DemoNode, DemoNode];
   say('Each of three nodes stores a copy of every key.');
   say('A write succeeds once two of them have it on disk.\n');
 
-  const expected = new Map<string, string>();
-  await write(demo, expected, 0, FIRST, 'first');
+  await write(demo, 0, FIRST, 'first');
   await until(demo, `all nodes have ${FIRST} keys`, async () =>
-    (await holdings(demo, expected)).every(({ upToDate }) => upToDate === FIRST),
+    (await holdings(demo)).every(({ upToDate }) => upToDate === FIRST),
   );
   say(`1. ${FIRST} keys are written.\n`);
-  say(holdingTable(await holdings(demo, expected)));
+  say(holdingTable(await holdings(demo)));
 
   const cutAtMs = performance.now();
-  await demo.cut(n3.id);
+  await partition(quietly(demo.at), [n3.id]);
   await until(demo, 'both sides of the partition notice it', async () => {
     const given = [n1, n2].flatMap((node) => [givesUp(node, n3, demo), givesUp(n3, node, demo)]);
     return (await Promise.all(given)).every(Boolean);
@@ -75,35 +77,25 @@ export async function play(demo: Demo): Promise<void> {
   say(
     `   ${OVERWRITTEN} keys are overwritten, and ${ADDED} are added. ${n3.id} misses all of that:\n`,
   );
-  await write(demo, expected, 0, OVERWRITTEN, 'second');
-  await write(demo, expected, FIRST, ADDED, 'second');
+  await write(demo, 0, OVERWRITTEN, 'second');
+  await write(demo, FIRST, ADDED, 'second');
   await until(
     demo,
     'hints exist for all missed writes',
     async () => (await hintedTo(demo, n3.id)) >= MISSED,
   );
   const hinted = await hintedTo(demo, n3.id);
-  say(holdingTable(await holdings(demo, expected)));
+  say(holdingTable(await holdings(demo)));
   const key = keyOf(demo, 0);
-  const reads = [
-    { through: n1.id, at: 'QUORUM', answer: await read(n1, key, 'QUORUM'), why: '' },
-    {
-      through: n3.id,
-      at: 'ONE',
-      answer: await read(n3, key, 'ONE'),
-      why: 'its own, old copy is enough for ONE',
-    },
-    {
-      through: n3.id,
-      at: 'QUORUM',
-      answer: await readWithoutWaiting(n3, key, demo),
-      why: 'it cannot reach a majority',
-    },
+  const reads: Read[] = [
+    [n1.id, 'QUORUM', await read(n1.client, key, 'QUORUM'), ''],
+    [n3.id, 'ONE', await read(n3.client, key, 'ONE'), 'its own, old copy is enough for ONE'],
+    [n3.id, 'QUORUM', await readWithoutWaiting(n3, key, demo), 'it cannot reach a majority'],
   ];
   say('   Reads of an overwritten key:\n');
   say(indented(renderTable(READ_COLUMNS, reads)));
 
-  await demo.heal();
+  await heal(quietly(demo.at));
   const healedAtMs = performance.now();
   say(
     `3. The network works again. ${n1.id} and ${n2.id} have kept ${formatCount(hinted)} hints for`,
@@ -111,7 +103,7 @@ export async function play(demo: Demo): Promise<void> {
   say(`   ${n3.id}, and deliver them. All nodes also compare their data.\n`);
   let shownAtMs = -Infinity;
   await until(demo, `${n3.id} has all keys`, async () => {
-    const { upToDate } = await holdingOf(n3, demo, expected);
+    const { upToDate } = await holdingOf(n3, demo);
     const isDone = upToDate === ALL;
     if (isDone || performance.now() - shownAtMs > LINE_EVERY_MS) {
       shownAtMs = performance.now();
@@ -123,7 +115,7 @@ export async function play(demo: Demo): Promise<void> {
   });
   await until(demo, 'no hints are owed', async () => (await hintedTo(demo, n3.id)) === 0);
   say('');
-  say(holdingTable(await holdings(demo, expected)));
+  say(holdingTable(await holdings(demo)));
   const verdict = await n1.client.verify({ onProgress: () => {}, onDifference: () => {} });
   say(`   ${verdictText(verdict)}\n`);
 }
@@ -159,107 +151,70 @@ export function holdingTable(all: readonly Holding[]): string {
     { what: 'old values', count: ({ old }: Holding) => old },
     { what: 'missing', count: ({ missing }: Holding) => missing },
   ].filter(({ what, count }) => what === 'up to date' || all.some((each) => count(each) > 0));
-  const columns = all.map((holding) => ({
-    title: holding.node,
-    align: 'right' as const,
-    cell: ({ count }: (typeof rows)[number]) => formatCount(count(holding)).padStart(5),
-  }));
+  const columns = all.map((holding) =>
+    figure<(typeof rows)[number]>(holding.node, ({ count }) =>
+      formatCount(count(holding)).padStart(5),
+    ),
+  );
   return indented(renderTable([{ title: '', cell: ({ what }) => what }, ...columns], rows));
 }
 
-type Answer = { readonly value?: string; readonly refused?: KvError['code'] };
+type Read = readonly [through: string, level: string, answer: string, why: string];
 
-interface Read {
-  readonly through: string;
-  readonly at: string;
-  readonly answer: Answer;
-  readonly why: string;
-}
+const READ_COLUMNS = ['through', 'at', 'answer', ''].map((title, at) => ({
+  title,
+  cell: (row: Read) => row[at] as string,
+}));
 
-const READ_COLUMNS = [
-  { title: 'through', cell: ({ through }: Read) => through },
-  { title: 'at', cell: ({ at }: Read) => at },
-  { title: 'answer', cell: ({ answer }: Read) => answer.value ?? `refused: ${answer.refused}` },
-  { title: '', cell: ({ why }: Read) => why },
-];
-
-async function write(
-  { nodes, prefix, signal }: Demo,
-  expected: Map<string, string>,
-  from: number,
-  count: number,
-  value: string,
-): Promise<void> {
-  refuseAborted(signal);
-  const { client } = nodes[0] as DemoNode;
-  const keys = Array.from({ length: count }, (_, at) => keyOf({ prefix }, from + at));
+async function write(demo: Demo, from: number, count: number, value: string): Promise<void> {
+  refuseAborted(demo.signal);
+  const { client } = demo.nodes[0] as DemoNode;
+  const keys = Array.from({ length: count }, (_, at) => keyOf(demo, from + at));
   const results = await client.batch(
     keys.map((key) => ({ kind: 'put', key: Buffer.from(key), value: Buffer.from(value) })),
   );
   const failure = results.find(({ code }) => code !== undefined);
   if (failure !== undefined) throw new Problem(`A write failed: ${failure.message}`);
-  for (const key of keys) expected.set(key, value);
+  for (const key of keys) demo.expected.set(key, value);
 }
 
 /**
  * Reads at QUORUM on the node that is cut off, which must refuse at once. Until it has given up
  * on its peers, the read times out, and is repeated.
  */
-async function readWithoutWaiting(
-  { id, impatient }: DemoNode,
-  key: string,
-  demo: Demo,
-): Promise<Answer> {
-  let answer: Answer | undefined;
-  await until(demo, `${id} answers at once`, async () => {
-    answer = await read({ client: impatient }, key, 'QUORUM');
-    return answer.refused !== 'TIMED_OUT';
+async function readWithoutWaiting(node: DemoNode, key: string, demo: Demo): Promise<string> {
+  let answer = '';
+  await until(demo, `${node.id} answers at once`, async () => {
+    answer = await read(node.impatient, key, 'QUORUM');
+    return answer !== 'refused: TIMED_OUT';
   });
-  return answer as Answer;
+  return answer;
 }
 
-async function read(
-  { client }: Pick<DemoNode, 'client'>,
-  key: string,
-  level: 'ONE' | 'QUORUM',
-): Promise<Answer> {
-  try {
-    const { value } = await client.get(Buffer.from(key), { consistency: level });
-    return { value: textOf(value) };
-  } catch (error) {
-    if (error instanceof KvError) return { refused: error.code };
-    throw error;
-  }
+function read(client: UnaryClient, key: string, consistency: 'ONE' | 'QUORUM'): Promise<string> {
+  return client.get(Buffer.from(key), { consistency }).then(
+    ({ value }) => textOf(value),
+    (error: unknown) => `refused: ${asKvError(error).code}`,
+  );
 }
 
-function holdings(demo: Demo, expected: ReadonlyMap<string, string>): Promise<Holding[]> {
-  return Promise.all(demo.nodes.map((node) => holdingOf(node, demo, expected)));
+function holdings(demo: Demo): Promise<Holding[]> {
+  return Promise.all(demo.nodes.map((node) => holdingOf(node, demo)));
 }
 
 /** Reads at ONE, which a node answers from its own copy without repairing it. */
-async function holdingOf(
-  { id, client }: DemoNode,
-  { prefix }: Demo,
-  expected: ReadonlyMap<string, string>,
-): Promise<Holding> {
-  const page = await client.scan({
-    prefix: Buffer.from(prefix),
-    consistency: 'ONE',
-    limit: 2 * ALL,
-  });
-  return compare(id, page.entries, expected);
+async function holdingOf({ id, client }: DemoNode, demo: Demo): Promise<Holding> {
+  const prefix = Buffer.from(demo.prefix);
+  const page = await client.scan({ prefix, consistency: 'ONE', limit: 2 * ALL });
+  return compare(id, page.entries, demo.expected);
 }
 
 /** Whether `one` has noticed that it cannot reach `other`, and fails requests to it at once. */
 async function givesUp(one: DemoNode, other: DemoNode, demo: Demo): Promise<boolean> {
-  try {
-    const { replicas } = await one.impatient.explain(Buffer.from(keyOf(demo, 0)));
-    return replicas.some(({ node, result }) => node === other.id && result === 'unreachable');
-  } catch (error) {
-    // A timeout: it still waits for the other node.
-    if (error instanceof KvError) return false;
-    throw error;
-  }
+  const report = await one.impatient.explain(Buffer.from(keyOf(demo, 0))).catch(asKvError);
+  // A timeout: it still waits for the other node.
+  if (report instanceof KvError) return false;
+  return report.replicas.some(({ node, result }) => node === other.id && result === 'unreachable');
 }
 
 async function hintedTo({ nodes }: Demo, nodeId: string): Promise<number> {
@@ -271,24 +226,21 @@ async function hintedTo({ nodes }: Demo, nodeId: string): Promise<number> {
 }
 
 async function until(demo: Demo, what: string, holds: () => Promise<boolean>): Promise<void> {
-  const giveUpAtMs = performance.now() + STEP_WITHIN_MS;
-  for (;;) {
+  const look = () => {
     refuseAborted(demo.signal);
-    if (await holds()) return;
-    if (performance.now() > giveUpAtMs) {
-      throw new Problem(
-        `The demo stopped, because this took longer than ${STEP_WITHIN_MS / 1_000} s: ${what}. Everything is restored.`,
-      );
-    }
-    await sleep(LOOK_EVERY_MS);
-  }
+    return holds();
+  };
+  if (await holdsWithin(STEP_WITHIN_MS, LOOK_EVERY_MS, look)) return;
+  throw new Problem(
+    `The demo stopped, because this took longer than ${STEP_WITHIN_MS / 1_000} s: ${what}. Everything is restored.`,
+  );
 }
 
 function refuseAborted(signal: AbortSignal): void {
   if (signal.aborted) throw new Problem('Interrupted. Everything is restored.');
 }
 
-function keyOf({ prefix }: Pick<Demo, 'prefix'>, at: number): string {
+function keyOf({ prefix }: Demo, at: number): string {
   return `${prefix}${String(at).padStart(3, '0')}`;
 }
 

@@ -3,11 +3,13 @@ import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { play, type DemoNode } from './demo-play.js';
 import { placesOf } from '../state/layout.js';
 import { down, up, wipe } from '../lifecycle.js';
-import { heal, partition } from '../network.js';
-import { openClient, processOf, viewNodes } from '../node-view.js';
+import { heal } from '../network.js';
+import { isThere, openClient, viewNodes } from '../node-view.js';
 import { Problem } from '../problem.js';
 import { readState, type ClusterState } from '../state/state.js';
-import { SCRIPT, type Workplace } from '../state/workplace.js';
+import { quietly, SCRIPT, type Workplace } from '../state/workplace.js';
+import { interruption } from '../../cli/process/interruption.js';
+import { idsOf } from '../../src/core/members/member-list.js';
 
 const ANSWER_WITHIN_MS = 10_000;
 const LOOK_WITHIN_MS = 1_000;
@@ -20,26 +22,18 @@ const PAGE = 1_000;
  * whether there is a cluster at all.
  */
 export async function demo(at: Workplace): Promise<void> {
-  const quiet: Workplace = { ...at, say: () => {} };
+  const quiet = quietly(at);
   const before = readState(at.stateFolder);
   if (before !== undefined) await refuseUnfit(at, before);
-  const asleep =
-    before === undefined
-      ? []
-      : placesOf(before).filter(({ id }) => processOf(before, id) !== 'running');
-  const abort = new AbortController();
-  const interrupt = (): void => abort.abort();
-  process.once('SIGINT', interrupt).once('SIGTERM', interrupt);
+  const asleep = before ? idsOf(placesOf(before)).filter((id) => !isThere(before, id)) : [];
   try {
-    const state = await up(quiet, {});
-    await playOn(state, at, quiet, abort.signal);
+    using stopped = interruption('once');
+    await playOn(await up(quiet, {}), at, stopped.signal);
   } finally {
-    process.off('SIGINT', interrupt).off('SIGTERM', interrupt);
-    const ids = asleep.map(({ id }) => id);
     if (before === undefined) {
       // There is no state if the cluster could not even be started.
       if (readState(at.stateFolder) !== undefined) await wipe(quiet);
-    } else if (ids.length > 0) await down(quiet, ids);
+    } else if (asleep.length > 0) await down(quiet, asleep);
   }
   at.say(
     before === undefined
@@ -50,12 +44,7 @@ export async function demo(at: Workplace): Promise<void> {
   );
 }
 
-async function playOn(
-  state: ClusterState,
-  at: Workplace,
-  quiet: Workplace,
-  signal: AbortSignal,
-): Promise<void> {
+async function playOn(state: ClusterState, at: Workplace, signal: AbortSignal): Promise<void> {
   const nodes = placesOf(state).map((place): DemoNode => ({
     id: place.id,
     client: openClient(place, ANSWER_WITHIN_MS),
@@ -63,17 +52,10 @@ async function playOn(
   }));
   const prefix = `quorate-demo/${randomBytes(4).toString('hex')}/`;
   try {
-    await play({
-      nodes,
-      prefix,
-      cut: (id) => partition(quiet, [id], { from: [], oneWay: false }),
-      heal: () => heal(quiet),
-      say: (line) => at.say(line),
-      signal,
-    });
+    await play({ nodes, prefix, expected: new Map(), at, signal });
   } finally {
     try {
-      await heal(quiet);
+      await heal(quietly(at));
       await deleteKeys((nodes[0] as DemoNode).client, prefix);
     } finally {
       for (const { client, impatient } of nodes) {
@@ -92,7 +74,7 @@ async function refuseUnfit(at: Workplace, state: ClusterState): Promise<void> {
         `Stop this cluster, and run the demo on one of its own: \`${SCRIPT} --state-dir .quorate/demo demo\`.`,
     );
   }
-  for (const { place, process, report } of await viewNodes(state, placesOf(state))) {
+  for (const { place, process, report } of await viewNodes(state)) {
     if (process === 'paused') {
       throw new Problem(
         `${place.id} is paused. First continue it: \`${at.script} resume ${place.id}\`.`,

@@ -2,13 +2,14 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { untilAborted } from '../../src/maintenance/loop.js';
-import { MAX_NODES, placesOf } from '../state/layout.js';
+import { endpointsOf, MAX_NODES, placesOf } from '../state/layout.js';
 import { up, wipe } from '../lifecycle.js';
 import { addNodes, removeNodes } from '../members.js';
 import { findTakenPort } from '../node-process.js';
 import { Problem } from '../problem.js';
 import { readState } from '../state/state.js';
 import { existingState, SCRIPT, type Workplace } from '../state/workplace.js';
+import { idsOf } from '../../src/core/members/member-list.js';
 
 const FIRST_PORT = 25_101;
 
@@ -38,10 +39,7 @@ export async function withScratchCluster<T>(
 export function growthDemo(shown: Workplace): Promise<void> {
   return withScratchCluster(1, async (at, signal) => {
     const { connect } = await import('../../src/index.js');
-    const kv = await connect({
-      endpoints: placesOf(existingState(at)).map(({ endpoint }) => endpoint),
-      identity: '',
-    });
+    const kv = await connect({ endpoints: endpointsOf(existingState(at)), identity: '' });
     const done = new AbortController();
     const keys: string[] = [];
     let failed = 0;
@@ -61,9 +59,7 @@ export function growthDemo(shown: Workplace): Promise<void> {
       shown.say('One node runs, and a client writes to it without a pause.');
       for (const step of [2, 2, ['n1', 'n2'], ['n3', 'n4']]) {
         await (typeof step === 'number' ? addNodes(at, step) : removeNodes(at, step));
-        const ids = placesOf(existingState(at))
-          .map(({ id }) => id)
-          .join(' ');
+        const ids = idsOf(placesOf(existingState(at))).join(' ');
         shown.say(
           `${ids.padEnd(15)} ${keys.length} writes so far, ${failed} failed, the slowest took ${Math.round(slowestMs)} ms`,
         );

@@ -1,6 +1,7 @@
 import { join } from 'node:path';
 import { Problem } from '../problem.js';
 import type { Member } from '../../src/core/cluster/placement.js';
+import { idsOf } from '../../src/core/members/member-list.js';
 
 /** Which nodes a cluster has, and where they listen. */
 export interface Layout {
@@ -46,12 +47,16 @@ export function placesOf(layout: Layout): readonly NodePlace[] {
   });
 }
 
+export function endpointsOf(layout: Layout): string[] {
+  return placesOf(layout).map(({ endpoint }) => endpoint);
+}
+
 /** The places of the given nodes, or all places if none are given. Throws for an unknown id. */
 export function selectPlaces(layout: Layout, ids: readonly string[]): readonly NodePlace[] {
   const places = placesOf(layout);
   const unknown = ids.find((id) => !places.some((place) => place.id === id));
   if (unknown !== undefined) {
-    const known = places.map(({ id }) => id).join(', ');
+    const known = idsOf(places).join(', ');
     throw new Problem(`There is no node "${unknown}": this cluster has ${known}.`, 2);
   }
   return ids.length === 0 ? places : places.filter(({ id }) => ids.includes(id));
@@ -68,7 +73,6 @@ export function serveArguments(
   place: NodePlace,
   stateFolder: string,
 ): readonly string[] {
-  const seeds = placesOf(layout).map(({ endpoint }) => endpoint);
   const members = placesOf({ ...layout, numbers: undefined }).map(
     ({ id, endpoint, zone }) => `${id}=${endpoint}/${zone}`,
   );
@@ -81,7 +85,7 @@ export function serveArguments(
     `--members=${members.join(',')}`,
     `--data=${dataFolder(stateFolder, place.id)}`,
     `--replication=${Math.min(3, layout.nodeCount)}`,
-    ...(layout.numbers ? [`--seeds=${seeds.join(',')}`] : []),
+    ...(layout.numbers ? [`--seeds=${endpointsOf(layout).join(',')}`] : []),
     '--unsafe-faults',
     '--log-format=json',
   ];

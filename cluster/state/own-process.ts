@@ -1,6 +1,7 @@
 import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { Problem } from '../problem.js';
+import { procStatFields, unlessFails } from '../../cli/system.js';
 
 /**
  * Identifies a process that we have started, so that we never signal another one. The system reuses
@@ -74,15 +75,16 @@ export function signalOwn(identity: ProcessIdentity, signal: NodeJS.Signals): 's
 }
 
 function seeThroughProc(pid: number): SeenProcess | undefined {
-  const stat = readIfThere(`/proc/${pid}/stat`);
+  // A read fails if the process has just ended, or belongs to another user. Then it is not ours.
+  const read = (name: string) => unlessFails(() => readFileSync(`/proc/${pid}/${name}`, 'utf8'));
+  const stat = read('stat');
   if (stat === undefined) return undefined;
-  return { ...parseProcStat(stat), token: tokenIn(readIfThere(`/proc/${pid}/environ`), '\0') };
+  return { ...parseProcStat(stat), token: tokenIn(read('environ'), '\0') };
 }
 
 /** Parses /proc/PID/stat: the state is field 3, and the start time field 22. */
 export function parseProcStat(stat: string): Omit<SeenProcess, 'token'> {
-  // Field 2 is in parentheses, and may itself contain spaces and parentheses.
-  const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
+  const fields = procStatFields(stat);
   return { startTime: fields[19] ?? '', condition: conditionFromLetter(fields[0] ?? '') };
 }
 
@@ -107,15 +109,6 @@ function tokenIn(environment: string | undefined, separator: string | RegExp): s
   const prefix = `${TOKEN_VARIABLE}=`;
   const entry = environment?.split(separator).find((text) => text.startsWith(prefix));
   return entry?.slice(prefix.length);
-}
-
-function readIfThere(file: string): string | undefined {
-  try {
-    return readFileSync(file, 'utf8');
-  } catch {
-    // The process has just ended, or belongs to another user. In both cases it is not ours.
-    return undefined;
-  }
 }
 
 function ps(args: readonly string[]): string | undefined {

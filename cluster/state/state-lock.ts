@@ -1,10 +1,11 @@
 import { randomBytes } from 'node:crypto';
-import { linkSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { linkSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { note } from '../../cli/output/output.js';
 import { seeProcess } from './own-process.js';
 import { Problem } from '../problem.js';
+import { readIfThere, unlessFails } from '../../cli/system.js';
 
 export const LOCK_FILE = 'cluster.lock';
 const WAIT_MS = 120_000;
@@ -70,13 +71,11 @@ function isAlive(owner: Owner): boolean {
 }
 
 function tryLink(draft: string, file: string): boolean {
-  try {
+  const link = () => {
     linkSync(draft, file);
     return true;
-  } catch (error) {
-    if ((error as NodeJS.ErrnoException).code === 'EEXIST') return false;
-    throw error;
-  }
+  };
+  return unlessFails(link, 'EEXIST') ?? false;
 }
 
 /**
@@ -98,12 +97,8 @@ function takeAside(file: string, dead: Owner): void {
 }
 
 function readOwner(file: string): Owner | undefined {
-  try {
-    return JSON.parse(readFileSync(file, 'utf8')) as Owner;
-  } catch (error) {
-    if ((error as NodeJS.ErrnoException).code === 'ENOENT') return undefined;
-    // The file may be empty after a crash of the machine. Then its owner is gone too.
-    if (error instanceof SyntaxError) return { pid: 0, startTime: '' };
-    throw error;
-  }
+  const text = readIfThere(file);
+  if (text === undefined) return undefined;
+  // The file may be empty after a crash of the machine. Then its owner is gone too.
+  return unlessFails(() => JSON.parse(text) as Owner) ?? { pid: 0, startTime: '' };
 }

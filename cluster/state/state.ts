@@ -1,27 +1,24 @@
-import { mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { mkdirSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import * as v from 'valibot';
 import { identitiesFolder, MAX_NODES, type Layout } from './layout.js';
 import { Problem } from '../problem.js';
+import { readIfThere } from '../../cli/system.js';
+
+const upTo = (max: number) => v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(max));
 
 const schema = v.object({
   format: v.literal(1),
-  nodeCount: v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_NODES)),
-  basePort: v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(65_535)),
+  nodeCount: upTo(MAX_NODES),
+  basePort: upTo(65_535),
   identities: v.optional(v.string()),
-  numbers: v.optional(
-    v.array(v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_NODES))),
-  ),
+  numbers: v.optional(v.array(upTo(MAX_NODES))),
   nodes: v.record(
     v.string(),
     v.object({
       /** The last process of the node. Null once it is known to have ended. */
       process: v.nullable(
-        v.object({
-          pid: v.pipe(v.number(), v.integer(), v.minValue(1)),
-          startTime: v.string(),
-          token: v.string(),
-        }),
+        v.object({ pid: upTo(Infinity), startTime: v.string(), token: v.string() }),
       ),
       /** How this script has ended the last process. Null if it has not. */
       ended: v.nullable(v.picklist(['stopped', 'killed'])),
@@ -43,13 +40,8 @@ export function newState(layout: Layout): ClusterState {
 /** Undefined if there is no cluster in the folder. */
 export function readState(stateFolder: string): ClusterState | undefined {
   const file = join(stateFolder, STATE_FILE);
-  let text: string;
-  try {
-    text = readFileSync(file, 'utf8');
-  } catch (error) {
-    if ((error as NodeJS.ErrnoException).code === 'ENOENT') return undefined;
-    throw error;
-  }
+  const text = readIfThere(file);
+  if (text === undefined) return undefined;
   const state = v.safeParse(v.pipe(v.string(), v.parseJson(), schema), text);
   if (state.success) {
     // The folder may have been moved since.

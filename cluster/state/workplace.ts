@@ -23,3 +23,7 @@ export function existingState({ stateFolder, shownFolder, script }: Workplace): 
   if (state !== undefined) return state;
   throw new Problem(`There is no cluster in ${shownFolder}. Start one: \`${script} up\`.`, 5);
 }
+
+export function quietly(at: Workplace): Workplace {
+  return { ...at, say: () => {} };
+}

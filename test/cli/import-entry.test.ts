@@ -1,7 +1,9 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { entryOf, exportedEntry, planText } from '../../cli/import/import-entry.js';
+import { entryText } from '../../cli/import/export-writer.js';
+import { entryOf, planText } from '../../cli/import/import-entry.js';
 import { parseKeyTemplate } from '../../cli/import/key-template.js';
+import { ZERO_VERSION } from '../../src/core/records/version.js';
 
 function read(json: string) {
   return { line: 1, endByte: json.length, value: JSON.parse(json) as unknown, json };
@@ -95,7 +97,8 @@ describe('an imported record', () => {
     const bytes = fc.uint8Array({ maxLength: 20 });
     fc.assert(
       fc.property(bytes, bytes, (keyBytes, valueBytes) => {
-        const line = exportedEntry(keyBytes, valueBytes, 'v', undefined);
+        const version = ZERO_VERSION;
+        const line = entryText({ key: keyBytes, keyText: '', value: valueBytes, version });
         const entry = entryOf(
           { key: undefined, valueField: undefined, ttlMs: undefined },
           read(line),

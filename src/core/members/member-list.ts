@@ -59,7 +59,7 @@ export function firstList({ members, replication }: Roster, version = 1): Member
   return { version, members, replication, moved, absent: [], lost: [], rescues: [] };
 }
 
-export function idsOf(members: readonly Member[]): string[] {
+export function idsOf(members: readonly { readonly id: string }[]): string[] {
   return members.map(({ id }) => id);
 }
 
