@@ -1,7 +1,6 @@
 import { Command, Option } from 'commander';
 import { countArgument, settingsOf, type Settings } from './settings.js';
 
-/** A command of kvctl. */
 export class KvCommand extends Command {
   constructor(name: string, description: string) {
     super(name);

@@ -1,4 +1,3 @@
-import { hostname } from 'node:os';
 import { InvalidArgumentError, Option, type Command } from 'commander';
 import { CONSISTENCY_LEVELS, type Consistency } from '../src/core/quorums/consistency.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS, MAX_TTL_MS } from '../src/core/limits.js';
@@ -171,34 +170,6 @@ export function parseTtlMs(text: string): number | undefined {
 export const TTL_RULE = `a duration of 1ms to ${MAX_TTL_MS / 86_400_000}d with its unit, as in 500ms, 30s, 12h or 7d`;
 
 export const ttlArgument = durationBetween(1, MAX_TTL_MS, TTL_RULE);
-
-/** The options of `lock` and `elect`. */
-export interface LeaseFlags {
-  readonly as?: string;
-  readonly ttl?: number;
-  readonly wait?: number;
-  readonly grace: number;
-}
-
-export function withLeaseOptions<C extends Command>(command: C): C {
-  return command
-    .option(
-      '--ttl <duration>',
-      'how long others wait after the holder has died, 100ms to 24h (default: 10s)',
-      durationBetween(100, 86_400_000, 'a duration of 100ms to 24h with its unit: 30s, 5m'),
-    )
-    .option(
-      '--wait <duration>',
-      'give up waiting after so long; 0: do not wait (default: never)',
-      (text) => (parseDurationMs(text) === 0 || text === '0' ? 0 : durationArgument(text)),
-    )
-    .addOption(graceOption());
-}
-
-export const leaseAsOption = (description: string): Option =>
-  new Option('--as <text>', `${description} (default: HOST:PID)`);
-
-export const thisProcess = (): string => `${hostname()}:${process.pid}`;
 
 export const graceOption = (): Option =>
   durationOption('--grace', 'time for the command to end after SIGTERM, before SIGKILL', '5s');

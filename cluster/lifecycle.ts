@@ -108,7 +108,6 @@ export async function wipe(at: Workplace): Promise<void> {
   at.say(`Deleted all data of the cluster in ${at.shownFolder}.`);
 }
 
-/** Deletes the data and the logs of a node. */
 export function removeFiles({ stateFolder }: Workplace, id: string): void {
   const log = logFile(stateFolder, id);
   for (const path of [dataFolder(stateFolder, id), log, `${log}.1`])
@@ -190,8 +189,8 @@ async function endEach(
     at.say(how === 'was gone' ? `${id} had already ended.` : `${id} ${how}${late}.`);
   });
   // Wait for all nodes before reporting a failure of one.
-  const failed = (await Promise.allSettled(endings)).find(({ status }) => status === 'rejected');
-  if (failed?.status === 'rejected') throw failed.reason;
+  for (const end of await Promise.allSettled(endings))
+    if (end.status === 'rejected') throw end.reason;
 }
 
 function signalEach(

@@ -16,7 +16,6 @@ try {
   process.exitCode = tell(error);
 }
 
-/** Prints the error, and returns the exit code. */
 function tell(error: unknown): number {
   // Commander has printed its message. It is a usage error, unless help was asked for.
   if (error instanceof CommanderError) return error.exitCode === 0 ? 0 : 2;

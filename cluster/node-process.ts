@@ -102,7 +102,6 @@ export async function killProcess(identity: ProcessIdentity): Promise<'killed' |
   );
 }
 
-/** The first place whose port is already in use. */
 export async function findTakenPort(places: readonly NodePlace[]): Promise<NodePlace | undefined> {
   const taken = await Promise.all(places.map(isTaken));
   return places.find((_, index) => taken[index]);

@@ -27,7 +27,6 @@ export function processOf(state: ClusterState, nodeId: string): NodeView['proces
   return condition === 'gone' ? 'died' : condition;
 }
 
-/** Whether the node has a process, running or paused. */
 export function isThere(state: ClusterState, nodeId: string): boolean {
   return ['running', 'paused'].includes(processOf(state, nodeId));
 }

@@ -39,7 +39,6 @@ export async function watchStatus(at: Workplace): Promise<never> {
   }
 }
 
-/** The state that the node reports, or else the state of its process. */
 function stateOf({ process, report }: NodeView): string {
   if (process !== 'running') return process;
   return report?.state ?? 'no answer';

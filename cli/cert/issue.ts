@@ -66,7 +66,6 @@ interface Party {
   readonly key: KeyObject;
 }
 
-/** Makes a certificate for the key of `subject`. */
 export async function sign(
   subject: Party,
   issuer: Party,

@@ -19,14 +19,10 @@ export class AcknowledgedPrefix {
       this.#doneEnds.set(index, endByte);
       return;
     }
-    this.records = index + 1;
-    this.byte = endByte;
-    for (;;) {
-      const next = this.#doneEnds.get(this.records);
-      if (next === undefined) return;
+    for (let end: number | undefined = endByte; end !== undefined;) {
+      this.byte = end;
       this.#doneEnds.delete(this.records);
-      this.records++;
-      this.byte = next;
+      end = this.#doneEnds.get(++this.records);
     }
   }
 }

@@ -62,7 +62,7 @@ export async function* readForeign(
   let held: InputRecord[] = [];
   for await (const records of readArray(without(chunks, header.length + before.length), splitter)) {
     const some = (name: string) =>
-      records.some((record) => 'value' in record && fieldsOf(record.value)[name]);
+      records.some((record) => 'value' in record && (Object(record.value) as Fields)[name]);
     hasLease ||= some('lease');
     hasValue ||= some('value');
     held.push(...records.map((record) => asEntry(record, etcdEntry)));
@@ -95,11 +95,7 @@ function etcdEntry({ key, value = '' }: Fields): unknown {
 }
 
 function asEntry(record: InputRecord, entryOf: (fields: Fields) => unknown): InputRecord {
-  return 'problem' in record ? record : { ...record, value: entryOf(fieldsOf(record.value)) };
-}
-
-function fieldsOf(value: unknown): Fields {
-  return typeof value === 'object' && value !== null ? (value as Fields) : {};
+  return 'problem' in record ? record : { ...record, value: entryOf(Object(record.value)) };
 }
 
 async function* without(chunks: TextInput['chunks'], bytes: number): AsyncGenerator<Uint8Array> {

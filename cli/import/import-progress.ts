@@ -16,7 +16,6 @@ export interface ImportProgressOptions {
   /** Undefined: no progress is saved, so an interrupted import starts from the beginning. */
   readonly resumeFile: string | undefined;
   readonly rejectsFile: string | undefined;
-  /** Whether to ignore the resume file of an earlier run. */
   readonly isRestart: boolean;
 }
 

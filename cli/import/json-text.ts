@@ -47,11 +47,20 @@ export function parseJson(text: string): Parsed {
  * 16. Finds the same field as {@link fieldOf} in the parsed record.
  */
 export function fieldText(json: string, path: readonly string[]): string | undefined {
-  const whole = path.length > 1 ? memberTexts(json).get(path.join('.')) : undefined;
+  return atPath(json, path, (text, name) => memberTexts(text).get(name));
+}
+
+/** Follows `path` by `memberOf`. A member whose name itself contains the dots is found first. */
+export function atPath<T>(
+  root: T,
+  path: readonly string[],
+  memberOf: (value: T, name: string) => T | undefined,
+): T | undefined {
+  const whole = path.length > 1 ? memberOf(root, path.join('.')) : undefined;
   if (whole !== undefined) return whole;
-  let text: string | undefined = json;
-  for (const name of path) text = text === undefined ? undefined : memberTexts(text).get(name);
-  return text;
+  let value: T | undefined = root;
+  for (const name of path) if (value !== undefined) value = memberOf(value, name);
+  return value;
 }
 
 /** The texts of the members of a JSON object. Empty for any other value. */

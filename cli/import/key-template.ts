@@ -1,5 +1,5 @@
 import { usageError } from '../failure.js';
-import { fieldText, mayLoseDigits, numberText } from './json-text.js';
+import { atPath, fieldText, mayLoseDigits, numberText } from './json-text.js';
 
 /**
  * A parsed template such as `city/{country}/{name}`. Texts and fields alternate, and a text comes
@@ -81,18 +81,8 @@ export function renderKey(template: KeyTemplate, record: unknown, json: string):
   return { ok: true, key };
 }
 
-/**
- * The field at `path`, or undefined. A field whose name itself contains the dots is found first.
- */
 export function fieldOf(record: unknown, path: readonly string[]): unknown {
-  const whole = path.length > 1 ? ownField(record, path.join('.')) : undefined;
-  if (whole !== undefined) return whole;
-  let value = record;
-  for (const name of path) {
-    value = ownField(value, name);
-    if (value === undefined) return undefined;
-  }
-  return value;
+  return atPath(record, path, ownField);
 }
 
 function ownField(value: unknown, name: string): unknown {

@@ -19,7 +19,6 @@ const CLEAR_LINE = '\r\u001b[2K';
 const DEFAULT_COLUMNS = 80;
 const LINE_EVERY_MS = 5_000;
 
-/** Computes the rate since the start, and the time left. */
 export class RateMeter {
   #done: number;
   #items: number;

@@ -37,7 +37,6 @@ interface Started {
   readonly ended: Promise<Ending>;
 }
 
-/** How often to check whether a process group has ended. */
 const LOOK_MS = 50;
 /** On Windows only the command itself can be ended. */
 const HAS_GROUPS = process.platform !== 'win32';
@@ -86,8 +85,7 @@ export class CommandGroup {
 
   /** Ends all processes of the group: with SIGTERM, and after `graceMs` with SIGKILL. */
   end(graceMs: number): Promise<void> {
-    this.#ending ??= this.#end(graceMs);
-    return this.#ending;
+    return (this.#ending ??= this.#end(graceMs));
   }
 
   /**

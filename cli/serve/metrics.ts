@@ -182,7 +182,6 @@ function sample(labels: Record<string, string>, value: number | boolean): Sample
   return { labels, value: Number(value) };
 }
 
-/** The status of a node in the text format of Prometheus. */
 export function metricsText(report: NodeStatusReport): string {
   const metrics = statusMetrics(report).map((each) => ({ ...each, name: `quorate_${each.name}` }));
   const load = report.load ? loadMetrics(report.load) : [];

@@ -86,7 +86,6 @@ export class LogOutput {
   }
 }
 
-/** A log line for people: time, level, node, message, fields. */
 function prettyLine(line: string): string {
   const { level, time, node, msg, ...fields } = JSON.parse(line) as Record<string, unknown>;
   const rest = Object.entries(fields)

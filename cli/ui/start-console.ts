@@ -37,7 +37,6 @@ export async function startConsole(
   };
 }
 
-/** Prints the address, and serves until a signal comes. */
 export async function serveConsole(
   settings: Settings,
   flags: ConsoleFlags,

@@ -116,7 +116,6 @@ function asAscii(text: string): string {
   return text.replaceAll(/[^\t-~]/g, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, '0')}`);
 }
 
-/** The licences of the packages that these files belong to. */
 function licencesOf(files: readonly string[]): string {
   const packageFolder = /^.*\/node_modules\/(?:@[^/]+\/)?[^/]+/;
   const folders = files

@@ -128,7 +128,6 @@ function verdictText({ differing, compared, partitions }: VerifySummaryReport): 
     : 'Not all copies could be compared yet.';
 }
 
-/** Compares the entries of a node with the newest values. */
 export function compare(
   node: string,
   entries: readonly { readonly key: Uint8Array; readonly value: Uint8Array }[],

@@ -24,7 +24,6 @@ export interface SeenProcess {
   readonly token: string | undefined;
 }
 
-/** The environment variable that carries the token. */
 export const TOKEN_VARIABLE = 'LOCAL_CLUSTER_TOKEN';
 const EXEC_WITHIN_MS = 5_000;
 
@@ -65,12 +64,10 @@ export function seeStarted(pid: number): SeenProcess | undefined {
 export function signalOwn(identity: ProcessIdentity, signal: NodeJS.Signals): 'sent' | 'gone' {
   if (conditionOf(identity, seeProcess(identity.pid)) === 'gone') return 'gone';
   try {
-    process.kill(identity.pid, signal);
-    return 'sent';
+    return unlessFails(() => process.kill(identity.pid, signal), 'ESRCH') ? 'sent' : 'gone';
   } catch (error) {
-    const { code } = error as NodeJS.ErrnoException;
-    if (code === 'ESRCH') return 'gone';
-    throw new Problem(`Process ${identity.pid} cannot be sent ${signal}: ${code ?? 'unknown'}.`);
+    const { code = 'unknown' } = error as NodeJS.ErrnoException;
+    throw new Problem(`Process ${identity.pid} cannot be sent ${signal}: ${code}.`);
   }
 }
 

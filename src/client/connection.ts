@@ -364,7 +364,6 @@ function closedError(): KvError {
   return new KvError('UNAVAILABLE', 'This connection has been closed.', { advice });
 }
 
-/** Names the node, unless the message begins with its name. */
 function withName(name: string, message: string): string {
   return message.startsWith(name) ? message : `${name}: ${message}`;
 }

@@ -29,7 +29,6 @@ interface KeyUpdate extends Update {
   readonly keepTtl: boolean;
 }
 
-/** Implements `atomic` of one key. */
 export async function updateAtomically<V>(
   { connection, codec }: KeyspaceParts<V>,
   key: Uint8Array,

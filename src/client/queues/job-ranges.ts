@@ -50,7 +50,6 @@ export class JobRanges<T> {
     this.#plan(view.jobs);
   }
 
-  /** The last job of the range. */
   get last(): string | undefined {
     return this.#range.at(-1);
   }
