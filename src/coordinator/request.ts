@@ -54,9 +54,11 @@ export interface CoordinatorCounters {
   readonly inFlight: number;
   writes: number;
   reads: number;
+  /** Pages, not whole scans. */
   scans: number;
   /** CASPaxos rounds, for LINEARIZABLE requests and for plain ones that met a promise. */
   rounds: number;
+  /** Read repairs. */
   repairs: number;
   hedges: number;
   /** Requests refused with OVERLOADED. */
