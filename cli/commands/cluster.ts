@@ -110,6 +110,7 @@ REPAIRED       bytes of records copied by these comparisons since the node start
 LAST COMPARED  result and age of the last comparison with each peer
 
 All is well if no hints are owed, nothing differs, and the last comparisons are recent and equal.
+Nodes that share no keys, such as two of one zone, are never compared.
 
 The last lines name the features that all nodes know, and what an upgrade waits for.`,
     )
