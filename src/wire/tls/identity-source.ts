@@ -21,9 +21,9 @@ export class IdentitySource {
   readonly label: string;
   readonly #path: string | undefined;
   #text: string;
-  identity: Identity;
-  /** Why the last {@link refresh} could not take what is in the file. */
-  problem: string | undefined;
+  /** Has the private key, so it must not show when this object is printed. */
+  #identity: Identity;
+  #problem: string | undefined;
 
   /** Throws INVALID_ARGUMENT. Does not check dates: the other side's clock decides on them. */
   constructor(given: string) {
@@ -32,10 +32,14 @@ export class IdentitySource {
     this.#path = isText ? undefined : resolve(given);
     try {
       this.#text = this.#path === undefined ? given.replaceAll('\\n', '\n') : readPem(this.#path);
-      this.identity = parseIdentity(this.#text);
+      this.#identity = parseIdentity(this.#text);
     } catch (error) {
       throw invalidArgument('identity', `${this.label}: ${(error as Error).message}`);
     }
+  }
+
+  get identity(): Identity {
+    return this.#identity;
   }
 
   /** The path or the text, from which another source can be made. */
@@ -43,16 +47,21 @@ export class IdentitySource {
     return this.#path ?? this.#text;
   }
 
+  /** Why the last {@link refresh} could not take what is in the file. */
+  get problem(): string | undefined {
+    return this.#problem;
+  }
+
   /** Reads the file again. Returns the same object as before unless it took a new identity. */
   refresh(): Identity {
     try {
       const text = this.#path === undefined ? this.#text : readPem(this.#path);
       if (text !== this.#text) this.#take(text);
-      this.problem = undefined;
+      this.#problem = undefined;
     } catch (error) {
-      this.problem = (error as Error).message;
+      this.#problem = (error as Error).message;
     }
-    return this.identity;
+    return this.#identity;
   }
 
   /** The file with the private key, if other users of this machine may read it. */
@@ -69,12 +78,12 @@ export class IdentitySource {
 
   #take(text: string): void {
     const next = parseIdentity(text);
-    const [was, is] = [whoIs(this.identity.holder), whoIs(next.holder)];
+    const [was, is] = [whoIs(this.#identity.holder), whoIs(next.holder)];
     const problem =
       was === is ? problemOf(next, systemClock.wallMs()) : `it belongs to ${is}, not to ${was}`;
     if (problem !== undefined) throw new Error(problem);
     this.#text = text;
-    this.identity = next;
+    this.#identity = next;
   }
 }
 

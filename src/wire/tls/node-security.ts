@@ -34,18 +34,24 @@ export function checkNodeIdentity(
 /** The identity of a running node: follows its file, and watches all certificates in use. */
 export class NodeSecurity {
   readonly connections: Connections;
-  identity: Identity;
+  readonly #source: IdentitySource;
+  #identity: Identity;
   #problem: string | undefined;
   #warnedAtMs = new Map<string, number>();
 
   constructor(
-    private readonly source: IdentitySource,
+    source: IdentitySource,
     /** Whether connections without TLS are accepted too. */
     readonly allowPlain: boolean,
     readonly ports: SecurityPorts,
   ) {
-    this.identity = source.identity;
+    this.#source = source;
+    this.#identity = source.identity;
     this.connections = new Connections(ports);
+  }
+
+  get identity(): Identity {
+    return this.#identity;
   }
 
   /** False while an operator has something to do: a certificate ends soon, or the file is bad. */
@@ -74,7 +80,7 @@ export class NodeSecurity {
   /** How to connect to a member; without `nodeId`, to any node of the cluster. */
   dialOptions(nodeId?: string): DialOptions {
     return {
-      identity: this.source,
+      identity: this.#source,
       allowPlain: this.allowPlain,
       admit: (principal, socket) => {
         if (nodeId !== undefined && principal.name !== nodeId) {
@@ -110,17 +116,17 @@ export class NodeSecurity {
   }
 
   #followFile(): void {
-    const before = this.identity;
-    this.identity = this.source.refresh();
-    const { holder: principal, roots } = this.identity;
-    const { problem, label } = this.source;
+    const before = this.#identity;
+    this.#identity = this.#source.refresh();
+    const { holder: principal, roots } = this.#identity;
+    const { problem, label } = this.#source;
     const record = (message: string): void =>
       this.ports.audit.record({ audit: 'identity', principal, message });
     if (problem !== undefined && problem !== this.#problem) {
       record(`cannot take ${label}: ${problem}. The identity before it stays in use`);
     }
     this.#problem = problem;
-    if (this.identity === before) return;
+    if (this.#identity === before) return;
     record(`took a new identity from ${label}, valid until ${toSecond(principal.notAfterMs)}`);
     const trusted = new Set(roots.map(publicKeyOf));
     if (before.roots.every((root) => trusted.has(publicKeyOf(root))))
@@ -149,7 +155,7 @@ export class NodeSecurity {
   /** For each name, the certificate that ends first. Those that end soon come first. */
   #certificates(): CertificateReport[] {
     const nowMs = this.ports.clock.wallMs();
-    const { holder, issuers } = this.identity;
+    const { holder, issuers } = this.#identity;
     const first = new Map<string, CertificateReport>();
     const note = (role: string, name: string, validity: Validity): void => {
       const endsAtMs = validity.notAfterMs;
