@@ -39,7 +39,7 @@ export abstract class InFlightRequest {
 export class InFlight {
   #first: InFlightRequest | undefined;
   #last: InFlightRequest | undefined;
-  #count = 0;
+  count = 0;
   #bytes = 0;
   /** How many of them have {@link InFlightRequest.needsTicks} set. */
   #ticking = 0;
@@ -54,16 +54,12 @@ export class InFlight {
     private readonly bounds: InFlightBounds,
   ) {}
 
-  get count(): number {
-    return this.#count;
-  }
-
   /** Whether a request of `bytes` may start. */
   hasRoom(bytes: number): boolean {
     // A single request may start whatever its size: the limits on keys and values bound it.
     return (
-      this.#count < this.bounds.maxOperations &&
-      (this.#count === 0 || this.#bytes + bytes <= this.bounds.maxBytes)
+      this.count < this.bounds.maxOperations &&
+      (this.count === 0 || this.#bytes + bytes <= this.bounds.maxBytes)
     );
   }
 
@@ -73,7 +69,7 @@ export class InFlight {
     if (this.#last === undefined) this.#first = operation;
     else this.#last.after = operation;
     this.#last = operation;
-    this.#count++;
+    this.count++;
     this.#bytes += operation.bytes;
     if (operation.needsTicks) this.#ticking++;
     if (operation.deadlineMs < this.#earliestMs) this.#earliestMs = operation.deadlineMs;
@@ -90,10 +86,10 @@ export class InFlight {
     else after.before = before;
     operation.before = undefined;
     operation.after = undefined;
-    this.#count--;
+    this.count--;
     this.#bytes -= operation.bytes;
     if (operation.needsTicks) this.#ticking--;
-    if (this.#count === 0 && this.#onEmpty.length > 0) {
+    if (this.count === 0 && this.#onEmpty.length > 0) {
       for (const onEmpty of this.#onEmpty.splice(0)) onEmpty();
     }
   }
@@ -111,7 +107,7 @@ export class InFlight {
 
   /** Calls `onEmpty` as soon as nothing is in flight. */
   whenEmpty(onEmpty: () => void): void {
-    if (this.#count === 0) onEmpty();
+    if (this.count === 0) onEmpty();
     else this.#onEmpty.push(onEmpty);
   }
 
@@ -121,7 +117,7 @@ export class InFlight {
       this.#sweeping = false;
       this.#sweep();
       // A request that was added during the sweep has set the timer already.
-      if (this.#count > 0 && !this.#sweeping) this.#armSweep();
+      if (this.count > 0 && !this.#sweeping) this.#armSweep();
     });
   }
 

@@ -36,7 +36,6 @@ function unreachable(message: string, code: ErrorCode = 'UNAVAILABLE'): ReplicaF
 }
 
 export interface PeerStateOptions {
-  /** The id of this node. */
   readonly nodeId: string;
   /** Returns the peer of a member, or the node's own replica. Called anew for each placement. */
   readonly peerOf: (nodeId: string) => Peer;

@@ -48,7 +48,6 @@ export class Route {
   }
 }
 
-/** The routes for one version of the placement. */
 export interface RouteTable {
   readonly placement: Placement;
   /** In the order of `placement.members`. */

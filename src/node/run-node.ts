@@ -108,7 +108,7 @@ interface Disk {
 async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promise<RunningNode> {
   const revocations = new Revocations();
   const { clock: base = systemClock, faults = new InjectedFaults() } = options.replaced ?? {};
-  const clock: Clock = { ...base, wallMs: () => base.wallMs() + faults.skewMs };
+  const clock: Clock = { ...base, wallMs: () => base.wallMs() + faults.settings.skewMs };
   const observer = createObserver(options, clock, output);
   const { log } = observer;
   const audit = new AuditLog(log, systemTimers);

@@ -354,7 +354,7 @@ export class LocalReplica extends ForwardingPeer {
       applied: commit.applied,
       kept: commit.kept,
       waiting: commit.waiting,
-      filterComplete: known.filterComplete,
+      filterComplete: known.storedKeys.complete,
       treesReady: known.trees.ready,
       digest: known.trees.ready ? known.trees.combined(allPartitions()) : NO_BYTES,
       /** Tombstones included. These three mean nothing until the trees are ready. */
@@ -387,7 +387,7 @@ export class LocalReplica extends ForwardingPeer {
     this.#stopping = true;
     const [intact] = await Promise.all([
       this.hints.stop().then(() => this.#commit.stop()),
-      this.horizons.stop(),
+      this.horizons.hidden.stop(),
       this.#reads.stop(),
       this.#scans.stop(),
     ]);

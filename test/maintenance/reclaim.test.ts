@@ -15,7 +15,7 @@ function reclaiming(status: Partial<ReplicaStatus> = {}, meta: { saved?: Uint8Ar
   const { clock, timers } = time;
   const begun: { readonly part: number; readonly atMs: number }[] = [];
   const replica = {
-    horizons: { dropped: 0 },
+    horizons: { hidden: { dropped: 0 } },
     space: { isFull: false, reservedBytes: 0, admit: () => true },
     releasedBytes: 0,
     loadMeta: async () => meta.saved,
@@ -39,7 +39,7 @@ function reclaiming(status: Partial<ReplicaStatus> = {}, meta: { saved?: Uint8Ar
 test('the store is compacted once, after the last tombstones are dropped, with rests in between', async () => {
   const { time, replica, begun, reclaim } = reclaiming();
   for (let i = 0; i < 5; i++) {
-    replica.horizons.dropped += 100;
+    replica.horizons.hidden.dropped += 100;
     await time.advance(EVERY_MS);
   }
   expect(begun).toEqual([]);
@@ -52,10 +52,10 @@ test('the store is compacted once, after the last tombstones are dropped, with r
 
 test('a few deleted keys do not cause a compaction', async () => {
   const { time, replica, begun, reclaim } = reclaiming();
-  replica.horizons.dropped = 49;
+  replica.horizons.hidden.dropped = 49;
   await time.advance(60_000);
   expect(begun).toEqual([]);
-  replica.horizons.dropped = 50;
+  replica.horizons.hidden.dropped = 50;
   await time.advance(60_000);
   expect(begun).toHaveLength(3);
   await reclaim.stop();
@@ -107,7 +107,7 @@ test('disk space left over from before a restart is freed, in one try', async ()
 
 test('a compaction does not continue when the node stops', async () => {
   const { time, replica, begun, reclaim } = reclaiming();
-  replica.horizons.dropped = 500;
+  replica.horizons.hidden.dropped = 500;
   await time.advance(EVERY_MS * 2.5);
   expect(begun).toHaveLength(1);
   const stopped = reclaim.stop();

@@ -322,7 +322,7 @@ describe('a committed horizon', () => {
     await node.time.settle();
     for (const key of [DELETED, EXPIRED]) expect(await isStored(disk, key)).toBe(false);
     for (const key of [EXPIRING, YOUNG, LIVE]) expect(await isStored(disk, key)).toBe(true);
-    expect(node.replica.horizons.dropped).toBe(2);
+    expect(node.replica.horizons.hidden.dropped).toBe(2);
     expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
     expect(node.replica.trees.counts(PARTITION)).toMatchObject({
       records: 3,
@@ -341,7 +341,7 @@ describe('a committed horizon', () => {
     await node.time.settle();
     const { keysRead } = disk;
     await commitAt(node, horizonAt(30));
-    expect(node.replica.horizons.dropped).toBe(2);
+    expect(node.replica.horizons.hidden.dropped).toBe(2);
     expect(disk.keysRead - keysRead).toBeLessThan(5);
     await commitAt(node, horizonAt(5_000));
     expect(node.replica.trees.counts(PARTITION).records).toBe(1);
@@ -361,7 +361,7 @@ describe('a committed horizon', () => {
       const later = recordFor({ key: DELETED, atMs: 100, kind });
       expect(await applyOne(node, DELETED, later)).toEqual({ kind: 'applied' });
       if (!isIndexed) node.replica.index.leaveOut(DELETED);
-      expect(node.replica.horizons.dropped).toBe(0);
+      expect(node.replica.horizons.hidden.dropped).toBe(0);
       endRead();
       await node.time.settle();
       expect([await isStored(disk, DELETED), await isStored(disk, EXPIRED)]).toEqual([true, false]);
@@ -380,7 +380,7 @@ describe('a committed horizon', () => {
     await rebuilt;
     endRead();
     await node.time.settle();
-    expect(node.replica.horizons.dropped).toBe(2);
+    expect(node.replica.horizons.hidden.dropped).toBe(2);
     endWalk();
     await node.time.settle();
     expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
@@ -397,7 +397,7 @@ describe('a committed horizon', () => {
     await swept;
     endRead();
     await commitAt(node, horizonAt(40));
-    expect(node.replica.horizons.dropped).toBe(dropped);
+    expect(node.replica.horizons.hidden.dropped).toBe(dropped);
     expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
   });
 
@@ -409,7 +409,7 @@ describe('a committed horizon', () => {
     await closed;
     const again = await open(disk);
     await commitAt(again, horizonAt(30));
-    expect(again.replica.horizons.dropped).toBe(2);
+    expect(again.replica.horizons.hidden.dropped).toBe(2);
   });
 
   test('has hidden records removed later if their read fails', async () => {
@@ -419,7 +419,7 @@ describe('a committed horizon', () => {
       throw new StoreError('failed', 'Input/output error');
     });
     await commitAt(node, horizonAt(30));
-    expect(node.replica.horizons.dropped).toBe(0);
+    expect(node.replica.horizons.hidden.dropped).toBe(0);
     await commitAt(node, horizonAt(31));
     expect([await isStored(disk, DELETED), await isStored(disk, EXPIRED)]).toEqual([false, false]);
   });
@@ -429,9 +429,9 @@ describe('a committed horizon', () => {
     await closeReplica(await filled(disk));
     const node = await open(disk);
     await commitAt(node, horizonAt(30));
-    expect(node.replica.horizons.dropped).toBe(2);
+    expect(node.replica.horizons.hidden.dropped).toBe(2);
     await commitAt(node, horizonAt(40));
-    expect(node.replica.horizons.dropped).toBe(4);
+    expect(node.replica.horizons.hidden.dropped).toBe(4);
   });
 
   test('answers copies of hidden records as if they were stored, so that they do not return', async () => {
@@ -464,7 +464,7 @@ describe('a committed horizon', () => {
 
     const again = await open(disk);
     expect(await readOne(again, DELETED)).toEqual({ kind: 'absent', horizon });
-    const dropped = again.replica.horizons.dropHidden();
+    const dropped = again.replica.horizons.hidden.dropAll();
     await again.time.settle();
     await dropped;
     for (const key of [DELETED, EXPIRED]) expect(await isStored(disk, key)).toBe(false);
@@ -493,7 +493,7 @@ describe('a committed horizon', () => {
     disk.damagedKey = recordKey(damaged);
     // Otherwise it would not be read.
     node.replica.index.leaveOut(damaged);
-    const dropped = node.replica.horizons.dropHidden();
+    const dropped = node.replica.horizons.hidden.dropAll();
     await node.time.settle();
     await dropped;
     disk.damagedKey = undefined;

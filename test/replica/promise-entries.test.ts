@@ -29,9 +29,9 @@ describe('entries of promises', () => {
         const write = async (fulfilled: readonly Buffer[]): Promise<void> => {
           const batch = store.batch();
           for (const key of fulfilled) batch.put(recordKey(key), recordOf(key, 10));
-          promises.write(batch);
+          promises.entries.write(batch);
           await batch.commit({ sync: true });
-          promises.written();
+          promises.entries.written();
           for (const key of fulfilled) promises.clearUpTo(heldOf(key), recordOf(key, 10));
         };
         const restart = async (): Promise<void> => {
@@ -80,10 +80,10 @@ describe('entries of promises', () => {
     promises.raise(key, hash32(key), ballotAt(10));
     for (const passed of [true, false]) {
       const batch = store.batch();
-      promises.write(batch);
+      promises.entries.write(batch);
       if (passed) promises.drop(partitionOf(hash32(key)), ballotAt(10));
       await batch.commit({ sync: true });
-      promises.written();
+      promises.entries.written();
       expect(await entriesIn(store)).toHaveLength(passed ? 1 : 0);
     }
   });
@@ -112,7 +112,7 @@ describe('entries of promises', () => {
     const keys = Array.from({ length: 2_100 }, (_, i) => bytes(`key ${i}`));
     for (const key of keys) promises.raise(key, hash32(key), ballotAt(10));
     const batch = store.batch();
-    promises.write(batch);
+    promises.entries.write(batch);
     await batch.commit({ sync: true });
     const entries = await loadPromises(store, []);
     expect(entries.map(({ size }) => size)).toEqual([1_024, 1_024, 52]);

@@ -5,7 +5,6 @@ import type { Clock } from '../../io/ports/clock.js';
 /** A request that waits for the latch of its key. */
 export interface LatchWaiter extends Waiter {
   readonly keyHash: number;
-  /** The key as a string. */
   readonly keyName: string;
   /** Called when it holds the latch, which it does until it releases it. */
   onAcquired(): void;

@@ -24,7 +24,6 @@ export interface Call extends Watched {
   readonly request: RangeCall;
   readonly deadlineMs: number;
   readonly signal: CallSignal | undefined;
-  /** The replica groups of its partitions. */
   readonly groups: readonly ReplicaGroup[];
   readonly epoch: Epoch;
   readonly entries: KeyRecord[];

@@ -27,18 +27,12 @@ export interface Writer {
  * the same.
  */
 export function nextVersion(last: Version, wallMs: number, writer: Writer): Version {
+  const { hi: writerHi, lo: writerLo } = writer;
   const nowMs = Math.floor(wallMs);
-  if (nowMs > last.wallMs) {
-    return { wallMs: nowMs, logical: 0, writerHi: writer.hi, writerLo: writer.lo };
-  }
+  if (nowMs > last.wallMs) return { wallMs: nowMs, logical: 0, writerHi, writerLo };
   return last.logical < MAX_LOGICAL
-    ? {
-        wallMs: last.wallMs,
-        logical: last.logical + 1,
-        writerHi: writer.hi,
-        writerLo: writer.lo,
-      }
-    : { wallMs: last.wallMs + 1, logical: 0, writerHi: writer.hi, writerLo: writer.lo };
+    ? { wallMs: last.wallMs, logical: last.logical + 1, writerHi, writerLo }
+    : { wallMs: last.wallMs + 1, logical: 0, writerHi, writerLo };
 }
 
 /** How far the version is ahead of `nowMs`; negative when it is behind. */

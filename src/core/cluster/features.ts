@@ -24,7 +24,6 @@ export interface Features extends Finalized {
 /** Assumed for a node that names no features, such as one of release 0.1.0. */
 export const NO_FEATURES: Features = { knows: [], needs: [], final: [] };
 
-/** The names of `wanted` that are not in `present`. */
 export function missingFrom(present: readonly string[], wanted: readonly string[]): string[] {
   return wanted.filter((name) => !present.includes(name));
 }

@@ -71,7 +71,6 @@ export class Window {
   }
 }
 
-/** A {@link Window} for each key that has calls. */
 export class KeyWindows<K> {
   readonly #ofKey = new Map<K, Window>();
 

@@ -52,7 +52,6 @@ export class Overflow {
       this.tables.push(bytes.subarray(at + 2, at + 2 + readU16(bytes, at)));
   }
 
-  /** The table of the writer of `id`. */
   tableOf({ writerHi, writerLo }: Version): Uint8Array | undefined {
     return this.tables.findLast(
       (table) => readU32(table, 12) === writerLo && readU32(table, 8) === writerHi,

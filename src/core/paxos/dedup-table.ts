@@ -100,7 +100,6 @@ export interface AnsweredRequest {
    * from 0 to 255.
    */
   readonly result: number;
-  /** The version in the answer. */
   readonly version: Version;
 }
 

@@ -217,7 +217,6 @@ class Register {
   readonly present: RecordFields | undefined;
   /** The version of the last change, or of absence. */
   readonly changed: Version;
-  /** The deduplication table. */
   readonly table: Uint8Array;
   readonly #ahead: FloorAhead | undefined;
 

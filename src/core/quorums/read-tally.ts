@@ -3,7 +3,6 @@ import { compareRecords, isTombstone, VERSION_AT } from '../records/record.js';
 import { countSlots, hasSlot, slotBit, type Slots } from './slots.js';
 import { compareBytesAt, VERSION_BYTES } from '../records/version.js';
 
-/** The next step of a read. */
 export type ReadStep =
   /** Do nothing until another answer arrives. */
   | { readonly kind: 'wait' }
@@ -54,7 +53,6 @@ export class ReadTally {
   /** The highest horizon among the slots that answered. */
   #horizon: Uint8Array = NO_HORIZON;
   #asked: Slots = 0;
-  /** The slots that were asked for the whole record. */
   #askedWhole: Slots = 0;
   #answered: Slots = 0;
   #lost: Slots = 0;

@@ -8,7 +8,6 @@ export type Slots = number;
 export const MAX_SLOTS = 31;
 export const NO_SLOTS: Slots = 0;
 
-/** The first `count` slots. */
 export function firstSlots(count: number): Slots {
   return 2 ** count - 1;
 }
@@ -21,7 +20,6 @@ export function hasSlot(slots: Slots, slot: number): boolean {
   return (slots & (1 << slot)) !== 0;
 }
 
-/** How many slots are in the set. */
 export function countSlots(slots: Slots): number {
   let count = 0;
   for (let rest = slots; rest !== 0; rest &= rest - 1) count++;

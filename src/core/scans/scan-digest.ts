@@ -33,7 +33,6 @@ export class PageDigest {
   }
 }
 
-/** The {@link PageDigest} of these entries. */
 export function digestOfRecords(entries: DigestedPage['entries']): Uint8Array {
   const digest = new PageDigest();
   for (const { record } of entries) digest.add(record);

@@ -13,7 +13,6 @@ export interface MergePage {
   readonly checked: boolean;
 }
 
-/** One key of the merged range. */
 export interface MergedKey {
   readonly key: Uint8Array;
   /** The newest record or header found; undefined when no node could read the key. */

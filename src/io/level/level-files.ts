@@ -40,10 +40,8 @@ export async function newestLog(folder: string): Promise<number> {
 
 /** Files that are gone by now count as empty. */
 export function bytesOf(folder: string, files: readonly NumberedFile[]): Promise<number> {
-  return sumOfSizes(
-    folder,
-    files.map(({ name }) => name),
-  );
+  const names = files.map(({ name }) => name);
+  return sumOfSizes(folder, names);
 }
 
 export async function sumOfSizes(folder: string, names: readonly string[]): Promise<number> {

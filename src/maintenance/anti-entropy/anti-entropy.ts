@@ -44,7 +44,6 @@ export interface PeerComparison {
   readonly durationMs: number;
   readonly end: DialogueEnd;
   readonly reason: string | undefined;
-  /** Keys that differed. */
   readonly differing: number;
   /** Bytes sent and received by the comparison. */
   readonly bytes: number;

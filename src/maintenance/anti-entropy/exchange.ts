@@ -143,7 +143,6 @@ export async function exchange(
 
 type Found = { -readonly [K in keyof PartitionDifference]: PartitionDifference[K] };
 
-/** The differences found so far. */
 class Findings {
   readonly #found = new Map<number, Found>();
   /** Why part of a partition could not be read. */

@@ -6,8 +6,7 @@ import {
   SEGMENTS_PER_GROUP,
   TREE_DIGEST_BYTES,
 } from '../../core/hash-tree.js';
-import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
-import { PARTITIONS } from '../../core/cluster/placement.js';
+import { partitionsIn, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { compareBytesAt } from '../../core/records/version.js';
 import type { RpcReply } from '../../io/messages/peer-rpcs.js';
 import type { Dialogue } from './dialogue.js';
@@ -39,13 +38,11 @@ export async function differingPartitions(
   const differing = new Map<number, Uint8Array>();
   if (theirs.equal) return differing;
   if (!dialogue.expectBytes(own.digests, theirs.digests, own.digests.length)) return undefined;
-  let at = 0;
-  for (let partition = 0; partition < PARTITIONS; partition++) {
-    if (!hasPartition(partitions, partition)) continue;
+  for (const [i, partition] of partitionsIn(partitions).entries()) {
+    const at = i * TREE_DIGEST_BYTES;
     if (compareBytesAt(own.digests, at, theirs.digests, at, TREE_DIGEST_BYTES) !== 0) {
       differing.set(partition, xorAt(own.digests, theirs.digests, at));
     }
-    at += TREE_DIGEST_BYTES;
   }
   return differing;
 }

@@ -412,7 +412,6 @@ function countIn(ids: readonly string[], set: ReadonlySet<string>): number {
   return ids.filter((id) => set.has(id)).length;
 }
 
-/** The other replicas in these groups that are not in `without`. */
 function namesOf(groups: readonly ReplicaGroup[], without: ReadonlySet<string>): string[] {
   const names = new Set(groups.flatMap(({ others }) => others).filter((id) => !without.has(id)));
   return [...names].sort();

@@ -73,7 +73,6 @@ export class Probe {
     });
   }
 
-  /** Whether a ping is in progress. */
   get pinging(): boolean {
     return this.#ping !== undefined;
   }

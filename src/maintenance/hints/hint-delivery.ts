@@ -83,7 +83,6 @@ export class HintDelivery extends Loop<HintDeliveryOptions> {
   }
 }
 
-/** Delivers the hints for one target. */
 class TargetDelivery {
   readonly #pace: Pace;
   readonly #flow: CopyFlow<Mark>;

@@ -89,7 +89,7 @@ export class HorizonRounds extends Loop<HorizonRoundsOptions> {
     const { replica, tempo, quarantined } = this.options;
     // A node whose clock is wrong must not choose horizons.
     if (quarantined() || !replica.trees.ready) return NOTHING;
-    await untilAborted(replica.horizons.dropHidden(), signal);
+    await untilAborted(replica.horizons.hidden.dropAll(), signal);
     const wallMs = replica.horizons.wallMs - tempo.horizonLagMs;
     // No horizon may be used twice.
     if (wallMs <= this.#lastHorizonMs) return NOTHING;

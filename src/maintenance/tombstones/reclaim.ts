@@ -3,6 +3,7 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { sleep } from '../../io/ports/timers.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import { RELEASED_KEY } from '../../replica/store/meta.js';
+import type { HiddenRecords } from '../../replica/tombstones/hidden-records.js';
 import { Loop } from '../loop.js';
 
 /**
@@ -32,7 +33,7 @@ interface Gone {
 
 export interface ReclaimOptions extends Omit<SystemPorts, 'random'> {
   readonly replica: Pick<LocalReplica, Needed> & {
-    readonly horizons: Pick<LocalReplica['horizons'], 'dropped'>;
+    readonly horizons: { readonly hidden: Pick<HiddenRecords, 'dropped'> };
   };
   /** Time between two checks. */
   readonly everyMs: number;
@@ -67,7 +68,7 @@ export class Reclaim extends Loop<ReclaimOptions> {
       this.#noted = Number(Buffer.from((await replica.loadMeta(RELEASED_KEY)) ?? []).toString());
       replica.releasedBytes += this.#noted;
     }
-    const gone = { records: replica.horizons.dropped, bytes: replica.releasedBytes };
+    const gone = { records: replica.horizons.hidden.dropped, bytes: replica.releasedBytes };
     if (Math.abs(gone.bytes - this.#noted) >= WORTHWHILE_BYTES) await this.#note();
     const isDue = replica.space?.isFull ? this.#isNeeded(gone) : await this.#isWorthwhile(gone);
     this.#wasFull = replica.space?.isFull === true;

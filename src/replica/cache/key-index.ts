@@ -47,7 +47,8 @@ export class KeyIndex {
   readonly #pages: DataView[] = [];
   /** How many slots, and so buckets, are in use or free. */
   #slots = 0;
-  #size = 0;
+  /** How many keys have a header here. */
+  size = 0;
   /** The first of the slots whose entries were removed. They form a chain too. */
   #free = NONE;
   #hand = 0;
@@ -57,11 +58,6 @@ export class KeyIndex {
     this.capacity = Math.max(1, Math.floor(bytes / INDEX_BYTES_A_KEY));
     this.#fingerprint = new Fingerprint(seed);
     this.#leftOut = new KeyFilter(this.capacity * FILTER_BYTES);
-  }
-
-  /** How many keys have a header here. */
-  get size(): number {
-    return this.#size;
   }
 
   /** A copy of the header. */
@@ -120,7 +116,7 @@ export class KeyIndex {
   offer(key: Uint8Array, record: Uint8Array): void {
     this.largest = Math.max(this.largest, key.length + record.length);
     if (this.mayHave(key)) return;
-    if (this.#size === this.capacity || key.length > MAX_KEY_BYTES) this.#noteLeftOut();
+    if (this.size === this.capacity || key.length > MAX_KEY_BYTES) this.#noteLeftOut();
     else this.#write(this.#insert(), record, record.length);
   }
 
@@ -140,7 +136,7 @@ export class KeyIndex {
 
   /** Keeps the pages, which will be filled again. */
   clear(): void {
-    this.#slots = this.#size = this.#hand = 0;
+    this.#slots = this.size = this.#hand = 0;
     this.#free = NONE;
     this.#leftOut.clear();
   }
@@ -148,7 +144,7 @@ export class KeyIndex {
   /** The slot of the key, or NONE. Methods that take no key go on with this one. */
   #find(key: Uint8Array): number {
     this.#fingerprint.take(key);
-    if (this.#size === 0) return NONE;
+    if (this.size === 0) return NONE;
     const { parts } = this.#fingerprint;
     let slot = this.#read(this.#bucketOf(parts[0] as number), BUCKET_AT);
     while (
@@ -174,7 +170,7 @@ export class KeyIndex {
 
   /** A new entry counts as unused, so keys that come once displace each other. */
   #insert(): number {
-    if (this.#size === this.capacity) this.#evict();
+    if (this.size === this.capacity) this.#evict();
     let slot = this.#free;
     if (slot === NONE) slot = this.#grow();
     else this.#free = this.#read(slot, NEXT_AT);
@@ -183,7 +179,7 @@ export class KeyIndex {
     this.#store(slot, SECOND_AT, parts[1] as number);
     this.#store(slot, THIRD_AT, (parts[2] as number) << THIRD_SHIFT);
     this.#link(slot);
-    this.#size += 1;
+    this.size += 1;
     return slot;
   }
 
@@ -226,7 +222,7 @@ export class KeyIndex {
     this.#store(before, field, this.#read(slot, NEXT_AT));
     this.#store(slot, NEXT_AT, this.#free);
     this.#free = slot;
-    this.#size -= 1;
+    this.size -= 1;
   }
 
   /** Adds a slot. Its bucket takes its entries from the one whose number lacks the highest bit. */

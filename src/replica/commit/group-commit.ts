@@ -143,7 +143,7 @@ export class GroupCommit {
   async stop(): Promise<boolean> {
     this.#stopping = true;
     await this.#loop;
-    await this.#known.stop();
+    await this.#known.storedKeys.stop();
     return this.#failure === undefined;
   }
 
@@ -240,7 +240,7 @@ export class GroupCommit {
     const winners = writes.decide(horizons, promises, this.#store.space);
     this.#known.snapshots?.beforeBatch(writes);
     prepares?.decide(clock.monotonicMs(), writes, this.options);
-    if (winners.length > 0 || changes.length > 0 || promises.hasDue) {
+    if (winners.length > 0 || changes.length > 0 || promises.entries.hasDue) {
       this.#known.willCommit(writes, winners);
       const failure = await this.#write(winners, changes);
       meter?.ended(failure === undefined);
@@ -251,7 +251,7 @@ export class GroupCommit {
         rejectAll(changes, failure);
         return;
       }
-      promises.written();
+      promises.entries.written();
     } else meter?.ended(false);
     this.#known.wrote(winners);
     for (const held of winners) promises.clearUpTo(held, held.winner as Uint8Array);
@@ -292,7 +292,7 @@ export class GroupCommit {
     try {
       batch = this.#store.batch();
       for (const held of winners) writeApplied(batch, held, held.winner as Uint8Array);
-      this.options.promises.write(batch);
+      this.options.promises.entries.write(batch);
       for (const change of changes) change.fill(batch);
     } catch (error) {
       await batch?.discard();

@@ -59,9 +59,9 @@ export class KnownRecords {
   readonly sizes: KnownSizes;
   readonly lockAges: LockAges;
   readonly open: OpenRecords;
+  readonly storedKeys: StoredKeys;
   readonly #records: RecordRing;
   readonly #changes = new ChangeTimes();
-  readonly #storedKeys: StoredKeys;
   /** The group that is being committed. A read may see its keys before or after the change. */
   #committing: CommittingKeys | undefined;
 
@@ -77,7 +77,7 @@ export class KnownRecords {
     this.open = new OpenRecords(clock);
     this.index = new KeyIndex(memory.indexBytes, random.bytes(FINGERPRINT_SEED_BYTES));
     this.#records = new RecordRing(memory.recordBytes);
-    this.#storedKeys = new StoredKeys(
+    this.storedKeys = new StoredKeys(
       store,
       log,
       this.index,
@@ -86,17 +86,7 @@ export class KnownRecords {
       corrupt,
       (key, keyHash) => this.foundCorrupt(key, keyHash),
     );
-    this.sizes = new KnownSizes(this.index, this.#storedKeys);
-  }
-
-  /** False while new keys must be looked up too, because the index is not filled yet. */
-  get filterComplete(): boolean {
-    return this.#storedKeys.complete;
-  }
-
-  /** The last walk could not read all records, so index and trees are not complete. */
-  get walkFailed(): boolean {
-    return this.#storedKeys.walkFailed;
+    this.sizes = new KnownSizes(this.index, this.storedKeys);
   }
 
   /** Whether memory knows what is on disk for the key. If so, `held.stored` is set to it. */
@@ -107,7 +97,7 @@ export class KnownRecords {
 
   /** False: the key is not on disk. No batch may be in progress. */
   mayHave(key: Uint8Array): boolean {
-    return !this.#storedKeys.complete || this.index.mayHave(key);
+    return !this.storedKeys.complete || this.index.mayHave(key);
   }
 
   /**
@@ -253,7 +243,7 @@ export class KnownRecords {
   removed(key: Uint8Array, keyHash: number, header: Uint8Array): void {
     this.#release(this.index.remove(key) ?? header.length);
     // A walk in progress may still bring the record. It skips keys that are left out.
-    if (!this.#storedKeys.complete) this.index.leaveOut(key);
+    if (!this.storedKeys.complete) this.index.leaveOut(key);
     this.#changes.changed(keyHash);
     this.trees.replace(keyHash, header, undefined);
     this.open.stored(key, undefined);
@@ -285,7 +275,7 @@ export class KnownRecords {
     this.changeBuffer?.end();
     this.#anyMayHaveChanged();
     this.#changes.willChange();
-    this.#storedKeys.clear();
+    this.storedKeys.clear();
     this.trees.clear();
     this.corrupt.clear();
   }
@@ -294,7 +284,7 @@ export class KnownRecords {
   walk(): void {
     this.#changes.anyChanged();
     this.newKeys.forget();
-    this.#storedKeys.walk();
+    this.storedKeys.walk();
   }
 
   /** As {@link walk}, but forgets everything, also the trees. No batch may be in progress. */
@@ -302,11 +292,6 @@ export class KnownRecords {
     this.#anyMayHaveChanged();
     this.trees.clear();
     this.walk();
-  }
-
-  /** Resolves when nothing here uses the store any more. */
-  stop(): Promise<void> {
-    return this.#storedKeys.stop();
   }
 
   /** Forgets the record, and keeps reads in progress from remembering an older one. */

@@ -80,7 +80,6 @@ export class HintedKeys {
     if (this.#sending.delete(mark)) this.#waiting.add(mark);
   }
 
-  /** Removes all keys, and returns them. */
   clear(): Mark[] {
     const marks = [...this.#waiting, ...this.#sending.keys()];
     this.#waiting.clear();

@@ -1,6 +1,6 @@
-import { pagesOf, type Store, type StoreBatch } from '../../io/ports/store.js';
+import { pagesOf, type Store } from '../../io/ports/store.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
-import { HintSaver } from './hint-saver.js';
+import { HintSaver, type HintSaverOptions } from './hint-saver.js';
 import { ALL_HINTS, partsOfHint } from '../store/layout.js';
 import { HintedKeys, type Mark } from './hinted-keys.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
@@ -25,24 +25,10 @@ const DEFAULT_HINT_BOUNDS: HintBounds = {
 /** Memory that a hint takes besides the bytes of its key. */
 const MARK_BYTES = 64;
 
-export interface HintsOptions extends Pick<SystemPorts, 'timers' | 'log'> {
+export interface HintsOptions extends Omit<HintSaverOptions, 'targets'>, Pick<SystemPorts, 'log'> {
   /** The hints of earlier runs are read from it once. */
   readonly store: Store;
-  /** Adds to the next synced batch; see {@link GroupCommit.change}. */
-  readonly change: (fill: (batch: StoreBatch) => void) => Promise<void>;
   readonly bounds?: HintBounds;
-}
-
-export interface HintsStatus {
-  /** For each target with hints, how many keys it has missed. */
-  readonly hinted: readonly { readonly nodeId: string; readonly keys: number }[];
-  /** Hints removed because the target has the key now. */
-  readonly delivered: number;
-  /**
-   * Hints that were given up or never made, because there were too many or the record cannot be
-   * read. Anti-entropy finds these keys.
-   */
-  readonly dropped: number;
 }
 
 /**
@@ -91,10 +77,13 @@ export class Hints {
     return [...this.#targets].filter(([, keys]) => keys.size > 0).map(([nodeId]) => nodeId);
   }
 
-  status(): HintsStatus {
+  status() {
     return {
+      /** For each target with hints, how many keys it has missed. */
       hinted: this.targets().map((nodeId) => ({ nodeId, keys: this.#of(nodeId).size })),
+      /** Hints removed because the target has the key now. */
       delivered: this.#delivered,
+      /** Too many, or of a record that cannot be read. Anti-entropy finds these keys. */
       dropped: this.#dropped,
     };
   }

@@ -11,18 +11,11 @@ import { readWallMs } from '../../core/records/version.js';
  * that follows its repair.
  */
 export class DropTimes {
-  #earliestMs: number;
   /** Undefined as long as all segments have the time of the partition. */
   #segments: Float64Array | undefined;
 
-  constructor(earliestMs = Infinity) {
-    this.#earliestMs = earliestMs;
-  }
-
-  /** Infinity if no record can be dropped. */
-  get earliestMs(): number {
-    return this.#earliestMs;
-  }
+  /** `earliestMs` is Infinity if no record can be dropped. */
+  constructor(public earliestMs = Infinity) {}
 
   /** The segment has this record. A header is enough, unless the record expires. */
   note(segment: number, record: Uint8Array): void {
@@ -31,7 +24,7 @@ export class DropTimes {
     const wallMs = Math.max(readWallMs(record, VERSION_AT), expiresAtMs);
     const times = this.#times;
     times[segment] = Math.min(times[segment] as number, wallMs);
-    this.#earliestMs = Math.min(this.#earliestMs, wallMs);
+    this.earliestMs = Math.min(this.earliestMs, wallMs);
   }
 
   /** The segments in which a horizon at this time could drop a record, in order. */
@@ -52,7 +45,7 @@ export class DropTimes {
     try {
       await read();
     } catch (error) {
-      for (const segment of segments) times[segment] = this.#earliestMs;
+      for (const segment of segments) times[segment] = this.earliestMs;
       throw error;
     }
   }
@@ -60,15 +53,15 @@ export class DropTimes {
   /** Raises the time of the partition to that of its segments. No {@link renew} may be under way. */
   raise(): void {
     const earliestMs = this.#times.reduce((least, wallMs) => Math.min(least, wallMs));
-    this.#earliestMs = Math.max(this.#earliestMs, earliestMs);
+    this.earliestMs = Math.max(this.earliestMs, earliestMs);
   }
 
   /** No record is left that could be dropped. Segments keep times that are too low, which is safe. */
   clear(): void {
-    this.#earliestMs = Infinity;
+    this.earliestMs = Infinity;
   }
 
   get #times(): Float64Array {
-    return (this.#segments ??= new Float64Array(SEGMENTS).fill(this.#earliestMs));
+    return (this.#segments ??= new Float64Array(SEGMENTS).fill(this.earliestMs));
   }
 }

@@ -10,7 +10,7 @@ import {
 } from '../../core/hash-tree.js';
 import {
   countPartitions,
-  hasPartition,
+  partitionsIn,
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
@@ -63,26 +63,14 @@ class Counts implements PartitionCounts {
  * Counts the records of a partition again, segment by segment, while they change: see
  * {@link Trees.recount}.
  */
-export interface Recount {
-  /** Adds a record of a segment that has not been counted yet. */
-  add(segment: number, record: Uint8Array): void;
-  /**
-   * All segments below this one have been counted. From now on the count follows their changes.
-   */
-  countedTo(segment: number): void;
-  /**
-   * False if the trees were cleared meanwhile, or another count began: this one will have no
-   * effect.
-   */
-  readonly isValid: boolean;
-  /** All segments have been counted. The result replaces the old counts if it is still valid. */
-  end(): void;
-}
+export class Recount {
+  readonly counts = new Counts();
+  /** All segments below this one have been counted. From now on the count follows their changes. */
+  countedTo = 0;
+  /** False once the trees were cleared, or another count began: this one will have no effect. */
+  isValid = true;
 
-interface RecountUnderWay {
-  readonly partition: number;
-  readonly counts: Counts;
-  countedTo: number;
+  constructor(readonly partition: number) {}
 }
 
 /**
@@ -98,7 +86,7 @@ interface RecountUnderWay {
 export class Trees {
   readonly #trees = Array.from({ length: PARTITIONS }, (): HashTree | undefined => undefined);
   #counts = Array.from({ length: PARTITIONS }, () => new Counts());
-  #recount: RecountUnderWay | undefined;
+  #recount: Recount | undefined;
   #ready = false;
 
   /** False while they are being rebuilt. They mean nothing until then. */
@@ -121,7 +109,7 @@ export class Trees {
     this.#ready = false;
     this.#trees.fill(undefined);
     this.#counts = Array.from({ length: PARTITIONS }, () => new Counts());
-    this.#recount = undefined;
+    if (this.#recount) this.#recount.isValid = false;
   }
 
   /**
@@ -140,7 +128,7 @@ export class Trees {
     // During a rebuild, a record that could be dropped may still have to be added.
     if (this.#ready) counts.settle();
     const recount = this.#recount;
-    if (recount !== undefined && recount.partition === partition && segment < recount.countedTo) {
+    if (recount?.isValid && recount.partition === partition && segment < recount.countedTo) {
       change(recount.counts, segment, before, after);
     }
   }
@@ -169,35 +157,23 @@ export class Trees {
    * Begins to count the records of a partition again. Ends an earlier count that is not finished.
    */
   recount(partition: number): Recount {
-    const recount: RecountUnderWay = { partition, counts: new Counts(), countedTo: 0 };
-    this.#recount = recount;
-    const isValid = (): boolean => this.#recount === recount;
-    return {
-      get isValid() {
-        return isValid();
-      },
-      add: (segment, record) => recount.counts.add(segment, record),
-      countedTo: (segment) => {
-        recount.countedTo = segment;
-      },
-      end: () => {
-        if (!isValid()) return;
-        this.#recount = undefined;
-        recount.counts.settle();
-        this.#counts[partition] = recount.counts;
-      },
-    };
+    if (this.#recount) this.#recount.isValid = false;
+    return (this.#recount = new Recount(partition));
+  }
+
+  /** All segments have been counted. The result replaces the old counts if it is still valid. */
+  endRecount(recount: Recount): void {
+    if (!recount.isValid) return;
+    recount.isValid = false;
+    recount.counts.settle();
+    this.#counts[recount.partition] = recount.counts;
   }
 
   /** The digests of these partitions, 8 bytes each, in order. */
   digests(partitions: PartitionSet): Uint8Array {
     const digests = new Uint8Array(countPartitions(partitions) * TREE_DIGEST_BYTES);
-    let at = 0;
-    for (let partition = 0; partition < PARTITIONS; partition++) {
-      if (!hasPartition(partitions, partition)) continue;
-      this.#trees[partition]?.writeWhole(digests, at);
-      at += TREE_DIGEST_BYTES;
-    }
+    for (const [i, partition] of partitionsIn(partitions).entries())
+      this.#trees[partition]?.writeWhole(digests, i * TREE_DIGEST_BYTES);
     return digests;
   }
 

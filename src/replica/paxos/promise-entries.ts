@@ -57,7 +57,7 @@ export class PromiseEntries {
   #deleting: PromiseEntry[] = [];
   readonly #recent: PromiseEntry[] = [];
 
-  /** Whether the disk lacks a promise, or has an earlier ballot of it. */
+  /** Whether a promise, or its last ballot, must be written before its coordinator is told. */
   get hasDue(): boolean {
     return this.#due.length > 0;
   }

@@ -20,7 +20,6 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import { hasIntent, isLeased, isPlainRecord, VERSION_AT } from '../../core/records/record.js';
 import { compareBytesAt, readWallMs, VERSION_BYTES } from '../../core/records/version.js';
 import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
-import type { StoreBatch } from '../../io/ports/store.js';
 import { compareHorizons } from '../../core/records/horizon.js';
 import type { HeldKey } from '../commit/held-key.js';
 import { refused } from '../failure.js';
@@ -71,7 +70,8 @@ interface Promised extends Chained<Promised>, TrackedPromise {
 export class PromisedBallots {
   readonly #promised = new HashChains<Promised>();
   readonly #doubted = new Set<Promised>();
-  readonly #entries = new PromiseEntries();
+  /** What the disk has of them. The group commit writes it. */
+  readonly entries = new PromiseEntries();
   /** Keys of which a copy was refused because of a ballot lease, by the key as text. */
   readonly #refusedCopies = new Map<string, UnsettledKey>();
 
@@ -84,7 +84,7 @@ export class PromisedBallots {
   ) {
     for (const { number, size, promises } of stored) {
       const taken = promises.flatMap((promise) => this.#load(promise) ?? []);
-      this.#entries.found(number, size, taken);
+      this.entries.found(number, size, taken);
     }
   }
 
@@ -92,7 +92,6 @@ export class PromisedBallots {
     return this.#promised.size;
   }
 
-  /** Whether any record is in doubt. */
   get hasDoubts(): boolean {
     return this.#doubted.size > 0;
   }
@@ -139,7 +138,7 @@ export class PromisedBallots {
     if (promised.isInDoubt) return;
     promised.isInDoubt = true;
     this.#doubted.add(promised);
-    this.#entries.changed(promised);
+    this.entries.changed(promised);
   }
 
   /** Refuses to answer for a key whose record is in doubt. */
@@ -229,21 +228,6 @@ export class PromisedBallots {
     }
   }
 
-  /** Whether the next batch must write promises before their coordinators are told. */
-  get hasDue(): boolean {
-    return this.#entries.hasDue;
-  }
-
-  /** Adds to the batch what the disk lacks. */
-  write(batch: StoreBatch): void {
-    this.#entries.write(batch);
-  }
-
-  /** The last batch is on disk. Without this call, the next {@link write} repeats its entries. */
-  written(): void {
-    this.#entries.written();
-  }
-
   /** The record is on disk. A promise at or below its version has ended. */
   clearUpTo({ key, keyHash }: HeldKey, record: Uint8Array): void {
     if (this.#promised.size === 0) return;
@@ -306,13 +290,13 @@ export class PromisedBallots {
   #setBallot(promised: Promised, ballot: Uint8Array): void {
     promised.ballot = new Uint8Array(ballot);
     promised.isStale = false;
-    this.#entries.changed(promised);
+    this.entries.changed(promised);
   }
 
   #end(promised: Promised): void {
     this.#promised.delete(promised);
     if (promised.isInDoubt) this.#doubted.delete(promised);
-    this.#entries.ended(promised);
+    this.entries.ended(promised);
   }
 }
 

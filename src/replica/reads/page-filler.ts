@@ -37,14 +37,14 @@ export class PageFiller {
   #bytes = 0;
   #readBytes = 0;
   #lastKey: Uint8Array | undefined;
-  #looksLeft: number;
+  looksLeft: number;
 
   constructor(
     private readonly request: ReplicaScan,
     private readonly horizons: HorizonTable,
   ) {
     this.#digest = request.asDigest ? new PageDigest() : undefined;
-    this.#looksLeft = LOOKS_PER_ENTRY * request.limit + LOOKS_AT_LEAST;
+    this.looksLeft = LOOKS_PER_ENTRY * request.limit + LOOKS_AT_LEAST;
   }
 
   get limit(): number {
@@ -54,10 +54,6 @@ export class PageFiller {
   /** How many more records fit into the page. */
   get room(): number {
     return this.request.limit - this.#length;
-  }
-
-  get looksLeft(): number {
-    return this.#looksLeft;
   }
 
   /** The range of the store that has not been looked at yet. */
@@ -75,7 +71,7 @@ export class PageFiller {
 
   /** The page looks at no further keys. */
   get isFull(): boolean {
-    return this.#length >= this.request.limit || this.#looksLeft === 0;
+    return this.#length >= this.request.limit || this.looksLeft === 0;
   }
 
   covers(keyHash: number): boolean {
@@ -85,7 +81,7 @@ export class PageFiller {
   /** The key adds nothing to the page. */
   pass(key: Uint8Array): void {
     this.#lastKey = key;
-    this.#looksLeft -= 1;
+    this.looksLeft -= 1;
   }
 
   addCorrupt(key: Uint8Array): void {
@@ -116,7 +112,7 @@ export class PageFiller {
     }
     this.pass(key);
     this.#readBytes += record.length;
-    if (this.#readBytes >= MAX_READ_BYTES) this.#looksLeft = 0;
+    if (this.#readBytes >= MAX_READ_BYTES) this.looksLeft = 0;
     return true;
   }
 

@@ -46,7 +46,8 @@ export class ReadBatching {
   #underWay = 0;
   #stopping = false;
   #onIdle: (() => void) | undefined;
-  #corrupt = 0;
+  /** How often a stored record failed its checksum when it was read. */
+  corrupt = 0;
 
   constructor(
     private readonly store: Store,
@@ -55,11 +56,6 @@ export class ReadBatching {
     private readonly horizons: HorizonTable,
     private readonly known: KnownRecords,
   ) {}
-
-  /** How often a stored record failed its checksum when it was read. */
-  get corrupt(): number {
-    return this.#corrupt;
-  }
 
   /**
    * Accepts a read. It is answered exactly once, and never within this call. If a failure is
@@ -200,7 +196,7 @@ export class ReadBatching {
     if (record instanceof StoreError) return refused('STORE_FAILED', describeStoreError(record));
     this.known.sizes.saw(record?.length ?? 0);
     if (!this.known.confirms(call.key, call.keyHash, record, moment)) {
-      this.#corrupt += 1;
+      this.corrupt += 1;
       return CORRUPT;
     }
     if (record !== undefined) this.known.learn(call.key, call.keyHash, record, moment);

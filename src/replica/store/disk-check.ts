@@ -11,7 +11,6 @@ const RECORDS_AT_ONCE = 256;
 const MAX_KEYS = 100;
 
 export interface DiskCheck {
-  /** How many records were read. */
   readonly records: number;
   /** How many of them a lookup and a scan read differently. */
   readonly misread: number;

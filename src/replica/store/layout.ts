@@ -104,7 +104,6 @@ export function horizonKey(partition: number): Uint8Array {
   return Uint8Array.of(HORIZON, partition);
 }
 
-/** The index entry of a key. */
 export function segmentEntryKey(keyHash: number, userKey: Uint8Array): Buffer {
   const key = Buffer.allocUnsafe(ENTRY_USER_KEY_AT + userKey.length);
   writeSegmentStart(key, partitionOf(keyHash), segmentOf(keyHash));

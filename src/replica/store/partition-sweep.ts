@@ -16,7 +16,6 @@ export interface SweepResult {
   readonly differing: number;
 }
 
-/** What a sweep of a partition has found so far. */
 export class PartitionSweep {
   /** The first segment that has not been checked. */
   next = 0;
@@ -42,7 +41,7 @@ export class PartitionSweep {
       this.#result.dropped += 1;
     } else {
       this.#result.records += 1;
-      this.#recount.add(segment, record);
+      this.#recount.counts.add(segment, record);
       if (!isTombstone(record)) {
         this.#result.keys += 1;
         // The index has a second copy of the key.
@@ -75,7 +74,7 @@ export class PartitionSweep {
    */
   advance(until: number): void {
     this.next = until;
-    this.#recount.countedTo(until);
+    this.#recount.countedTo = until;
   }
 
   /** False if the trees are being rebuilt. Then they must be neither compared nor changed. */
@@ -84,7 +83,7 @@ export class PartitionSweep {
   }
 
   end(): SweepResult {
-    this.#recount.end();
+    this.trees.endRecount(this.#recount);
     return this.#result;
   }
 }

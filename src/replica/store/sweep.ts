@@ -88,7 +88,7 @@ export class Sweeper {
    * {@link walkAgain}.
    */
   get needsWalk(): boolean {
-    return this.known.walkFailed;
+    return this.known.storedKeys.walkFailed;
   }
 
   /**

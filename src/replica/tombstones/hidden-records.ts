@@ -29,7 +29,6 @@ export interface HiddenRecordsOptions {
   readonly log: Log;
 }
 
-/** The work on one partition. */
 interface Pass {
   readonly partition: number;
   readonly horizon: Uint8Array;

@@ -29,24 +29,18 @@ import {
   type Done,
 } from '../../io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
-import type { Store, StoreBatch } from '../../io/ports/store.js';
+import type { StoreBatch } from '../../io/ports/store.js';
 import type { RpcServer } from '../membership/rpc-dispatcher.js';
 import { refused, outOfBounds, replicaFailureOf } from '../failure.js';
 import { encodeHorizonEntry, type HorizonTable } from './horizon-table.js';
-import type { GroupCommit } from '../commit/group-commit.js';
-import { HiddenRecords } from './hidden-records.js';
-import type { KnownRecords } from '../commit/known-records.js';
+import { HiddenRecords, type HiddenRecordsOptions } from './hidden-records.js';
 import { horizonKey } from '../store/layout.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
 import { SettledWall } from '../membership/settled-wall.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
-export interface HorizonsOptions extends Pick<SystemPorts, 'clock' | 'log'> {
-  readonly table: HorizonTable;
+export interface HorizonsOptions extends HiddenRecordsOptions, Pick<SystemPorts, 'clock'> {
   readonly promises: PromisedBallots;
-  readonly commit: GroupCommit;
-  readonly known: KnownRecords;
-  readonly store: Store;
   /** How far horizons stay behind the clock. */
   readonly horizonLagMs: number;
 }
@@ -66,7 +60,7 @@ const DISTURBED = refused(
 export class Horizons {
   readonly #table: HorizonTable;
   readonly #wall: SettledWall;
-  readonly #hidden: HiddenRecords;
+  readonly hidden: HiddenRecords;
   /** Horizons that are not enforced while the replica is being rebuilt. */
   readonly #aside: (HorizonState | undefined)[] = [];
   /** What is on disk. The same object as in the table if nothing has to be written. */
@@ -75,13 +69,12 @@ export class Horizons {
   constructor(private readonly options: HorizonsOptions) {
     this.#table = options.table;
     this.#wall = new SettledWall(options.clock);
-    this.#hidden = new HiddenRecords(options);
+    this.hidden = new HiddenRecords(options);
     this.#stored = Array.from({ length: PARTITIONS }, (_, partition) =>
       options.table.of(partition),
     );
   }
 
-  /** Registers the answers to requests about horizons. */
   answerOn(replica: RpcServer): void {
     replica.answer('horizons', (request) => this.list(request));
     replica.answer('promise-horizon', (request) => this.promise(request));
@@ -144,7 +137,7 @@ export class Horizons {
     if (committed === undefined) return NOT_SEALED;
     const answer = await this.#settle(partition, committed);
     if (answer.kind === 'reply') {
-      this.#hidden.drop(partition);
+      this.hidden.drop(partition);
       this.options.promises.drop(partition, horizon);
     }
     return answer;
@@ -187,25 +180,7 @@ export class Horizons {
     this.#table.disturb(partition);
     const failure = await this.#write(partition);
     if (failure !== undefined) throw new KvError(failure.code, failure.message);
-    this.#hidden.drop(partition);
-  }
-
-  /**
-   * Removes hidden records that are still on disk, as after a crash. Resolves when none are left
-   * or the disk failed.
-   */
-  dropHidden(): Promise<void> {
-    return this.#hidden.dropAll();
-  }
-
-  /** How many records have been removed because a horizon hides them. */
-  get dropped(): number {
-    return this.#hidden.dropped;
-  }
-
-  /** Resolves when nothing here uses the store any more. */
-  stop(): Promise<void> {
-    return this.#hidden.stop();
+    this.hidden.drop(partition);
   }
 
   /** Counts changes by copies and by repairs: both replace a record. */

@@ -12,11 +12,6 @@ export class InjectedFaults {
     return this.settings.delayMs;
   }
 
-  /** Added to the node's wall clock. */
-  get skewMs(): number {
-    return this.settings.skewMs;
-  }
-
   /** Whether to drop all calls and answers to this node. */
   dropsTo(nodeId: string): boolean {
     return this.settings.dropTo.includes(nodeId);

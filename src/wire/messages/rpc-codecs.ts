@@ -54,7 +54,6 @@ const MAX_HINTED = 16_384;
 /** Index: the number on the wire. */
 const STATES: readonly ReplicaState[] = ['serving', 'waiting', 'refilling'];
 
-/** A decoded request of any kind. */
 export type DecodedRpc = { readonly [K in RpcKind]: { kind: K; request: RpcRequest<K> } }[RpcKind];
 
 /**

@@ -311,7 +311,6 @@ function callerGone(outcome: Outcome): KvError {
   return new KvError('CANCELLED', 'the caller disconnected', { outcome });
 }
 
-/** The result of a batch item that failed. */
 function failedResult(error: KvError): v1.BatchResult.$Properties {
   return {
     code: codeToWire(error.code),

@@ -1,4 +1,3 @@
-/** The limits of one node that has an identity. */
 export const CONNECTION_LIMITS = {
   /** Connections that have not proved an identity yet. */
   strangers: 256,
