@@ -1,31 +1,16 @@
 import type { CallSignal } from '../core/cancellation.js';
 import type { Version } from '../core/records/version.js';
-import type {
-  CallKind,
-  CallOptions,
-  NodeAnswer,
-  NodeFailure,
-  NodePage,
-  PageRequest,
-} from '../io/messages/link.js';
+import type { NodeCall, NodeFailure, NodePage, PageRequest } from '../io/messages/link.js';
 import type { ReplicaCopy } from '../io/messages/peer.js';
 
 /** One request to coordinate. The caller passes its own object, so a request needs no closures. */
-export interface Operation {
-  readonly kind: CallKind;
-  readonly key: Uint8Array;
-  /** For a put: the encoded record, which is a tombstone for a delete. Otherwise empty. */
-  readonly record: Uint8Array;
-  readonly options: CallOptions;
+export interface Operation extends Omit<NodeCall, 'timeoutMs'> {
   /** Time on the node's monotonic clock. */
   readonly deadlineMs: number;
-  /** For a put: no earlier attempt has taken effect or still can. */
-  readonly fresh: boolean;
   /** For the node's own reads: the record is answered as it is, even with an intent. */
   readonly keepsIntent?: boolean;
   /** For the node's own reads: STALE is better than a wait for a silent node's `minVersion`. */
   readonly prefersStale?: boolean;
-  onAnswer(answer: NodeAnswer): void;
 }
 
 /** Carries out requests: sends them to replicas, counts answers, repairs, and answers. */

@@ -20,7 +20,7 @@ import { answerHintRequests, HintHolders } from '../maintenance/hints/hint-holde
 import { IdentityAgreement } from '../maintenance/bootstrap/identity-agreement.js';
 import type { Part } from '../maintenance/loop.js';
 import { Maintenance } from '../maintenance/maintenance.js';
-import { Rebuild } from '../maintenance/bootstrap/rebuild.js';
+import { Rebuild, rebuiltParts } from '../maintenance/bootstrap/rebuild.js';
 import { openLocalReplica, type LocalReplica } from '../replica/local-replica.js';
 import { Finalizer } from '../maintenance/finalize.js';
 import { ChangeRequests } from '../maintenance/members/change-requests.js';
@@ -306,16 +306,8 @@ export class Node {
       groups: () => this.connections.groups,
       sharedWith: this.connections.sharedWith,
       rejoin: (signal) => this.reconfiguration.rejoin(signal),
-      newRebuild: (signal) => {
-        const {
-          whileRebuilding: self,
-          horizons,
-          sweeper,
-          promiseTransfer: promises,
-        } = this.replica;
-        const own = { self, horizons, sweeper, promises };
-        return new Rebuild({ ...own, clock, timers, placementVersion }, signal);
-      },
+      newRebuild: (signal) =>
+        new Rebuild({ ...rebuiltParts(this.replica), clock, timers, placementVersion }, signal),
     });
   }
 

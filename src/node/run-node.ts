@@ -15,12 +15,11 @@ import { RELEASE } from '../release.js';
 import { dueRounds, repairsOf } from './repairs.js';
 import { startServer } from './server.js';
 import { reportStatus } from './status.js';
-import type { ClusterFacts } from '../wire/messages/greeting.js';
 import type { GrpcServer } from '../wire/server/grpc-server.js';
 import { InjectedFaults } from '../wire/links/link-faults.js';
 import type { AccessControl } from '../wire/access/guard.js';
 import type { NodeStatusReport, StatusAsked } from '../wire/messages/reports.js';
-import { KNOWS } from '../io/messages/link.js';
+import { type ClusterFacts, KNOWS } from '../io/messages/link.js';
 import { NO_FEATURES, type Features } from '../core/cluster/features.js';
 import { Revocations } from '../core/access/revocations.js';
 import {

@@ -1,7 +1,7 @@
 import type { Coordinator, Operation } from '../../src/coordinator/request.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { systemClock } from '../../src/io/ports/clock.js';
-import type { Link, NodeCall, Welcome } from '../../src/io/messages/link.js';
+import type { ClusterFacts, Link, NodeCall, Welcome } from '../../src/io/messages/link.js';
 import { silentLog } from '../../src/io/ports/log.js';
 import type { Incarnations, Peer } from '../../src/io/messages/peer.js';
 import { systemRandom } from '../../src/io/ports/random.js';
@@ -9,7 +9,6 @@ import { systemTimers } from '../../src/io/ports/timers.js';
 import { startServer } from '../../src/node/server.js';
 import type { FrameSender } from '../../src/wire/channel/channel-server.js';
 import { PeerLink } from '../../src/wire/links/peer-link.js';
-import type { ClusterFacts } from '../../src/wire/messages/greeting.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
 import { idleObserver } from '../observe/idle-observer.js';
 

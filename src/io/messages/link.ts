@@ -78,23 +78,25 @@ export const KNOWS: readonly string[] = [
  * What a node tells a client that connects. With this the client finds the other nodes, and the
  * replicas of every key.
  */
-export interface Welcome {
+export interface Welcome extends ClusterFacts {
   readonly nodeId: string;
-  readonly clusterName: string;
-  readonly clusterId: string;
-  /**
-   * Drawn at random when the cluster first started: 32 hexadecimal characters. Empty or absent if
-   * the node does not know it.
-   */
-  readonly clusterIdentity?: string;
-  readonly members: readonly Member[];
-  readonly replicationFactor: number;
   readonly placementVersion: number;
   readonly wallMs: number;
   readonly quarantined: boolean;
   readonly maxDriftMs: number;
   readonly maxKeyBytes: number;
   readonly maxValueBytes: number;
+}
+
+/** The configuration that all nodes of a cluster must share. */
+export interface ClusterFacts {
+  readonly clusterName: string;
+  /** Derived from name, member list and replication factor. */
+  readonly clusterId: string;
+  /** Drawn at random at the cluster's first start: 32 hexadecimal characters. Empty: unknown. */
+  readonly clusterIdentity?: string;
+  readonly members: readonly Member[];
+  readonly replicationFactor: number;
   /** The features of the node, named as in {@link KNOWS}. Absent: none. */
   readonly knows?: readonly string[];
   /** The features that a node must know to work with this one. Absent: none. */

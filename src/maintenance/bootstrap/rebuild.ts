@@ -480,3 +480,9 @@ export function bareCopy(
     onApplied: shared.onApplied,
   };
 }
+
+/** The ports of a rebuild that are parts of the replica. */
+export function rebuiltParts(replica: LocalReplica) {
+  const { whileRebuilding: self, horizons, sweeper, promiseTransfer: promises } = replica;
+  return { self, horizons, sweeper, promises };
+}

@@ -7,7 +7,7 @@ import { idsOf } from '../../core/members/member-list.js';
 import { isSource, isUnfilled } from '../../core/members/partition-states.js';
 import type { Peer } from '../../io/messages/peer.js';
 import { forEachAtOnce, untilAborted, type Blocked } from '../loop.js';
-import { Rebuild } from '../bootstrap/rebuild.js';
+import { Rebuild, rebuiltParts } from '../bootstrap/rebuild.js';
 import { Pace } from '../pace.js';
 import { sourceAmong } from './forwarding.js';
 import type { ListExchange, Reports } from './list-exchange.js';
@@ -186,7 +186,6 @@ export class PartitionTransfer {
   ): Rebuild {
     signal.throwIfAborted();
     const { replica, clock, timers } = this.ports;
-    const { whileRebuilding: self, horizons, sweeper, promiseTransfer: promises } = replica;
     const placementVersion = (): number => layout.placement.version;
     const begun = partitions.filter(
       (partition) => !byPages || replica.trees.counts(partition).records > 0,
@@ -197,9 +196,6 @@ export class PartitionTransfer {
       pace,
       atOnce,
     };
-    return new Rebuild(
-      { self, horizons, sweeper, promises, clock, timers, placementVersion, part },
-      signal,
-    );
+    return new Rebuild({ ...rebuiltParts(replica), clock, timers, placementVersion, part }, signal);
   }
 }

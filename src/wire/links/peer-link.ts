@@ -1,5 +1,5 @@
 import { KvError } from '../../core/errors.js';
-import type { LinkState } from '../../io/messages/link.js';
+import type { ClusterFacts, LinkState } from '../../io/messages/link.js';
 import type {
   ApplyCall,
   Incarnations,
@@ -17,7 +17,7 @@ import type { RpcKind, RpcReply, RpcRequest } from '../../io/messages/peer-rpcs.
 import { ChannelClient, type ChannelClientOptions } from '../channel/channel-client.js';
 import { rumoursToWire } from '../messages/rpc-fields.js';
 import { decodeRpcReply, encodeRpc } from '../messages/rpc-codecs.js';
-import { helloOfNode, type ClusterFacts } from '../messages/greeting.js';
+import { helloOfNode } from '../messages/greeting.js';
 import { v1 } from '../messages/messages.js';
 import { encodeReplicaScan, decodeReplicaPage } from '../messages/range-codec.js';
 import { NO_FAULTS, type LinkFaults } from './link-faults.js';

@@ -1,23 +1,10 @@
 import { hexOf } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import type { Member } from '../../core/cluster/placement.js';
+import type { ClusterFacts } from '../../io/messages/link.js';
 import { membersFromWire } from './codec.js';
 import { hexToWire, PROTOCOLS, type v1 } from './messages.js';
 import { whyTooOld } from '../../core/cluster/features.js';
-
-/** The configuration that all nodes of a cluster must share. */
-export interface ClusterFacts {
-  readonly clusterName: string;
-  /** Derived from name, member list and replication factor. */
-  readonly clusterId: string;
-  /** Drawn at random at the cluster's first start; empty or absent while it is not known. */
-  readonly clusterIdentity?: string;
-  readonly members: readonly Member[];
-  readonly replicationFactor: number;
-  /** The features of this node, and those that it demands of others. Absent: none. */
-  readonly knows?: readonly string[];
-  readonly needs?: readonly string[];
-}
 
 /**
  * A node's greeting. The object is reused, so what can change is a getter.
