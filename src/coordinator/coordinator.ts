@@ -228,7 +228,7 @@ export class NodeCoordinator implements Coordinator {
   }
 
   #get(operation: Operation, nowMs: number): KvError | undefined {
-    this.context.counters.reads++;
+    if (!operation.options.probe) this.context.counters.reads++;
     return startRead(this.context, operation, nowMs);
   }
 

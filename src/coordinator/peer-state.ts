@@ -61,15 +61,14 @@ export class PeerState {
   readonly scans = new AnswerTimes();
   /** What gossip believes of the node; 'alive' once it answers. */
   believed: MemberStatus = 'alive';
-  /** The shorter of its last two pings. One alone may have waited for a core. */
-  distanceMs = 0;
+  /** Its last two round trips. The shorter one is its distance: the other may have waited for a core. */
+  pingsMs: readonly [number, number] = [0, 0];
   /** Whether a call has failed after a long silence. Until it answers, calls to it fail at once. */
   isTripped = false;
   /** If no ping reaches it until then, calls do. */
   #trippedUntilMs = -Infinity;
   /** When the first call since its last answer was sent, or the first ping has failed. */
   #unheardSinceMs = Infinity;
-  #lastPingMs = 0;
   #probedAtMs = -Infinity;
   #calls = 0;
   #bytes = 0;
@@ -155,8 +154,7 @@ export class PeerState {
     const nowMs = this.options.clock.monotonicMs();
     if (roundTripMs === undefined) return this.#failed(nowMs);
     this.reads.measured(roundTripMs, nowMs);
-    this.distanceMs = Math.min(roundTripMs, this.#lastPingMs);
-    this.#lastPingMs = roundTripMs;
+    this.pingsMs = [this.pingsMs[1], roundTripMs];
     this.#heard();
   }
 

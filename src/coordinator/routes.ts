@@ -90,7 +90,9 @@ export class Router {
     if (this.#table?.placement !== placement) {
       const members = placement.members.map((member) => {
         const state = new PeerState(member, this.options);
-        state.believed = this.#peers.get(member.id)?.believed ?? 'alive';
+        const earlier = this.#peers.get(member.id);
+        state.believed = earlier?.believed ?? 'alive';
+        state.pingsMs = earlier?.pingsMs ?? state.pingsMs;
         this.#peers.set(member.id, state);
         return state;
       });

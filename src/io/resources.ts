@@ -3,7 +3,6 @@ import { readdir, statfs } from 'node:fs/promises';
 import { totalmem } from 'node:os';
 import { performance } from 'node:perf_hooks';
 import { getHeapStatistics } from 'node:v8';
-import { isOutOfHandles } from './file-handles.js';
 
 const readMaxFiles = () => Number(/^Max open files\s+(\d+)/m.exec(procText('limits'))?.[1] ?? 0);
 /** The last limit that could be read: reading it takes a handle. */
@@ -16,7 +15,7 @@ export async function readResources(dataFolder: string) {
     statfs(dataFolder).catch(() => ({ bavail: 0, blocks: 0, bsize: 0 })),
     readdir('/proc/self/fd').then(
       ({ length }) => length,
-      (error: unknown) => (isOutOfHandles(error) ? maxFiles : 0),
+      ({ code }: NodeJS.ErrnoException) => (code === 'EMFILE' ? maxFiles : 0),
     ),
   ]);
   const heap = getHeapStatistics();

@@ -45,13 +45,15 @@ export class Pace {
 
   /** The peer has carried out a call that was sent at this time. With `pingMs`, a slow disk does not pass for distance. */
   answered(sentAtMs: number, pingMs = Infinity): void {
-    const elapsedMs = this.clock.monotonicMs() - sentAtMs;
-    this.#quickestMs = Math.min(this.#quickestMs ?? Infinity, elapsedMs, pingMs);
+    this.pinged(Math.min(this.clock.monotonicMs() - sentAtMs, pingMs));
   }
 
-  /** `pingMs` stands in until the peer answers. */
-  forgetDistance(pingMs?: number): void {
-    this.#quickestMs = pingMs;
+  pinged(pingMs: number | undefined): void {
+    if (pingMs !== undefined) this.#quickestMs = Math.min(this.#quickestMs ?? Infinity, pingMs);
+  }
+
+  forgetDistance(): void {
+    this.#quickestMs = undefined;
   }
 
   /** Work starts after a time without any. */

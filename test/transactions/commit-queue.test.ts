@@ -22,7 +22,7 @@ function createQueue(timeoutMs: number, areSilent = false) {
     const operation = getOf(keys, { deadlineMs: clock.monotonicMs() + timeoutMs });
     const parts = keys.split(' ').map((key) => ({ key: Buffer.from(key) }) as unknown as Part);
     const request = new StepwiseRequest(context, operation);
-    void request.run(() => queue.run(request, parts, commit).then(() => SUCCEEDED));
+    void request.run(() => queue.run(request, parts, () => commit().then(() => SUCCEEDED)));
     return { request, answers: operation.answers };
   };
   return { time, offer };
@@ -92,23 +92,39 @@ test('at five times its capacity a node keeps its rate of commits, and none time
   expect(count('TIMED_OUT')).toBe(0);
 });
 
-const burst = (takesMs: (n: number) => number) =>
-  beginnings(
-    5_000,
-    ...Array.from({ length: 200 }, (_, n): [string, number] => [`${n}`, takesMs(n)]),
-  );
+/** How many of a burst of commits begin at each of these times. */
+async function begunAt(timesMs: number[], takesMs: number): Promise<number[]> {
+  const burst = Array.from({ length: 200 }, (_, n): [string, number] => [`${n}`, takesMs]);
+  const began = await beginnings(5_000, ...burst);
+  return timesMs.map((ms) => began.filter((at) => at === ms).length);
+}
 
-test('a node runs few commits until some have ended in time, and fewer again if they take too long', async () => {
-  const quick = await burst(() => 100);
-  expect([0, 100, 200].map((ms) => quick.filter((at) => at === ms).length)).toEqual([16, 32, 64]);
-  const slow = await burst((n) => (n < 16 ? 100 : 30_000));
-  expect([0, 100, 1_100].map((ms) => slow.filter((at) => at === ms).length)).toEqual([16, 32, 16]);
+test('a node runs few commits until some have ended in time', async () => {
+  expect(await begunAt([0, 100, 200], 100)).toEqual([16, 32, 64]);
+  expect(await begunAt([0, 1_000, 2_000], 1_200)).toEqual([16, 16, 16]);
+});
+
+test('a node runs fewer commits again when they run out of time', async () => {
+  const { time, offer } = createQueue(500);
+  let begun = 0;
+  const burst = async (name: string, takesMs: number): Promise<number> => {
+    begun = 0;
+    for (let n = 0; n < 100; n++)
+      offer(`${name}${n}`, () => (begun++, sleep(time.timers, takesMs)));
+    await time.settle();
+    const atOnce = begun;
+    await time.advance(2_000);
+    return atOnce;
+  };
+  expect([await burst('a', 10), await burst('b', 600), await burst('c', 10)]).toEqual([
+    16, 100, 58,
+  ]);
 });
 
 test('commits whose replicas are silent make room for others', async () => {
   const { time, offer } = createQueue(5_000, true);
   for (let n = 0; n < 100; n++) offer(`${n}`, () => new Promise(() => {}));
   const last = offer('last', async () => {});
-  await time.advance(300);
+  await time.advance(600);
   expect(last.answers).toEqual([SUCCEEDED]);
 });

@@ -163,7 +163,7 @@ export class Rebuild {
 
   /** Copies only records, which shortens a later rebuild. Nothing may rely on them. */
   ahead(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
-    this.#pace.forgetDistance(source.roundTripMs);
+    this.#pace.forgetDistance();
     return this.#copyRecords(source, partitions);
   }
 
@@ -417,6 +417,8 @@ export class Rebuild {
     limit: number,
   ): Promise<ReplicaPage | ReplicaFailure> {
     const { clock, placementVersion } = this.ports;
+    // One slow ping must not pass for distance until the end.
+    this.#pace.pinged(from.roundTripMs);
     const share = (this.#pace.busy ? BUSY_PAGE_SHARE : 1) * this.#pace.widening;
     const maxBytes = Math.min(PAGE_BYTES * share, MAX_PAGE_BYTES);
     const atOnce = this.ports.part?.atOnce ?? 1;

@@ -90,7 +90,8 @@ export class ListExchange {
         if (peer?.raw.connected !== true || !layout.has(id)) return;
         // Before its introduction, a node may not know that its folder is an old copy.
         const wasIntroduced = peer.connected;
-        const timeoutMs = layout.awaits(id) ? TIMEOUT_MS : ABSENT_MS + 2 * (peer.roundTripMs ?? 0);
+        const absentMs = Math.min(ABSENT_MS + 2 * (peer.roundTripMs ?? 0), TIMEOUT_MS);
+        const timeoutMs = layout.awaits(id) ? TIMEOUT_MS : absentMs;
         const reply = await this.sync(peer.raw, theirs, timeoutMs);
         if (isReplicaFailure(reply)) return;
         const isReliable = (wasIntroduced && peer.connected) || reply.report.places.length === 0;

@@ -121,12 +121,12 @@ export class PartitionTransfer {
         return { blocked: `it needs one of ${replicas.join(', ')} to copy from` };
       bySource.set(source, [...(bySource.get(source) ?? []), partition]);
     }
-    // Distant sources are read at once, so that they share their round trips.
+    // Distant sources are read at once, so that they share their round trips. Only a few: each takes memory.
     const distanceMs = Math.max(
       0,
       ...[...bySource.keys()].map((id) => peerOf(id)?.roundTripMs ?? 0),
     );
-    const atOnce = Math.min(bySource.size, wideningAt(distanceMs));
+    const atOnce = Math.min(bySource.size, wideningAt(distanceMs), layout.list.replication);
     let problem: Blocked | undefined;
     const copying = forEachAtOnce([...bySource], atOnce, async ([id, partitions]) => {
       if (problem !== undefined) return;

@@ -114,6 +114,7 @@ export class LinkLife {
     this.#endWait();
     this.#attempt = undefined;
     this.#inUse = connection;
+    this.#isDown = false;
     this.#openedAtMs = clock.monotonicMs();
     this.#roundTripMs = 0;
     this.#measured(roundTripMs);
