@@ -15,8 +15,11 @@ test('the chaos test fails on disks that ignore syncs', () => {
     '1000',
     '--skew',
     '400',
+    // Once the nodes have lost their data, few operations end.
+    '--minutes',
+    '2',
   ];
   const { status, stdout } = spawnSync(process.execPath, [CHAOS, ...flags], { encoding: 'utf8' });
-  expect(stdout).toMatch(/no-lost-writes|linearizable \(|has forgotten too/);
+  expect(stdout).toMatch(/no-lost-writes|linearizable \(|ha(s|ve) forgotten too/);
   expect(status).toBe(1);
 });
