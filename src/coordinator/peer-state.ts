@@ -61,8 +61,6 @@ export class PeerState {
   readonly scans = new AnswerTimes();
   /** What gossip believes of the node; 'alive' once it answers. */
   believed: MemberStatus = 'alive';
-  /** Its last two round trips. The shorter one is its distance: the other may have waited for a core. */
-  pingsMs: readonly [number, number] = [0, 0];
   /** Whether a call has failed after a long silence. Until it answers, calls to it fail at once. */
   isTripped = false;
   /** If no ping reaches it until then, calls do. */
@@ -154,7 +152,6 @@ export class PeerState {
     const nowMs = this.options.clock.monotonicMs();
     if (roundTripMs === undefined) return this.#failed(nowMs);
     this.reads.measured(roundTripMs, nowMs);
-    this.pingsMs = [this.pingsMs[1], roundTripMs];
     this.#heard();
   }
 

@@ -90,9 +90,7 @@ export class Router {
     if (this.#table?.placement !== placement) {
       const members = placement.members.map((member) => {
         const state = new PeerState(member, this.options);
-        const earlier = this.#peers.get(member.id);
-        state.believed = earlier?.believed ?? 'alive';
-        state.pingsMs = earlier?.pingsMs ?? state.pingsMs;
+        state.believed = this.#peers.get(member.id)?.believed ?? 'alive';
         this.#peers.set(member.id, state);
         return state;
       });

@@ -170,12 +170,14 @@ test('a burst of commits is hedged one by one, until the other node has ended on
     await Promise.all(commits);
   }));
 
-test('nodes that are far apart begin a whole window of commits at once', () =>
+test('nodes that are far apart widen their window until a burst of commits runs at once', () =>
   onStage(3, {}, async (stage) => {
     for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 100);
-    await stage.sleep(5_000);
     const kv = await stage.connect();
+    const burst = () =>
+      Promise.all(upTo(256).map((n) => kv.transaction().put(`${n}`, 'v').commit()));
+    await burst();
     const beganMs = stage.wallMs;
-    await Promise.all(upTo(256).map((n) => kv.transaction().put(`${n}`, 'v').commit()));
+    await burst();
     expect(stage.wallMs - beganMs).toBeLessThan(1_000);
   }));

@@ -69,8 +69,8 @@ test(
   'a transaction that a connection has no time for is refused before it reads',
   alone(async (kv, stage) => {
     for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 100);
-    // Until the nodes have measured their distance.
-    await stage.sleep(5_000);
+    // Until the coordinator's window is wide, commits would wait there, and not in the connection.
+    await Promise.all(upTo(256).map((n) => kv.transaction().put(`${n}`, 'v').commit()));
     let updates = 0;
     const ends = await storm(stage, [kv], 1_500, 5, (_, n) =>
       kv.atomic([`a/${n}`, `b/${n}`], () => [`${updates++}`, '']),

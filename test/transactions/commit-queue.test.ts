@@ -15,7 +15,8 @@ function createQueue(timeoutMs: number, areSilent = false) {
   const { clock, timers } = time;
   const inFlight = new InFlight(clock, timers, DEFAULT_IN_FLIGHT);
   const route = { peers: [{ local: true }, ...[0, 1].map(() => ({ isAvoided: () => areSilent }))] };
-  const routes = () => ({ members: [], routes: Array.from({ length: PARTITIONS }, () => route) });
+  const members = [{ isAvoided: () => false }];
+  const routes = () => ({ members, routes: Array.from({ length: PARTITIONS }, () => route) });
   const context = { clock, timers, inFlight, routes, counters: { shed: 0 } } as unknown as Context;
   const queue = new CommitQueue(context);
   const offer = (keys: string, commit: () => Promise<unknown>) => {

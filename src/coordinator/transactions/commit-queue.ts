@@ -1,7 +1,6 @@
 import { latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { AimdWindow } from '../../core/load/aimd-window.js';
-import { wideningAt } from '../../core/load/distance.js';
 import {
   LONG_SILENCE_MS,
   COMMIT_WINDOW,
@@ -9,10 +8,8 @@ import {
   STUCK_CALL_MS,
 } from '../../core/load/tuning.js';
 import { KeyWindows, Permit, Window } from '../../core/load/window.js';
-import { ANSWERED } from '../../core/paxos/dedup-table.js';
 import { hash32 } from '../../core/records/hash.js';
 import type { Part } from '../../core/transactions/transaction.js';
-import type { NodeAnswer } from '../../io/messages/link.js';
 import type { Context } from '../context.js';
 import { routeOf } from '../routes.js';
 import type { StepwiseRequest } from './stepwise-request.js';
@@ -25,8 +22,8 @@ import type { StepwiseRequest } from './stepwise-request.js';
  * A commit that has its keys then waits for a permit to run. Each SDK bounds its own
  * commits, but only the node sees those of all. Commits that run together end together, and replicas
  * abort those that take over a second. So a cold or starved node would end none of a full window:
- * the window starts small, grows with each commit that ends in time, and halves when one fails for
- * lack of time. A commit that waits for silent replicas uses no core, so it gives up its place.
+ * the window starts small, grows with each commit that ends in time, and halves when one does
+ * not. A commit that waits for silent replicas uses no core, so it gives up its place.
  */
 export class CommitQueue {
   readonly #keys = new KeyWindows<string>({ calls: 1, bytes: Infinity });
@@ -36,24 +33,26 @@ export class CommitQueue {
 
   constructor(private readonly context: Context) {}
 
-  async run(
+  async run<T>(
     request: StepwiseRequest,
     parts: readonly Part[],
-    commit: () => Promise<NodeAnswer>,
-  ): Promise<NodeAnswer> {
+    commit: () => Promise<T>,
+  ): Promise<T> {
     const { clock, timers } = this.context;
     const names = parts.map(({ key }) => latin1Of(key)).sort();
     const arrivedMs = clock.monotonicMs();
     const permits = names.map(() => new Permit(arrivedMs, request.deadlineMs));
     const place = new Permit(arrivedMs, request.deadlineMs);
-    const leave = (): void => this.#running.leave(place, clock.monotonicMs());
+    const leave = (): void => {
+      this.#size.calls = this.#limit.size;
+      this.#running.leave(place, clock.monotonicMs());
+    };
     const release = (): void => {
       leave();
       const nowMs = clock.monotonicMs();
       permits.forEach((permit, at) => this.#keys.leave(names[at] as string, permit, nowMs));
     };
     let cancelHold;
-    this.#resize();
     try {
       for (const [at, permit] of [...permits, place].entries()) {
         if (permit === place) this.#running.enter(permit, clock.monotonicMs());
@@ -62,51 +61,36 @@ export class CommitQueue {
           await new Promise<void>((resolve) => (permit.onDecided = request.onEnd = resolve));
         if (permit.state !== 'running' || !request.isInFlight) throw this.#refusal(request);
       }
-      request.onEnd = leave;
+      const beganMs = clock.monotonicMs();
+      const giveUp = (): void => {
+        if (place.state === 'running') this.#limit.cut(beganMs, clock.monotonicMs());
+        leave();
+      };
+      request.onEnd = () => (clock.monotonicMs() < request.deadlineMs ? leave() : giveUp());
       cancelHold = timers.after(STUCK_CALL_MS, () => {
         if (this.#lacksMajority(parts)) leave();
         // It may be stuck. The next commit of its keys then begins, and can abort it.
-        cancelHold = timers.after(LONG_SILENCE_MS - STUCK_CALL_MS, release);
+        cancelHold = timers.after(LONG_SILENCE_MS - STUCK_CALL_MS, () => {
+          giveUp();
+          release();
+        });
       });
-      return await this.#judged(request, parts, commit);
+      const answer = await commit();
+      if (place.state === 'running') this.#limit.grow();
+      return answer;
     } finally {
       cancelHold?.();
       release();
     }
   }
 
-  /** Runs the commit, and lets its end change the window. A quick abort is due to a rival. */
-  async #judged(
-    request: StepwiseRequest,
-    parts: readonly Part[],
-    commit: () => Promise<NodeAnswer>,
-  ): Promise<NodeAnswer> {
-    const { clock } = this.context;
-    const beganMs = clock.monotonicMs();
-    let answer;
-    try {
-      return (answer = await commit());
-    } finally {
-      const nowMs = clock.monotonicMs();
-      const isLate = nowMs >= Math.min(beganMs + LONG_SILENCE_MS, request.deadlineMs);
-      const isServed = request.isInFlight && answer && answer.result !== ANSWERED.never;
-      if (isServed && !isLate) this.#limit.grow();
-      if (!isServed && isLate && !this.#lacksMajority(parts)) this.#limit.cut(beganMs, nowMs);
-      this.#resize();
-    }
-  }
-
-  /** Far from a majority, commits spend most of their time waiting, so more of them may run. */
-  #resize(): void {
-    const distances = this.context.routes().members.map(({ pingsMs }) => Math.min(...pingsMs));
-    const majorityMs = distances.sort((a, b) => a - b)[distances.length >> 1] ?? 0;
-    this.#size.calls = Math.min(this.#limit.size * wideningAt(majorityMs), COMMIT_WINDOW.calls);
-  }
-
+  /** If all peers are silent, the cause may be this node, and no other commit would do better. */
   #lacksMajority(parts: readonly Part[]): boolean {
     const nowMs = this.context.clock.monotonicMs();
+    const table = this.context.routes();
+    if (table.members.every((one) => one.local || one.isAvoided(nowMs))) return false;
     return parts.some(({ key }) => {
-      const { peers } = routeOf(this.context.routes(), hash32(key));
+      const { peers } = routeOf(table, hash32(key));
       return 2 * peers.filter((one) => !one.local && one.isAvoided(nowMs)).length >= peers.length;
     });
   }
