@@ -6,13 +6,7 @@ import { checkKey } from '../core/limits.js';
 import type { MemberStatus } from '../core/cluster/membership.js';
 import { isTombstone } from '../core/records/record.js';
 import { readVersion, type Version } from '../core/records/version.js';
-import type {
-  NodeAnswer,
-  NodeFailure,
-  NodePage,
-  NodeScan,
-  PageRequest,
-} from '../io/messages/link.js';
+import type { NodeAnswer, NodeScan, PageAnswer, PageRequest } from '../io/messages/link.js';
 import type { ReplicaCopy } from '../io/messages/peer.js';
 import { refusal } from './answers.js';
 import type { Context, CoordinatorOptions } from './context.js';
@@ -90,11 +84,7 @@ export class NodeCoordinator implements Coordinator {
     if (refused !== undefined) operation.onAnswer(refusal(refused));
   }
 
-  page(
-    request: PageRequest,
-    deadlineMs: number,
-    signal?: CallSignal,
-  ): Promise<NodePage | NodeFailure> {
+  page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer> {
     const { context } = this;
     const refused =
       this.#admit(0, deadlineMs, context.clock.monotonicMs()) ?? checkScan(request, context.limits);
@@ -107,11 +97,7 @@ export class NodeCoordinator implements Coordinator {
     return page.then(pageForClients);
   }
 
-  #scan(
-    request: NodeScan,
-    deadlineMs: number,
-    signal?: CallSignal,
-  ): Promise<NodePage | NodeFailure> {
+  #scan(request: NodeScan, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer> {
     const { context } = this;
     const scan = new ScanOperation(context, plansOf(context.routes()), request, deadlineMs);
     context.counters.scans++;

@@ -9,18 +9,15 @@ import type { Target } from './validation.js';
  */
 export function checkRoom(
   { isDiskFull }: Context,
-  { route, counted, needed }: Omit<Target, 'operation' | 'keyHash'>,
+  { route, counted, needed }: Target,
 ): KvError | undefined {
   if (isDiskFull === undefined) return undefined;
   const { peers } = route;
   let withRoom = 0;
-  let isAnyFull = false;
   for (let slot = 0; slot < peers.length; slot++) {
-    if (!hasSlot(counted, slot)) continue;
-    if (isDiskFull(peers[slot]?.nodeId ?? '')) isAnyFull = true;
-    else withRoom += 1;
+    if (hasSlot(counted, slot) && !isDiskFull(peers[slot]?.nodeId ?? '')) withRoom += 1;
   }
-  if (!isAnyFull || withRoom >= needed) return undefined;
+  if (withRoom >= needed) return undefined;
   const full = peers
     .map(({ nodeId }) => nodeId)
     .filter(isDiskFull)

@@ -29,12 +29,6 @@ function holderAmong(
   peers: readonly PeerState[],
   answers: readonly SlotAnswer[],
 ): string | undefined {
-  let holder: string | undefined;
-  for (let slot = 0; slot < peers.length; slot++) {
-    if (!isStored(answers[slot])) continue;
-    const { nodeId, local } = peers[slot] as PeerState;
-    if (local) return nodeId;
-    holder ??= nodeId;
-  }
-  return holder;
+  const holders = peers.filter((_, slot) => isStored(answers[slot]));
+  return (holders.find(({ local }) => local) ?? holders[0])?.nodeId;
 }

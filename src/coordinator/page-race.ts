@@ -1,4 +1,4 @@
-import type { ReplicaFailure, ReplicaPage, ReplicaScan } from '../io/messages/peer.js';
+import type { ReplicaScan, ScanAnswer } from '../io/messages/peer.js';
 import type { Context } from './context.js';
 import type { PeerState } from './peer-state.js';
 
@@ -32,11 +32,7 @@ export class PageRace<T> {
     this.#attempt([]);
   }
 
-  async ask(
-    peer: PeerState,
-    request: ReplicaScan,
-    deadlineMs: number,
-  ): Promise<ReplicaPage | ReplicaFailure> {
+  async ask(peer: PeerState, request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     const { clock, hedging } = this.context;
     const sentAtMs = clock.monotonicMs();
     this.#sinceMs = hedging.runningMs(sentAtMs);

@@ -14,10 +14,10 @@ import {
   type PrepareAnswer,
   type ReadAnswer,
   type ReplicaFailure,
-  type ReplicaPage,
+  type ScanAnswer,
 } from '../io/messages/peer.js';
 
-type CallAnswer = ApplyAnswer | PrepareAnswer | ReadAnswer | ReplicaPage | ReplicaFailure;
+type CallAnswer = ApplyAnswer | PrepareAnswer | ReadAnswer | ScanAnswer;
 
 /** Bounds the memory that a slow peer ties up. Beyond this it gets hints instead of writes. */
 const MAX_OUTSTANDING_CALLS = 16_384;

@@ -3,6 +3,7 @@ import type { Receipt } from '../core/quorums/receipt.js';
 import { describeMiss, failure, type SlotAnswer } from './answers.js';
 import type { Context } from './context.js';
 import { InFlightRequest } from './in-flight.js';
+import { discardEarlierIncarnations } from './incarnations.js';
 import type { PeerState } from './peer-state.js';
 import type { Operation } from './request.js';
 import type { Target } from './validation.js';
@@ -21,7 +22,7 @@ export abstract class PlainOperation extends InFlightRequest {
   protected readonly peers: readonly PeerState[];
   /** The last answer of each slot. */
   protected readonly answers: SlotAnswer[] = [];
-  protected readonly incarnationsVersion: number;
+  readonly #incarnationsVersion: number;
 
   constructor(
     protected readonly context: Context,
@@ -37,7 +38,7 @@ export abstract class PlainOperation extends InFlightRequest {
     this.traceparent = operation.options.traceparent;
     this.placementVersion = route.placementVersion;
     this.peers = route.peers;
-    this.incarnationsVersion = context.incarnations.version;
+    this.#incarnationsVersion = context.incarnations.version;
   }
 
   protected abstract receipt(): Receipt;
@@ -51,16 +52,22 @@ export abstract class PlainOperation extends InFlightRequest {
     return this.context.clock.monotonicMs() >= this.deadlineMs;
   }
 
+  /** Call it before every verdict: see {@link discardEarlierIncarnations}. */
+  protected discardLost(
+    tally: { discard(slot: number): void },
+    isCounted?: (answer: SlotAnswer) => boolean,
+  ): void {
+    const { context, peers, answers } = this;
+    const since = this.#incarnationsVersion;
+    discardEarlierIncarnations(context.incarnations, since, peers, answers, tally, isCounted);
+  }
+
   /** Answers that the level was missed, and why. */
   protected fail(code: ErrorCode, outcome: Outcome = 'none'): void {
     if (this.isInFlight) this.context.inFlight.remove(this);
     const receipt = this.receipt();
-    const message = describeMiss(
-      this.operation.options,
-      receipt,
-      this.answers,
-      this.target.counted,
-    );
-    this.operation.onAnswer(failure(code, outcome, message, receipt));
+    const { operation, answers, target } = this;
+    const message = describeMiss(operation.options, receipt, answers, target.counted);
+    operation.onAnswer(failure(code, outcome, message, receipt));
   }
 }

@@ -22,7 +22,6 @@ import {
   type SlotAnswer,
 } from './answers.js';
 import { answerWith, type Context } from './context.js';
-import { discardEarlierIncarnations } from './incarnations.js';
 import type { PeerState } from './peer-state.js';
 import { PlainOperation } from './plain-operation.js';
 import type { Operation } from './request.js';
@@ -77,8 +76,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       for (let slot = 0; slot < this.peers.length; slot++) {
         this.answers[slot] = this.peers[slot]?.obstacle(this.startedMs) ?? 'not-asked';
       }
-      this.fail('NO_QUORUM');
-      return;
+      return this.fail('NO_QUORUM');
     }
     this.context.inFlight.add(this);
     this.context.hedging.budget.deposit();
@@ -109,10 +107,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const wasStored = isStored(answer);
     if (wasStored) this.context.counters.repairs++;
     if (!this.isInFlight) return;
-    if (answer.kind === 'kept' && !countsAs(answer.header, this.record)) {
-      this.#restart();
-      return;
-    }
+    if (answer.kind === 'kept' && !countsAs(answer.header, this.record)) return this.#restart();
     this.answers[slot] = answer;
     if (wasStored) this.#tally.stored(slot);
     else this.#tally.refused(slot);
@@ -167,16 +162,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   }
 
   #proceed(isHedging = false): void {
-    const { context, incarnationsVersion, peers, answers } = this;
     const tally = this.#tally;
-    discardEarlierIncarnations(
-      context.incarnations,
-      incarnationsVersion,
-      peers,
-      answers,
-      tally,
-      wasAsked,
-    );
+    this.discardLost(tally, wasAsked);
     this.isHedging = isHedging;
     let step = tally.next();
     for (; step.kind === 'ask' || step.kind === 'repair'; step = tally.next()) this.#take(step);
@@ -228,31 +215,20 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
 
   /** A round has replaced the record found here, which may never have taken effect. */
   #restart(): void {
-    if (this.rereads === MAX_REREADS) {
-      this.#continueAsRound();
-      return;
-    }
+    if (this.rereads === MAX_REREADS) return this.#continueAsRound();
     const { context, target, rereads } = this;
     context.inFlight.remove(this);
     new ReadOperation(context, target, context.clock.monotonicMs(), rereads + 1).start();
   }
 
   #answer(): void {
-    if (this.isLate) {
-      this.fail('TIMED_OUT');
-      return;
-    }
+    if (this.isLate) return this.fail('TIMED_OUT');
     // If fewer replicas had the record, the next read could miss it and return an older value.
-    if (this.#tally.answered < this.target.needed) {
-      this.fail('INTERNAL');
-      return;
-    }
+    if (this.#tally.answered < this.target.needed) return this.fail('INTERNAL');
     let { record } = this.#tally;
     const hasExpired = record !== undefined && isExpired(record, this.context.clock.wallMs());
-    if (record !== undefined && needsRound(record, hasExpired, this.operation.options)) {
-      this.#continueAsRound();
-      return;
-    }
+    if (record !== undefined && needsRound(record, hasExpired, this.operation.options))
+      return this.#continueAsRound();
     this.context.inFlight.remove(this);
     if (record !== undefined) {
       this.context.observe(versionOf(record));

@@ -1,6 +1,6 @@
 import type { CallSignal } from '../core/cancellation.js';
 import type { Version } from '../core/records/version.js';
-import type { NodeCall, NodeFailure, NodePage, PageRequest } from '../io/messages/link.js';
+import type { NodeCall, PageAnswer, PageRequest } from '../io/messages/link.js';
 import type { ReplicaCopy } from '../io/messages/peer.js';
 
 /** One request to coordinate. The caller passes its own object, so a request needs no closures. */
@@ -24,11 +24,7 @@ export interface Coordinator {
   /** Answers CANCELLED at once and sends nothing more. Does nothing after the answer. */
   cancel(operation: Operation): void;
   /** `deadlineMs` is on the node's monotonic clock. It replaces the timeout in the request. */
-  page(
-    request: PageRequest,
-    deadlineMs: number,
-    signal?: CallSignal,
-  ): Promise<NodePage | NodeFailure>;
+  page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer>;
   /** Asks each replica of a key what it holds, in the order of the preference list. */
   explain(key: Uint8Array, deadlineMs: number): Promise<readonly ReplicaCopy[]>;
   /** A version for a request that came without one. May wait until the clock bound is on disk. */

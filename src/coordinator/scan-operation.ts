@@ -26,8 +26,19 @@ import {
 } from '../core/scans/scan-merge.js';
 import { decodeScanToken, encodeScanToken, type TokenScope } from '../core/scans/scan-token.js';
 import { coversIntent } from '../core/transactions/intent.js';
-import type { NodeAnswer, NodeFailure, NodePage, RangeCall } from '../io/messages/link.js';
-import { isReplicaFailure, type ReplicaFailure, type ReplicaPage } from '../io/messages/peer.js';
+import type {
+  NodeAnswer,
+  NodeFailure,
+  NodePage,
+  PageAnswer,
+  RangeCall,
+} from '../io/messages/link.js';
+import {
+  isReplicaFailure,
+  type ReplicaFailure,
+  type ReplicaPage,
+  type ScanAnswer,
+} from '../io/messages/peer.js';
 import { nextTurn } from '../io/ports/timers.js';
 import type { Context } from './context.js';
 import { InFlightRequest } from './in-flight.js';
@@ -61,16 +72,14 @@ type Race = PageRace<MergedRange | ReplicaPage>;
  */
 export class ScanOperation extends InFlightRequest {
   readonly bytes = CHARGE_BYTES;
-  readonly answer: Promise<NodePage | NodeFailure>;
+  readonly answer: Promise<PageAnswer>;
   readonly #scope: TokenScope;
   #race: Race | undefined;
-  #resolve: (answer: NodePage | NodeFailure) => void = () => {};
+  #resolve: (answer: PageAnswer) => void = () => {};
 
   constructor(
     private readonly context: Context,
-
     private readonly plans: ScanPlans,
-
     private readonly request: RangeCall,
     readonly deadlineMs: number,
     /** Applied to the answer of each key that is read again. */
@@ -106,7 +115,7 @@ export class ScanOperation extends InFlightRequest {
     this.#finish(scanFailure('CANCELLED', 'the caller cancelled the scan'));
   }
 
-  #finish(answer: NodePage | NodeFailure): void {
+  #finish(answer: PageAnswer): void {
     if (!this.isInFlight) return;
     this.context.inFlight.remove(this);
     this.#resolve(answer);
@@ -200,8 +209,8 @@ export class ScanOperation extends InFlightRequest {
     range: Range,
     byDigest: boolean,
     earlier: readonly EarlierPage[],
-  ): Promise<(ReplicaPage | ReplicaFailure)[]> {
-    const pages: Promise<ReplicaPage | ReplicaFailure>[] = [];
+  ): Promise<ScanAnswer[]> {
+    const pages: Promise<ScanAnswer>[] = [];
     for (let index = cover.parts.length - 1; index >= 0; index--) {
       const known = pageFrom(earlier, cover.parts[index] as CoverPart);
       pages[index] =
@@ -218,7 +227,7 @@ export class ScanOperation extends InFlightRequest {
     index: number,
     range: Range,
     byDigest: boolean,
-  ): Promise<ReplicaPage | ReplicaFailure> {
+  ): Promise<ScanAnswer> {
     const { reverse, limit, keysOnly } = this.request;
     const part = parts[index] as CoverPart;
     const asDigest = byDigest && index > 0;

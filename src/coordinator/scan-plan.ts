@@ -3,6 +3,7 @@ import { invalidArgument, KvError, type ErrorCode } from '../core/errors.js';
 import { coverPartitions, type ScanCover } from '../core/scans/scan-cover.js';
 import { orderPeers, type PeerState } from './peer-state.js';
 import type { RouteTable } from './routes.js';
+import { tooFewReplicas } from './validation.js';
 import { hasPartition, type PartitionSet } from '../core/cluster/partition-set.js';
 import { LONG_SILENCE_MS } from '../core/load/tuning.js';
 
@@ -93,12 +94,7 @@ export class ScanPlans {
         throw invalidArgument('zone', problem);
       }
       const asked = neededReplicas(level, counted.length);
-      if (asked > counted.length) {
-        throw invalidArgument(
-          'consistency',
-          `${level} asks for ${asked} replicas, the limit is the ${counted.length} that a key has`,
-        );
-      }
+      if (asked > counted.length) throw tooFewReplicas(level, asked, counted.length);
       needed.push(this.watched === undefined || hasPartition(this.watched, partition) ? asked : 0);
       candidates.push(counted);
       const live = counted.filter((member) => usable[member]);

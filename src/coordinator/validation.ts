@@ -1,4 +1,4 @@
-import { isLocal, neededReplicas } from '../core/quorums/consistency.js';
+import { isLocal, neededReplicas, type Consistency } from '../core/quorums/consistency.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { checkExpiry } from '../core/records/expiry.js';
 import { decodeExpectation } from '../core/paxos/expectation.js';
@@ -167,11 +167,11 @@ export function targetOf(
     return invalidArgument('zone', `no replica of the key is in zone ${JSON.stringify(zone)}`);
   }
   const needed = neededReplicas(level, replicas);
-  if (needed > replicas) {
-    return invalidArgument(
-      'consistency',
-      `${level} asks for ${needed} replicas, the limit is the ${replicas} that a key has`,
-    );
-  }
+  if (needed > replicas) return tooFewReplicas(level, needed, replicas);
   return { operation, keyHash, route, counted, needed };
+}
+
+export function tooFewReplicas(level: Consistency, needed: number, replicas: number): KvError {
+  const problem = `${level} asks for ${needed} replicas, the limit is the ${replicas} that a key has`;
+  return invalidArgument('consistency', problem);
 }

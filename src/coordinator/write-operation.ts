@@ -17,7 +17,6 @@ import {
   type SlotAnswer,
 } from './answers.js';
 import type { Context } from './context.js';
-import { discardEarlierIncarnations } from './incarnations.js';
 import { keepHints } from './keep-hints.js';
 import type { PeerState } from './peer-state.js';
 import { PlainOperation } from './plain-operation.js';
@@ -65,8 +64,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
       this.answers.forEach((answer, slot) => {
         if (answer === 'pending') this.answers[slot] = 'not-asked';
       });
-      this.fail('NO_QUORUM', 'none');
-      return;
+      return this.fail('NO_QUORUM', 'none');
     }
     this.context.inFlight.add(this);
     for (let slot = 0; slot < peers.length; slot++) {
@@ -123,14 +121,8 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   }
 
   #decide(): void {
-    const { context, incarnationsVersion, peers, answers } = this;
-    discardEarlierIncarnations(
-      context.incarnations,
-      incarnationsVersion,
-      peers,
-      answers,
-      this.#tally,
-    );
+    const { answers } = this;
+    this.discardLost(this.#tally);
     const verdict = this.#tally.verdict;
     if (verdict === 'pending') return;
     if (this.isLate) this.fail('TIMED_OUT');
@@ -164,12 +156,9 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     this.context.inFlight.remove(this);
     const shadow = this.#shadow;
     if (shadow !== undefined) this.context.observe(versionOf(shadow));
-    if (shadow === undefined && !this.operation.options.receipt) {
-      this.operation.onAnswer(SUCCEEDED);
-      return;
-    }
     const receipt = this.operation.options.receipt ? this.receipt() : undefined;
-    this.operation.onAnswer({ ...SUCCEEDED, shadow, receipt });
+    const isBare = shadow === undefined && receipt === undefined;
+    this.operation.onAnswer(isBare ? SUCCEEDED : { ...SUCCEEDED, shadow, receipt });
   }
 
   /**

@@ -1,12 +1,7 @@
 import type { CallSignal } from '../core/cancellation.js';
 import type { Version } from '../core/records/version.js';
 import { methodOf } from '../core/traceparent.js';
-import {
-  operationName,
-  type NodeFailure,
-  type NodePage,
-  type PageRequest,
-} from '../io/messages/link.js';
+import { operationName, type PageAnswer, type PageRequest } from '../io/messages/link.js';
 import type { KvBackend, KvOperation } from '../wire/server/kv-backend.js';
 import type { HotKeys } from './hot-keys.js';
 import type { EndedRequest, RequestLog } from './request-log.js';
@@ -50,11 +45,7 @@ export class ObservedBackend implements KvBackend {
     this.backend.cancel(operation.passedOnAs ?? operation);
   }
 
-  async page(
-    request: PageRequest,
-    deadlineMs: number,
-    signal?: CallSignal,
-  ): Promise<NodePage | NodeFailure> {
+  async page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer> {
     const { stopwatch, requests } = this.records;
     const kind = PAGE_OPERATIONS[request.kind];
     const waitsOnPurpose =

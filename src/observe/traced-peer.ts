@@ -9,8 +9,8 @@ import {
   type PrepareCall,
   type ReadCall,
   type ReplicaFailure,
-  type ReplicaPage,
   type ReplicaScan,
+  type ScanAnswer,
 } from '../io/messages/peer.js';
 import type { DiskLog } from './disk-log.js';
 import type { RequestLog } from './request-log.js';
@@ -64,10 +64,7 @@ export class TracedPeer extends ForwardingPeer {
     else this.inner.prepare(this.#tracedPrepare(call), slot);
   }
 
-  override async scan(
-    request: ReplicaScan,
-    deadlineMs: number,
-  ): Promise<ReplicaPage | ReplicaFailure> {
+  override async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     if (!request.traceparent?.length) return this.inner.scan(request, deadlineMs);
     const span = this.#begin(request.traceparent, 'Scan');
     const page = await this.inner.scan({ ...request, traceparent: span.asParent() }, deadlineMs);

@@ -16,6 +16,7 @@ import type {
   ReplicaFailure,
   ReplicaPage,
   ReplicaScan,
+  ScanAnswer,
 } from '../io/messages/peer.js';
 import type { GroupCommit } from './commit/group-commit.js';
 import type { KnownRecords } from './commit/known-records.js';
@@ -104,7 +105,7 @@ export class ReplicaCalls implements Peer {
     if (refusal !== undefined) nextTurn.run(() => call.onPrepared(slot, refusal));
   }
 
-  async scan(request: ReplicaScan, deadlineMs: number): Promise<ReplicaPage | ReplicaFailure> {
+  async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     const { validator, known, scans, replica } = this.parts;
     const refusal = this.#closed ?? validator.checkRange(request, deadlineMs, this.#reading);
     if (refusal !== undefined) return refusal;

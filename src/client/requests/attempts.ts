@@ -62,9 +62,7 @@ export function describeAttempts(attempts: readonly PastAttempt[], known?: strin
   const saidBy = new Map<string, Set<string>>();
   for (const { node, code, message } of attempts) {
     const said = code === undefined ? message : `${code}, ${shortened(message)}`;
-    const nodes = saidBy.get(said);
-    if (nodes === undefined) saidBy.set(said, new Set([node.name]));
-    else nodes.add(node.name);
+    saidBy.set(said, (saidBy.get(said) ?? new Set<string>()).add(node.name));
   }
   const all = [...saidBy].map(([said, nodes]) => `${[...nodes].join(', ')}: ${said}`);
   const told = all.slice(-MAX_LISTED_ANSWERS);

@@ -123,12 +123,6 @@ function codecFailure(
   cause: unknown,
 ): KvError {
   if (cause instanceof KvError) return cause;
-  const why = messageOf(cause);
-  return new KvError(
-    'INVALID_ARGUMENT',
-    `value: the ${codec.name} codec cannot ${did} it: ${why}`,
-    {
-      cause,
-    },
-  );
+  const message = `value: the ${codec.name} codec cannot ${did} it: ${messageOf(cause)}`;
+  return new KvError('INVALID_ARGUMENT', message, { cause });
 }

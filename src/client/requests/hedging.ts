@@ -32,12 +32,7 @@ export class Hedging {
   ) {}
 
   /** When to call {@link second} for the attempt that was sent to `node` at `sentAtMs`. */
-  nextLookMs(
-    { callClass }: HedgedRequest,
-    node: NodeState,
-    sentAtMs: number,
-    nowMs: number,
-  ): number {
+  nextLookMs(callClass: CallClass, node: NodeState, sentAtMs: number, nowMs: number): number {
     const silentAtMs = heardAtMs(node, callClass, sentAtMs) + probeAfterMs(node, callClass);
     return Math.max(silentAtMs, nowMs + SWEEP_MS / 2);
   }
@@ -46,12 +41,7 @@ export class Hedging {
    * Whether the attempt waits for its replicas, and not behind other calls. It takes unusually long,
    * and its node answers others. If the whole window stands still, a ping has to show that.
    */
-  isPassed(
-    { callClass }: HedgedRequest,
-    node: NodeState,
-    sentAtMs: number,
-    nowMs: number,
-  ): boolean {
+  isPassed(callClass: CallClass, node: NodeState, sentAtMs: number, nowMs: number): boolean {
     if (nowMs - sentAtMs < node.times[callClass].silenceMs(REQUEST_HOLD_MS)) return false;
     const answers = ({ times }: NodeState) => nowMs - times[callClass].answeredMs < REQUEST_HOLD_MS;
     return (

@@ -233,7 +233,7 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
       this.#lastCode = this.connection.unreachableCode();
       this.#lastMessage = `no node is connected: ${this.connection.unreachable()}`;
     }
-    this.#wait(nowMs, 0);
+    this.#wait(nowMs);
     return undefined;
   }
 
@@ -245,7 +245,7 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     this.#sentAtMs = nowMs;
     this.#awaitAnswer(node, nowMs);
     const { batchedBytes } = this;
-    if (batchedBytes > 0) this.connection.map.countWrite(node, batchedBytes);
+    if (batchedBytes > 0) this.connection.map.batching.add(node, batchedBytes);
     if (this.isLinearWrite)
       this.options = { ...this.options, openMs: this.connection.window.openWrites.openMs(this) };
     if (this.#trace !== undefined) this.options = this.#trace.attempt(node.link, this.options);
@@ -253,8 +253,9 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
   }
 
   #awaitAnswer(node: NodeState, nowMs: number): void {
-    const lookAtMs = this.connection.hedging.nextLookMs(this, node, this.#sentAtMs, nowMs);
-    this.connection.window.wakeAt(this, Math.min(lookAtMs, this.deadlineMs));
+    const { hedging, window } = this.connection;
+    const lookAtMs = hedging.nextLookMs(this.callClass, node, this.#sentAtMs, nowMs);
+    window.wakeAt(this, Math.min(lookAtMs, this.deadlineMs));
   }
 
   /** The answer to the first attempt. */
@@ -265,16 +266,11 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
   /** Takes the answer to any attempt. */
   answered(call: NodeCall, answer: NodeAnswer): void {
     if (this.settled) return;
-    if (answer.code !== undefined) {
-      this.#refused(call, answer);
-    } else if (answer.record === undefined) {
-      this.#succeeded(call, answer, undefined);
-    } else {
-      const intact = isIntact(this.keyHash, answer.record);
-      const fields = intact ? decodeRecord(answer.record) : undefined;
-      if (fields === undefined) this.#refused(call, CORRUPT);
-      else this.#succeeded(call, answer, fields);
-    }
+    if (answer.code !== undefined) return this.#refused(call, answer);
+    if (answer.record === undefined) return this.#succeeded(call, answer, undefined);
+    const fields = isIntact(this.keyHash, answer.record) ? decodeRecord(answer.record) : undefined;
+    if (fields === undefined) this.#refused(call, CORRUPT);
+    else this.#succeeded(call, answer, fields);
   }
 
   /** Called when {@link ClientOperation.wakeAtMs} has passed. */
@@ -286,17 +282,12 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
 
   /** Asks another node as well, if `node` is silent. */
   #hedge(node: NodeState, nowMs: number): void {
+    const { hedging } = this.connection;
     const remainingMs = this.deadlineMs - nowMs;
-    if (this.connection.hedging.isPassed(this, node, this.#sentAtMs, nowMs))
-      this.#release(nowMs, false);
+    if (hedging.isPassed(this.callClass, node, this.#sentAtMs, nowMs)) this.#release(nowMs, false);
     const other =
-      remainingMs < MIN_ATTEMPT_MS
-        ? undefined
-        : this.connection.hedging.second(this, node, this.#sentAtMs, nowMs);
-    if (other === undefined) {
-      this.#awaitAnswer(node, nowMs);
-      return;
-    }
+      remainingMs < MIN_ATTEMPT_MS ? undefined : hedging.second(this, node, this.#sentAtMs, nowMs);
+    if (other === undefined) return this.#awaitAnswer(node, nowMs);
     this.#attempts = this.#attemptsNow();
     this.#lastCode = 'TIMED_OUT';
     this.#lastReceipt = undefined;
@@ -321,29 +312,20 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
 
   #refused(call: NodeCall, answer: NodeAnswer): void {
     const code = answer.code ?? 'INTERNAL';
-    if (call !== this.#call) {
-      this.#refusedLate(call, code, answer);
-      return;
-    }
+    if (call !== this.#call) return this.#refusedLate(call, code, answer);
     const { outcome, message } = answer;
     this.#trace?.answered(code);
     const node = this.#node as NodeState;
     const nowMs = this.connection.nowMs();
-    if (code === 'TIMED_OUT' && answer.isUnsent) {
-      this.#call = undefined;
-      this.#lastCode = code;
-      this.#lastMessage = message;
-      this.#giveUp();
-      return;
-    }
+    this.#call = undefined;
+    this.#lastCode = code;
+    this.#lastMessage = message;
+    if (code === 'TIMED_OUT' && answer.isUnsent) return this.#giveUp();
     const ofTheNode = FAILURES_OF_THE_NODE.has(code);
     this.#attempts = [
       ...this.#attempts,
       { node, call, sentAtMs: this.#sentAtMs, outcome, code, message },
     ];
-    this.#call = undefined;
-    this.#lastCode = code;
-    this.#lastMessage = message;
     this.#lastReceipt = answer.receipt;
     if (code === 'QUARANTINED') node.quarantined = true;
     // A timeout may be that of a busy key. Only a probe can tell.
@@ -385,7 +367,7 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     ) {
       this.#retry(nowMs);
     } else {
-      this.#wait(nowMs, 0);
+      this.#wait(nowMs);
     }
   }
 
@@ -422,16 +404,11 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
   /** Makes another attempt if the retry budget allows it, else waits again. */
   #retry(nowMs: number): void {
     const remainingMs = this.deadlineMs - nowMs;
-    if (remainingMs < MIN_ATTEMPT_MS) {
-      this.#timeOut();
-      return;
-    }
+    if (remainingMs < MIN_ATTEMPT_MS) return this.#timeOut();
     const node = this.#route(nowMs);
     if (node === undefined) return;
-    if (this.#attempts.length > 0 && !this.connection.budget.withdraw(nowMs)) {
-      this.#wait(nowMs, 0);
-      return;
-    }
+    if (this.#attempts.length > 0 && !this.connection.budget.withdraw(nowMs))
+      return this.#wait(nowMs);
     const stampRefused = this.#lastCode === 'CLOCK_DRIFT' || this.#isStampTooLow(this.#lastCode);
     const hasWaited = this.#lastCode === 'OVERLOADED' && this.isLinearWrite;
     if (stampRefused && this.#wasOnlySlow(nowMs)) this.options = { ...this.options, maxLagMs: 0 };
@@ -470,12 +447,9 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     });
   }
 
-  #wait(nowMs: number, leastMs: number): void {
+  #wait(nowMs: number, leastMs = 0): void {
     const remainingMs = this.deadlineMs - nowMs;
-    if (remainingMs < MIN_ATTEMPT_MS) {
-      this.#timeOut();
-      return;
-    }
+    if (remainingMs < MIN_ATTEMPT_MS) return this.#timeOut();
     const delayMs = Math.max(this.connection.backoffMs(this.#waits++), leastMs);
     // At most half of the remaining time, so that the last attempt has time too.
     this.connection.window.wakeAt(this, nowMs + Math.min(delayMs, remainingMs / 2));

@@ -1,5 +1,6 @@
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import { ERROR_CODES, KvError, type ErrorCode } from '../../core/errors.js';
+import type { NodeFailure } from '../../io/messages/link.js';
 import type { Connection } from '../connection.js';
 import type { NodeState } from '../routing/node-state.js';
 import {
@@ -12,10 +13,7 @@ import type { HedgedRequest } from './hedging.js';
 import type { Plan } from './request-options.js';
 import { abortWith, releaseFrom } from './signals.js';
 
-export interface PageFailure {
-  readonly code: ErrorCode;
-  readonly message: string;
-}
+export type PageFailure = Pick<NodeFailure, 'code' | 'message'>;
 
 interface Paged {
   readonly token: Uint8Array;
@@ -131,7 +129,7 @@ class PageAttempts<T extends Paged> implements HedgedRequest {
     };
     const own = this.#answerOf(attempt).then((page) => ({ page }));
     while (this.retries.isHeld !== true && !this.#unwanted.aborted) {
-      const lookAtMs = hedging.nextLookMs(this, node, sentAtMs, connection.nowMs());
+      const lookAtMs = hedging.nextLookMs(this.callClass, node, sentAtMs, connection.nowMs());
       if (await lagging.until(lookAtMs, own)) break;
       const other = this.#chosen(hedging.second(this, node, sentAtMs, connection.nowMs()));
       if (other === undefined || other === node) continue;

@@ -68,23 +68,18 @@ export function profileWith(profile: Profile, defaults: KvDefaults): Profile {
   const { consistency, profile: levels, zone, timeoutMs } = defaults;
   if (levels !== undefined) checkObject('profile', levels);
   const shared = {
-    ...(consistency === undefined ? {} : { level: checkLevel('consistency', consistency) }),
+    ...levelIn('consistency', consistency),
     ...(zone === undefined ? {} : { zone: checkZone(zone) }),
     ...(timeoutMs === undefined ? {} : { timeoutMs: checkTimeout('timeoutMs', timeoutMs) }),
   };
-  const { read, write } = levels ?? {};
   return {
-    read: {
-      ...profile.read,
-      ...shared,
-      ...(read === undefined ? {} : { level: checkLevel('profile.read', read) }),
-    },
-    write: {
-      ...profile.write,
-      ...shared,
-      ...(write === undefined ? {} : { level: checkLevel('profile.write', write) }),
-    },
+    read: { ...profile.read, ...shared, ...levelIn('profile.read', levels?.read) },
+    write: { ...profile.write, ...shared, ...levelIn('profile.write', levels?.write) },
   };
+}
+
+function levelIn(field: string, level: Consistency | undefined): { level?: Consistency } {
+  return level === undefined ? {} : { level: checkLevel(field, level) };
 }
 
 /** The plan of a request. Throws INVALID_ARGUMENT if an option is out of bounds. */

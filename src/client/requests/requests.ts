@@ -163,17 +163,12 @@ abstract class StampedWrite<R> extends ClientOperation<R> {
  */
 export class Write extends StampedWrite<Written> {
   protected override succeed(answer: NodeAnswer): void {
-    if (this.options.level === 'LINEARIZABLE') {
-      this.#tookEffect(answer);
-      return;
-    }
+    if (this.options.level === 'LINEARIZABLE') return this.#tookEffect(answer);
     const { shadow, receipt } = answer;
     const version = answer.version === undefined ? this.version : readVersion(answer.version, 0);
     this.connection.observe(version);
-    if (shadow === undefined && receipt === undefined && !hasExpiry(this.record)) {
-      this.done({ version });
-      return;
-    }
+    if (shadow === undefined && receipt === undefined && !hasExpiry(this.record))
+      return this.done({ version });
     const shadowedBy = shadow === undefined ? undefined : versionOf(shadow);
     // The caller's next write must be above the version that hid this one.
     if (shadowedBy !== undefined) this.connection.observe(shadowedBy);
@@ -186,16 +181,12 @@ export class Write extends StampedWrite<Written> {
 
   #tookEffect(answer: NodeAnswer): void {
     const version = this.tookEffectAt(answer);
-    if (version instanceof KvError) {
-      this.fail(version);
-    } else if (version === undefined) {
-      this.fail(
-        new KvError('INTERNAL', 'An unconditional write was answered as a lost compare-and-set.'),
-      );
-    } else {
-      const { requestId } = this;
-      this.done({ version, requestId, ...this.details(answer) });
+    if (version instanceof KvError) return this.fail(version);
+    if (version === undefined) {
+      const message = 'An unconditional write was answered as a lost compare-and-set.';
+      return this.fail(new KvError('INTERNAL', message));
     }
+    this.done({ version, requestId: this.requestId, ...this.details(answer) });
   }
 }
 
@@ -215,19 +206,16 @@ export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
   protected override succeed(answer: NodeAnswer, fields: RecordFields | undefined): void {
     const { requestId } = this;
     const version = this.tookEffectAt(answer);
-    if (version instanceof KvError) {
-      this.fail(version);
-    } else if (version !== undefined) {
-      this.done({ swapped: true, version, requestId, ...this.details(answer) });
-    } else {
-      try {
-        const { receipt, lockAgeMs } = answer;
-        const found = this.#found(fields, lockAgeMs);
-        const told = receipt === undefined ? {} : { receipt };
-        this.done({ swapped: false, found, requestId, ...told });
-      } catch (error) {
-        this.fail(error as KvError);
-      }
+    if (version instanceof KvError) return this.fail(version);
+    if (version !== undefined)
+      return this.done({ swapped: true, version, requestId, ...this.details(answer) });
+    try {
+      const { receipt, lockAgeMs } = answer;
+      const found = this.#found(fields, lockAgeMs);
+      const told = receipt === undefined ? {} : { receipt };
+      this.done({ swapped: false, found, requestId, ...told });
+    } catch (error) {
+      this.fail(error as KvError);
     }
   }
 
@@ -261,8 +249,7 @@ export class Add extends StampedWrite<{ readonly sum: number | undefined }> {
     if (result === ANSWERED.added && version !== undefined) {
       const told = readVersion(version, 0);
       this.connection.observe(told);
-      this.done({ sum: sumIn(told) });
-      return;
+      return this.done({ sum: sumIn(told) });
     }
     const error = this.tookEffectAt(answer);
     if (error instanceof KvError) this.fail(error);

@@ -38,8 +38,8 @@ export interface ClusterEvents {
  * own address. A link to another endpoint stands in for its node until that one is open.
  */
 export class ClusterMap {
+  readonly batching: WriteBatching;
   readonly #linker: Linker;
-  readonly #batching: WriteBatching;
   readonly #timers: Timers;
   readonly #events: ClusterEvents;
   /** The endpoints that the user named. */
@@ -69,7 +69,7 @@ export class ClusterMap {
 
   constructor(linker: Linker, timers: Timers, events: ClusterEvents) {
     this.#linker = linker;
-    this.#batching = new WriteBatching(timers);
+    this.batching = new WriteBatching(timers);
     this.#timers = timers;
     this.#events = events;
   }
@@ -148,7 +148,7 @@ export class ClusterMap {
           batchedBytes > 0 &&
           cost === bestCost &&
           best !== undefined &&
-          this.#batching.prefers(node, best);
+          this.batching.prefers(node, best);
         if (cost < bestCost || isSooner) {
           best = node;
           bestCost = cost;
@@ -156,7 +156,7 @@ export class ClusterMap {
       }
     }
     if (bestCost < NO_REPLICA) {
-      const joined = this.#batching.joinable(batchedBytes);
+      const joined = this.batching.joinable(batchedBytes);
       const isAsGood =
         joined?.open === true && joined !== except && costOf(joined, request, nowMs) <= bestCost;
       return isAsGood ? joined : best;
@@ -173,11 +173,6 @@ export class ClusterMap {
       }
     }
     return best;
-  }
-
-  /** Notes that a write is sent to `node`, so that other writes of this turn go there too. */
-  countWrite(node: NodeState, bytes: number): void {
-    this.#batching.add(node, bytes);
   }
 
   /** Whether another healthy node is connected. */
@@ -389,10 +384,8 @@ export class ClusterMap {
     );
     const twin = others.find(({ open }) => open);
     // One link to a node is enough, and its own address is the best way to it.
-    if (twin !== undefined && (twin.isDirect || !node.isAddressOf(welcome))) {
-      this.#drop(node);
-      return;
-    }
+    if (twin !== undefined && (twin.isDirect || !node.isAddressOf(welcome)))
+      return this.#drop(node);
     node.opened(welcome);
     node.measured(roundTripMs);
     for (const other of others)

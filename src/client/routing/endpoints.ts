@@ -1,9 +1,12 @@
-import { invalidArgument } from '../../core/errors.js';
+import { invalidArgument, type KvError } from '../../core/errors.js';
 import { typeOf } from '../codec.js';
 
 /** A name or an IPv4 address, or an IPv6 address in brackets, and a port. */
 const ENDPOINT =
   /^(?:[a-zA-Z0-9_](?:[a-zA-Z0-9_.-]*[a-zA-Z0-9_.])?|\[[0-9a-fA-F:.]+(?:%[\w.-]+)?\]):(\d{1,5})$/;
+const EXPECTED = 'must be host:port, or a list of them';
+
+const invalid = (problem: string): KvError => invalidArgument('endpoints', problem);
 
 /**
  * Parses `host:port` texts. One text may hold several, separated by commas. Duplicates are dropped.
@@ -13,34 +16,21 @@ export function parseEndpoints(
   endpoints: string | readonly string[] | undefined,
 ): readonly string[] {
   if (endpoints === undefined)
-    throw invalidArgument(
-      'endpoints',
-      'must be host:port, or a list of them, unless an identity file names the members',
-    );
+    throw invalid(`${EXPECTED}, unless an identity file names the members`);
   const given: readonly unknown[] = typeof endpoints === 'string' ? [endpoints] : endpoints;
-  if (!Array.isArray(given)) {
-    throw invalidArgument(
-      'endpoints',
-      `must be host:port, or a list of them, got ${typeOf(given)}`,
-    );
-  }
+  if (!Array.isArray(given)) throw invalid(`${EXPECTED}, got ${typeOf(given)}`);
   const found = new Set<string>();
   for (const text of given) {
-    if (typeof text !== 'string') {
-      throw invalidArgument('endpoints', `must be host:port, got ${typeOf(text)}`);
-    }
+    if (typeof text !== 'string') throw invalid(`must be host:port, got ${typeOf(text)}`);
     for (const part of text.split(',')) {
       const endpoint = part.trim();
       const port = Number(ENDPOINT.exec(endpoint)?.[1] ?? 0);
       if (port < 1 || port > 65_535) {
-        throw invalidArgument(
-          'endpoints',
-          `${JSON.stringify(endpoint)} is not host:port with a port from 1 to 65535`,
-        );
+        throw invalid(`${JSON.stringify(endpoint)} is not host:port with a port from 1 to 65535`);
       }
       found.add(endpoint);
     }
   }
-  if (found.size === 0) throw invalidArgument('endpoints', 'must name at least one node');
+  if (found.size === 0) throw invalid('must name at least one node');
   return [...found];
 }

@@ -11,16 +11,13 @@ import type { NodeState } from './node-state.js';
  * there together to the replicas. A turn starts with the replica that has had the fewest bytes.
  */
 export class WriteBatching {
-  readonly #timers: Timers;
   #turn = 1;
   #ending = false;
   #latest: NodeState | undefined;
   /** The bytes that the busiest node has had so far. */
   #mostBytes = 0;
 
-  constructor(timers: Timers) {
-    this.#timers = timers;
-  }
+  constructor(private readonly timers: Timers) {}
 
   /** Whether to prefer `node` to `other` if both are equally good. */
   prefers(node: NodeState, other: NodeState): boolean {
@@ -36,7 +33,7 @@ export class WriteBatching {
     return bytes > 0 && bytes <= SMALL_BYTES && node && this.#rank(node) < 0 ? node : undefined;
   }
 
-  /** Notes that a write of this size is sent to `node`. */
+  /** Notes that a write of this size is sent to `node`, so that others of this turn follow it. */
   add(node: NodeState, bytes: number): void {
     if (node.batchedTurn !== this.#turn) {
       node.batchedTurn = this.#turn;
@@ -50,7 +47,7 @@ export class WriteBatching {
     this.#mostBytes = Math.max(this.#mostBytes, node.batchedBytes);
     if (this.#ending) return;
     this.#ending = true;
-    this.#timers.turn(this.#end);
+    this.timers.turn(this.#end);
   }
 
   /** Nodes that already get writes of this turn come first, as long as their message has room. */

@@ -14,12 +14,7 @@ import {
 } from '../../core/transactions/intent.js';
 import { checkParts, decodeTransaction, type Part } from '../../core/transactions/transaction.js';
 import { INTENT_WAIT_MS } from '../../core/load/tuning.js';
-import {
-  SUCCEEDED,
-  type NodeAnswer,
-  type NodeFailure,
-  type NodePage,
-} from '../../io/messages/link.js';
+import { SUCCEEDED, type NodeAnswer, type PageAnswer } from '../../io/messages/link.js';
 import { refusal } from '../answers.js';
 import { type Context, type Intents, type Scope, type Waiter } from '../context.js';
 import { checkRoom } from '../full-disks.js';
@@ -201,7 +196,7 @@ function forClients(key: Uint8Array, answer: NodeAnswer): NodeAnswer {
 }
 
 /** No client gets an intent: its value may never take effect, and earlier SDKs cannot decode it. */
-export function pageForClients(page: NodePage | NodeFailure): NodePage | NodeFailure {
+export function pageForClients(page: PageAnswer): PageAnswer {
   if (page.kind !== 'page' || !page.entries.some(({ record }) => hasIntent(record))) return page;
   return {
     ...page,

@@ -20,7 +20,7 @@ import {
   type BufferPosition,
   type Cursor,
 } from '../../core/watch/resume-token.js';
-import type { NodeFailure, NodeLockWait, NodePage, NodeWatch } from '../../io/messages/link.js';
+import type { NodeLockWait, NodePage, NodeWatch, PageAnswer } from '../../io/messages/link.js';
 import type { Context } from '../context.js';
 import type { RouteTable } from '../routes.js';
 import { failureOf, ScanOperation } from '../scan-operation.js';
@@ -77,7 +77,7 @@ export class Feeder {
     request: NodeWatch | NodeLockWait,
     deadlineMs: number,
     signal?: CallSignal,
-  ): Promise<NodePage | NodeFailure> {
+  ): Promise<PageAnswer> {
     try {
       if (++this.#calls > MAX_CALLS) {
         throw new KvError(

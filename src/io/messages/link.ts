@@ -30,7 +30,7 @@ export interface Link {
    */
   cancel(call: NodeCall): void;
   /** If `signal` is aborted, the node is told, and the result is CANCELLED. */
-  page(request: PageRequest, signal?: CallSignal): Promise<NodePage | NodeFailure>;
+  page(request: PageRequest, signal?: CallSignal): Promise<PageAnswer>;
   ping(timeoutMs: number): Promise<NodePong | NodeFailure>;
   /** Waits up to `graceMs` for the calls under way, then closes the channel. */
   close(graceMs: number): Promise<void>;
@@ -299,6 +299,8 @@ export interface NodePage {
   readonly momentMs?: number;
   readonly holders?: readonly string[];
 }
+
+export type PageAnswer = NodePage | NodeFailure;
 
 export interface NodePong {
   readonly kind: 'pong';

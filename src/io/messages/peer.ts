@@ -27,7 +27,7 @@ export interface Peer {
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void;
   /** Asks for a promise of the ballot. */
   prepare(call: PrepareCall, slot: number): void;
-  scan(request: ReplicaScan, deadlineMs: number): Promise<ReplicaPage | ReplicaFailure>;
+  scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer>;
   /** Asks for the clock and the state of the node. Also exchanges gossip. */
   ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure>;
   /** All requests that are not on the hot path: see io/messages/peer-rpcs.ts. */
@@ -69,7 +69,7 @@ export abstract class ForwardingPeer implements Peer {
     this.inner.prepare(call, slot);
   }
 
-  scan(request: ReplicaScan, deadlineMs: number): Promise<ReplicaPage | ReplicaFailure> {
+  scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     return this.inner.scan(request, deadlineMs);
   }
 
@@ -265,6 +265,8 @@ export interface ReplicaPage {
   /** The snapshot that was read, if any. */
   readonly momentMs?: number;
 }
+
+export type ScanAnswer = ReplicaPage | ReplicaFailure;
 
 export interface PingRequest {
   /** The id of the node that asks. */

@@ -161,12 +161,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     }
     const met = new Set(this.#clusters.keys());
     // A node that serves already was allowed to by an operator, or shares no data with others.
-    const isSure = servingState.state === 'serving';
-    const silent = isSure
-      ? []
-      : this.options
-          .groups()
-          .filter((group) => countIn(group.others, met) < witnessesNeeded(group));
+    const silent = servingState.state === 'serving' ? [] : this.#withTooFew(met, witnessesNeeded);
     if (silent.length > 0) {
       this.#explainMissing(namesOf(silent, met));
       return false;
@@ -215,9 +210,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
       if (await this.#isBlocked()) continue;
       // A member that has lost data itself cannot confirm that this node is new.
       const witnesses = new Set(this.#others.filter((id) => hasKeptData(this.#met.get(id))));
-      const silent = this.options
-        .groups()
-        .filter((group) => countIn(group.others, witnesses) < witnessesNeeded(group));
+      const silent = this.#withTooFew(witnesses, witnessesNeeded);
       if (silent.length > 0) {
         this.#explainMissing(namesOf(silent, witnesses));
         await this.wake.wait(POLL_MS);
@@ -225,11 +218,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
       }
       await this.#recordAtOthers(recorded);
       if (this.#hasChanged) return;
-      if (
-        this.options
-          .groups()
-          .every((group) => countIn(group.others, recorded) >= recordersNeeded(group))
-      ) {
+      if (this.#withTooFew(recorded, recordersNeeded).length === 0) {
         await this.#serve();
         continue;
       }
@@ -240,7 +229,11 @@ export class Bootstrap extends Task<BootstrapOptions> {
     }
   }
 
-  /** Says which members are missing. */
+  /** The groups that have fewer members in `heard` than they need. */
+  #withTooFew(heard: ReadonlySet<string>, needed: (group: ReplicaGroup) => number): ReplicaGroup[] {
+    return this.options.groups().filter((group) => countIn(group.others, heard) < needed(group));
+  }
+
   #explainMissing(missing: readonly string[]): void {
     const { log, replica } = this.options;
     const { servingState } = replica;

@@ -51,15 +51,12 @@ export class CoveredIntents {
 
   async #join(key: Uint8Array, wanted: PartitionSet): Promise<KeyRecord | undefined> {
     const partition = partitionOf(hash32(key));
-    const own = hasPartition(wanted, partition)
-      ? await this.#read(this.ports.self, key)
-      : undefined;
+    if (!hasPartition(wanted, partition)) return undefined;
+    const own = await this.#read(this.ports.self, key);
     if (own === undefined || !isPlainRecord(own)) return undefined;
     const sources = this.#sources.filter(({ partitions }) => hasPartition(partitions, partition));
-    const held = [
-      own,
-      ...(await Promise.all(sources.map(({ source }) => this.#read(source, key)))),
-    ];
+    const theirs = await Promise.all(sources.map(({ source }) => this.#read(source, key)));
+    const held = [own, ...theirs];
     const newest = held
       .filter((record) => record !== undefined)
       .sort(compareRecords)

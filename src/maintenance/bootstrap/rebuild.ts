@@ -31,6 +31,7 @@ import {
   type ReplicaPage,
   type ApplyAnswer,
   type ApplyCall,
+  type ScanAnswer,
 } from '../../io/messages/peer.js';
 import type { RpcRequest } from '../../io/messages/peer-rpcs.js';
 import { StoreError } from '../../io/ports/store.js';
@@ -69,11 +70,7 @@ const COMPARE_TIMEOUT_MS = 10 * 60_000;
  */
 const BUSY_PAUSE_MS = 50;
 
-const MALFORMED: ReplicaFailure = {
-  kind: 'failed',
-  code: 'INTERNAL',
-  message: 'it sent tombstone GC horizons that cannot be read',
-};
+const MALFORMED = 'it sent tombstone GC horizons that cannot be read';
 
 export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
   /** This replica, which serves nobody during the rebuild. */
@@ -144,16 +141,15 @@ export class Rebuild {
    */
   async from(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
     this.#pace.forgetDistance();
-    // Promises must be read before records. A promise that ends in between is followed by a
-    // record, which is then read.
-    const noPromises = await this.#readPromises(source, partitions);
-    if (noPromises !== undefined) return blockedBy(source, noPromises.message);
-    const problem = await this.#copyRecords(source, partitions);
+    const problem =
+      // Promises must be read before records. A promise that ends in between is followed by a
+      // record, which is then read.
+      (await this.#readPromises(source, partitions)) ??
+      (await this.#copyRecords(source, partitions)) ??
+      // Horizons must be read after records. Any tombstone that was missing by then lies at or
+      // below these horizons.
+      (await this.#readHorizons(source, partitions));
     if (problem !== undefined) return problem;
-    // Horizons must be read after records. Any tombstone that was missing by then lies at or below
-    // these horizons.
-    const noHorizons = await this.#readHorizons(source, partitions);
-    if (noHorizons !== undefined) return blockedBy(source, noHorizons.message);
     this.#covered.copied(source, partitions);
     for (const partition of partitionsIn(partitions)) {
       this.#sources[partition] = (this.#sources[partition] ?? 0) + 1;
@@ -225,13 +221,14 @@ export class Rebuild {
     return this.#compare(source, partitions, this.ports.clock.monotonicMs() - beganMs);
   }
 
-  async #readHorizons(source: Peer, partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
+  async #readHorizons(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
     const deadlineMs = this.ports.clock.monotonicMs() + CALL_TIMEOUT_MS;
     const request = { partitions, placementVersion: this.ports.placementVersion() };
     const reply = await source.ask('horizons', request, deadlineMs);
-    if (isReplicaFailure(reply)) return reply;
+    if (isReplicaFailure(reply)) return blockedBy(source, reply.message);
     const heard = partitionsIn(partitions);
-    if (reply.horizons.length !== heard.length * HORIZON_STATE_BYTES) return MALFORMED;
+    if (reply.horizons.length !== heard.length * HORIZON_STATE_BYTES)
+      return blockedBy(source, MALFORMED);
     for (const [at, partition] of heard.entries()) {
       const horizons = readHorizons(reply.horizons, at * HORIZON_STATE_BYTES);
       this.#horizons[partition] = joinHorizons(this.#horizons[partition] ?? NO_HORIZONS, horizons);
@@ -239,14 +236,14 @@ export class Rebuild {
     return undefined;
   }
 
-  async #readPromises(source: Peer, partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
+  async #readPromises(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
     let after: Uint8Array | undefined = NO_BYTES;
     while (after !== undefined) {
       const sentAtMs = this.ports.clock.monotonicMs();
       const placementVersion = this.ports.placementVersion();
       const request: RpcRequest<'promises'> = { partitions, after, placementVersion };
       const reply = await source.ask('promises', request, sentAtMs + CALL_TIMEOUT_MS);
-      if (isReplicaFailure(reply)) return reply;
+      if (isReplicaFailure(reply)) return blockedBy(source, reply.message);
       this.#pace.answered(sentAtMs);
       for (const [i, ballot] of reply.ballots.entries()) {
         const key = Uint8Array.from(reply.keys[i] as Uint8Array);
@@ -387,7 +384,7 @@ export class Rebuild {
     };
     let coming: ReturnType<typeof ask> | undefined = ask(copying.next);
     while (coming !== undefined) {
-      const page: ReplicaPage | ReplicaFailure = await coming;
+      const page: ScanAnswer = await coming;
       if (isReplicaFailure(page)) return page;
       // Records that the source can't read are reported by the comparison.
       const scannedTo: Uint8Array | undefined = page.scannedTo;
@@ -415,7 +412,7 @@ export class Rebuild {
     gte: Uint8Array,
     partitions: PartitionSet,
     limit: number,
-  ): Promise<ReplicaPage | ReplicaFailure> {
+  ): Promise<ScanAnswer> {
     const { clock, placementVersion } = this.ports;
     // One slow ping must not pass for distance until the end.
     this.#pace.pinged(from.roundTripMs);

@@ -33,19 +33,15 @@ export function queueBoundsOf(memory: MemoryPlan | undefined): QueueBounds {
 /** Writes that wait for a group commit, in their order. Each joins a group when it arrives. */
 export class ApplyQueue {
   readonly #groups: PendingGroup[] = [];
-  #calls = 0;
+  length = 0;
   #bytes = 0;
 
   constructor(private readonly bounds: QueueBounds) {}
 
-  get length(): number {
-    return this.#calls;
-  }
-
   /** Returns false, and does not accept the call, if the queue is full. */
   add(call: ApplyCall, slot: number): boolean {
     const bytes = call.key.length + call.record.length;
-    if (this.#calls >= this.bounds.queueCalls || this.#bytes + bytes > this.bounds.queueBytes) {
+    if (this.length >= this.bounds.queueCalls || this.#bytes + bytes > this.bounds.queueBytes) {
       return false;
     }
     let group = this.#groups.at(-1);
@@ -60,7 +56,7 @@ export class ApplyQueue {
     group.calls.push(call);
     group.slots.push(slot);
     group.bytes += bytes;
-    this.#calls += 1;
+    this.length += 1;
     this.#bytes += bytes;
     return true;
   }
@@ -69,7 +65,7 @@ export class ApplyQueue {
   take(): PendingGroup | undefined {
     const group = this.#groups.shift();
     if (group !== undefined) {
-      this.#calls -= group.calls.length;
+      this.length -= group.calls.length;
       this.#bytes -= group.bytes;
     }
     return group;

@@ -12,8 +12,6 @@ const KEEP_MS = 3_600_000;
 /** A node counts as watched for this long after a call. It is longer than any call waits. */
 const WATCHED_MS = 60_000;
 
-export interface ChangeBufferOptions extends Pick<SystemPorts, 'clock' | 'random'> {}
-
 /** The replica, as its change buffer sees it. */
 interface Disk {
   /** Whether the replica serves, and knows what is on its disk. */
@@ -40,7 +38,7 @@ export class ChangeBuffer {
   #watchedUntilMs = -Infinity;
 
   constructor(
-    private readonly options: ChangeBufferOptions,
+    private readonly options: Pick<SystemPorts, 'clock' | 'random'>,
     private readonly disk: Disk,
   ) {}
 

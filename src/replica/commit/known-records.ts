@@ -160,7 +160,7 @@ export class KnownRecords {
     if (!this.index.contradicts(key, record)) return true;
     // The store tells whoever has opened it of a damaged file.
     this.store.checkFiles?.().catch(() => {});
-    this.#forget(key, keyHash);
+    this.forget(key, keyHash);
     this.corrupt.add(key, keyHash, true);
     return false;
   }
@@ -185,11 +185,6 @@ export class KnownRecords {
     if (header.length !== HEADER_BYTES || hasExpiry(header)) return false;
     const held = this.index.get(key);
     return held !== undefined && haveSameHeader(held, header);
-  }
-
-  /** Call this before the batch that stores a record of the key is written. */
-  willWrite(key: Uint8Array, keyHash: number): void {
-    this.#forget(key, keyHash);
   }
 
   /**
@@ -249,21 +244,16 @@ export class KnownRecords {
     this.open.stored(key, undefined);
   }
 
-  /** A segment names a record that is not on disk. If the trees count it, their rebuild fixes that. */
-  foundMissing(key: Uint8Array, keyHash: number): void {
-    this.#forget(key, keyHash);
-  }
-
   /** The record of the key on disk is damaged. */
   foundCorrupt(key: Uint8Array, keyHash: number): void {
-    this.#forget(key, keyHash);
+    this.forget(key, keyHash);
     this.corrupt.add(key, keyHash);
   }
 
   /** The key has been repaired, and the digest of its segment computed again. */
   repaired(key: Uint8Array, keyHash: number, record?: Uint8Array): void {
     this.changeBuffer?.repaired(key, keyHash, record);
-    this.#forget(key, keyHash);
+    this.forget(key, keyHash);
     this.lockAges.forget();
     this.corrupt.delete(key);
     if (record) this.trees.dropTimes(partitionOf(keyHash)).note(segmentOf(keyHash), record);
@@ -295,7 +285,7 @@ export class KnownRecords {
   }
 
   /** Forgets the record, and keeps reads in progress from remembering an older one. */
-  #forget(key: Uint8Array, keyHash: number): void {
+  forget(key: Uint8Array, keyHash: number): void {
     this.index.leaveOut(key);
     this.#changes.changed(keyHash);
   }

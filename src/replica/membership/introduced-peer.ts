@@ -11,8 +11,8 @@ import {
   type PrepareCall,
   type ReadCall,
   type ReplicaFailure,
-  type ReplicaPage,
   type ReplicaScan,
+  type ScanAnswer,
 } from '../../io/messages/peer.js';
 import {
   RPC_RULES,
@@ -169,10 +169,7 @@ export class IntroducedPeer extends ForwardingPeer {
     else this.ports.timers.turn(() => call.onPrepared(slot, this.#unusable()));
   }
 
-  override async scan(
-    request: ReplicaScan,
-    deadlineMs: number,
-  ): Promise<ReplicaPage | ReplicaFailure> {
+  override async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     return this.#incarnation !== undefined
       ? this.inner.scan(request, deadlineMs)
       : this.#unusable();

@@ -40,15 +40,11 @@ export class PageFiller {
   looksLeft: number;
 
   constructor(
-    private readonly request: ReplicaScan,
+    readonly request: ReplicaScan,
     private readonly horizons: HorizonTable,
   ) {
     this.#digest = request.asDigest ? new PageDigest() : undefined;
     this.looksLeft = LOOKS_PER_ENTRY * request.limit + LOOKS_AT_LEAST;
-  }
-
-  get limit(): number {
-    return this.request.limit;
   }
 
   /** How many more records fit into the page. */

@@ -4,7 +4,7 @@ import { READ_AT_ONCE_BYTES } from '../../core/record-sizes.js';
 import { hash32 } from '../../core/records/hash.js';
 import { PARTITION_SET_BYTES } from '../../core/cluster/partition-set.js';
 import type { Clock } from '../../io/ports/clock.js';
-import type { ReplicaFailure, ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
+import type { ReplicaScan, ScanAnswer } from '../../io/messages/peer.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
 import type { Timers } from '../../io/ports/timers.js';
 import { describeStoreError, LATE, refused } from '../failure.js';
@@ -75,7 +75,7 @@ export class RangeScans {
   }
 
   /** Reads one page when it is its turn. */
-  async page(request: ReplicaScan, deadlineMs: number): Promise<ReplicaPage | ReplicaFailure> {
+  async page(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     const problem = checkScan(request);
     if (problem !== undefined) return refused('INVALID_ARGUMENT', problem);
     const { momentMs } = request;
@@ -86,11 +86,7 @@ export class RangeScans {
     );
   }
 
-  async #pageAt(
-    momentMs: number,
-    request: ReplicaScan,
-    deadlineMs: number,
-  ): Promise<ReplicaPage | ReplicaFailure> {
+  async #pageAt(momentMs: number, request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     const page = await this.known.snapshots?.page(momentMs, request);
     if (page?.kind === 'page' && page.corrupt.length > 0) {
       // Only a present record can be repaired, and it may be intact by now.
@@ -107,7 +103,7 @@ export class RangeScans {
     return this.#queue.stop();
   }
 
-  async #page(request: ReplicaScan, deadlineMs: number): Promise<ReplicaPage | ReplicaFailure> {
+  async #page(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     const page = new PageFiller(request, this.horizons);
     const start = hash32(request.reverse ? request.lt : request.gte);
     try {
@@ -153,7 +149,7 @@ export class RangeScans {
     const { moment } = this.known;
     const cursor = this.store.cursor(page.rest);
     try {
-      let count = Math.min(page.limit + 1, ENTRIES_AT_ONCE);
+      let count = Math.min(page.request.limit + 1, ENTRIES_AT_ONCE);
       for (;;) {
         if (this.clock.monotonicMs() >= deadlineMs) return 'late';
         const entries = await cursor.next(Math.min(count, page.looksLeft));

@@ -1,6 +1,6 @@
 import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
-import type { ReplicaFailure, ReplicaPage } from '../../io/messages/peer.js';
+import type { ReplicaFailure, ScanAnswer } from '../../io/messages/peer.js';
 import { LATE, refused, STOPPING } from '../failure.js';
 
 /**
@@ -27,13 +27,13 @@ const MAX_WAITING_COST = 40_000;
 const OVERLOADED = refused('OVERLOADED', 'too many scans wait for the disk of this replica');
 
 /** Reads one page. Never rejects, except for a defect. */
-export type PageWork = () => Promise<ReplicaPage | ReplicaFailure>;
+export type PageWork = () => Promise<ScanAnswer>;
 
 interface Waiting {
   readonly cost: number;
   readonly deadlineMs: number;
   readonly work: PageWork;
-  readonly resolve: (answer: Promise<ReplicaPage | ReplicaFailure> | ReplicaFailure) => void;
+  readonly resolve: (answer: Promise<ScanAnswer> | ReplicaFailure) => void;
 }
 
 /**
@@ -58,11 +58,7 @@ export class ScanQueue {
    * too much waits, with TIMED_OUT when its deadline (on the monotonic clock) has passed by its
    * turn, and with UNAVAILABLE after {@link stop}.
    */
-  run(
-    limit: number,
-    deadlineMs: number,
-    work: PageWork,
-  ): Promise<ReplicaPage | ReplicaFailure> | ReplicaFailure {
+  run(limit: number, deadlineMs: number, work: PageWork): Promise<ScanAnswer> | ReplicaFailure {
     if (this.#isStopped) return STOPPING;
     if (this.#hasRoom && this.#waiting.size === 0) return this.#begin(work);
     const cost = limit + PAGE_COST;
@@ -86,7 +82,7 @@ export class ScanQueue {
     return size < AT_ONCE && size * RECORDS_A_CURSOR < this.roomInRecords();
   }
 
-  async #begin(work: PageWork): Promise<ReplicaPage | ReplicaFailure> {
+  async #begin(work: PageWork): Promise<ScanAnswer> {
     const page = work();
     this.#underWay.add(page);
     try {

@@ -1,12 +1,7 @@
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { momentMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/moment.js';
-import type {
-  ApplyCall,
-  ReplicaFailure,
-  ReplicaPage,
-  ReplicaScan,
-} from '../../io/messages/peer.js';
+import type { ApplyCall, ReplicaFailure, ReplicaScan, ScanAnswer } from '../../io/messages/peer.js';
 import { DONE, type Done } from '../../io/messages/peer-rpcs.js';
 import type { Store } from '../../io/ports/store.js';
 import { sleep, type CancelTimer } from '../../io/ports/timers.js';
@@ -96,7 +91,7 @@ export class Snapshots {
     }
   }
 
-  async page(momentMs: number, request: ReplicaScan): Promise<ReplicaPage | ReplicaFailure> {
+  async page(momentMs: number, request: ReplicaScan): Promise<ScanAnswer> {
     const moment = this.#use(momentMs);
     if (!moment?.served.every((is, at) => is || !hasPartition(request.partitions, at)))
       return NOT_HELD;

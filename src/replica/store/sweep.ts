@@ -199,7 +199,8 @@ export class Sweeper {
         sweep.addCorrupt(segment);
       } else if (record === undefined) {
         batch.del(entryKey);
-        this.known.foundMissing(key, keyHash);
+        // If the trees count the missing record, their rebuild fixes that.
+        this.known.forget(key, keyHash);
       } else if (sweep.add(segment, key, record)) {
         onDone.push(this.commit.remove(batch, key, keyHash, record));
       }
@@ -216,7 +217,8 @@ export class Sweeper {
     if (record === undefined) {
       batch.del(recordKey(key)).del(entryKey);
     } else {
-      this.known.willWrite(key, keyHash);
+      // Memory must not answer with the old record while the batch is written.
+      this.known.forget(key, keyHash);
       batch.put(recordKey(key), record).put(entryKey, PRESENT);
     }
   }

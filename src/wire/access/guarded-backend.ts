@@ -8,7 +8,7 @@ import {
   SUCCEEDED,
   type NodeAnswer,
   type NodeFailure,
-  type NodePage,
+  type PageAnswer,
   type PageRequest,
   type Welcome,
 } from '../../io/messages/link.js';
@@ -47,11 +47,7 @@ export class GuardedBackend implements KvBackend {
     this.backend.cancel(operation);
   }
 
-  async page(
-    request: PageRequest,
-    deadlineMs: number,
-    signal?: CallSignal,
-  ): Promise<NodePage | NodeFailure> {
+  async page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer> {
     const { guard } = this;
     const refusal =
       guard.checkRange('scan', request.gte, request.lt) ??

@@ -1,8 +1,9 @@
 import { invalidArgument } from '../../core/errors.js';
+import type { KeyRecord } from '../../core/records/key-record.js';
 import { FrameReader } from './frame-reader.js';
 import { LARGE_RECORD_BYTES, type Body } from './frame-writer.js';
 import { v1 } from '../messages/messages.js';
-import type { KeyedWrite, OutgoingCall } from './outgoing-call.js';
+import type { OutgoingCall } from './outgoing-call.js';
 import { elementSize, putElement } from '../messages/protobuf-fields.js';
 
 const WRITES_TAG = 10;
@@ -26,8 +27,8 @@ const MAX_SPREAD_SHARE = 1 / 16;
  * `More`.
  */
 export class RestOfBatch implements Body {
-  readonly #writes: KeyedWrite[] = [];
-  #length = 0;
+  readonly #writes: KeyRecord[] = [];
+  length = 0;
   /** An upper bound of the size that its calls would take in a frame. */
   frameBytes = 0;
 
@@ -35,13 +36,9 @@ export class RestOfBatch implements Body {
     return this.#writes.length;
   }
 
-  get length(): number {
-    return this.#length;
-  }
-
-  add(call: OutgoingCall, write: KeyedWrite): void {
+  add(call: OutgoingCall, write: KeyRecord): void {
     this.#writes.push(write);
-    this.#length += elementSize(write.key) + elementSize(write.record);
+    this.length += elementSize(write.key) + elementSize(write.record);
     this.frameBytes += call.frameBytes;
   }
 
@@ -90,26 +87,20 @@ export function decodeRest({ id, body }: v1.Call): readonly Uint8Array[] {
   try {
     ({ writes } = v1.More.decode(new FrameReader(body)));
   } catch (cause) {
-    throw invalidArgument('calls.body', `not a valid quorate.v1.More (${String(cause)})`);
+    throw badBody(`not a valid quorate.v1.More (${String(cause)})`);
   }
-  if (writes.length % 2 !== 0) {
-    throw invalidArgument(
-      'calls.body',
-      `${writes.length} keys and records, they must come in pairs`,
-    );
-  }
+  if (writes.length % 2 !== 0)
+    throw badBody(`${writes.length} keys and records, they must come in pairs`);
   const calls = 1 + writes.length / 2;
-  if (calls > MAX_BATCH_CALLS) {
-    throw invalidArgument(
-      'calls.body',
-      `a batch of ${calls} calls, the limit is ${MAX_BATCH_CALLS}`,
-    );
-  }
+  if (calls > MAX_BATCH_CALLS)
+    throw badBody(`a batch of ${calls} calls, the limit is ${MAX_BATCH_CALLS}`);
   if (id + calls - 1 > MAX_ID) {
-    throw invalidArgument(
-      'calls.id',
-      `a batch of ${calls} calls from id ${id} exceeds the highest id, ${MAX_ID}`,
-    );
+    const problem = `a batch of ${calls} calls from id ${id} exceeds the highest id, ${MAX_ID}`;
+    throw invalidArgument('calls.id', problem);
   }
   return writes;
+}
+
+function badBody(problem: string): Error {
+  return invalidArgument('calls.body', problem);
 }

@@ -22,13 +22,6 @@ export interface CallTableOptions extends Pick<SystemPorts, 'clock' | 'timers'> 
   readonly bounds: ChannelBounds;
 }
 
-interface LateFailure {
-  readonly call: OutgoingCall;
-  readonly code: ErrorCode;
-  readonly message: string;
-  readonly sent: boolean;
-}
-
 /** The calls in flight on one channel: their ids, limits, deadlines and failures. */
 export class CallTable {
   readonly #calls = new CallsById<OutgoingCall>();
@@ -37,7 +30,7 @@ export class CallTable {
   /** No call has an earlier deadline. A sweep is due then. */
   #earliestDeadlineMs = Infinity;
   #cancelSweep: CancelTimer | undefined;
-  #late: LateFailure[] = [];
+  readonly #late: (() => void)[] = [];
   #onIdle: (() => void) | undefined;
 
   constructor(private readonly options: CallTableOptions) {}
@@ -57,7 +50,7 @@ export class CallTable {
     if (size >= bounds.calls || bytesExceeded) {
       const inFlight = `${size} calls and ${this.#bytes} bytes are in flight to ${endpoint}`;
       const message = `${inFlight}; the limits are ${bounds.calls} and ${bounds.bytes}`;
-      this.failLater(call, 'OVERLOADED', message, call.written);
+      this.failLater(call, 'OVERLOADED', message);
       return false;
     }
     let id = this.#lastId;
@@ -91,7 +84,7 @@ export class CallTable {
   /** Removes the call and fails it. */
   fail(call: OutgoingCall, code: ErrorCode, message: string): void {
     this.forget(call);
-    this.failLater(call, code, message, call.written);
+    this.failLater(call, code, message);
   }
 
   failAll(code: ErrorCode, message: string): void {
@@ -103,8 +96,9 @@ export class CallTable {
    * Fails a call that is not in the table, after this turn of the event loop: no call may fail
    * before `send` returns.
    */
-  failLater(call: OutgoingCall, code: ErrorCode, message: string, sent: boolean): void {
-    this.#late.push({ call, code, message, sent });
+  failLater(call: OutgoingCall, code: ErrorCode, message: string): void {
+    const { written } = call;
+    this.#late.push(() => call.failed(code, message, written));
     if (this.#late.length === 1) this.options.timers.turn(this.#deliverLate);
   }
 
@@ -123,9 +117,7 @@ export class CallTable {
   }
 
   readonly #deliverLate = (): void => {
-    const late = this.#late;
-    this.#late = [];
-    for (const { call, code, message, sent } of late) call.failed(code, message, sent);
+    for (const fail of this.#late.splice(0)) fail();
   };
 
   /** One timer serves all calls. It outlasts their answers, so that a call seldom costs a timer. */

@@ -13,12 +13,8 @@ const MAX_SLOTS = 65_536;
 export class CallsById<Call extends { readonly id: number }> {
   #slots = emptySlots<Call>(FIRST_SLOTS);
   readonly #displaced = new Map<number, Call>();
-  #size = 0;
+  size = 0;
   #lastId = 0;
-
-  get size(): number {
-    return this.#size;
-  }
 
   get(id: number): Call | undefined {
     const call = this.#slots[this.#slotOf(id)];
@@ -32,8 +28,8 @@ export class CallsById<Call extends { readonly id: number }> {
 
   /** The id must be unused, and must not change until the call is deleted. */
   add(call: Call): void {
-    if (this.#size >= this.#slots.length / 2 && this.#slots.length < MAX_SLOTS) this.#grow();
-    this.#size += 1;
+    if (this.size >= this.#slots.length / 2 && this.#slots.length < MAX_SLOTS) this.#grow();
+    this.size += 1;
     this.#lastId = call.id;
     const slot = this.#slotOf(call.id);
     if (this.#slots[slot] === undefined) this.#slots[slot] = call;
@@ -44,13 +40,13 @@ export class CallsById<Call extends { readonly id: number }> {
     const slot = this.#slotOf(id);
     if (this.#slots[slot]?.id === id) this.#slots[slot] = undefined;
     else if (!this.#displaced.delete(id)) return;
-    this.#size -= 1;
+    this.size -= 1;
   }
 
   clear(): void {
     this.#slots = emptySlots(FIRST_SLOTS);
     this.#displaced.clear();
-    this.#size = 0;
+    this.size = 0;
   }
 
   /** All calls, roughly in the order in which they came. Slow: visits every slot. */

@@ -204,10 +204,8 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     for (let i = 0; i < answers.length; i++) {
       const answer = answers[i] as v1.Answer;
       answered += 1 + answer.more;
-      if (answer.more >= MAX_BATCH_CALLS || answered > MAX_ANSWERED_CALLS) {
-        from.connection.end(`answered ${answered} calls in a frame`);
-        return;
-      }
+      if (answer.more >= MAX_BATCH_CALLS || answered > MAX_ANSWERED_CALLS)
+        return from.connection.end(`answered ${answered} calls in a frame`);
       for (let id = answer.id; id <= answer.id + answer.more; id++) {
         const call = this.#calls.get(id);
         // Cancelled or timed out. Its caller has had an error.
@@ -280,8 +278,7 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     const state = this.#state;
     const why =
       state?.kind === 'closed' ? state.message : `${this.options.endpoint} has not greeted yet`;
-    const message = `not connected: ${why}`;
-    this.#calls.failLater(call, 'UNAVAILABLE', message, call.written);
+    this.#calls.failLater(call, 'UNAVAILABLE', `not connected: ${why}`);
     return false;
   }
 

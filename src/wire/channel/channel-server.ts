@@ -263,22 +263,15 @@ export class ServerChannel {
     try {
       frame = v1.CallFrame.decode(new FrameReader(bytes));
     } catch (error) {
-      this.#refuse(
-        invalidArgument('frame', `not a valid quorate.v1.CallFrame (${messageOf(error)})`),
-      );
-      return;
+      return this.#refuseField('frame', `not a valid quorate.v1.CallFrame (${messageOf(error)})`);
     }
+    const { hello, calls, cancelled } = frame;
     if (!this.#greeted) {
-      if (!frame.hello) {
-        this.#refuse(invalidArgument('hello', 'the first frame of a channel must carry it'));
-        return;
-      }
-      if (!this.#greet(frame.hello as v1.Hello)) return;
-    } else if (frame.hello) {
-      this.#refuse(invalidArgument('hello', 'only the first frame of a channel may carry it'));
-      return;
+      if (!hello) return this.#refuseField('hello', 'the first frame of a channel must carry it');
+      if (!this.#greet(hello as v1.Hello)) return;
+    } else if (hello) {
+      return this.#refuseField('hello', 'only the first frame of a channel may carry it');
     }
-    const { calls, cancelled } = frame;
     for (let i = 0; i < calls.length && !this.#ended; i++) {
       const call = calls[i] as v1.Call;
       if (isWrite(call) && call.body.length > 0) this.#startBatch(call);
@@ -309,8 +302,7 @@ export class ServerChannel {
     try {
       rest = decodeRest(call);
     } catch (error) {
-      this.#refuse(toKvError(error));
-      return;
+      return this.#refuse(toKvError(error));
     }
     call.body = NO_BYTES;
     this.#start(call);
@@ -325,15 +317,9 @@ export class ServerChannel {
 
   #start(call: v1.Call): void {
     const { id } = call;
-    if (id === 0 || this.#running.has(id)) {
-      this.#refuse(
-        invalidArgument(
-          'calls.id',
-          id === 0 ? 'must not be 0' : `${id} is already in use by another call`,
-        ),
-      );
-      return;
-    }
+    if (id === 0) return this.#refuseField('calls.id', 'must not be 0');
+    if (this.#running.has(id))
+      return this.#refuseField('calls.id', `${id} is already in use by another call`);
     const bytes = call.key.length + call.record.length + call.body.length;
     const writeBytes = call.record.length > SMALL_BYTES ? call.record.length : 0;
     const isGet = call.kind === v1.CallKind.CALL_GET;
@@ -344,13 +330,8 @@ export class ServerChannel {
     if (this.#closing) {
       this.answer(this.#refusal(id, 'UNAVAILABLE', 'the node is stopping'));
     } else if (this.#running.size > MAX_CALLS) {
-      this.answer(
-        this.#refusal(
-          id,
-          'OVERLOADED',
-          `${MAX_CALLS} calls of this channel are in flight, the limit`,
-        ),
-      );
+      const why = `${MAX_CALLS} calls of this channel are in flight, the limit`;
+      this.answer(this.#refusal(id, 'OVERLOADED', why));
     } else {
       const readBytes = bytesReadBy(call, this.ports.budgets.sizes);
       if (readBytes <= SMALL_BYTES || this.#reads.hasRoom) this.#begin(running, call, readBytes);
@@ -389,12 +370,8 @@ export class ServerChannel {
         { event: 'request.defect', err: error },
         'a call failed unexpectedly; the node goes on, please report this',
       );
-      this.answer({
-        id: call.id,
-        code: codeToWire('INTERNAL'),
-        outcome: v1.Outcome.UNKNOWN,
-        message: `node ${this.host.nodeId}: ${String(error)}`,
-      });
+      const failure = this.#refusal(call.id, 'INTERNAL', String(error));
+      this.answer({ ...failure, outcome: v1.Outcome.UNKNOWN });
       return undefined;
     }
   }
@@ -488,6 +465,10 @@ export class ServerChannel {
     this.logRefusal(error.code, status.details);
     this.#abandon();
     this.stream.emit('error', status);
+  }
+
+  #refuseField(field: string, problem: string): void {
+    this.#refuse(invalidArgument(field, problem));
   }
 
   /** Ends a channel that keeps others waiting. A status would only queue behind its frames. */

@@ -27,7 +27,8 @@ export class ClientStream {
   readonly #frames: FrameStream;
   #sentBytes = 0;
   #unwrittenBytes = 0;
-  #pushedBack = false;
+  /** Whether its buffer is full. Frames written now would only wait. */
+  pushedBack = false;
 
   constructor(
     readonly connection: NodeConnection,
@@ -48,25 +49,20 @@ export class ClientStream {
     this.#frames.bypass(http2);
   }
 
-  /** Whether its buffer is full. Frames written now would only wait. */
-  get pushedBack(): boolean {
-    return this.#pushedBack;
-  }
-
   write(frame: FrameWriter): void {
     const { size } = frame;
     this.#sentBytes += size;
     this.#unwrittenBytes += size;
     this.#frames.write(frame, () => {
       this.#unwrittenBytes -= size;
-      if (this.#pushedBack) this.#settleFlow();
+      if (this.pushedBack) this.#settleFlow();
     });
-    this.#pushedBack = this.#unwrittenBytes > MAX_UNWRITTEN_BYTES;
+    this.pushedBack = this.#unwrittenBytes > MAX_UNWRITTEN_BYTES;
   }
 
   #settleFlow(): void {
     if (this.#unwrittenBytes > MAX_UNWRITTEN_BYTES / 2) return;
-    this.#pushedBack = false;
+    this.pushedBack = false;
     this.listener.onWritable();
   }
 
@@ -76,8 +72,7 @@ export class ClientStream {
     try {
       frame = v1.AnswerFrame.decode(new FrameReader(bytes));
     } catch (cause) {
-      this.connection.end(`sent a malformed frame (${messageOf(cause)})`);
-      return;
+      return this.connection.end(`sent a malformed frame (${messageOf(cause)})`);
     }
     this.listener.onFrame(frame, this);
   }

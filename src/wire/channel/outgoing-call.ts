@@ -1,12 +1,7 @@
 import type { ErrorCode } from '../../core/errors.js';
+import type { KeyRecord } from '../../core/records/key-record.js';
 import type { v1 } from '../messages/messages.js';
 import type { OutgoingMessage } from './frame-writer.js';
-
-/** The parts in which the writes of a batch differ. */
-export interface KeyedWrite {
-  readonly key: Uint8Array;
-  readonly record: Uint8Array;
-}
 
 /** Bytes of a call besides its data: tags, lengths, numbers and the trace parent. */
 const CALL_OVERHEAD_BYTES = 128;
@@ -41,7 +36,7 @@ export abstract class OutgoingCall {
    * The key and record of `next` if the two calls differ in nothing else but id and deadline. They
    * can then share a message.
    */
-  batchedWith(_next: OutgoingCall): KeyedWrite | undefined {
+  batchedWith(_next: OutgoingCall): KeyRecord | undefined {
     return undefined;
   }
   /** Takes the answer. Its bytes are views of the frame: copy what is kept for long. */

@@ -13,8 +13,8 @@ import {
   type NodeAnswer,
   type NodeCall,
   type NodeFailure,
-  type NodePage,
   type NodePong,
+  type PageAnswer,
   type PageRequest,
   type Welcome,
 } from '../../io/messages/link.js';
@@ -83,7 +83,7 @@ class ChannelLink implements Link {
     if (outgoing !== undefined) this.channel.cancel(outgoing);
   }
 
-  page(request: PageRequest, signal?: CallSignal): Promise<NodePage | NodeFailure> {
+  page(request: PageRequest, signal?: CallSignal): Promise<PageAnswer> {
     const { kind, level, zone, traceparent, timeoutMs } = request;
     const body = encodePageRequest(request);
     const consistency = consistencyToWire(level);

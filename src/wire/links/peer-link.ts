@@ -10,8 +10,8 @@ import type {
   PrepareCall,
   ReadCall,
   ReplicaFailure,
-  ReplicaPage,
   ReplicaScan,
+  ScanAnswer,
 } from '../../io/messages/peer.js';
 import type { RpcKind, RpcReply, RpcRequest } from '../../io/messages/peer-rpcs.js';
 import { ChannelClient, type ChannelClientOptions } from '../channel/channel-client.js';
@@ -114,7 +114,7 @@ export class PeerLink implements Peer, AnsweringPeer {
     this.#send(new OutgoingPrepare(this, call, slot));
   }
 
-  scan(request: ReplicaScan, deadlineMs: number): Promise<ReplicaPage | ReplicaFailure> {
+  scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     const { placementVersion, traceparent = null } = request;
     const body = encodeReplicaScan(request);
     return this.#request(deadlineMs, {

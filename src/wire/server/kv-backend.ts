@@ -1,11 +1,5 @@
 import type { CallSignal } from '../../core/cancellation.js';
-import type {
-  NodeAnswer,
-  NodeCall,
-  NodeFailure,
-  NodePage,
-  PageRequest,
-} from '../../io/messages/link.js';
+import type { NodeAnswer, NodeCall, PageAnswer, PageRequest } from '../../io/messages/link.js';
 import type { Version } from '../../core/records/version.js';
 
 /** One get, put or outcome to coordinate. Its deadline is on the node's monotonic clock. */
@@ -26,11 +20,7 @@ export interface KvBackend {
   /** Calls `operation.onAnswer` exactly once, perhaps before it returns. */
   execute(operation: KvOperation): void;
   cancel(operation: KvOperation): void;
-  page(
-    request: PageRequest,
-    deadlineMs: number,
-    signal?: CallSignal,
-  ): Promise<NodePage | NodeFailure>;
+  page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer>;
   /** The version for a write that came without one. */
   stamp(): Promise<Version>;
 }

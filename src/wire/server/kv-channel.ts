@@ -158,10 +158,7 @@ class ChannelOperation implements KvOperation, CancellableCall {
 
   onAnswer(answer: NodeAnswer): void {
     this.meter?.answered(this, answer);
-    if (answer === SUCCEEDED) {
-      this.host.succeeded(this.channel, this.#id);
-      return;
-    }
+    if (answer === SUCCEEDED) return this.host.succeeded(this.channel, this.#id);
     const wire: OutgoingAnswer = { id: this.#id };
     if (answer.code !== undefined) {
       wire.code = codeToWire(answer.code);

@@ -21,7 +21,6 @@ import {
   type ReadAnswer,
   type ReadCall,
   type ReplicaFailure,
-  type ReplicaPage,
 } from '../../io/messages/peer.js';
 import type { Guard } from '../access/guard.js';
 import { rumoursFromWire, rumoursToWire } from '../messages/rpc-fields.js';
@@ -184,13 +183,8 @@ export class PeerChannelHost implements ChannelHost {
   #checkNode(hello: v1.Hello, welcome: Welcome): KvError | undefined {
     const { nodeId } = hello;
     if (nodeId === this.nodeId) {
-      return new KvError(
-        'WRONG_CLUSTER',
-        `another node calls itself ${nodeId} too, or it has dialled its own address`,
-        {
-          node: this.nodeId,
-        },
-      );
+      const clash = `another node calls itself ${nodeId} too, or it has dialled its own address`;
+      return new KvError('WRONG_CLUSTER', clash, { node: this.nodeId });
     }
     const mayJoin =
       this.options.isListed !== undefined && nodeId !== '' && hello.knows.includes(MEMBER_LIST);
@@ -236,7 +230,7 @@ export class PeerChannelHost implements ChannelHost {
 
   async #scan(call: v1.Call): Promise<OutgoingAnswer> {
     const request = decodeReplicaScan(call.body, call.placementVersion);
-    const page: ReplicaPage | ReplicaFailure = await this.#replica.scan(
+    const page = await this.#replica.scan(
       call.traceparent.length === 0 ? request : { ...request, traceparent: call.traceparent },
       this.deadlineOf(call),
     );
