@@ -58,6 +58,10 @@ export function usageError(message: string, advice = 'See --help.'): CommandFail
   return new CommandFailure(EXIT.usage, 'USAGE', message, advice);
 }
 
+export function refusal(code: string, message: string, advice = ''): CommandFailure {
+  return new CommandFailure(EXIT.error, code, message, advice);
+}
+
 /** A node that is needed does not answer or does not serve. */
 export function unavailable(message: string, advice: string): CommandFailure {
   return new CommandFailure(EXIT.unavailable, 'UNAVAILABLE', message, advice);

@@ -1,7 +1,7 @@
+import { refusal } from '../cli/failure.js';
 import { STATUS_TIMEOUT_MS, type Settings } from '../cli/settings.js';
 import type { Fault } from '../cli/ui/api.js';
 import type { LocalCluster } from '../cli/ui/calls.js';
-import { refusal } from '../cli/ui/server.js';
 import { serveConsole, type ConsoleFlags } from '../cli/ui/start-console.js';
 import { DEFAULT_TIMEOUT_MS } from '../src/core/limits.js';
 import { kill, pause, resume, start } from './lifecycle.js';

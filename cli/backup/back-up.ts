@@ -1,6 +1,6 @@
 import type { Snapshot } from '../../src/client/snapshots/snapshot.js';
 import { KvError } from '../../src/core/errors.js';
-import { CommandFailure } from '../failure.js';
+import { refusal } from '../failure.js';
 import { BackupFile } from './backup-file.js';
 import {
   backupNames,
@@ -104,8 +104,7 @@ async function withSnapshots<T>(
 /** False within the same second. Throws before it: restores would not find the newest backup. */
 function sortsAfter(newest: string, momentMs: number): boolean {
   if (momentMs >= secondOf(newest)) return momentMs >= secondOf(newest) + 1_000;
-  throw new CommandFailure(
-    1,
+  throw refusal(
     'CLOCK_DRIFT',
     `${newest} is from a later time than the cluster's clocks show`,
     'Check them with kvctl clock. If they are right, move that file away.',

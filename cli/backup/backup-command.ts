@@ -1,22 +1,16 @@
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { Command, Option } from 'commander';
+import { Option, type Command } from 'commander';
+import { idsOf } from '../../src/core/members/member-list.js';
 import { EXIT, usageError } from '../failure.js';
+import { KvCommand } from '../kv-command.js';
 import { bytesToJson } from '../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
 import { describeCluster, withMembers } from '../output/node-reports.js';
 import { note, printView, writeData, type OutputFormat } from '../output/output.js';
 import { startProgress, type Progress } from '../output/progress.js';
-import {
-  countArgument,
-  durationArgument,
-  keyArgument,
-  keyHexOption,
-  outputOf,
-  settingsOf,
-  type Settings,
-} from '../settings.js';
+import { durationArgument, keyArgument, keyHexOption, outputOf, settingsOf } from '../settings.js';
 import { backUp, backUpToPipe, type Saved, type Source } from './back-up.js';
 import { removeOldChains } from './chain.js';
 import { diskFolder } from './folder.js';
@@ -40,21 +34,22 @@ const DEFAULT_FULL_EVERY = 30;
 const MAX_FULL_EVERY = 200;
 
 export function backupCommand(): Command {
-  return new Command('backup')
-    .description('save one moment of the whole cluster, while it goes on serving')
+  return new KvCommand('backup', 'save one moment of the whole cluster, while it goes on serving')
     .argument('<folder>', 'where the backups lie; -: a full backup to standard output')
     .option('--prefix <prefix>', 'only keys that start with this')
     .addOption(keyHexOption())
     .option('--full', 'save all keys, and begin a new chain')
-    .option(
+    .count(
       '--full-every <count>',
       `make every so many backups a full one (default: ${DEFAULT_FULL_EVERY})`,
-      countArgument(1, MAX_FULL_EVERY),
+      1,
+      MAX_FULL_EVERY,
     )
-    .option(
+    .count(
       '--keep <count>',
       'keep so many intact full backups with their increments, remove older ones',
-      countArgument(1, 100_000),
+      1,
+      100_000,
     )
     .option('--fast', 'do not rest half of the time while the cluster has other requests')
     .addOption(giveUpOption())
@@ -66,8 +61,7 @@ export function backupCommand(): Command {
         .argParser(durationArgument)
         .conflicts(['prefix', 'full', 'fullEvery', 'keep', 'fast']),
     )
-    .addHelpText(
-      'after',
+    .details(
       `
 The first backup in a folder is full. Later ones have only what has changed. A file is complete,
 or its name ends in .part. After an interruption, the same command resumes.
@@ -89,14 +83,16 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
     return checkLatest(outputOf(command), folder, options.checkLatest);
   const settings = settingsOf(command);
   return withLongRun(settings, async (run) => {
-    const progress = startProgress({ verb: 'backed up', items: 'keys', total: undefined });
+    const progress = startProgress({ verb: 'backed up', items: 'keys' });
     const ended = new AbortController();
     let saved: Saved;
     try {
-      const ids = options.fast ? [] : run.kv.cluster().members.map(({ id }) => id);
+      const ids = options.fast ? [] : idsOf(run.kv.cluster().members);
       const pace = new BackupPace(ids.length, run.connection, ended.signal);
+      const followLoad = async () =>
+        withMembers(settings, await describeCluster(settings), ids, (_, node) => pace.follow(node));
       // If the nodes cannot be asked, the backup rests.
-      if (!options.fast) followLoad(settings, ids, pace).catch(() => {});
+      if (!options.fast) followLoad().catch(() => {});
       const source = sourceOf(run, options, settings.timeoutMs, progress, pace);
       if (path === '-') return await toPipe(source);
       await mkdir(path, { recursive: true, mode: 0o700 });
@@ -113,14 +109,6 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
   });
 }
 
-async function followLoad(
-  settings: Settings,
-  ids: readonly string[],
-  pace: BackupPace,
-): Promise<void> {
-  await withMembers(settings, await describeCluster(settings), ids, (_, node) => pace.follow(node));
-}
-
 function sourceOf(
   { kv, connection, signal }: LongRun,
   options: BackupOptions,
@@ -129,7 +117,7 @@ function sourceOf(
   pace: BackupPace,
 ): Source {
   const { name: cluster, identity } = kv.cluster();
-  const prefix = bytesToJson(keyArgument(options.prefix ?? '', options.keyHex === true));
+  const prefix = bytesToJson(keyArgument(options.prefix ?? '', options.keyHex));
   return {
     origin: { cluster, identity, prefix },
     note: (line) => progress.note(line),
@@ -149,7 +137,7 @@ function sourceOf(
     },
     async onKeys(keys) {
       signal.throwIfAborted();
-      progress.update(keys, keys);
+      progress.update(keys);
       await pace.rest();
     },
   };

@@ -1,5 +1,5 @@
 import { createHash } from 'node:crypto';
-import { CommandFailure } from '../failure.js';
+import { refusal } from '../failure.js';
 import { jsonToBytes, type BytesJson } from '../output/byte-text.js';
 import { damaged, FORMAT, NOT_ASCII, type Header, type Line, type Summary } from './file-format.js';
 import { latin1Of } from '../../src/core/bytes.js';
@@ -31,11 +31,8 @@ export class BackupFile {
       start = Buffer.concat([start, chunk]);
       if (start.includes(LF) || start.length > MAX_HEADER_BYTES) break;
     }
-    return new BackupFile(
-      name,
-      headerOf(name, fieldsOf(start.toString('utf8', 0, start.indexOf(LF)))),
-      chunks,
-    );
+    const firstLine = start.toString('utf8', 0, start.indexOf(LF));
+    return new BackupFile(name, headerOf(name, firstLine), chunks);
   }
 
   get momentMs(): number {
@@ -46,17 +43,14 @@ export class BackupFile {
     let count = 0;
     let last = '';
     for await (const piece of this.#pieces()) {
-      const lines = piece
-        .toString()
-        .split('\n')
-        .slice(0, -1)
-        .map((text) => {
-          const line = lineOf(fieldsOf(text));
-          if (line === undefined || line.name <= last)
-            throw damaged(this.name, 'has a line that is invalid or out of order');
-          last = line.name;
-          return line;
-        });
+      const texts = piece.toString().split('\n').slice(0, -1);
+      const lines = texts.map((text) => {
+        const line = lineOf(fieldsOf(text));
+        if (line === undefined || line.name <= last)
+          throw damaged(this.name, 'has a line that is invalid or out of order');
+        last = line.name;
+        return line;
+      });
       count += lines.length;
       yield lines;
     }
@@ -111,11 +105,11 @@ function fieldsOf(text: string): Fields {
   }
 }
 
-function headerOf(name: string, fields: Fields): Header {
+function headerOf(name: string, firstLine: string): Header {
+  const fields = fieldsOf(firstLine);
   const { backup, kind, cluster, identity, prefix, at, after } = fields;
   if (typeof backup === 'number' && backup > FORMAT) {
-    throw new CommandFailure(
-      1,
+    throw refusal(
       'NOT_SUPPORTED',
       `${name} has format ${backup}, and this release reads up to ${FORMAT}`,
       'Use a later release of kvctl.',

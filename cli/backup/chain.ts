@@ -1,4 +1,4 @@
-import { CommandFailure } from '../failure.js';
+import { CommandFailure, refusal } from '../failure.js';
 import { BackupFile } from './backup-file.js';
 import { damaged, fileNameOf, isDamage, StateHash, type Header, type Line } from './file-format.js';
 import type { Folder } from './folder.js';
@@ -91,12 +91,8 @@ export async function checkOrigin(folder: Folder, origin: Origin): Promise<void>
     const file = await openFile(folder, name).catch(unlessDamaged);
     if (file === undefined || isSameOrigin(file.header, origin)) continue;
     const message = `${name} is a backup of ${describe(file.header)}, not of ${describe(origin)}`;
-    throw new CommandFailure(
-      1,
-      'OTHER_BACKUPS',
-      message,
-      'Give each cluster and each prefix a folder of its own.',
-    );
+    const advice = 'Give each cluster and each prefix a folder of its own.';
+    throw refusal('OTHER_BACKUPS', message, advice);
   }
 }
 

@@ -1,9 +1,10 @@
 import { createHash } from 'node:crypto';
-import { CommandFailure } from '../failure.js';
+import { CommandFailure, refusal } from '../failure.js';
 import { bytesToJson, type BytesJson } from '../output/byte-text.js';
 import { keyOf, type Keyed } from './key-merge.js';
 
 export const FORMAT = 1;
+const PIECE_CHARACTERS = 64 * 1024;
 
 /** In a pipe: all before this line is void, and the backup begins again. */
 export const ABANDONED = '{"abandoned":true}\n';
@@ -49,12 +50,8 @@ export function fileNameOf({ at, kind }: Header): string {
 }
 
 export function damaged(file: string, problem: string): CommandFailure {
-  return new CommandFailure(
-    1,
-    'BACKUP_DAMAGED',
-    `${file} ${problem}`,
-    'Fetch a good copy, restore an earlier snapshot with --at, or make a new backup.',
-  );
+  const advice = 'Fetch a good copy, restore an earlier snapshot with --at, or make a new backup.';
+  return refusal('BACKUP_DAMAGED', `${file} ${problem}`, advice);
 }
 
 export function isDamage(error: unknown): error is CommandFailure {
@@ -88,7 +85,7 @@ export class FileWriter {
   constructor(
     header: Header,
     private readonly write: (piece: Uint8Array) => Promise<unknown> | undefined,
-    private readonly pieceCharacters: number,
+    private readonly pieceCharacters = PIECE_CHARACTERS,
   ) {
     this.#piece = `${JSON.stringify(header)}\n`;
   }

@@ -1,4 +1,4 @@
-import { CommandFailure, EXIT } from '../failure.js';
+import { refusal } from '../failure.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
 import { figure, printRows, printView, type Column, type OutputFormat } from '../output/output.js';
@@ -27,7 +27,7 @@ export async function chainAt(folder: Folder, atMs = Infinity): Promise<Chain> {
     return openChain(folder, name);
   }
   const until = atMs === Infinity ? '' : ` up to ${isoTime(atMs)}`;
-  throw new CommandFailure(EXIT.error, 'NO_BACKUP', `the folder has no complete backup${until}`);
+  throw refusal('NO_BACKUP', `the folder has no complete backup${until}`);
 }
 
 /** Reads a chain as a restore does, and returns the number of its keys. */
@@ -68,12 +68,8 @@ export async function checkLatest(
   const ageMs = Date.now() - momentMs;
   if (Math.abs(ageMs) > withinMs) {
     const age = `${formatDuration(Math.abs(ageMs))} ${ageMs > 0 ? 'old' : 'ahead of this clock'}`;
-    throw new CommandFailure(
-      EXIT.error,
-      'BACKUP_TOO_OLD',
-      `the newest backup, ${name}, is ${age}`,
-      'Look at the log of the job that makes backups.',
-    );
+    const advice = 'Look at the log of the job that makes backups.';
+    throw refusal('BACKUP_TOO_OLD', `the newest backup, ${name}, is ${age}`, advice);
   }
   await printCheck(format, [chain]);
 }
@@ -110,7 +106,7 @@ export async function printList(format: OutputFormat, folder: Folder): Promise<v
       failure ??= error;
       rows.push({ kind: 'unreadable', ...row });
     }
-    progress.update(rows.length, rows.length);
+    progress.update(rows.length);
   }
   progress.stop();
   await printRows(format, COLUMNS, rows);

@@ -1,10 +1,9 @@
-import { Option } from 'commander';
 import type { Connection } from '../../src/client/connection.js';
 import type { Kv } from '../../src/index.js';
 import { withKv } from '../connection.js';
 import { usageError } from '../failure.js';
 import { interrupted, interruption } from '../process/interruption.js';
-import { durationArgument, type Settings } from '../settings.js';
+import { durationOption, type Settings } from '../settings.js';
 
 export interface LongRun {
   readonly kv: Kv<Uint8Array>;
@@ -13,10 +12,8 @@ export interface LongRun {
   readonly signal: AbortSignal;
 }
 
-export const giveUpOption = (): Option =>
-  new Option('--give-up <duration>', 'stop if the cluster keeps failing for this long')
-    .default(120_000, '2m')
-    .argParser(durationArgument);
+export const giveUpOption = () =>
+  durationOption('--give-up', 'stop if the cluster keeps failing for this long', '2m');
 
 /** Connects, and runs a backup or a restore. */
 export async function withLongRun(

@@ -1,7 +1,8 @@
 import { stat } from 'node:fs/promises';
-import { Command, InvalidArgumentError, Option } from 'commander';
+import { InvalidArgumentError, Option, type Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import { usageError } from '../failure.js';
+import { KvCommand } from '../kv-command.js';
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { note, printView, writeData, type OutputFormat } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
@@ -46,8 +47,7 @@ const mode = (name: string, description: string, ...without: string[]): Option =
   ]);
 
 export function restoreCommand(): Command {
-  return new Command('restore')
-    .description('put a backup into a cluster of any size, or look into it')
+  return new KvCommand('restore', 'put a backup into a cluster of any size, or look into it')
     .argument(
       '<folder>',
       'where the backups lie; or one full backup: a file, or - for standard input',
@@ -62,8 +62,7 @@ export function restoreCommand(): Command {
     .addOption(mode('check', 'read and verify the files', 'prefix', 'to'))
     .addOption(mode('print', 'print the keys as export does'))
     .addOption(giveUpOption())
-    .addHelpText(
-      'after',
+    .details(
       `
 The files are verified before anything is written. If the range holds other data, it exits with 4,
 unless --replace or --missing is given. Keys get new versions. Run again, it writes only what is
@@ -111,7 +110,7 @@ async function runRestore(path: string, options: RestoreOptions, command: Comman
 
 async function useChain(chain: Chain, options: RestoreOptions, command: Command): Promise<void> {
   const [prefix, to] = [options.prefix, options.to].map(
-    (text) => text && latin1Of(keyArgument(text, options.keyHex === true)),
+    (text) => text && latin1Of(keyArgument(text, options.keyHex)),
   );
   const selection = select(chain, prefix, to);
   if (options.check) {
@@ -136,7 +135,7 @@ async function write(
 ): Promise<void> {
   const { at, cluster } = (selection.chain.at(-1) as BackupFile).header;
   note(`restoring ${at} of cluster ${cluster} into cluster ${kv.cluster().name}`);
-  let progress = startProgress({ verb: 'checked', items: 'keys', total: undefined });
+  let progress = startProgress({ verb: 'checked', items: 'keys' });
   const job: RestoreJob = {
     ...selection,
     kv,
@@ -149,7 +148,7 @@ async function write(
     giveUpMs: options.giveUp,
     onKeys(keys) {
       signal.throwIfAborted();
-      progress.update(keys, keys);
+      progress.update(keys);
     },
   };
   const keys = await checkRestore(job).finally(() => progress.stop());

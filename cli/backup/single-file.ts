@@ -23,20 +23,16 @@ export async function withSingleFile(
   use: (file: BackupFile) => Promise<void>,
 ): Promise<void> {
   const name = path === '-' ? 'the input' : path;
-  const handle = await (isFile ? open(path) : spool(path));
-  try {
-    const { buffer } = await handle.read(Buffer.alloc(1), 0, 1, 0);
-    const text = () =>
-      asWritten(buffer[0] === GZIP_START ? unzipped(name, chunksOf(handle)) : chunksOf(handle));
-    const start = await abandonedBytes(text());
-    const file = await BackupFile.open(name, () => after(start, text()));
-    if (file.header.kind !== 'full') {
-      throw usageError(`${name} is an increment`, `Name its folder, with --at ${file.header.at}`);
-    }
-    await use(file);
-  } finally {
-    await handle.close();
+  await using handle = await (isFile ? open(path) : spool(path));
+  const { buffer } = await handle.read(Buffer.alloc(1), 0, 1, 0);
+  const text = () =>
+    asWritten(buffer[0] === GZIP_START ? unzipped(name, chunksOf(handle)) : chunksOf(handle));
+  const start = await abandonedBytes(text());
+  const file = await BackupFile.open(name, () => after(start, text()));
+  if (file.header.kind !== 'full') {
+    throw usageError(`${name} is an increment`, `Name its folder, with --at ${file.header.at}`);
   }
+  await use(file);
 }
 
 /** Undoes what Windows shells and terminals do to text. The checksums prove the result right. */

@@ -11,8 +11,6 @@ import type { Append } from './folder.js';
 import { keyOf, mergeKeys, type Pair } from './key-merge.js';
 import { latin1Of } from '../../src/core/bytes.js';
 
-const PIECE_CHARACTERS = 64 * 1024;
-
 export interface Writing {
   readonly origin: Origin;
   readonly snapshot: Snapshot;
@@ -54,11 +52,7 @@ export function headerOf({ origin, snapshot, chain, previous }: Writing): Header
  * write may arrive late under an old version, and the tombstone of a delete may be gone.
  */
 export async function writeSnapshot(writing: Writing, append: Append): Promise<Counts> {
-  const file = new FileWriter(
-    headerOf(writing),
-    append,
-    writing.pieceCharacters ?? PIECE_CHARACTERS,
-  );
+  const file = new FileWriter(headerOf(writing), append, writing.pieceCharacters);
   const state = new StateHash();
   let deleted = 0;
   for await (const pairs of compare(writing)) {

@@ -2,15 +2,13 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../src/core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../src/core/limits.js';
 import { reservedKey } from '../../src/core/reserved-keys.js';
-import type { Welcome } from '../../src/io/messages/link.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
-import type { SlowResponse } from '../../src/wire/messages/reports.js';
 import { printable } from '../output/byte-text.js';
 import { reportNodes } from '../output/node-reports.js';
 import { isJson, note, printView } from '../output/output.js';
 import type { Settings } from '../settings.js';
 import { findingsOf } from './findings.js';
-import { running } from './look.js';
+import { running, type Seen } from './look.js';
 import { isLocalCluster } from './setting-findings.js';
 import { verdictOf, type Finding } from './verdict.js';
 import { asKvError, EXIT } from '../failure.js';
@@ -56,27 +54,21 @@ export function doctorCommand(): KvCommand {
 /** Looks at all members twice, a second apart. Rejects with UNAVAILABLE if no endpoint answers. */
 export async function diagnose(given: Settings, probes = false): Promise<Diagnosis> {
   const settings = { ...given, timeoutMs: Math.max(given.timeoutMs, given.statusTimeoutMs) };
-  const slow = new Map<string, SlowResponse | KvError>();
-  const welcomes = new Map<string, Welcome>();
+  const told = new Map<string, Pick<Seen, 'welcome' | 'slow'>>();
+  const slowErrors: KvError[] = [];
+  const keepError = (error: unknown) => void slowErrors.push(asKvError(error));
   const probed = new Map<string, KvError | undefined>();
   const { cluster, nodes } = await reportNodes(settings, async (client, { nodeId, load }) => {
     const pause = sleep(BETWEEN_LOOKS_MS);
-    welcomes.set(nodeId, await client.describe());
-    if (load) slow.set(nodeId, await client.slow().catch(asKvError));
+    const welcome = await client.describe();
+    told.set(nodeId, { welcome, slow: load && (await client.slow().catch(keepError)) });
     if (load && probes) probed.set(nodeId, await probe(client, nodeId).catch(asKvError));
     await pause;
   }).catch((cause: unknown) => {
     if (!(cause instanceof KvError) || cause.code !== 'TIMED_OUT') throw cause;
     throw new KvError('UNAVAILABLE', cause.message, { cause });
   });
-  const look = {
-    cluster,
-    nodes: nodes.map((node) => {
-      const answer = slow.get(node.id);
-      const welcome = welcomes.get(node.id);
-      return { ...node, welcome, slow: answer instanceof KvError ? undefined : answer };
-    }),
-  };
+  const look = { cluster, nodes: nodes.map((node) => ({ ...node, ...told.get(node.id) })) };
   const notes = running(look)
     .filter(({ report }) => !report.load)
     .map(({ id, report }) => `${id} runs ${report.release}, which cannot tell about its load.`);
@@ -84,7 +76,7 @@ export async function diagnose(given: Settings, probes = false): Promise<Diagnos
     if (isOutOfReach) notes.push(`${id} was not examined: ${reason}.`);
   if (isLocalCluster(look) && running(look).some(({ report }) => report.conditions?.unsafeFaults))
     notes.push('This local cluster runs with --unsafe-faults, so that you can try failures.');
-  if ([...slow.values()].some(isForbidden)) {
+  if (slowErrors.some(({ code }) => code === 'FORBIDDEN')) {
     notes.push('Hot keys and the addresses of clients are left out: they need the role admin.');
   }
   const findings = [...findingsOf(look), ...failedProbes(probed)].map((each) => ({
@@ -103,14 +95,10 @@ export function diagnosisText({ verdict, findings }: Diagnosis): string {
   return `${[verdict, ...lines].map(printable).join('\n')}\n`;
 }
 
-function isForbidden(result: unknown): boolean {
-  return result instanceof KvError && result.code === 'FORBIDDEN';
-}
-
 function failedProbes(probed: Map<string, KvError | undefined>): Finding[] {
   return [...probed].flatMap(([node, error]) => {
     if (error === undefined) return [];
-    if (isForbidden(error))
+    if (error.code === 'FORBIDDEN')
       throw new KvError('FORBIDDEN', '--probe needs the right to write all keys');
     const sentence = `A request through ${node} failed: ${error.message}`;
     return { trouble: 'probe-failed', node, fails: true, sentence, advice: error.advice };

@@ -3,8 +3,8 @@ import { formatCount, formatDuration, formatItems, formatNames } from '../output
 import { linkFindings } from './link-findings.js';
 import { loadFindings } from './load-findings.js';
 import { settingFindings } from './setting-findings.js';
-import { running, type Look, type Running, type Seen } from './look.js';
-import { replicaSets, witnessesOf, type Finding } from './verdict.js';
+import { replicaSets, running, type Look, type Running, type Seen } from './look.js';
+import { witnessesOf, type Finding } from './verdict.js';
 import { reaches } from './peers.js';
 
 const CLOCK_OFF_MS = 100;
@@ -98,8 +98,7 @@ function missingSource(id: string, look: Look): string | undefined {
 function* state({ id, report }: Running, look: Look): Iterable<Finding> {
   const { reason } = report;
   const failure = { node: id, fails: true };
-  if (report.state === 'serving' || report.state === 'quarantined') return;
-  if (report.state === 'removed') return;
+  if (['serving', 'quarantined', 'removed'].includes(report.state)) return;
   const needed =
     report.state === 'stopping' || report.memberChange?.change
       ? undefined

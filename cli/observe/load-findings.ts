@@ -3,7 +3,7 @@ import { meanMs, sum } from '../../src/observe/histogram.js';
 import type { LoadStatus } from '../../src/wire/messages/reports.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../output/durations.js';
-import { lagMs, lately, running, type Look, type Running } from './look.js';
+import { lately, running, type Look, type Running } from './look.js';
 import { diskHangs, type Finding } from './verdict.js';
 
 /** A disk is slow if it takes this many times as long as the cluster's best one usually does. */
@@ -70,6 +70,8 @@ function* delays(node: Running, { disk, loop }: LoadStatus, slowSyncMs: number):
   const { id } = node;
   const isLong = disk.committingMs > LONG_COMMIT_MS + loop.worstMs;
   const syncMs = isLong ? disk.committingMs : meanMs(lately(node, (load) => [load.disk.sync]));
+  // A busy node notices late that a sync has ended, so it seems to take this much longer.
+  const lagMs = 2 * meanMs(lately(node, (load) => [load.loop.delay]));
   if (diskHangs(node.report)) {
     yield {
       trouble: 'disk-hangs',
@@ -77,7 +79,7 @@ function* delays(node: Running, { disk, loop }: LoadStatus, slowSyncMs: number):
       sentence: `The disk of ${id} has not answered for ${formatDuration(syncMs)}. It takes no writes.`,
       advice: 'Check the volume, and the log of the kernel.',
     };
-  } else if (syncMs > slowSyncMs + lagMs(node)) {
+  } else if (syncMs > slowSyncMs + lagMs) {
     yield {
       trouble: 'disk-slow',
       sentence: `A sync takes ${id} ${formatDuration(syncMs)}.`,

@@ -1,6 +1,6 @@
 import { KvError } from '../../src/core/errors.js';
 import type { Welcome } from '../../src/io/messages/link.js';
-import { deltaOf, meanMs } from '../../src/observe/histogram.js';
+import { deltaOf } from '../../src/observe/histogram.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import type {
   Durations,
@@ -13,7 +13,8 @@ import { note } from '../output/output.js';
 import type { Settings } from '../settings.js';
 import { asKvError } from '../failure.js';
 import { hash32 } from '../../src/core/records/hash.js';
-import { createPlacement, partitionOf } from '../../src/core/cluster/placement.js';
+import { partitionOf } from '../../src/core/cluster/placement.js';
+import { idsOf, replicasBy } from '../../src/core/members/member-list.js';
 
 /** A member now, and a moment earlier. */
 export interface Seen extends NodeReport {
@@ -70,16 +71,6 @@ export function lately(
     : deltaOf([], []);
 }
 
-/** The share of the time in which the event loop worked. */
-export function busyShare(node: Seen): number | undefined {
-  return perSecond(node, ({ resources }) => resources.loopBusyMs / 1_000);
-}
-
-/** How much longer things seem to take on a node, because it is busy and notices them late. */
-export function lagMs(node: Seen): number {
-  return 2 * meanMs(lately(node, ({ loop }) => [loop.delay]));
-}
-
 /** Asks all members at once; results are by node id. Those that gave no status are not asked again. */
 export async function askEach<T>(
   settings: Settings,
@@ -119,11 +110,15 @@ export function clusterTime({ nodes }: Look, nodeId: string, atMs: number): numb
   return atMs - (nodes.find(({ id }) => id === nodeId)?.report?.offsetMs ?? 0);
 }
 
+/** The ids of the replicas of each partition. */
+export function replicaSets({ cluster: { members, replicationFactor } }: Look): string[][] {
+  return replicasBy({ members, replication: replicationFactor }).map(idsOf);
+}
+
 /** The replicas of a key, in the order in which they are asked. */
-export function replicasOf({ cluster, nodes }: Look, key: Uint8Array): Seen[] {
-  const { members, preference } = createPlacement(cluster.members, cluster.replicationFactor);
-  const slots = preference[partitionOf(hash32(key))] ?? [];
-  return slots.flatMap((at) => nodes.find(({ id }) => id === members[at]?.id) ?? []);
+export function replicasOf(look: Look, key: Uint8Array): Seen[] {
+  const ids = replicaSets(look)[partitionOf(hash32(key))] ?? [];
+  return ids.flatMap((id) => look.nodes.find((node) => node.id === id) ?? []);
 }
 
 /** Those of the nodes that serve. If none does, all: their errors then say why. */

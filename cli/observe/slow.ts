@@ -4,7 +4,7 @@ import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { formatItems, formatMs } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
 import { memberNamed, reportNodes } from '../output/node-reports.js';
-import { note, printRows, renderTable, writeData, type Column } from '../output/output.js';
+import { figure, note, printRows, renderTable, writeData, type Column } from '../output/output.js';
 import type { Settings } from '../settings.js';
 import { eventLine, type NodeEvent } from './events.js';
 import { hotKeys } from './load-findings.js';
@@ -33,7 +33,7 @@ interface Row extends LoggedRequest {
 
 const COLUMNS: readonly Column<Row>[] = [
   { title: 'TIME', cell: ({ atMs }) => isoTime(atMs).slice(11) },
-  { title: 'TOOK', align: 'right', cell: ({ tookMs }) => formatMs(tookMs) },
+  figure('TOOK', ({ tookMs }) => formatMs(tookMs)),
   { title: 'OPERATION', cell: ({ operation }) => operation },
   { title: 'LEVEL', cell: ({ level }) => level },
   { title: 'KEY', cell: ({ key }) => bytesToDisplay(key) },

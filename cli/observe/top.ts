@@ -1,14 +1,14 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { quantileMs, sum } from '../../src/observe/histogram.js';
 import { NO_FAULT } from '../../src/observe/request-log.js';
-import type { LoadStatus } from '../../src/wire/messages/reports.js';
+import type { Durations, LoadStatus } from '../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatMs } from '../output/durations.js';
 import { reportNodes } from '../output/node-reports.js';
 import { figure, printRows, renderTable, writeData, type Column } from '../output/output.js';
 import type { Settings } from '../settings.js';
 import { diagnose, diagnosisText } from './doctor.js';
 import { eventLine, readEvents } from './events.js';
-import { busyShare, lately, lookAgain, perSecond, type Look, type Seen } from './look.js';
+import { lately, lookAgain, perSecond, type Look, type Seen } from './look.js';
 import { readSlow, slowText } from './slow.js';
 import { verdictOf } from './verdict.js';
 import { KvCommand } from '../kv-command.js';
@@ -99,14 +99,13 @@ function nodesText(look: Look): string {
   return `${verdictOf(look)}\n${renderTable(COLUMNS, look.nodes.map(rowOf))}`;
 }
 
+const timesOf = (name: string) => (status: LoadStatus) =>
+  status.durations.filter(({ operation }) => operation === name).map(({ took }) => took);
+
 /** The figures of a node between two looks. */
 export function rowOf(node: Seen) {
   const { id, report } = node;
-  const p99Of = (name: string) => {
-    const pick = ({ durations }: LoadStatus) =>
-      durations.filter(({ operation }) => operation === name).map(({ took }) => took);
-    return quantileMs(lately(node, pick), 0.99);
-  };
+  const p99Of = (pick: (of: LoadStatus) => Durations[]) => quantileMs(lately(node, pick), 0.99);
   const rateOf = (counts: (code: string) => boolean) =>
     perSecond(node, ({ requests }) =>
       sum(requests.map(({ code, count }) => (counts(code) ? count : 0))),
@@ -116,13 +115,10 @@ export function rowOf(node: Seen) {
     state: report?.state ?? 'unreachable',
     requestsPerSecond: rateOf(() => true),
     errorsPerSecond: rateOf((code) => !NO_FAULT.has(code)),
-    getP99Ms: p99Of('get'),
-    putP99Ms: p99Of('put'),
-    syncP99Ms: quantileMs(
-      lately(node, ({ disk }) => [disk.sync]),
-      0.99,
-    ),
-    busyShare: busyShare(node),
+    getP99Ms: p99Of(timesOf('get')),
+    putP99Ms: p99Of(timesOf('put')),
+    syncP99Ms: p99Of(({ disk }) => [disk.sync]),
+    busyShare: perSecond(node, ({ resources }) => resources.loopBusyMs / 1_000),
     hints: report && sum(report.hints.owed.map(({ keys }) => keys)),
     memoryBytes: report?.memoryBytes,
   };

@@ -38,11 +38,8 @@ export class TraceRecorder implements TraceApi {
       setAttribute: (key, value) => (texts[key] = value),
       setStatus: ({ message = '' }) => (span.error = message),
       end: () => {
-        const times = {
-          atMs: performance.timeOrigin + beganMs,
-          tookMs: performance.now() - beganMs,
-        };
-        this.spans.push({ ...span, ...times, kind: 'CLIENT' });
+        const atMs = performance.timeOrigin + beganMs;
+        this.spans.push({ ...span, atMs, tookMs: performance.now() - beganMs, kind: 'CLIENT' });
       },
     };
   }

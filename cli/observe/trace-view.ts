@@ -1,6 +1,6 @@
 import type { Span } from '../../src/wire/messages/reports.js';
 import { formatMs } from '../output/durations.js';
-import { renderTable } from '../output/output.js';
+import { figure, renderTable } from '../output/output.js';
 
 const BAR_WIDTH = 40;
 const SHOWN_SHARE = 0.05;
@@ -40,11 +40,11 @@ export function placeSpans(spans: readonly Span[]): { rows: Row[]; wholeMs: numb
 export function traceText(spans: readonly Span[], all: boolean): string {
   const { rows, wholeMs } = placeSpans(spans);
   const cells = (ms: number): number => Math.round((ms / wholeMs) * BAR_WIDTH) || 0;
-  return renderTable(
+  return renderTable<Row>(
     [
       { title: 'SPAN', cell: ({ span, depth }) => '  '.repeat(depth) + labelOf(span) },
       { title: 'ON', cell: ({ span }) => span.node },
-      { title: 'TOOK', align: 'right', cell: ({ span }) => formatMs(span.tookMs) },
+      figure('TOOK', ({ span }) => formatMs(span.tookMs)),
       {
         title: '',
         cell: ({ span, fromMs }) =>

@@ -34,7 +34,7 @@ Example:
       if (!/^[\da-f]{32}$/i.test(id)) throw usageError('id: must be 32 hexadecimal digits');
       const settings = settingsOf(command);
       const { output } = settings;
-      const spans = await readSpans(settings, id.toLowerCase());
+      const spans = await readSpans(settings, await reportNodes(settings), id.toLowerCase());
       if (spans.length === 0) {
         const advice = 'A node keeps its last 8,192 spans, until it stops.';
         throw new CommandFailure(EXIT.notFound, 'NOT_FOUND', `no node has trace ${id}`, advice);
@@ -53,7 +53,7 @@ async function tracingWith(draw: (spans: readonly Span[]) => string): Promise<Se
   const showSpans = async (settings: Settings): Promise<void> => {
     if (spans.length === 0) return;
     try {
-      spans.push(...(await readSpans(settings, traceId)));
+      spans.push(...(await readSpans(settings, await reportNodes(settings), traceId)));
     } catch (error) {
       // The request may have taken effect, so its own result must decide the exit code.
       note(`warning: the spans of the nodes are left out: ${asKvError(error).message}`);
@@ -64,12 +64,7 @@ async function tracingWith(draw: (spans: readonly Span[]) => string): Promise<Se
   return { api, show: showSpans };
 }
 
-export async function readSpans(
-  settings: Settings,
-  traceId: string,
-  known?: Look,
-): Promise<Span[]> {
-  const look = known ?? (await reportNodes(settings));
+export async function readSpans(settings: Settings, look: Look, traceId: string): Promise<Span[]> {
   const answers = await answersOf(settings, look, (client) => client.trace(traceId));
   return [...answers.values()].flatMap(({ spans }) => spans);
 }

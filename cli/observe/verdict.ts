@@ -1,7 +1,7 @@
 import { FULL_DISK } from '../../src/io/observations.js';
-import { createPlacement } from '../../src/core/cluster/placement.js';
+import { idsOf } from '../../src/core/members/member-list.js';
 import { majority } from '../../src/core/quorums/consistency.js';
-import { running, type Look, type Running } from './look.js';
+import { replicaSets, running, type Look, type Running, type Seen } from './look.js';
 import { hears, reaches } from './peers.js';
 
 /** By then, writes with the default timeout have failed. */
@@ -26,28 +26,16 @@ export function diskHangs({ load }: Running['report']): boolean {
 
 /** The members that work with this one right now. */
 export function witnessesOf(look: Look, id: string): string[] {
-  return running(look)
-    .filter((node) => hears(node, id))
-    .map((node) => node.id);
-}
-
-/** The ids of the replicas of each partition. */
-export function replicaSets({ cluster }: Look): string[][] {
-  const { members, preference } = createPlacement(cluster.members, cluster.replicationFactor);
-  return preference.map((slots) => slots.map((at) => members[at]?.id ?? ''));
+  return idsOf(running(look).filter((node) => hears(node, id)));
 }
 
 /** Whether requests work for the partition that is worst off, and would after one more failure. */
 export function verdictOf(look: Look): string {
-  const serving = new Set(
-    look.nodes
-      .filter(({ id, report }) =>
-        report
-          ? ['serving', 'quarantined'].includes(report.state) && !diskHangs(report)
-          : witnessesOf(look, id).length > 0,
-      )
-      .map(({ id }) => id),
-  );
+  const serves = ({ id, report }: Seen): boolean =>
+    report
+      ? ['serving', 'quarantined'].includes(report.state) && !diskHangs(report)
+      : witnessesOf(look, id).length > 0;
+  const serving = new Set(idsOf(look.nodes.filter(serves)));
   const groups = replicaSets(look);
   const mostOf = (ids: string[]): number => {
     const usable = ids.filter((id) => serving.has(id));

@@ -1,7 +1,7 @@
 import * as v from 'valibot';
 import { CONSISTENCY_LEVELS } from '../../src/core/quorums/consistency.js';
 import { parseVersion } from '../../src/core/records/version.js';
-import { usageError } from '../failure.js';
+import { refusal, usageError } from '../failure.js';
 import type { KnownEvents } from '../observe/events.js';
 import type { Fault, Input, Name, Output } from './api.js';
 import { clusterState } from './cluster-state.js';
@@ -13,7 +13,7 @@ import { KEY_TEXT } from './key-text.js';
 import type { LightLoad } from './light-load.js';
 import type { ProbeRunner } from './probe-runner.js';
 import { logRows, requestRows, traceRows } from './recent-past.js';
-import { refusal, type Dispatch } from './server.js';
+import type { Dispatch } from './server.js';
 
 /** What `npm run cluster -- ui` adds to the console: the processes of the nodes. */
 export interface LocalCluster {

@@ -9,7 +9,7 @@ import { isKnown, verdictOnCopies } from '../commands/explain.js';
 import { replicasOf, type Seen } from '../observe/look.js';
 import { withNode } from '../output/node-reports.js';
 import type { Settings } from '../settings.js';
-import type { Copies, Copy, Input, Output, VersionParts } from './api.js';
+import type { Copies, Copy, Input, VersionParts } from './api.js';
 import { chooseNode, type ClusterWatch } from './cluster-watch.js';
 import { keyBytes } from './key-text.js';
 import { reaches } from '../observe/peers.js';
@@ -64,10 +64,7 @@ export async function copiesOf(watch: ClusterWatch, input: Input<'copies'>): Pro
 }
 
 /** A node that is a replica answers a get at ONE from its own copy, unless that is slow or damaged. */
-export async function valueOn(
-  watch: ClusterWatch,
-  input: Input<'value'>,
-): Promise<Output<'value'>> {
+export async function valueOn(watch: ClusterWatch, input: Input<'value'>) {
   const { id, endpoint } = chooseNode(await watch.recent(), input.node);
   const { found, value, version, expiresAtMs, receipt } = await withNode(
     endpoint,

@@ -12,14 +12,13 @@ import type {
   UnaryWriteOptions,
   UnaryWritten,
 } from '../../src/wire/messages/unary-messages.js';
-import { errorView, usageError } from '../failure.js';
+import { errorView, refusal, usageError } from '../failure.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { parseTtlMs, TTL_RULE } from '../settings.js';
 import type { Input, Outcome, ReceiptRows, Seen, Target } from './api.js';
 import { chooseNode, type ClusterWatch } from './cluster-watch.js';
 import { askReplicas, versionParts } from './key-copies.js';
 import { keyBytes } from './key-text.js';
-import { refusal } from './server.js';
 import { replicasOf } from '../observe/look.js';
 
 const PREVIEW_CHARACTERS = 200;

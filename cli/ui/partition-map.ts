@@ -1,8 +1,7 @@
 import { hexOf } from '../../src/core/bytes.js';
 import { TREE_DIGEST_BYTES } from '../../src/core/hash-tree.js';
 import { hash32 } from '../../src/core/records/hash.js';
-import { running, type Look } from '../observe/look.js';
-import { replicaSets } from '../observe/verdict.js';
+import { replicaSets, running, type Look } from '../observe/look.js';
 import type { Partition } from './api.js';
 import { reachedBy } from '../observe/peers.js';
 

@@ -46,7 +46,7 @@ export function logRows(watch: ClusterWatch, filter: Input<'log'>, known: KnownE
 
 export function traceRows(watch: ClusterWatch, { id }: Input<'trace'>) {
   return gather(watch, async (settings, look) => {
-    const { rows, wholeMs } = placeSpans(await readSpans(settings, id.toLowerCase(), look));
+    const { rows, wholeMs } = placeSpans(await readSpans(settings, look, id.toLowerCase()));
     const shown = rows.slice(0, MAX_SPANS).map(({ span, ...place }) => {
       const { node, tookMs, error, kind } = span;
       return { ...place, label: labelOf(span), node, tookMs, error, isCall: kind === 'CLIENT' };

@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http';
 import type { AddressInfo } from 'node:net';
-import { CommandFailure, errorView, EXIT, usageError } from '../failure.js';
+import { CommandFailure, errorView, EXIT, refusal, usageError } from '../failure.js';
 
 /** Answers a call of api.ts. `input` is JSON that nobody has checked yet. */
 export type Dispatch = (name: string, input: unknown) => Promise<unknown>;
@@ -95,10 +95,6 @@ export async function startServer(port: number, dispatch: Dispatch) {
     address: `http://${HOST}:${(server.address() as AddressInfo).port}/#/cluster?token=${token}`,
     close: () => server.close().closeAllConnections(),
   };
-}
-
-export function refusal(code: string, message: string, advice = ''): CommandFailure {
-  return new CommandFailure(EXIT.error, code, message, advice);
 }
 
 /** Any port is accepted, because an SSH tunnel may end at another one. */

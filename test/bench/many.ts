@@ -24,7 +24,9 @@ const cluster = await QuorateCluster.start(new Processes(folder), 'many', { size
 console.log(`${size} nodes serve after ${formatDuration(performance.now())}`);
 const { kv, pids, endpoints } = cluster;
 const patient = kv.with({ timeoutMs: 60_000 });
-await putAll({ keys: FEW_KEYS, valueBytes: VALUE_BYTES }, 0, (key, value) => patient.put(key, value));
+await putAll({ keys: FEW_KEYS, valueBytes: VALUE_BYTES }, 0, (key, value) =>
+  patient.put(key, value),
+);
 
 await sleep(TURN_MS);
 const before = await cpuOf(pids);
@@ -47,10 +49,14 @@ console.log(`${formatCount(await patient.count(''))} of ${formatCount(FEW_KEYS)}
 process.exit();
 
 async function turn(name: string): Promise<void> {
-  const { operations, durationMs, errors, firstError, p99Ms } = await runCallers(CALLERS, TURN_MS, () => {
-    const key = keyOf(below(FEW_KEYS));
-    return below(2) === 0 ? kv.put(key, someValue(VALUE_BYTES)) : kv.get(key).then(mustExist);
-  });
+  const { operations, durationMs, errors, firstError, p99Ms } = await runCallers(
+    CALLERS,
+    TURN_MS,
+    () => {
+      const key = keyOf(below(FEW_KEYS));
+      return below(2) === 0 ? kv.put(key, someValue(VALUE_BYTES)) : kv.get(key).then(mustExist);
+    },
+  );
   const rate = formatCount((operations * 1_000) / durationMs);
   console.log(`${name}: ${rate} a second, p99 ${p99Ms} ms, ${errors} failed ${firstError ?? ''}`);
 }

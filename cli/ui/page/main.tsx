@@ -33,7 +33,7 @@ function Console() {
     <>
       <header class="top">
         <div class="page-width">
-          <span class="brand">
+          <span class="brand row">
             <img src="icon.svg" alt="" width="22" height="22" />
             Quorate
           </span>

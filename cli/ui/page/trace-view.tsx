@@ -124,7 +124,7 @@ function columnsOf(wholeMs: number): Column<SpanRow>[] {
       `0 to ${ms(wholeMs)}; hollow bars wait for another node`,
       ({ fromMs, tookMs, isCall, error }) => (
         <i
-          class={`bar ${isCall ? 'call' : ''} ${error && 'bad'}`}
+          class={`bar ${isCall ? 'call' : ''} ${error ? 'bad' : 'accent'}`}
           style={{ marginLeft: share(fromMs), width: share(tookMs) }}
         />
       ),

@@ -85,24 +85,19 @@ function Ring({ nodes, chosen }: Props) {
   );
 }
 
-const spread = (all: number[], margin: number) => {
+function spread(all: number[], margin: number): number[] {
   const [low, high] = [Math.min(...all), Math.max(...all)];
   const share = (one: number) => (high - low < 0.01 ? 0.5 : (one - low) / (high - low));
   return all.map((one) => margin + (100 - 2 * margin) * share(one));
-};
+}
 
 /** Stretches the ring so that it fills the drawing. */
 function onRing(nodes: readonly NodeRow[]): Placed[] {
   const first = nodes.length % 2 === 0 ? -0.5 : 0;
   const angles = nodes.map((_, at) => (2 * Math.PI * (at + first)) / nodes.length);
-  const xs = spread(
-    angles.map((angle) => -Math.sin(angle)),
-    nodes.length > 4 ? 13 : 21,
-  );
-  const ys = spread(
-    angles.map((angle) => -Math.cos(angle)),
-    16,
-  );
+  const along = (wave: (angle: number) => number) => angles.map((angle) => -wave(angle));
+  const xs = spread(along(Math.sin), nodes.length > 4 ? 13 : 21);
+  const ys = spread(along(Math.cos), 16);
   return nodes.map((node, at) => ({ node, x: xs[at] ?? 0, y: ys[at] ?? 0 }));
 }
 

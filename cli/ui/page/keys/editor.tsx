@@ -52,8 +52,8 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
     setDraft(draftOf(start.bytes));
     form.current?.querySelector<HTMLElement>('input, textarea')?.focus();
   }, [start.seen.version, start.bytes.length > 0 && start.bytes]);
-  const refuse = (message: string) =>
-    setFailure({ code: 'USAGE', message, advice: '', outcome: 'none' });
+  const refuse = (message: string, code = 'USAGE', advice = '') =>
+    setFailure({ code, message, advice, outcome: 'none' });
   const typedBytes = () => {
     const bytes =
       draft.format === 'Text' ? new TextEncoder().encode(draft.typed) : fromHex(draft.typed);
@@ -74,12 +74,7 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
     if (!isSure && breaksJson(start.bytes, bytes)) {
       setAskedFor(seen);
       const advice = 'Programs that read it as JSON would fail. Nothing was saved.';
-      setFailure({
-        code: 'NOT_JSON',
-        message: 'the value is no longer JSON',
-        advice,
-        outcome: 'none',
-      });
+      refuse('the value is no longer JSON', 'NOT_JSON', advice);
       return;
     }
     const answer = await act('put', { ...target, seen, base64: toBase64(bytes), ttl: ttl.trim() });

@@ -1,5 +1,5 @@
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks';
-import type { Copy, KeyText, Outcome, Seen, Target } from '../../api.js';
+import type { Copies, Copy, KeyText, Outcome, Seen, Target } from '../../api.js';
 import { keyBytes, typedOf } from '../../key-text.js';
 import { amend, type ViewProps } from '../address.js';
 import { useAct, useLive } from '../calls.js';
@@ -16,6 +16,11 @@ const UNKNOWN_AGAIN_MS = 1_000;
 
 const isUnknown = ({ holds }: Copy) => holds === 'unknown';
 
+function untilChange({ copies }: Copies): number | undefined {
+  if (copies.some(isUnknown)) return UNKNOWN_AGAIN_MS;
+  return untilExpiry(copies.filter(({ holds }) => holds === 'value'));
+}
+
 interface Props extends ViewProps {
   readonly name: KeyText;
   readonly outcome: Outcome | undefined;
@@ -24,17 +29,8 @@ interface Props extends ViewProps {
 
 export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Props) {
   const [partition, setPartition] = useState(-1);
-  const live = useLive(
-    'copies',
-    { key },
-    {
-      stamp: cluster.partitions[partition]?.stamp,
-      everyMs: ({ copies }) =>
-        copies.some(isUnknown)
-          ? UNKNOWN_AGAIN_MS
-          : untilExpiry(copies.filter(({ holds }) => holds === 'value')),
-    },
-  );
+  const stamp = cluster.partitions[partition]?.stamp;
+  const live = useLive('copies', { key }, { stamp, everyMs: untilChange });
   useEffect(() => setPartition(live.data?.partition ?? -1), [live.data]);
   const { act, isBusy, failure } = useAct();
   const [loaded, setLoaded] = useState<Shown>();
@@ -109,8 +105,7 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
       )}
       {deleting && (
         <ConfirmDelete
-          level={target.level}
-          name={key}
+          target={target}
           onAnswer={(isSure) => {
             setDeleting(undefined);
             if (isSure) void act('delete', { ...target, seen: deleting }).then(show);
@@ -148,11 +143,8 @@ function WinningValue(props: { name: KeyText; copy: Copy; onLoaded: (shown?: Sho
   return <Card title="Value">{failure ? <Trouble failure={failure} /> : <Loading />}</Card>;
 }
 
-function ConfirmDelete(props: {
-  name: KeyText;
-  level: Target['level'];
-  onAnswer: (isSure: boolean) => void;
-}) {
+function ConfirmDelete(props: { target: Target; onAnswer: (isSure: boolean) => void }) {
+  const { key, level } = props.target;
   const dialog = useRef<HTMLDialogElement>(null);
   useEffect(() => dialog.current?.showModal(), []);
   return (
@@ -163,9 +155,9 @@ function ConfirmDelete(props: {
       onClose={() => props.onAnswer(dialog.current?.returnValue === 'delete')}
     >
       <h1>Delete this key?</h1>
-      <bdi class="key-name mono">{typedOf(props.name)}</bdi>
-      <p>It is deleted at {props.level}. That cannot be undone.</p>
-      <p class="muted small">{promiseOf(props.level)}</p>
+      <bdi class="key-name mono">{typedOf(key)}</bdi>
+      <p>It is deleted at {level}. That cannot be undone.</p>
+      <p class="muted small">{promiseOf(level)}</p>
       <div class="row">
         <span class="grow" />
         <button onClick={() => dialog.current?.close()}>Cancel</button>

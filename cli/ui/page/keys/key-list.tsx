@@ -1,5 +1,5 @@
 import { useEffect, useState } from 'preact/hooks';
-import type { KeyRow, KeyText } from '../../api.js';
+import type { KeyPage, KeyRow, KeyText } from '../../api.js';
 import { typedOf } from '../../key-text.js';
 import { addressWith, amend, type ViewProps } from '../address.js';
 import { useLive } from '../calls.js';
@@ -7,15 +7,12 @@ import { time } from '../format.js';
 import { Await, Blank, Card, KeyInput, submitting } from '../parts.js';
 
 const FRESH_MS = 2_000;
+const everyMs = ({ rows }: KeyPage) => untilExpiry(rows);
 
 export function KeyList({ cluster, params }: ViewProps) {
   const { prefix = '', from = '', via = '' } = params;
   const stamp = cluster.partitions.map((each) => each.stamp).join();
-  const live = useLive(
-    'keys',
-    { prefix, from, via },
-    { stamp, everyMs: (page) => untilExpiry(page.rows) },
-  );
+  const live = useLive('keys', { prefix, from, via }, { stamp, everyMs });
   /** The `from` of each page that led here. */
   const [earlier, setEarlier] = useState<readonly KeyText[]>([]);
   useEffect(() => setEarlier([]), [prefix]);
