@@ -325,7 +325,7 @@ export const RULES: readonly Rule[] = [
     },
     defects: {
       'earlier-incarnation'({ replica }) {
-        Object.defineProperty(replica.memory, 'version', { value: 0 });
+        Object.defineProperty(replica.memory, 'version', { get: () => 0, set() {} });
       },
     },
   },
