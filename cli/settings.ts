@@ -158,7 +158,7 @@ export function durationBetween(minMs: number, maxMs: number, rule: string) {
 export const durationArgument = durationBetween(
   1,
   Infinity,
-  'a duration with a unit: 500ms, 5s, 1m',
+  'a positive duration with a unit: 500ms, 5s, 1m',
 );
 
 /** Parses the lifetime of a value, as in `30s`, `12h` or `7d`. Undefined if invalid or too long. */

@@ -322,7 +322,7 @@ describe('an error', () => {
     [['del', '--prefix', ''], 'every key'],
     [['del', 'x', '--prefix', 'y'], 'does not go with keys'],
     [['get', 'x', '--consistency', 'MOST'], 'Allowed choices are ONE, TWO'],
-    [['get', 'x', '--timeout', '5'], 'a duration with a unit'],
+    [['get', 'x', '--timeout', '5'], 'a positive duration with a unit'],
     [['get', 'x', '--endpoints', 'nowhere'], '"nowhere" is not HOST:PORT'],
     [['get', ''], 'key: '],
     [['get', 'x', '--consistency', 'LOCAL_ONE'], 'zone: '],

@@ -130,7 +130,8 @@ export class ClusterMap {
    * A replica of the key is best, because another node would have to pass the request on. Of the
    * replicas the first healthy one is chosen. Preference lists differ between partitions, so this
    * spreads the load. Rounds have an order of their own (`coordinators.ts`). If several replicas are
-   * equally good for a batched write, it goes where the other writes of this turn go.
+   * equally good for a batched write, it goes where the other writes of this turn go. A small write
+   * goes there even if that node is no replica, because one more frame would cost more.
    */
   route(request: RouteRequest, nowMs: number, except?: NodeState): NodeState | undefined {
     let best: NodeState | undefined;
