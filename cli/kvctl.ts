@@ -19,7 +19,7 @@ try {
   if (process.argv.some((word) => LONG.has(word))) {
     // This comes first, because loading the other modules causes the first garbage collection.
     (await import('./compiled-code.js')).keepCompiledCode();
-    // If the next import runs out of file handles, none may be left to load the report of that.
+    // The next import can use up all file handles, so the code that reports errors is loaded first.
     await import('./failure.js');
     // @ts-expect-error The build makes this file after it has compiled.
     await import('../bundle/long/command-line.js');
