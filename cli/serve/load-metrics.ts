@@ -53,7 +53,11 @@ export function loadMetrics(load: LoadStatus): Metric[] {
     ...ours.map((each) => ({ ...each, name: `quorate_${each.name}` })),
     metric('process_cpu_seconds_total', 'User and system CPU time.', used.cpuMs / 1_000),
     metric('process_start_time_seconds', 'Unix time of the start.', used.startedAtMs / 1_000),
-    metric('process_resident_memory_bytes', 'Resident memory.', used.residentBytes || []),
+    metric(
+      'process_resident_memory_bytes',
+      'Resident memory, with mapped files.',
+      used.residentBytes || [],
+    ),
     metric('process_open_fds', 'Open files and connections.', used.openFiles || []),
     metric('process_max_fds', 'Limit of open files and connections.', used.maxFiles || []),
   ];

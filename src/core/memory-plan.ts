@@ -35,7 +35,7 @@ export interface MemoryPlan {
   readonly backlogBytes: number;
   /** How many channels may each send 1 MiB ahead of what the node has read. Far ones borrow the rest. */
   readonly wideChannels: number;
-  /** Whether it saves memory at a cost in CPU: it maps no tables, and collects buffers early. */
+  /** Whether it saves memory at a cost in CPU: it collects buffers early. */
   readonly isTight: boolean;
 }
 

@@ -29,7 +29,6 @@ import {
   warnOfExposure,
   type ExposureOptions,
 } from './exposure.js';
-import { keepTablesUnmapped } from '../io/level/unmapped-tables.js';
 import { AuditLog } from '../io/audit-log.js';
 import type { NodeSettings } from '../maintenance/node-ports.js';
 import { CONNECTION_LIMITS, type ConnectionLimits } from '../wire/tls/connection-limits.js';
@@ -114,7 +113,6 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
   const security = createSecurity(options, { revocations, audit, log });
   const withoutIdentity = await reportWithoutIdentity(options);
   const identityReport = () => security?.report() ?? withoutIdentity;
-  if (options.memory?.isTight === true && !options.replaced) await keepTablesUnmapped();
   const origin = options.replaced ? options : await findOrigin(options, log);
   const { cluster, members, replication } = origin;
   const limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: options.maxValueBytes };
