@@ -232,11 +232,17 @@ describe('the hint holder', () => {
 });
 
 describe('a target that refuses', () => {
-  test('for a temporary reason gets everything later', async () => {
+  test.each([
+    'UNAVAILABLE',
+    'OVERLOADED',
+    'TIMED_OUT',
+    'STORE_FAILED',
+    'PLACEMENT_CHANGED',
+  ] as const)('for a temporary reason, %s, gets everything later', async (code) => {
     const world = await worldOn(memoryStoreOpener());
     const { target, replica, time } = world;
     await miss(world, 100);
-    target.refusal = () => ({ kind: 'refused', code: 'UNAVAILABLE', message: 'it is refilling' });
+    target.refusal = () => ({ kind: 'refused', code, message: 'not now' });
     connect(world);
     await time.advance(4 * POLL_MS);
     expect(replica.hints.status()).toEqual({
