@@ -4,21 +4,33 @@ import { compareVersions, type Version } from '../../core/records/version.js';
  * The versions for the writes of one round. A round chooses one record, at its ballot. But each
  * write is answered with a version of its own, so the coordinator takes a stamp for each just before
  * the ballot. The record names the last one used as its last change.
+ *
+ * With the stamps 5 and 6, and the ballot 7:
+ *
+ *   request  its version  is told
+ *   put      5            version 5
+ *   put      6            version 6
+ *   add      7            only its sum
+ *   add      7            only its sum, so the two additions can share a version
+ *   get                   the value, at version 7
+ *   add                   nothing yet: it waits for the next round
+ *
+ * Had the last addition joined, two values would have version 7. A compare-and-set that expects
+ * what the get saw would then overwrite that addition unseen.
  */
 export class BatchVersions {
   readonly #versions: Version[];
   #isAtBallot = false;
   /**
-   * No version is left above the ballot. Additions can share it, since they learn only their sums.
-   * Once another request has learned it with a value, the round takes no further change: a
-   * compare-and-set that expects this version would overwrite it unseen.
+   * False once a request has been told a value at the ballot's version. A later change would reuse
+   * that version.
    */
   mayChange = true;
 
   /**
-   * Stamps of an earlier millisecond than the
-   * ballot are not used: the moment of a snapshot could fall between them, and no replica would have
-   * the record of that moment (replica/snapshots/known-changes.ts).
+   * Stamps of an earlier millisecond than the ballot are not used: the moment of a snapshot could
+   * fall between them, and no replica would have the record of that moment
+   * (replica/snapshots/known-changes.ts).
    */
   constructor(stamps: readonly Version[], ballot: Version) {
     this.#versions = stamps

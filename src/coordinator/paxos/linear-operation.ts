@@ -98,6 +98,24 @@ export interface RoundState {
 }
 
 /**
+ * Where a request is. In any state it ends if its deadline passes or its caller cancels it.
+ *
+ *   state     latch  event                                     next
+ *   queued    no     it gets the latch                         stamping
+ *                    the holder's round chooses it too         answered
+ *   stamping  yes    the stamp comes, or the disk is silent    voting
+ *                    the key is known to have an intent        blocked, or blocking
+ *   voting    yes    a majority accepts                        answered
+ *                    a higher ballot preempts the round        pausing
+ *                    the prepare finds an intent               blocked, or blocking
+ *                    too few replicas answer                   failed
+ *   pausing   yes    the backoff is over                       stamping
+ *   blocked   no     the intent's transaction is decided       queued
+ *   blocking  yes    the intent's transaction is decided       stamping
+ */
+type State = 'queued' | 'stamping' | 'voting' | 'pausing' | 'blocked' | 'blocking';
+
+/**
  * Carries out one request with CASPaxos rounds, as many as it takes. Each round holds the latch
  * of the key and uses a new ballot. A preempted round is retried after a pause. The caller is
  * answered only after a majority has accepted the record that the answer is based on.
@@ -115,14 +133,14 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
   readonly bytes: number;
   readonly #request: LinearRequest;
   readonly #step: Step | undefined;
-  /** Its own round, or the round of another request that also decides this one. */
+  #state: State = 'queued';
+  /** The round that decides this request: its own, or that of the latch's holder. */
   #round: Round | undefined;
   /** The other requests that the present round decides. */
   #batched: readonly LinearOperation[] = [];
-  #hasLatch = false;
-  /** Its last proposal. Later requests of the round may have built on it. */
+  /** The last proposal for this request. Later requests of the round may have built on it. */
   #proposal: Proposal | undefined;
-  /** Stamps for the writes of its round. */
+  /** Stamps for the writes that the next round decides. */
   #stamps: readonly Version[] = [];
   /** 'unknown' if a proposed record may be on some replica without having been chosen. */
   #outcome: Outcome;
@@ -131,11 +149,12 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
   /** The highest version for which a replica refused a ballot; empty if none has. */
   #preemptedBy: Uint8Array;
   #resolved: ResolvedAttempts | undefined;
+  /** When an intent was first in the way. */
   #blockedMs: number | undefined;
   #retries = 0;
   #cancelPause: CancelTimer = () => {};
+  /** When the present round sent its prepare. */
   #preparedMs = 0;
-  #awaitsStamp = false;
 
   constructor(
     private readonly shared: RoundState,
@@ -175,8 +194,7 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
   }
 
   onAcquired(): void {
-    this.#hasLatch = true;
-    this.#awaitsStamp = true;
+    this.#state = 'stamping';
     const { context, stamps } = this.shared;
     const askedMs = context.clock.monotonicMs();
     // A ballot with a random writer id needs no stamp, so a hung disk does not stop rounds.
@@ -192,7 +210,7 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
       },
       (error: unknown) => {
         stamps.ended();
-        if (this.#awaitsStamp) this.#failWith(error);
+        if (this.#state === 'stamping') this.#failWith(error);
       },
     );
   }
@@ -257,6 +275,7 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
       this.#fail(this.#isLate ? 'TIMED_OUT' : missCode(answers), this.#describeMiss());
       return;
     }
+    this.#state = 'pausing';
     this.#round = undefined;
     this.#goAbove(readVersion(by, 0));
     const backoff = backoffOf(this.#resolved !== undefined, this.shared.prepares.typicalMs);
@@ -269,9 +288,9 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
 
   override onTick(nowMs: number): void {
     if (nowMs >= (this.task.scope?.abandonAtMs ?? Infinity)) return this.cancel();
-    if (!this.#hasLatch) return;
-    if (!this.#awaitsStamp) this.#round?.onTick(nowMs);
-    else if (this.shared.stamps.isSilent(nowMs) && !this.shared.context.quarantined())
+    const { context, stamps } = this.shared;
+    if (this.#state === 'voting') this.#round?.onTick(nowMs);
+    else if (this.#state === 'stamping' && stamps.isSilent(nowMs) && !context.quarantined())
       this.#begin(ZERO_VERSION);
   }
 
@@ -293,9 +312,13 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
     return this.shared.context.clock.monotonicMs() >= this.deadlineMs;
   }
 
+  get #hasLatch(): boolean {
+    return this.#state !== 'queued' && this.#state !== 'blocked';
+  }
+
   #begin(stamp: Version): void {
-    if (!this.isInFlight || !this.#awaitsStamp) return;
-    this.#awaitsStamp = false;
+    if (!this.isInFlight || this.#state !== 'stamping') return;
+    this.#state = 'voting';
     this.#noteOutcome();
     const { context, chosen } = this.shared;
     const { target, transaction } = this.task;
@@ -342,8 +365,9 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
     this.#blockedMs ??= context.clock.monotonicMs();
     const own = step?.kind === 'place' ? step.intent : undefined;
     // A write that always gave up the latch could starve, so it does so only for INTENT_WAIT_MS.
-    this.#hasLatch = !own && context.clock.monotonicMs() >= this.#blockedMs + INTENT_WAIT_MS;
-    if (!this.#hasLatch) latches.release(this);
+    const keepsLatch = !own && context.clock.monotonicMs() >= this.#blockedMs + INTENT_WAIT_MS;
+    this.#state = keepsLatch ? 'blocking' : 'blocked';
+    if (!keepsLatch) latches.release(this);
     // Two round trips lie between the prepare of a transaction and its decision.
     const waiter = { sinceMs: this.#blockedMs, own, commitMs: 2 * prepares.silenceMs() };
     const committedAt = commitVersionOf(
@@ -353,8 +377,9 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
     this.#resolved = new Map(this.#resolved).set(intent.attempt, committedAt);
     if (committedAt !== undefined) this.#goAbove(committedAt);
     if (!this.isInFlight) return;
-    if (this.#hasLatch) this.onAcquired();
-    else latches.acquire(this);
+    if (keepsLatch) return this.onAcquired();
+    this.#state = 'queued';
+    latches.acquire(this);
   }
 
   #goAbove(version: Version): void {

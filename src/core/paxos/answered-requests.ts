@@ -14,6 +14,24 @@ import { reachMs } from '../clocks/hlc.js';
 import { MAX_RETRY_AGE_MS, REPLICA_DRIFT_FACTOR } from '../limits.js';
 import { compareVersions, higherVersion, type Version } from '../records/version.js';
 
+/*
+ * A retry must get the answer of its first attempt, but a table has room for few requests. If a
+ * dropped request looked new, its retry would take effect twice. So the *floor* of the table rises
+ * to the highest dropped id, and an id at or below it that is listed nowhere counts as forgotten.
+ * Dropped requests that may still be retried move to the *overflow* (dedup-overflow.ts).
+ *
+ * With room for three, and ids that name their writer and their time:
+ *
+ *   event                        floor  listed        overflow  a retry of a1 is
+ *   a1, b2 and b3 are answered   0      a1 b2 b3                answered
+ *   b4 is answered               a1     b2 b3 b4      a1        answered, by the overflow
+ *   a5 says that a1 has ended    b2     b3 b4 a5      b2        forgotten
+ *
+ * A node with a wrong clock can push the floor ahead of the present time, where it says nothing
+ * about present requests. A *mark* then stands in for it: an entry just above the highest present
+ * request that was dropped.
+ */
+
 /** What a record knows about a request. */
 export type Remembered =
   | { readonly kind: 'answered'; readonly result: number; readonly version: Version }
@@ -107,15 +125,6 @@ function isSerialOfWriter(
 /**
  * Adds a request that the table does not list yet, and returns the new table.
  *
- * Requests that are too old to be retried are dropped, and so are the oldest when the table is
- * full. The floor rises to the highest dropped id. Without that, a retry of a dropped request
- * would look new and take effect twice. Those that may still be retried move to the overflow. A
- * serial request replaces the one before it of the same client.
- *
- * When the floor is ahead of the present time, it cannot tell which of the present requests were
- * dropped. A mark does that instead: an entry just above the highest of them. Requests that are
- * ahead themselves are dropped first, to make room for present ones.
- *
  * `maxDriftMs` is how far a healthy clock may be from the median. The writer of the request has
  * no open request that is more than `openMs` older.
  */
@@ -126,51 +135,103 @@ export function remember(
   maxDriftMs = 0,
   openMs = 0,
 ): Uint8Array {
-  const oldestMs = nowMs - MAX_RETRY_AGE_MS;
+  const update = new TableUpdate(dedupTable, nowMs, maxDriftMs);
+  update.dropOldest();
+  return update.moveDroppedToOverflow(update.insert(answered), answered.id, openMs);
+}
 
-  const ahead = floorAheadOf(dedupTable, nowMs, maxDriftMs);
-  const endMs = ahead?.beyondMs ?? Infinity;
-  let highest = ahead?.highest ?? floorOf(dedupTable);
-  let forgotten: Version | undefined;
-  const dropped: AnsweredRequest[] = [];
-  const reader = new TableReader(dedupTable);
-  const next = (): boolean => reader.next() && reader.id.wallMs <= endMs;
-  let hasRequest = next();
-  for (; hasRequest; hasRequest = next()) {
-    const more = forgotten === undefined ? 1 : 2;
-    const hasRoom = reader.left - (ahead?.listed ?? 0) + more < MAX_REMEMBERED;
-    if (hasRoom && reader.id.wallMs >= oldestMs) break;
-    const { id, result, version } = reader;
-    if (result !== NOT_KNOWN) dropped.push({ id: { ...id }, result, version: { ...version } });
-    let below = highest;
-    if (compareVersions(reader.id, highest) > 0) highest = { ...reader.id };
-    else below = { ...reader.id };
+/** One pass over a table, from its oldest request to its newest, in the three steps of `remember`. */
+class TableUpdate {
+  readonly #reader: TableReader;
+  readonly #ahead: FloorAhead | undefined;
+  /** Requests before this wall time can no longer be retried. */
+  readonly #oldestMs: number;
+  /** Requests after this wall time are ahead. They are dropped, to make room for present ones. */
+  readonly #endMs: number;
+  readonly #dropped: AnsweredRequest[] = [];
+  #floor: Version;
+  /** The highest dropped request of the present time, if the floor may be ahead of it. */
+  #toMark: Version | undefined;
+  /** Whether the reader stands at a request. */
+  #hasRequest = false;
+
+  constructor(
+    private readonly table: Uint8Array,
+    private readonly nowMs: number,
+    private readonly maxDriftMs: number,
+  ) {
+    this.#reader = new TableReader(table);
+    this.#ahead = floorAheadOf(table, nowMs, maxDriftMs);
+    this.#oldestMs = nowMs - MAX_RETRY_AGE_MS;
+    this.#endMs = this.#ahead?.beyondMs ?? Infinity;
+    this.#floor = this.#ahead?.highest ?? floorOf(table);
+    this.#advance();
+  }
+
+  /** Drops requests that are too old to be retried, and the oldest until there is room. */
+  dropOldest(): void {
+    const reader = this.#reader;
+    for (; this.#hasRequest; this.#advance()) {
+      const added = this.#toMark === undefined ? 1 : 2;
+      const hasRoom = reader.left - (this.#ahead?.listed ?? 0) + added < MAX_REMEMBERED;
+      if (hasRoom && reader.id.wallMs >= this.#oldestMs) return;
+      const { result } = reader;
+      const id = { ...reader.id };
+      if (result !== NOT_KNOWN) this.#dropped.push({ id, result, version: { ...reader.version } });
+      this.#raiseFloor(id);
+    }
+  }
+
+  #raiseFloor(id: Version): void {
+    const isHigher = compareVersions(id, this.#floor) > 0;
+    const lower = isHigher ? this.#floor : id;
+    if (isHigher) this.#floor = id;
     // The clock of another node may be up to 2 * maxDriftMs behind this one. That node may find
     // the floor ahead when this one does not, and then it needs the mark.
-    const mayBeAhead = highest.wallMs > nowMs - 2 * maxDriftMs;
-    if (mayBeAhead && below.wallMs >= oldestMs && below.wallMs <= endMs) forgotten = below;
+    const mayBeAhead = this.#floor.wallMs > this.nowMs - 2 * this.maxDriftMs;
+    const isOfPresent = lower.wallMs >= this.#oldestMs && lower.wallMs <= this.#endMs;
+    if (mayBeAhead && isOfPresent) this.#toMark = lower;
   }
-  const builder = new TableBuilder(highest);
-  const mark = forgotten && markAbove(forgotten);
-  const isMarkFirst = mark !== undefined && compareVersions(mark.id, answered.id) < 0;
-  if (isMarkFirst) builder.add(mark);
-  const isSerial = (answered.result & SERIAL) !== 0;
-  for (; hasRequest && compareVersions(reader.id, answered.id) < 0; hasRequest = next()) {
-    if (!isSerial || !isSerialOfWriter(reader, answered.id)) builder.add(reader);
+
+  /**
+   * The requests that stay, with `answered` and the mark in their places. A serial request replaces
+   * the one before it of the same client.
+   */
+  insert(answered: AnsweredRequest): Uint8Array {
+    const reader = this.#reader;
+    const builder = new TableBuilder(this.#floor);
+    const mark = this.#toMark && markAbove(this.#toMark);
+    const isMarkFirst = mark !== undefined && compareVersions(mark.id, answered.id) < 0;
+    if (isMarkFirst) builder.add(mark);
+    const isSerial = (answered.result & SERIAL) !== 0;
+    for (; this.#hasRequest && compareVersions(reader.id, answered.id) < 0; this.#advance()) {
+      if (!isSerial || !isSerialOfWriter(reader, answered.id)) builder.add(reader);
+    }
+    builder.add(answered);
+    if (mark !== undefined && !isMarkFirst) builder.add(mark);
+    for (; this.#hasRequest; this.#advance()) builder.add(reader);
+    return builder.finish();
   }
-  builder.add(answered);
-  if (mark !== undefined && !isMarkFirst) builder.add(mark);
-  for (; hasRequest; hasRequest = next()) builder.add(reader);
-  const table = builder.finish();
-  // Requests that are ahead were dropped above without a trace, so an overflow would be incomplete.
-  if (ahead !== undefined || (dropped.length === 0 && reader.overflow.length === 0)) return table;
-  const overflow = new Overflow(reader.overflow, floorOf(dedupTable));
-  for (const request of dropped) {
-    if (request.id.wallMs >= oldestMs) overflow.update(request.id, oldestMs, request);
-    else overflow.floor = higherVersion(overflow.floor, request.id);
+
+  /** Keeps the dropped requests that may still be retried, and lets go of those that `id` has ended. */
+  moveDroppedToOverflow(table: Uint8Array, id: Version, openMs: number): Uint8Array {
+    const stored = this.#reader.overflow;
+    // Requests that are ahead were dropped without a trace, so an overflow would be incomplete.
+    if (this.#ahead !== undefined) return table;
+    if (this.#dropped.length === 0 && stored.length === 0) return table;
+    const oldestMs = this.#oldestMs;
+    const overflow = new Overflow(stored, floorOf(this.table));
+    for (const request of this.#dropped) {
+      if (request.id.wallMs >= oldestMs) overflow.update(request.id, oldestMs, request);
+      else overflow.floor = higherVersion(overflow.floor, request.id);
+    }
+    overflow.update(id, id.wallMs - openMs);
+    return withOverflow(table, overflow.encode(oldestMs));
   }
-  overflow.update(answered.id, answered.id.wallMs - openMs);
-  return withOverflow(table, overflow.encode(oldestMs));
+
+  #advance(): void {
+    this.#hasRequest = this.#reader.next() && this.#reader.id.wallMs <= this.#endMs;
+  }
 }
 
 /**
