@@ -22,14 +22,17 @@ async function install(node: NodeProcess, program: string): Promise<void> {
 describe.each(RELEASES)('a cluster of release %s', (release) => {
   const { commit } = RELEASED[release];
 
-  test('cannot forward calls, and through one tunnel the tools say so', async () => {
-    await using cluster = await ProcessCluster.start(3, [], kvctlOf(builtCheckout(commit)));
-    using tunnel = await openTunnel(cluster.endpoints);
-    const { stdout, stderr } = await tunnel.kvctl('doctor');
-    expect(stdout).toContain('3 of 3 replicas serve');
-    expect(stdout).not.toMatch(/n[23]/);
-    expect(stderr).toMatch(/n2 was not examined: .* nodes before 0.4.0 cannot forward/);
-  });
+  test.runIf(release < '0.4.0')(
+    'cannot forward calls, and through one tunnel the tools say so',
+    async () => {
+      await using cluster = await ProcessCluster.start(3, [], kvctlOf(builtCheckout(commit)));
+      using tunnel = await openTunnel(cluster.endpoints);
+      const { stdout, stderr } = await tunnel.kvctl('doctor');
+      expect(stdout).toContain('3 of 3 replicas serve');
+      expect(stdout).not.toMatch(/n[23]/);
+      expect(stderr).toMatch(/n2 was not examined: .* nodes before 0.4.0 cannot forward/);
+    },
+  );
 
   test('is upgraded under load from clients of both releases, and no request fails', () => {
     const chaos = join(ROOT, 'dist/test/chaos/main.js');

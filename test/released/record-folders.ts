@@ -41,8 +41,8 @@ export async function recordFolders(checkout: string, target: string): Promise<v
 }
 
 export function archiveFolders(parent: string, ids: readonly string[], archive: string): void {
-  // LevelDB's own log names the folder that it ran in.
-  const without = ['LOG', 'LOG.old', 'LOCK'].map((file) => `--exclude=${file}`);
+  // LevelDB's own log names the folder that it ran in. The ballast is megabytes of random bytes.
+  const without = ['LOG', 'LOG.old', 'LOCK', 'ballast'].map((file) => `--exclude=${file}`);
   execFileSync('tar', ['-C', parent, ...without, '-czf', archive, ...ids]);
 }
 

@@ -11,6 +11,7 @@ export const RELEASED = {
   '0.1.0': { commit: '4bc9043', folderFormat: 4, recordFlags: 0b11111 },
   '0.2.0': { commit: 'e28e4af', folderFormat: 5, recordFlags: 0b111111 },
   '0.3.0': { commit: '441c3985', folderFormat: 5, recordFlags: 0b111111 },
+  '0.4.0': { commit: '1939fe5f', folderFormat: 5, recordFlags: 0b111111 },
 };
 
 export const RELEASES = Object.keys(RELEASED) as (keyof typeof RELEASED)[];
