@@ -4,7 +4,9 @@ import { decodeExpectation, encodeExpectation } from '../../src/core/paxos/expec
 import { ANSWERED, floorOf, MAX_REMEMBERED } from '../../src/core/paxos/dedup-table.js';
 import { decide, type Change, type Expectation } from '../../src/core/paxos/linear-decision.js';
 import { MAX_RETRY_AGE_MS } from '../../src/core/limits.js';
-import { decodeRecord, encodeRecord, versionOf } from '../../src/core/records/record.js';
+import { lastOfLease, LEASE_MS } from '../../src/core/paxos/ballot-lease.js';
+import { isHidden } from '../../src/core/records/horizon.js';
+import { decodeRecord, encodeRecord, isLeased, versionOf } from '../../src/core/records/record.js';
 import { ZERO_VERSION, type Version } from '../../src/core/records/version.js';
 import { answeredIn } from './answered-in.js';
 
@@ -105,6 +107,25 @@ describe('a round of a key', () => {
     register.run(at(3), { kind: 'read' });
     expect(register.value).toBeUndefined();
     expect(register.run(at(4), write('b', { kind: 'absent' })).code).toBe(ANSWERED.applied);
+  });
+
+  test('leases an expiring record only if no horizon within the lease can drop it', () => {
+    const isLeasedWith = (ttlMs: number, laterMs: number): boolean => {
+      const register = new Register();
+      register.nowMs += laterMs;
+      register.run(at(1), write('a'));
+      const next = { value: Buffer.from('b'), expiresAtMs: register.nowMs + 1 + ttlMs };
+      register.run(at(2), { kind: 'write', next });
+      const record = register.record as Uint8Array;
+      expect(isLeased(record) && isHidden(record, lastOfLease(record))).toBe(false);
+      return isLeased(record);
+    };
+    fc.assert(
+      fc.property(fc.integer({ min: 1, max: 300 }), fc.nat(1_000), (ttlMs, laterMs) => {
+        expect(isLeasedWith(ttlMs, laterMs)).toBe(ttlMs >= LEASE_MS);
+      }),
+      { seed: 1 },
+    );
   });
 
   test('never applies a request whose outcome was asked for before it arrived', () => {

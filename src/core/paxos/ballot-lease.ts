@@ -36,8 +36,11 @@ const WRITER_BYTES = VERSION_BYTES - WRITER_AT;
  * another coordinator prepares a ballot above the lease, which preempts b2.
  *
  * Ballots must not run ahead of the clocks. So a record is leased only if the same writer proposed
- * the one before, and only if its ballot is not ahead of the writer's clock. Tombstones and
- * expiring records are never leased, because a horizon may drop them together with the promise.
+ * the one before, and only if its ballot is not ahead of the writer's clock.
+ *
+ * A horizon may drop a record together with its promise. So a tombstone is never leased, and an
+ * expiring record only if it outlasts the lease. A horizon that drops such a record is above all
+ * ballots of the lease, and refuses them itself.
  *
  * "Paxos Made Simple" (Lamport 2001) calls such a writer a distinguished proposer. CASPaxos
  * (Rystsov, arXiv 1802.07000, 2.2.1) piggybacks the next prepare on an accept. That needs to know

@@ -8,6 +8,7 @@ import {
   type FloorAhead,
   type Remembered,
 } from './answered-requests.js';
+import { LEASE_MS } from './ballot-lease.js';
 import {
   ANSWERED,
   encodeDedupTable,
@@ -283,11 +284,10 @@ class Register {
       expiresAtMs,
       changed: changedAt === undefined || isAt(ballot, changedAt) ? undefined : changedAt,
       dedupTable,
-      // Tombstones and expiring records are never leased. A horizon may drop them, and the promise
-      // that a lease makes would be lost with them.
+      // A horizon must not drop the record, and its promise with it, before the end of the lease.
       leased:
         value !== undefined &&
-        expiresAtMs === undefined &&
+        (expiresAtMs === undefined || expiresAtMs >= ballot.wallMs + LEASE_MS) &&
         (isAt(ballot, held?.version) ? held?.leased === true : isSameCoordinator(held, ballot)) &&
         ballot.wallMs <= nowMs,
       value: value ?? NO_BYTES,
