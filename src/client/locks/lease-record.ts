@@ -28,6 +28,20 @@ export interface LeaseRecord {
  */
 export const PASSED_ON: LeaseRecord = { holder: '', ttlMs: 0 };
 
+const WEEK_MS = 7 * 86_400_000;
+
+/**
+ * How long the store keeps a record. A holder may die, and waiters may leave, and a lock with the name
+ * of an order is never asked for again. So each record expires.
+ *
+ * Expiry goes by wall clocks, so it only clears away, and lease-watch.ts decides when a lease is over.
+ * The record of a holder lasts a week longer than its lease, which is far beyond the error of a wrong
+ * time zone. An early end of {@link PASSED_ON} costs only a place in the queue.
+ */
+export function lifetimeOf(record: LeaseRecord): { readonly ttlMs: number } {
+  return { ttlMs: record === PASSED_ON ? 60_000 : record.ttlMs + WEEK_MS };
+}
+
 export const leaseCodec: Codec<LeaseRecord> = {
   name: 'lease',
   encode: (lease) => jsonCodec.encode(lease),

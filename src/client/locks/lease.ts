@@ -4,7 +4,7 @@ import { formatVersion, type Version } from '../../core/records/version.js';
 import type { Entry } from '../options.js';
 import { guardedController } from '../reason.js';
 import { LeaseFeed } from './lease-feed.js';
-import { PASSED_ON, type LeaseKv, type LeaseRecord } from './lease-record.js';
+import { lifetimeOf, PASSED_ON, type LeaseKv, type LeaseRecord } from './lease-record.js';
 import type { Connection } from '../connection.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { Taking } from './lease-turns.js';
@@ -153,6 +153,7 @@ export class Lease {
     const confirmedAtMs = this.connection.sleepClock.nowMs();
     const { key, ttlMs } = this.terms;
     const options = {
+      ...lifetimeOf(this.#record),
       expect: { version: this.version },
       timeoutMs: Math.min(leftMs, MAX_TIMEOUT_MS),
       signal: this.#leaving.signal,
@@ -213,15 +214,14 @@ export class Lease {
     const { turn, sentAtMs } = this.taking;
     const isWanted =
       turn?.othersWait === true && this.connection.nowMs() - sentAtMs < STILL_WAITING_MS;
+    const next = isWanted ? PASSED_ON : undefined;
     let mayBeRemoved = false;
     for (;;) {
-      const options = { expect: { version: this.version } };
-      const result = await this.kv
-        .cas(this.terms.key, options, isWanted ? PASSED_ON : undefined)
-        .catch((error: unknown) => {
-          if (isForgotten(error) && this.#leftMs() > 0) return undefined;
-          throw error;
-        });
+      const options = { ...(next && lifetimeOf(next)), expect: { version: this.version } };
+      const result = await this.kv.cas(this.terms.key, options, next).catch((error: unknown) => {
+        if (isForgotten(error) && this.#leftMs() > 0) return undefined;
+        throw error;
+      });
       if (result === undefined) {
         mayBeRemoved = true;
         continue;

@@ -5,7 +5,7 @@ import type { Turn } from '../../core/watch/lock-ticket.js';
 import type { Entry } from '../options.js';
 import { HOLD_SHARE, isForgotten, Lease, type LeaseTerms } from './lease.js';
 import { QueuePlace } from './lease-queue.js';
-import { PASSED_ON, type LeaseKv, type LeaseRecord } from './lease-record.js';
+import { lifetimeOf, PASSED_ON, type LeaseKv, type LeaseRecord } from './lease-record.js';
 import { LOOK_MS } from './lease-turns.js';
 import { LeaseWatch } from './lease-watch.js';
 import type { Expect } from '../linearizable.js';
@@ -167,7 +167,7 @@ class Attempt {
     while (expect !== undefined) {
       const sentAtMs = this.connection.nowMs();
       const confirmedAtMs = this.connection.sleepClock.nowMs();
-      const options = { ...this.#within(MIN_TAKE_MS), expect };
+      const options = { ...this.#within(MIN_TAKE_MS), ...lifetimeOf(this.#record), expect };
       const result = await this.kv.cas(key, options, this.#record).catch((error: unknown) => {
         if (error instanceof KvError)
           this.#unknownRequestId = error.requestId ?? this.#unknownRequestId;
