@@ -1,8 +1,11 @@
+import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Connection } from './connection.js';
 
 /** How often a waiting `ended` looks who awaits it. */
 const LOOK_MS = 50;
 let started = 0;
+/** The name of the present task, where async stack traces do not tell it. */
+const taskName = 'bun' in process.versions ? new AsyncLocalStorage<string>() : undefined;
 
 /**
  * The background work of a worker, or of a saga's `resume`. A task runs code of the user, which may
@@ -11,6 +14,9 @@ let started = 0;
  * AsyncLocalStorage could tell whose call it is, but on Node.js 20 it slows down every promise of
  * the process. So each task runs in a function with a name of its own, which `ended` looks for in
  * its async stack trace. That costs nothing before `stop`.
+ *
+ * Bun lacks V8, and its traces end too early, so there AsyncLocalStorage is used. It cannot tell
+ * whether a task awaits its call: a `stop` that a task has called never waits for that task.
  */
 export class Tasks {
   readonly #running = new Set<string>();
@@ -29,7 +35,7 @@ export class Tasks {
   start(work: () => Promise<unknown>): void {
     const name = `quorateTask${started++}`;
     const task = async (): Promise<void> => {
-      await work();
+      await (taskName ? taskName.run(name, work) : work());
       this.#running.delete(name);
       if (this.#running.size === 0) this.#over.abort();
     };
@@ -42,7 +48,8 @@ export class Tasks {
     while (!this.over.aborted) {
       if (deadline?.aborted) return;
       await this.connection.pause(LOOK_MS, this.over, deadline);
-      const caller = awaitingFunctions().find((name) => this.#running.has(name));
+      const callers = taskName ? [taskName.getStore() ?? ''] : awaitingFunctions();
+      const caller = callers.find((name) => this.#running.has(name));
       if (caller === undefined) continue;
       this.#stopping.add(caller);
       if ([...this.#running].every((name) => this.#stopping.has(name))) return;
