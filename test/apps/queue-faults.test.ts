@@ -1,5 +1,4 @@
 import { executionAsyncId } from 'node:async_hooks';
-import { once } from 'node:events';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import type { Job, Kv, QueueWorker } from '../../src/index.js';
 import { callLike } from '../sim/wrap.js';
@@ -146,29 +145,6 @@ test.each([
     expect(warn.mock.calls).toEqual([[expect.stringContaining('the log is full')]]);
   }),
 );
-
-test('at the deadline of stop, a job is given back if its handler heeds the signal, and left if not', () =>
-  scene(async (kv, stage) => {
-    const queue = kv.queue<boolean>('q');
-    for (const heeds of [true, false]) await queue.add(heeds);
-    const jobs: Job[] = [];
-    const handler = async (heeds: boolean, job: Job): Promise<void> => {
-      jobs.push(job);
-      await (heeds ? once(job.signal, 'abort') : new Promise(() => {}));
-      job.signal.throwIfAborted();
-    };
-    const worker = queue.work(handler, { concurrency: 2, retries: 0 });
-    await stage.until(() => jobs.length === 2);
-    let isStopped = false;
-    void worker.stop({ timeoutMs: 2_000 }).then(() => (isStopped = true));
-    expect(await stage.until(() => jobs.every(({ signal }) => signal.aborted))).toBeGreaterThan(
-      1_900,
-    );
-    expect(await stage.until(() => isStopped)).toBeLessThan(1_100);
-    expect(await queue.stats()).toMatchObject({ waiting: 1, running: 1, dead: 0 });
-    queue.work((_, job) => jobs.push(job), { retries: 0 });
-    await stage.until(() => jobs[2]?.attempt === 1);
-  }));
 
 test('handlers that stop their worker wait for the other jobs, and not for each other', () =>
   scene(async (kv, stage) => {

@@ -56,6 +56,11 @@ export class DueJobs<T> {
     this.#watch.claimed(hasWon);
   }
 
+  /** The worker puts off its claim of this job. `ended` must still follow. */
+  deferred(name: string): void {
+    this.#ranges?.ended(name);
+  }
+
   /** Must be called for each job of `next`, once the worker is done with it. */
   ended(name: string): void {
     this.#view.ended(name);

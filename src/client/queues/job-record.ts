@@ -4,6 +4,7 @@ import { jsonCodec, objectIn, type Codec } from '../codec.js';
 import type { Kv } from '../kv.js';
 import type { Connection } from '../connection.js';
 import { isTransient, sortable } from '../pattern-context.js';
+import type { JobState } from './queue-types.js';
 
 /** What a queue stores. Workers of all releases share it, and drop fields that they do not know. */
 export interface QueueKeys<T> {
@@ -13,7 +14,7 @@ export interface QueueKeys<T> {
   readonly jobs: Kv<JobRecord<T> | Unreadable>;
   /** `dead/KEY`: a DeadLetter without its id, as JSON. */
   readonly dead: Kv<unknown>;
-  /** `id/ID`: the key of the job that the caller gave this id. It may outlast the job. */
+  /** `id/ID`: the key of the job that the caller gave this id. Earlier releases may leave it behind. */
   readonly ids: Kv<string>;
   /** `unreadable/KEY`: what was found in place of a job. */
   readonly unreadable: Kv<Uint8Array>;
@@ -70,6 +71,13 @@ export function jobCodec<T>(): Codec<JobRecord<T> | Unreadable> {
   };
 }
 
+/** `nowMs` is wall time. A job whose lease has run out is waiting again. */
+export function stateOf(job: JobRecord<unknown> | Unreadable, nowMs: number): JobState {
+  if (job instanceof Unreadable) return 'dead';
+  if (job.dueAtMs <= nowMs) return 'waiting';
+  return job.claim === undefined ? 'delayed' : 'running';
+}
+
 /** Unlike `keyText`, it takes bytes that are not UTF-8. */
 export function textOf(key: Uint8Array): string {
   return Buffer.from(key).toString();
@@ -79,6 +87,23 @@ export function textOf(key: Uint8Array): string {
 export function givenIdIn(key: string): string | undefined {
   const at = key.indexOf('#');
   return at < 0 ? undefined : key.slice(at + 1);
+}
+
+/**
+ * Deletes the job with this key, its dead letter if asked, and its id in one transaction: after a
+ * crash between two deletes the id would stay for ever. False, and nothing is deleted, if the job
+ * has no id of the caller, or if that names another job by now.
+ */
+export async function deleteWithId<T>(
+  { jobs, dead, ids }: QueueKeys<T>,
+  key: string,
+  { withLetter = false } = {},
+): Promise<boolean> {
+  const id = givenIdIn(key);
+  if (!id) return false;
+  const deletes = ids.transaction().check(id, { value: key }).delete(id).in(jobs).delete(key);
+  if (withLetter) deletes.in(dead).delete(key);
+  return (await deletes.commit()).committed;
 }
 
 /**

@@ -2,6 +2,7 @@ import { KvError } from '../../core/errors.js';
 import { guardedController, reasonOf } from '../reason.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import {
+  deleteWithId,
   givenIdIn,
   MAX_ERROR_LENGTH,
   textOf,
@@ -75,18 +76,22 @@ export class Attempt<T> {
     const { retries, backoffMs, aborting } = this.work;
     const before = this.found.value.attempts;
     if (before > retries) return this.#bury('The worker died or lost its connection.');
-    if (aborting.aborted) return this.#release(before, 0);
+    if (aborting.aborted) return this.giveBack(0);
     const error = await this.#handle(handler);
     onHandled();
     if (error === undefined) return this.#finish();
-    // It is not the job's fault that its worker had to stop.
-    if (aborting.aborted) return this.#release(before, 0);
+    if (aborting.aborted) return this.giveBack(0);
     if (before === retries) return this.#bury(error);
     const delayMs = Math.min(backoffMs * 2 ** Math.min(before, 32), MAX_BACKOFF_MS);
     return this.#release(before + 1, delayMs);
   }
 
-  /** Resolves with the handler's error as text, or undefined if it has succeeded. */
+  /** It is not the job's fault that its worker has to stop, so this attempt does not count. */
+  giveBack(delayMs: number): Promise<void> {
+    return this.#release(this.found.value.attempts, delayMs);
+  }
+
+  /** Resolves with why the attempt has failed, or undefined if it has succeeded. */
   async #handle(handler: JobHandler<T>): Promise<string | undefined> {
     const { value } = this.found;
     const id = givenIdIn(this.name) ?? this.name;
@@ -94,7 +99,8 @@ export class Attempt<T> {
     const stopRenewing = this.#keepLease();
     try {
       await handler(value.data, job);
-      return undefined;
+      // A handler that was told to stop may have returned in the middle of its work.
+      return job.signal.aborted ? reasonOf(job.signal.reason, MAX_ERROR_LENGTH) : undefined;
     } catch (error) {
       this.work.report(error, job);
       return reasonOf(error, MAX_ERROR_LENGTH);
@@ -140,12 +146,13 @@ export class Attempt<T> {
 
   /** The job is done, whoever holds it by now. */
   async #finish(): Promise<void> {
-    const { jobs, ids } = this.work;
+    const { jobs } = this.work;
     // A plain delete is cheaper, but could lose to a renewal that is under way.
     const consistency = this.#wasRenewed ? 'LINEARIZABLE' : 'QUORUM';
-    await this.#retrying(() => jobs.delete(this.found.key, { consistency }));
-    const id = givenIdIn(this.name);
-    if (id) await this.#retrying(() => ids.cas(id, { expect: { value: this.name } }, undefined));
+    await this.#retrying(async () => {
+      if (!(await deleteWithId(this.work, this.name)))
+        await jobs.delete(this.found.key, { consistency });
+    });
   }
 
   async #release(attempts: number, delayMs: number): Promise<void> {

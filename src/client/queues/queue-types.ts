@@ -10,7 +10,9 @@ export interface Queue<T> {
    * @throws NOT_SUPPORTED with an `id`, until the upgrade of the cluster is final.
    */
   add(data: T, options?: AddOptions): Promise<string>;
-  /** Starts a worker. An attempt has failed if `handler` throws or rejects. */
+  /** As `add`, but tells whether the job was added, or another one had its `id` already. */
+  tryAdd(data: T, options: AddOptions): Promise<AddResult>;
+  /** Starts a worker. An attempt has failed if `handler` throws, or if `job.signal` fires before it returns. */
   work(handler: JobHandler<T>, options?: WorkOptions): QueueWorker;
   /** Reads all jobs of the queue. Not a snapshot. */
   stats(): Promise<QueueStats>;
@@ -35,6 +37,17 @@ export interface AddOptions {
   readonly id?: string | undefined;
 }
 
+/** As {@link QueueStats} counts them. */
+export type JobState = 'waiting' | 'delayed' | 'running' | 'dead';
+
+export interface AddResult {
+  readonly id: string;
+  /** False if a job or a dead letter had the id. It keeps its own data and delay. */
+  readonly added: boolean;
+  /** Of the job that has the id. One that is `running` may have missed what you changed just now. */
+  readonly state: JobState;
+}
+
 export type JobHandler<T> = (data: T, job: Job) => unknown;
 
 export interface Job {
@@ -42,7 +55,7 @@ export interface Job {
   readonly id: string;
   /** 1 for the first attempt. */
   readonly attempt: number;
-  /** Fires when this worker has lost the job, and at the deadline of `stop`. */
+  /** Fires when this worker has lost the job, and at the deadline of `stop`. The job is then not done, even if the handler returns. */
   readonly signal: AbortSignal;
 }
 
@@ -79,7 +92,7 @@ export interface QueueWorker extends AsyncDisposable {
 export interface StopOptions {
   /**
    * After this time, 0 to 86,400,000, `job.signal` fires, and `stop` waits at most one more second.
-   * A job whose handler then throws is due at once, and has not used up an attempt. Default: no limit.
+   * The jobs under way go back to the queue, and have not used up an attempt. Default: no limit.
    */
   readonly timeoutMs?: number | undefined;
 }

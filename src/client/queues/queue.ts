@@ -13,15 +13,24 @@ import { ABSENT, INSERT, storedKeyIn, transactorOf, partFor } from '../transacti
 import type { TransactionOptions } from '../transactions/transaction-types.js';
 import {
   BOOKKEEPING_BYTES,
+  deleteWithId,
   givenIdIn,
   jobCodec,
+  stateOf,
   textOf,
   Unreadable,
   type JobRecord,
   type QueueKeys,
 } from './job-record.js';
 import { partlyDone, partOf, sortable, type PatternContext } from '../pattern-context.js';
-import type { AddOptions, DeadLetter, Queue, QueueStats } from './queue-types.js';
+import type {
+  AddOptions,
+  AddResult,
+  DeadLetter,
+  JobState,
+  Queue,
+  QueueStats,
+} from './queue-types.js';
 import { startWorker } from './worker.js';
 import { checkOptions, KNOWN, reportExtra } from '../requests/known-options.js';
 
@@ -48,17 +57,26 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
   const letters = dead.withCodec(bytesCodec);
   const commit = (parts: readonly Part[], insert: Insert) =>
     transactor.call({}, (retry) => queueCommit(retry, parts, [insert]));
+  const add = async (data: T, options: AddOptions): Promise<AddResult> => {
+    const { id, delayMs } = checkJob(keys, data, options);
+    const state = delayMs > 0 ? 'delayed' : 'waiting';
+    if (id === undefined) {
+      const { key, record } = newJob(keys, data, delayMs);
+      await jobs.put(key, record);
+      return { id: key, added: true, state };
+    }
+    const insert = insertOf(keys, data, options);
+    await commit([], insert);
+    return { id, added: insert.existing === undefined, state: insert.existing ?? state };
+  };
   const queue: Queue<T> = {
     async add(data, options = {}, extra?: unknown) {
       reportExtra(connection, 'queue.add', extra);
-      const { id, delayMs } = checkJob(keys, data, options);
-      if (id !== undefined) {
-        await commit([], insertOf(keys, data, options));
-        return id;
-      }
-      const { key, record } = newJob(keys, data, delayMs);
-      await jobs.put(key, record);
-      return key;
+      return (await add(data, options)).id;
+    },
+    async tryAdd(data, options, extra?: unknown) {
+      reportExtra(connection, 'queue.tryAdd', extra);
+      return add(data, options ?? {});
     },
     work: (handler, options = {}) => startWorker(keys, handler, options),
     async stats(extra?: unknown) {
@@ -75,7 +93,10 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
           error = `The key ${keys.prefix}dead/${key} does not hold a dead letter.`,
           failedAtMs = entry.version.wallMs,
         } = objectIn<DeadLetter<T>>(entry.value);
-        yield { id: givenIdIn(key) ?? key, data: data as T, attempts, error, failedAtMs };
+        // A job that is removed while it fails leaves a letter that only its key can name.
+        const givenId = givenIdIn(key);
+        const id = givenId && (await ids.get(givenId)) === key ? givenId : key;
+        yield { id, data: data as T, attempts, error, failedAtMs };
       }
     },
     async retry(id, extra?: unknown) {
@@ -98,11 +119,12 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
     async remove(id, extra?: unknown) {
       reportExtra(connection, 'queue.remove', extra);
       const key = (await ids.get(id)) ?? id;
-      await jobs.delete(key, LINEARIZABLE);
+      // First, because only its dead letter tells of such a value.
+      await unreadable.delete(key);
       try {
+        if (key !== id && (await deleteWithId(keys, key, { withLetter: true }))) return;
+        await jobs.delete(key, LINEARIZABLE);
         await dead.delete(key, LINEARIZABLE);
-        await unreadable.delete(key);
-        if (key !== id) await ids.cas(id, { expect: { value: key } }, undefined);
       } catch (error) {
         throw partlyDone(error, 'Make the same call again.');
       }
@@ -135,20 +157,31 @@ function newJob<T>({ connection }: QueueKeys<T>, data: T, delayMs: number) {
   return { key: `${sortable(record.dueAtMs)}-${formatVersion(stamp)}`, record };
 }
 
+interface JobInsert extends Insert {
+  /** The state of the job that had the id already, at the last attempt to commit. */
+  existing: JobState | undefined;
+}
+
 /** The dead letter with the key `replaced` does not keep the id taken. */
-function insertOf<T>(keys: QueueKeys<T>, given: T, options: AddOptions, replaced?: string): Insert {
+function insertOf<T>(
+  keys: QueueKeys<T>,
+  given: T,
+  options: AddOptions,
+  replaced?: string,
+): JobInsert {
   const { jobs, dead, ids, connection } = keys;
   const { id, delayMs, json } = checkJob(keys, given, options);
   // A copy: the caller may change its object before the commit.
   const data = jsonCodec.decode(json) as T;
-  const isTaken = async (key: string, request: TransactionOptions): Promise<boolean> => {
+  const stateAt = async (key: string, request: TransactionOptions) => {
+    const linear = { ...request, ...LINEARIZABLE };
     // In this order, because a dead letter is written before its job is deleted.
-    for (const place of [jobs, dead])
-      if (await place.withCodec(bytesCodec).getEntry(key, { ...request, ...LINEARIZABLE }))
-        return true;
-    return false;
+    const job = await jobs.get(key, linear);
+    if (job !== undefined) return stateOf(job, connection.stamp().wallMs);
+    return (await dead.withCodec(bytesCodec).getEntry(key, linear)) && 'dead';
   };
-  return {
+  const insert: JobInsert = {
+    existing: undefined,
     connection,
     conflictsOn: id && `${keys.prefix}id ${id}`,
     isConditional: false,
@@ -162,23 +195,22 @@ function insertOf<T>(keys: QueueKeys<T>, given: T, options: AddOptions, replaced
       if (partFor(idKey, earlier)) return [];
       const last = await ids.getEntry(id, { ...request, ...LINEARIZABLE });
       const expect = last ? encodeExpectation({ kind: 'version', version: last.version }) : ABSENT;
-      if (last?.value && last.value !== replaced && (await isTaken(last.value, request)))
-        return [{ key: idKey, expect, write: undefined }];
+      const mayExist = last?.value && last.value !== replaced;
+      insert.existing = mayExist ? await stateAt(last.value, request) : undefined;
+      if (insert.existing !== undefined) return [{ key: idKey, expect, write: undefined }];
       return [put, { key: idKey, expect, write: { value: textCodec.encode(key) } }];
     },
   };
+  return insert;
 }
 
 async function statsOf<T>({ jobs, dead, connection }: QueueKeys<T>): Promise<QueueStats> {
   const stats = { waiting: 0, delayed: 0, running: 0, oldestAgeMs: 0, dead: 0 };
   for await (const { value } of jobs.scan()) {
-    if (value instanceof Unreadable) {
-      stats.dead += 1;
-      continue;
-    }
-    const ageMs = connection.stamp().wallMs - value.dueAtMs;
-    stats[ageMs >= 0 ? 'waiting' : value.claim === undefined ? 'delayed' : 'running'] += 1;
-    stats.oldestAgeMs = Math.max(stats.oldestAgeMs, ageMs);
+    const nowMs = connection.stamp().wallMs;
+    stats[stateOf(value, nowMs)] += 1;
+    if (!(value instanceof Unreadable))
+      stats.oldestAgeMs = Math.max(stats.oldestAgeMs, nowMs - value.dueAtMs);
   }
   return { ...stats, dead: stats.dead + (await dead.count('')) };
 }

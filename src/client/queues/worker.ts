@@ -4,19 +4,12 @@ import { checkFunction, checkInteger } from '../requests/request-options.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import { DueJobs } from './due-jobs.js';
 import { Attempt, MAX_BACKOFF_MS, type Work } from './job.js';
-import {
-  AFTER_LAST_KEY,
-  setAside,
-  textOf,
-  Unreadable,
-  type FoundJob,
-  type JobRecord,
-  type QueueKeys,
-} from './job-record.js';
+import { AFTER_LAST_KEY, setAside, textOf, Unreadable, type QueueKeys } from './job-record.js';
 import { JobSharding } from './job-sharding.js';
 import { SWEEP_MS } from './job-view.js';
 import { isTransient } from '../pattern-context.js';
 import type { Job, JobHandler, QueueWorker, StopOptions, WorkOptions } from './queue-types.js';
+import { Suspects } from './suspects.js';
 import { Tasks } from '../tasks.js';
 import { checkOptions, KNOWN, reportUnknown } from '../requests/known-options.js';
 
@@ -25,16 +18,11 @@ const LOOK_MS = 100;
 /** A worker is fast if it ends a job at least this often, all its handlers together. */
 const FAST_MS = 8;
 const DAY_MS = 86_400_000;
-/** The time for aborted handlers to end, and for their jobs to be given back. */
-const ABORT_GRACE_MS = 1_000;
 /**
- * A handler may take hours. So a job that is to run alone does not wait for jobs of its worker that
- * have run this long, and only briefly for such a job of another worker of the connection.
+ * How long `stop` waits after its deadline. The first half is for handlers to end, and the second
+ * for giving back the jobs of those that have not.
  */
-const DRAIN_MS = 60_000;
-const OTHER_WORKER_MS = 5_000;
-/** By connection: resolves when all its workers have ended the jobs that they run alone. */
-const aloneUntil = new WeakMap<object, Promise<unknown>>();
+const ABORT_GRACE_MS = 1_000;
 
 export function startWorker<T>(
   keys: QueueKeys<T>,
@@ -60,6 +48,7 @@ class Worker<T> implements QueueWorker {
   readonly #concurrency: number;
   readonly #due: DueJobs<T>;
   readonly #sharding: JobSharding;
+  readonly #suspects: Suspects<T>;
   readonly #stopping = new AbortController();
   readonly #aborting = new AbortController();
   /** Attempts until their results are stored. */
@@ -89,6 +78,7 @@ class Worker<T> implements QueueWorker {
     };
     this.#sharding = new JobSharding(keys.connection);
     this.#due = new DueJobs(keys, this.#sharding);
+    this.#suspects = new Suspects(keys, this.#due);
     abortWith(keys.connection.leaving, this.#stopping);
     signal.addEventListener('abort', () => this.#notify());
     this.#tasks = new Tasks(keys.connection);
@@ -115,10 +105,15 @@ class Worker<T> implements QueueWorker {
   }
 
   async #abortAfter(timeoutMs: number, deadline: AbortController): Promise<void> {
-    const { connection } = this.#work;
+    const { connection, report } = this.#work;
     await connection.pause(timeoutMs, this.#tasks.over);
     this.#aborting.abort(new KvError('CANCELLED', 'The worker was stopped.'));
-    await connection.pause(ABORT_GRACE_MS, this.#tasks.over);
+    const halfMs = ABORT_GRACE_MS / 2;
+    await connection.pause(halfMs, this.#tasks.over);
+    // If their leases ran out instead, the next worker would take this stop for a crash.
+    for (const attempt of this.#handling)
+      this.#tasks.start(() => attempt.giveBack(halfMs).catch(report));
+    await connection.pause(halfMs, this.#tasks.over);
     deadline.abort();
   }
 
@@ -127,47 +122,25 @@ class Worker<T> implements QueueWorker {
     // The next job is claimed while the result of the last one is stored.
     const hasRoom =
       this.#handling.size < this.#concurrency && this.#running.size < 2 * this.#concurrency;
+    if (!hasRoom) return this.#rest(LOOK_MS);
     const isFast = this.#handlerMs <= FAST_MS * this.#concurrency;
-    const next = hasRoom ? await this.#due.next(isFast, signal) : LOOK_MS;
+    const next = await (this.#suspects.hasNext
+      ? this.#suspects.next(signal)
+      : this.#due.next(isFast, signal));
+    if (next === undefined || signal.aborted) return;
     if (typeof next === 'number') return this.#rest(Math.min(next, LOOK_MS));
     const { key, value, version } = next;
     if (value instanceof Unreadable) {
       const settingAside = setAside(this.#work, { key, value, version });
       return this.#work.report(await settingAside.finally(() => this.#due.ended(textOf(key))));
     }
-    const wasInterrupted = value.claim !== undefined && value.attempts <= this.#work.retries;
-    if (wasInterrupted) await this.#runAlone({ key, value, version });
-    else this.#start({ key, value, version });
-  }
-
-  /**
-   * A job whose lease has run out may have crashed its process. If it does so again, it must not
-   * use up the attempts of the jobs beside it.
-   */
-  async #runAlone(found: FoundJob<JobRecord<T>>): Promise<void> {
-    const { connection, stopping } = this.#work;
-    const isOld = ({ startedAtMs }: Attempt<T>) => connection.nowMs() - startedAtMs >= DRAIN_MS;
-    await this.#until(() => [...this.#running].every(isOld));
-    const before = aloneUntil.get(connection);
-    const begun = new AbortController();
-    const waited = connection.pause(OTHER_WORKER_MS, begun.signal, stopping);
-    const own = Promise.race([before, waited]).then(() => {
-      begun.abort();
-      const attempt = this.#start(found);
-      return this.#until(() => attempt === undefined || !this.#running.has(attempt));
-    });
-    const ended = Promise.allSettled([before, own]).then(() => undefined);
-    aloneUntil.set(connection, ended);
-    await own;
-  }
-
-  #start(found: FoundJob<JobRecord<T>>): Attempt<T> | undefined {
-    if (this.#stopping.signal.aborted) return undefined;
-    const attempt = new Attempt(this.#work, found, this.#sharding.newClaim());
+    const isSuspect = value.claim !== undefined && value.attempts <= this.#work.retries;
+    if (isSuspect && !this.#suspects.mayStart) return this.#suspects.defer(key);
+    const attempt = new Attempt(this.#work, { key, value, version }, this.#sharding.newClaim());
+    if (isSuspect) this.#suspects.started(attempt);
     this.#running.add(attempt);
     this.#handling.add(attempt);
     this.#tasks.start(() => this.#run(attempt));
-    return attempt;
   }
 
   async #run(attempt: Attempt<T>): Promise<void> {
@@ -190,6 +163,7 @@ class Worker<T> implements QueueWorker {
     this.#due.ended(attempt.name);
     this.#handling.delete(attempt);
     this.#running.delete(attempt);
+    this.#suspects.ended(attempt);
     this.#notify();
   }
 
@@ -224,14 +198,6 @@ class Worker<T> implements QueueWorker {
     const { connection, stopping, report } = this.#work;
     if (!stopping.aborted) report(error);
     await connection.pause(SWEEP_MS, stopping);
-  }
-
-  /** Also ends when the worker stops. */
-  async #until(holds: () => boolean): Promise<void> {
-    while (!holds() && !this.#stopping.signal.aborted) {
-      this.#hasNews = false;
-      await this.#rest(SWEEP_MS);
-    }
   }
 
   #notify(): void {

@@ -208,6 +208,8 @@ export class Run<I, V> {
       const result: unknown = await permit.releaseWhile(() =>
         failed ? step.undo?.(context) : step.run(context),
       );
+      // A step that was told to stop may have returned in the middle of its work.
+      if (signal.aborted) return log;
       const doneNow = failed ? done.slice(0, -1) : [...done, this.#doneWith(name, result)];
       return await this.#commit(log, { done: doneNow }, holding, tx);
     } catch (thrown) {

@@ -38,7 +38,7 @@ export interface SagaContext<I, V> {
   readonly tx: SagaChanges<V>;
   /** What the steps that are done have returned, by their names. */
   readonly results: Readonly<Record<string, unknown>>;
-  /** Fires when this process no longer works on the run. */
+  /** Fires when this process no longer works on the run. The step is then not done, even if it returns. */
   readonly signal: AbortSignal;
 }
 
