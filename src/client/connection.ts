@@ -27,6 +27,9 @@ import { SleepClock } from './clocks/sleep-clock.js';
 import { abortWith, releaseFrom } from './requests/signals.js';
 import { Stamps } from './clocks/stamps.js';
 import { RequestWindow, type Queued } from './requests/request-window.js';
+import { KeyOrder } from './requests/key-order.js';
+import { RecentWrites } from './requests/own-writes.js';
+import { Backlog } from './bulk/backlog.js';
 import { WatchLinks } from './watch/watch-links.js';
 import type { Tracing } from './requests/tracing.js';
 
@@ -47,6 +50,9 @@ export class Connection {
   readonly hedging: Hedging;
   readonly lagging = new LaggingNodes(this);
   readonly window: RequestWindow;
+  readonly order = new KeyOrder();
+  readonly backlog = new Backlog();
+  readonly recentWrites = new RecentWrites();
   readonly leaseTurns = new LeaseTurns();
   readonly leaseLines = new KeyWindows<string>(LOCK_WINDOW);
   /** A commit costs as much as thirty puts. A full `window` of them would outlast their timeouts. */
@@ -318,6 +324,7 @@ export class Connection {
       { code: 'QUORATE_CLUSTER_REPLACED' },
     );
     this.#stamps = this.#stampsFor(welcome);
+    this.recentWrites.clear();
     this.watchLinks.prune();
     for (const listener of Array.from(this.onReplaced)) listener();
     for (const operation of this.window.all()) operation.clusterReplaced();

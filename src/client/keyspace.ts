@@ -3,16 +3,14 @@ import { hash32 } from '../core/records/hash.js';
 import { checkValue } from '../core/limits.js';
 import { updateAtomically } from './atomic/atomic.js';
 import { notSent } from './requests/attempts.js';
-import type { Outlet } from './requests/operation.js';
 import { Batch } from './bulk/batch.js';
-import { batchResults, checkItem, prepareItem, type PreparedItem } from './bulk/batch-item.js';
+import { batchResults, checkItem, prepareItem } from './bulk/batch-item.js';
 import { bytesCodec, jsonCodec, type Codec } from './codec.js';
 import { counterCodec, counterOf } from './atomic/counter.js';
 import { checkCodec, decodeValue, encodeValue, entryOf, keyEntryOf } from './requests/entry.js';
 import { expectationBytes } from './requests/expect.js';
 import { ItemIterator } from './bulk/item-iterator.js';
 import { iterable, named, throwFirst } from './requests/items.js';
-import { inBatchOrder } from './clocks/stamp-lag.js';
 import { keyBytes, ownKey, storedKey } from './keys.js';
 import type { Kv } from './kv.js';
 import { withLossCheck } from './lossy-json.js';
@@ -52,9 +50,9 @@ import {
   type Plan,
   type Profile,
 } from './requests/request-options.js';
+import { Get } from './requests/get.js';
 import {
   CompareAndSet,
-  Get,
   OutcomeQuestion,
   PromisedResult,
   Write,
@@ -158,7 +156,7 @@ export class Keyspace<V> implements Kv<V> {
     try {
       checkOptions(this.#connection, 'put', KNOWN.put, options);
       const plan = this.#plan(this.#profile.write, options);
-      const bytes = this.storedKey(key);
+      const bytes = this.#keyOfRequest(key);
       this.#connection.start(
         new Write(this.#connection, bytes, this.#encode(value), plan, result, 0),
       );
@@ -174,7 +172,7 @@ export class Keyspace<V> implements Kv<V> {
       const plan = this.#plan(this.#profile.write, options);
       checkNoLifetime(plan);
       checkOptions(this.#connection, 'delete', KNOWN.delete, options);
-      const bytes = this.storedKey(key);
+      const bytes = this.#keyOfRequest(key);
       this.#connection.start(new Write(this.#connection, bytes, undefined, plan, result, 0));
     } catch (error) {
       result.failed(0, error as KvError);
@@ -189,9 +187,18 @@ export class Keyspace<V> implements Kv<V> {
       named(`keys[${index}]`, () => this.storedKey(key)),
     );
     const itemPlan: Plan = { ...plan, signal: undefined };
-    const start = (key: Uint8Array, outlet: Outlet<V | undefined>, index: number) =>
-      new Get(this.#connection, key, itemPlan, this.#values, outlet, index);
-    const outcome = await new Batch(this.#connection, prepared, start, true, plan.signal).run();
+    const outcome = await new Batch<Uint8Array, V | undefined>(
+      this.#connection,
+      prepared,
+      plan.signal,
+      {
+        writes: false,
+        untilFailure: true,
+        keyOf: (key) => key,
+        make: (key, outlet, at) =>
+          new Get(this.#connection, key, itemPlan, this.#values, outlet, at),
+      },
+    ).run();
     throwFirst(outcome, 'keys', false);
     return outcome.results as (V | undefined)[];
   }
@@ -218,10 +225,13 @@ export class Keyspace<V> implements Kv<V> {
       }),
     );
     const itemPlan: Plan = { ...plan, signal: undefined };
-    const ordered = inBatchOrder(() => prepared.map(([key]) => key));
-    const start = ([key, value]: (typeof prepared)[number], outlet: Outlet<Written>, at: number) =>
-      ordered(new Write(this.#connection, key, value, itemPlan, outlet, at), at);
-    const outcome = await new Batch(this.#connection, prepared, start, true, plan.signal).run();
+    const outcome = await new Batch(this.#connection, prepared, plan.signal, {
+      writes: true,
+      untilFailure: true,
+      keyOf: (entry) => entry[0],
+      make: ([key, value], outlet, at) =>
+        new Write(this.#connection, key, value, itemPlan, outlet, at),
+    }).run();
     throwFirst(outcome, 'entries', true);
     return outcome.results as Written[];
   }
@@ -242,20 +252,18 @@ export class Keyspace<V> implements Kv<V> {
     const prepared = list.map((operation, index) =>
       prepareItem(operation, `operations[${index}]`, { read, write }, keyOf, encode),
     );
-    const ordered = inBatchOrder(() =>
-      prepared.map((item, at) =>
-        item instanceof KvError || list[at]?.type === 'get' ? undefined : item.key,
-      ),
-    );
-    const start = (item: PreparedItem | KvError, outlet: Outlet<unknown>, index: number) => {
-      if (item instanceof KvError) return item;
-      const { key, value, plan } = item;
-      return list[index]?.type === 'get'
-        ? new Get(this.#connection, key, plan, this.#entries, outlet, index)
-        : ordered(new Write(this.#connection, key, value, plan, outlet, index), index);
-    };
-    const batch = new Batch(this.#connection, prepared, start, false, signal);
-    const { results, begun } = await batch.run();
+    const { results, begun } = await new Batch(this.#connection, prepared, signal, {
+      writes: true,
+      untilFailure: false,
+      keyOf: (item) => (item instanceof KvError ? undefined : item.key),
+      make: (item, outlet, index) => {
+        if (item instanceof KvError) return item;
+        const { key, value, plan } = item;
+        return list[index]?.type === 'get'
+          ? new Get(this.#connection, key, plan, this.#entries, outlet, index)
+          : new Write(this.#connection, key, value, plan, outlet, index);
+      },
+    }).run();
     return batchResults(list, results, begun);
   }
 
@@ -301,7 +309,7 @@ export class Keyspace<V> implements Kv<V> {
         throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
       }
       if (next === undefined) checkNoLifetime(plan);
-      const bytes = this.storedKey(key);
+      const bytes = this.#keyOfRequest(key);
       const value = next === undefined ? undefined : this.#encode(next);
       this.#connection.start(
         new CompareAndSet(this.#connection, bytes, value, plan, this.#entries, result),
@@ -518,7 +526,7 @@ export class Keyspace<V> implements Kv<V> {
       checkOptions(this.#connection, method, KNOWN.get, options);
       const plan = this.#plan(this.#profile.read, options);
       this.#connection.start(
-        new Get(this.#connection, this.storedKey(key), plan, reader, result, 0),
+        new Get(this.#connection, this.#keyOfRequest(key), plan, reader, result, 0),
       );
     } catch (error) {
       result.failed(0, error as KvError);
@@ -543,6 +551,13 @@ export class Keyspace<V> implements Kv<V> {
 
   storedKey(key: Key): Uint8Array {
     return storedKey(this.#prefix, key, this.#connection.limits);
+  }
+
+  /** The key of a request that begins now. Earlier batches start their items of that key first. */
+  #keyOfRequest(key: Key): Uint8Array {
+    const bytes = this.storedKey(key);
+    this.#connection.backlog.startBefore(bytes);
+    return bytes;
   }
 
   #encode(value: V): Uint8Array {

@@ -8,6 +8,8 @@ import { MAX_REMEMBERED } from '../core/paxos/dedup-table.js';
 export const REQUEST_WINDOW = { calls: 2_048, bytes: 16 * 1024 * 1024 };
 /** LINEARIZABLE writes of one key in flight: as many as the key remembers for one writer. */
 export const KEY_WINDOW = { calls: MAX_REMEMBERED, bytes: Infinity };
+/** Keys whose last write a connection remembers, for its reads at weak levels. A power of two. */
+export const RECENT_WRITES = 1_024;
 /** Waiters of one lock that are in the cluster's queue. Each costs the holder a round. */
 export const LOCK_WINDOW = { calls: 4, bytes: Infinity };
 /** A request that its node has passed gives up its permit after this time: longer than a slow sync. */

@@ -11,7 +11,7 @@ import type { Connection } from '../connection.js';
 import { notSent } from '../requests/attempts.js';
 import { KNOWN, reportUnknown } from '../requests/known-options.js';
 
-export interface PreparedItem {
+interface PreparedItem {
   readonly key: Uint8Array;
   /** Undefined for a get or a delete. */
   readonly value: Uint8Array | undefined;

@@ -2,6 +2,7 @@ import { KvError } from '../../core/errors.js';
 import { ClientOperation } from '../requests/operation.js';
 import type { Outlet } from '../requests/operation.js';
 import type { Connection } from '../connection.js';
+import type { Backlogged } from './backlog.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 
 /**
@@ -10,11 +11,20 @@ import { abortWith, releaseFrom } from '../requests/signals.js';
  */
 const LANES = 512;
 
-/**
- * Creates the operation of an item, which reports to `outlet`. Returns or throws an error if there
- * is nothing to send.
- */
-type ItemStarter<T, R> = (item: T, outlet: Outlet<R>, index: number) => ClientOperation | KvError;
+/** How the items of a batch are carried out. */
+interface ItemKind<T, R> {
+  /** Whether any item may write. */
+  readonly writes: boolean;
+  /** If set, no operation starts after the first failure, and `run` resolves then. */
+  readonly untilFailure: boolean;
+  /** Undefined for an item that sends nothing. */
+  keyOf(item: T): Uint8Array | undefined;
+  /**
+   * Creates the operation of an item, which reports to `outlet`. Returns or throws an error if there
+   * is nothing to send.
+   */
+  make(item: T, outlet: Outlet<R>, index: number): ClientOperation | KvError;
+}
 
 export interface BatchOutcome<R> {
   /** In the order of the items. Also undefined for items that were not started. */
@@ -27,16 +37,16 @@ export interface BatchOutcome<R> {
 
 /**
  * Carries out many operations, at most `LANES` at a time. Each has its own result, and its own
- * deadline counted from its start.
- *
- * With `untilFailure` no operation starts after the first failure, and `run` resolves then,
- * while others are still in flight. `signal` cancels the operations in flight and starts no more.
+ * deadline counted from its start. `signal` cancels the operations in flight and starts no more.
  */
-export class Batch<T, R> implements Outlet<R> {
+export class Batch<T, R> implements Outlet<R>, Backlogged {
   /** The operation of an item while it is in flight, then its result. */
   readonly #results: (ClientOperation | R | KvError | undefined)[];
   #firstFailure: BatchOutcome<R>['firstFailure'];
   #begun = 0;
+  /** The indexes of items that a later call of their key has started. */
+  #startedEarly: Set<number> | undefined;
+  #isBacklogged = false;
   #underWay = 0;
   #beginning = false;
   #stopped = false;
@@ -45,9 +55,8 @@ export class Batch<T, R> implements Outlet<R> {
   constructor(
     private readonly connection: Connection,
     private readonly items: readonly T[],
-    private readonly start: ItemStarter<T, R>,
-    private readonly untilFailure: boolean,
     private readonly signal: AbortSignal | undefined,
+    private readonly kind: ItemKind<T, R>,
   ) {
     this.#results = items.map(() => undefined);
   }
@@ -57,7 +66,26 @@ export class Batch<T, R> implements Outlet<R> {
       this.#resolve = resolve;
       if (this.signal !== undefined) abortWith(this.signal, this);
       this.#begin();
+      this.#isBacklogged = this.kind.writes && this.#hasMore;
+      if (this.#isBacklogged) this.connection.backlog.add(this);
     });
+  }
+
+  *unstartedKeys(): Iterable<readonly [number, Uint8Array]> {
+    for (let index = this.#begun; index < this.items.length; index++) {
+      const key = this.kind.keyOf(this.items[index] as T);
+      if (key !== undefined) yield [index, key];
+    }
+  }
+
+  startEarly(index: number): void {
+    if (this.#stopped) return;
+    (this.#startedEarly ??= new Set()).add(index);
+    this.#start(index);
+  }
+
+  get #hasMore(): boolean {
+    return !this.#stopped && this.#begun < this.items.length;
   }
 
   /**
@@ -67,26 +95,35 @@ export class Batch<T, R> implements Outlet<R> {
   #begin(): void {
     if (this.#beginning) return;
     this.#beginning = true;
-    while (!this.#stopped && this.#begun < this.items.length && this.#underWay < LANES) {
-      const index = this.#begun++;
-      this.#underWay++;
-      const item = this.#make(index);
-      if (item instanceof KvError) {
-        this.failed(index, item);
-      } else {
-        this.#results[index] = item;
-        this.connection.start(item);
-      }
+    const { backlog } = this.connection;
+    while (this.#hasMore && this.#underWay < LANES) {
+      const index = this.#begun;
+      const key = this.kind.keyOf(this.items[index] as T);
+      if (key !== undefined && this.#startedEarly?.has(index) !== true)
+        backlog.startBefore(key, this, index);
+      if (this.#stopped) break;
+      this.#begun++;
+      if (this.#startedEarly?.has(index) !== true) this.#start(index);
     }
     this.#beginning = false;
-    const failedEarly = this.untilFailure && this.#firstFailure !== undefined;
-    const hasMore = !this.#stopped && this.#begun < this.items.length;
-    if (failedEarly || (this.#underWay === 0 && !hasMore)) this.#finish();
+    if (this.#hasMore) return;
+    if (this.#isBacklogged) backlog.delete(this);
+    this.#isBacklogged = false;
+    const failedEarly = this.kind.untilFailure && this.#firstFailure !== undefined;
+    if (failedEarly || this.#underWay === 0) this.#finish();
+  }
+
+  #start(index: number): void {
+    this.#underWay++;
+    const item = this.#make(index);
+    if (item instanceof KvError) return this.failed(index, item);
+    this.#results[index] = item;
+    this.connection.start(item);
   }
 
   #make(index: number): ClientOperation | KvError {
     try {
-      return this.start(this.items[index] as T, this, index);
+      return this.kind.make(this.items[index] as T, this, index);
     } catch (error) {
       if (error instanceof KvError) return error;
       throw error;
@@ -103,7 +140,7 @@ export class Batch<T, R> implements Outlet<R> {
     this.#results[index] = error;
     this.#underWay--;
     this.#firstFailure ??= { index, error };
-    if (this.untilFailure) this.#stopped = true;
+    if (this.kind.untilFailure) this.#stopped = true;
     this.#begin();
   }
 
@@ -111,11 +148,12 @@ export class Batch<T, R> implements Outlet<R> {
   abort(cause: unknown): void {
     this.#stopped = true;
     const error = new KvError('CANCELLED', 'The caller cancelled the batch.', { cause });
-    for (let index = this.#begun - 1; index >= 0; index--) {
+    for (let index = this.items.length - 1; index >= 0; index--) {
       const item = this.#results[index];
       if (item instanceof ClientOperation) item.abort(cause);
     }
-    for (let index = this.#begun; index < this.items.length; index++) this.#results[index] = error;
+    for (let index = this.#begun; index < this.items.length; index++)
+      if (this.#startedEarly?.has(index) !== true) this.#results[index] = error;
     this.#firstFailure ??= { index: this.#begun, error };
     this.#begin();
   }

@@ -1,4 +1,3 @@
-import { latin1Of } from '../../core/bytes.js';
 import { MAX_RETRY_AGE_MS } from '../../core/limits.js';
 import type { CallOptions } from '../../io/messages/link.js';
 
@@ -13,23 +12,4 @@ export function withLagLimit(options: CallOptions, ttlMs = Infinity): CallOption
   const maxLagMs = Math.ceil(LAG_SHARE * ttlMs);
   // Nodes refuse an older stamp anyway.
   return maxLagMs < MAX_RETRY_AGE_MS ? { ...options, maxLagMs } : options;
-}
-
-/**
- * Of two writes of a batch to one key, the later must win, and a new stamp would put the earlier one
- * ahead. So the returned function takes the lag limit from each write but the last of its key.
- * `writtenKeys` has the key of each item, and undefined for one that writes nothing.
- */
-export function inBatchOrder(writtenKeys: () => readonly (Uint8Array | undefined)[]) {
-  let lastOf: ReadonlyMap<string | undefined, number> | undefined;
-  return <W extends { readonly key: Uint8Array; options: CallOptions }>(
-    write: W,
-    index: number,
-  ) => {
-    if (write.options.maxLagMs === 0) return write;
-    lastOf ??= new Map(writtenKeys().map((key, at) => [key && latin1Of(key), at]));
-    if (lastOf.get(latin1Of(write.key)) !== index)
-      write.options = { ...write.options, maxLagMs: 0 };
-    return write;
-  };
 }

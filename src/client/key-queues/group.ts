@@ -3,6 +3,7 @@ import { KvError } from '../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import { overloaded, type Waiter } from '../../core/load/wait-queue.js';
 import { Permit } from '../../core/load/window.js';
+import { hash32 } from '../../core/records/hash.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import { isTransient } from '../pattern-context.js';
 import type { ClientOperation } from '../requests/operation.js';
@@ -172,6 +173,8 @@ export class Group<T = unknown, R = unknown> {
     const { first } = this;
     const work = () => first.scope.runInAsyncScope(() => first.strategy.run(this));
     try {
+      const earlierWrites = this.#earlierWrites();
+      if (earlierWrites !== undefined) await earlierWrites;
       await (first.strategy.isCommit === true ? this.#asCommit(work) : work());
     } catch (error) {
       if (!this.#isStopped) this.#failed(error);
@@ -180,6 +183,25 @@ export class Group<T = unknown, R = unknown> {
       call.group = call.write = undefined;
       if (call.retry.isOver()) call.leave();
     }
+  }
+
+  /** Resolves when the open puts and deletes of its keys have ended. Undefined if there are none. */
+  #earlierWrites(): Promise<void> | undefined {
+    const { connection } = this.retry;
+    const { order, backlog } = connection;
+    if (order.isEmpty && backlog.isEmpty) return undefined;
+    const ended = new AbortController();
+    let open = 0;
+    const follower = { onWritesEnded: () => void (--open === 0 && ended.abort(open)) };
+    for (const name of new Set(this.#all.flatMap(({ names }) => names))) {
+      const key = Buffer.from(name, 'latin1');
+      backlog.startBefore(key);
+      if (order.follow(key, hash32(key), follower) !== undefined) open++;
+    }
+    if (open === 0) return undefined;
+    return connection
+      .pause(this.retry.leftMs, this.#cancelled.signal, ended.signal)
+      .then(() => void this.retry.next());
   }
 
   /** Does `work` when the connection has room for another commit. */
@@ -231,7 +253,7 @@ export class Group<T = unknown, R = unknown> {
     this.#writers = writers;
     this.#writtenAtMs = connection.nowMs();
     const result = new PromisedResult<A>();
-    const request = make(this.retry.next(), result);
+    const request = make({ ...this.retry.next(), hasHadItsTurn: true }, result);
     for (const call of writers) call.write = request;
     connection.start(request);
     return result.promise;

@@ -48,6 +48,8 @@ const OVERLOAD_ADVICE =
   'Start fewer requests at once, or retry after a pause. `kvctl top` shows busy nodes, and `kvctl slow` hot keys.';
 const OWN_DELAY_ADVICE =
   'The time was spent in this process. Start fewer requests at once, do not block the event loop, or raise timeoutMs.';
+const BEHIND_WRITE_ADVICE =
+  'Calls of one key keep their order. See why that write is slow or fails, or raise timeoutMs.';
 
 /** Receives the result of an operation. `index` is its place in a batch, and 0 for a single request. */
 export interface Outlet<R> {
@@ -83,6 +85,8 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
   settled = false;
   /** A caller that has stopped waiting was told its version, so that must stay. */
   isPinned = false;
+  /** It was found to lack its replicas, and has given up its place in the window. */
+  isStuck = false;
 
   readonly deadlineMs: number;
   readonly arrivedMs: number;
@@ -178,6 +182,29 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
    */
   protected abstract succeed(answer: NodeAnswer, fields: RecordFields | undefined): void;
 
+  joinOrder(): boolean {
+    return true;
+  }
+
+  /** Ends the operation with a successful answer. */
+  protected finish(answer: NodeAnswer, fields: RecordFields | undefined): void {
+    this.settle();
+    this.succeed(answer, fields);
+  }
+
+  /** Keeps the operation open after a successful answer, without attempts and outside the window. */
+  protected linger(nowMs: number): void {
+    this.#cancelAttempts();
+    this.#attempts = NO_ATTEMPTS;
+    this.connection.window.release(this, nowMs);
+  }
+
+  /** Ends an operation whose time has passed behind an earlier write of its key. */
+  protected timeOutBehindWrite(): void {
+    const message = `an earlier write of the key by this connection had not ended within ${Math.ceil(this.#limitMs)} ms`;
+    this.#interrupt('TIMED_OUT', message, { advice: BEHIND_WRITE_ADVICE });
+  }
+
   protected done(result: R): void {
     this.outlet.done(this.index, result);
   }
@@ -194,7 +221,7 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
   start(nowMs: number): void {
     this.connection.window.started(this);
     // A plain write, or a node of an earlier release, may have raised the floor of the key meanwhile.
-    if (this.hasWaited && this.isLinearWrite && !this.keepsStamp) this.#restamp();
+    if (this.hasWaited && this.isLinearWrite && !this.keepsStamp) this.restamp();
     const remainingMs = this.deadlineMs - nowMs;
     this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
     if (remainingMs <= 0) return this.#timeOut();
@@ -206,7 +233,7 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     const waitedMs = Math.round(this.connection.nowMs() - this.arrivedMs);
     const message = `not sent after a wait of ${waitedMs} ms: this connection is given more than the cluster or one key can take`;
     const error = overloaded(message, OVERLOAD_ADVICE);
-    this.#settle(error.code);
+    this.settle(error.code);
     this.fail(notSent(error, this.#ownStamp && this.kind !== 'get' ? this.version : undefined));
   }
 
@@ -221,7 +248,7 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
   #interrupt(code: ErrorCode, message: string, details: KvErrorDetails): void {
     if (this.settled) return;
     const attempts = this.#attemptsNow();
-    this.#settle(code);
+    this.settle(code);
     this.fail(new KvError(code, message, { ...this.#outcomeDetails(attempts), ...details }));
   }
 
@@ -306,8 +333,7 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     }
     this.#call = undefined;
     node.times[this.callClass].measured(nowMs - sentAtMs, nowMs);
-    this.#settle();
-    this.succeed(answer, fields);
+    this.finish(answer, fields);
   }
 
   #refused(call: NodeCall, answer: NodeAnswer): void {
@@ -341,6 +367,7 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
 
   /** It may wait until its deadline, and must not hold up requests whose keys have a majority. */
   #release(nowMs: number, hasNoQuorum: boolean): void {
+    this.isStuck = true;
     this.connection.window.release(this, nowMs);
     this.#onStuck?.(hasNoQuorum);
   }
@@ -412,7 +439,7 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     const stampRefused = this.#lastCode === 'CLOCK_DRIFT' || this.#isStampTooLow(this.#lastCode);
     const hasWaited = this.#lastCode === 'OVERLOADED' && this.isLinearWrite;
     if (stampRefused && this.#wasOnlySlow(nowMs)) this.options = { ...this.options, maxLagMs: 0 };
-    else if ((stampRefused || hasWaited) && this.fresh && !this.keepsStamp) this.#restamp();
+    else if ((stampRefused || hasWaited) && this.fresh && !this.keepsStamp) this.restamp();
     this.#send(node, nowMs, remainingMs);
   }
 
@@ -437,8 +464,12 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     return this.record.length > 0 && outcomeOf(this.#attempts, this.#ownStamp) === 'none';
   }
 
-  #restamp(): void {
-    const version = this.connection.stamp();
+  /** Whether the last attempt was refused for its stamp, and the next one has not been made. */
+  protected get awaitsNewStamp(): boolean {
+    return this.#call === undefined && this.#lastCode === 'CLOCK_DRIFT' && this.fresh;
+  }
+
+  protected restamp(version = this.connection.stamp()): void {
     this.version = version;
     this.record = encodeRecord(this.key, {
       ...(decodeRecord(this.record) as RecordFields),
@@ -472,7 +503,7 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     // If it spent most of its time waiting for the window, a timeout is no node's fault.
     const isOwnDelay =
       code === 'TIMED_OUT' && (attempts.length === 0 || queuedMs > this.#limitMs / 2);
-    this.#settle(this.#lastCode);
+    this.settle(this.#lastCode);
     this.fail(
       new KvError(this.#lastCode, message, {
         ...this.#outcomeDetails(attempts),
@@ -514,16 +545,19 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     return attempts;
   }
 
-  /** Cancels the attempts that are open. */
-  #settle(error?: ErrorCode): void {
+  protected settle(error?: ErrorCode): void {
     this.#trace?.end(error);
     this.settled = true;
+    this.#cancelAttempts();
+    if (this.#signal !== undefined) releaseFrom(this.#signal, this);
+    this.connection.window.remove(this);
+  }
+
+  #cancelAttempts(): void {
     for (const past of this.#attempts)
       if (isOpen(past)) past.node.link.cancel(past.call as NodeCall);
     if (this.#call !== undefined) this.#node?.link.cancel(this.#call);
     this.#call = undefined;
-    if (this.#signal !== undefined) releaseFrom(this.#signal, this);
-    this.connection.window.remove(this);
   }
 }
 

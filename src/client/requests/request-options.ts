@@ -36,6 +36,13 @@ export interface Plan extends CallOptions {
   readonly expiresAtMs: number | undefined;
   /** Such a request goes to the first replica of its key, where the waiters of all releases queue. */
   readonly isOfLock: boolean;
+  /** Such a request is a step of a call that has waited for the earlier writes of its key already. */
+  readonly hasHadItsTurn?: boolean;
+}
+
+/** Whether a request keeps the order of its key. The waiters of a lock are independent callers. */
+export function isOrdered({ isOfLock, hasHadItsTurn = false }: Plan): boolean {
+  return !isOfLock && !hasHadItsTurn;
 }
 
 /**

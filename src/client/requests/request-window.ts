@@ -16,6 +16,8 @@ export interface Queued extends Ticket, KeyWrite {
   wakeAtMs: number;
   previous: Queued | undefined;
   next: Queued | undefined;
+  /** Takes its place among the calls of its key. False if it must wait: it then calls `admit` later. */
+  joinOrder(): boolean;
   wake(nowMs: number): void;
   abort(cause: unknown, message: string): void;
   clusterReplaced(): void;
@@ -55,12 +57,17 @@ export class RequestWindow {
     if (operation.wakeAtMs < this.#wakeAtMs) this.#wakeAtMs = operation.wakeAtMs;
     this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, operation.wakeAtMs);
     if (!this.#sweeping) this.#sweepLater();
+    if (operation.joinOrder()) this.admit(operation, nowMs);
+    operation.hasWaited = true;
+  }
+
+  /** Starts a request that was added, as soon as there is room for it. */
+  admit(operation: Queued, nowMs: number): void {
     if (operation.isLinearWrite) {
       const start = () => this.#window.enter(operation, this.clock.monotonicMs());
       const permit = new Permit(nowMs, operation.deadlineMs);
       this.openWrites.enter(operation, permit, start, () => operation.refuse());
     } else this.#window.enter(operation, nowMs);
-    operation.hasWaited = true;
   }
 
   /** Called when a request has its place in the window. */

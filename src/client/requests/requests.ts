@@ -18,13 +18,14 @@ import {
   ZERO_VERSION,
   type Version,
 } from '../../core/records/version.js';
-import type { NodeAnswer } from '../../io/messages/link.js';
+import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
 import { withLagLimit } from '../clocks/stamp-lag.js';
 import type { Entry, Written } from '../options.js';
 import type { CasResult, RequestOutcome } from '../linearizable.js';
 import { rethrowWithCallerStack } from './caller-stack.js';
+import type { OrderedWrite, Place, WriteKind } from './key-order.js';
 import { ClientOperation, type Outlet } from './operation.js';
-import type { Plan } from './request-options.js';
+import { isOrdered, type Plan } from './request-options.js';
 import type { Connection } from '../connection.js';
 import { parseRequestId } from '../../core/paxos/request-id.js';
 import { storedKey } from '../keys.js';
@@ -68,42 +69,12 @@ export interface Reader<R> {
   saw?(fields: RecordFields): void;
 }
 
-/**
- * Reads one key. The result is undefined if the key is absent, deleted or expired. The coordinator
- * decides by its own clock what has expired, and answers with a tombstone. The SDK must not decide
- * again, since its clock may differ.
- */
-export class Get<R> extends ClientOperation<R | undefined> {
-  constructor(
-    connection: Connection,
-    key: Uint8Array,
-    plan: Plan,
-    private readonly reader: Reader<R>,
-    outlet: Outlet<R | undefined>,
-    index: number,
-  ) {
-    super(connection, 'get', key, plan, outlet, index);
-  }
-
-  protected override succeed(answer: NodeAnswer, fields: RecordFields | undefined): void {
-    let result: R | undefined;
-    if (fields !== undefined) {
-      this.connection.observe(fields.version);
-      this.reader.saw?.(fields);
-      if (!fields.tombstone) {
-        try {
-          result = this.reader.read(this.key, fields, answer.receipt, answer.lockAgeMs);
-        } catch (error) {
-          return this.fail(error as KvError);
-        }
-      }
-    }
-    this.done(result);
-  }
-}
-
 /** A put or delete, also a conditional one. Its version and record are made once, here. */
-abstract class StampedWrite<R> extends ClientOperation<R> {
+abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrite {
+  abstract readonly writeKind: WriteKind;
+  readonly #isOrdered: boolean;
+  #place: Place | undefined = undefined;
+
   constructor(
     connection: Connection,
     key: Uint8Array,
@@ -121,6 +92,49 @@ abstract class StampedWrite<R> extends ClientOperation<R> {
     this.version = version;
     this.record = record;
     this.options = withLagLimit(plan, plan.ttlMs);
+    this.#isOrdered = isOrdered(plan);
+  }
+
+  get hasFinalStamp(): boolean {
+    if (this.keepsStamp) return false;
+    return this.settled ? this.#place?.written !== undefined || !this.fresh : !this.awaitsNewStamp;
+  }
+
+  override joinOrder(): boolean {
+    if (this.#isOrdered) this.#place = this.connection.order.addWrite(this);
+    return this.#place?.state !== 'waiting';
+  }
+
+  resume(): void {
+    // The writes that it has waited for may have taken effect above its stamp.
+    if (this.writeKind === 'stamped' && !this.keepsStamp) super.restamp();
+    this.connection.window.admit(this, this.connection.nowMs());
+  }
+
+  override wake(nowMs: number): void {
+    if (this.#place?.state === 'waiting') this.timeOutBehindWrite();
+    else super.wake(nowMs);
+  }
+
+  protected override restamp(): void {
+    const below = this.writeKind === 'stamped' ? this.#place?.stampBeforeLaterWrites() : undefined;
+    // A later write replaces this one, so its time to live does not matter.
+    if (below !== undefined) this.options = { ...this.options, maxLagMs: 0 };
+    super.restamp(below);
+  }
+
+  /** Ends the write with `result`. `written` is set if it has taken effect. */
+  protected end(result: R, written: Written | undefined): void {
+    const place = this.#place;
+    if (place !== undefined && written !== undefined)
+      this.connection.recentWrites.add(this.keyHash, written.version, this.options.level);
+    this.done(result);
+    place?.line.end(place, written, this.connection);
+  }
+
+  protected override fail(error: KvError): void {
+    super.fail(error);
+    this.#place?.line.end(this.#place, undefined, this.connection);
   }
 
   /**
@@ -162,17 +176,31 @@ abstract class StampedWrite<R> extends ClientOperation<R> {
  * if the write has expired already.
  */
 export class Write extends StampedWrite<Written> {
+  get writeKind(): WriteKind {
+    if (this.options.level !== 'LINEARIZABLE') return 'stamped';
+    return this.keepsStamp ? 'conditional' : 'linear';
+  }
+
+  overwritten(version: Version, { requestId }: Written): void {
+    this.settle();
+    this.#stored({ version, requestId: requestId as string, ...this.details(SUCCEEDED) });
+  }
+
+  #stored(written: Written): void {
+    this.end(written, written);
+  }
+
   protected override succeed(answer: NodeAnswer): void {
     if (this.options.level === 'LINEARIZABLE') return this.#tookEffect(answer);
     const { shadow, receipt } = answer;
     const version = answer.version === undefined ? this.version : readVersion(answer.version, 0);
     this.connection.observe(version);
     if (shadow === undefined && receipt === undefined && !hasExpiry(this.record))
-      return this.done({ version });
+      return this.#stored({ version });
     const shadowedBy = shadow === undefined ? undefined : versionOf(shadow);
     // The caller's next write must be above the version that hid this one.
     if (shadowedBy !== undefined) this.connection.observe(shadowedBy);
-    this.done({
+    this.#stored({
       version,
       ...(shadowedBy === undefined ? {} : { shadowedBy }),
       ...this.details(answer),
@@ -186,12 +214,14 @@ export class Write extends StampedWrite<Written> {
       const message = 'An unconditional write was answered as a lost compare-and-set.';
       return this.fail(new KvError('INTERNAL', message));
     }
-    this.done({ version, requestId: this.requestId, ...this.details(answer) });
+    this.#stored({ version, requestId: this.requestId, ...this.details(answer) });
   }
 }
 
 /** Writes as {@link Write} does, but only if the key holds what the plan expects. */
 export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
+  readonly writeKind = 'conditional';
+
   constructor(
     connection: Connection,
     key: Uint8Array,
@@ -207,16 +237,19 @@ export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
     const { requestId } = this;
     const version = this.tookEffectAt(answer);
     if (version instanceof KvError) return this.fail(version);
-    if (version !== undefined)
-      return this.done({ swapped: true, version, requestId, ...this.details(answer) });
-    try {
-      const { receipt, lockAgeMs } = answer;
-      const found = this.#found(fields, lockAgeMs);
-      const told = receipt === undefined ? {} : { receipt };
-      this.done({ swapped: false, found, requestId, ...told });
-    } catch (error) {
-      this.fail(error as KvError);
+    if (version !== undefined) {
+      const result = { swapped: true, version, requestId, ...this.details(answer) } as const;
+      return this.end(result, result);
     }
+    const { receipt, lockAgeMs } = answer;
+    let found: Entry<V> | undefined;
+    try {
+      found = this.#found(fields, lockAgeMs);
+    } catch (error) {
+      return this.fail(error as KvError);
+    }
+    const told = receipt === undefined ? {} : { receipt };
+    this.end({ swapped: false, found, requestId, ...told }, undefined);
   }
 
   #found(fields: RecordFields | undefined, lockAgeMs: number | undefined): Entry<V> | undefined {
@@ -234,6 +267,8 @@ const NEVER = encodeExpectation({ kind: 'version', version: ZERO_VERSION });
 
 /** Adds to a counter. `sum` is undefined if the key holds no counter that can take it. */
 export class Add extends StampedWrite<{ readonly sum: number | undefined }> {
+  readonly writeKind = 'conditional';
+
   constructor(
     connection: Connection,
     key: Uint8Array,
@@ -249,11 +284,11 @@ export class Add extends StampedWrite<{ readonly sum: number | undefined }> {
     if (result === ANSWERED.added && version !== undefined) {
       const told = readVersion(version, 0);
       this.connection.observe(told);
-      return this.done({ sum: sumIn(told) });
+      return this.end({ sum: sumIn(told) }, undefined);
     }
     const error = this.tookEffectAt(answer);
     if (error instanceof KvError) this.fail(error);
-    else this.done({ sum: undefined });
+    else this.end({ sum: undefined }, undefined);
   }
 }
 

@@ -8,7 +8,8 @@ import type { Entry, Key, PutOptions, ReadOptions, WriteOptions, Written } from 
 import { notSent } from '../requests/attempts.js';
 import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
 import { checkInteger, planRequest, type Profile } from '../requests/request-options.js';
-import { Get, PromisedResult, type Reader } from '../requests/requests.js';
+import { Get } from '../requests/get.js';
+import { PromisedResult, type Reader } from '../requests/requests.js';
 import { throwIfFired } from '../requests/signals.js';
 import type { Connection } from '../connection.js';
 import type { KvSession, SessionOptions, SessionReadOptions } from '../patterns.js';
@@ -120,9 +121,9 @@ export class SessionKv<V> implements KvSession<V> {
     const beganMs = connection.nowMs();
     const reader = { read, saw: (fields: RecordFields) => void (version = fields.version) };
     const result = new PromisedResult<R | undefined>();
-    connection.start(
-      new Get(connection, Buffer.concat([prefix, seen.key]), plan, reader, result, 0),
-    );
+    const key = Buffer.concat([prefix, seen.key]);
+    connection.backlog.startBefore(key);
+    connection.start(new Get(connection, key, plan, reader, result, 0));
     const found = await result.promise;
     this.#seen.note(seen, version);
     if (plan.level === 'QUORUM') {

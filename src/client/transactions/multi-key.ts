@@ -9,7 +9,8 @@ import {
 } from '../../core/transactions/transaction.js';
 import { MAX_REREADS } from '../../core/load/tuning.js';
 import type { Plan } from '../requests/request-options.js';
-import { Get, PromisedResult } from '../requests/requests.js';
+import { Get } from '../requests/get.js';
+import { PromisedResult } from '../requests/requests.js';
 import type { Connection } from '../connection.js';
 import { Draft, type Applied, type Read, type Update } from '../key-queues/draft.js';
 import type { Call, Group, BatchStrategy } from '../key-queues/group.js';
@@ -151,6 +152,7 @@ export async function readRecord(
   let found: RecordFields | undefined;
   const result = new PromisedResult<undefined>();
   const reader = { read: () => undefined, saw: (fields: RecordFields) => void (found = fields) };
+  connection.backlog.startBefore(key);
   connection.start(new Get(connection, key, plan, reader, result, 0));
   await result.promise;
   return found;

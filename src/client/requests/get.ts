@@ -1,0 +1,143 @@
+import type { KvError } from '../../core/errors.js';
+import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
+import { isLocal } from '../../core/quorums/consistency.js';
+import type { RecordFields } from '../../core/records/record.js';
+import { compareVersions, encodeVersion, type Version } from '../../core/records/version.js';
+import { SUCCEEDED, type NodeAnswer, type NodeCall } from '../../io/messages/link.js';
+import type { Connection } from '../connection.js';
+import { REQUEST_HOLD_MS, SWEEP_MS } from '../tuning.js';
+import type { Follower, Place, Stored } from './key-order.js';
+import { ClientOperation, type Outlet } from './operation.js';
+import { recordInPlaceOfAnswer } from './own-writes.js';
+import { isOrdered, type Plan } from './request-options.js';
+import type { Reader } from './requests.js';
+
+/**
+ * Reads one key. The result is undefined if the key is absent, deleted or expired. The coordinator
+ * decides by its own clock what has expired, and answers with a tombstone. The SDK must not decide
+ * again, since its clock may differ.
+ *
+ * A get is sent at once, also while earlier writes of its key are open. Its answer is held until
+ * those have ended, and is replaced if it is older than one of them.
+ */
+export class Get<R> extends ClientOperation<R | undefined> implements Follower {
+  /** Set while earlier writes are open. */
+  #place: Place | undefined = undefined;
+  #held: { readonly answer: NodeAnswer; readonly fields: RecordFields | undefined } | undefined =
+    undefined;
+  /** The newest of the writes that were open when the get began. */
+  #newest: Stored | undefined = undefined;
+  /** The result must have this version or a higher one. */
+  #least: Version | undefined = undefined;
+
+  constructor(
+    connection: Connection,
+    key: Uint8Array,
+    private readonly plan: Plan,
+    private readonly reader: Reader<R>,
+    outlet: Outlet<R | undefined>,
+    index: number,
+  ) {
+    super(connection, 'get', key, plan, outlet, index);
+  }
+
+  /** Such levels are chosen to get an answer while other replicas cannot be reached. */
+  get #prefersAnswer(): boolean {
+    return this.plan.level === 'ONE' || isLocal(this.plan.level);
+  }
+
+  override joinOrder(): boolean {
+    if (!isOrdered(this.plan)) return true;
+    const { order, recentWrites } = this.connection;
+    this.#least = recentWrites.missableAt(this.keyHash, this.plan.level, this.connection);
+    this.#place = order.follow(this.key, this.keyHash, this);
+    return true;
+  }
+
+  onWritesEnded(newest: Stored | undefined): void {
+    if (this.settled) return;
+    this.#place = undefined;
+    const version = newest?.written.version;
+    if (version && (this.#least === undefined || compareVersions(version, this.#least) >= 0)) {
+      this.#newest = newest;
+      this.#least = version;
+    }
+    if (this.#held !== undefined) super.finish(this.#held.answer, this.#held.fields);
+  }
+
+  override answered(call: NodeCall, answer: NodeAnswer): void {
+    if (this.#held === undefined) super.answered(call, answer);
+  }
+
+  override wake(nowMs: number): void {
+    if (this.#held === undefined) super.wake(nowMs);
+    else if (this.#prefersAnswer) this.#passStuckWrites(nowMs);
+    else this.timeOutBehindWrite();
+  }
+
+  protected override finish(answer: NodeAnswer, fields: RecordFields | undefined): void {
+    if (this.#place === undefined) return super.finish(answer, fields);
+    const nowMs = this.connection.nowMs();
+    this.#held = { answer, fields };
+    this.connection.window.wakeAt(this, this.deadlineMs);
+    this.linger(nowMs);
+    if (this.#prefersAnswer) this.#passStuckWrites(nowMs);
+  }
+
+  /** Looks again with every sweep. In the last one it waits for no write any more. */
+  #passStuckWrites(nowMs: number): void {
+    this.#place?.line.passStuckWrites(this.#place, nowMs + SWEEP_MS >= this.deadlineMs);
+    if (!this.settled) this.connection.window.wakeAt(this, nowMs + 1);
+  }
+
+  protected override succeed(answer: NodeAnswer, fields: RecordFields | undefined): void {
+    const least = this.#least;
+    if (
+      least === undefined ||
+      (fields && compareVersions(fields.changed ?? fields.version, least) >= 0)
+    )
+      return this.#return(answer, fields);
+    const own =
+      this.#newest && recordInPlaceOfAnswer(this.#newest, this.plan, this.connection.wallMs());
+    if (own === undefined) this.#askAgain(least, () => this.#return(answer, fields));
+    else this.#return(SUCCEEDED, own);
+  }
+
+  /**
+   * Reads again with `minVersion`. The replicas that have the write may be out of reach. The first
+   * answer is all that the level promises, so after a short time that one counts.
+   */
+  #askAgain(least: Version, returnFirstAnswer: () => void): void {
+    const { connection, key, plan, reader } = this;
+    const patienceMs = this.#prefersAnswer ? REQUEST_HOLD_MS : LONG_SILENCE_MS;
+    const timeoutMs = Math.min(this.deadlineMs - connection.nowMs(), patienceMs);
+    if (timeoutMs < 1) return returnFirstAnswer();
+    const again = { ...plan, timeoutMs, minVersion: encodeVersion(least), hasHadItsTurn: true };
+    const outlet: Outlet<R | undefined> = {
+      done: (_, result) => this.done(result),
+      failed: (_, error) => {
+        if (error.code === 'CANCELLED' || error.code === 'INVALID_ARGUMENT')
+          return this.fail(error);
+        connection.recentWrites.forget(this.keyHash);
+        returnFirstAnswer();
+      },
+    };
+    connection.start(new Get(connection, key, again, reader, outlet, 0));
+  }
+
+  #return(answer: NodeAnswer, fields: RecordFields | undefined): void {
+    let result: R | undefined;
+    if (fields !== undefined) {
+      this.connection.observe(fields.version);
+      this.reader.saw?.(fields);
+      if (!fields.tombstone) {
+        try {
+          result = this.reader.read(this.key, fields, answer.receipt, answer.lockAgeMs);
+        } catch (error) {
+          return this.fail(error as KvError);
+        }
+      }
+    }
+    this.done(result);
+  }
+}
