@@ -1,3 +1,5 @@
+import { bytesToDisplay } from '../output/byte-text.js';
+
 /** Has a key, as latin1 text: such texts sort as their bytes do. */
 export interface Keyed {
   readonly name: string;
@@ -14,6 +16,11 @@ export interface Pair<A, B> extends Keyed {
 
 export function keyOf(name: string): Uint8Array {
   return Buffer.from(name, 'latin1');
+}
+
+/** A key for a message, in quotes. */
+export function shown(name: string): string {
+  return `"${bytesToDisplay(keyOf(name))}"`;
 }
 
 /** Pairs the items of two lists by key. Holds one batch of each, and reads both to their ends. */

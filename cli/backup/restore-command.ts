@@ -1,33 +1,30 @@
 import { stat } from 'node:fs/promises';
 import { InvalidArgumentError, Option, type Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
-import { usageError } from '../failure.js';
+import { CommandFailure, EXIT, usageError } from '../failure.js';
 import { KvCommand } from '../kv-command.js';
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { note, printView, writeData, type OutputFormat } from '../output/output.js';
+import { dryRunOption, formatChanges, Preview } from '../output/preview.js';
 import { startProgress } from '../output/progress.js';
 import { keyArgument, keyHexOption, outputOf, settingsOf } from '../settings.js';
 import type { BackupFile } from './backup-file.js';
 import type { Chain } from './chain.js';
 import { lineText } from './file-format.js';
-import { diskFolder } from './folder.js';
+import { diskFolder, type Folder } from './folder.js';
 import { allChains, chainAt, checkChain, printCheck, printList } from './inspect.js';
 import { giveUpOption, withLongRun, type LongRun } from './long-run.js';
-import {
-  checkRestore,
-  restore,
-  select,
-  selectedLines,
-  type RestoreJob,
-  type Selection,
-} from './restore.js';
+import { changesOf, checkRestore, restore, Tally, type RestoreJob } from './restore.js';
+import { select, selectedLines, selectKeys, type Selection } from './selection.js';
 import { withSingleFile } from './single-file.js';
 import { latin1Of } from '../../src/core/bytes.js';
 
 interface RestoreOptions {
   readonly at?: number;
   readonly prefix?: string;
+  readonly key?: string[];
   readonly to?: string;
+  readonly dryRun?: true;
   readonly keyHex?: true;
   readonly replace?: true;
   readonly missing?: true;
@@ -54,24 +51,33 @@ export function restoreCommand(): Command {
     )
     .option('--at <time>', 'the last snapshot up to this time (default: the newest)', timeArgument)
     .option('--prefix <prefix>', 'only keys that start with this')
-    .option('--to <prefix>', 'put this in place of the prefix')
+    .addOption(
+      new Option('--key <key>', 'only this key; may be repeated')
+        .argParser((key, earlier: string[] = []) => [...earlier, key])
+        .conflicts('prefix'),
+    )
+    .option('--to <prefix>', 'put this in place of the prefix, or of the one key')
     .addOption(keyHexOption())
     .addOption(mode('replace', 'overwrite what differs, and delete what the backup lacks'))
     .addOption(mode('missing', 'put only keys that are absent, by compare-and-set'))
-    .addOption(mode('list', 'list the snapshots', 'at', 'prefix', 'to'))
-    .addOption(mode('check', 'read and verify the files', 'prefix', 'to'))
+    .addOption(dryRunOption().conflicts(['list', 'check', 'print']))
+    .addOption(mode('list', 'list the snapshots', 'at', 'prefix', 'key', 'to'))
+    .addOption(mode('check', 'read and verify the files', 'prefix', 'key', 'to'))
     .addOption(mode('print', 'print the keys as export does'))
     .addOption(giveUpOption())
     .details(
       `
-The files are verified before anything is written. If the range holds other data, it exits with 4,
-unless --replace or --missing is given. Keys get new versions. Run again, it writes only what is
-still lacking. --list, --check and --print need no cluster.
+Stop the programs that write these keys first. The files are verified before anything is written.
+If the snapshot has none of the keys, or lacks a --key, it exits with 2 and names the newest one that
+has them. If the range holds other data, it exits with 4, unless --replace or --missing is given.
+Keys get new versions. Run again, it writes only what is still lacking. --list, --check and --print
+need no cluster.
 
 Examples:
   kvctl restore /backups
-  kvctl restore /backups --at 2026-12-18T16:00Z --prefix user/ --to rescued/user/
-  kvctl restore /backups --prefix user/7 --print`,
+  kvctl restore /backups --key user/7 --replace
+  kvctl restore /backups --prefix user/ --replace --dry-run
+  kvctl restore /backups --at 2026-12-18T16:00Z --prefix user/ --to rescued/user/`,
     )
     .action(runRestore);
 }
@@ -94,6 +100,8 @@ async function runRestore(path: string, options: RestoreOptions, command: Comman
       'Is a variable of the shell not set? To replace all that was backed up, leave both out.',
     );
   }
+  if (options.key !== undefined && [...options.key, options.to].includes(''))
+    throw usageError('a key must not be empty', 'Is a variable of the shell not set?');
   const stats = path === '-' ? undefined : await stat(path);
   if (stats?.isDirectory() !== true) {
     if (options.list || options.at !== undefined) throw usageError('--list and --at need a folder');
@@ -105,14 +113,19 @@ async function runRestore(path: string, options: RestoreOptions, command: Comman
   if (options.list) return printList(outputOf(command), folder);
   if (options.check && options.at === undefined)
     return printCheck(outputOf(command), await allChains(folder));
-  return useChain(await chainAt(folder, options.at), options, command);
+  return useChain(await chainAt(folder, options.at), options, command, folder);
 }
 
-async function useChain(chain: Chain, options: RestoreOptions, command: Command): Promise<void> {
-  const [prefix, to] = [options.prefix, options.to].map(
-    (text) => text && latin1Of(keyArgument(text, options.keyHex)),
-  );
-  const selection = select(chain, prefix, to);
+async function useChain(
+  chain: Chain,
+  options: RestoreOptions,
+  command: Command,
+  folder?: Folder,
+): Promise<void> {
+  const nameOf = (text: string) => latin1Of(keyArgument(text, options.keyHex));
+  const [prefix, to] = [options.prefix, options.to].map((text) => text && nameOf(text));
+  const keys = options.key?.map(nameOf);
+  const selection = { ...(keys ? selectKeys(chain, keys, to) : select(chain, prefix, to)), folder };
   if (options.check) {
     await printCheck(outputOf(command), [chain]);
   } else if (options.print) {
@@ -122,7 +135,7 @@ async function useChain(chain: Chain, options: RestoreOptions, command: Command)
   } else {
     const settings = settingsOf(command);
     await withLongRun(settings, (run) => write(run, selection, options, outputOf(command)));
-    if (settings.identity !== undefined && !prefix)
+    if (settings.identity !== undefined && !prefix && !keys)
       note('Roles and revocations are in no backup. In a new cluster, run: kvctl role load FILE');
   }
 }
@@ -134,7 +147,8 @@ async function write(
   format: OutputFormat,
 ): Promise<void> {
   const { at, cluster } = (selection.chain.at(-1) as BackupFile).header;
-  note(`restoring ${at} of cluster ${cluster} into cluster ${kv.cluster().name}`);
+  const verb = options.dryRun ? 'would restore' : 'restoring';
+  note(`${verb} ${at} of cluster ${cluster} into cluster ${kv.cluster().name}`);
   let progress = startProgress({ verb: 'checked', items: 'keys' });
   const job: RestoreJob = {
     ...selection,
@@ -152,21 +166,45 @@ async function write(
     },
   };
   const keys = await checkRestore(job).finally(() => progress.stop());
-  progress = startProgress({ verb: 'restored', items: 'keys', total: keys });
-  const counts = await restore(job)
-    .catch(asPartlyDone)
-    .finally(() => progress.stop());
+  const tally = new Tally();
+  if (options.dryRun) {
+    const preview = new Preview(format);
+    for await (const changes of changesOf(job, tally)) await preview.add(changes);
+    await preview.end();
+  } else {
+    progress = startProgress({ verb: 'restored', items: 'keys', total: keys });
+    await restore(job, tally)
+      .finally(() => progress.stop())
+      .catch((error: unknown) => Promise.reject(asPartlyDone(error, tally)));
+    await printCounts(format, at, keys, tally);
+  }
+  tellWhatIsLeft(tally, options);
+}
+
+function printCounts(format: OutputFormat, at: string, keys: number, { counts }: Tally) {
   const durationMs = Math.round(performance.now());
   const each = Object.entries(counts)
-    .filter(([result, count]) => count > 0 || result === 'written')
+    .filter(([result, count]) => count > 0 || result === 'written' || result === 'deleted')
     .map(([result, count]) => `${formatCount(count)} ${result}`);
   const text = `${formatItems(keys, 'key')} in ${formatDuration(durationMs)}: ${each.join(', ')}`;
-  await printView(format, { at, keys, ...counts, durationMs }, `${text}\n`);
+  return printView(format, { at, keys, ...counts, durationMs }, `${text}\n`);
+}
+
+/** A restore that has left keys as they are may not have done what was meant. */
+function tellWhatIsLeft({ counts, notRestored }: Tally, { missing, dryRun }: RestoreOptions): void {
+  if (missing && !dryRun && counts.written === 0)
+    note('Keys that were deleted before this snapshot are in an earlier one: see --list and --at.');
+  if (notRestored.count === 0) return;
+  const problem = `the cluster keeps another value than the backup has for ${notRestored.text}`;
+  if (missing) return note(`warning: ${problem}. --replace would set that back.`);
+  const advice = 'A program is writing. Stop it, and run the command again to see the choices.';
+  throw new CommandFailure(EXIT.conflict, 'OTHER_DATA', problem, advice);
 }
 
 /** The error of one write may say that it had no effect, but earlier writes had. */
-function asPartlyDone(error: unknown): never {
-  if (!(error instanceof KvError)) throw error;
+function asPartlyDone(error: unknown, { counts }: Tally): unknown {
+  note(`Before it stopped: ${formatChanges(counts)}.`);
+  if (!(error instanceof KvError)) return error;
   const advice = `${error.advice} The restore is not complete: run the same command again.`;
-  throw new KvError(error.code, error.message, { outcome: 'unknown', advice, cause: error });
+  return new KvError(error.code, error.message, { outcome: 'unknown', advice, cause: error });
 }

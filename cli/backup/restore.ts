@@ -1,14 +1,16 @@
+import { latin1Of } from '../../src/core/bytes.js';
 import { KvError } from '../../src/core/errors.js';
 import { isReserved } from '../../src/core/reserved-keys.js';
 import { keyAfter, prefixEnd } from '../../src/core/scans/key-range.js';
 import type { Kv } from '../../src/index.js';
-import { CommandFailure, EXIT, usageError } from '../failure.js';
-import { bytesToDisplay, jsonToBytes } from '../output/byte-text.js';
-import { formatItems } from '../output/durations.js';
-import { readChain, type Chain } from './chain.js';
-import type { Line } from './file-format.js';
-import { keyOf, mergeKeys, type Keyed, type Pair } from './key-merge.js';
-import { latin1Of } from '../../src/core/bytes.js';
+import { usageError } from '../failure.js';
+import { jsonToBytes } from '../output/byte-text.js';
+import { changesBy, type KeyChange } from '../output/preview.js';
+import type { BackupFile } from './backup-file.js';
+import { isSameOrigin } from './chain.js';
+import { keyOf, mergeKeys, shown, type Keyed, type Pair } from './key-merge.js';
+import { OtherData, SomeKeys } from './other-data.js';
+import { selectedLines, targetOf, type Selection } from './selection.js';
 
 /** Keys of the cluster that are compared at once, and their most bytes. */
 const BATCH_KEYS = 256;
@@ -16,13 +18,6 @@ const BATCH_BYTES = 1024 * 1024;
 /** Batches of writes under way. */
 const BATCHES_AT_ONCE = 6;
 const RETRY_PAUSE_MS = 500;
-
-/** The keys of a chain that begin with `from`, with `to` in its place. */
-export interface Selection {
-  readonly chain: Chain;
-  readonly from: string;
-  readonly to: string;
-}
 
 export interface RestoreJob extends Selection {
   readonly kv: Kv<Uint8Array>;
@@ -37,6 +32,13 @@ export interface RestoreJob extends Selection {
 
 type Result = 'written' | 'deleted' | 'unchanged' | 'kept' | 'expired';
 
+/** What a restore has done so far. It is exact also after a failure. */
+export class Tally {
+  readonly counts = { written: 0, deleted: 0, unchanged: 0, kept: 0, expired: 0 };
+  /** Those of the kept keys that the backup has too. */
+  readonly notRestored = new SomeKeys();
+}
+
 interface Stored extends Keyed {
   readonly value: Uint8Array;
   readonly expiresAtMs: number | undefined;
@@ -45,81 +47,90 @@ interface Stored extends Keyed {
 /** A key in the backup (left) and in the cluster (right). */
 type Compared = Pair<Stored, Stored>;
 
-/** Never selects more than was backed up, or `--replace` would delete all other keys. */
-export function select(chain: Chain, prefix?: string, to?: string): Selection {
-  const saved = latin1Of(jsonToBytes(chain[0]?.header.prefix) as Uint8Array);
-  const asked = prefix ?? saved;
-  const from = asked.length > saved.length ? asked : saved;
-  if (!from.startsWith(asked) || !from.startsWith(saved)) {
-    throw usageError(`--prefix: the backup has only keys that begin with ${shown(saved)}`);
-  }
-  return { chain, from, to: (to ?? asked) + from.slice(asked.length) };
-}
-
-export async function* selectedLines({ chain, from, to }: Selection): AsyncGenerator<Line[]> {
-  for await (const all of readChain(chain)) {
-    const lines = all.filter(({ name }) => name.startsWith(from));
-    yield from === to
-      ? lines
-      : lines.map((line) => ({ ...line, name: to + line.name.slice(from.length) }));
-  }
-}
-
 /** Reads all files, and throws if the restore must not begin. Returns the number of its keys. */
 export async function checkRestore(job: RestoreJob): Promise<number> {
-  const { limits } = job.kv.cluster();
-  let [keys, others, first] = [0, 0, ''];
+  const { limits, name: cluster, identity } = job.kv.cluster();
+  const others = new OtherData();
+  let [keys, unexpired] = [0, 0];
   for await (const pairs of mergeKeys(backedUp(job), job.others === 'refuse' ? present(job) : [])) {
     for (const { name, left, right } of pairs) {
-      if (right !== undefined && !isEqual(left, right) && others++ === 0) first = name;
+      if (right !== undefined && !isEqual(left, right))
+        (left === undefined ? others.extra : others.differing).add(name);
       if (left === undefined) continue;
       keys++;
+      if (valueToPut(job, left) !== undefined) unexpired++;
       const problem = whyUnfit(left, limits);
       if (problem === undefined) continue;
       throw usageError(`the key ${shown(name)} ${problem}`, 'Nothing was written.');
     }
     job.onKeys(keys);
   }
-  if (keys === 0 && job.others === 'replace' && job.from !== job.to) {
+  if (unexpired === 0 && job.others === 'replace') {
     throw usageError(
-      `the backup has no key under ${shown(job.from)}, so --replace would only empty ${shown(job.to)}`,
-      'Nothing was written. Check --prefix and --at.',
+      'all selected keys have expired since the backup, so --replace would only delete',
+      'Nothing was changed. --print shows what they held.',
     );
   }
-  if (others === 0) return keys;
-  throw new CommandFailure(
-    EXIT.conflict,
-    'OTHER_DATA',
-    `the cluster has ${formatItems(others, 'key')} that the backup lacks or has with another value, such as ${shown(first)}`,
-    'Nothing was written. Choose --replace, --missing, or another place with --to.',
-  );
+  if (others.count === 0) return keys;
+  const { header } = job.chain.at(-1) as BackupFile;
+  throw others.refusal(!isSameOrigin(header, { ...header, cluster, identity }));
+}
+
+/** What {@link restore} would change now. */
+export async function* changesOf(job: RestoreJob, tally: Tally): AsyncGenerator<KeyChange[]> {
+  for await (const pairs of toWrite(job, tally)) {
+    yield pairs.flatMap(({ name, left, right }) => {
+      const type = valueToPut(job, left) === undefined ? 'delete' : 'put';
+      return changesBy(type, keyOf(name), right !== undefined);
+    });
+  }
 }
 
 /** Writes what differs, under new versions. {@link checkRestore} must have passed. */
-export async function restore(job: RestoreJob): Promise<Record<Result, number>> {
-  const counts = { written: 0, deleted: 0, unchanged: 0, kept: 0, expired: 0 };
-  const underWay: Promise<PromiseSettledResult<Result>[]>[] = [];
+export async function restore(job: RestoreJob, tally: Tally): Promise<void> {
+  const underWay: Promise<PromiseSettledResult<number>[]>[] = [];
   const finishOldest = async (): Promise<void> => {
-    for (const result of (await underWay.shift()) ?? []) {
+    for (const result of (await underWay.shift()) ?? [])
       if (result.status === 'rejected') throw result.reason;
-      counts[result.value]++;
-    }
   };
+  const write = (pair: Compared) =>
+    writeUntilDone(job, pair).then((result) => tally.counts[result]++);
+  try {
+    for await (const pairs of toWrite(job, tally)) {
+      const writes = Promise.allSettled(pairs.map(write));
+      if (underWay.push(writes) === BATCHES_AT_ONCE) await finishOldest();
+    }
+    while (underWay.length > 0) await finishOldest();
+  } finally {
+    await Promise.all(underWay);
+  }
+}
+
+/** The keys that need a put or a delete. The others are counted. */
+async function* toWrite(job: RestoreJob, tally: Tally): AsyncGenerator<Compared[]> {
   let keys = 0;
   for await (const pairs of mergeKeys(backedUp(job), present(job))) {
-    const writes: Promise<Result>[] = [];
+    const writes: Compared[] = [];
     for (const pair of pairs) {
-      const { left, right } = pair;
+      const { name, left, right } = pair;
       if (left !== undefined) keys++;
-      if (right !== undefined && isEqual(left, right)) counts.unchanged++;
-      else if (right !== undefined && job.others !== 'replace') counts.kept++;
-      else writes.push(writeUntilDone(job, pair));
+      if (right !== undefined && isEqual(left, right)) tally.counts.unchanged++;
+      else if (right === undefined || job.others === 'replace') writes.push(pair);
+      else keep(tally, name, left);
     }
-    if (underWay.push(Promise.allSettled(writes)) === BATCHES_AT_ONCE) await finishOldest();
+    yield writes;
     job.onKeys(keys);
   }
-  while (underWay.length > 0) await finishOldest();
-  return counts;
+}
+
+function keep(tally: Tally, name: string, saved: Stored | undefined): void {
+  tally.counts.kept++;
+  if (saved !== undefined) tally.notRestored.add(name);
+}
+
+/** Undefined if the backup lacks the key, or if its value has expired since. */
+function valueToPut({ time }: RestoreJob, saved: Stored | undefined): Uint8Array | undefined {
+  return (saved?.expiresAtMs ?? Infinity) > time.wallMs() ? saved?.value : undefined;
 }
 
 async function writeUntilDone(job: RestoreJob, { name, left, right }: Compared): Promise<Result> {
@@ -127,7 +138,7 @@ async function writeUntilDone(job: RestoreJob, { name, left, right }: Compared):
   const key = keyOf(name);
   const beganMs = time.nowMs();
   const expiresAtMs = left?.expiresAtMs;
-  let value = (expiresAtMs ?? Infinity) > time.wallMs() ? left?.value : undefined;
+  let value = valueToPut(job, left);
   for (;;) {
     try {
       if (value === undefined && right === undefined) return 'expired';
@@ -174,15 +185,26 @@ async function* backedUp(selection: Selection): AsyncGenerator<Stored[]> {
   }
 }
 
-/** What the cluster has in the range. It is always read ahead of the writes. */
+/** What the cluster has of the selection. It is always read ahead of the writes. */
 async function* present(job: RestoreJob): AsyncGenerator<Stored[]> {
-  const prefix = keyOf(job.to);
+  if (job.keys === undefined) return yield* presentIn(job, keyOf(job.to), prefixEnd(keyOf(job.to)));
+  for (const name of job.keys) {
+    const key = keyOf(targetOf(job, name));
+    yield* presentIn(job, key, keyAfter(key));
+  }
+}
+
+async function* presentIn(
+  job: RestoreJob,
+  first: Uint8Array,
+  lt: Uint8Array | undefined,
+): AsyncGenerator<Stored[]> {
   let last: Uint8Array | undefined;
   let batch: Stored[] = [];
   let bytes = 0;
   for (let failingSinceMs: number | undefined; ;) {
     try {
-      const range = { gte: last === undefined ? prefix : keyAfter(last), lt: prefixEnd(prefix) };
+      const range = { gte: last === undefined ? first : keyAfter(last), lt };
       for await (const { key, value, expiresAtMs } of job.kv.scan(range)) {
         last = key;
         failingSinceMs = undefined;
@@ -214,8 +236,4 @@ function whyUnfit(
   if (isReserved(keyOf(name))) return 'belongs to the store itself';
   if (value.length <= maxValueBytes) return undefined;
   return `has a value of ${value.length} bytes, and --max-value-bytes of the nodes is ${maxValueBytes}`;
-}
-
-function shown(name: string): string {
-  return `"${bytesToDisplay(keyOf(name))}"`;
 }

@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest';
-import { select } from '../../cli/backup/restore.js';
+import { restore, Tally } from '../../cli/backup/restore.js';
+import { select, selectKeys } from '../../cli/backup/selection.js';
 import { connectionOf } from '../../src/client/connect-through.js';
 import type { Kv } from '../../src/client/kv.js';
 import type { Snapshot } from '../../src/client/snapshots/snapshot.js';
@@ -8,7 +9,7 @@ import { collect } from '../support/set-access.js';
 import type { Defect } from '../sim/defect.js';
 import { wrapPeer, wrapStore } from '../sim/wrap.js';
 import { NO_BYTES, type Stage } from '../sim/stage.js';
-import { contentsOf, holdOn, onQuietCluster, restoreInto } from './quiet-cluster.js';
+import { contentsOf, holdOn, jobFor, onQuietCluster, restoreInto } from './quiet-cluster.js';
 import { SimBackups } from './sim-backups.js';
 
 const close = async (): Promise<void> => {};
@@ -211,7 +212,7 @@ test('a restore refuses, keeps or replaces other data, and only under the prefix
     );
     await expect(
       restoreInto(kv, chain, { ...select(chain, 'u/typo', 'u/'), others: 'replace' }),
-    ).rejects.toThrow('would only empty "u/"');
+    ).rejects.toThrow('has no key under "u/typo"');
     expect(() => select(chain, 'z')).toThrow('only keys that begin with "u/"');
     expect(await contentsOf(kv)).toEqual({ 'u/b': 'new', 'u/c': '3', 'u/d': 'new', z: 'outside' });
     expect(await restoreInto(kv, chain, { others: 'keep' })).toEqual({
@@ -230,6 +231,60 @@ test('a restore refuses, keeps or replaces other data, and only under the prefix
       'u/c': '3',
       z: 'outside',
     });
+  }));
+
+test('a restore of single keys leaves alone those that begin with them, and needs each in the backup', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    await kv.putMany(Object.entries({ 'u/7': 'old', 'u/70': 'old', 'u/8': 'old' }));
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv);
+    const { chain } = backups;
+    await kv.putMany(Object.entries({ 'u/7': 'new', 'u/70': 'new', 'u/700': 'new' }));
+    await kv.delete('u/8');
+    const replace = (keys: string[], to?: string) =>
+      restoreInto(kv, chain, { ...selectKeys(chain, keys, to), others: 'replace' });
+    await expect(replace(['u/7', 'u/700'])).rejects.toThrow('has no key "u/700"');
+    expect(await kv.get('u/7')).toBe('new');
+    expect(await replace(['u/8', 'u/7'])).toMatchObject({ written: 2, deleted: 0 });
+    await replace(['u/70'], 'u/');
+    expect(await contentsOf(kv)).toEqual({
+      'u/': 'old',
+      'u/7': 'old',
+      'u/70': 'new',
+      'u/700': 'new',
+      'u/8': 'old',
+    });
+  }));
+
+test('a restore that has no key to put deletes none', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv);
+    const empty = backups.chain;
+    await kv.put('session/1', 'v', { ttlMs: 10_000 });
+    await backups.take(kv);
+    await stage.sleep(10_000);
+    await kv.put('session/2', 'v');
+    await expect(restoreInto(kv, empty, { others: 'replace' })).rejects.toThrow('has no key');
+    await expect(restoreInto(kv, backups.chain, { others: 'replace' })).rejects.toThrow('expired');
+    expect(await contentsOf(kv)).toEqual({ 'session/2': 'v' });
+  }));
+
+test('a restore that is stopped has counted every key that it wrote', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    await fill(kv, 60);
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv);
+    const tally = new Tally();
+    const onKeys = (keys: number): void => {
+      if (keys > 20) throw new Error('stopped');
+    };
+    const job = jobFor(kv, backups.chain, { to: 'copy/', onKeys });
+    await expect(restore(job, tally)).rejects.toThrow('stopped');
+    const { written } = tally.counts;
+    await stage.sleep(1_000);
+    expect(written).toBeGreaterThan(20);
+    expect(Object.keys(await contentsOf(kv.namespace('copy/')))).toHaveLength(written);
   }));
 
 test('a restore waits out a lost quorum, wins over a delete that is ahead, and is seen by a watch', () =>

@@ -5,6 +5,8 @@ import { backupNames, readChain, removeOldChains } from '../../cli/backup/chain.
 import { allChains, chainAt } from '../../cli/backup/inspect.js';
 import { keyOf, mergeKeys } from '../../cli/backup/key-merge.js';
 import { timeArgument } from '../../cli/backup/restore-command.js';
+import { select, selectedLines, selectKeys } from '../../cli/backup/selection.js';
+import type { CommandFailure } from '../../cli/failure.js';
 import { jsonToBytes } from '../../cli/output/byte-text.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { collect } from '../support/set-access.js';
@@ -220,4 +222,28 @@ test('--at needs a real day and a zone, and takes the time in the name of a file
   for (const text of ['2026-01-01T00:00', '2026-02-30T00:00Z', '2026-13-01T00:00Z', '1']) {
     expect(() => timeArgument(text)).toThrow('with its zone');
   }
+});
+
+test('a selection without keys fails, and names the newest snapshot of the folder that has some', async () => {
+  const state = fc.dictionary(fc.constantFrom('a', 'a1', 'a2', 'b'), fc.constantFrom('1', '2'));
+  const states = fc.array(state, { minLength: 1, maxLength: 7 });
+  await fc.assert(
+    fc.asyncProperty(states, fc.nat(6), fc.boolean(), async (all, wish, isKey) => {
+      const folder = await folderOf(all, { fullEvery: 3 });
+      const at = wish % all.length;
+      const chain = await chainAt(folder, START_MS + at * 1_000);
+      const selection = { ...(isKey ? selectKeys(chain, ['a']) : select(chain, 'a')), folder };
+      const wanted = all.map((one) =>
+        Object.keys(one).filter((name) => (isKey ? name === 'a' : name.startsWith('a'))),
+      );
+      const found = await collect(selectedLines(selection)).then(
+        (lines) => lines.flat().map(({ name }) => name),
+        (error: CommandFailure) => /--at (.*)/.exec(error.advice)?.[1] ?? 'nowhere',
+      );
+      const newest = wanted.findLastIndex(({ length }) => length > 0);
+      const moment = newest === -1 ? 'nowhere' : new Date(START_MS + newest * 1_000).toISOString();
+      expect(found).toEqual(wanted[at]?.length ? wanted[at].sort() : moment);
+    }),
+    SEEDED,
+  );
 });

@@ -1,5 +1,6 @@
 import type { Chain } from '../../cli/backup/chain.js';
-import { checkRestore, restore, select, type RestoreJob } from '../../cli/backup/restore.js';
+import { checkRestore, restore, Tally, type RestoreJob } from '../../cli/backup/restore.js';
+import { select } from '../../cli/backup/selection.js';
 import { bytesCodec } from '../../src/client/codec.js';
 import { connectionOf } from '../../src/client/connect-through.js';
 import type { Kv } from '../../src/client/kv.js';
@@ -48,8 +49,8 @@ export function holdOn(kv: object, giveUpMs = 0): Promise<Snapshot> {
   return holdSnapshot(connectionOf(kv), { timeoutMs: 2_000, giveUpMs, pageSize: 7 });
 }
 
-export async function restoreInto(kv: Kv<string>, chain: Chain, wish: Partial<RestoreJob> = {}) {
-  const job: RestoreJob = {
+export function jobFor(kv: Kv<string>, chain: Chain, wish: Partial<RestoreJob>): RestoreJob {
+  return {
     ...select(chain),
     kv: kv.withCodec(bytesCodec),
     others: 'refuse',
@@ -58,8 +59,14 @@ export async function restoreInto(kv: Kv<string>, chain: Chain, wish: Partial<Re
     onKeys() {},
     ...wish,
   };
+}
+
+export async function restoreInto(kv: Kv<string>, chain: Chain, wish: Partial<RestoreJob> = {}) {
+  const job = jobFor(kv, chain, wish);
   await checkRestore(job);
-  return restore(job);
+  const tally = new Tally();
+  await restore(job, tally);
+  return tally.counts;
 }
 
 export async function contentsOf(kv: Kv<string>): Promise<Record<string, string>> {

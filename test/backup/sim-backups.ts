@@ -163,6 +163,10 @@ export class SimBackups {
     const nodes = stream.pick([1, 2, 3, 4].filter((count) => count !== shape.nodes));
     const wish = { nodes, replication: stream.pick([1, 2, 3]), laterMs: kernel.nowMs };
     return onQuietCluster(wish, async (stage, kv) => {
+      const lasts = ({ expiresAt }: Line) =>
+        expiresAt === undefined || Date.parse(expiresAt) > stage.wallMs + DONE_WITHIN_MS;
+      // A restore refuses a backup that has no key to put.
+      if (!this.#lines.some(lasts)) return;
       const bytes = kv.withCodec(bytesCodec);
       const names = new Set(this.taken.flatMap((one) => [...one.scanned.keys()]));
       await Promise.all(

@@ -1,0 +1,89 @@
+import { Option } from 'commander';
+import { invalidArgument } from '../../src/core/errors.js';
+import type { Kv } from '../../src/index.js';
+import { arrayWriter } from '../import/export-writer.js';
+import { bytesToDisplay, bytesToJson } from './byte-text.js';
+import { formatCount, formatItems } from './durations.js';
+import { note, writeData, type Format } from './output.js';
+
+/** What a command would do to a key. */
+export interface KeyChange {
+  readonly change: 'create' | 'overwrite' | 'delete';
+  readonly key: Uint8Array;
+}
+
+/** A put or a delete that a command would send. */
+export interface PlannedWrite {
+  readonly type: 'put' | 'delete';
+  readonly key: Uint8Array;
+  readonly value?: Uint8Array;
+}
+
+/** How many writes a dry run may try at once. Each reads a value, which may be large. */
+export const TRIES_AT_ONCE = 64;
+
+export const dryRunOption = (): Option =>
+  new Option('--dry-run', 'change nothing; list the keys that it would change');
+
+/** The output of `--dry-run`: each change on stdout as it is found, and their sums on stderr. */
+export class Preview {
+  readonly #counts = { create: 0, overwrite: 0, delete: 0 };
+  readonly #array = arrayWriter(jsonOf);
+  #lastTry: Promise<unknown> = Promise.resolve();
+
+  constructor(private readonly format: Format) {}
+
+  async add(changes: readonly KeyChange[]): Promise<void> {
+    for (const { change } of changes) this.#counts[change]++;
+    await writeData(changes.map((one) => this.#textOf(one)).join(''));
+  }
+
+  /**
+   * Lists what a write would do to its key as the cluster has it now, or rejects as the write would.
+   * Tries may overlap, and are listed in the order of the calls.
+   */
+  async try(kv: Kv<Uint8Array>, { type, key, value }: PlannedWrite): Promise<void> {
+    const { maxValueBytes } = kv.cluster().limits;
+    if (value !== undefined && value.length > maxValueBytes)
+      throw invalidArgument('value', `${value.length} bytes, the limit is ${maxValueBytes}`);
+    const listed = Promise.all([kv.get(key), this.#lastTry]).then(([found]) =>
+      this.add(changesBy(type, key, found !== undefined)),
+    );
+    this.#lastTry = Promise.allSettled([listed, this.#lastTry]).then(() => {});
+    await listed;
+  }
+
+  async end(): Promise<void> {
+    if (this.format === 'json') await writeData(this.#array.end());
+    const { create, overwrite, delete: deletes } = this.#counts;
+    note(
+      `Dry run: nothing was changed. It would create ${formatItems(create, 'key')}, overwrite ${formatCount(overwrite)} and delete ${formatCount(deletes)}.`,
+    );
+  }
+
+  #textOf(one: KeyChange): string {
+    if (this.format === 'json') return this.#array.entry(one);
+    if (this.format === 'jsonl') return `${jsonOf(one)}\n`;
+    const start = this.format === 'raw' ? `${one.change}\t` : one.change.padEnd(11);
+    return `${start}${bytesToDisplay(one.key)}\n`;
+  }
+}
+
+/** What a put or a delete would do. Deleting an absent key changes nothing. */
+export function changesBy(
+  type: PlannedWrite['type'],
+  key: Uint8Array,
+  isPresent: boolean,
+): KeyChange[] {
+  if (type === 'put') return [{ change: isPresent ? 'overwrite' : 'create', key }];
+  return isPresent ? [{ change: 'delete', key }] : [];
+}
+
+/** How every command that changes many keys sums up: `3 keys written, 0 deleted`. */
+export function formatChanges({ written, deleted }: { written: number; deleted: number }): string {
+  return `${formatItems(written, 'key')} written, ${formatCount(deleted)} deleted`;
+}
+
+function jsonOf({ change, key }: KeyChange): string {
+  return JSON.stringify({ change, key: bytesToJson(key) });
+}
