@@ -1,11 +1,14 @@
 import type { BatchResult, Kv } from '../../src/index.js';
 import { parseOperation, problemLine, readOperations, resultLine } from '../import/batch-line.js';
 import { withKv } from '../connection.js';
-import { openInput } from '../input.js';
+import { openInput, type Input } from '../input.js';
+import { printable } from '../output/byte-text.js';
+import { dryRunOption, formatChanges, Preview, TRIES_AT_ONCE } from '../output/preview.js';
+import { interrupted, interruption } from '../process/interruption.js';
 import { note, writeData } from '../output/output.js';
 import type { InputRecord } from '../import/record-assembler.js';
-import { encodingOption } from '../settings.js';
-import { EXIT } from '../failure.js';
+import { encodingOption, type Settings } from '../settings.js';
+import { asKvError, EXIT } from '../failure.js';
 import { KvCommand } from '../kv-command.js';
 
 export function batchCommand(): KvCommand {
@@ -13,6 +16,7 @@ export function batchCommand(): KvCommand {
     .argument('[file]', 'file of operations (default, and -: standard input)')
     .count('--at-once <n>', 'operations that run at the same time, 1 to 10000', 1, 10_000, 1_000)
     .addOption(encodingOption())
+    .addOption(dryRunOption())
     .details(
       `
 Each line is one of
@@ -21,7 +25,8 @@ Each line is one of
   {"op":"del","key":"a"}
 Write bytes that are not text as {"base64":"..."}. A JSON array of such objects works too.
 
-Each operation is answered by one line of JSON, in the same order, whatever -o says.
+Each operation is answered by one line of JSON, in the same order, whatever -o says. How many keys
+were written and deleted is said on stderr.
 A batch is not a transaction: operations run at the same time, and some may fail. With --at-once 1,
 each waits for the one before. Exit code 1: some operations failed.
 
@@ -30,23 +35,77 @@ Example:
     )
     .run(async (settings, file: string | undefined, options: BatchOptions) => {
       const input = openInput(file, 'name a file of operations, or pipe them in');
-      const answers = new Answers();
-      await withKv(settings, async (kv) => {
-        for await (const records of await readOperations(input, options.encoding))
-          for (let from = 0; from < records.length; from += options.atOnce)
-            await writeData(await answers.to(records.slice(from, from + options.atOnce), kv));
-      });
-      const { lines, failed, unknown } = answers;
-      if (failed === 0) return;
-      const doubt = unknown === 0 ? '' : `; ${unknown} of them may have taken effect`;
-      note(`${failed} of ${lines} operations failed${doubt}`);
-      process.exitCode = EXIT.error;
+      await (options.dryRun ? previewBatch : runBatch)(settings, input, options);
     });
+}
+
+async function runBatch(settings: Settings, input: Input, options: BatchOptions): Promise<void> {
+  const answers = new Answers();
+  await withKv(settings, async (kv) => {
+    using stopped = interruption('once', (name) => interrupted(`${name}: stopped`));
+    const { signal } = stopped;
+    // The loop may be waiting for more input. This ends it.
+    signal.addEventListener('abort', () => input.chunks.destroy());
+    try {
+      for await (const records of await readOperations(input, options.encoding)) {
+        for (let from = 0; from < records.length; from += options.atOnce) {
+          signal.throwIfAborted();
+          await writeData(await answers.to(records.slice(from, from + options.atOnce), kv));
+        }
+      }
+    } catch (error) {
+      throw signal.aborted ? signal.reason : error;
+    } finally {
+      if (answers.writes > 0) note(`${formatChanges(answers)}.`);
+    }
+  });
+  const { lines, failed, unknown } = answers;
+  if (failed === 0) return;
+  const doubt = unknown === 0 ? '' : `; ${unknown} of them may have taken effect`;
+  note(`${failed} of ${lines} operations failed${doubt}`);
+  process.exitCode = EXIT.error;
+}
+
+async function previewBatch(settings: Settings, input: Input, options: BatchOptions) {
+  const preview = new Preview(settings.output);
+  await withKv(settings, async (kv) => {
+    for await (const records of await readOperations(input, options.encoding)) {
+      for (let from = 0; from < records.length; from += TRIES_AT_ONCE) {
+        const some = records.slice(from, from + TRIES_AT_ONCE);
+        const problems = await Promise.all(some.map((one) => previewLine(kv, preview, one)));
+        for (const [at, problem] of problems.entries()) {
+          if (problem === undefined) continue;
+          note(`line ${some[at]?.line} would fail: ${printable(problem)}`);
+          process.exitCode = EXIT.error;
+        }
+      }
+    }
+  });
+  await preview.end();
+}
+
+/** Returns what is wrong with the line. */
+async function previewLine(
+  kv: Kv<Uint8Array>,
+  preview: Preview,
+  record: InputRecord,
+): Promise<string | undefined> {
+  const operation = 'problem' in record ? record : parseOperation(record.value);
+  if ('problem' in operation) return operation.problem;
+  try {
+    if (operation.type !== 'get')
+      await preview.try(kv, { ...operation, key: operation.key as Uint8Array });
+    return undefined;
+  } catch (error) {
+    if (asKvError(error).code !== 'INVALID_ARGUMENT') throw error;
+    return asKvError(error).message;
+  }
 }
 
 interface BatchOptions {
   readonly atOnce: number;
   readonly encoding?: string;
+  readonly dryRun?: true;
 }
 
 class Answers {
@@ -54,6 +113,10 @@ class Answers {
   failed = 0;
   /** Failed operations that may have taken effect. */
   unknown = 0;
+  /** Puts and deletes that were sent, and those that took effect. */
+  writes = 0;
+  written = 0;
+  deleted = 0;
 
   /** Runs the records at the same time, and returns one line for each, in order. */
   async to(records: readonly InputRecord[], kv: Kv<Uint8Array>): Promise<string> {
@@ -70,6 +133,9 @@ class Answers {
       const result = results[next++] as BatchResult<Uint8Array>;
       if (!result.ok) this.failed++;
       if (!result.ok && result.error.outcome === 'unknown') this.unknown++;
+      if (operation.type !== 'get') this.writes++;
+      if (result.ok && result.type !== 'get' && result.written.shadowedBy === undefined)
+        this[result.type === 'put' ? 'written' : 'deleted']++;
       return resultLine(operation, result);
     });
     return lines.join('');

@@ -74,7 +74,8 @@ Without --rate, --in-flight operations are always under way (closed loop). With 
 start on schedule, however slow the cluster is (open loop). Latency then counts from the time when
 an operation was due. At most --in-flight are under way, and the others wait.
 
-The records stay in the cluster afterwards.
+It overwrites only keys of its own: --prefix, "user" and eight hexadecimal digits, with "quorum/" or
+"cas/" after the prefix for cas. The records stay in the cluster afterwards.
 
 --staleness writes a key through one replica, and reads it through one chosen at random: at once,
 and 1, 10 and 100 ms later. It takes only --seconds and --prefix, and deletes its 16 keys.
@@ -106,6 +107,7 @@ function extentOf({ operations, seconds, rate }: BenchFlags): Extent {
 async function load(run: Pick<BenchRun, 'load'>, records: number): Promise<void> {
   using progress = startProgress({ verb: 'loaded', items: 'records', total: records });
   await run.load((stored) => progress.update(stored));
+  progress.note(`loaded ${formatItems(records, 'record')}`);
 }
 
 async function measureWorkload(workload: Workload, flags: BenchFlags, settings: Settings) {

@@ -1,10 +1,12 @@
 import { KvError } from '../../src/core/errors.js';
-import type { Written } from '../../src/index.js';
+import type { Kv, Written } from '../../src/index.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { withKv } from '../connection.js';
 import { usageError } from '../failure.js';
 import { formatCount, formatItems } from '../output/durations.js';
-import { printFields } from '../output/output.js';
+import { note, printFields } from '../output/output.js';
+import { dryRunOption, Preview } from '../output/preview.js';
+import { interrupted, interruption } from '../process/interruption.js';
 import { startProgress } from '../output/progress.js';
 import { keyArgument, keyHexOption, type KeyFlags, type Settings } from '../settings.js';
 import { failIfShadowed, printWritten, writtenView } from '../output/written-view.js';
@@ -12,6 +14,12 @@ import { KvCommand } from '../kv-command.js';
 
 /** How many keys --prefix deletes in one batch. */
 const PAGE_KEYS = 1_000;
+const DELETES_THE_REST = 'The same command deletes the rest.';
+
+interface DelOptions extends KeyFlags {
+  readonly prefix?: string;
+  readonly dryRun?: true;
+}
 
 export function delCommand(): KvCommand {
   return new KvCommand('del', 'delete keys')
@@ -19,6 +27,7 @@ export function delCommand(): KvCommand {
     .option('--prefix <prefix>', 'delete all keys that start with this')
     .addOption(keyHexOption())
     .option('--receipt', 'show which replicas have stored it')
+    .addOption(dryRunOption().conflicts('receipt'))
     .details(
       `
 Prints the version of each delete. Deleting an absent key succeeds. Exit code 4: a key has a newer
@@ -31,19 +40,24 @@ written while it runs may remain.
 Examples:
   kvctl del user/42
   kvctl del user/42 user/43 --consistency ALL
+  kvctl del --prefix user/ --dry-run
   kvctl del --prefix user/`,
     )
-    .run(async (settings, keyTexts: string[], options: KeyFlags & { prefix?: string }) => {
+    .run(async (settings, keyTexts: string[], options: DelOptions) => {
       const { keyHex: isHex, receipt } = options;
       if (options.prefix !== undefined) {
         if (options.prefix === '')
           throw usageError('--prefix: must not be empty, because that would delete every key');
         if (keyTexts.length > 0) throw usageError('--prefix does not go with keys');
         if (options.receipt === true) throw usageError('--receipt goes with keys, not --prefix');
-        return deleteAll(settings, keyArgument(options.prefix, isHex));
+        return (options.dryRun ? previewAll : deleteAll)(
+          settings,
+          keyArgument(options.prefix, isHex),
+        );
       }
       if (keyTexts.length === 0) throw usageError("missing required argument 'keys'");
       const keys = keyTexts.map((text) => keyArgument(text, isHex));
+      if (options.dryRun) return previewKeys(settings, keys);
       const all = await withKv(settings, async (kv) => {
         const written = [];
         try {
@@ -56,8 +70,27 @@ Examples:
         }
         return written;
       });
+      const { length } = all.filter(({ shadowedBy }) => shadowedBy === undefined);
+      if (keys.length > 1) note(`${formatItems(length, 'key')} deleted.`);
       failIfShadowed(all);
     });
+}
+
+async function previewKeys(settings: Settings, keys: readonly Uint8Array[]): Promise<void> {
+  const preview = new Preview(settings.output);
+  await withKv(settings, async (kv) => {
+    for (const key of keys) await preview.try(kv, { type: 'delete', key });
+  });
+  await preview.end();
+}
+
+async function previewAll(settings: Settings, prefix: Uint8Array): Promise<void> {
+  const preview = new Preview(settings.output);
+  await withKv(settings, async (kv) => {
+    for await (const keys of pagesOf(kv, prefix))
+      await preview.add(keys.map((key) => ({ change: 'delete', key })));
+  });
+  await preview.end();
 }
 
 /** Deletes what a scan finds, page by page. */
@@ -66,36 +99,52 @@ async function deleteAll(settings: Settings, prefix: Uint8Array): Promise<void> 
   let deleted = 0;
   await withKv(settings, async (kv) => {
     using progress = startProgress({ verb: 'deleted', items: 'keys' });
-    const deletePage = async (keys: readonly Uint8Array[]): Promise<void> => {
-      const results = await kv.batch(keys.map((key) => ({ type: 'delete', key })));
-      const failures: KvError[] = [];
-      for (const result of results) {
-        if (!result.ok) failures.push(result.error);
-        else if (result.type === 'delete' && result.written.shadowedBy !== undefined) {
-          hidden.push(result.written);
-        } else deleted++;
+    using stopped = interruption('once');
+    const { signal } = stopped;
+    try {
+      for await (const keys of pagesOf(kv, prefix, signal)) {
+        const results = await kv.batch(keys.map((key) => ({ type: 'delete', key })));
+        for (const result of results) {
+          if (!result.ok || result.type !== 'delete') continue;
+          if (result.written.shadowedBy === undefined) deleted++;
+          else hidden.push(result.written);
+        }
+        progress.update(deleted);
+        for (const result of results) if (!result.ok) throw result.error;
+        signal.throwIfAborted();
       }
-      progress.update(deleted);
-      if (failures[0] !== undefined) throw stoppedAfter(failures[0], failures.length, deleted);
-    };
-    let page: Uint8Array[] = [];
-    for await (const { key } of kv.scan({ prefix, keysOnly: true })) {
-      if (page.push(key) < PAGE_KEYS) continue;
-      await deletePage(page);
-      page = [];
+    } catch (error) {
+      const done = `${formatItems(deleted, 'key')} deleted`;
+      if (signal.aborted) throw interrupted(`${signal.reason}: ${done}`, DELETES_THE_REST);
+      throw error instanceof KvError ? stoppedAfter(error, deleted) : error;
     }
-    if (page.length > 0) await deletePage(page);
   });
   await printFields(settings.output, [['deleted', formatCount(deleted)]], { deleted });
   failIfShadowed(hidden);
 }
 
-/** The failure of a --prefix delete, with how many keys it has deleted before. */
-function stoppedAfter(error: KvError, failed: number, deleted: number): KvError {
-  const { code, outcome, receipt } = error;
-  const message = `${formatItems(deleted, 'key')} deleted, then ${failed} could not be: ${error.message}`;
-  const advice = `${error.advice} The same command deletes the rest.`;
-  return new KvError(code, message, { outcome, ...(receipt && { receipt }), cause: error, advice });
+async function* pagesOf(
+  kv: Kv<Uint8Array>,
+  prefix: Uint8Array,
+  signal?: AbortSignal,
+): AsyncGenerator<Uint8Array[]> {
+  const page: Uint8Array[] = [];
+  for await (const { key } of kv.scan({ prefix, keysOnly: true, signal }))
+    if (page.push(key) === PAGE_KEYS) yield page.splice(0);
+  if (page.length > 0) yield page;
+}
+
+/** The failure of a --prefix delete. The last request may have had no effect, but earlier ones had. */
+function stoppedAfter(error: KvError, deleted: number): KvError {
+  const { code, receipt } = error;
+  const outcome = deleted > 0 ? 'unknown' : error.outcome;
+  const advice = error.retryable ? `${error.advice} ${DELETES_THE_REST}` : error.advice;
+  const details = { outcome, ...(receipt && { receipt }), cause: error, advice };
+  return new KvError(
+    code,
+    `${formatItems(deleted, 'key')} deleted, then: ${error.message}`,
+    details,
+  );
 }
 
 /** With several keys, people must know which one failed and which ones were not tried. */

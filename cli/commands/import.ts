@@ -6,11 +6,14 @@ import { formatCount, formatDuration, formatItems, perSecondOf } from '../output
 import { EXIT, usageError } from '../failure.js';
 import { FOREIGN_STORES, type ForeignStore } from '../import/foreign-export.js';
 import { openInput } from '../input.js';
-import { neededFields, planText } from '../import/import-entry.js';
+import { neededFields, planText, type ImportPlan } from '../import/import-entry.js';
 import { ImportProgress } from '../import/import-progress.js';
 import { runImport } from '../import/import-run.js';
 import { parseKeyTemplate } from '../import/key-template.js';
 import { note, printFields, type Format } from '../output/output.js';
+import { dryRunOption, Preview, TRIES_AT_ONCE } from '../output/preview.js';
+import { previewTarget } from '../import/import-preview.js';
+import { expiryFieldArgument, type ExpiryField } from '../import/record-expiry.js';
 import { RECORD_FORMATS, type RecordFormat } from '../import/record-reader.js';
 import { identityOf } from '../import/resume-point.js';
 import { durationOption, encodingOption, ttlArgument } from '../settings.js';
@@ -26,6 +29,9 @@ interface ImportOptions {
   readonly concurrency: number;
   readonly giveUp: number;
   readonly ttl?: number;
+  readonly ttlField?: ExpiryField;
+  readonly expiresField?: ExpiryField;
+  readonly dryRun?: true;
   readonly rejects?: string;
   readonly resumeFile?: string;
   readonly restart?: true;
@@ -59,6 +65,17 @@ export function importCommand(): KvCommand {
       'records expire after this time, unless they have their own: 30s, 12h, 7d',
       ttlArgument,
     )
+    .option(
+      '--ttl-field <field[:unit]>',
+      'records expire after the duration in this field; numbers need a unit, as in ttl:s',
+      expiryFieldArgument('ttl'),
+    )
+    .option(
+      '--expires-field <field[:unit]>',
+      'records expire at the time in this field: ISO 8601, or with a unit a number since 1970',
+      expiryFieldArgument('expires'),
+    )
+    .addOption(dryRunOption())
     .option('--rejects <file>', 'write rejected records to this file, as JSON lines')
     .option('--resume-file <file>', 'where the progress is saved (default: FILE.quorate-resume)')
     .option('--restart', 'start from the beginning, and ignore the resume file')
@@ -70,6 +87,7 @@ rejected; an empty one gets a warning. If two records have the same key, the lat
 
 Without --key, records are as export writes them: {"key": ..., "value": ...}, with "expiresAt" or
 "ttl": "30s" if the value expires. Records that have already expired are counted and not stored.
+An expiry of -1 means none. A field that is not used gets one warning, which --dry-run shows too.
 
 Format, separator and encoding are detected from the beginning of the file. If they are unclear,
 nothing is stored, and the error names the option to give. The header of a CSV file is the first
@@ -84,23 +102,15 @@ Examples:
   kvctl import users.csv --key 'user/{id}' --value email
   kvctl import sessions.jsonl --key 'session/{id}' --ttl 12h
   kvctl import kunden.csv --key 'customer/{Nr}' --encoding windows-1252
+  kvctl import tokens.csv --key 'token/{id}' --expires-field expiration:s --dry-run
   etcdctl get '' --prefix -w json | kvctl import --from etcd`,
     )
     .run(async (settings, file: string | undefined, options: ImportOptions) => {
-      if (options.value !== undefined && options.key === undefined) {
-        throw usageError('--value goes with --key');
-      }
-      if (options.from !== undefined && options.key !== undefined) {
-        throw usageError('--key does not go with --from, which keeps the keys as they are');
-      }
-      const plan = {
-        key: options.key === undefined ? undefined : parseKeyTemplate(options.key, warn),
-        valueField: options.value?.split('.'),
-        ttlMs: options.ttl,
-      };
+      const plan = planOf(options);
       const input = openInput(file, 'name a file to import, or pipe one in');
-      const resumeFile =
-        options.resumeFile ?? (input.path === '-' ? undefined : `${input.path}.quorate-resume`);
+      const preview = options.dryRun && new Preview(settings.output);
+      const beside = input.path === '-' ? undefined : `${input.path}.quorate-resume`;
+      const resumeFile = preview ? undefined : (options.resumeFile ?? beside);
       const progress = new ImportProgress({
         input: identityOf(input.path, input.stats),
         plan: planText(plan) + readingText(options),
@@ -112,34 +122,64 @@ Examples:
         note(`Continuing after record ${formatCount(progress.resumedAfter)} (from ${resumeFile}).`);
       }
       const beganMs = performance.now();
-      const { format, encoding, separator, from, concurrency, giveUp: giveUpMs } = options;
+      const { format, encoding, separator, from, giveUp: giveUpMs } = options;
+      const concurrency = Math.min(options.concurrency, preview ? TRIES_AT_ONCE : Infinity);
       const source = { format, encoding, separator, from, fields: neededFields(plan) };
       try {
-        await withKv(settings, (kv) =>
-          runImport(kv, input, plan, { source, concurrency, giveUpMs }, progress),
-        );
+        await withKv(settings, (kv) => {
+          const target = preview ? previewTarget(kv, preview) : kv;
+          return runImport(target, input, plan, { source, concurrency, giveUpMs }, progress);
+        });
       } catch (error) {
-        if (progress.isSaved) {
-          note(
-            `Done so far: ${formatItems(progress.records, 'record')}. To continue there, run the same command again (progress is in ${resumeFile}).`,
-          );
-        } else if (progress.stored > 0) {
-          const canGoOn = resumeFile === undefined && !(error instanceof BrokenInput);
-          const again = canGoOn
-            ? ' With --resume-file, the next import could continue after an interruption.'
-            : '';
-          note(`Stored before the error: ${formatItems(progress.stored, 'record')}.${again}`);
-        } else if (error instanceof BrokenInput) {
-          note('Nothing was stored.');
-        }
+        if (!preview) noteHowFar(progress, resumeFile, error);
         throw error;
       } finally {
         progress.close();
         noteProblems(progress, options.rejects);
       }
-      await printReport(settings.output, progress, performance.now() - beganMs);
+      if (preview && progress.expired > 0)
+        note(`It would skip ${formatItems(progress.expired, 'expired record')}.`);
+      await (preview?.end() ?? printReport(settings.output, progress, performance.now() - beganMs));
       if (progress.rejected > 0) process.exitCode = EXIT.error;
     });
+}
+
+function planOf({ key, value, from, ttl, ttlField, expiresField }: ImportOptions): ImportPlan {
+  const expiryFields = [ttlField, expiresField].filter((field) => field !== undefined);
+  if (value !== undefined && key === undefined) throw usageError('--value goes with --key');
+  if (from !== undefined && key !== undefined)
+    throw usageError('--key does not go with --from, which keeps the keys as they are');
+  if (from !== undefined && expiryFields.length > 0)
+    throw usageError(
+      '--ttl-field and --expires-field do not go with --from, whose records have no expiry',
+    );
+  return {
+    key: key === undefined ? undefined : parseKeyTemplate(key, warn),
+    valueField: value?.split('.'),
+    ttlMs: ttl,
+    expiryFields,
+  };
+}
+
+/** Says what an import has done before this error stopped it. */
+function noteHowFar(
+  progress: ImportProgress,
+  resumeFile: string | undefined,
+  error: unknown,
+): void {
+  if (progress.isSaved) {
+    note(
+      `Done so far: ${formatItems(progress.records, 'record')}. To continue there, run the same command again (progress is in ${resumeFile}).`,
+    );
+  } else if (progress.stored > 0) {
+    const canGoOn = resumeFile === undefined && !(error instanceof BrokenInput);
+    const again = canGoOn
+      ? ' With --resume-file, the next import could continue after an interruption.'
+      : '';
+    note(`Stored before the error: ${formatItems(progress.stored, 'record')}.${again}`);
+  } else if (error instanceof BrokenInput) {
+    note('Nothing was stored.');
+  }
 }
 
 /**

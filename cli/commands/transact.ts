@@ -1,3 +1,4 @@
+import { latin1Of } from '../../src/core/bytes.js';
 import { KvError } from '../../src/core/errors.js';
 import { formatVersion, parseVersion } from '../../src/core/records/version.js';
 import { MAX_TRANSACTION_KEYS } from '../../src/core/transactions/transaction.js';
@@ -12,10 +13,16 @@ import { bytesToJson, jsonToBytes } from '../output/byte-text.js';
 import { lostTo, requireLinearizable } from '../output/cas-view.js';
 import { entryView } from '../output/entry-view.js';
 import { printFields, printView, type Format } from '../output/output.js';
+import { dryRunOption, Preview, type PlannedWrite } from '../output/preview.js';
 import { encodingOption } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
 
 type Line = Record<string, unknown>;
+
+interface TransactOptions {
+  readonly encoding?: string;
+  readonly dryRun?: true;
+}
 
 /** A check and a change for each key. */
 const MAX_LINES = 2 * MAX_TRANSACTION_KEYS;
@@ -27,6 +34,7 @@ export function transactCommand(): KvCommand {
   )
     .argument('[file]', 'file of checks and changes (default, and -: standard input)')
     .addOption(encodingOption())
+    .addOption(dryRunOption())
     .details(
       `
 All lines together are one transaction, of up to ${MAX_TRANSACTION_KEYS} keys. Each line is one of
@@ -37,26 +45,41 @@ Write bytes that are not text as {"base64":"..."}. A JSON array of such objects 
 is safer in a pipe: lines that end early are still a transaction, but half an array is refused.
 
 Checks are about the values before the transaction. If one fails, nothing is written, and the exit
-code is 4.
+code is 4. --dry-run does not try them: it lists what changes if they hold.
 
 Example:
   printf '%s\\n' '{"op":"check","key":"order/1","absent":true}' \\
     '{"op":"put","key":"order/1","value":"placed"}' '{"op":"del","key":"cart/9"}' | kvctl transact`,
     )
-    .run(async (settings, file: string | undefined, { encoding }: { encoding?: string }) => {
+    .run(async (settings, file: string | undefined, { encoding, dryRun }: TransactOptions) => {
       requireLinearizable(settings, 'a transaction');
       const lines = await readLines(file, encoding).catch((error: unknown) => {
         if (!(error instanceof BrokenInput)) throw error;
         const advice = 'See --help for the form of the input, and for --encoding.';
         throw new BrokenInput(`${error.message}; nothing was written`, advice);
       });
-      const result = await withKv(settings, (kv) => {
+      await withKv(settings, async (kv) => {
         const transaction = kv.transaction();
         for (const record of lines) addLine(transaction, record);
-        return transaction.commit();
+        const writes = writesIn(lines);
+        if (!dryRun) return printCommit(settings.output, await transaction.commit(), writes);
+        const preview = new Preview(settings.output);
+        for (const write of writes) await preview.try(kv, write);
+        await preview.end();
       });
-      await printCommit(settings.output, result);
     });
+}
+
+/** The last put or delete of each key, which is the one that counts. */
+function writesIn(lines: readonly InputRecord[]): PlannedWrite[] {
+  const writes = new Map<string, PlannedWrite>();
+  for (const record of lines) {
+    const operation = 'problem' in record ? record : parseOperation(record.value);
+    if ('problem' in operation || operation.type === 'get') continue;
+    const key = operation.key as Uint8Array;
+    writes.set(latin1Of(key), { type: operation.type, key });
+  }
+  return [...writes.values()];
 }
 
 async function readLines(file?: string, encoding?: string): Promise<InputRecord[]> {
@@ -114,12 +137,23 @@ function refusal({ line }: InputRecord, problem: string): Error {
   return usageError(`line ${line}: ${problem}; nothing was written`);
 }
 
-async function printCommit(format: Format, result: CommitResult<Uint8Array>): Promise<void> {
+async function printCommit(
+  format: Format,
+  result: CommitResult<Uint8Array>,
+  writes: readonly PlannedWrite[],
+): Promise<void> {
   const { committed, requestId } = result;
   if (result.committed) {
     const version = formatVersion(result.version);
-    const fields = Object.entries({ version, request: requestId });
-    return printFields(format, fields, { committed, version, requestId });
+    const written = writes.filter(({ type }) => type === 'put').length;
+    const deleted = writes.length - written;
+    const fields = Object.entries({
+      version,
+      request: requestId,
+      written: String(written),
+      deleted: String(deleted),
+    });
+    return printFields(format, fields, { committed, version, requestId, written, deleted });
   }
   const { key, found } = result;
   const view = { committed, key: bytesToJson(key), requestId, found: found && entryView(found) };

@@ -35,11 +35,17 @@ export async function* readForeign(
   note: (text: string) => void,
 ): RecordBatches {
   if (store === 'consul') {
+    let hasFlags = false;
     for await (const records of readArray(chunks, new ArraySplitter({ isDecoded }))) {
+      hasFlags ||= someHave(records, 'flags');
       yield records.map((record) =>
         asEntry(record, ({ key, value }) => ({ key, value: { base64: value } })),
       );
     }
+    if (hasFlags)
+      note(
+        'warning: the field "flags" is not stored. To store whole records, give --format json --key \'{key}\' in place of --from',
+      );
     return;
   }
   const [header = ''] = ETCD_START.exec(latin1Of(start)) ?? [];
@@ -61,10 +67,8 @@ export async function* readForeign(
   // among very many keys.
   let held: InputRecord[] = [];
   for await (const records of readArray(without(chunks, header.length + before.length), splitter)) {
-    const some = (name: string) =>
-      records.some((record) => 'value' in record && (Object(record.value) as Fields)[name]);
-    hasLease ||= some('lease');
-    hasValue ||= some('value');
+    hasLease ||= someHave(records, 'lease');
+    hasValue ||= someHave(records, 'value');
     held.push(...records.map((record) => asEntry(record, etcdEntry)));
     if (!hasValue && held.length <= MOST_HELD) continue;
     if (!hasValue) throw withoutValues();
@@ -89,6 +93,10 @@ function withoutValues(): BrokenInput {
 }
 
 type Fields = Readonly<Record<string, unknown>>;
+
+function someHave(records: readonly InputRecord[], name: string): boolean {
+  return records.some((record) => 'value' in record && (Object(record.value) as Fields)[name]);
+}
 
 function etcdEntry({ key, value = '' }: Fields): unknown {
   return { key: { base64: key }, value: { base64: value } };

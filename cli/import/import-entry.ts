@@ -2,7 +2,14 @@ import { jsonToBytes } from '../output/byte-text.js';
 import { fieldText } from './json-text.js';
 import { fieldOf, renderKey, type KeyTemplate } from './key-template.js';
 import type { InputRecord } from './record-assembler.js';
-import { parseTtlMs, TTL_RULE } from '../settings.js';
+import {
+  expiryIn,
+  isSaid,
+  optionOf,
+  OWN_EXPIRY_FIELDS,
+  type ExpiryField,
+  type ImportedExpiry,
+} from './record-expiry.js';
 
 export interface ImportPlan {
   /** Undefined: records are entries, `{"key": ..., "value": ...}`, as `export` writes them. */
@@ -11,100 +18,111 @@ export interface ImportPlan {
   readonly valueField: readonly string[] | undefined;
   /** Expiry of records that have none of their own. Undefined: they do not expire. */
   readonly ttlMs: number | undefined;
+  /** The fields that options name for the expiry. The first one that a record has decides. */
+  readonly expiryFields?: readonly ExpiryField[];
 }
-
-/** When a record expires: at a fixed time, or some time after it is stored. */
-export type ImportedExpiry = { readonly expiresAtMs: number } | { readonly ttlMs: number };
 
 export type ImportEntry =
   | { ok: true; key: Uint8Array; value: Uint8Array; expiry: ImportedExpiry | undefined }
   | { ok: false; reason: string; text: string };
 
+const BYTES_RULE = 'text or {"base64": ...}';
+
 /** Describes the plan in a resume point. Equal texts mean equal plans. */
-export function planText({ key, valueField, ttlMs }: ImportPlan): string {
+export function planText({ key, valueField, ttlMs, expiryFields = [] }: ImportPlan): string {
   const from = key === undefined ? 'entries' : `--key ${key.source}`;
   const value = valueField === undefined ? '' : ` --value ${valueField.join('.')}`;
-  return `${from}${value}${ttlMs === undefined ? '' : ` --ttl ${ttlMs}ms`}`;
+  const fields = expiryFields.map((field) => ` ${optionOf(field)}`).join('');
+  return `${from}${value}${fields}${ttlMs === undefined ? '' : ` --ttl ${ttlMs}ms`}`;
 }
 
-/** The fields that every record must have, with dots in nested names, as a CSV header has them. */
-export function neededFields({ key, valueField }: ImportPlan): string[] {
-  if (key === undefined) return ['key', 'value'];
-  const fields = valueField === undefined ? key.fields : [...key.fields, valueField];
-  return fields.map((path) => path.join('.'));
+/** The fields that a CSV header must have, with dots in nested names. */
+export function neededFields({ key, valueField, expiryFields = [] }: ImportPlan): string[] {
+  const parts = key === undefined ? [['key'], ['value']] : [...key.fields];
+  if (valueField !== undefined) parts.push(valueField);
+  return [...parts, ...expiryFields.map(({ path }) => path)].map((path) => path.join('.'));
+}
+
+/** The fields that the plan reads, if a record has them. */
+export function usedFields(plan: ImportPlan): string[] {
+  const own = ownExpiryFields(plan).map(({ path }) => path.join('.'));
+  return [...neededFields(plan), ...own, ...(storesValue(plan) ? ['base64'] : [])];
 }
 
 /** The key and value of a record, or why it is rejected. The SDK checks their sizes later. */
 export function entryOf(plan: ImportPlan, record: InputRecord): ImportEntry {
   if ('problem' in record) return { ok: false, reason: record.problem, text: record.text };
   const reject = (reason: string): ImportEntry => ({ ok: false, reason, text: record.json });
-  const expiry = plan.ttlMs === undefined ? undefined : { ttlMs: plan.ttlMs };
-  if (plan.key === undefined) return entryAsExported(record.value, expiry, reject);
-  const key = renderKey(plan.key, record.value, record.json);
-  if (!key.ok) return reject(key.reason);
-  const keyBytes = jsonToBytes(key.key);
-  if (keyBytes === undefined) return reject('its key holds half a surrogate pair');
-  if (plan.valueField === undefined) {
-    return { ok: true, key: keyBytes, value: Buffer.from(record.json, 'utf8'), expiry };
+  const key = keyIn(plan, record);
+  if (typeof key === 'string') return reject(key);
+  const value = valueIn(plan, record);
+  if (typeof value === 'string') return reject(value);
+  const expiry = expiryOf(plan, record.value);
+  return typeof expiry === 'string' ? reject(expiry) : { ok: true, key, value, expiry };
+}
+
+// Each of the following returns a part of an entry, or as text why the record is rejected.
+
+type Parsed = Extract<InputRecord, { json: string }>;
+
+function keyIn({ key: template }: ImportPlan, { value, json }: Parsed): Uint8Array | string {
+  if (template === undefined) {
+    const problem = `has no "key" that is ${BYTES_RULE}; to make keys from other fields, give --key`;
+    return jsonToBytes(fieldOf(value, ['key'])) ?? problem;
   }
-  const value = fieldOf(record.value, plan.valueField);
-  if (value === undefined) return reject(`has no field "${plan.valueField.join('.')}"`);
+  const key = renderKey(template, value, json);
+  return key.ok ? (jsonToBytes(key.key) ?? 'its key holds half a surrogate pair') : key.reason;
+}
+
+function valueIn(plan: ImportPlan, { value: record, json }: Parsed): Uint8Array | string {
+  if (storesValue(plan)) {
+    const mark = fieldOf(record, ['base64']);
+    if (isSaid(mark) && !/^(?:false|0)$/i.test(String(mark))) return decodedValue(record, mark);
+  }
+  const { key, valueField } = plan;
+  if (key === undefined) {
+    const problem = `has no "value" that is ${BYTES_RULE}; to store it as JSON, give --key '{key}' --value value`;
+    return jsonToBytes(fieldOf(record, ['value'])) ?? problem;
+  }
+  if (valueField === undefined) return Buffer.from(json, 'utf8');
+  const value = fieldOf(record, valueField);
+  if (value === undefined) return `has no field "${valueField.join('.')}"`;
   // Other values are stored as JSON, as they were written. Parsed numbers would lose digits.
-  const text = typeof value === 'string' ? value : fieldText(record.json, plan.valueField);
-  const valueBytes = jsonToBytes(text);
-  if (valueBytes === undefined) return reject('its value holds half a surrogate pair');
-  return { ok: true, key: keyBytes, value: valueBytes, expiry };
+  const text = typeof value === 'string' ? value : fieldText(json, valueField);
+  return jsonToBytes(text) ?? 'its value holds half a surrogate pair';
 }
 
-function entryAsExported(
-  record: unknown,
-  expiry: ImportedExpiry | undefined,
-  reject: (reason: string) => ImportEntry,
-): ImportEntry {
-  const key = jsonToBytes(fieldOf(record, ['key']));
-  const value = jsonToBytes(fieldOf(record, ['value']));
-  if (key === undefined || value === undefined) {
-    return reject(
-      `has no "${key === undefined ? 'key' : 'value'}" that is text or {"base64": ...}; to make keys from other fields, give --key`,
-    );
+function decodedValue(record: unknown, mark: unknown): Uint8Array | string {
+  if (!/^(?:true|1)$/i.test(String(mark))) return 'has a "base64" that is neither true nor false';
+  const text = fieldOf(record, ['value']);
+  // Some encoders break lines, and some leave the padding out.
+  const digits = typeof text === 'string' ? text.replaceAll(/\s/g, '') : undefined;
+  const base64 = digits?.padEnd(4 * Math.ceil(digits.length / 4), '=');
+  return jsonToBytes({ base64 }) ?? 'is marked "base64", but its "value" is not base64';
+}
+
+function expiryOf(plan: ImportPlan, record: unknown): ImportedExpiry | string | undefined {
+  for (const field of plan.expiryFields ?? []) {
+    const expiry = expiryIn(record, field);
+    if (expiry !== undefined) return expiry;
   }
-  const ownExpiry = expiryIn(fieldOf(record, ['expiresAt']), fieldOf(record, ['ttl']));
-  if (typeof ownExpiry === 'string') return reject(ownExpiry);
-  return { ok: true, key, value, expiry: ownExpiry ?? expiry };
-}
-
-/**
- * The expiry that an entry has itself, or as text why it is invalid. Empty text counts as absent,
- * because CSV has empty cells.
- */
-function expiryIn(expiresAt: unknown, ttl: unknown): ImportedExpiry | string | undefined {
-  const hasExpiry = isSaid(expiresAt);
-  if (isSaid(ttl)) {
-    if (hasExpiry) return 'has both "expiresAt" and "ttl"';
-    const ttlMs = typeof ttl === 'string' ? parseTtlMs(ttl) : undefined;
-    return ttlMs === undefined ? `has a "ttl" that is not ${TTL_RULE}` : { ttlMs };
+  let own: { expiry: ImportedExpiry; field: ExpiryField } | undefined;
+  for (const field of ownExpiryFields(plan)) {
+    const expiry = expiryIn(record, field);
+    if (expiry === undefined) continue;
+    if (typeof expiry === 'string') return expiry;
+    if (own !== undefined) return `has both "${own.field.path[0]}" and "${field.path[0]}"`;
+    own = { expiry, field };
   }
-  if (!hasExpiry) return undefined;
-  const expiresAtMs = typeof expiresAt === 'string' ? parseIsoTime(expiresAt) : undefined;
-  return expiresAtMs === undefined
-    ? 'has an "expiresAt" that is not an ISO 8601 time with a time zone, as in 2026-11-22T18:00:00.000Z'
-    : { expiresAtMs };
+  return own?.expiry ?? (plan.ttlMs === undefined ? undefined : { ttlMs: plan.ttlMs });
 }
 
-function isSaid(field: unknown): boolean {
-  return field !== undefined && field !== null && field !== '';
+/** With `--key`, records are the user's data, in which these names may mean anything. */
+function ownExpiryFields({ key }: ImportPlan): readonly ExpiryField[] {
+  return key === undefined ? OWN_EXPIRY_FIELDS : [];
 }
 
-const ISO_TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(?::\d\d(?:\.\d{1,9})?)?(?:Z|[+-]\d\d:\d\d)$/;
-
-/**
- * Undefined for an invalid time. Date.parse alone would turn the 30th of February into the 2nd of
- * March.
- */
-function parseIsoTime(text: string): number | undefined {
-  const day = ISO_TIME.exec(text)?.[1];
-  const timeMs = day === undefined ? Number.NaN : Date.parse(text);
-  const isDay =
-    !Number.isNaN(timeMs) && new Date(`${day}T00:00Z`).toISOString().startsWith(`${day}`);
-  return isDay ? timeMs : undefined;
+/** Whether the value is the field `value`, which `"base64": true` marks as encoded. */
+function storesValue({ key, valueField }: ImportPlan): boolean {
+  return key === undefined || (valueField?.length === 1 && valueField[0] === 'value');
 }

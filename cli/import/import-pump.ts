@@ -3,8 +3,12 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { latin1Of } from '../../src/core/bytes.js';
 import { KvError } from '../../src/core/errors.js';
 import { MAX_TTL_MS } from '../../src/core/limits.js';
-import type { Kv } from '../../src/index.js';
-import type { ImportedExpiry } from './import-entry.js';
+import type { ImportedExpiry } from './record-expiry.js';
+
+/** The cluster, or what stands for it in a dry run. */
+export interface PutTarget {
+  put(key: Uint8Array, value: Uint8Array, expiry?: ImportedExpiry): Promise<unknown>;
+}
 
 export interface PumpOptions {
   readonly concurrency: number;
@@ -42,7 +46,7 @@ export class ImportPump {
   readonly #stop = new AbortController();
 
   constructor(
-    private readonly kv: Kv<Uint8Array>,
+    private readonly kv: PutTarget,
     private readonly options: PumpOptions,
   ) {
     // Each put that waits for a retry listens to the signal.

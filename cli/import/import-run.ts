@@ -1,15 +1,15 @@
-import type { Kv } from '../../src/index.js';
 import { formatCount } from '../output/durations.js';
 import { BrokenInput } from './broken-input.js';
 import { CommandFailure, EXIT } from '../failure.js';
 import { entryOf, type ImportPlan } from './import-entry.js';
 import type { ImportProgress } from './import-progress.js';
-import { ImportPump, type PumpOptions } from './import-pump.js';
+import { ImportPump, type PumpOptions, type PutTarget } from './import-pump.js';
 import { openRecords, type SourceOptions } from './import-source.js';
 import type { Input } from '../input.js';
 import { note } from '../output/output.js';
 import { startProgress, type Progress } from '../output/progress.js';
 import type { RecordBatches } from './record-assembler.js';
+import { UnusedFields } from './unused-fields.js';
 import { interrupted, interruption } from '../process/interruption.js';
 
 export interface ImportSettings extends Pick<PumpOptions, 'concurrency' | 'giveUpMs'> {
@@ -29,7 +29,7 @@ const LONGEST_LEAD = 16_384;
  * first waits for the puts under way and saves the resume point. Then it throws.
  */
 export async function runImport(
-  kv: Kv<Uint8Array>,
+  kv: PutTarget,
   input: Input,
   plan: ImportPlan,
   settings: ImportSettings,
@@ -85,7 +85,7 @@ export async function runImport(
       startDone: importProgress.byte,
       startItems: importProgress.records,
     });
-    await pumpRecords(batches, pump, plan, importProgress);
+    await pumpRecords(batches, pump, plan, importProgress, (text) => tell(`warning: ${text}`));
     await pump.drain();
     importProgress.finish();
   } catch (error) {
@@ -109,12 +109,15 @@ async function pumpRecords(
   pump: ImportPump,
   plan: ImportPlan,
   importProgress: ImportProgress,
+  warn: (text: string) => void,
 ): Promise<void> {
+  const unused = new UnusedFields(plan);
   const { resumedAfter, byte: resumedByte } = importProgress;
   let index = 0;
   for await (const records of batches) {
     for (const record of records) {
       const { line, endByte } = record;
+      if ('value' in record) for (const text of unused.see(record.value)) warn(text);
       if (index < resumedAfter) {
         // An earlier release may have split the same file into other records.
         if (++index === resumedAfter && endByte !== resumedByte) throw doesNotFit(resumedAfter);
@@ -134,6 +137,7 @@ async function pumpRecords(
       index++;
     }
   }
+  if (index > 0) for (const text of unused.end()) warn(text);
 }
 
 function doesNotFit(records: number): CommandFailure {

@@ -71,6 +71,12 @@ test('an export of Consul is stored under its own keys, with decoded values', as
   expect(await stored(CONSUL, { from: 'consul' })).toEqual(['app/name = ü', 'app/ = ']);
 });
 
+test('flags of Consul are named if a key has any', async () => {
+  expect((await readInput(CONSUL, { from: 'consul' })).notes).toEqual([]);
+  const { notes } = await readInput(CONSUL.replaceAll(': 0', ': 42'), { from: 'consul' });
+  expect(notes).toEqual([expect.stringContaining('"flags" is not stored')]);
+});
+
 describe('an export of another store', () => {
   const whole = { chunkBytes: 10_000 };
 

@@ -3,6 +3,7 @@ import { describe, expect, test } from 'vitest';
 import { entryText } from '../../cli/import/export-writer.js';
 import { entryOf, planText } from '../../cli/import/import-entry.js';
 import { parseKeyTemplate } from '../../cli/import/key-template.js';
+import { expiryFieldArgument } from '../../cli/import/record-expiry.js';
 import { ZERO_VERSION } from '../../src/core/records/version.js';
 
 function read(json: string) {
@@ -64,6 +65,9 @@ describe('an imported record', () => {
     ['{"key":"a","value":"b","expiresAt":"1970-01-01T00:00:01.005Z"}', { expiresAtMs: 1_005 }],
     ['{"key":"a","value":"b","expiresAt":"1970-01-01T01:00+01:00"}', { expiresAtMs: 0 }],
     ['{"key":"a","value":"b","ttl":"30s"}', { ttlMs: 30_000 }],
+    ['{"key":"a","value":"b","ttlMs":30}', { ttlMs: 30 }],
+    ['{"key":"a","value":"b","expiresAtMs":1800000000000}', { expiresAtMs: 1.8e12 }],
+    ['{"key":"a","value":"b","ttl":-1}', undefined],
   ])('%s gets its own expiry', (json, expiry) => {
     const entries = { key: undefined, valueField: undefined };
     expect(entryOf({ ...entries, ttlMs: undefined }, read(json))).toMatchObject({
@@ -78,19 +82,32 @@ describe('an imported record', () => {
   });
 
   test.each([
-    [
-      '{"key":"a","value":"b","expiresAt":1005}',
-      /^has an "expiresAt" that is not an ISO 8601 time/,
-    ],
+    ['{"key":"a","value":"b","expiresAt":1005}', /give --expires-field expiresAt:s if/],
     ['{"key":"a","value":"b","expiresAt":"2026-11-22T18:00:00"}', /with a time zone/],
     ['{"key":"a","value":"b","expiresAt":"2026-99-22T18:00:00Z"}', /^has an "expiresAt"/],
     ['{"key":"a","value":"b","expiresAt":"2030-02-30T00:00:00Z"}', /^has an "expiresAt"/],
     ['{"key":"a","value":"b","expiresAt":"2030-04-31T00:00+02:00"}', /^has an "expiresAt"/],
-    ['{"key":"a","value":"b","ttl":30}', /^has a "ttl" that is not a duration of 1ms to 3650d/],
+    ['{"key":"a","value":"b","ttl":30}', /without a unit in "ttl": give --ttl-field ttl:s/],
+    ['{"key":"a","value":"b","ttl":"soon"}', /^has a "ttl" that is not a duration of 1ms to 3650d/],
+    ['{"key":"a","value":"b!","base64":true}', /"value" is not base64/],
+    ['{"key":"a","value":"Yg==","base64":"maybe"}', /neither true nor false/],
     ['{"key":"a","value":"b","ttl":"1s","expiresAt":"1970-01-01T00:00Z"}', /^has both/],
   ])('%s is rejected', (json, reason) => {
     const plan = { key: undefined, valueField: undefined, ttlMs: undefined };
     expect(told(entryOf(plan, read(json)))).toMatch(reason);
+  });
+
+  test.each([
+    ['"w7w=","base64":true', 'ü'],
+    ['"w7\\nw","base64":"TRUE"', 'ü'],
+    ['"w7w=","base64":false', 'w7w='],
+  ])('with the value %s is stored as %s', (rest, value) => {
+    const marked = read(`{"id":1,"key":"u/1","value":${rest}}`);
+    for (const plan of [
+      { key: undefined, valueField: undefined },
+      { key, valueField: ['value'] },
+    ])
+      expect(told(entryOf({ ...plan, ttlMs: undefined }, marked))).toBe(`u/1 = ${value}`);
   });
 
   test('is equal to the exported entry, for any bytes', () => {
@@ -119,6 +136,12 @@ test('plans with different results have different texts', () => {
     { key, valueField: ['b'], ttlMs: undefined },
     { key, valueField: ['b'], ttlMs: 30_000 },
     { key: undefined, valueField: undefined, ttlMs: 30_000 },
+    ...['t:s', 't:ms'].map((text) => ({
+      key,
+      valueField: undefined,
+      ttlMs: undefined,
+      expiryFields: [expiryFieldArgument('ttl')(text)],
+    })),
   ];
-  expect(new Set(plans.map(planText)).size).toBe(5);
+  expect(new Set(plans.map(planText)).size).toBe(plans.length);
 });

@@ -1,0 +1,100 @@
+import { describe, expect, test } from 'vitest';
+import { entryOf, type ImportPlan } from '../../cli/import/import-entry.js';
+import { parseKeyTemplate } from '../../cli/import/key-template.js';
+import { expiryFieldArgument, expiryIn } from '../../cli/import/record-expiry.js';
+import { UnusedFields } from '../../cli/import/unused-fields.js';
+import { readInput } from './read-input.js';
+
+const [ttl, expires] = [expiryFieldArgument('ttl'), expiryFieldArgument('expires')];
+const ENTRIES: ImportPlan = { key: undefined, valueField: undefined, ttlMs: undefined };
+const WHOLE: ImportPlan = { ...ENTRIES, key: parseKeyTemplate('u/{id}') };
+const EXPIRED = { expiresAtMs: 1 };
+
+function warnings(plan: ImportPlan, ...records: unknown[]): string[] {
+  const unused = new UnusedFields(plan);
+  return [...records.flatMap((record) => unused.see(record)), ...unused.end()];
+}
+
+describe('the expiry in a field', () => {
+  test.each([
+    [ttl('f:s'), 30, { ttlMs: 30_000 }],
+    [ttl('f:h'), '1.5', { ttlMs: 5_400_000 }],
+    [ttl('f'), '30s', { ttlMs: 30_000 }],
+    [ttl('f:s'), -1, undefined],
+    [ttl('f:ms'), '-1', undefined],
+    [ttl('f:s'), '', undefined],
+    [ttl('f:s'), 0, EXPIRED],
+    [ttl('f:s'), -2, EXPIRED],
+    [ttl('f:s'), 1_800_000_000, expect.stringContaining('more than ten years')],
+    [ttl('f:s'), '3,600', expect.stringContaining('is not a duration')],
+    [ttl('f:s'), true, expect.stringContaining('is not a duration')],
+    [expires('f:s'), 1_800_000_000.25, { expiresAtMs: 1_800_000_000_250 }],
+    [expires('f'), '2027-01-15T08:00Z', { expiresAtMs: 1.8e12 }],
+    [expires('f:s'), null, undefined],
+    [expires('f:s'), 0, expect.stringContaining('never or long ago')],
+    [expires('f:ms'), 1_800_000_000, expect.stringContaining('a time in 1970')],
+    [expires('f'), 1.8e12, expect.stringContaining('--expires-field f:ms')],
+  ])('%j reads %j as %j', (field, value, expiry: unknown) => {
+    expect(expiryIn({ f: value }, field)).toEqual(expiry);
+  });
+
+  test('is that of the first option whose field the record has, and else --ttl', () => {
+    const plan = { ...WHOLE, ttlMs: 7, expiryFields: [ttl('in.t:s'), expires('at:s')] };
+    const records = [{ in: { t: 1 }, at: 2e9 }, { in: { t: -1 }, at: 2e9 }, {}];
+    expect(
+      records.map((one) =>
+        entryOf(plan, { line: 1, endByte: 0, value: { id: 1, ...one }, json: '' }),
+      ),
+    ).toMatchObject(
+      [{ ttlMs: 1_000 }, { expiresAtMs: 2e12 }, { ttlMs: 7 }].map((expiry) => ({ expiry })),
+    );
+  });
+
+  test.each(['', ':s', 'ttl:', 'ttl:seconds'])('cannot be named as "%s"', (text) => {
+    expect(() => ttl(text)).toThrow('FIELD:UNIT');
+  });
+});
+
+describe('a field that is not used', () => {
+  test.each([
+    ['expiration', 1_800_000_000, '--expires-field expiration:s'],
+    ['expiration_ttl', 600, '--ttl-field expiration_ttl:s'],
+    ['ttl', -1, '--ttl-field ttl:s'],
+    ['ttl', 1_800_000_000, '--expires-field ttl:s'],
+    ['pttl', 600, '--ttl-field pttl:ms'],
+    ['ttlMs', 2_592_000_000, '--ttl-field ttlMs:ms'],
+    ['expiresAtMs', 1.8e12, '--expires-field expiresAtMs:ms'],
+    ['Valid Until', '2027-01-15T08:00Z', "--expires-field 'Valid Until'"],
+  ])('and is called %s, with %j, is named once with %s', (name, value, option) => {
+    const record = { id: 1, [name]: value };
+    expect(warnings(WHOLE, { id: 0 }, record, record)).toEqual([expect.stringContaining(option)]);
+  });
+
+  test('is named if it is not stored, also inside a field of which a part is', () => {
+    const record = { id: 1, a: { b: 1, c: 2 }, d: [], empty: null };
+    expect(warnings({ ...WHOLE, valueField: ['a', 'b'] }, record, record)).toEqual([
+      'the fields "a.c", "d" are not stored. To store whole records, leave out --value',
+    ]);
+    expect(warnings(ENTRIES, { key: 'k', value: 'v', version: 3 })).toEqual([
+      expect.stringContaining('"version" is not stored'),
+    ]);
+  });
+
+  test('is not one of a record that is stored whole, or a column under another spelling', async () => {
+    expect(warnings(WHOLE, { id: 1, bottles: 2, title: 'x', expired: false })).toEqual([]);
+    const { records } = await readInput('Key,Value,TTL\na,b,5\n');
+    const values = records.map((record) => 'value' in record && record.value);
+    expect(warnings(ENTRIES, ...values)).toEqual([expect.stringContaining('--ttl-field TTL:s')]);
+  });
+
+  test('is not named beyond the first hundred', () => {
+    const records = Array.from({ length: 500 }, (_, at) => ({ [`f${at}`]: 1 }));
+    expect(warnings(ENTRIES, ...records).slice(100)).toEqual([expect.stringMatching(/^more/)]);
+  });
+});
+
+test('an option whose field no record has is named', () => {
+  expect(warnings({ ...WHOLE, expiryFields: [ttl('tll:s')] }, { id: 1 })).toEqual([
+    '--ttl-field tll:s: no record has that field',
+  ]);
+});
