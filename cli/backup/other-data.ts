@@ -2,6 +2,14 @@ import { CommandFailure, EXIT } from '../failure.js';
 import { formatItems } from '../output/durations.js';
 import { shown } from './key-merge.js';
 
+/** How other keys came into the range of a restore. */
+const CAUSES = {
+  otherPlace: 'The place that --to names is not empty.',
+  otherCluster:
+    'This is not the cluster that was backed up. If it was set up anew, programs have written to it while their data was absent.',
+  later: 'These keys were written after the backup.',
+};
+
 /** A count of keys, and the first of them as an example. */
 export class SomeKeys {
   count = 0;
@@ -30,7 +38,7 @@ export class OtherData {
   }
 
   /** Says how the keys came there, and what each way to go on would lose. */
-  refusal(isOtherCluster: boolean): CommandFailure {
+  refusal(cause: keyof typeof CAUSES): CommandFailure {
     const { differing, extra } = this;
     const replaces = [
       ...(differing.count > 0 ? [`sets back ${differing.text}`] : []),
@@ -41,9 +49,7 @@ export class OtherData {
         ? `does not restore ${differing.text}: a counter that began again stays too low`
         : 'loses nothing, but also brings back keys that were deleted on purpose';
     const advice = [
-      isOtherCluster
-        ? 'Nothing was written. This is not the cluster that was backed up. If it was set up anew, programs have written to it while their data was absent.'
-        : 'Nothing was written. These keys were written after the backup.',
+      `Nothing was written. ${CAUSES[cause]}`,
       'Stop the programs that write them, and choose. With --dry-run, a choice only lists its changes.',
       `  --replace    ${replaces.join(', and ')}. What they hold now is lost, unless kvctl export saves it first.`,
       `  --missing    keeps what is there, and ${keeps}.`,

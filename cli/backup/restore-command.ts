@@ -53,7 +53,7 @@ export function restoreCommand(): Command {
     .option('--prefix <prefix>', 'only keys that start with this')
     .addOption(
       new Option('--key <key>', 'only this key; may be repeated')
-        .argParser((key, earlier: string[] = []) => [...earlier, key])
+        .argParser((key, earlier?: string[]) => [...(earlier ?? []), key])
         .conflicts('prefix'),
     )
     .option('--to <prefix>', 'put this in place of the prefix, or of the one key')

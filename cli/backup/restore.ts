@@ -72,8 +72,10 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
     );
   }
   if (others.count === 0) return keys;
+  if (job.from !== job.to) throw others.refusal('otherPlace');
   const { header } = job.chain.at(-1) as BackupFile;
-  throw others.refusal(!isSameOrigin(header, { ...header, cluster, identity }));
+  const isSameCluster = isSameOrigin(header, { ...header, cluster, identity });
+  throw others.refusal(isSameCluster ? 'later' : 'otherCluster');
 }
 
 /** What {@link restore} would change now. */

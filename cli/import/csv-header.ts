@@ -125,7 +125,7 @@ function noColumn(line: number, problem: string, columns: readonly string[]): Br
   const more = columns.length > shown.length ? ', …' : '';
   return new BrokenInput(
     `line ${line}: ${problem}; the columns are: ${shown.join(', ')}${more}`,
-    'Check the names in --key. If the columns above are not split correctly, give --separator.',
+    'Check the names of fields in --key and the other options. If the columns above are not split correctly, give --separator.',
   );
 }
 

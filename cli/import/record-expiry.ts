@@ -72,7 +72,7 @@ export function expiryIn(record: unknown, field: ExpiryField): ImportedExpiry | 
   if (number === -1) return undefined;
   const { kind, path, unit } = field;
   const name = `"${path.join('.')}"`;
-  if (number === undefined) return expiryInText(kind, name, value);
+  if (number === undefined) return expiryInText(field, name, value);
   if (unit === undefined)
     return `has a number without a unit in ${name}: give ${likelyOption(path, value)}`;
   const ms = Math.round(number * UNIT_MS[unit]);
@@ -87,18 +87,19 @@ export function expiryIn(record: unknown, field: ExpiryField): ImportedExpiry | 
 }
 
 function expiryInText(
-  kind: ExpiryField['kind'],
+  { kind, unit }: ExpiryField,
   name: string,
   value: unknown,
 ): ImportedExpiry | string {
   const text = typeof value === 'string' ? value : '';
+  const isNot = unit === undefined ? 'is not' : 'is neither a plain number nor';
   if (kind === 'ttl') {
     const ttlMs = parseTtlMs(text);
-    return ttlMs === undefined ? `has a ${name} that is not ${TTL_RULE}` : { ttlMs };
+    return ttlMs === undefined ? `has a ${name} that ${isNot} ${TTL_RULE}` : { ttlMs };
   }
   const expiresAtMs = parseIsoTime(text);
   return expiresAtMs === undefined
-    ? `has an ${name} that is not an ISO 8601 time with a time zone, as in 2026-11-22T18:00:00.000Z`
+    ? `has an ${name} that ${isNot} an ISO 8601 time with a time zone, as in 2026-11-22T18:00:00.000Z`
     : { expiresAtMs };
 }
 

@@ -49,7 +49,8 @@ export class Preview {
     const listed = Promise.all([kv.get(key), this.#lastTry]).then(([found]) =>
       this.add(changesBy(type, key, found !== undefined)),
     );
-    this.#lastTry = Promise.allSettled([listed, this.#lastTry]).then(() => {});
+    // The caller gets the failure. The next try only waits for its turn.
+    this.#lastTry = this.#lastTry.then(() => listed).catch(() => undefined);
     await listed;
   }
 

@@ -276,10 +276,12 @@ test('a restore that is stopped has counted every key that it wrote', () =>
     const backups = new SimBackups(stage.world);
     await backups.take(kv);
     const tally = new Tally();
-    const onKeys = (keys: number): void => {
-      if (keys > 20) throw new Error('stopped');
-    };
-    const job = jobFor(kv, backups.chain, { to: 'copy/', onKeys });
+    const job = jobFor(kv, backups.chain, {
+      to: 'copy/',
+      onKeys(keys) {
+        if (keys > 20) throw new Error('stopped');
+      },
+    });
     await expect(restore(job, tally)).rejects.toThrow('stopped');
     const { written } = tally.counts;
     await stage.sleep(1_000);

@@ -39,6 +39,13 @@ function save(name: string, ...records: unknown[]): void {
   writeFileSync(join(cluster.folder, name), records.map((one) => JSON.stringify(one)).join('\n'));
 }
 
+const base64 = (text: string) => Buffer.from(text).toString('base64');
+
+async function lifetimeMs(key: string): Promise<number | undefined> {
+  const entry = await kv.getEntry(key);
+  return entry?.expiresAtMs && entry.expiresAtMs - entry.version.wallMs;
+}
+
 describe('--dry-run lists the changes and makes none, and the command then counts them', () => {
   const BEFORE = { 'k/a': 'old', 'k/b': 'old' };
   const AFTER = { 'k/a': 'new', 'k/c': 'new' };
@@ -123,18 +130,12 @@ test('a restore into a new cluster that programs have used says so, and what eac
 
 describe('the line of import.md', () => {
   const page = readFileSync(new URL('../../../cli/import.md', import.meta.url), 'utf8');
-  const base64 = (text: string) => Buffer.from(text).toString('base64');
 
   async function importAsShown(file: string, ...records: unknown[]) {
     save(file, ...records);
     const line = page.split('\n').find((one) => one.startsWith(`kvctl import ${file} `));
     const { code, out, err } = await kvctl(`${line?.slice('kvctl '.length)} -o json`);
     return { code, err, ...(JSON.parse(out) as object) };
-  }
-
-  async function lifetimeMs(key: string): Promise<number | undefined> {
-    const entry = await kv.getEntry(key);
-    return entry?.expiresAtMs && entry.expiresAtMs - entry.version.wallMs;
   }
 
   test('imports a dump of Redis', async () => {
