@@ -1,4 +1,4 @@
-import { existsSync, readdirSync, statSync, type Stats } from 'node:fs';
+import { existsSync, readdirSync, readFileSync, statSync, type Stats } from 'node:fs';
 import { join } from 'node:path';
 import { StoreError, type StoreBatch, type StoreOpener } from '../io/ports/store.js';
 
@@ -16,6 +16,7 @@ export class FolderGuard {
   /** The files as this node's last opening has left them. */
   #lock: Stats | undefined;
   #current: Stats | undefined;
+  #manifestFile = '';
   #logFile = '';
 
   constructor(private readonly folder: string) {
@@ -26,7 +27,7 @@ export class FolderGuard {
   /** Call this once the store is open. Until then, a damaged one may be set aside. */
   pin(): void {
     this.#lock = statSync(this.#lockFile);
-    this.#current = statSync(this.#currentFile);
+    this.#pinCurrent();
   }
 
   /** Undefined while the folder is in its place. */
@@ -59,7 +60,7 @@ export class FolderGuard {
         check();
         this.#current = undefined;
         const store = await opener.open().finally(() => {
-          if (this.#lock !== undefined) this.#current = statOf(this.#currentFile);
+          if (this.#lock !== undefined) this.#pinCurrent();
         });
         const batch = store.batch.bind(store);
         store.batch = () => checked(batch());
@@ -68,11 +69,24 @@ export class FolderGuard {
     };
   }
 
-  /** A new file may get the inode of one that was removed, so the time counts too. */
+  #pinCurrent(): void {
+    this.#current = statOf(this.#currentFile);
+    try {
+      this.#manifestFile = join(this.folder, readFileSync(this.#currentFile, 'latin1').trim());
+    } catch {
+      // The opening has failed too. The next one comes here again.
+    }
+  }
+
+  /**
+   * A new file may get the inode of one that was removed, so another time is suspect. But `touch` and
+   * backup tools set times too. Only an opening also deletes the manifest.
+   */
   get #isCurrent(): boolean {
     if (this.#current === undefined) return true;
     const now = statOf(this.#currentFile);
-    return isSameFile(this.#current, now) && now?.mtimeMs === this.#current.mtimeMs;
+    if (!isSameFile(this.#current, now)) return false;
+    return now?.mtimeMs === this.#current.mtimeMs || existsSync(this.#manifestFile);
   }
 
   /** LevelDB begins a new log before it deletes the old one. */

@@ -1,6 +1,17 @@
 import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  chmodSync,
+  chownSync,
+  copyFileSync,
+  linkSync,
+  mkdtempSync,
+  readdirSync,
+  rmSync,
+  statSync,
+  utimesSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Level } from 'level';
@@ -95,6 +106,29 @@ test('a node whose folder another program has opened acknowledges no more writes
     state: 'read-only',
     reason: expect.stringContaining('opened by another program'),
   });
+});
+
+test('a node goes on while tools touch, link, read and add to its files', async () => {
+  const members = `n1=127.0.0.1:${(await freePorts(1))[0]}`;
+  const data = join(folder, 'touched');
+  await using node = await startNode({ node: 'n1', members, data });
+  const kv = await node.connect(PATIENT);
+  const tools: ((path: string, name: string) => unknown)[] = [
+    (path) => utimesSync(path, new Date(0), new Date(0)),
+    (path) => chmodSync(path, 0o600),
+    (path) => chownSync(path, statSync(path).uid, statSync(path).gid),
+    (path, name) => linkSync(path, join(folder, `backup-${name}`)),
+    (path) => copyFileSync(path, `${path}.bak`),
+  ];
+  for (const tool of tools) {
+    for (const file of readdirSync(data, { withFileTypes: true }))
+      if (file.isFile() && file.name !== 'ballast') tool(join(data, file.name), file.name);
+    await kv.put('k', 'v', { timeoutMs: 10_000 });
+    expect(await node.status()).toMatchObject({ state: 'serving' });
+  }
+  await node.stop();
+  await using again = await startNode({ node: 'n1', members, data });
+  expect(await (await again.connect(PATIENT)).get('k')).toBe('v');
 });
 
 test('of two workers of node:cluster with one address, only one becomes the node', async () => {
