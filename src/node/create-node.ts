@@ -54,6 +54,7 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
     trustFolder: settings.trustFolder ?? false,
     knows: settings.knows ?? KNOWS,
     hasCopies: Math.min(members.length, replication) > 1,
+    isAlone: members.length === 1,
   });
   const read: NodeCoordinator['readOwn'] = (...args) => (node as Node).coordinator.readOwn(...args);
   const access = revocations && (await openAccessWatch(replica, revocations, ports, read));

@@ -13,7 +13,7 @@ interface Restartable {
 
 /**
  * Runs a node, and starts it again inside its process whenever it finds its store damaged. A start
- * knows what to do about that: it corrects the store, or sets it aside and has the node rebuilt. If
+ * knows what to do about that: it mends the store, or sets it aside and has the node rebuilt. If
  * it can do neither, it is tried again until the node is stopped.
  *
  * `start` gets a signal for all starts but the first, which rejects as usual.

@@ -414,8 +414,8 @@ export class LocalReplica extends ForwardingPeer {
  * {@link openOrReplaceFolder} does.
  */
 export async function openLocalReplica(options: LocalReplicaOptions): Promise<LocalReplica> {
-  const { opener, trustFolder = false, hasCopies = false } = options;
-  const folder = await openOrReplaceFolder(opener, { ...options, trustFolder, hasCopies });
+  const { opener, trustFolder = false, hasCopies = false, isAlone = false } = options;
+  const folder = await openOrReplaceFolder(opener, { ...options, trustFolder, hasCopies, isAlone });
   const trees = new Trees();
   if (folder.stoppedCleanly && !(await loadTrees(folder.store, trees, folder.foundCommitCounter))) {
     trees.clear();

@@ -25,6 +25,8 @@ export interface LocalReplicaOptions extends SystemPorts {
   readonly knows?: readonly string[];
   /** Whether other nodes have copies of everything that this node stores. Default: false. */
   readonly hasCopies?: boolean;
+  /** Whether this node is the only member. Default: false. */
+  readonly isAlone?: boolean;
   /** Default: that of 256 MiB. */
   readonly memory?: MemoryPlan | undefined;
   readonly queueBounds?: QueueBounds;

@@ -20,7 +20,8 @@ import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { lockFolder } from '../../src/io/level/folder-lock.js';
 import { keepLogs } from '../../src/io/level/kept-logs.js';
 import { levelStoreOpener, openLevelStore } from '../../src/io/level/level-opener.js';
-import { checkTable } from '../../src/io/level/level-table.js';
+import { badBlocksOf } from '../../src/io/level/level-table.js';
+import type { Replace } from '../../src/io/ports/store.js';
 import { seededRandom } from '../support/seeded-random.js';
 
 const KEYS = Array.from({ length: 600 }, (_, i) =>
@@ -217,32 +218,77 @@ describe('a manifest', () => {
 });
 
 describe('a table', () => {
-  const FOOTER_BYTES = 48;
+  const LOST = Buffer.from('lost');
 
-  test('in whose blocks any one bit has flipped is corrected', async () => {
-    const whole = await readFile(await fileLike(/\.ldb$/));
-    const bits = 8 * (whole.length - FOOTER_BYTES);
-    // The filter and the index lie at the end.
-    const bit = fc.oneof(fc.nat(bits - 1), fc.integer({ min: bits - 12_000, max: bits - 1 }));
-    const isCorrected = fc.asyncProperty(bit, async (at) => {
+  /** Writes LOST in place of each key that the store calls lost. */
+  const markLost: Replace = async (damage) => {
+    const found = await Promise.all(KEYS.map((key) => damage.get(key)));
+    return KEYS.filter((_, i) => found[i] === 'lost').map((key) => [key, LOST]);
+  };
+
+  /** Expects every key to have its last value or LOST, and counts the latter. */
+  async function lostKeys(): Promise<number> {
+    const store = await openLevelStore(folder);
+    const found = await store.getMany(KEYS);
+    await store.close();
+    const lost = found.filter((value) => value && LOST.equals(value)).length;
+    expect(lost + (await rightKeys())).toBe(600);
+    return lost;
+  }
+
+  test('in which any bit has flipped is refused, and mending shows no older value', async () => {
+    const { size } = await stat(await fileLike(/\.ldb$/));
+    // The filter lies near the end, before the index.
+    const bit = fc.nat(8 * (size - 1_200));
+    const isMended = fc.asyncProperty(bit, async (at) => {
       await restore();
-      const table = await fileLike(/\.ldb$/);
-      await change(table, (bytes) => flip(bytes, at));
-      expect(await checkTable(table)).toMatch(/fails its checksum/);
-      expect(await rightKeys()).toBe(600);
-      expect((await readFile(table)).equals(whole)).toBe(true);
+      await change(await fileLike(/\.ldb$/), (bytes) => flip(bytes, at));
+      await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
+      expect(await levelStoreOpener(folder).mend?.(markLost)).toBe(true);
+      expect(await lostKeys()).toBeLessThanOrEqual(11);
     });
-    await fc.assert(isCorrected, { seed: 1, numRuns: 30 });
+    await fc.assert(isMended, { seed: 1, numRuns: 10 });
   });
 
-  test('in whose footer a bit has flipped is corrected', async () => {
-    for (const byte of [0, 1, 3, 4, 6, 40, 47]) {
-      await restore();
-      await change(await fileLike(/\.ldb$/), (bytes) =>
-        flip(bytes, 8 * (bytes.length - FOOTER_BYTES + byte) + (byte % 8)),
-      );
-      expect(await rightKeys()).toBe(600);
+  test('loses nothing with its filter, nor with a block whose keys have newer values', async () => {
+    const [older = '', newer = ''] = (await readdir(folder))
+      .filter((name) => name.endsWith('.ldb'))
+      .sort();
+    await change(join(folder, older), (bytes) => flip(bytes, 800));
+    await change(join(folder, newer), (bytes) => flip(bytes, 8 * (bytes.length - 1_400)));
+    expect(await badBlocksOf(join(folder, newer))).toMatchObject([{ kind: 'filter' }]);
+    await levelStoreOpener(folder).mend?.(markLost);
+    expect(await lostKeys()).toBe(0);
+  });
+
+  test.each([
+    ['before the replacements are noted', false],
+    ['before the blocks are emptied', true],
+  ])('is mended by the next start, if the process ends %s', async (_, isNoted) => {
+    const table = await fileLike(/\.ldb$/);
+    await change(table, (bytes) => flip(bytes, 80_000));
+    const mend = (replace: Replace) => levelStoreOpener(folder).mend?.(replace);
+    await expect(mend(() => Promise.reject(new Error('killed')))).rejects.toThrow('killed');
+    if (isNoted) {
+      const unreadable = await readFile(table);
+      await mend(markLost);
+      await writeFile(table, unreadable);
     }
+    await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
+    await mend(markLost);
+    expect(await lostKeys()).toBeGreaterThan(0);
+  });
+
+  test('that is mended can be compacted, and its replacements are written only once', async () => {
+    await change(await fileLike(/\.ldb$/), (bytes) => flip(bytes, 80_000));
+    await levelStoreOpener(folder).mend?.(markLost);
+    const store = await openLevelStore(folder);
+    const batch = store.batch();
+    for (let i = 0; i < 100; i++) batch.put(KEYS[i] as Buffer, VALUES[i] as Buffer);
+    await batch.commit({ sync: true });
+    for (let next = await store.compact(); next !== undefined;) next = await store.compact(next);
+    await store.close();
+    expect(await lostKeys()).toBe(0);
   });
 
   test.each([
@@ -271,6 +317,6 @@ describe('a table', () => {
     await expect(store.checkFiles?.()).rejects.toMatchObject({ reason: 'corrupt' });
     await store.close();
     expect(reported).toEqual([expect.stringMatching(/^table \d+\.ldb: its block at byte \d+/)]);
-    expect(await rightKeys()).toBe(600);
+    await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
   });
 });

@@ -23,3 +23,8 @@ export class FieldReader {
     return this.bytes(length).readUIntLE(0, length);
   }
 }
+
+/** In its files, LevelDB appends eight bytes of type and sequence number to each key. */
+export function withoutSuffix(key: Buffer): Buffer {
+  return key.subarray(0, -8);
+}

@@ -1,9 +1,9 @@
 import { readdir, readFile, rename, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { StoreError } from '../ports/store.js';
-import { FieldReader } from './field-reader.js';
+import { FieldReader, withoutSuffix } from './field-reader.js';
 import { hasLostLog } from './level-damage.js';
-import { cutFile, logsAmong, tablesAmong } from './level-files.js';
+import { cutFile, logsAmong, tablesAmong, type NumberedFile } from './level-files.js';
 import { readLog } from './level-log.js';
 
 const FIRST_LOG = 2;
@@ -24,8 +24,6 @@ const FIELDS_BY_TAG: Readonly<Record<number, string>> = {
   [NEW_TABLE]: 'nnnbb',
   9: 'n',
 };
-/** LevelDB appends a sequence number and a type to each key. */
-const KEY_SUFFIX_BYTES = 8;
 
 type KeyRange = [first: Buffer, last: Buffer];
 
@@ -38,9 +36,14 @@ interface Edit {
   readonly added: { readonly number: number; readonly range: KeyRange }[];
 }
 
+export interface LiveTable extends NumberedFile {
+  readonly range: KeyRange;
+}
+
 /** The files that make up a store. */
 export interface LiveFiles {
-  readonly tables: ReadonlySet<number>;
+  /** By number. */
+  readonly tables: ReadonlyMap<number, KeyRange>;
   /** This log and all later ones hold writes that no table has. */
   readonly firstLog: number;
   /** No table holds a write with a higher sequence number. */
@@ -132,10 +135,10 @@ function numberOf(name: string): number {
 }
 
 function filesAfter(edits: readonly Edit[]): LiveFiles {
-  const files = { tables: new Set<number>(), firstLog: 0, lastSequence: 0 };
+  const files = { tables: new Map<number, KeyRange>(), firstLog: 0, lastSequence: 0 };
   for (const { firstLog, lastSequence, removed, added } of edits) {
     for (const number of removed) files.tables.delete(number);
-    for (const { number } of added) files.tables.add(number);
+    for (const { number, range } of added) files.tables.set(number, range);
     files.firstLog = firstLog ?? files.firstLog;
     files.lastSequence = lastSequence ?? files.lastSequence;
   }
@@ -152,7 +155,7 @@ function editsOf(manifest: Buffer): Edit[] {
       const keys: Buffer[] = [];
       for (const field of FIELDS_BY_TAG[tag] ?? '') {
         if (field === 'n') numbers.push(reader.varint());
-        else keys.push(reader.bytes().subarray(0, -KEY_SUFFIX_BYTES));
+        else keys.push(withoutSuffix(reader.bytes()));
       }
       const [first, number = 0] = numbers;
       if (tag === FIRST_LOG) edit.firstLog = first;

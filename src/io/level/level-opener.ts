@@ -11,7 +11,7 @@ import { findCutTable, hasLostCurrent, removeUnfinished } from './level-damage.j
 import { LevelDB, type Database } from './level-database.js';
 import { attempt } from './level-error.js';
 import { inspectLogs } from './level-log.js';
-import { finishRename, liveFilesOf } from './level-manifest.js';
+import { finishRename, liveFilesOf, type LiveTable } from './level-manifest.js';
 import { LevelStore, SMALL_BUFFER_BYTES } from './level-store.js';
 import { salvageTable } from './level-table.js';
 import {
@@ -23,6 +23,7 @@ import {
   unmarkDamaged,
 } from './set-aside.js';
 import { checkBeforeOpening } from './table-check.js';
+import { mendTables, writeReplacements } from './table-mending.js';
 import { isMarkedOrdered, markOrdered, orderVersions, unmarkOrdered } from './version-order.js';
 
 export interface LevelStoreOptions {
@@ -73,6 +74,13 @@ export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}
         }
         return moveAside(folder, reason);
       }),
+    mend: (replace) =>
+      attempt(`cannot mend ${folder}`, async () => {
+        await options.lock?.check();
+        if (!(await hasStore(folder))) return false;
+        const [tables, isOrdered] = [await liveTables(folder), await isMarkedOrdered(folder)];
+        return mendTables(folder, tables, () => openDatabase(folder, options, isOrdered), replace);
+      }),
     takeBack: () =>
       attempt(`cannot put back the damaged store in ${folder}`, () => moveBack(folder)),
     salvage: () =>
@@ -103,15 +111,10 @@ export async function openLevelStore(
     let database: Database | undefined;
     try {
       const { isOrdered, isChecked } = await prepare(folder, lock, log);
-      // One failure may have been one of the moment.
-      database =
-        (await replay(folder, options, isOrdered)) ?? (await replay(folder, options, isOrdered));
-      if (database === undefined) {
-        const problem = 'LevelDB could not read its log, or not write its file LOG';
-        throw new StoreError('failed', `cannot open ${folder}: ${problem}. Nothing is lost`);
-      }
+      database = await openDatabase(folder, options, isOrdered);
       const cut = await findCutTable(folder, database.getProperty('leveldb.sstables'));
       if (cut !== undefined) throw new StoreError('corrupt', cut);
+      await writeReplacements(folder, database);
       if (!isOrdered) {
         await orderVersions(folder, database, log);
         await markOrdered(folder);
@@ -137,18 +140,36 @@ async function prepare(
 ): Promise<{ isOrdered: boolean; isChecked: boolean }> {
   await lock.check();
   await removeUnfinished(folder);
-  const names = await readdir(folder);
-  if (hasLostCurrent(names)) throw new StoreError('corrupt', 'CURRENT is missing');
-  if (!names.includes('CURRENT')) return { isOrdered: true, isChecked: true };
-  await finishRename(folder);
-  const live = await liveFilesOf(folder, { cut: true });
-  const tables = tablesAmong(names).filter(({ number }) => live.tables.has(number));
-  const isChecked = await checkBeforeOpening(folder, tables, log);
+  if (!(await hasStore(folder))) return { isOrdered: true, isChecked: true };
+  const isChecked = await checkBeforeOpening(folder, await liveTables(folder), log);
   // The check of the tables may have taken long.
   await lock.check();
   // If there is no room after all, LevelDB says so.
   await makeRoom(folder, 'closed').catch(() => {});
   return { isOrdered: await isMarkedOrdered(folder), isChecked };
+}
+
+async function hasStore(folder: string): Promise<boolean> {
+  const names = await readdir(folder);
+  if (hasLostCurrent(names)) throw new StoreError('corrupt', 'CURRENT is missing');
+  return names.includes('CURRENT');
+}
+
+async function liveTables(folder: string): Promise<LiveTable[]> {
+  await finishRename(folder);
+  const { tables } = await liveFilesOf(folder, { cut: true });
+  return tablesAmong(await readdir(folder)).flatMap((table) => {
+    const range = tables.get(table.number);
+    return range ? [{ ...table, range }] : [];
+  });
+}
+
+async function openDatabase(...parameters: Parameters<typeof replay>): Promise<Database> {
+  // One failure may have been one of the moment.
+  const database = (await replay(...parameters)) ?? (await replay(...parameters));
+  if (database !== undefined) return database;
+  const problem = 'LevelDB could not read its log, or not write its file LOG';
+  throw new StoreError('failed', `cannot open ${parameters[0]}: ${problem}. Nothing is lost`);
 }
 
 /** Lets LevelDB open the store. Undefined if it may have skipped a log; the store is closed then. */

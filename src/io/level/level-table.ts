@@ -1,19 +1,24 @@
 import { rename, writeFile, type FileHandle } from 'node:fs/promises';
-import { crc32c, findFlippedBit, masked } from './crc32c.js';
-import { FieldReader } from './field-reader.js';
-import { withFile } from '../sync-folder.js';
+import { dirname } from 'node:path';
+import { NO_BYTES } from '../../core/bytes.js';
+import { compareKeys } from '../../core/scans/key-range.js';
+import type { StoreRange } from '../ports/store.js';
+import { syncFolder, withFile } from '../sync-folder.js';
+import { crc32c, masked } from './crc32c.js';
+import { FieldReader, withoutSuffix } from './field-reader.js';
+import { FIRST_KEY, LAST_KEY } from './level-parts.js';
 
 // A table of LevelDB (doc/table_format.md) is a row of blocks, each followed by its type and a CRC.
-// The footer says where two of them are, and these two list the others. LevelDB checks no CRC, and
-// maps its tables, so that a sector that cannot be read ends the process. This file checks them,
-// with plain reads.
+// The footer says where two lists are: one names the Bloom filter, and the index names the blocks of
+// data. LevelDB checks no CRC, and maps its tables, so that a sector that cannot be read ends the
+// process. This file checks them, with plain reads.
 
 const FOOTER_BYTES = 48;
 const MAGIC = Buffer.from('57fb808b247547db', 'hex');
 const TRAILER_BYTES = 5;
 const CRC_BYTES = 4;
 const SNAPPY = 1;
-/** LevelDB fails every read of a block whose type it does not know. */
+/** LevelDB fails every read of a block whose type it does not know, and does without such a filter. */
 const NO_TYPE = 0xff;
 const READ_BYTES = 1024 * 1024;
 const PAGE_BYTES = 4096;
@@ -24,165 +29,186 @@ interface Extent {
   readonly length: number;
 }
 
-interface BadBlock extends Extent {
-  /** Undefined if it cannot be read, or if the table has no valid footer. */
-  readonly bytes: Buffer | undefined;
-  readonly problem: string;
+export interface Block extends Extent {
+  /** The footer counts as part of the index, and the list that names the filter as part of that. */
+  readonly kind: 'data' | 'filter' | 'index';
+  /** No key of a block of data is below the first bound or above the second. */
+  readonly bounds?: readonly [Uint8Array, Uint8Array];
+  /** Undefined if the block is sound. */
+  readonly problem?: string;
 }
 
-/** What is wrong with a table; undefined if nothing is. Rejects with errors of the file system. */
-export function checkTable(path: string): Promise<string | undefined> {
+/** The first damage in a table; undefined if there is none. Rejects with errors of the file system. */
+export async function checkTable(path: string): Promise<string | undefined> {
+  return (await badBlocksOf(path))[0]?.problem;
+}
+
+export function badBlocksOf(path: string): Promise<Block[]> {
   return withFile(path, 'r', async (file) => {
-    for await (const { problem } of badBlocks(file)) return problem;
-    return undefined;
+    const bad: Block[] = [];
+    for await (const [block] of blocksOf(file)) if (block.problem) bad.push(block);
+    return bad;
   });
-}
-
-/** Corrects the blocks, and a footer, in which one bit has flipped. Returns what is still wrong, if anything. */
-export async function correctTable(path: string): Promise<string | undefined> {
-  await withFile(path, 'r+', correctFooter);
-  return mend(path, correct);
-}
-
-/** A footer has no CRC. It is right if the blocks that it names are sound. */
-async function correctFooter(file: FileHandle): Promise<void> {
-  const at = (await file.stat()).size - FOOTER_BYTES;
-  const footer = at < 0 ? undefined : await read(file, at, FOOTER_BYTES);
-  if (footer === undefined || listsIn(footer, at) !== undefined) return;
-  for (let bit = 0; bit < 8 * FOOTER_BYTES; bit++) {
-    const guess = flip(Buffer.from(footer), bit);
-    const lists = (listsIn(guess, at) ?? []).map((list) => read(file, list.at, list.length));
-    if (lists.length === 0 || !(await Promise.all(lists)).every((list) => list && isSound(list)))
-      continue;
-    await file.write(guess, 0, FOOTER_BYTES, at);
-    return file.sync();
-  }
-}
-
-function flip(bytes: Buffer, bit: number): Buffer {
-  bytes.writeUInt8(bytes.readUInt8(bit >>> 3) ^ (1 << (bit & 7)), bit >>> 3);
-  return bytes;
 }
 
 /**
- * Gives up the bad blocks of a table, so that LevelDB's repair keeps just the others. A table whose
- * blocks cannot be found is renamed.
+ * Shows `visit` the sound blocks of data that may have keys of the range. It gets the keys of all
+ * their entries, overwritten and deleting ones too, each with LevelDB's suffix.
  */
-export async function salvageTable(path: string): Promise<void> {
-  if ((await checkTable(path)) === undefined) return;
-  // A copy does not lie on the bad sectors.
-  await withFile(path, 'r', (file) => writeFile(`${path}.copy`, pagesOf(file), { flush: true }));
-  await rename(`${path}.copy`, path);
-  const problem = await mend(path, (block) => correct(block) || giveUp(block));
-  if (problem !== undefined) await rename(path, `${path}.damaged`);
-}
-
-/** `change` changes a bad block in place, and returns whether it has. */
-function mend(path: string, change: (block: Buffer) => boolean): Promise<string | undefined> {
-  return withFile(path, 'r+', async (file) => {
-    for await (const { at, bytes, problem } of badBlocks(file)) {
-      if (bytes === undefined || !change(bytes)) return problem;
-      await file.write(bytes, 0, bytes.length, at);
-      await file.sync();
+export function visitBlocks(
+  path: string,
+  range: StoreRange,
+  visit: (keys: Buffer[], block: Block) => unknown,
+): Promise<void> {
+  const isWanted = ({ bounds }: Block) =>
+    bounds !== undefined &&
+    compareKeys(bounds[0], range.lt) < 0 &&
+    compareKeys(bounds[1], range.gte) >= 0;
+  return withFile(path, 'r', async (file) => {
+    for await (const [block, bytes] of blocksOf(file, isWanted)) {
+      if (bytes === undefined) continue;
+      const keys = entriesIn(bytes).map(([key]) => key);
+      await visit(keys, block);
     }
-    return undefined;
   });
 }
 
-function correct(block: Buffer): boolean {
-  const crcAt = block.length - CRC_BYTES;
-  const bit = findFlippedBit(block.subarray(0, crcAt), block.readUInt32LE(crcAt));
-  if (bit === undefined) return false;
-  if (bit >= 0) flip(block, bit);
-  block.writeUInt32LE(checksumOf(block), crcAt);
-  return true;
+/**
+ * Replaces a table by a copy, which lies on no bad sector. In the copy the bad blocks are either
+ * `unreadable` for LevelDB, and still bad, or `empty` and sound. The index must not be among them.
+ */
+export async function replaceBadBlocks(
+  path: string,
+  bad: readonly Block[],
+  by: 'unreadable' | 'empty',
+): Promise<void> {
+  const copy = `${path}.copy`;
+  await withFile(path, 'r', (file) => writeFile(copy, pagesOf(file)));
+  await withFile(copy, 'r+', async (file) => {
+    for (const { kind, at, length } of bad) {
+      if (by === 'unreadable') {
+        await file.write(Buffer.of(NO_TYPE), 0, 1, at + length - TRAILER_BYTES);
+        continue;
+      }
+      // Zeros are a block without entries. As a filter they would deny every key.
+      const block = Buffer.alloc(length, kind === 'data' ? 0 : NO_TYPE);
+      block.writeUInt32LE(checksumOf(block), length - CRC_BYTES);
+      await file.write(block, 0, length, at);
+    }
+    await file.sync();
+  });
+  await rename(copy, path);
+  await syncFolder(dirname(path));
 }
 
-function giveUp(block: Buffer): boolean {
-  block[block.length - TRAILER_BYTES] = NO_TYPE;
-  block.writeUInt32LE(checksumOf(block), block.length - CRC_BYTES);
-  return true;
+/** Prepares a table for LevelDB's repair, which must find only sound blocks, and at least one key. */
+export async function salvageTable(path: string): Promise<void> {
+  const bad = await badBlocksOf(path);
+  let keys = 0;
+  await visitBlocks(path, { gte: FIRST_KEY, lt: LAST_KEY }, (some) => (keys += some.length));
+  if (keys === 0) await rename(path, `${path}.damaged`);
+  else if (bad.length > 0) await replaceBadBlocks(path, bad, 'empty');
 }
 
 function checksumOf(block: Buffer): number {
   return masked(crc32c(block, 0, block.length - CRC_BYTES));
 }
 
-function isSound(block: Buffer): boolean {
-  return checksumOf(block) === block.readUInt32LE(block.length - CRC_BYTES);
-}
+/** A block, and its bytes if it is sound. They are valid until the next block is read. */
+type Checked = [block: Block, bytes?: Buffer];
 
-/** The caller must stop at a bad block, unless it has mended its bytes. */
-async function* badBlocks(file: FileHandle): AsyncGenerator<BadBlock, void, undefined> {
+/** Checks the blocks that are wanted. If a list is damaged, it stands for the blocks that it names. */
+async function* blocksOf(
+  file: FileHandle,
+  isWanted: (block: Block) => boolean = () => true,
+): AsyncGenerator<Checked, void, undefined> {
   const footerAt = (await file.stat()).size - FOOTER_BYTES;
   const lists =
     footerAt < 0 ? undefined : listsIn(await read(file, footerAt, FOOTER_BYTES), footerAt);
   if (lists === undefined) {
-    yield { at: footerAt, length: 0, bytes: undefined, problem: 'its footer is damaged' };
+    yield [{ kind: 'index', at: footerAt, length: FOOTER_BYTES, problem: 'its footer is damaged' }];
     return;
   }
   for (const list of lists) {
-    const bytes = await read(file, list.at, list.length);
-    if (bytes === undefined || !isSound(bytes)) yield badBlock(list, bytes);
-    yield* badAmong(file, extentsIn(bytes as Buffer));
+    const [block, bytes] = checked(list, await read(file, list.at, list.length));
+    if (bytes === undefined) yield [block];
+    else yield* checkAll(file, blocksIn(list, bytes).filter(isWanted));
   }
 }
 
 /** Reads neighbouring blocks together. */
-async function* badAmong(
+async function* checkAll(
   file: FileHandle,
-  extents: readonly Extent[],
-): AsyncGenerator<BadBlock, void, undefined> {
-  const last = extents.at(-1);
+  blocks: readonly Block[],
+): AsyncGenerator<Checked, void, undefined> {
+  const last = blocks.at(-1);
   const end = last === undefined ? 0 : last.at + last.length;
   let space = Buffer.alloc(0);
   let held: Extent = { at: 0, length: 0 };
   let chunk: Buffer | undefined;
-  for (const extent of extents) {
-    const { at, length } = extent;
+  for (const block of blocks) {
+    const { at, length } = block;
     if (at + length > held.at + held.length) {
       held = { at, length: Math.max(length, Math.min(READ_BYTES, end - at)) };
       if (space.length < held.length) space = Buffer.allocUnsafe(held.length);
       chunk = await read(file, at, held.length, space);
     }
-    const bytes =
-      chunk?.subarray(at - held.at, at - held.at + length) ?? (await read(file, at, length));
-    if (bytes === undefined || !isSound(bytes)) yield badBlock(extent, bytes);
+    const bytes = chunk?.subarray(at - held.at, at - held.at + length);
+    yield checked(block, bytes ?? (await read(file, at, length)));
   }
 }
 
-function badBlock(extent: Extent, bytes: Buffer | undefined): BadBlock {
+function checked(block: Block, bytes: Buffer | undefined): Checked {
+  if (bytes && checksumOf(bytes) === bytes.readUInt32LE(bytes.length - CRC_BYTES))
+    return [block, bytes];
   const what = bytes === undefined ? 'cannot be read' : 'fails its checksum';
-  return { ...extent, bytes, problem: `its block at byte ${extent.at} ${what}` };
+  return [{ ...block, problem: `its block at byte ${block.at} ${what}` }];
 }
 
 /** The two blocks that list the others. They lie right before the footer. */
-function listsIn(footer: Buffer | undefined, footerAt: number): Extent[] | undefined {
+function listsIn(footer: Buffer | undefined, footerAt: number): Block[] | undefined {
   if (!footer?.subarray(-MAGIC.length).equals(MAGIC)) return undefined;
   const reader = new FieldReader(footer);
-  const [meta, index] = [extentAt(reader), extentAt(reader)];
-  const fits = meta.at + meta.length === index.at && index.at + index.length === footerAt;
-  return fits ? [meta, index] : undefined;
+  const filters: Block = { kind: 'filter', ...extentAt(reader) };
+  const index: Block = { kind: 'index', ...extentAt(reader) };
+  const fits = filters.at + filters.length === index.at && index.at + index.length === footerAt;
+  return fits ? [filters, index] : undefined;
 }
 
 function extentAt(reader: FieldReader): Extent {
   return { at: reader.varint(), length: reader.varint() + TRAILER_BYTES };
 }
 
-/** A list has entries of a key and an extent, then offsets of four bytes, then their number. */
-function extentsIn(block: Buffer): Extent[] {
+/** In the index, the key of a block lies between its last entry and the first of the next block. */
+function blocksIn(list: Block, bytes: Buffer): Block[] {
+  let before: Uint8Array = NO_BYTES;
+  return entriesIn(bytes).map(([key, value]) => {
+    const extent = extentAt(new FieldReader(value));
+    if (list.kind === 'filter') return { kind: 'filter', ...extent };
+    const bounds = [before, withoutSuffix(key)] as const;
+    before = bounds[1];
+    return { kind: 'data', ...extent, bounds };
+  });
+}
+
+/**
+ * A block has entries, then offsets of four bytes, then their number. Each key is stored without
+ * the bytes that it shares with the one before.
+ */
+function entriesIn(block: Buffer): [key: Buffer, value: Buffer][] {
   const type = block[block.length - TRAILER_BYTES];
   if (type === NO_TYPE) return [];
   const stored = block.subarray(0, -TRAILER_BYTES);
-  const list = type === SNAPPY ? uncompress(stored) : stored;
-  const reader = new FieldReader(list.subarray(0, -4 * (list.readUInt32LE(list.length - 4) + 1)));
-  const extents: Extent[] = [];
-  while (!reader.isAtEnd) {
-    const [, keyBytes] = [reader.varint(), reader.varint(), reader.varint()];
-    reader.bytes(keyBytes);
-    extents.push(extentAt(reader));
+  const plain = type === SNAPPY ? uncompress(stored) : stored;
+  const offsets = plain.readUInt32LE(plain.length - 4);
+  const reader = new FieldReader(plain.subarray(0, offsets === 0 ? 0 : -4 * (offsets + 1)));
+  const entries: [Buffer, Buffer][] = [];
+  for (let key = Buffer.alloc(0); !reader.isAtEnd;) {
+    const [shared, keyBytes, valueBytes] = [reader.varint(), reader.varint(), reader.varint()];
+    key = Buffer.concat([key.subarray(0, shared), reader.bytes(keyBytes)]);
+    entries.push([key, reader.bytes(valueBytes)]);
   }
-  return extents;
+  return entries;
 }
 
 /** Snappy (format_description.txt): literals, and copies of earlier output. The input is sound. */

@@ -4,8 +4,9 @@ import { systemClock } from '../ports/clock.js';
 import { sumOfSizes } from './level-files.js';
 import { syncFolder } from '../sync-folder.js';
 
-/** All files of a LevelDB except LOG, which every attempt to open the store creates anew. */
-const LEVELDB_FILE = /^(?:CURRENT|MANIFEST-\d+|\d+\.(?:ldb|sst|log|dbtmp)|\d+-\d+\.kept)$/;
+/** All files of a LevelDB except LOG, which every opening creates anew, and those that belong to them. */
+const LEVELDB_FILE =
+  /^(?:CURRENT|replacements|MANIFEST-\d+|\d+\.(?:ldb|sst|log|dbtmp)|\d+-\d+\.kept)$/;
 const SET_ASIDE = /^damaged-(\d{4}-\d\d-\d\d)T(\d\d)-(\d\d)-(\d\d\.\d{3}Z)-/;
 const REASON_NAME = 'reason.txt';
 const MAX_NAME_LENGTH = 100;

@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import type { Log } from '../ports/log.js';
 import { StoreError } from '../ports/store.js';
 import { sizeOf, bytesOf, type NumberedFile } from './level-files.js';
-import { checkTable, correctTable } from './level-table.js';
+import { checkTable } from './level-table.js';
 
 // Every start checks all tables, because LevelDB takes damaged bytes for data, or dies of them. A
 // large store would start late, so it is checked while it serves. If that check finds damage, or the
@@ -16,7 +16,7 @@ const SUSPECT_NAME = 'check-tables';
 
 /**
  * Checks the tables of a closed store, unless that can be left until it is open. Returns whether it
- * has. Corrects single flipped bits, and rejects with a StoreError `corrupt` for other damage.
+ * has. Rejects with a StoreError `corrupt` if one is damaged.
  */
 export async function checkBeforeOpening(
   folder: string,
@@ -33,13 +33,7 @@ export async function checkBeforeOpening(
   }
   for (const { name } of tables) {
     const found = await checkTable(join(folder, name));
-    if (found === undefined) continue;
-    const left = await correctTable(join(folder, name));
-    if (left !== undefined) throw new StoreError('corrupt', `table ${name}: ${left}`);
-    log.warn(
-      { event: 'disk.corrected', table: name },
-      `table ${name}: ${found}. The flipped bit has been corrected, and nothing is lost; check the health of the disk and the memory`,
-    );
+    if (found !== undefined) throw new StoreError('corrupt', `table ${name}: ${found}`);
   }
   await markSuspect(folder, false);
   return true;

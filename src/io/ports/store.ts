@@ -60,6 +60,12 @@ export interface StoreOpener {
    */
   acceptDamage(): Promise<void>;
   /**
+   * Gives up the bad blocks of a closed store, and writes what `replace` returns in their place, both or
+   * neither. False if there are none. Rejects with a {@link StoreError}, which is `corrupt` if the store
+   * has other damage. Absent if there are no files.
+   */
+  mend?(replace: Replace): Promise<boolean>;
+  /**
    * Moves a closed, damaged store to another place, whose name says when and why. Nothing is
    * deleted. Afterwards {@link open} creates a new store, and {@link verify} answers `damaged`.
    * Returns the new place. Rejects with a {@link StoreError}, whose reason is `full` if the disk
@@ -80,6 +86,20 @@ export interface StoreOpener {
   open(): Promise<Store>;
   /** Whether the disk is writable and has enough space to open the store. */
   hasRoom(): Promise<boolean>;
+}
+
+export type Replace = (damage: Damage) => Promise<readonly Replacement[]>;
+/** A key without a value is deleted. */
+export type Replacement = readonly [key: Uint8Array, value?: Uint8Array];
+
+/** A store with bad blocks. Unless it is replaced, a lost entry has an older value afterwards, or none. */
+export interface Damage {
+  /** Every lost entry lies in one of these. */
+  readonly ranges: readonly StoreRange[];
+  /** Of the keys in the ranges, about one in a hundred is called lost although it is not. */
+  get(key: Uint8Array): Promise<Uint8Array | undefined | 'lost'>;
+  /** Shows every key of the range of which anything is left, also deleted ones, and some beside it. */
+  visitKeys(range: StoreRange, visit: (keys: Uint8Array[]) => Promise<unknown>): Promise<void>;
 }
 
 export interface StoreView {

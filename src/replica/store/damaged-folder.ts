@@ -9,9 +9,10 @@ import {
   type FolderOptions,
 } from './data-folder.js';
 import { storeFailure } from '../failure.js';
+import { replaceLost, type LossOptions } from './lost-entries.js';
 import { ReopeningStore } from './reopening-store.js';
 
-export interface DamageOptions extends FolderOptions {
+export interface DamageOptions extends LossOptions {
   /** Whether other nodes have copies of everything that this node stores. */
   readonly hasCopies: boolean;
   readonly log: Log;
@@ -22,10 +23,10 @@ const ALONE_ADVICE =
   'If not, start the node once with --trust-folder: it keeps all that can still be read, and the rest is lost.';
 
 /**
- * Opens the folder of this node as {@link openDataFolder} does, even if its store is damaged. If
- * other nodes have copies, the damaged store is set aside, and the node is rebuilt from them. If
- * not, the operator must first accept, with `trustFolder`, that everything that cannot be read is
- * lost.
+ * Opens the folder of this node as {@link openDataFolder} does, even if its store is damaged. Bad
+ * blocks cost only their keys, if those can be named. For other damage the store is set aside, and the
+ * node is rebuilt from the others. If they have no copies, the operator must first accept, with
+ * `trustFolder`, that everything that cannot be read is lost.
  */
 export async function openOrReplaceFolder(
   opener: StoreOpener,
@@ -46,7 +47,7 @@ export async function openOrReplaceFolder(
       (await opener.takeBack())
     )
       throw new StoreError('corrupt', 'the files that were set aside have been put back');
-    return await openDataFolder(opener, options);
+    return await (trustFolder ? openDataFolder : openOrMend)(opener, options);
   } catch (error) {
     const failure = storeFailure(error, nodeId);
     const reason = damageIn(failure);
@@ -69,6 +70,21 @@ export async function openOrReplaceFolder(
     );
   }
   return openDataFolder(opener, options);
+}
+
+async function openOrMend(opener: StoreOpener, options: DamageOptions): Promise<DataFolder> {
+  try {
+    return await openDataFolder(opener, options);
+  } catch (error) {
+    const reason = damageIn(storeFailure(error, options.identity.nodeId));
+    if (reason === undefined || !(await opener.mend?.((damage) => replaceLost(damage, options))))
+      throw error;
+    options.log.warn(
+      { event: 'disk.damaged', reason },
+      `the data folder is damaged (${reason}): its bad blocks have been given up, and the records in them count as damaged; check the health of the disk`,
+    );
+    return openDataFolder(opener, options);
+  }
 }
 
 /** What is damaged; undefined if the folder cannot be opened for another reason. */

@@ -287,7 +287,7 @@ async function readServingState(store: Store): Promise<StoredServingState> {
   );
 }
 
-function newIncarnation(before: Uint8Array | undefined, options: FolderOptions): Uint8Array {
+export function newIncarnation(before: Uint8Array | undefined, options: FolderOptions): Uint8Array {
   const chance = options.random.bytes(INCARNATION_CHANCE_BYTES);
   return incarnationAfter(before, options.clock.wallMs(), chance);
 }

@@ -39,6 +39,8 @@ export const WHOLE_STORE = { gte: Uint8Array.of(0), lt: Uint8Array.of(0xff, 0xff
 
 export const ALL_RECORDS = { gte: Uint8Array.of(RECORD), lt: AFTER_RECORDS };
 
+export const ALL_SEGMENT_ENTRIES = { gte: Uint8Array.of(SEGMENT), lt: Uint8Array.of(SEGMENT + 1) };
+
 export const ALL_HINTS = { gte: Uint8Array.of(HINT), lt: Uint8Array.of(HINT + 1) };
 
 export const ALL_PROMISES = { gte: Uint8Array.of(PROMISES), lt: Uint8Array.of(PROMISES + 1) };

@@ -1,0 +1,120 @@
+import { readFile, rename, rm, writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
+import { StoreError, type Damage, type Replace, type StoreRange } from '../ports/store.js';
+import { syncFolder } from '../sync-folder.js';
+import { withoutSuffix } from './field-reader.js';
+import type { Database } from './level-database.js';
+import { storeErrorOf } from './level-error.js';
+import { fileName, sizeOf } from './level-files.js';
+import type { LiveTable } from './level-manifest.js';
+import { sizesIn } from './level-parts.js';
+import { badBlocksOf, replaceBadBlocks, visitBlocks, type Block } from './level-table.js';
+
+// A bad block cannot stay: LevelDB would take its bytes for data, or stop compacting. But without
+// it, the older entries below it would show. So a store is mended in three steps:
+//
+// 1. The bad blocks are made unreadable. A read then fails exactly if it needs one of them: no newer
+//    table has the key, and the block's Bloom filter does not deny it.
+// 2. The owner of the store finds out what is lost, and says what to write in its place. That is noted
+//    in a file, because LevelDB may take no writes in this state.
+// 3. The blocks are emptied. The next opening writes what was noted, before anything is read.
+//
+// After a crash, the next start finds the bad blocks again, or the note, or both.
+
+const NOTE_NAME = 'replacements';
+
+/** Keys and values in hex. A key without a value is deleted. */
+type Note = [key: string, value?: string][];
+
+/** Mends a closed store, as `StoreOpener.mend` describes. */
+export async function mendTables(
+  folder: string,
+  tables: readonly LiveTable[],
+  open: () => Promise<Database>,
+  replace: Replace,
+): Promise<boolean> {
+  const damaged: { path: string; bad: Block[] }[] = [];
+  const ranges: StoreRange[] = [];
+  for (const { name, range } of tables) {
+    const path = join(folder, name);
+    const bad = await badBlocksOf(path);
+    const index = bad.find(({ kind }) => kind === 'index');
+    if (index !== undefined) throw new StoreError('corrupt', `table ${name}: ${index.problem}`);
+    if (bad.length > 0) damaged.push({ path, bad });
+    for (const { bounds } of bad) if (bounds) ranges.push(commonRange(bounds, range));
+  }
+  if (damaged.length === 0) return false;
+
+  for (const { path, bad } of damaged) await replaceBadBlocks(path, bad, 'unreadable');
+  const database = await open();
+  const entries = await replace(damageOf(folder, database, ranges)).finally(() => database.close());
+  const note = await readNote(folder);
+  for (const [key, value] of entries) note.push(value ? [hex(key), hex(value)] : [hex(key)]);
+  const path = join(folder, NOTE_NAME);
+  await writeFile(`${path}.new`, JSON.stringify(note), { flush: true });
+  await rename(`${path}.new`, path);
+  await syncFolder(folder);
+  // LevelDB has kept the damaged tables, unless only their filters were bad.
+  for (const { path: table, bad } of damaged)
+    if ((await sizeOf(table)) !== undefined) await replaceBadBlocks(table, bad, 'empty');
+  return true;
+}
+
+/** Ends a mending, in a store that has just been opened. */
+export async function writeReplacements(folder: string, database: Database): Promise<void> {
+  const note = await readNote(folder);
+  if (note.length === 0) return;
+  const batch = database.batch();
+  for (const [key, value] of note) {
+    if (value === undefined) batch.del(Buffer.from(key, 'hex'));
+    else batch.put(Buffer.from(key, 'hex'), Buffer.from(value, 'hex'));
+  }
+  await batch.write({ sync: true });
+  await rm(join(folder, NOTE_NAME));
+  await syncFolder(folder);
+}
+
+async function readNote(folder: string): Promise<Note> {
+  try {
+    return JSON.parse(await readFile(join(folder, NOTE_NAME), 'latin1')) as Note;
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code === 'ENOENT') return [];
+    throw error;
+  }
+}
+
+/** An opening turns the logs into tables, so the tables have all keys. */
+function damageOf(folder: string, database: Database, ranges: readonly StoreRange[]): Damage {
+  let listing: string;
+  do {
+    listing = database.getProperty('leveldb.sstables');
+    // Until the store is closed, this iterator keeps compactions from deleting the listed tables.
+    database.keys();
+  } while (listing !== database.getProperty('leveldb.sstables'));
+  return {
+    ranges,
+    async visitKeys(range, visit) {
+      for (const number of sizesIn(listing).keys())
+        await visitBlocks(join(folder, fileName(number, 'ldb')), range, (keys) =>
+          visit(keys.map(withoutSuffix)),
+        );
+    },
+    get: (key) =>
+      database.get(key).catch((error: unknown) => {
+        if (storeErrorOf(error, 'a read failed').reason === 'corrupt') return 'lost';
+        throw error;
+      }),
+  };
+}
+
+/** Both arguments are a first and a last key. */
+function commonRange(...both: (readonly [Uint8Array, Uint8Array])[]): StoreRange {
+  const firsts = both.map(([first]) => first).sort(compareKeys);
+  const lasts = both.map(([, last]) => last).sort(compareKeys);
+  return { gte: firsts.at(-1) as Uint8Array, lt: keyAfter(lasts[0] as Uint8Array) };
+}
+
+function hex(bytes: Uint8Array): string {
+  return Buffer.from(bytes).toString('hex');
+}
