@@ -121,9 +121,11 @@ describe('the jobs of a worker that has died', () => {
   test('are shared by the workers of other processes, and each runs once more', () =>
     scene(async (kv, stage) => {
       await crashWith(stage, ['a', 'b', 'c', 'd']);
-      const runs: unknown[] = [];
+      const runs: string[] = [];
       for (const one of [kv, await stage.connect()])
-        one.queue('q').work((data) => runs.push(data) && stage.sleep(1_000), { concurrency: 4 });
+        one
+          .queue<string>('q')
+          .work((data) => runs.push(data) && stage.sleep(1_000), { concurrency: 4 });
       await stage.sleep(3_500);
       expect([runs.toSorted(), await kv.count('queue/')]).toEqual([['a', 'b', 'c', 'd'], 0]);
     }));

@@ -65,7 +65,7 @@ app.put('/orders/:id/:item', async (request, response) => {
   const { user } = request.session;
   if (user === undefined) return void response.sendStatus(401);
   const { id, item } = request.params;
-  await using _lock = await kv.lock(`order/${id}`);
+  await using _ = await kv.lock(`order/${id}`);
   const before = await orders.getEntry(id);
   const { items = [], total = 0 } = before?.value ?? {};
   // The lock makes requests take turns. The check keeps the order right if the lock is ever lost.

@@ -110,19 +110,16 @@ describe('a round of a key', () => {
   });
 
   test('leases an expiring record only if no horizon within the lease can drop it', () => {
-    const isLeasedWith = (ttlMs: number, laterMs: number): boolean => {
-      const register = new Register();
-      register.nowMs += laterMs;
-      register.run(at(1), write('a'));
-      const next = { value: Buffer.from('b'), expiresAtMs: register.nowMs + 1 + ttlMs };
-      register.run(at(2), { kind: 'write', next });
-      const record = register.record as Uint8Array;
-      expect(isLeased(record) && isHidden(record, lastOfLease(record))).toBe(false);
-      return isLeased(record);
-    };
     fc.assert(
       fc.property(fc.integer({ min: 1, max: 300 }), fc.nat(1_000), (ttlMs, laterMs) => {
-        expect(isLeasedWith(ttlMs, laterMs)).toBe(ttlMs >= LEASE_MS);
+        const register = new Register();
+        register.nowMs += laterMs;
+        register.run(at(1), write('a'));
+        const next = { value: Buffer.from('b'), expiresAtMs: register.nowMs + 1 + ttlMs };
+        register.run(at(2), { kind: 'write', next });
+        const record = register.record as Uint8Array;
+        expect(isLeased(record) && isHidden(record, lastOfLease(record))).toBe(false);
+        expect(isLeased(record)).toBe(ttlMs >= LEASE_MS);
       }),
       { seed: 1 },
     );

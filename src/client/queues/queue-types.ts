@@ -12,7 +12,7 @@ export interface Queue<T> {
   add(data: T, options?: AddOptions): Promise<string>;
   /** As `add`, but tells whether the job was added, or another one had its `id` already. */
   tryAdd(data: T, options: AddOptions): Promise<AddResult>;
-  /** Starts a worker. An attempt has failed if `handler` throws, or if `job.signal` fires before it returns. */
+  /** Starts a worker. A job is done if `handler` returns before `job.signal` fires. */
   work(handler: JobHandler<T>, options?: WorkOptions): QueueWorker;
   /** Reads all jobs of the queue. Not a snapshot. */
   stats(): Promise<QueueStats>;
@@ -55,7 +55,10 @@ export interface Job {
   readonly id: string;
   /** 1 for the first attempt. */
   readonly attempt: number;
-  /** Fires when this worker has lost the job, and at the deadline of `stop`. The job is then not done, even if the handler returns. */
+  /**
+   * Fires when this worker has lost the job, and at the deadline of `stop`. The job is then not
+   * done, even if the handler returns.
+   */
   readonly signal: AbortSignal;
 }
 
@@ -63,8 +66,8 @@ export interface WorkOptions {
   /** Jobs at a time, 1 to 1,000. Default: 1. */
   readonly concurrency?: number | undefined;
   /**
-   * Attempts after the first, 0 or more. One whose worker died counts too, so with 0 no job runs
-   * twice. Default: 3.
+   * Attempts after the first, 0 or more. One whose worker died counts too, so with 0 a job runs
+   * again only if `stop` gave it back. Default: 3.
    */
   readonly retries?: number | undefined;
   /** The pause before the first retry, 0 to 3,600,000. It doubles up to that. Default: 1,000. */
