@@ -1,6 +1,6 @@
 import { readFileSync, statSync } from 'node:fs';
 import { join, resolve } from 'node:path';
-import { getSystemErrorMap } from 'node:util';
+import * as util from 'node:util';
 import { invalidArgument } from '../../core/errors.js';
 import { systemClock } from '../../io/ports/clock.js';
 import { NODE_ROLE, type Holder } from './certificate.js';
@@ -103,7 +103,8 @@ export function readPem(path: string): string {
     }).join('\n');
   } catch (cause) {
     const { errno = 0, code, message } = cause as NodeJS.ErrnoException;
-    const why = getSystemErrorMap().get(errno)?.[1] ?? code ?? message;
+    // Bun and Deno lack this function, and could not load a module that imports it by name.
+    const why = util.getSystemErrorMap?.().get(errno)?.[1] ?? code ?? message;
     throw new Error(`${what} cannot be read: ${why}`, { cause });
   }
 }
