@@ -1,25 +1,32 @@
 import { isDeepStrictEqual } from 'node:util';
+import { bytesCodec } from '../client/codec.js';
 import { json } from '../client/json.js';
 import type { Kv } from '../client/kv.js';
 import { checkInteger } from '../client/requests/request-options.js';
-import { copyOfJson } from '../client/requests/entry.js';
+import { copyOfJson, encodeJson } from '../client/requests/entry.js';
 import { transactorOf } from '../client/transactions/inserts.js';
 import { invalidArgument } from '../core/errors.js';
 import { MAX_TTL_MS } from '../core/limits.js';
 import { callGuarded } from '../client/reason.js';
+import { systemClock } from '../io/ports/clock.js';
+import { CallOrder } from './call-order.js';
 import { lifetime } from './lifetime.js';
 import { namesOf, reportUnknown } from '../client/requests/known-options.js';
 
 export interface SessionStoreOptions {
   /** The start of all its keys. Default: `sess/`. */
   readonly prefix?: string | undefined;
-  /** How long an unused session is kept if its cookie has no `maxAge`. Default: a day. */
+  /** How long an unused session is kept if its cookie has neither `maxAge` nor `expires`. Default: a day. */
   readonly ttlMs?: number | undefined;
 }
 
 interface SessionData {
-  /** `maxAge` is the time that is left. Only the cookie of a request has it, not its JSON. */
-  readonly cookie?: { readonly maxAge?: number | null; readonly originalMaxAge?: number | null };
+  readonly cookie?: {
+    /** The time that is left. Only the cookie of a request has it, not its JSON. */
+    readonly maxAge?: number | null;
+    readonly originalMaxAge?: number | null;
+    readonly expires?: Date | string | null;
+  };
 }
 
 /**
@@ -47,48 +54,81 @@ export function quorateStore<Store extends object>(
     .withCodec(json<SessionData>())
     .namespace(prefix)
     .with({ consistency: 'LINEARIZABLE' });
+  const bytes = sessions.withCodec(bytesCodec);
+  const order = new CallOrder(bytes);
   const { connection } = transactorOf(sessions).parts;
-  const lifeOf = ({ cookie }: SessionData) => {
-    // Both are `false` after `cookie.expires = false`.
-    const ages = [cookie?.maxAge, cookie?.originalMaxAge].filter((ms) => typeof ms === 'number');
-    const [leftMs = ttlMs, wholeMs = leftMs] = ages;
-    const marginMs = Math.min(Math.max(MARGIN_SHARE * wholeMs, 0), MAX_MARGIN_MS);
-    return { leftMs, marginMs, stored: lifetime(leftMs + marginMs) };
+  const set = async (id: string, data: SessionData): Promise<unknown> => {
+    const { stored } = lifeOf(data, ttlMs);
+    const encoded = encodeJson(data, connection.strict);
+    return order.write(id, () => (stored ? bytes.put(id, encoded, stored) : bytes.delete(id)));
   };
   const touch = async (id: string, data: SessionData): Promise<void> => {
-    const { leftMs, marginMs, stored } = lifeOf(data);
+    const { leftMs, marginMs, stored } = lifeOf(data, ttlMs);
     const dueAtMs = connection.wallMs() + leftMs;
     const renewed = copyOfJson(data.cookie ? { cookie: data.cookie } : {}, connection.strict);
-    const found = await sessions.getEntry(id);
-    if (found === undefined) return;
-    const spareMs = (found.expiresAtMs ?? Infinity) - dueAtMs;
-    // Another request may have renewed it since this one began, so there may be more than the margin.
-    if (spareMs >= 0 && spareMs <= 2 * marginMs && hasCookie(found.value, renewed)) return;
-    // The stored cookie must be renewed too: the next `save` takes the session's life from it.
-    await sessions.atomic(id, (held) => held && { ...held, ...renewed }, stored);
+    const renew = async (): Promise<unknown> => {
+      if (stored === undefined) return sessions.delete(id);
+      const found = await sessions.getEntry(id);
+      if (found === undefined) return;
+      const spareMs = (found.expiresAtMs ?? Infinity) - dueAtMs;
+      // Another request may have renewed it since this one began, so there may be more than the margin.
+      if (spareMs >= 0 && spareMs <= 2 * marginMs && hasCookie(found.value, renewed)) return;
+      // The stored cookie must be renewed too: the next `save` takes the session's life from it.
+      return sessions.atomic(id, (held) => held && { ...held, ...renewed }, stored);
+    };
+    // A page makes many requests at once. Their touches differ only by moments, within the margin.
+    const likeness = JSON.stringify([timeless(renewed.cookie), Math.round(leftMs / marginMs)]);
+    await order.change([id], renew, likeness);
   };
   const all = async (): Promise<Record<string, SessionData>> => {
+    await order.written();
     const entries: [string, SessionData][] = [];
     for await (const { keyText, value } of sessions.scan({ consistency: 'QUORUM' }))
       entries.push([keyText, value]);
     return Object.fromEntries(entries);
   };
+  const get = (id: string) => order.read([id], () => sessions.get(id));
+  const destroy = (id: string) => order.write(id, () => sessions.delete(id));
+  const length = () => order.written().then(() => sessions.count(''));
   return Object.assign(new (library.Store as new () => Store)(), {
-    get: (id: string, done: Done) => answer(sessions.get(id), done),
-    set: (id: string, data: SessionData, done?: Done) =>
-      answer(sessions.put(id, data, lifeOf(data).stored), done),
+    get: (id: string, done: Done) => answer(get(id), done),
+    set: (id: string, data: SessionData, done?: Done) => answer(set(id, data), done),
     touch: (id: string, data: SessionData, done?: Done) => answer(touch(id, data), done),
-    destroy: (id: string, done?: Done) => answer(sessions.delete(id), done),
+    destroy: (id: string, done?: Done) => answer(destroy(id), done),
     all: (done: Done) => answer(all(), done),
-    length: (done: Done) => answer(sessions.count(''), done),
-    clear: (done?: Done) => answer(sessions.deletePrefix(''), done),
+    length: (done: Done) => answer(length(), done),
+    clear: (done?: Done) => answer(order.clear(), done),
   });
+}
+
+/** How long the cookie lives, and how long the session is `stored`: undefined if not at all. */
+function lifeOf(data: SessionData, defaultMs: number) {
+  // All three are `false` after `cookie.expires = false`.
+  const { maxAge, originalMaxAge, expires } = data?.cookie ?? {};
+  let [leftMs, wholeMs] = [maxAge, originalMaxAge].map((ms) =>
+    typeof ms === 'number' ? ms : undefined,
+  );
+  if (leftMs === undefined && expires) {
+    leftMs = new Date(expires).getTime() - systemClock.wallMs();
+    wholeMs = leftMs;
+  }
+  leftMs ??= wholeMs ?? defaultMs;
+  if (Number.isNaN(leftMs)) {
+    const field = expires ? 'cookie.expires' : 'cookie.maxAge';
+    throw invalidArgument(field, `is no valid time: ${String(expires || leftMs)}`);
+  }
+  const marginMs = Math.min(Math.max(MARGIN_SHARE * (wholeMs || leftMs), 0), MAX_MARGIN_MS);
+  const storedMs = leftMs + marginMs;
+  return { leftMs, marginMs, stored: storedMs > 0 ? lifetime(storedMs) : undefined };
 }
 
 /** Whether the cookies differ in nothing but the time that is left. */
 function hasCookie(held: SessionData, { cookie = held.cookie }: SessionData): boolean {
-  const timeless = { expires: undefined, maxAge: undefined };
-  return isDeepStrictEqual({ ...held.cookie, ...timeless }, { ...cookie, ...timeless });
+  return isDeepStrictEqual(timeless(held.cookie), timeless(cookie));
+}
+
+function timeless(cookie: SessionData['cookie']): object {
+  return { ...cookie, expires: undefined, maxAge: undefined };
 }
 
 function answer(request: Promise<unknown>, tell: Done | undefined): void {

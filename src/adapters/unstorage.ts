@@ -3,6 +3,7 @@ import type { Kv } from '../client/kv.js';
 import { callGuarded } from '../client/reason.js';
 import { encodeJson } from '../client/requests/entry.js';
 import { tagOf } from '../core/realms.js';
+import { CallOrder } from './call-order.js';
 import { lifetime } from './lifetime.js';
 import { namesOf, reportUnknown } from '../client/requests/known-options.js';
 
@@ -19,44 +20,51 @@ export interface DriverOptions extends Expiry {
 /** A driver for unstorage: `createStorage({ driver: quorateDriver(kv) })`. Leaves `kv` open. */
 export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: DriverOptions = {}) {
   reportUnknown(kv, 'quorateDriver', namesOf<DriverOptions>()(['prefix', 'ttl']), options);
-  const texts = kv.withCodec(textCodec).namespace(options.prefix ?? 'unstorage/');
-  const bytes = texts.withCodec(bytesCodec);
+  const bytes = kv.withCodec(bytesCodec).namespace(options.prefix ?? 'unstorage/');
+  const order = new CallOrder(bytes);
   const strict = 'strict' in kv && kv.strict === true;
   const watches = new Set<AbortController>();
+  const get = async (key: string): Promise<Buffer | null> => {
+    const value = await order.read([key], () => bytes.get(key));
+    return value === undefined ? null : Buffer.from(value.buffer, value.byteOffset, value.length);
+  };
   const set = async (key: string, value: unknown, expiry?: Expiry): Promise<void> => {
     const ttl = expiry?.ttl ?? options.ttl;
-    const stored = ['Blob', 'File'].includes(tagOf(value))
-      ? await (value as Blob).arrayBuffer()
-      : value;
-    await bytes.put(key, bytesOf(stored, strict), ttl ? lifetime(ttl * 1_000) : undefined);
+    const put = (stored: Uint8Array) =>
+      bytes.put(key, stored, ttl ? lifetime(ttl * 1_000) : undefined);
+    if (['Blob', 'File'].includes(tagOf(value))) {
+      await order.change([key], async () =>
+        put(new Uint8Array(await (value as Blob).arrayBuffer())),
+      );
+    } else {
+      const stored = bytesOf(value, strict);
+      await order.write(key, () => put(stored));
+    }
   };
   return {
     name: 'quorate',
     flags: { ttl: true },
-    hasItem: async (key: string) => (await bytes.get(key)) !== undefined,
-    getItem: async (key: string) => (await texts.get(key)) ?? null,
-    async getItemRaw(key: string) {
-      const value = await bytes.get(key);
-      return value === undefined ? null : Buffer.from(value.buffer, value.byteOffset, value.length);
-    },
+    hasItem: async (key: string) => (await get(key)) !== null,
+    // As in the drivers for files and Redis, bytes that are not UTF-8 become U+FFFD.
+    getItem: async (key: string) => (await get(key))?.toString() ?? null,
+    getItemRaw: get,
     setItem: set,
     setItemRaw: set,
     async removeItem(key: string) {
-      await bytes.delete(key);
+      await order.write(key, () => bytes.delete(key));
     },
     async getMeta(key: string) {
-      const entry = await bytes.getEntry(key);
+      const entry = await order.read([key], () => bytes.getEntry(key));
       if (entry === undefined) return null;
       return { mtime: new Date(entry.version.wallMs), size: entry.value.length };
     },
     async getKeys(prefix = '') {
+      await order.written();
       const keys: string[] = [];
       for await (const { keyText } of bytes.scan({ prefix, keysOnly: true })) keys.push(keyText);
       return keys;
     },
-    async clear(prefix = '') {
-      await bytes.deletePrefix(prefix);
-    },
+    clear: (prefix = '') => order.clear(prefix),
     watch(tell: (event: 'update' | 'remove', key: string) => unknown) {
       const stopping = new AbortController();
       const { signal } = stopping;
@@ -82,10 +90,13 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
   };
 }
 
-/** Bytes stay as they are, and text becomes UTF-8. Anything else becomes JSON, as in `setItem`. */
+/**
+ * Text becomes UTF-8. Bytes are copied, because the put may have to wait. Anything else becomes
+ * JSON, as in `setItem`.
+ */
 function bytesOf(value: unknown, strict: boolean): Uint8Array {
   if (typeof value === 'string') return textCodec.encode(value);
-  if (tagOf(value) === 'ArrayBuffer') return new Uint8Array(value as ArrayBuffer);
+  if (tagOf(value) === 'ArrayBuffer') return new Uint8Array(value as ArrayBuffer).slice();
   if (!ArrayBuffer.isView(value)) return encodeJson(value, strict);
-  return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
+  return new Uint8Array(value.buffer, value.byteOffset, value.byteLength).slice();
 }

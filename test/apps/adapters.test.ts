@@ -1,12 +1,32 @@
 import { EventEmitter } from 'node:events';
 import { promisify } from 'node:util';
-import { expect, test, vi } from 'vitest';
+import session from 'express-session';
+import fc from 'fast-check';
+import { describe, expect, test, vi } from 'vitest';
 import { quorateStore } from '../../src/adapters/express-session.js';
 import { KeyvQuorate } from '../../src/adapters/keyv.js';
 import { quorateDriver } from '../../src/adapters/unstorage.js';
-import { all, HOUR_MS, sharedStore } from '../support/shared-store.js';
+import { all, HOUR_MS, INVALID, sharedStore } from '../support/shared-store.js';
 
 const at = sharedStore();
+
+function sessionStore(prefix: string) {
+  const store = quorateStore({ Store: EventEmitter }, at.kv, { prefix });
+  return (method: string, ...args: unknown[]) =>
+    promisify(Reflect.get(store, method) as Function)(...args) as Promise<unknown>;
+}
+
+interface BulkMethods {
+  setMany(entries: { key: string; value: unknown }[]): Promise<boolean[]>;
+  deleteMany(keys: string[]): Promise<boolean[]>;
+}
+
+/** Does what the constructor of keyv 6 does. That release needs a newer Node.js. */
+function takenByKeyv6(adapter: KeyvQuorate, namespace?: string) {
+  expect(adapter.capabilities).toBeUndefined();
+  if (namespace !== undefined) adapter.namespace = namespace;
+  return adapter as KeyvQuorate & BulkMethods;
+}
 
 test('keyv: values expire in the store, and clear spares other namespaces', async () => {
   const one = Object.assign(new KeyvQuorate(at.kv), { namespace: 'a' });
@@ -17,10 +37,29 @@ test('keyv: values expire in the store, and clear spares other namespaces', asyn
   expect([await one.has('k'), await all(other.iterator())]).toEqual([false, [['k', 2]]]);
 });
 
-test('keyv: it lacks what would make keyv 6 change the stored keys', () => {
-  // With all of these, keyv 6 no longer puts the namespace into the keys that it passes.
-  const names = ['capabilities', 'hasMany', 'setMany', 'deleteMany'];
-  expect(names.filter((name) => name in new KeyvQuorate(at.kv))).toEqual([]);
+test('keyv: stored keys have the forms that earlier releases gave them', async () => {
+  const adapter = () => new KeyvQuorate(at.kv, { prefix: 'forms/' });
+  await Object.assign(adapter(), { namespace: 'five' }).set('five:k', 1);
+  await takenByKeyv6(adapter(), 'six').setMany([{ key: 'k', value: 1 }]);
+  await takenByKeyv6(adapter()).set('k', 1);
+  const keys = (await all(at.kv.scan({ prefix: 'forms/' }))).map(({ keyText }) => keyText);
+  expect(keys).toEqual(['forms//k', 'forms//six::k', 'forms/five/five:k']);
+});
+
+test.each([
+  ['a', 'b'],
+  ['a', undefined],
+  [undefined, 'b'],
+])('keyv 6: the namespaces %s and %s are never mixed in one adapter', async (one, other) => {
+  const adapter = takenByKeyv6(takenByKeyv6(new KeyvQuorate(at.kv), one), one);
+  expect(await adapter.has('k')).toBe(false);
+  await expect(takenByKeyv6(adapter, other).has('k')).rejects.toMatchObject(INVALID);
+});
+
+test('unstorage: a binary item can be read as text', async () => {
+  const driver = quorateDriver(at.kv, { prefix: 'binary/' });
+  await driver.setItemRaw('k', Uint8Array.of(104, 255));
+  expect(await driver.getItem('k')).toBe('h\uFFFD');
 });
 
 test('unstorage: ttl is in seconds, and raw items are bytes', async () => {
@@ -70,9 +109,7 @@ test('unstorage: a watch outlives a listener that fails, and ends with dispose',
 }, 20_000);
 
 test('express-session: touch stores the cookie, and a cookie without an end gets the default', async () => {
-  const store = quorateStore({ Store: EventEmitter }, at.kv, { prefix: 'rolling/' });
-  const call = (method: string, ...args: unknown[]) =>
-    promisify(Reflect.get(store, method) as Function)(...args) as Promise<unknown>;
+  const call = sessionStore('rolling/');
   await call('set', 'id', { user: 'u', cookie: { maxAge: HOUR_MS, expires: 'first' } });
   await at.store.advance(HOUR_MS / 2);
   await call('touch', 'id', { cookie: { maxAge: HOUR_MS, expires: 'later' } });
@@ -83,9 +120,7 @@ test('express-session: touch stores the cookie, and a cookie without an end gets
 });
 
 test('express-session: touch prolongs a session, but undoes neither a change nor a logout', async () => {
-  const store = quorateStore({ Store: EventEmitter }, at.kv);
-  const call = (method: string, ...args: unknown[]) =>
-    promisify(Reflect.get(store, method) as Function)(...args) as Promise<unknown>;
+  const call = sessionStore('sess/');
   const stale = { user: 'old', cookie: { maxAge: 3 * HOUR_MS } };
   await call('set', 'id', { user: 'new', cookie: { maxAge: HOUR_MS } });
   await call('touch', 'id', stale);
@@ -94,4 +129,118 @@ test('express-session: touch prolongs a session, but undoes neither a change nor
   await call('destroy', 'id');
   await call('touch', 'id', stale);
   expect(await call('length')).toBe(0);
+});
+
+describe.each<[string, (expires: Date) => object]>([
+  ['a date', (expires) => ({ expires })],
+  ['JSON', (expires) => ({ expires: expires.toJSON(), originalMaxAge: 24 * HOUR_MS })],
+  ['a Cookie', (expires) => Object.assign(new session.Cookie(), { expires })],
+])('express-session: cookie.expires in %s', (name, cookieOf) => {
+  const endingIn = (ms: number) => ({ cookie: cookieOf(new Date(Date.now() + ms)) });
+
+  test.each(['set', 'touch'])('says how long %s keeps a session', async (method) => {
+    const call = sessionStore(`${name}/${method}/`);
+    for (const id of ['living', 'over']) await call('set', id, {});
+    await call(method, 'living', endingIn(HOUR_MS));
+    await call(method, 'over', endingIn(-1));
+    expect(await call('get', 'over')).toBeUndefined();
+    await at.store.advance(HOUR_MS / 2);
+    expect(await call('length')).toBe(1);
+    await at.store.advance(HOUR_MS);
+    expect(await call('length')).toBe(0);
+  });
+});
+
+test.each<object>([
+  { expires: new Date(NaN) },
+  { expires: 'soon' },
+  Object.assign(new session.Cookie(), { expires: new Date(NaN) }),
+])('express-session: an invalid date is refused by its name (%#)', async (cookie) => {
+  const refusal = { ...INVALID, message: expect.stringContaining('cookie.expires') as string };
+  await expect(sessionStore('invalid/')('set', 'id', { cookie })).rejects.toMatchObject(refusal);
+});
+
+/** Each makes the calls of an adapter under a prefix. A write stores `n`, or lives for `n` hours. */
+type Calls = Record<string, (key: string, n: number) => Promise<unknown>>;
+const ADAPTERS: Record<string, (prefix: string) => { writes: Calls; reads: Calls }> = {
+  keyv(prefix) {
+    const adapter = takenByKeyv6(new KeyvQuorate(at.kv, { prefix }), 'n');
+    return {
+      writes: {
+        set: (key, n) => adapter.set(key, n),
+        setMany: (key, value) => adapter.setMany([key, 'c'].map((one) => ({ key: one, value }))),
+        delete: (key) => adapter.delete(key),
+        deleteMany: (key) => adapter.deleteMany([key, 'c']),
+        clear: () => adapter.clear(),
+      },
+      reads: { get: (key) => adapter.get(key), iterator: () => all(adapter.iterator()) },
+    };
+  },
+  unstorage(prefix) {
+    const driver = quorateDriver(at.kv, { prefix });
+    return {
+      writes: {
+        setItem: (key, n) => driver.setItem(key, n),
+        setBlob: (key, n) => driver.setItemRaw(key, new Blob([`${n}`])),
+        removeItem: (key) => driver.removeItem(key),
+        clearPrefix: (key) => driver.clear(key),
+      },
+      reads: { getItem: (key) => driver.getItem(key), getKeys: () => driver.getKeys() },
+    };
+  },
+  'express-session'(prefix) {
+    const call = sessionStore(prefix);
+    const cookie = (n: number) => ({ maxAge: n * HOUR_MS, originalMaxAge: n * HOUR_MS });
+    const tell = (...args: [string, ...unknown[]]) => call(...args).then(() => {});
+    return {
+      writes: {
+        set: (id, n) => tell('set', id, { n, cookie: cookie(n) }),
+        touch: (id, n) => tell('touch', id, { cookie: cookie(n) }),
+        destroy: (id) => tell('destroy', id),
+        clear: () => tell('clear'),
+      },
+      reads: { get: (id) => call('get', id), all: () => call('all') },
+    };
+  },
+};
+
+test.each(Object.entries(ADAPTERS))(
+  '%s: calls that are not awaited give what awaited ones give',
+  async (name, callsUnder) => {
+    const { writes, reads } = callsUnder('names/');
+    const keys = ['a', 'b'];
+    const step = fc.tuple(
+      fc.constantFrom(...Object.keys(writes)),
+      fc.constantFrom(...keys),
+      fc.integer({ min: 1, max: 3 }),
+    );
+    const lastSteps = Object.keys(reads).flatMap((read) =>
+      keys.map((key) => [read, key, 0] as const),
+    );
+    let runs = 0;
+    const resultsOf = async (steps: (readonly [string, string, number])[], isAwaited: boolean) => {
+      const calls = callsUnder(`order/${name}/${runs++}/`);
+      const results: Promise<unknown>[] = [];
+      for (const [method, key, n] of [...steps, ...lastSteps]) {
+        const call = (calls.writes[method] ?? calls.reads[method]) as Calls[string];
+        results.push(call(key, n));
+        if (isAwaited) await results.at(-1);
+      }
+      return Promise.all(results);
+    };
+    const law = fc.asyncProperty(fc.array(step, { minLength: 2, maxLength: 8 }), async (steps) => {
+      const [atOnce, inTurn] = await Promise.all([resultsOf(steps, false), resultsOf(steps, true)]);
+      expect(atOnce).toEqual(inTurn);
+    });
+    await fc.assert(law, { seed: 1, numRuns: 15, endOnFailure: true });
+  },
+  60_000,
+);
+
+test('while the cluster is away, calls in a line do not each wait a timeout longer', async () => {
+  const kv = await at.connect({ nodes: ['n1'], timeoutMs: 100 });
+  const adapter = new KeyvQuorate(kv);
+  at.store.partition('n1');
+  const deletes = Array.from({ length: 20 }, () => adapter.delete('k').catch(String));
+  expect((await Promise.all(deletes)).at(-1)).toContain('earlier calls of its key had not ended');
 });

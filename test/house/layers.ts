@@ -53,7 +53,10 @@ const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
       packages: PURE,
     },
   ],
-  ['src/adapters/', { imports: ['src/core/', 'src/client/', 'src/adapters/'], packages: PURE }],
+  [
+    'src/adapters/',
+    { imports: ['src/core/', 'src/io/ports/', 'src/client/', 'src/adapters/'], packages: PURE },
+  ],
   ['src/testing/', { imports: ['src/'], packages: NO_GRPC }],
   // The rest of src/node binds a node to the wire, the disk and the real clock.
   ['src/node/', { imports: ['src/'], packages: NO_GRPC }],

@@ -1,0 +1,186 @@
+import { DEFAULT_PAGE_SIZE } from '../client/bulk/scan.js';
+import type { Connection } from '../client/connection.js';
+import type { Kv } from '../client/kv.js';
+import type { BatchResult, Entry } from '../client/options.js';
+import { transactorOf } from '../client/transactions/inserts.js';
+import { KvError } from '../core/errors.js';
+
+/** The calls of one key that a new call has to wait for. Its promises never reject. */
+interface Line {
+  /** Resolves when all of them are out of the way. */
+  readonly free: Promise<void>;
+  /** Set if the last changes are alike, and so may run side by side once `from` has resolved. */
+  readonly alike: { readonly as: string; readonly from: Promise<void> | undefined } | undefined;
+}
+
+interface Clearing {
+  readonly prefix: string;
+  /** The deletes of keys that were used meanwhile, by name. The scan leaves these keys alone. */
+  readonly early: Map<string, Promise<unknown>>;
+}
+
+/** What all adapters of one connection share. A key's name is the key with all its prefixes. */
+class Calls {
+  readonly lines = new Map<string, Line>();
+  readonly clearings = new Set<Clearing>();
+  /** Everything that writes and has not ended, with a prefix of its keys. */
+  readonly writes = new Map<Promise<void>, string>();
+}
+
+const callsOf = new WeakMap<Connection, Calls>();
+
+type Call<T> = () => Promise<T>;
+
+interface Role {
+  readonly kind: 'read' | 'write' | 'change';
+  readonly likeness?: string | undefined;
+}
+
+/**
+ * Makes the calls of an adapter take effect in their order, also if nobody awaits them.
+ *
+ * The SDK does that for gets, puts and deletes. But a call such as keyv's `delete` takes several
+ * steps, and a later call could slip between them. So later calls of its keys wait until it ends.
+ */
+export class CallOrder {
+  readonly #kv: Kv<Uint8Array>;
+  readonly #connection: Connection;
+  readonly #prefix: string;
+  readonly #timeoutMs: number;
+  readonly #calls: Calls;
+
+  constructor(kv: Kv<Uint8Array>) {
+    const { connection, prefix, profile } = transactorOf(kv).parts;
+    this.#kv = kv;
+    this.#connection = connection;
+    this.#prefix = Buffer.from(prefix).toString();
+    this.#timeoutMs = profile.write.timeoutMs;
+    this.#calls = callsOf.get(connection) ?? new Calls();
+    callsOf.set(connection, this.#calls);
+  }
+
+  /** For one get or `getMany`. */
+  read<T>(keys: readonly string[], call: Call<T>): Promise<T> {
+    this.#clearEarly(keys);
+    return this.#inTurn(keys, call, { kind: 'read' });
+  }
+
+  /** For one put or delete. */
+  write<T>(key: string, call: Call<T>): Promise<T> {
+    this.#clearEarly([key]);
+    return this.#noted(this.#inTurn([key], call, { kind: 'write' }));
+  }
+
+  /** For a write of several steps. Those of one `likeness` do not wait for each other. */
+  change<T>(keys: readonly string[], call: Call<T>, likeness?: string): Promise<T> {
+    this.#clearEarly(keys);
+    return this.#noted(this.#inTurn(keys, call, { kind: 'change', likeness }));
+  }
+
+  /** Resolves when the writes that began before have ended, so that a scan sees them. */
+  async written(): Promise<void> {
+    const overlaps = (other: string) =>
+      other.startsWith(this.#prefix) || this.#prefix.startsWith(other);
+    const earlier = [...this.#calls.writes].filter(([, prefix]) => overlaps(prefix));
+    await Promise.all(earlier.map(([ended]) => ended));
+  }
+
+  /**
+   * Deletes all keys under `prefix`. That may take minutes, so later calls do not wait for it: they
+   * have their own keys deleted first.
+   */
+  clear(prefix = ''): Promise<void> {
+    return this.#noted(this.#clear(prefix));
+  }
+
+  async #clear(prefix: string): Promise<void> {
+    const clearing: Clearing = { prefix: this.#prefix + prefix, early: new Map() };
+    const request = { consistency: 'QUORUM' } as const;
+    const deletePage = async (page: readonly Entry<undefined>[]): Promise<void> => {
+      const left = page.filter(({ keyText }) => !clearing.early.has(this.#prefix + keyText));
+      const deletes = left.map(({ key }) => ({ type: 'delete', key }) as const);
+      const keys = left.map(({ keyText }) => keyText);
+      const call = () => this.#kv.batch(deletes, request);
+      throwIfAnyFailed(await this.#inTurn(keys, call, { kind: 'change' }));
+    };
+    this.#calls.clearings.add(clearing);
+    try {
+      await this.written();
+      const page: Entry<undefined>[] = [];
+      for await (const entry of this.#kv.scan({ ...request, prefix, keysOnly: true }))
+        if (page.push(entry) === DEFAULT_PAGE_SIZE) await deletePage(page.splice(0));
+      await deletePage(page);
+    } finally {
+      this.#calls.clearings.delete(clearing);
+    }
+    await Promise.all(clearing.early.values());
+  }
+
+  #clearEarly(keys: readonly string[]): void {
+    for (const { prefix, early } of this.#calls.clearings) {
+      for (const key of keys) {
+        const name = this.#prefix + key;
+        if (!name.startsWith(prefix) || early.has(name)) continue;
+        const deleting = this.#inTurn([key], () => this.#kv.delete(key), { kind: 'write' });
+        // A key that cannot be stored fails its own call, and not the clear.
+        early.set(name, this.#noted(deleting.catch(unlessInvalid)));
+      }
+    }
+  }
+
+  #inTurn<T>(keys: readonly string[], call: Call<T>, { kind, likeness }: Role): Promise<T> {
+    const { lines } = this.#calls;
+    const names = keys.map((key) => this.#prefix + key);
+    const earlier = names.flatMap((name) => turnIn(lines.get(name), likeness) ?? []);
+    if (earlier.length === 0 && kind !== 'change') return call();
+    const turn = earlier.length === 0 ? undefined : Promise.all(earlier);
+    const result = turn === undefined ? call() : turn.then(this.#unlessLate(call));
+    // The SDK keeps a single request in order from the moment that it begins.
+    const outOfTheWay = endOf(kind === 'change' ? result : (turn as Promise<unknown>));
+    for (const name of names) {
+      const before = lines.get(name);
+      const free = outOfTheWay.then(() => before?.free);
+      const alike =
+        likeness === undefined ? undefined : { as: likeness, from: turnIn(before, likeness) };
+      const line = { free, alike: kind === 'read' ? before?.alike : alike };
+      lines.set(name, line);
+      void free.then(() => lines.get(name) === line && lines.delete(name));
+    }
+    return result;
+  }
+
+  /** While the cluster is away, each call in a line would add its whole timeout to the wait. */
+  #unlessLate<T>(call: Call<T>): Call<T> {
+    const deadlineMs = this.#connection.nowMs() + this.#timeoutMs;
+    return () => {
+      if (this.#connection.nowMs() < deadlineMs) return call();
+      const message = `not sent within ${this.#timeoutMs} ms: earlier calls of its key had not ended`;
+      throw new KvError('TIMED_OUT', message);
+    };
+  }
+
+  #noted<T>(write: Promise<T>): Promise<T> {
+    const { writes } = this.#calls;
+    const ended: Promise<void> = endOf(write).then(() => void writes.delete(ended));
+    writes.set(ended, this.#prefix);
+    return write;
+  }
+}
+
+export function throwIfAnyFailed(results: readonly BatchResult<unknown>[]): void {
+  for (const result of results) if (!result.ok) throw result.error;
+}
+
+/** What a new call has to wait for. */
+function turnIn(line: Line | undefined, likeness: string | undefined): Promise<void> | undefined {
+  return line?.alike !== undefined && line.alike.as === likeness ? line.alike.from : line?.free;
+}
+
+function endOf(call: Promise<unknown>): Promise<void> {
+  const ignore = (): void => {};
+  return call.then(ignore, ignore);
+}
+
+function unlessInvalid(error: KvError): void {
+  if (error.code !== 'INVALID_ARGUMENT') throw error;
+}
