@@ -1,5 +1,5 @@
 /** The package's entry: connect to a cluster, read and write keys. */
-export { connect } from './client/connect.js';
+export { connect, createClient } from './client/connect.js';
 export { bytesCodec, jsonCodec, textCodec, type Codec, type JsonCodec } from './client/codec.js';
 export { json, type StandardSchema } from './client/json.js';
 export type { JsonKv, Kv } from './client/kv.js';
@@ -7,6 +7,7 @@ export type {
   BatchOperation,
   BatchOptions,
   BatchResult,
+  ClientOptions,
   ClusterView,
   ConnectOptions,
   Entry,

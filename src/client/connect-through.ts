@@ -5,7 +5,7 @@ import { parseEndpoints } from './routing/endpoints.js';
 import { checkCodec } from './requests/entry.js';
 import { Keyspace } from './keyspace.js';
 import type { Kv } from './kv.js';
-import type { ConnectOptions } from './options.js';
+import type { ClientOptions, ConnectOptions } from './options.js';
 import {
   BASE_PROFILE,
   checkFlag,
@@ -38,18 +38,43 @@ export async function connectThrough<V = string>(
 ): Promise<Kv<V>> {
   const named = namedOptions(options);
   checkDefaults(named, 'connect', KNOWN.connect, named);
-  const { signal, strict = false } = named;
-  const endpoints = parseEndpoints(named.endpoints ?? defaultEndpoints);
-  const profile = profileWith(BASE_PROFILE, named);
-  const codec = checkCodec(named.codec ?? (textCodec as unknown as Codec<V>));
+  const { signal, connectTimeoutMs } = named;
+  const kv = unconnected(named, ports, defaultEndpoints);
   const timeoutMs = checkTimeout(
     'connectTimeoutMs',
-    named.connectTimeoutMs ?? DEFAULT_CONNECT_TIMEOUT_MS,
+    connectTimeoutMs ?? DEFAULT_CONNECT_TIMEOUT_MS,
   );
   if (signal !== undefined) throwIfFired(checkSignal(signal));
-  const tracing = named.trace === undefined ? undefined : new Tracing(named.trace);
-  const connection = new Connection(ports, tracing, checkFlag('strict', strict));
-  await connection.open(endpoints, timeoutMs, signal);
+  try {
+    await connectionOf(kv).greeted(timeoutMs, signal);
+  } catch (error) {
+    void kv.close();
+    throw error;
+  }
+  return kv;
+}
+
+/** `createClient` with the given clock, timers, randomness and network. */
+export function createClientThrough<V = string>(
+  options: ClientOptions<V>,
+  ports: ClientPorts,
+  defaultEndpoints?: string,
+): Kv<V> {
+  checkDefaults(options, 'createClient', KNOWN.createClient, options);
+  return unconnected(options, ports, defaultEndpoints);
+}
+
+function unconnected<V>(
+  options: ClientOptions<V>,
+  ports: ClientPorts,
+  defaultEndpoints: string | undefined,
+): Kv<V> {
+  const { strict = false } = options;
+  const endpoints = parseEndpoints(options.endpoints ?? defaultEndpoints);
+  const profile = profileWith(BASE_PROFILE, options);
+  const codec = checkCodec(options.codec ?? (textCodec as unknown as Codec<V>));
+  const tracing = options.trace === undefined ? undefined : new Tracing(options.trace);
+  const connection = new Connection(ports, endpoints, tracing, checkFlag('strict', strict));
   return new Keyspace(connection, NO_BYTES, codec, profile);
 }
 

@@ -8,9 +8,10 @@ import { createGrpcLinker } from '../wire/links/node-link.js';
 import { endpointsOf } from '../wire/tls/identity.js';
 import { IdentitySource } from '../wire/tls/identity-source.js';
 import { typeOf, type Codec, type JsonCodec } from './codec.js';
-import { connectThrough, namedOptions } from './connect-through.js';
+import { connectThrough, createClientThrough, namedOptions } from './connect-through.js';
+import type { ClientPorts } from './connection.js';
 import type { JsonKv, Kv } from './kv.js';
-import type { ConnectOptions } from './options.js';
+import type { ClientOptions, ConnectOptions } from './options.js';
 
 /**
  * Connects to a cluster. Resolves when one of the endpoints has answered. Rejects with
@@ -35,10 +36,35 @@ export async function connect<V>(
   options: string | readonly string[] | ConnectOptions<V> = {},
 ): Promise<Kv<V> | Kv<string>> {
   const named = namedOptions(options);
-  const source = identityFrom(named.identity ?? process.env['QUORATE_IDENTITY'] ?? '');
+  return connectThrough(named, ...systemFor(named));
+}
+
+/**
+ * As {@link connect}, for where nothing can be awaited. It checks the options, and connects at the
+ * first call. Until a node answers, each call waits for up to its `timeoutMs`, and then rejects with
+ * UNAVAILABLE and the reason for each endpoint. The client goes on trying until it is closed.
+ * @throws INVALID_ARGUMENT if an option is wrong.
+ */
+export function createClient(
+  options?: string | readonly string[] | (ClientOptions & { codec?: undefined }),
+): Kv<string>;
+export function createClient(options: ClientOptions<unknown> & { codec: JsonCodec }): JsonKv;
+export function createClient<V>(options: ClientOptions<V> & { codec: Codec<V> }): Kv<V>;
+export function createClient<V>(
+  options: string | readonly string[] | ClientOptions<V> = {},
+): Kv<V> | Kv<string> {
+  const named = namedOptions(options);
+  return createClientThrough(named, ...systemFor(named));
+}
+
+/** The real clock and network, and the endpoints that the identity names. */
+function systemFor({
+  identity,
+}: Pick<ClientOptions, 'identity'>): [ClientPorts, string | undefined] {
+  const source = identityFrom(identity ?? process.env['QUORATE_IDENTITY'] ?? '');
   const system = { clock: systemClock, timers: systemTimers, random: systemRandom };
   const linker = createGrpcLinker({ ...system, tls: source && { identity: source } });
-  return connectThrough(named, { ...system, linker }, source && endpointsOf(source.identity));
+  return [{ ...system, linker }, source && endpointsOf(source.identity)];
 }
 
 function identityFrom(given: unknown): IdentitySource | undefined {

@@ -1,13 +1,15 @@
 import { backoffMs, type Backoff } from '../core/load/backoff.js';
 import { KvError, type ErrorCode } from '../core/errors.js';
 import {
+  DEFAULT_MAX_DRIFT_MS,
   MAX_TIMEOUT_MS,
+  MAX_VALUE_BYTES,
   REPLICA_DRIFT_FACTOR,
   type Limits,
   DEFAULT_LIMITS,
 } from '../core/limits.js';
 import { RetryBudget } from '../core/load/retry-budget.js';
-import type { Version } from '../core/records/version.js';
+import { compareVersions, type Version } from '../core/records/version.js';
 import type { Clock } from '../io/ports/clock.js';
 import type { Linker, Welcome } from '../io/messages/link.js';
 import type { Random } from '../io/ports/random.js';
@@ -43,6 +45,8 @@ const CLOSE_GRACE_MS = 5_000;
 /**
  * One connection to a cluster, shared by every Kv made from it: links to the nodes, the clock for
  * versions, the retry budget, and the requests in flight.
+ *
+ * It dials at its first use. Until a node greets, requests wait as they do when all nodes are away.
  */
 export class Connection {
   readonly map: ClusterMap;
@@ -66,14 +70,17 @@ export class Connection {
   readonly deadlines: Timers;
   /** Called when another cluster has taken the place of this connection's. */
   readonly onReplaced = new Set<() => void>();
-  limits: Limits = DEFAULT_LIMITS;
+  /** Until a node tells them, the widest that a cluster can have. */
+  limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: MAX_VALUE_BYTES };
   readonly #clock: Clock;
   readonly #random: Random;
   readonly #serverClock: ServerClock;
   #stamps: Stamps | undefined;
   #stopPings: CancelTimer | undefined;
-  #onGreeted: (() => void) | undefined;
-  #onLinkChange: (() => void) | undefined;
+  /** The endpoints, until they are dialled. */
+  #undialled: readonly string[] | undefined;
+  #isGreeted = false;
+  readonly #awaitingGreeting = new Set<() => void>();
 
   #resyncAgainMs = 0;
   readonly #leaving = new AbortController();
@@ -83,10 +90,12 @@ export class Connection {
 
   constructor(
     ports: ClientPorts,
+    endpoints: readonly string[],
     readonly tracing?: Tracing,
     /** Whether an unknown option is an error, and not only a warning. */
     readonly strict = false,
   ) {
+    this.#undialled = endpoints;
     this.timers = ports.timers;
     this.sleepClock = new SleepClock(ports.clock, ports.timers);
     this.deadlines = deadlineTimers(ports.timers, ports.clock);
@@ -97,47 +106,50 @@ export class Connection {
     this.window = new RequestWindow(ports.clock, this.deadlines);
     this.map = new ClusterMap(ports.linker, ports.timers, {
       onOpen: (node, welcome, roundTripMs) => this.#onOpen(node, welcome, roundTripMs),
-      onChange: () => this.#onLinkChange?.(),
+      onChange: () => this.#tellAwaiting(),
       onReplaced: (welcome) => this.#changeCluster(welcome),
     });
     this.hedging = new Hedging(this.map, this.budget, this.lagging);
   }
 
+  /** Whether a node has answered, and so has told the cluster's time, limits and members. */
+  get isGreeted(): boolean {
+    return this.#isGreeted;
+  }
+
   /**
    * Resolves when one of the endpoints has answered. Rejects with UNAVAILABLE if none has within
-   * `timeoutMs`, with the reason for each; at once if all refuse for good; with CANCELLED if
-   * `signal` fires.
+   * `timeoutMs`, with the reason for each; at once if all refuse for good, or the connection closes;
+   * with CANCELLED if `signal` fires.
    */
-  open(endpoints: readonly string[], timeoutMs: number, signal?: AbortSignal): Promise<void> {
+  greeted(timeoutMs: number | undefined, signal?: AbortSignal): Promise<void> {
     return new Promise((resolve, reject) => {
       const stop = (error?: KvError): void => {
-        cancelTimer();
+        cancelTimer?.();
         if (signal !== undefined) releaseFrom(signal, caller);
-        this.#onGreeted = undefined;
-        this.#onLinkChange = undefined;
-        if (error === undefined) return resolve();
-        reject(error);
-        void this.close();
+        this.#awaitingGreeting.delete(look);
+        if (error === undefined) resolve();
+        else reject(error);
       };
       const caller = {
         abort: (cause: unknown) =>
           stop(new KvError('CANCELLED', 'The caller cancelled connecting.', { cause })),
       };
-      const cancelTimer = this.deadlines.after(timeoutMs, () => {
+      const giveUp = (): void => {
         const message = `No node answered within ${timeoutMs} ms: ${this.unreachable()}.`;
         stop(new KvError(this.unreachableCode(), message));
-      });
-      if (signal !== undefined) abortWith(signal, caller);
-      this.#onGreeted = stop;
-      this.#onLinkChange = () => {
-        const refused = this.map.refused[0];
-        if (refused !== undefined && this.map.nodes.length === 0) {
-          stop(new KvError(refused.code, refused.message, { node: refused.endpoint }));
-        } else if (this.map.nodes.length > 0 && this.map.nodes.every(isUnauthenticated)) {
-          stop(new KvError('UNAUTHENTICATED', this.unreachable()));
-        }
       };
-      this.map.open(endpoints);
+      const look = (): void => {
+        const refusal = this.#isGreeted ? undefined : this.#refusal();
+        if (this.#isGreeted || refusal !== undefined) stop(refusal);
+      };
+      const cancelTimer =
+        timeoutMs === undefined ? undefined : this.deadlines.after(timeoutMs, giveUp);
+      if (signal?.aborted === true) return caller.abort(signal.reason);
+      if (signal !== undefined) abortWith(signal, caller);
+      this.#awaitingGreeting.add(look);
+      if (!this.leaving.aborted) this.#dial();
+      look();
     });
   }
 
@@ -151,6 +163,10 @@ export class Connection {
   }
 
   view(): ClusterView {
+    if (!this.#isGreeted) {
+      const advice = 'Await a call first, or use connect.';
+      throw new KvError('UNAVAILABLE', 'No node has answered this client yet.', { advice });
+    }
     return this.map.view(this.#serverClock.offsetMs, this.hedging.count);
   }
 
@@ -159,7 +175,7 @@ export class Connection {
    * ahead for a healthy node to accept.
    */
   stamp(): Version {
-    const version = this.#stamps?.next();
+    const version = (this.#stamps ??= this.#stampsFor(DEFAULT_MAX_DRIFT_MS)).next();
     if (version === undefined)
       throw new KvError('INTERNAL', 'The clock cannot issue another version.');
     return version;
@@ -209,10 +225,12 @@ export class Connection {
 
   /**
    * Throws UNAVAILABLE if the connection is being closed. With `isPart` the request belongs to a
-   * call that began earlier, and is refused only once the connection is closed.
+   * call that began earlier, and is refused only once the connection is closed. Every call passes
+   * here, so the first one dials.
    */
   checkOpen(isPart = false): void {
     if (isPart ? this.#isClosed : this.leaving.aborted) throw closedError();
+    this.#dial();
   }
 
   /** Fires when the connection begins to close. Work without a deadline must end then. */
@@ -282,6 +300,7 @@ export class Connection {
       this.#closing = Promise.resolve().then(() => this.#close());
       // Set `#closing` first: the listeners of this signal may call `close` again.
       this.#leaving.abort(closedError());
+      this.#tellAwaiting();
     }
     return this.#closing;
   }
@@ -296,18 +315,45 @@ export class Connection {
     await Promise.all([this.map.close(), this.watchLinks.close()]);
   }
 
+  #dial(): void {
+    const endpoints = this.#undialled;
+    if (endpoints === undefined) return;
+    this.#undialled = undefined;
+    this.map.open(endpoints);
+  }
+
+  /** Set if it is useless to wait for a greeting. */
+  #refusal(): KvError | undefined {
+    if (this.leaving.aborted) return closedError();
+    const { nodes, refused } = this.map;
+    if (refused[0] !== undefined && nodes.length === 0)
+      return new KvError(refused[0].code, refused[0].message, { node: refused[0].endpoint });
+    if (nodes.length > 0 && nodes.every(isUnauthenticated))
+      return new KvError('UNAUTHENTICATED', this.unreachable());
+    return undefined;
+  }
+
+  #tellAwaiting(): void {
+    for (const look of this.#awaitingGreeting) look();
+  }
+
   #onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void {
     node.offsets.clear();
     this.#measured(node, welcome.wallMs, roundTripMs);
     this.#settleClock();
     const { maxKeyBytes, maxValueBytes } = welcome;
     this.limits = { ...this.limits, maxKeyBytes, maxValueBytes };
-    this.#stamps ??= this.#stampsFor(welcome);
     this.#stopPings ??= this.timers.every(PING_INTERVAL_MS, () => this.#onPingInterval());
-    this.#onGreeted?.();
+    if (this.#isGreeted) return;
+    this.#isGreeted = true;
+    this.#stamps = this.#stampsFor(welcome.maxDriftMs);
+    // New stamps must have the order of the old ones.
+    const early = this.window.all().sort((a, b) => compareVersions(a.version, b.version));
+    for (const operation of early) operation.greeted(this.nowMs());
+    this.#tellAwaiting();
   }
 
-  #stampsFor({ maxDriftMs }: Welcome): Stamps {
+  #stampsFor(maxDriftMs: number): Stamps {
     return new Stamps({
       wallMs: () => this.#serverClock.wallMs(),
       random: this.#random,
@@ -323,7 +369,7 @@ export class Connection {
         'watches begin anew, and what it wrote before may be gone.',
       { code: 'QUORATE_CLUSTER_REPLACED' },
     );
-    this.#stamps = this.#stampsFor(welcome);
+    this.#stamps = this.#stampsFor(welcome.maxDriftMs);
     this.recentWrites.clear();
     this.watchLinks.prune();
     for (const listener of Array.from(this.onReplaced)) listener();

@@ -201,9 +201,12 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * A Kv with other defaults. Defaults that are left out stay as they are. Shares this connection.
    */
   with(defaults: KvDefaults): Kv<V>;
-  /** The cluster as this connection sees it now. Sends nothing. */
+  /**
+   * The cluster as this connection sees it now. Sends nothing.
+   * @throws UNAVAILABLE if no node has answered a client of `createClient` yet.
+   */
   cluster(): ClusterView;
-  /** The ids of the key's replicas, in the order in which they are asked. */
+  /** The ids of the key's replicas, in the order in which they are asked. Empty until connected. */
   preferenceOf(key: Key): readonly string[];
   /**
    * Closes this connection, for every Kv that shares it. New calls are refused at once.

@@ -111,7 +111,7 @@ export interface KvDefaults {
 }
 
 /** How to reach a cluster, and the defaults for requests. */
-export interface ConnectOptions<V = string> extends KvDefaults {
+export interface ClientOptions<V = string> extends KvDefaults {
   /**
    * `host:port` of one or more nodes, as a list or separated by commas. The connection finds the
    * other nodes through them. Default: the member list in the identity file.
@@ -123,12 +123,8 @@ export interface ConnectOptions<V = string> extends KvDefaults {
    * Default: the environment variable `QUORATE_IDENTITY`. An empty text means no identity.
    */
   readonly identity?: string | undefined;
-  /** How long to wait for the first node to answer, 1 to 60,000. Default: 5,000. */
-  readonly connectTimeoutMs?: number | undefined;
   /** Turns values into bytes and back. Default: `textCodec`, for strings. */
   readonly codec?: Codec<V> | undefined;
-  /** Cancels connecting, but no later request: each takes its own signal. Default: none. */
-  readonly signal?: AbortSignal | undefined;
   /**
    * The export `trace` of your `@opentelemetry/api`. A request is then traced, through all nodes,
    * whenever your active span is sampled. Default: no tracing.
@@ -139,6 +135,13 @@ export interface ConnectOptions<V = string> extends KvDefaults {
    * with INVALID_ARGUMENT. Default: the call goes on, and the process emits a warning.
    */
   readonly strict?: boolean | undefined;
+}
+
+export interface ConnectOptions<V = string> extends ClientOptions<V> {
+  /** How long to wait for the first node to answer, 1 to 60,000. Default: 5,000. */
+  readonly connectTimeoutMs?: number | undefined;
+  /** Cancels connecting, but no later request: each takes its own signal. Default: none. */
+  readonly signal?: AbortSignal | undefined;
 }
 
 /** What the SDK uses of OpenTelemetry. A copy of its own might not see the application's spans. */

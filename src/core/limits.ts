@@ -13,6 +13,9 @@ export const DEFAULT_LIMITS: Limits = {
   maxFrameBytes: 4_194_304,
 };
 
+/** No cluster can be set to take larger values. */
+export const MAX_VALUE_BYTES = 2_097_152;
+
 /**
  * Frames are cut at this size, so that no call waits long behind others. Only a single large
  * record makes a frame larger.

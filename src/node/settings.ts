@@ -1,6 +1,6 @@
 import * as v from 'valibot';
 import { invalidArgument, KvError } from '../core/errors.js';
-import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS } from '../core/limits.js';
+import { DEFAULT_LIMITS, MAX_VALUE_BYTES, DEFAULT_MAX_DRIFT_MS } from '../core/limits.js';
 import {
   defaultMemoryBytes,
   MAX_MEMORY_BYTES,
@@ -42,7 +42,7 @@ const HELP = {
   'memory SIZE':
     'the most memory for the node, such as 256MB or 2GiB; it is taken as keys come (default: half of the container or machine, from 192MiB to 1GiB)',
   'max-drift-ms MS': `tolerated clock drift, 10 to 60000 (default: ${DEFAULT_MAX_DRIFT_MS})`,
-  'max-value-bytes BYTES': `largest value, 1 to 2097152 (default: ${DEFAULT_LIMITS.maxValueBytes})`,
+  'max-value-bytes BYTES': `largest value, 1 to ${MAX_VALUE_BYTES} (default: ${DEFAULT_LIMITS.maxValueBytes})`,
   'anti-entropy-ms MS': `how often the node compares its data with one of its peers, 100 to 86400000 (default: ${DEFAULT_TEMPO.antiEntropyMs})`,
   'grace-ms MS': 'at a stop, how long to wait for requests under way, 0 to 600000 (default: 10000)',
   'metrics-port [HOST:]PORT':
@@ -121,7 +121,7 @@ const schemas = {
     v.check((bytes) => bytes >= MIN_MEMORY_BYTES && bytes <= MAX_MEMORY_BYTES, MEMORY_RULE),
   ),
   'max-drift-ms': wholeNumber(10, 60_000),
-  'max-value-bytes': wholeNumber(1, 2_097_152),
+  'max-value-bytes': wholeNumber(1, MAX_VALUE_BYTES),
   'anti-entropy-ms': wholeNumber(100, 86_400_000),
   'grace-ms': wholeNumber(0, 600_000),
   'metrics-port': v.pipe(

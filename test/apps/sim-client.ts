@@ -1,4 +1,4 @@
-import { connectThrough } from '../../src/client/connect-through.js';
+import { connectThrough, createClientThrough } from '../../src/client/connect-through.js';
 import type { Kv } from '../../src/index.js';
 import type { Link, NodeCall } from '../../src/io/messages/link.js';
 import type { SystemPorts } from '../../src/io/ports/system-ports.js';
@@ -22,6 +22,7 @@ export async function clientOn(
   send: (call: NodeCall, link: Link) => void = (call, link) => link.send(call),
   host = world.shape.nodes,
   timeOf = (time: Time) => time,
+  through: typeof connectThrough | typeof createClientThrough = connectThrough,
 ): Promise<Client> {
   const process = new SimProcess(
     world.kernel,
@@ -38,5 +39,5 @@ export async function clientOn(
   const { clock, timers } = timeOf(process);
   const endpoints = world.shape.members.map(({ address }) => address);
   const linker = wrapLinker(sound, send);
-  return { kv: await connectThrough({ endpoints }, { clock, timers, random, linker }), process };
+  return { kv: await through<string>({ endpoints }, { clock, timers, random, linker }), process };
 }

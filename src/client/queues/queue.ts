@@ -58,7 +58,12 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
   const commit = (parts: readonly Part[], insert: Insert) =>
     transactor.call({}, (retry) => queueCommit(retry, parts, [insert]));
   const add = async (data: T, options: AddOptions): Promise<AddResult> => {
-    const { id, delayMs } = checkJob(keys, data, options);
+    const { id, delayMs, json } = checkJob(keys, data, options);
+    if (!connection.isGreeted) {
+      // A job is due by the cluster's clock.
+      await connection.greeted(context.timeoutMs);
+      return add(jsonCodec.decode(json) as T, { id, delayMs });
+    }
     const state = delayMs > 0 ? 'delayed' : 'waiting';
     if (id === undefined) {
       const { key, record } = newJob(keys, data, delayMs);
@@ -186,6 +191,7 @@ function insertOf<T>(
     conflictsOn: id && `${keys.prefix}id ${id}`,
     isConditional: false,
     async parts(earlier, request) {
+      if (!connection.isGreeted) await connection.greeted(request.timeoutMs, request.signal);
       const job = newJob(keys, data, delayMs);
       const key = id === undefined ? job.key : `${job.key}#${id}`;
       const write = { value: jsonCodec.encode(job.record) };

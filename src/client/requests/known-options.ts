@@ -7,6 +7,7 @@ import type { AtomicOptions, CasOptions, Counter, Election, LockOptions } from '
 import type {
   BatchOperation,
   BatchOptions,
+  ClientOptions,
   ConnectOptions,
   KvDefaults,
   PutOptions,
@@ -65,19 +66,12 @@ const WRITE = [...REQUEST, 'receipt', 'version'] as const;
 const RANGE = ['prefix', 'gte', 'lt'] as const;
 const WATCH = [...RANGE, 'key', 'consistency', 'signal'] as const;
 export const DEFAULTS = ['consistency', 'profile', 'zone', 'timeoutMs'] as const;
+const CLIENT = [...DEFAULTS, 'endpoints', 'identity', 'codec', 'trace', 'strict'] as const;
 
 /** The names in each options object. A new option does not compile until it is listed here. */
 export const KNOWN = {
-  connect: namesOf<ConnectOptions>()([
-    ...DEFAULTS,
-    'endpoints',
-    'identity',
-    'connectTimeoutMs',
-    'codec',
-    'signal',
-    'trace',
-    'strict',
-  ]),
+  connect: namesOf<ConnectOptions>()([...CLIENT, 'connectTimeoutMs', 'signal']),
+  createClient: namesOf<ClientOptions>()(CLIENT),
   defaults: namesOf<KvDefaults>()(DEFAULTS),
   profile: namesOf<KvDefaults['profile']>()(['read', 'write']),
   deadline: namesOf<

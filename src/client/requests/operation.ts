@@ -237,6 +237,12 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     this.fail(notSent(error, this.#ownStamp && this.kind !== 'get' ? this.version : undefined));
   }
 
+  /** The first node has greeted. Nothing was sent so far, and stamps came from an unchecked clock. */
+  greeted(nowMs: number): void {
+    if (this.fresh && !this.keepsStamp) this.#stampWith(this.connection.stamp());
+    if (this.state === 'running') this.connection.window.wakeAt(this, nowMs);
+  }
+
   /** What may have taken effect in the old cluster must not be repeated in the new one. */
   clusterReplaced(): void {
     if (this.kind === 'get' || outcomeOf(this.#attemptsNow(), false) === 'none') return;
@@ -470,6 +476,10 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
   }
 
   protected restamp(version = this.connection.stamp()): void {
+    this.#stampWith(version);
+  }
+
+  #stampWith(version: Version): void {
     this.version = version;
     this.record = encodeRecord(this.key, {
       ...(decodeRecord(this.record) as RecordFields),

@@ -20,6 +20,7 @@ export interface Queued extends Ticket, KeyWrite {
   joinOrder(): boolean;
   wake(nowMs: number): void;
   abort(cause: unknown, message: string): void;
+  greeted(nowMs: number): void;
   clusterReplaced(): void;
 }
 

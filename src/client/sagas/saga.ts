@@ -7,7 +7,6 @@ import { Tasks } from '../tasks.js';
 import { callGuarded } from '../reason.js';
 import { checkFlag, checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
 import { FirstOf } from '../requests/signals.js';
-import type { Connection } from '../connection.js';
 import type { Transactor } from '../transactions/transactor.js';
 import { RunLimiter, type RunPermit } from './run-limiter.js';
 import { endOf, leaseIn, statusOf, UnreadableRun } from './run-log.js';
@@ -104,7 +103,7 @@ async function runToEnd<I, V>(
   permit: RunPermit,
 ): Promise<SagaResult> {
   const { connection } = saga;
-  await learnIdentity(connection, signal);
+  await learnIdentity(saga, signal);
   const run = new Run(saga, id);
   await run.begin(input, signal).catch((error: unknown) => {
     throw error instanceof KvError && error.outcome === 'unknown'
@@ -142,7 +141,7 @@ async function resumeAll<I, V>(
   const report = (error: unknown): void => (signal.aborted ? undefined : saga.report(error));
   const working = new Set<string>();
   const look = async (): Promise<void> => {
-    await learnIdentity(connection, signal);
+    await learnIdentity(saga, signal);
     const { identity } = connection.view();
     for await (const { key, value, version } of leases.scan({ gte: '\0', signal })) {
       const id = Buffer.from(key).toString();
@@ -169,7 +168,9 @@ async function resumeAll<I, V>(
 }
 
 /** A connection that is older than the identity of its cluster was not told it, and has to ask. */
-async function learnIdentity(connection: Connection, signal: AbortSignal): Promise<void> {
+async function learnIdentity<I, V>(saga: Definition<I, V>, signal: AbortSignal): Promise<void> {
+  const { connection, kv } = saga;
+  if (!connection.isGreeted) await connection.greeted(kv.parts.profile.write.timeoutMs, signal);
   for (const pauseMs of IDENTITY_PAUSES_MS) {
     if (connection.view().identity !== '' || signal.aborted) return;
     connection.map.greetAgain(connection.nowMs());

@@ -32,7 +32,8 @@ const KEPT_KEYS = 896;
 export class SessionKv<V> implements KvSession<V> {
   readonly #kv: Kv<Uint8Array>;
   readonly #parts: KeyspaceParts<V>;
-  readonly #seen: SeenVersions;
+  readonly #token: string | undefined;
+  #loaded: SeenVersions | undefined;
   readonly #maxStaleMs: number | undefined;
   #makingRoom: Promise<void> | undefined;
 
@@ -40,9 +41,21 @@ export class SessionKv<V> implements KvSession<V> {
     this.#kv = kv;
     this.#parts = parts;
     this.#maxStaleMs = maxStaleOf(options);
-    const scope = Buffer.concat([Buffer.from(kv.cluster().id), parts.prefix]);
-    this.#seen = new SeenVersions(scope, options.token);
-    parts.connection.observe(this.#seen.highest);
+    this.#token = options.token;
+    if (parts.connection.isGreeted) this.#load();
+  }
+
+  /** A token is checked against the id of the cluster, which only a node can tell. */
+  get #seen(): SeenVersions {
+    return this.#loaded ?? this.#load();
+  }
+
+  #load(): SeenVersions {
+    const { connection, prefix } = this.#parts;
+    const scope = Buffer.concat([Buffer.from(connection.view().id), prefix]);
+    this.#loaded = new SeenVersions(scope, this.#token);
+    connection.observe(this.#loaded.highest);
+    return this.#loaded;
   }
 
   async get(key: Key, options?: SessionReadOptions): Promise<V | undefined> {
@@ -55,7 +68,7 @@ export class SessionKv<V> implements KvSession<V> {
     const maxStaleMs = maxStaleOf(options) ?? this.#maxStaleMs;
     const entry: Reader<Entry<V>>['read'] = (stored, fields, receipt) =>
       entryOf(ownKey(prefix, stored), decodeValue(codec, fields.value, stored), fields, receipt);
-    return this.#using(key, undefined, (seen) => {
+    return this.#using(key, options, (seen) => {
       const isStale = maxStaleMs !== undefined && connection.nowMs() - seen.freshAtMs >= maxStaleMs;
       const consistency = seen.needsQuorum || isStale ? 'QUORUM' : 'ONE';
       return this.#read(seen, { ...options, signal: options.signal, consistency }, entry);
@@ -73,6 +86,8 @@ export class SessionKv<V> implements KvSession<V> {
   }
 
   async token(): Promise<string> {
+    const { connection, profile } = this.#parts;
+    if (!connection.isGreeted) await connection.greeted(profile.read.timeoutMs);
     const { token, leftOut } = this.#seen.toToken();
     await this.#bringToMajority(leftOut);
     return token;
@@ -80,15 +95,22 @@ export class SessionKv<V> implements KvSession<V> {
 
   async #using<R>(
     key: Key,
-    write: WriteOptions | undefined,
+    options: Pick<WriteOptions, 'version' | 'timeoutMs' | 'signal'> | undefined,
     request: (seen: Seen) => Promise<R>,
   ): Promise<R> {
-    const { connection, prefix } = this.#parts;
+    const { connection, prefix, profile } = this.#parts;
     const own = storedKey(prefix, key, connection.limits).subarray(prefix.length);
-    if (this.#seen.size >= MAX_KEYS) {
-      await (this.#makingRoom ??= this.#makeRoom()).catch((error: KvError) => {
-        throw notSent(error, write?.version);
-      });
+    try {
+      if (!connection.isGreeted) {
+        const { timeoutMs, signal } = planRequest(profile.read, {
+          timeoutMs: options?.timeoutMs,
+          signal: options?.signal,
+        });
+        await connection.greeted(timeoutMs, signal);
+      }
+      if (this.#seen.size >= MAX_KEYS) await (this.#makingRoom ??= this.#makeRoom());
+    } catch (error) {
+      throw notSent(error as KvError, options?.version);
     }
     const seen = this.#seen.of(own);
     seen.users += 1;

@@ -19,13 +19,18 @@ import { badFrom, Feed } from './feed.js';
 import type { WatchPlan } from './next-page.js';
 import { checkOptions, KNOWN } from '../requests/known-options.js';
 
+type Plan = Omit<WatchPlan, 'clusterId'>;
+
 /**
  * One watch. It checks its options and begins when the iteration does. It is no generator, because
  * `return` on one of those waits for a pending `next`.
  */
 export class Watch<V> implements AsyncIterableIterator<Change<V>> {
   readonly #changes: Changes<V>;
+  #plan: Plan | undefined;
   #feed: Feed | undefined;
+  /** Ends the wait for a client's first node. */
+  readonly #ending = new AbortController();
   #signals: readonly AbortSignal[] = [];
   #page: readonly Change<V>[] = [];
   #at = 0;
@@ -44,10 +49,16 @@ export class Watch<V> implements AsyncIterableIterator<Change<V>> {
   }
 
   async next(): Promise<IteratorResult<Change<V>, undefined>> {
+    const { connection } = this.parts;
     try {
       while (!this.#isDone) {
-        this.#feed ??= this.#begin();
+        this.#plan ??= this.#begin();
+        if (!connection.isGreeted) {
+          await this.#greeted();
+          continue;
+        }
         this.#throwIfEnded();
+        this.#feed ??= this.#feedOf(this.#plan);
         if (this.#at < this.#page.length)
           return { done: false, value: this.#page[this.#at++] as Change<V> };
         await (this.#fetching ??= this.#fetch(this.#feed));
@@ -68,6 +79,7 @@ export class Watch<V> implements AsyncIterableIterator<Change<V>> {
   /** Frees everything. Also called when the signal fires or the connection is closed. */
   abort(): void {
     this.#page = [];
+    this.#ending.abort();
     this.#feed?.abort();
     for (const signal of this.#signals) releaseFrom(signal, this);
   }
@@ -86,7 +98,23 @@ export class Watch<V> implements AsyncIterableIterator<Change<V>> {
       throw new KvError('CANCELLED', 'The caller ended the watch.', { cause: fired.reason });
   }
 
-  #begin(): Feed {
+  async #greeted(): Promise<void> {
+    try {
+      await this.parts.connection.greeted(undefined, this.#ending.signal);
+    } catch (error) {
+      if (this.#isDone) return;
+      this.#throwIfEnded();
+      throw error;
+    }
+  }
+
+  #feedOf(plan: Plan): Feed {
+    const { connection } = this.parts;
+    const { from = 'everything' } = this.options;
+    return new Feed(connection, { ...plan, clusterId: connection.view().id }, from);
+  }
+
+  #begin(): Plan {
     checkOptions(this.parts.connection, 'watch', KNOWN.watch, this.options);
     const { from = 'everything', signal } = this.options;
     if (typeof from !== 'string') throw badFrom();
@@ -94,20 +122,15 @@ export class Watch<V> implements AsyncIterableIterator<Change<V>> {
     this.#signals = [connection.leaving, ...(signal === undefined ? [] : [checkSignal(signal)])];
     this.#throwIfEnded();
     for (const one of this.#signals) abortWith(one, this);
-    return new Feed(connection, this.#plan(), from);
+    return this.#planOfOptions();
   }
 
-  #plan(): WatchPlan {
+  #planOfOptions(): Plan {
     const { key, prefix, gte, lt, keysOnly, consistency: level = 'QUORUM' } = this.options;
     if (!['QUORUM', 'ONE'].includes(level))
       throw invalidArgument('consistency', 'a watch reads at QUORUM or ONE');
     const range = rangeOf(this.parts.prefix, { prefix, gte, lt, keysOnly });
-    const plan = {
-      ...range,
-      clusterId: this.parts.connection.view().id,
-      level,
-      timeoutMs: this.parts.profile.read.timeoutMs,
-    };
+    const plan = { ...range, level, timeoutMs: this.parts.profile.read.timeoutMs };
     if (key === undefined) return { ...plan, partitions: allPartitions() };
     if ((prefix ?? gte ?? lt) !== undefined)
       throw invalidArgument('key', 'cannot be combined with prefix, gte or lt');
