@@ -38,6 +38,8 @@ export class ReceiveWindows {
 
   /** Other nodes get a place in any case. */
   add(session: Http2Session | undefined, isPeer: boolean): void {
+    // In Bun, which runs test stores, a server stalls at 64 KiB once its window was widened.
+    if ('bun' in process.versions) return;
     // The client may have disconnected already.
     if (session === undefined || session.destroyed || this.#wide.has(session)) return;
     if (!isPeer && this.#wide.size >= this.wideChannels) return;
