@@ -8,6 +8,7 @@ import { beforeAll, describe, expect, test } from 'vitest';
 const ROOT = fileURLToPath(new URL('../../../', import.meta.url));
 const MANIFEST = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as {
   exports: Record<string, { types: string; default: string }>;
+  typesVersions: object;
 };
 const ENTRIES = Object.values(MANIFEST.exports).map(({ types }) => normalize(types));
 
@@ -90,6 +91,14 @@ describe('the package that npm pack makes', () => {
     };
     follow('README.md');
     expect([...reached].filter((page) => !files.includes(page))).toEqual([]);
+  });
+
+  test('names the types of each subpath also for compilers that ignore exports', () => {
+    const subpaths = Object.entries(MANIFEST.exports).filter(([path]) => path !== '.');
+    const types = Object.fromEntries(
+      subpaths.map(([path, entry]) => [path.slice(2), [entry.types]]),
+    );
+    expect(MANIFEST.typesVersions).toEqual({ '*': types });
   });
 
   test('has type declarations that work without those of Node.js', () => {

@@ -13,6 +13,8 @@ const LIBRARIES = [
   'keyv@5',
   'keyv-6@npm:keyv@6',
   '@keyv/test-suite@2',
+  'cache-manager@7',
+  'typescript@5',
   'vitest@4',
   'unstorage@1',
   'express@5',
@@ -38,6 +40,73 @@ const store = await startTestStore();
 vitest.afterAll(() => store.close());
 suite(vitest, Keyv, () => new KeyvQuorate(store.kv));
 keyvIteratorTests(vitest, Keyv, () => new KeyvQuorate(store.kv));
+`;
+
+const CACHES = `
+import { createCache } from 'cache-manager';
+import Keyv from 'keyv';
+import Keyv6 from 'keyv-6';
+import { jsonCodec } from 'quorate';
+import { KeyvQuorate } from 'quorate/keyv';
+import { startTestStore } from 'quorate/testing';
+import { afterAll, expect, test, vi } from 'vitest';
+
+const store = await startTestStore({ nodes: 3 });
+const kv = store.kv.with({ timeoutMs: 60_000 });
+afterAll(() => store.close());
+
+test('keyv 6 reads what earlier releases stored, and makes one call for many keys', async () => {
+  const stored = ['keyv//old::k', 'keyv//other::k'].map((key) => [key, '{"value":1}']);
+  await kv.withCodec(jsonCodec).putMany(stored);
+  const adapter = new KeyvQuorate(kv);
+  const cache = new Keyv6({ store: adapter, namespace: 'old' });
+  const singles = [vi.spyOn(adapter, 'set'), vi.spyOn(adapter, 'delete')];
+  await cache.setMany([{ key: 'a', value: 2 }, { key: 'b', value: 3, ttl: 3_600_000 }]);
+  expect(await cache.deleteMany(['a', 'c'])).toEqual([true, false]);
+  const entries = [];
+  for await (const entry of cache.iterator()) entries.push(entry);
+  expect(entries).toEqual([['b', 3], ['k', 1]]);
+  expect(await kv.getEntry('keyv//old::b')).toHaveProperty('expiresAtMs');
+  await cache.clear();
+  expect([await kv.count('keyv//old'), await kv.count('keyv//other')]).toEqual([0, 1]);
+  for (const single of singles) expect(single).not.toHaveBeenCalled();
+});
+
+test('cache-manager sees the writes that it does not wait for', async () => {
+  const cache = createCache({ stores: [new Keyv(new KeyvQuorate(kv))], nonBlocking: true });
+  for (let n = 0; n < 20; n++) {
+    await cache.set('k', 'old');
+    await (n % 2 === 0 ? cache.del('k') : cache.clear());
+    expect(await cache.get('k')).toBeUndefined();
+    await cache.del('k');
+    await cache.set('k', n);
+    expect(await cache.get('k')).toBe(n);
+  }
+});
+`;
+
+/** A module of a project with `module: commonjs`, which cannot await at its top. */
+const REQUIRING = `
+import session = require('express-session');
+import { createClient } from 'quorate';
+import { quorateStore } from 'quorate/express-session';
+import { KeyvQuorate } from 'quorate/keyv';
+import type { startNode } from 'quorate/node';
+import { startTestStore } from 'quorate/testing';
+import { quorateDriver } from 'quorate/unstorage';
+
+// A client that is never used does not keep the process running.
+new KeyvQuorate(createClient('127.0.0.1:7101'));
+
+startTestStore().then(async (store) => {
+  const kvs = [1, 2, 3].map(() => createClient({ endpoints: store.endpoints, timeoutMs: 60_000 }));
+  const sessions = quorateStore(session, kvs[0]);
+  sessions.set('id', { cookie: { originalMaxAge: 60_000 } });
+  console.log(await new Promise((resolve) => sessions.get('id', (_, found) => resolve(found))));
+  console.log(await new KeyvQuorate(kvs[1]).set('k', 1), await quorateDriver(kvs[2]).getItem('k'));
+  await Promise.all(kvs.map((kv) => kv.close()));
+  await store.close();
+});
 `;
 
 const APPLICATION = `
@@ -247,6 +316,24 @@ afterAll(() => rmSync(app, { recursive: true, force: true }));
 test("the adapter for keyv passes keyv's own tests", () => {
   writeFileSync(join(app, 'keyv.test.js'), KEYV);
   expect(run('npx', 'vitest', 'run', 'keyv')).toMatch(/Tests +\d\d+ passed/);
+});
+
+test('the adapter for keyv works in keyv 6 and cache-manager', () => {
+  writeFileSync(join(app, 'caches.test.js'), CACHES);
+  expect(run('npx', 'vitest', 'run', '--testTimeout=60000', 'caches')).toMatch(/Tests +2 passed/);
+});
+
+test('a project with module: commonjs finds all types, and needs no await to connect', () => {
+  const folder = join(app, 'commonjs');
+  mkdirSync(folder);
+  writeFileSync(join(folder, 'package.json'), '{}');
+  writeFileSync(join(folder, 'main.ts'), REQUIRING);
+  // Up to release 5 of TypeScript, such a project ignores `exports`.
+  const project = ['--strict', '--skipLibCheck', '--target', 'es2022', '--module', 'commonjs'];
+  run('npx', 'tsc', ...project, 'commonjs/main.ts');
+  expect(run(process.execPath, 'commonjs/main.js')).toBe(
+    '{ cookie: { originalMaxAge: 60000 } }\ntrue null\n',
+  );
 });
 
 test('the adapters fit the types of their libraries, and work in them', () => {

@@ -1,8 +1,16 @@
 import { execFileSync, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
-import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { delimiter, join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { eventually, freePorts } from '../support/processes.js';
@@ -43,9 +51,11 @@ function makeRepository(folder: string): void {
 
 describe('installed into an empty folder', () => {
   let folder: string;
+  let packed: string;
 
   beforeAll(() => {
     folder = mkdtempSync(join(tmpdir(), 'quorate-install-'));
+    packed = run(ROOT, 'npm', 'pack', '--silent', '--pack-destination', folder).trim();
   });
 
   afterAll(() => rmSync(folder, { recursive: true, force: true }));
@@ -55,8 +65,7 @@ describe('installed into an empty folder', () => {
     mkdirSync(app);
     let source: string;
     if (way === 'from a package') {
-      const packed = run(ROOT, 'npm', 'pack', '--silent', '--pack-destination', folder);
-      source = join(folder, packed.trim());
+      source = join(folder, packed);
     } else {
       const repository = join(folder, 'repository');
       makeRepository(repository);
@@ -82,5 +91,28 @@ describe('installed into an empty folder', () => {
       process.kill(-(node.pid as number), 'SIGTERM');
       await ended;
     }
+  });
+
+  const guide = readFileSync(join(ROOT, 'src/client/docs/guide.md'), 'utf8');
+  const lineOf = (manager: string) => new RegExp(`^${manager} .*\\.tgz$`, 'm').exec(guide)?.[0];
+
+  // Yarn 1 and --legacy-peer-deps install no peers. Only `cert` loads a library that has some.
+  test.each([
+    ['npm', `${lineOf('npm')} --legacy-peer-deps --prefer-offline --no-audit --no-fund`],
+    ['yarn@1', `${lineOf('yarn')} --prefer-offline --registry "$(npm config get registry)"`],
+    ['pnpm@12', `${lineOf('pnpm')} --prefer-offline`],
+  ])('by %s, as the guide says, all of it loads', (manager, line) => {
+    const [app, tools] = [join(folder, manager), join(folder, 'tools')];
+    mkdirSync(app);
+    writeFileSync(join(app, 'package.json'), '{ "private": true }');
+    cpSync(join(folder, packed), join(app, packed));
+    if (manager !== 'npm')
+      run(folder, 'npm', 'install', '--prefix', tools, '--no-audit', '--no-fund', manager);
+    const path = [join(tools, 'node_modules/.bin'), process.env['PATH']].join(delimiter);
+    run(app, 'env', `PATH=${path}`, 'sh', '-c', line);
+    run(app, 'node_modules/.bin/kvctl', 'cert', 'init', 'test', '--members', 'n1=127.0.0.1:7101');
+    expect(existsSync(join(app, 'test/n1.pem'))).toBe(true);
+    const start = "require('quorate/node'); console.log(typeof require('quorate').connect)";
+    expect(run(app, process.execPath, '--eval', start)).toBe('function\n');
   });
 });
