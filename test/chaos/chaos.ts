@@ -5,6 +5,7 @@ import type { HistoryEntry } from '../sim/history.js';
 import type { Surroundings } from '../sim/recorded-client.js';
 import { Recorder } from '../sim/recorder.js';
 import { createStream } from '../sim/seed.js';
+import { damageAllNodes } from './bad-blocks.js';
 import { writeBulk } from './bulk.js';
 import { ChaosClient } from './client.js';
 import { isPassing, recover, untilEqual, type ChaosCluster, type ClusterWish } from './cluster.js';
@@ -151,11 +152,17 @@ class Run implements Surroundings {
           this.problem(String(error)),
         );
       this.#tell(`${this.recorder.begun} operations; waiting for all nodes to be well`);
-      const isWell = await this.#note(recover(this.#cluster, RECOVER_WITHIN_MS));
+      let isWell = await this.#note(recover(this.#cluster, RECOVER_WITHIN_MS));
       this.#clocksRightFromMs = Math.min(
         this.#clocksRightFromMs,
         this.#elapsedMs() + SKEW_LINGERS_MS,
       );
+      if (isWell && this.#wish.disks === 'faulty' && play === undefined) {
+        this.#tell(`${this.recorder.begun} operations; damaging a block on every node`);
+        this.#counts.set('bad blocks on all', 1);
+        const stream = createStream(seed, 'blocks');
+        isWell = await this.#note(damageAllNodes(this.#cluster, stream, RECOVER_WITHIN_MS));
+      }
       const enough = this.recorder.begun + (this.#wish.calmOperations ?? 0);
       do await sleep(CALM_MS);
       while (this.recorder.begun < enough && !this.#signal.aborted);

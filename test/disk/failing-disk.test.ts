@@ -1,5 +1,5 @@
 import { randomBytes } from 'node:crypto';
-import { readFileSync, writeFileSync } from 'node:fs';
+import { readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
@@ -106,7 +106,7 @@ test('a sync that fails while space is being freed does not end the node, and th
   expect(await kv.count('large/')).toBe(30);
 });
 
-test('a table with a sector that cannot be read is named and set aside, and the node is rebuilt', async () => {
+test('a sector that cannot be read is named, and costs a node only the records on it', async () => {
   await using cluster = await DiskCluster.start(3);
   const [node] = cluster.nodes;
   await using kv = await cluster.connect();
@@ -114,24 +114,48 @@ test('a table with a sector that cannot be read is named and set aside, and the 
   await cluster.restart([node]);
   const table = node.disk.files('.ldb').at(-1) ?? '';
   await node.process.stop();
-  node.disk.set({ kind: 'sector', files: table, value: 100 });
-  await cluster.start([node], 'refilling');
+  node.disk.loseSector(table, 100);
+  await cluster.start([node]);
   expect(node.process.log).toMatch(
     new RegExp(`table ${table}: its block at byte \\d+ cannot be read`),
   );
+  await eventually('it names them', () => node.process.log.includes('record.unreadable'));
   expect(await kv.count('key/')).toBe(1_000);
 });
 
-test('a running node that reads a hidden record refuses it, corrects its table and serves again', async () => {
+test('a sector that fails under a mapped table ends the process, and the next start serves the rest', async () => {
+  await using cluster = await DiskCluster.start(1);
+  const [node] = cluster.nodes;
+  await using kv = await cluster.connect();
+  node.disk.set({ kind: 'sector', files: '.ldb', value: 500 });
+  let count = 0;
+  while (node.disk.files('.ldb').length === 0) await kv.put(`key/${count++}`, randomBytes(MB));
+  await eventually('a scan has met the sector', () =>
+    kv.count('key/', { timeoutMs: 5_000 }).then(
+      () => false,
+      () => true,
+    ),
+  );
+  // A process that a signal has ended has no exit code.
+  expect(await node.process.ended()).toBe(null);
+  node.disk.loseSector(node.disk.files('.ldb')[0] ?? '', 500);
+  await cluster.start();
+  const reads = Array.from({ length: count }, (_, i) => kv.get(`key/${i}`, { timeoutMs: 10_000 }));
+  const failed = (await Promise.allSettled(reads)).filter(({ status }) => status === 'rejected');
+  expect(failed).toMatchObject([{ reason: { code: 'RECORD_CORRUPT' } }]);
+});
+
+test('a running node that reads a hidden record refuses it, also after it has mended its table', async () => {
   await using cluster = await DiskCluster.start(1);
   const [node] = cluster.nodes;
   await using kv = await cluster.connect();
   const key = 'key/with-a-name-of-its-own';
-  const value = randomBytes(2_000);
-  for (const written of [randomBytes(2_000), value]) {
+  for (let round = 0; round < 2; round++) {
     // It ends the block before the key, which a start reads into LevelDB's cache.
     await kv.put('filler', randomBytes(10_000));
-    await kv.put(key, written);
+    await kv.put(key, randomBytes(2_000));
+    await kv.put('later', randomBytes(10_000));
+    await kv.put('other', randomBytes(10_000));
     await cluster.restart();
   }
   // A scan ends after the walk that fills the index has begun, and a store this small is one step of it.
@@ -140,11 +164,14 @@ test('a running node that reads a hidden record refuses it, corrects its table a
   const bytes = readFileSync(table);
   bytes.write('O', bytes.indexOf('own\u0001'));
   writeFileSync(table, bytes, { flag: 'r+' });
-  expect(Buffer.from((await kv.get(key, { consistency: 'ONE' })) ?? []).equals(value)).toBe(true);
-  expect(node.process.log).toContain('disk.corrected');
+  await expect(kv.get(key, { consistency: 'ONE', timeoutMs: 2_000 })).rejects.toThrow();
+  await eventually('it has mended', () => node.process.log.includes('have been given up'));
+  await cluster.until(node, 'serving');
+  expect(await kv.get('filler')).toHaveLength(10_000);
+  await expect(kv.get(key, { timeoutMs: 2_000 })).rejects.toMatchObject({ code: 'RECORD_CORRUPT' });
 });
 
-test('if all replicas are damaged at once, a trusted node takes its files back and keeps the rest', async () => {
+test('if all replicas have lost their manifests at once, a trusted node takes its files back and keeps the rest', async () => {
   await using cluster = await DiskCluster.start(2);
   const [node] = cluster.nodes;
   await using kv = await cluster.connect();
@@ -152,12 +179,12 @@ test('if all replicas are damaged at once, a trusted node takes its files back a
   await cluster.restart();
   for (const { process, disk } of cluster.nodes) {
     await process.stop();
-    const table = join(disk.folder, disk.files('.ldb')[0] ?? '');
-    writeFileSync(table, readFileSync(table).fill(0, 200_000, 200_512), { flag: 'r+' });
+    for (const name of disk.files())
+      if (name.startsWith('MANIFEST')) rmSync(join(disk.folder, name));
   }
   await cluster.start(cluster.nodes, 'refilling');
   await node.process.stop();
   cluster.launch(node, '--trust-folder');
   await cluster.until(node, 'serving');
-  expect(await kv.count('key/', { consistency: 'ONE' })).toBeGreaterThan(480);
+  expect(await kv.count('key/', { consistency: 'ONE' })).toBe(500);
 });

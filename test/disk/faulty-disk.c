@@ -57,6 +57,15 @@ static int open_control(const File *file, const char *name, int flags) {
   return syscall(SYS_openat, AT_FDCWD, path, flags | O_CLOEXEC, 0644);
 }
 
+// `files` is "*", a part of a name, or "#" and the number of an inode.
+static int is_among(const File *file, const char *files) {
+  if (files[0] != '#') return strcmp(files, "*") == 0 || strstr(file->name, files) != NULL;
+  char path[PATH_MAX + NAME_MAX + 2];
+  struct stat facts;
+  sprintf(path, "%s/%s", file->folder, file->name);
+  return stat(path, &facts) == 0 && facts.st_ino == strtoull(files + 1, NULL, 10);
+}
+
 // The value of the fault of this kind for the file; 0 if there is none. KIND-once ends when it strikes.
 static long fault(const File *file, const char *wanted) {
   char text[200] = "", kind[64], files[64], path[PATH_MAX + 40];
@@ -65,7 +74,7 @@ static long fault(const File *file, const char *wanted) {
   if (fd >= 0 && read(fd, text, sizeof text - 1) >= 0) close(fd);
   errno = before;
   if (sscanf(text, "%63s %63s %ld", kind, files, &value) != 3) return 0;
-  if (strcmp(files, "*") != 0 && strstr(file->name, files) == NULL) return 0;
+  if (!is_among(file, files)) return 0;
   if (strncmp(kind, wanted, strlen(wanted)) != 0) return 0;
   if (kind[strlen(wanted)] == '\0') return value;
   sprintf(path, "%s.disk/fault", file->folder);

@@ -11,7 +11,7 @@ const SECTOR_BYTES = 512;
 export interface DiskFault {
   /** With `-once`, the fault ends when it has struck. */
   readonly kind: `${'open' | 'write' | 'sync'}${'' | '-once'}` | 'capacity' | 'sector';
-  /** A part of the names of the files. Default: all files. */
+  /** A part of the names of the files, or `#` and the number of an inode. Default: all files. */
   readonly files?: string;
   /** An errno; the size of the disk in bytes; or the number of the page that cannot be read. */
   readonly value: number;
@@ -58,6 +58,12 @@ export class FaultyDisk {
     const text = fault ? `${fault.kind} ${fault.files ?? '*'} ${fault.value}` : '';
     fs.writeFileSync(join(this.#control, 'next'), text);
     fs.renameSync(join(this.#control, 'next'), join(this.#control, 'fault'));
+  }
+
+  /** Makes a page of a file unreadable. As on a real disk, a copy that takes its name is readable. */
+  loseSector(name: string, page: number): void {
+    const { ino } = fs.statSync(join(this.folder, name));
+    this.set({ kind: 'sector', files: `#${ino}`, value: page });
   }
 
   /** Whether a fault that strikes once has done so. */

@@ -1,7 +1,6 @@
 import { readdir, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { sizeOf, bytesOf, fileName, logsAmong, tablesAmong } from './level-files.js';
-import { sizesIn } from './level-parts.js';
+import { bytesOf, logsAmong, tablesAmong } from './level-files.js';
 
 const DATA_FILE = /^\d+\.(?:ldb|sst|log)$/;
 const MANIFEST = /^MANIFEST-(\d+)$/;
@@ -39,24 +38,4 @@ export async function removeUnfinished(folder: string): Promise<void> {
   const manifests = names.filter((name) => MANIFEST.test(name)).sort();
   for (const name of ['CURRENT', ...logs.map((log) => log.name), ...manifests.toReversed()])
     await rm(join(folder, name), { force: true });
-}
-
-/**
- * Finds a table of an open store whose file has the wrong size. Returns a description, or
- * undefined if there is none. `tables` is LevelDB's property `leveldb.sstables`.
- *
- * LevelDB notices such a table only when it reads it. If that happens in a compaction, it refuses
- * all further writes.
- */
-export async function findCutTable(folder: string, tables: string): Promise<string | undefined> {
-  for (const [number, bytes] of sizesIn(tables)) {
-    const name = fileName(number, 'ldb');
-    const size = await sizeOf(join(folder, name));
-    // LevelDB has checked that all tables exist. One that is missing now was removed by a
-    // compaction.
-    if (size !== undefined && size !== bytes) {
-      return `${name} has ${size} of its ${bytes} bytes`;
-    }
-  }
-  return undefined;
 }

@@ -7,7 +7,7 @@ import { freeBytes, makeRoom } from './disk-space.js';
 import { sizeOf, tablesAmong } from './level-files.js';
 import { lockFolder, type FolderLock } from './folder-lock.js';
 import { keepLogs, releaseLogs, wereReplayed } from './kept-logs.js';
-import { findCutTable, hasLostCurrent, removeUnfinished } from './level-damage.js';
+import { hasLostCurrent, removeUnfinished } from './level-damage.js';
 import { LevelDB, type Database } from './level-database.js';
 import { attempt } from './level-error.js';
 import { inspectLogs } from './level-log.js';
@@ -112,8 +112,6 @@ export async function openLevelStore(
     try {
       const { isOrdered, isChecked } = await prepare(folder, lock, log);
       database = await openDatabase(folder, options, isOrdered);
-      const cut = await findCutTable(folder, database.getProperty('leveldb.sstables'));
-      if (cut !== undefined) throw new StoreError('corrupt', cut);
       await writeReplacements(folder, database);
       if (!isOrdered) {
         await orderVersions(folder, database, log);
