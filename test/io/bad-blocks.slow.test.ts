@@ -4,12 +4,14 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect, KvError, type Kv } from '../../src/index.js';
 import { withoutSuffix } from '../../src/io/level/field-reader.js';
+import { openLevelStore } from '../../src/io/level/level-opener.js';
 import { visitBlocks, type Block } from '../../src/io/level/level-table.js';
 import type { StoreRange } from '../../src/io/ports/store.js';
 import { startNode } from '../../src/node/embedded.js';
 import { ALL_RECORDS, ALL_SEGMENT_ENTRIES, WHOLE_STORE } from '../../src/replica/store/layout.js';
+import { IDENTITY_KEY, INCARNATION_KEY } from '../../src/replica/store/meta.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { damageBlock, spoil } from '../support/damaged-block.js';
+import { damageBlock, newestBlockOf, spoil } from '../support/damaged-block.js';
 import { eventually, freePorts, ProcessCluster } from '../support/processes.js';
 import { seededRandom } from '../support/seeded-random.js';
 
@@ -102,6 +104,19 @@ describe('a single node', () => {
     // A Bloom filter mistakes a few of the keys between its own for them.
     expect(mistaken).toBeLessThan(blocks.length);
   }, 200_000);
+
+  test('that has lost its own meta entries serves every key', async () => {
+    restore();
+    await (await openLevelStore(data)).close();
+    const blocks = await Promise.all(
+      [IDENTITY_KEY, INCARNATION_KEY].map((key) => newestBlockOf(data, key)),
+    );
+    for (const { path, block } of blocks) spoil(path, block);
+    await withNode(data, async (kv) => {
+      expect(await refusedKeys(endpoint, truth)).toEqual([]);
+      expect(await kv.counter('c').add()).toBe(1);
+    });
+  });
 
   test('refuses the keys of a bad block over restarts, until their loss is accepted', async () => {
     restore();

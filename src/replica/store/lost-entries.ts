@@ -26,7 +26,6 @@ const OF_THE_CLUSTER = [
   meta.PEERS_KEY,
   meta.COMMIT_COUNTER_KEY,
   meta.STARTS_KEY,
-  meta.CLOCK_BOUND_KEY,
   ...Array.from({ length: PARTITIONS }, (_, partition) => layout.horizonKey(partition)),
 ];
 /** The separator between two blocks may be the bare first byte of this family. */
@@ -40,6 +39,7 @@ export interface LossOptions extends FolderOptions {
 /**
  * Says what takes the place of the entries in bad blocks. Rejects with a StoreError `corrupt` if the
  * loss cannot be pinned to single keys. Lost hints need nothing: anti-entropy does their work.
+ * Nor does the bound of the clock, which a rebuilt node lacks as well.
  */
 export async function replaceLost(damage: Damage, options: LossOptions): Promise<Replacement[]> {
   const isLost = async (key: Uint8Array) => (await damage.get(key)) === 'lost';

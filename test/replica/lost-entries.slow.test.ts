@@ -1,0 +1,103 @@
+import { mkdtemp, rm } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterEach, beforeEach, expect, test } from 'vitest';
+import { hash32 } from '../../src/core/records/hash.js';
+import { levelStoreOpener, openLevelStore } from '../../src/io/level/level-opener.js';
+import { systemPorts } from '../../src/io/ports/system-ports.js';
+import { silentLog } from '../../src/io/ports/log.js';
+import type { StoreBatch } from '../../src/io/ports/store.js';
+import { openOrReplaceFolder } from '../../src/replica/store/damaged-folder.js';
+import * as layout from '../../src/replica/store/layout.js';
+import { INCARNATION_KEY } from '../../src/replica/store/meta.js';
+import { sealPromises } from '../../src/replica/paxos/stored-promises.js';
+import { newestBlockOf, spoil } from '../support/damaged-block.js';
+
+/** Long, so that few share a block. */
+const KEYS = Array.from({ length: 60 }, (_, i) => Buffer.from(`${100 + i}`.padEnd(500, '.')));
+const KEY = KEYS[30] as Buffer;
+const entryOf = (key: Uint8Array) => layout.segmentEntryKey(hash32(key), key);
+const ENTRIES = KEYS.map(entryOf).sort(Buffer.compare);
+const ENTRY = ENTRIES[30] as Buffer;
+
+let folder = '';
+
+function open(isAlone: boolean) {
+  const identity = { clusterId: 'c', clusterName: 'test', nodeId: 'n1' };
+  const options = { ...systemPorts, log: silentLog, identity, trustFolder: false };
+  return openOrReplaceFolder(levelStoreOpener(folder), {
+    ...options,
+    isAlone,
+    hasCopies: !isAlone,
+  });
+}
+
+/** Writes a table of its own. */
+async function write(fill: (batch: StoreBatch) => void): Promise<void> {
+  const store = await openLevelStore(folder);
+  const batch = store.batch();
+  fill(batch);
+  await batch.commit({ sync: true });
+  await store.close();
+  await (await openLevelStore(folder)).close();
+}
+
+/** Damages the blocks of these entries, and opens the folder. */
+async function openWithout(keys: Uint8Array[], { isAlone = false } = {}) {
+  for (const key of keys) {
+    const { path, block } = await newestBlockOf(folder, key);
+    spoil(path, block);
+  }
+  const { store, servingState } = await open(isAlone);
+  const records = await store.getMany(KEYS.map(layout.recordKey));
+  const entries = await store.getMany(ENTRIES);
+  await store.close();
+  const count = (values: unknown[]) => values.filter(Boolean).length;
+  return {
+    isSetAside: servingState.state === 'refilling',
+    records: count(records),
+    entries: count(entries),
+  };
+}
+
+const KEPT = { isSetAside: false, records: 60, entries: 60 };
+const SET_ASIDE = { isSetAside: true, records: 0, entries: 0 };
+
+beforeEach(async () => {
+  folder = await mkdtemp(join(tmpdir(), 'quorate-lost-'));
+  await (await open(true)).store.close();
+  await write((batch) => {
+    for (const key of KEYS) batch.put(layout.recordKey(key), key).put(entryOf(key), layout.PRESENT);
+  });
+});
+afterEach(() => rm(folder, { recursive: true, force: true }));
+
+test('lost entries of the index of segments are written again', async () => {
+  expect(await openWithout([ENTRY])).toEqual(KEPT);
+});
+
+test('a record whose deletion is lost does not come back', async () => {
+  await write((batch) => KEYS.forEach((key) => batch.del(layout.recordKey(key)).del(entryOf(key))));
+  expect(await openWithout([layout.recordKey(KEY)])).toEqual({ ...KEPT, records: 0, entries: 0 });
+});
+
+test('bad blocks among both the records and the index cost the store', async () => {
+  expect(await openWithout([layout.recordKey(KEY), ENTRY])).toEqual(SET_ASIDE);
+});
+
+test('lost hints cost nothing', async () => {
+  const hint = layout.hintKey(Buffer.from('n2'), KEY);
+  await write((batch) => batch.put(hint, layout.PRESENT));
+  expect(await openWithout([hint])).toEqual(KEPT);
+});
+
+test.each([
+  ['promises', layout.promisesKey(7), sealPromises(7, [{ key: KEY, ballot: Buffer.alloc(16) }])],
+  ['horizons', layout.horizonKey(7), Buffer.alloc(8)],
+  ['meta entries', INCARNATION_KEY, undefined],
+])('lost %s cost the store only if others rely on the node', async (_, key, value) => {
+  for (const isAlone of [true, false]) {
+    await write((batch) => batch.put(value ? key : layout.metaKey('other'), value ?? KEY));
+    expect(await openWithout([key], { isAlone })).toEqual(isAlone ? KEPT : SET_ASIDE);
+  }
+});
