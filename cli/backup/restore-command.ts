@@ -1,7 +1,7 @@
 import { stat } from 'node:fs/promises';
 import { InvalidArgumentError, Option, type Command } from 'commander';
 import { KvError } from '../../src/core/errors.js';
-import { CommandFailure, EXIT, usageError } from '../failure.js';
+import { usageError } from '../failure.js';
 import { KvCommand } from '../kv-command.js';
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { note, printView, writeData, type OutputFormat } from '../output/output.js';
@@ -178,7 +178,8 @@ async function write(
       .catch((error: unknown) => Promise.reject(asPartlyDone(error, tally)));
     await printCounts(format, at, keys, tally);
   }
-  tellWhatIsLeft(tally, options);
+  if (keys === 0) note('warning: the backup has no key. Is it the right one?');
+  else if (options.missing) tellWhatIsLeft(tally, options);
 }
 
 function printCounts(format: OutputFormat, at: string, keys: number, { counts }: Tally) {
@@ -190,15 +191,14 @@ function printCounts(format: OutputFormat, at: string, keys: number, { counts }:
   return printView(format, { at, keys, ...counts, durationMs }, `${text}\n`);
 }
 
-/** A restore that has left keys as they are may not have done what was meant. */
-function tellWhatIsLeft({ counts, notRestored }: Tally, { missing, dryRun }: RestoreOptions): void {
-  if (missing && !dryRun && counts.written === 0)
+/** A restore with --missing that has left keys as they are may not have done what was meant. */
+function tellWhatIsLeft({ counts, notRestored }: Tally, { dryRun }: RestoreOptions): void {
+  if (!dryRun && counts.written === 0)
     note('Keys that were deleted before this snapshot are in an earlier one: see --list and --at.');
-  if (notRestored.count === 0) return;
-  const problem = `the cluster keeps another value than the backup has for ${notRestored.text}`;
-  if (missing) return note(`warning: ${problem}. --replace would set that back.`);
-  const advice = 'A program is writing. Stop it, and run the command again to see the choices.';
-  throw new CommandFailure(EXIT.conflict, 'OTHER_DATA', problem, advice);
+  if (notRestored.count > 0)
+    note(
+      `warning: the cluster keeps another value for ${notRestored.text}. --replace would set that back.`,
+    );
 }
 
 /** The error of one write may say that it had no effect, but earlier writes had. */

@@ -3,7 +3,7 @@ import { KvError } from '../../src/core/errors.js';
 import { isReserved } from '../../src/core/reserved-keys.js';
 import { keyAfter, prefixEnd } from '../../src/core/scans/key-range.js';
 import type { Kv } from '../../src/index.js';
-import { usageError } from '../failure.js';
+import { CommandFailure, EXIT, usageError } from '../failure.js';
 import { jsonToBytes } from '../output/byte-text.js';
 import { changesBy, type KeyChange } from '../output/preview.js';
 import type { BackupFile } from './backup-file.js';
@@ -51,31 +51,41 @@ type Compared = Pair<Stored, Stored>;
 export async function checkRestore(job: RestoreJob): Promise<number> {
   const { limits, name: cluster, identity } = job.kv.cluster();
   const others = new OtherData();
-  let [keys, unexpired] = [0, 0];
+  const expired = new SomeKeys();
+  let keys = 0;
   for await (const pairs of mergeKeys(backedUp(job), job.others === 'refuse' ? present(job) : [])) {
     for (const { name, left, right } of pairs) {
       if (right !== undefined && !isEqual(left, right))
         (left === undefined ? others.extra : others.differing).add(name);
       if (left === undefined) continue;
       keys++;
-      if (valueToPut(job, left) !== undefined) unexpired++;
+      if (valueToPut(job, left) === undefined) expired.add(name);
       const problem = whyUnfit(left, limits);
       if (problem === undefined) continue;
       throw usageError(`the key ${shown(name)} ${problem}`, 'Nothing was written.');
     }
     job.onKeys(keys);
   }
-  if (unexpired === 0 && job.others === 'replace') {
-    throw usageError(
-      'all selected keys have expired since the backup, so --replace would only delete',
-      'Nothing was changed. --print shows what they held.',
-    );
-  }
+  const isInVain = job.keys === undefined ? expired.count === keys : expired.count > 0;
+  if (isInVain && job.others === 'replace') await refuseToDelete(job, expired);
   if (others.count === 0) return keys;
   if (job.from !== job.to) throw others.refusal('otherPlace');
   const { header } = job.chain.at(-1) as BackupFile;
   const isSameCluster = isSameOrigin(header, { ...header, cluster, identity });
   throw others.refusal(isSameCluster ? 'later' : 'otherCluster');
+}
+
+/** Throws if `--replace` would delete keys in place of those that it cannot bring back. */
+async function refuseToDelete(job: RestoreJob, expired: SomeKeys): Promise<void> {
+  for await (const { length } of present(job)) {
+    if (length === 0) continue;
+    const cause =
+      expired.count === 0 ? 'the backup has no key' : `${expired.text} expired after the backup`;
+    throw usageError(
+      `${cause}, so --replace would delete and not set back`,
+      'Nothing was changed. --print shows what the backup has, and kvctl del deletes.',
+    );
+  }
 }
 
 /** What {@link restore} would change now. */
@@ -106,6 +116,11 @@ export async function restore(job: RestoreJob, tally: Tally): Promise<void> {
   } finally {
     await Promise.all(underWay);
   }
+  if (job.others !== 'refuse' || tally.notRestored.count === 0) return;
+  const problem = `a program has written ${tally.notRestored.text} during the restore`;
+  const advice =
+    'Only those were not restored. Stop the program, and run this again for the choices.';
+  throw new CommandFailure(EXIT.conflict, 'OTHER_DATA', problem, advice);
 }
 
 /** The keys that need a put or a delete. The others are counted. */

@@ -14,6 +14,8 @@ export interface Selection {
   readonly to: string;
   /** Only these keys, in their order. Undefined: all that begin with `from`. */
   readonly keys?: ReadonlySet<string>;
+  /** No option has narrowed it, so it is all that was backed up. */
+  readonly isWhole: boolean;
   /** Where other snapshots lie. Undefined for a single file. */
   readonly folder?: Folder | undefined;
 }
@@ -24,7 +26,12 @@ export function select(chain: Chain, prefix?: string, to?: string): Selection {
   const asked = prefix ?? saved;
   const from = asked.length > saved.length ? asked : saved;
   if (!from.startsWith(asked) || !from.startsWith(saved)) throw notSaved('--prefix', saved);
-  return { chain, from, to: (to ?? asked) + from.slice(asked.length) };
+  return {
+    chain,
+    from,
+    to: (to ?? asked) + from.slice(asked.length),
+    isWhole: prefix === undefined,
+  };
 }
 
 /** Selects single keys. `to` is another name for one key. */
@@ -32,9 +39,9 @@ export function selectKeys(chain: Chain, names: readonly string[], to?: string):
   const saved = savedPrefix(chain);
   if (!names.every((name) => name.startsWith(saved))) throw notSaved('--key', saved);
   const keys = new Set(names.toSorted());
-  if (to === undefined) return { chain, from: '', to: '', keys };
+  if (to === undefined) return { chain, from: '', to: '', keys, isWhole: false };
   if (keys.size > 1) throw usageError('--to is the new name of one key, so it takes one --key');
-  return { chain, from: names[0] as string, to, keys };
+  return { chain, from: names[0] as string, to, keys, isWhole: false };
 }
 
 /** The name that a selected key gets in the cluster. */
@@ -44,10 +51,11 @@ export function targetOf({ from, to }: Selection, name: string): string {
 
 /**
  * The selected keys, under their names in the cluster. Throws at the end if there was none, or if a
- * named key is lacking: the keys that were meant are then in another snapshot, or mistyped.
+ * named key is lacking: the keys that were meant are then in another snapshot, or mistyped. The whole
+ * backup may be empty, unless another snapshot has keys.
  */
 export async function* selectedLines(selection: Selection): AsyncGenerator<Line[]> {
-  const { chain, from, to, keys } = selection;
+  const { chain, from, to, keys, isWhole, folder } = selection;
   const lacking = new Set(keys);
   let count = 0;
   for await (const all of readChain(chain)) {
@@ -59,15 +67,20 @@ export async function* selectedLines(selection: Selection): AsyncGenerator<Line[
       : lines.map((line) => ({ ...line, name: targetOf(selection, line.name) }));
   }
   const [key] = lacking;
-  if (count === 0 || key !== undefined) throw await notFound(selection, key);
+  if (count > 0 && key === undefined) return;
+  const isWanted = ({ name }: Line) => (key === undefined ? name.startsWith(from) : name === key);
+  const other = folder && (await newestWith(folder, isWanted))?.header.at;
+  if (!isWhole || other !== undefined) throw notFound(selection, key, other);
 }
 
-async function notFound({ chain, from, folder }: Selection, key?: string): Promise<CommandFailure> {
+function notFound(
+  { chain, from, folder }: Selection,
+  key?: string,
+  other?: string,
+): CommandFailure {
   const { at } = (chain.at(-1) as BackupFile).header;
   const under = from === '' ? '' : ` under ${shown(from)}`;
   const message = `the snapshot of ${at} has no key${key === undefined ? under : ` ${shown(key)}`}`;
-  const isWanted = ({ name }: Line) => (key === undefined ? name.startsWith(from) : name === key);
-  const other = folder && (await newestWith(folder, isWanted))?.header.at;
   const advice =
     other === undefined
       ? `Check the spelling, and that this is the right backup${folder ? ': no intact snapshot of the folder has such a key' : ''}.`

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { restore, Tally } from '../../cli/backup/restore.js';
+import { checkRestore, restore, Tally } from '../../cli/backup/restore.js';
 import { select, selectKeys } from '../../cli/backup/selection.js';
 import { connectionOf } from '../../src/client/connect-through.js';
 import type { Kv } from '../../src/client/kv.js';
@@ -268,6 +268,41 @@ test('a restore that has no key to put deletes none', () =>
     await expect(restoreInto(kv, empty, { others: 'replace' })).rejects.toThrow('has no key');
     await expect(restoreInto(kv, backups.chain, { others: 'replace' })).rejects.toThrow('expired');
     expect(await contentsOf(kv)).toEqual({ 'session/2': 'v' });
+    await kv.delete('session/2');
+    for (const chain of [empty, backups.chain])
+      expect(await restoreInto(kv, chain, { others: 'replace' })).toMatchObject({ written: 0 });
+  }));
+
+test('a restore of single keys does not delete one whose saved value has expired', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    await kv.put('a', 'old');
+    await kv.put('b', 'old', { ttlMs: 10_000 });
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv);
+    await stage.sleep(10_000);
+    await kv.put('b', 'new');
+    const { chain } = backups;
+    await expect(
+      restoreInto(kv, chain, { ...selectKeys(chain, ['a', 'b']), others: 'replace' }),
+    ).rejects.toThrow('1 key ("b") expired');
+    expect(await kv.get('b')).toBe('new');
+  }));
+
+test('a restore fails with 4 if a program writes one of its keys after the check', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    await kv.putMany(Object.entries({ counter: '1000', user: 'old' }));
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv);
+    await Promise.all([kv.delete('counter'), kv.delete('user')]);
+    const [job, tally] = [jobFor(kv, backups.chain, {}), new Tally()];
+    await checkRestore(job);
+    await kv.put('counter', '1');
+    await expect(restore(job, tally)).rejects.toMatchObject({
+      exitCode: 4,
+      message: expect.stringContaining('1 key ("counter")') as unknown,
+    });
+    expect(tally.counts).toMatchObject({ written: 1, kept: 1 });
+    expect(await contentsOf(kv)).toEqual({ counter: '1', user: 'old' });
   }));
 
 test('a restore that is stopped has counted every key that it wrote', () =>

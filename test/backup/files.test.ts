@@ -224,6 +224,16 @@ test('--at needs a real day and a zone, and takes the time in the name of a file
   }
 });
 
+async function linesOf(...states: State[]) {
+  const folder = await folderOf(states);
+  return (await collect(selectedLines({ ...select(await chainAt(folder)), folder }))).flat();
+}
+
+test('a whole backup without keys fails only if an earlier one has some', async () => {
+  expect(await linesOf({}, {})).toEqual([]);
+  await expect(linesOf({ a: '1' }, {})).rejects.toThrow('has no key');
+});
+
 test('a selection without keys fails, and names the newest snapshot of the folder that has some', async () => {
   const state = fc.dictionary(fc.constantFrom('a', 'a1', 'a2', 'b'), fc.constantFrom('1', '2'));
   const states = fc.array(state, { minLength: 1, maxLength: 7 });
