@@ -3,10 +3,11 @@ import { fieldText } from './json-text.js';
 import { fieldOf, renderKey, type KeyTemplate } from './key-template.js';
 import type { InputRecord } from './record-assembler.js';
 import {
+  EXPIRES_AT,
   expiryIn,
-  isSaid,
   optionOf,
   OWN_EXPIRY_FIELDS,
+  TTL,
   type ExpiryField,
   type ImportedExpiry,
 } from './record-expiry.js';
@@ -27,6 +28,7 @@ export type ImportEntry =
   | { ok: false; reason: string; text: string };
 
 const BYTES_RULE = 'text or {"base64": ...}';
+const BASE64_MARKS = new Map(Object.entries({ true: true, 1: true, false: false, 0: false }));
 
 /** Describes the plan in a resume point. Equal texts mean equal plans. */
 export function planText({ key, valueField, ttlMs, expiryFields = [] }: ImportPlan): string {
@@ -45,8 +47,16 @@ export function neededFields({ key, valueField, expiryFields = [] }: ImportPlan)
 
 /** The fields that the plan reads, if a record has them. */
 export function usedFields(plan: ImportPlan): string[] {
-  const own = ownExpiryFields(plan).map(({ path }) => path.join('.'));
-  return [...neededFields(plan), ...own, ...(storesValue(plan) ? ['base64'] : [])];
+  return [...neededFields(plan), ...ownExpiryFields(plan).map(({ path }) => path.join('.'))];
+}
+
+/** Whether the field `base64` says that the field `value` is encoded. Undefined: it says neither. */
+export function base64Mark({ key, valueField }: ImportPlan, record: unknown): boolean | undefined {
+  if (key !== undefined && (valueField?.length !== 1 || valueField[0] !== 'value'))
+    return undefined;
+  const mark = fieldOf(record, ['base64']);
+  if (mark === undefined || typeof mark === 'object') return undefined;
+  return BASE64_MARKS.get(`${mark as string | number | boolean}`.toLowerCase());
 }
 
 /** The key and value of a record, or why it is rejected. The SDK checks their sizes later. */
@@ -75,10 +85,8 @@ function keyIn({ key: template }: ImportPlan, { value, json }: Parsed): Uint8Arr
 }
 
 function valueIn(plan: ImportPlan, { value: record, json }: Parsed): Uint8Array | string {
-  if (storesValue(plan)) {
-    const mark = fieldOf(record, ['base64']);
-    if (isSaid(mark) && !/^(?:false|0)$/i.test(String(mark))) return decodedValue(record, mark);
-  }
+  const encoded = base64Mark(plan, record) === true && fieldOf(record, ['value']);
+  if (typeof encoded === 'string') return decoded(encoded);
   const { key, valueField } = plan;
   if (key === undefined) {
     const problem = `has no "value" that is ${BYTES_RULE}; to store it as JSON, give --key '{key}' --value value`;
@@ -92,37 +100,24 @@ function valueIn(plan: ImportPlan, { value: record, json }: Parsed): Uint8Array 
   return jsonToBytes(text) ?? 'its value holds half a surrogate pair';
 }
 
-function decodedValue(record: unknown, mark: unknown): Uint8Array | string {
-  if (!/^(?:true|1)$/i.test(String(mark))) return 'has a "base64" that is neither true nor false';
-  const text = fieldOf(record, ['value']);
-  // Some encoders break lines, and some leave the padding out.
-  const digits = typeof text === 'string' ? text.replaceAll(/\s/g, '') : undefined;
-  const base64 = digits?.padEnd(4 * Math.ceil(digits.length / 4), '=');
+/** Some encoders break lines, and some leave the padding out. */
+function decoded(text: string): Uint8Array | string {
+  const digits = text.replaceAll(/\s/g, '');
+  const base64 = digits.padEnd(4 * Math.ceil(digits.length / 4), '=');
   return jsonToBytes({ base64 }) ?? 'is marked "base64", but its "value" is not base64';
 }
 
 function expiryOf(plan: ImportPlan, record: unknown): ImportedExpiry | string | undefined {
-  for (const field of plan.expiryFields ?? []) {
-    const expiry = expiryIn(record, field);
-    if (expiry !== undefined) return expiry;
-  }
-  let own: { expiry: ImportedExpiry; field: ExpiryField } | undefined;
-  for (const field of ownExpiryFields(plan)) {
+  for (const field of [...(plan.expiryFields ?? []), ...ownExpiryFields(plan)]) {
     const expiry = expiryIn(record, field);
     if (expiry === undefined) continue;
-    if (typeof expiry === 'string') return expiry;
-    if (own !== undefined) return `has both "${own.field.path[0]}" and "${field.path[0]}"`;
-    own = { expiry, field };
+    const isTwofold = field === EXPIRES_AT && expiryIn(record, TTL) !== undefined;
+    return isTwofold ? 'has both "expiresAt" and "ttl"' : expiry;
   }
-  return own?.expiry ?? (plan.ttlMs === undefined ? undefined : { ttlMs: plan.ttlMs });
+  return plan.ttlMs === undefined ? undefined : { ttlMs: plan.ttlMs };
 }
 
 /** With `--key`, records are the user's data, in which these names may mean anything. */
 function ownExpiryFields({ key }: ImportPlan): readonly ExpiryField[] {
   return key === undefined ? OWN_EXPIRY_FIELDS : [];
-}
-
-/** Whether the value is the field `value`, which `"base64": true` marks as encoded. */
-function storesValue({ key, valueField }: ImportPlan): boolean {
-  return key === undefined || (valueField?.length === 1 && valueField[0] === 'value');
 }

@@ -18,10 +18,13 @@ export interface ExpiryField {
   readonly unit: Unit | undefined;
 }
 
-/** What an entry may have without any option: the names of `export` and `batch`, and of the SDK. */
+export const EXPIRES_AT: ExpiryField = { kind: 'expires', path: ['expiresAt'], unit: undefined };
+export const TTL: ExpiryField = { kind: 'ttl', path: ['ttl'], unit: undefined };
+
+/** The names of `export`, `batch` and the SDK, which need no option. The first in this list decides. */
 export const OWN_EXPIRY_FIELDS: readonly ExpiryField[] = [
-  { kind: 'expires', path: ['expiresAt'], unit: undefined },
-  { kind: 'ttl', path: ['ttl'], unit: undefined },
+  EXPIRES_AT,
+  TTL,
   { kind: 'expires', path: ['expiresAtMs'], unit: 'ms' },
   { kind: 'ttl', path: ['ttlMs'], unit: 'ms' },
 ];
@@ -75,12 +78,13 @@ export function expiryIn(record: unknown, field: ExpiryField): ImportedExpiry | 
   if (number === undefined) return expiryInText(field, name, value);
   if (unit === undefined)
     return `has a number without a unit in ${name}: give ${likelyOption(path, value)}`;
+  if (number === 0)
+    return `has 0 in ${name}, which may mean that it expires never or already; write -1 for never`;
   const ms = Math.round(number * UNIT_MS[unit]);
   if (kind === 'ttl') {
     if (ms <= MAX_TTL_MS) return ms > 0 ? { ttlMs: ms } : LONG_AGO;
     return `has a ${name} of more than ten years; is it a time, or in another unit?`;
   }
-  if (number === 0) return `has 0 in ${name}, which may mean never or long ago; write -1 for never`;
   // Every present time in seconds is in January 1970 if it is read as milliseconds.
   if (ms >= 1e9 && ms < 1e10) return `has in ${name} a time in 1970; is it in another unit?`;
   return { expiresAtMs: Math.max(ms, LONG_AGO.expiresAtMs) };

@@ -1,6 +1,6 @@
 import { parseVersion } from '../../src/core/records/version.js';
 import { printable } from '../output/byte-text.js';
-import { usedFields, type ImportPlan } from './import-entry.js';
+import { base64Mark, usedFields, type ImportPlan } from './import-entry.js';
 import { fieldOf } from './key-template.js';
 import { isSaid, likelyOption, optionOf, type ExpiryField } from './record-expiry.js';
 
@@ -70,6 +70,7 @@ export class UnusedFields {
     for (const own in record) {
       const [name, value] = [parent + own, (record as Fields)[own]];
       if (this.#settled.has(name) || !isSaid(value)) continue;
+      if (name === 'base64' && base64Mark(this.plan, record) !== undefined) continue;
       if (this.#parents.has(name)) found.push(...this.#newFields(value, `${name}.`));
       else found.push(name);
     }
@@ -104,5 +105,6 @@ function expiryWarning(name: string, value: unknown): string {
 /** `export` and `scan` print when a key was written. An import always writes anew. */
 function isOfAnExport(record: unknown, name: string): boolean {
   if (name !== 'version' && name !== 'writtenAt') return false;
-  return parseVersion(String(fieldOf(record, ['version']))) !== undefined;
+  const version = fieldOf(record, ['version']);
+  return typeof version === 'string' && parseVersion(version) !== undefined;
 }

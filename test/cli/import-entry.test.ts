@@ -68,6 +68,8 @@ describe('an imported record', () => {
     ['{"key":"a","value":"b","ttlMs":30}', { ttlMs: 30 }],
     ['{"key":"a","value":"b","expiresAtMs":1800000000000}', { expiresAtMs: 1.8e12 }],
     ['{"key":"a","value":"b","ttl":-1}', undefined],
+    ['{"key":"a","value":"b","ttl":"30s","ttlMs":30000}', { ttlMs: 30_000 }],
+    ['{"key":"a","value":"b","ttlMs":30,"expiresAtMs":1800000000000}', { expiresAtMs: 1.8e12 }],
   ])('%s gets its own expiry', (json, expiry) => {
     const entries = { key: undefined, valueField: undefined };
     expect(entryOf({ ...entries, ttlMs: undefined }, read(json))).toMatchObject({
@@ -90,7 +92,6 @@ describe('an imported record', () => {
     ['{"key":"a","value":"b","ttl":30}', /without a unit in "ttl": give --ttl-field ttl:s/],
     ['{"key":"a","value":"b","ttl":"soon"}', /^has a "ttl" that is not a duration of 1ms to 3650d/],
     ['{"key":"a","value":"b!","base64":true}', /"value" is not base64/],
-    ['{"key":"a","value":"Yg==","base64":"maybe"}', /neither true nor false/],
     ['{"key":"a","value":"b","ttl":"1s","expiresAt":"1970-01-01T00:00Z"}', /^has both/],
   ])('%s is rejected', (json, reason) => {
     const plan = { key: undefined, valueField: undefined, ttlMs: undefined };
@@ -101,6 +102,8 @@ describe('an imported record', () => {
     ['"w7w=","base64":true', 'ü'],
     ['"w7\\nw","base64":"TRUE"', 'ü'],
     ['"w7w=","base64":false', 'w7w='],
+    ['"w7w=","base64":"aGk="', 'w7w='],
+    ['"w7w=","base64":{"toString":1}', 'w7w='],
   ])('with the value %s is stored as %s', (rest, value) => {
     const marked = read(`{"id":1,"key":"u/1","value":${rest}}`);
     for (const plan of [
@@ -108,6 +111,12 @@ describe('an imported record', () => {
       { key, valueField: ['value'] },
     ])
       expect(told(entryOf({ ...plan, ttlMs: undefined }, marked))).toBe(`u/1 = ${value}`);
+  });
+
+  test('is decoded once if it is marked and has the form of an export too', () => {
+    const plan = { key: undefined, valueField: undefined, ttlMs: undefined };
+    const marked = read('{"key":"a","value":{"base64":"w7w="},"base64":true}');
+    expect(told(entryOf(plan, marked))).toBe('a = ü');
   });
 
   test('is equal to the exported entry, for any bytes', () => {

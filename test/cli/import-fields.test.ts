@@ -23,7 +23,7 @@ describe('the expiry in a field', () => {
     [ttl('f:s'), -1, undefined],
     [ttl('f:ms'), '-1', undefined],
     [ttl('f:s'), '', undefined],
-    [ttl('f:s'), 0, EXPIRED],
+    [ttl('f:s'), 0, expect.stringContaining('never or already')],
     [ttl('f:s'), -2, EXPIRED],
     [ttl('f:s'), 1_800_000_000, expect.stringContaining('more than ten years')],
     [ttl('f:s'), '3,600', expect.stringContaining('neither a plain number')],
@@ -31,7 +31,7 @@ describe('the expiry in a field', () => {
     [expires('f:s'), 1_800_000_000.25, { expiresAtMs: 1_800_000_000_250 }],
     [expires('f'), '2027-01-15T08:00Z', { expiresAtMs: 1.8e12 }],
     [expires('f:s'), null, undefined],
-    [expires('f:s'), 0, expect.stringContaining('never or long ago')],
+    [expires('f:s'), 0, expect.stringContaining('never or already')],
     [expires('f:ms'), 1_800_000_000, expect.stringContaining('a time in 1970')],
     [expires('f'), 1.8e12, expect.stringContaining('--expires-field f:ms')],
   ])('%j reads %j as %j', (field, value, expiry: unknown) => {
@@ -77,6 +77,14 @@ describe('a field that is not used', () => {
     ]);
     expect(warnings(ENTRIES, { key: 'k', value: 'v', version: 3 })).toEqual([
       expect.stringContaining('"version" is not stored'),
+    ]);
+  });
+
+  test('may be a "base64" that is no mark, or a "version" of any shape', () => {
+    const marked = [true, 'false', 0].map((base64) => ({ key: 'k', value: 'aGk=', base64 }));
+    expect(warnings(ENTRIES, ...marked)).toEqual([]);
+    expect(warnings(ENTRIES, ...marked, { base64: 'aGk=', version: { toString: 1 } })).toEqual([
+      expect.stringContaining('"base64", "version" are not stored'),
     ]);
   });
 
