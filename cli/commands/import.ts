@@ -110,12 +110,13 @@ Examples:
       const input = openInput(file, 'name a file to import, or pipe one in');
       const preview = options.dryRun && new Preview(settings.output);
       const beside = input.path === '-' ? undefined : `${input.path}.quorate-resume`;
-      const resumeFile = preview ? undefined : (options.resumeFile ?? beside);
+      const resumeFile = options.resumeFile ?? beside;
       const progress = new ImportProgress({
         input: identityOf(input.path, input.stats),
         plan: planText(plan) + readingText(options),
         resumeFile,
         rejectsFile: options.rejects,
+        isDryRun: options.dryRun === true,
         isRestart: options.restart === true,
       });
       if (progress.resumedAfter > 0) {
@@ -135,7 +136,7 @@ Examples:
         throw error;
       } finally {
         progress.close();
-        noteProblems(progress, options.rejects);
+        noteProblems(progress, options);
       }
       if (preview && progress.expired > 0)
         note(`It would skip ${formatItems(progress.expired, 'expired record')}.`);
@@ -226,14 +227,14 @@ function printReport(format: Format, progress: ImportProgress, durationMs: numbe
 
 function noteProblems(
   { rejected, firstRejections, duplicates }: ImportProgress,
-  file?: string,
+  { rejects: file, dryRun }: ImportOptions,
 ): void {
   for (const { line, reason } of firstRejections)
     note(`rejected: line ${line}: ${printable(reason)}`);
   if (rejected > firstRejections.length) {
     const where =
-      file === undefined
-        ? 'To get all of them in a file, give --rejects FILE'
+      file === undefined || dryRun
+        ? `To get all of them in a file, give --rejects FILE${dryRun ? ' without --dry-run' : ''}`
         : `All of them are in ${file}`;
     note(`${formatCount(rejected)} records were rejected. ${where}.`);
   }

@@ -1,7 +1,10 @@
 import { latin1Of } from '../../src/core/bytes.js';
-import { KvError } from '../../src/core/errors.js';
+import { invalidArgument, KvError } from '../../src/core/errors.js';
 import { formatVersion, parseVersion } from '../../src/core/records/version.js';
-import { MAX_TRANSACTION_KEYS } from '../../src/core/transactions/transaction.js';
+import {
+  MAX_TRANSACTION_BYTES,
+  MAX_TRANSACTION_KEYS,
+} from '../../src/core/transactions/transaction.js';
 import type { CommitResult, Transaction } from '../../src/index.js';
 import { withKv } from '../connection.js';
 import { usageError } from '../failure.js';
@@ -63,6 +66,12 @@ Example:
         for (const record of lines) addLine(transaction, record);
         const writes = writesIn(lines);
         if (!dryRun) return printCommit(settings.output, await transaction.commit(), writes);
+        const bytes = writes.reduce((sum, { value }) => sum + (value?.length ?? 0), 0);
+        if (bytes > MAX_TRANSACTION_BYTES)
+          throw invalidArgument(
+            'values',
+            `${bytes} bytes in all, the limit is ${MAX_TRANSACTION_BYTES}`,
+          );
         const preview = new Preview(settings.output);
         for (const write of writes) await preview.try(kv, write);
         await preview.end();
@@ -77,7 +86,7 @@ function writesIn(lines: readonly InputRecord[]): PlannedWrite[] {
     const operation = 'problem' in record ? record : parseOperation(record.value);
     if ('problem' in operation || operation.type === 'get') continue;
     const key = operation.key as Uint8Array;
-    writes.set(latin1Of(key), { type: operation.type, key });
+    writes.set(latin1Of(key), { ...operation, key });
   }
   return [...writes.values()];
 }

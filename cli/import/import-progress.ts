@@ -17,6 +17,8 @@ export interface ImportProgressOptions {
   readonly resumeFile: string | undefined;
   readonly rejectsFile: string | undefined;
   readonly isRestart: boolean;
+  /** The resume point is read, but no file is changed. */
+  readonly isDryRun?: boolean;
 }
 
 /** What is kept of a record until it is stored or rejected. */
@@ -28,6 +30,7 @@ export interface PendingRecord {
 
 /** Counts stored and rejected records, and saves where an interrupted import can continue. */
 export class ImportProgress {
+  private readonly options: ImportProgressOptions;
   readonly #prefix: AcknowledgedPrefix;
   readonly #pending = new Map<number, PendingRecord>();
   readonly #rejects: number | undefined;
@@ -49,15 +52,16 @@ export class ImportProgress {
   readonly #rejectedAhead = new Set<number>();
 
   /** Throws if the resume point does not fit this import, or if a file cannot be written. */
-  constructor(private readonly options: ImportProgressOptions) {
-    const { resumeFile, rejectsFile, input, plan, isRestart } = options;
+  constructor(options: ImportProgressOptions) {
+    const { resumeFile, rejectsFile, input, plan, isRestart, isDryRun } = options;
+    this.options = isDryRun ? { ...options, resumeFile: undefined } : options;
     const point =
       resumeFile === undefined || isRestart ? undefined : readResumePoint(resumeFile, input, plan);
     this.resumedAfter = point?.records ?? 0;
     this.rejected = point?.rejected ?? 0;
     this.#prefix = new AcknowledgedPrefix(point?.records, point?.byte);
     this.#rejects =
-      rejectsFile === undefined
+      rejectsFile === undefined || isDryRun
         ? undefined
         : openSync(rejectsFile, point === undefined ? 'w' : 'a', PRIVATE);
   }

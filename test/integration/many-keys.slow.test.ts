@@ -1,6 +1,7 @@
-import { readFileSync, writeFileSync } from 'node:fs';
+import { readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
+import { identityOf, writeResumePoint } from '../../cli/import/resume-point.js';
 import { connect, type Kv } from '../../src/index.js';
 import { startKvctl } from '../backup/kvctl.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
@@ -92,6 +93,36 @@ describe('--dry-run lists the changes and makes none, and the command then count
     expect([code, out + err]).toEqual([0, expect.stringMatching(counts)]);
     expect(await contentsOf(kv)).toEqual(contents);
   });
+});
+
+test('the dry run of an interrupted import lists what is left, and keeps its files', async () => {
+  const first = { key: 'done', value: '1' };
+  save('half', first, { key: 'left', value: '2' }, { key: 'bad' });
+  const [path, rejects] = [join(cluster.folder, 'half'), join(cluster.folder, 'rejects')];
+  const input = identityOf('half', statSync(path));
+  const byte = JSON.stringify(first).length + 1;
+  writeResumePoint(`${path}.quorate-resume`, {
+    input,
+    plan: 'entries',
+    records: 1,
+    byte,
+    rejected: 0,
+  });
+  writeFileSync(rejects, 'earlier\n');
+  const words = 'import half --rejects rejects';
+  expect(await kvctl(`${words} --dry-run -o raw`)).toMatchObject({
+    code: 1,
+    out: 'create\tleft\n',
+  });
+  expect(readFileSync(rejects, 'utf8')).toBe('earlier\n');
+  await kvctl(words);
+  expect(await contentsOf(kv)).toEqual({ left: '2' });
+});
+
+test('the dry run of a transaction that is too large fails as the transaction does', async () => {
+  save('large', ...['a', 'b'].map((key) => ({ op: 'put', key, value: 'x'.repeat(600_000) })));
+  const real = await kvctl('transact large');
+  expect([real.code, await kvctl('transact large --dry-run')]).toEqual([2, real]);
 });
 
 test('a batch that is interrupted while it waits for input says what it has done', async () => {
