@@ -93,38 +93,48 @@ async function previewAll(settings: Settings, prefix: Uint8Array): Promise<void>
   await preview.end();
 }
 
-/** Deletes what a scan finds, page by page. */
 async function deleteAll(settings: Settings, prefix: Uint8Array): Promise<void> {
-  const hidden: Written[] = [];
-  let deleted = 0;
-  await withKv(settings, async (kv) => {
-    using progress = startProgress({ verb: 'deleted', items: 'keys' });
+  const { deleted, hidden } = await withKv(settings, async (kv) => {
     using stopped = interruption('once');
-    const { signal } = stopped;
-    try {
-      for await (const keys of pagesOf(kv, prefix, signal)) {
-        const results = await kv.batch(keys.map((key) => ({ type: 'delete', key })));
-        for (const result of results) {
-          if (!result.ok || result.type !== 'delete') continue;
-          if (result.written.shadowedBy === undefined) deleted++;
-          else hidden.push(result.written);
-        }
-        progress.update(deleted);
-        for (const result of results) if (!result.ok) throw result.error;
-        signal.throwIfAborted();
-      }
-    } catch (error) {
-      const done = `${formatItems(deleted, 'key')} deleted`;
-      if (signal.aborted) throw interrupted(`${signal.reason}: ${done}`, DELETES_THE_REST);
-      throw error instanceof KvError ? stoppedAfter(error, deleted) : error;
-    }
+    return await deleteUnder(kv, prefix, stopped.signal);
   });
   await printFields(settings.output, [['deleted', formatCount(deleted)]], { deleted });
   failIfShadowed(hidden);
 }
 
+/** Deletes what a scan finds, page by page. If it is stopped, the error says how far it got. */
+export async function deleteUnder(
+  kv: Pick<Kv<Uint8Array>, 'scan' | 'batch'>,
+  prefix: Uint8Array,
+  signal: AbortSignal,
+): Promise<{ deleted: number; hidden: Written[] }> {
+  using progress = startProgress({ verb: 'deleted', items: 'keys' });
+  const hidden: Written[] = [];
+  let deleted = 0;
+  let mayHaveDeleted = false;
+  try {
+    for await (const keys of pagesOf(kv, prefix, signal)) {
+      const results = await kv.batch(keys.map((key) => ({ type: 'delete', key })));
+      for (const result of results) {
+        mayHaveDeleted ||= result.ok || result.error.outcome === 'unknown';
+        if (!result.ok || result.type !== 'delete') continue;
+        if (result.written.shadowedBy === undefined) deleted++;
+        else hidden.push(result.written);
+      }
+      progress.update(deleted);
+      for (const result of results) if (!result.ok) throw result.error;
+      signal.throwIfAborted();
+    }
+  } catch (error) {
+    const done = `${formatItems(deleted, 'key')} deleted`;
+    if (signal.aborted) throw interrupted(`${signal.reason}: ${done}`, DELETES_THE_REST);
+    throw mayHaveDeleted && error instanceof KvError ? stoppedAfter(error, done) : error;
+  }
+  return { deleted, hidden };
+}
+
 async function* pagesOf(
-  kv: Kv<Uint8Array>,
+  kv: Pick<Kv<Uint8Array>, 'scan'>,
   prefix: Uint8Array,
   signal?: AbortSignal,
 ): AsyncGenerator<Uint8Array[]> {
@@ -135,16 +145,11 @@ async function* pagesOf(
 }
 
 /** The failure of a --prefix delete. The last request may have had no effect, but earlier ones had. */
-function stoppedAfter(error: KvError, deleted: number): KvError {
-  const { code, receipt } = error;
-  const outcome = deleted > 0 ? 'unknown' : error.outcome;
+function stoppedAfter(error: KvError, done: string): KvError {
+  const { code, message, receipt } = error;
   const advice = error.retryable ? `${error.advice} ${DELETES_THE_REST}` : error.advice;
-  const details = { outcome, ...(receipt && { receipt }), cause: error, advice };
-  return new KvError(
-    code,
-    `${formatItems(deleted, 'key')} deleted, then: ${error.message}`,
-    details,
-  );
+  const details = { ...(receipt && { receipt }), cause: error, advice };
+  return new KvError(code, `${done}, then: ${message}`, { ...details, outcome: 'unknown' });
 }
 
 /** With several keys, people must know which one failed and which ones were not tried. */
