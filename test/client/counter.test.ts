@@ -140,6 +140,43 @@ describe('additions of one connection to one key', () => {
     expect(cluster.sent).toHaveLength(1);
   });
 
+  test.each<[string, (kv: Kv<string>, n: number) => Promise<unknown>, number]>([
+    ['a time to live', (kv, n) => kv.counter('n').add(1, n % 2 ? { ttlMs: 60_000 + n } : {}), 200],
+    ['the sign', (kv, n) => kv.counter('n').add(n % 2 ? -1 : 2), 100],
+    ['adding nothing', (kv, n) => kv.counter('n').add(n % 2), 100],
+    [
+      'the method',
+      (kv, n) => (n % 2 ? kv.touch('n', { ttlMs: 60_000 }) : kv.counter('n').add()),
+      100,
+    ],
+    [
+      'timeout and signal',
+      (kv, n) =>
+        kv.counter('n').add(1, { timeoutMs: 1_000 + n, signal: new AbortController().signal }),
+      200,
+    ],
+  ])('share one write if every other one differs in %s', async (_, call, sum) => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    await resultUnderTime(
+      cluster,
+      Promise.all(Array.from({ length: 200 }, (__, n) => call(kv, n))),
+    );
+    expect(cluster.sent.filter(({ kind }) => kind === 'put')).toHaveLength(1);
+    expect(await resultUnderTime(cluster, kv.counter('n').get())).toBe(sum);
+  });
+
+  test('get their own sums in a shared write, and the first time to live counts', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const adds = [undefined, 60_000, undefined, 1_000].map((ttlMs) =>
+      kv.counter('n').add(2, { ttlMs }),
+    );
+    expect(await resultUnderTime(cluster, Promise.all(adds))).toEqual([2, 4, 6, 8]);
+    const { expiresAtMs = 0 } = (await resultUnderTime(cluster, kv.getEntry('n'))) ?? {};
+    expect(expiresAtMs - cluster.time.clock.wallMs()).toBeGreaterThan(59_000);
+  });
+
   test('go on without one that timed out, whose outcome can be asked for later', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();

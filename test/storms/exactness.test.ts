@@ -193,6 +193,18 @@ describe('calls that share a write', () => {
   );
 
   test(
+    'share a commit if they have the same keys, whatever they say of shareCommit',
+    scene(async (kv, stage) => {
+      const beganMs = stage.wallMs;
+      const count = ([a = '0']: (string | undefined)[]) => [`${Number(a) + 1}`, a];
+      await Promise.all(
+        upTo(100).map((n) => kv.atomic(['a', 'b'], count, { shareCommit: n % 2 === 0 })),
+      );
+      expect([await kv.get('a'), stage.wallMs - beganMs < 500]).toEqual(['100', true]);
+    }),
+  );
+
+  test(
     'have one version for all their keys, unless they have given that up',
     scene(async (kv) => {
       const calls = upTo(3).map((n) => kv.atomic(['stock', `order/${n}`], () => [`${n}`, '']));

@@ -22,11 +22,14 @@ import {
 import type { Group, BatchStrategy } from '../key-queues/group.js';
 import { RetryContext } from '../key-queues/retry-context.js';
 import { enqueue } from '../key-queues/key-queues.js';
+import { addOnNode, type Addition } from './addition.js';
 import { swap } from './swap.js';
 
 interface KeyUpdate extends Update {
   readonly key: Uint8Array;
   readonly keepTtl: boolean;
+  /** Set if a node can make the change instead. */
+  readonly addition: Addition | undefined;
 }
 
 export async function updateAtomically<V>(
@@ -35,6 +38,7 @@ export async function updateAtomically<V>(
   update: (current: V | undefined) => V | undefined,
   { keepTtl = false }: AtomicOptions,
   plan: Plan,
+  addition?: Addition,
 ): Promise<Updated<V>> {
   checkFunction('update', update);
   checkFlag('keepTtl', keepTtl);
@@ -60,7 +64,7 @@ export async function updateAtomically<V>(
     return [{ value: bytes, ...lifetime }];
   };
   const names = [latin1Of(key)];
-  const task = { key, names, keepTtl, change };
+  const task = { key, names, keepTtl, change, addition };
   const retry = new RetryContext(connection, plan);
   const { version, versions } = await enqueue(retry, names, SWAPS, task);
   return { value, version: versions[0], changed: version !== undefined };
@@ -69,7 +73,7 @@ export async function updateAtomically<V>(
 /**
  * Read, update, compare-and-set. If that loses, the next attempt starts at once from the value in
  * the answer. The winner has to read before its next change, so the loser comes first, and no client
- * waits for long.
+ * waits for long. A group of nothing but additions needs no read, and cannot lose.
  */
 const SWAPS: BatchStrategy<KeyUpdate, Applied> = {
   startBatch: () => () => true,
@@ -77,6 +81,7 @@ const SWAPS: BatchStrategy<KeyUpdate, Applied> = {
     const { connection } = group.retry;
     const { key, names } = group.first.task;
     const name = names[0] as string;
+    if (await addOnNode(group, key)) return;
     let held = readOf(presentIn(await readRecord(connection, key, group.retry.next())));
     while (group.open > 0) {
       const { found, draft } = await Draft.inTime(connection, () => draftOn(group, held));

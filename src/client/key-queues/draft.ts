@@ -51,6 +51,8 @@ export class Draft<T extends Update> {
   readonly names = new Set<string>();
   readonly #last = new Map<string, Step>();
   readonly #endings: ((version: Version | undefined) => void)[] = [];
+  /** Whether any of the writers does. */
+  #needsOneVersion = false;
 
   /** Runs `make`, which makes a draft, when that does not block the event loop for too long. */
   static async inTime<D>(connection: Connection, make: () => D): Promise<D> {
@@ -108,10 +110,13 @@ export class Draft<T extends Update> {
     if (writer > 0 && written.length > 0) {
       const replacesAll =
         written.length === this.#last.size && written.every((name) => this.#last.has(name));
-      if (task.needsOneVersion === true && !replacesAll) return false;
+      if ((this.#needsOneVersion || task.needsOneVersion === true) && !replacesAll) return false;
       if (this.#bytesWith(names, writes) > maxBytes) return false;
     }
-    if (written.length > 0) this.writers.push(call);
+    if (written.length > 0) {
+      this.writers.push(call);
+      this.#needsOneVersion ||= task.needsOneVersion === true;
+    }
     const steps = names.map((name, at) => {
       const write = writes[at];
       if (write !== undefined) this.#last.set(name, { write, writer });

@@ -76,9 +76,10 @@ const COMMITS: BatchStrategy<KeysUpdate, Applied> = {
   startBatch(first) {
     const all = new Set<string>();
     let others = 0;
+    let isOfOneVersion = false;
     const fits = ({ names, inserts = [], guard, needsOneVersion = false }: KeysUpdate): boolean => {
-      if (needsOneVersion !== (first.needsOneVersion ?? false)) return false;
-      if (needsOneVersion && !names.every((name) => first.names.includes(name))) return false;
+      isOfOneVersion ||= needsOneVersion;
+      if (isOfOneVersion && !names.every((name) => first.names.includes(name))) return false;
       for (const name of names) all.add(name);
       // A job with an id takes two keys.
       others += 2 * inserts.length + (guard ? 1 : 0);
