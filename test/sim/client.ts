@@ -248,6 +248,11 @@ export class SimClient extends RecordedClient {
     return this.#world.oneKey.step(kv, this.stream);
   }
 
+  /** A get, put or delete of the key that only this client uses. */
+  useOwnKey(timeoutMs: number): Promise<void> {
+    return this.#world.pipelines.call(this.connected(), this.stream, timeoutMs);
+  }
+
   /**
    * With one preferred coordinator, those of different nodes would meet only after faults. So in
    * odd seeds each client prefers a zone.

@@ -23,6 +23,8 @@ const QUICK = {
 };
 
 const put: Work = (kv) => kv.put('hot', 'v', { consistency: 'LINEARIZABLE' });
+/** Unlike puts, many of these are in flight from one connection. */
+const cas: Work = (kv) => kv.cas('hot', { expect: 'absent' }, 'v');
 const lock: Work = async (kv) => (await kv.lock('hot', { waitMs: 5_000 })).release();
 
 /** Three nodes, all well. The client at index i is on host 3 + i. */
@@ -118,7 +120,7 @@ describe.each(['the same', 'another'])('through %s coordinator', (which) => {
   );
 });
 
-/** The codes of the puts that have failed; `late` if the last ones took long. */
+/** The codes of the writes that have failed; `late` if the last ones took long. */
 async function failuresOf(connections: number, callers: number): Promise<string[]> {
   const codes = new Set<string>();
   await inCluster(connections, async ({ kernel, network, nodes }, kvs) => {
@@ -128,7 +130,7 @@ async function failuresOf(connections: number, callers: number): Promise<string[
     const untilMs = kernel.nowMs + 900;
     const writing = Array.from({ length: callers }, async (_, n) => {
       while (kernel.nowMs < untilMs)
-        await put(kvs[n % connections] as Kv<string>).catch(({ code }: KvError) => codes.add(code));
+        await cas(kvs[n % connections] as Kv<string>).catch(({ code }: KvError) => codes.add(code));
     });
     await kernel.sleep(200);
     const coordinator = nodes.findIndex(({ node }) => node?.coordinator.counters.rounds !== 0);
@@ -181,7 +183,10 @@ describe('requests of all kinds that share the rounds of one key', () => {
       if (isWrite) reveal();
       isWrite = false;
     });
-    expect(await lawsBroken(2, [])).toEqual(['version-order']);
+    // It takes a coincidence, which about one seed in four has.
+    let laws: Law[] = [];
+    for (let seed = 3; seed < 20 && laws.length === 0; seed++) laws = await lawsBroken(seed, []);
+    expect(laws).toEqual(['version-order']);
   });
 
   test('are seen to get one version if it is not used up', async () => {

@@ -103,6 +103,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
   const underFaults = succeeded.filter(({ callMs }) => callMs < world.healedMs);
   const { steps } = world.transactions;
   const transacted = steps.filter(({ status }) => status === 'ok').length;
+  const unrecorded = world.oneKey.sightings.length + world.pipelines.succeeded;
   trace.mixMs(world.kernel.nowMs);
   trace.mix(world.kernel.fired);
   return {
@@ -118,12 +119,13 @@ export async function run(wish: RunWish): Promise<RunResult> {
       ...world.broken,
       ...world.access.violations,
       ...world.oneKey.judge(),
+      ...(world.clocksSane ? world.pipelines.judge(Object.keys(faults).length > 0) : []),
       ...judge(history, evidence, wish.countAs),
       ...((await backups?.judge(history, evidence)) ?? []),
       ...world.transactions.judge(world.clocksSane ? backups?.taken : []),
       ...watchers.flatMap((watcher) => checkWatch(watcher, history, evidence)),
     ],
-    isVoid: underFaults.length + transacted + world.oneKey.sightings.length < MIN_SUCCEEDED,
+    isVoid: underFaults.length + transacted + unrecorded < MIN_SUCCEEDED,
     history,
     virtualMs: world.kernel.nowMs,
     events: world.kernel.fired,

@@ -236,6 +236,17 @@ export const WORKLOADS = {
     await Promise.all(Array.from({ length }, () => client.useOneKey(somePatience(stream))));
   }),
 
+  /** Gets, puts and deletes of one key at all levels, none of which awaits the one before. */
+  pipelines: forever(async (client) => {
+    const { stream } = client;
+    const calls: Promise<void>[] = [];
+    for (let left = 2 + stream.below(8); left > 0; left--) {
+      calls.push(client.useOwnKey(stream.pick([400, 3_000, LONGEST_REQUEST_MS])));
+      if (stream.chance(0.3)) await client.pause(stream.exponential(2));
+    }
+    await Promise.all(calls);
+  }),
+
   /** One at a time. Some die while they hold the lock, and others ask for it once and briefly. */
   locks: async (client, _shape, going) => {
     const { stream } = client;
@@ -270,7 +281,8 @@ export type WorkloadName = keyof typeof WORKLOADS;
 
 /** Seeds draw from this list, so adding a workload here would change the run of every seed. */
 export const COMMON_WORKLOADS = (Object.keys(WORKLOADS) as WorkloadName[]).filter(
-  (name) => !['locks', 'counters', 'one-key'].includes(name) && !name.endsWith('transfers'),
+  (name) =>
+    !['locks', 'counters', 'one-key', 'pipelines'].includes(name) && !name.endsWith('transfers'),
 );
 
 /** What a run without a defect draws from. Two of ten clients make transactions. */

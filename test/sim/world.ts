@@ -41,6 +41,7 @@ import { Network } from './network.js';
 import { HorizonWatch } from './horizon-watch.js';
 import { CounterWatch } from './counter-watch.js';
 import { OneKey } from './one-key.js';
+import { Pipelines } from './pipelines.js';
 import { LockWatch } from './lock-watch.js';
 import { SimNode } from './node.js';
 import { MachineClock, START_WALL_MS } from './process.js';
@@ -87,6 +88,7 @@ export class World {
     () => this.kernel.nowMs,
     (text) => this.problem(text),
   );
+  readonly pipelines = new Pipelines();
   readonly oneKey = new OneKey(() => this.kernel.nowMs);
   /** False: a clock was further off than is allowed. */
   clocksSane = true;
