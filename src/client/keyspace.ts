@@ -77,9 +77,11 @@ import type { Saga, SagaOptions, SagaStep } from './sagas/saga-types.js';
 import { TransactionBuilder } from './transactions/builder.js';
 import type {
   AtomicTogetherOptions,
+  KeyIn,
   Transaction,
   TransactionOptions,
   UpdatedTogether,
+  ValuesOf,
 } from './transactions/transaction-types.js';
 import { TRANSACTOR, Transactor } from './transactions/transactor.js';
 import type { Connection } from './connection.js';
@@ -325,14 +327,19 @@ export class Keyspace<V> implements Kv<V> {
     update: UpdateAll<V>,
     options?: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<V>>;
+  atomic<const Keys extends readonly (Key | KeyIn<unknown>)[]>(
+    keys: Keys,
+    update: (current: ValuesOf<Keys, V>) => Readonly<ValuesOf<Keys, V>>,
+    options?: AtomicTogetherOptions,
+  ): Promise<UpdatedTogether<V, ValuesOf<Keys, V>>>;
   atomic(key: Key, update: UpdateOne<V>, options?: AtomicOptions): Promise<Updated<V>>;
   atomic(
-    keys: Key | readonly Key[],
-    update: UpdateOne<V> | UpdateAll<V>,
+    keys: Key | readonly (Key | KeyIn<unknown>)[],
+    update: (current: never) => unknown,
     options: AtomicOptions = {},
   ): Promise<unknown> {
     return Array.isArray(keys)
-      ? this.#transactor.atomic(keys, update as UpdateAll<V>, options)
+      ? this.#transactor.atomic(keys, update as UpdateAll<unknown>, options)
       : this.#atomicOne(keys as Key, update as UpdateOne<V>, options);
   }
 

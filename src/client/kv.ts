@@ -30,9 +30,11 @@ import type { Cached, CachedOptions, Change, WatchOptions } from './watch/change
 import type { Saga, SagaOptions, SagaStep } from './sagas/saga-types.js';
 import type {
   AtomicTogetherOptions,
+  KeyIn,
   Transaction,
   TransactionOptions,
   UpdatedTogether,
+  ValuesOf,
 } from './transactions/transaction-types.js';
 
 /**
@@ -46,7 +48,8 @@ import type {
  */
 export interface Kv<V> extends Patterns<V>, AsyncDisposable {
   /**
-   * The value. Undefined if the key was never written, was deleted or has expired.
+   * The value. Undefined if the key was never written, was deleted or has expired. Sees the puts and
+   * deletes of the key that this connection began before, also if they were not awaited.
    * @throws STALE if no replica that answers has `minVersion`.
    */
   get(key: Key, options?: ReadOptions): Promise<V | undefined>;
@@ -100,6 +103,15 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
     update: (current: (V | undefined)[]) => readonly (V | undefined)[],
     options?: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<V>>;
+  /**
+   * The same for keys of several namespaces and codecs, such as a record and its index:
+   * `kv.atomic([[users, id], [idsByEmail, email]], ([user, owner]) => ...)`.
+   */
+  atomic<const Keys extends readonly (Key | KeyIn<unknown>)[]>(
+    keys: Keys,
+    update: (current: ValuesOf<Keys, V>) => Readonly<ValuesOf<Keys, V>>,
+    options?: AtomicTogetherOptions,
+  ): Promise<UpdatedTogether<V, ValuesOf<Keys, V>>>;
   /**
    * Replaces the value by what `update` returns for it. Reads the value, calls `update`, and writes
    * the result with a compare-and-set. If another client changed the key meanwhile, it starts
@@ -155,9 +167,8 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * Carries out many operations, up to 512 at a time. Resolves with one result for each, in the
    * order given.
    *
-   * Not a transaction. Operations on the same key may run in any order. Of two writes to a key the
-   * later one in the list wins, with one exception: a node whose clock differs may refuse the
-   * version of the earlier write, which then gets a newer one.
+   * Not a transaction. Operations on the same key are as calls made in the order of the list: a get
+   * sees the writes before it, and of two writes the later one wins.
    */
   batch(
     operations: readonly BatchOperation<V>[],

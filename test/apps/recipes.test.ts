@@ -1,5 +1,6 @@
 import { readdirSync, readFileSync } from 'node:fs';
-import { beforeEach, expect, test, vi } from 'vitest';
+import { beforeAll, beforeEach, expect, expectTypeOf, test, vi } from 'vitest';
+import { json } from '../../src/index.js';
 import { eventually } from '../support/processes.js';
 import { account } from './recipes/account.js';
 import { remember } from './recipes/cache.js';
@@ -8,10 +9,13 @@ import { inventory } from './recipes/inventory.js';
 import { logins } from './recipes/logins.js';
 import { mailer } from './recipes/mailer.js';
 import { isAllowed } from './recipes/rate-limiter.js';
+import { users } from './recipes/users.js';
 import { HOUR_MS, sharedStore, upTo } from '../support/shared-store.js';
 
 // All recipes run with one of three nodes down.
 const at = sharedStore({ heals: false });
+// A new cluster takes transactions only once all its nodes have met.
+beforeAll(() => at.kv.transaction().delete('none').commit());
 beforeEach(() => at.store.kill('n2'));
 
 test('the page shows exactly the files that are run here', () => {
@@ -30,6 +34,41 @@ test('a login lasts while it is used, until the user logs out', async () => {
   expect([await app.userOf(used), await app.userOf(unused)]).toEqual(['ada', undefined]);
   expect(await app.logOutEverywhere('ada')).toBe(1);
   expect(await app.userOf(used)).toBeUndefined();
+});
+
+test('an address belongs to one user, and moves with the record', async () => {
+  const app = users(at.kv);
+  const tries = await Promise.allSettled(['1', '2'].map((id) => app.register(id, id, 'a@x.test')));
+  expect(tries.map(({ status }) => status)).toEqual(['fulfilled', 'rejected']);
+  await app.register('2', 'bo', 'b@x.test');
+  await expect(app.changeEmail('1', 'a@x.test', 'b@x.test')).rejects.toThrow('is taken');
+  await app.changeEmail('1', 'a@x.test', 'c@x.test');
+  const found = await Promise.all(['a@x.test', 'c@x.test'].map((email) => app.find(email)));
+  expect(found).toEqual([undefined, { name: '1', email: 'c@x.test' }]);
+  expect(await at.kv.count('user-by-email/')).toBe(2);
+});
+
+test('atomic takes keys of several views, each with its type, and refuses what is none', async () => {
+  const counts = at.kv.namespace('count/').withCodec(json<number>());
+  const { values } = await at.kv.atomic(['name', [counts, 'name']], ([name = 'a', count = 0]) => [
+    name,
+    count + 1,
+  ]);
+  expectTypeOf(values).toEqualTypeOf<[string | undefined, number | undefined]>();
+  expect([values, await at.kv.getMany(['name', 'count/name'])]).toEqual([
+    ['a', 1],
+    ['a', '1'],
+  ]);
+  await using other = await at.connect();
+  const refusals = [
+    [[[other, 'k']], /keys\[0\].kv: must be made from the same connection/],
+    [['count/k', [counts, 'k']], /must all be different/],
+    [[[counts]], /keys\[0\].key: must be a key, or a pair/],
+  ] as const;
+  for (const [keys, message] of refusals)
+    await expect(at.kv.atomic(keys as unknown as string[], (same) => same)).rejects.toThrow(
+      message,
+    );
 });
 
 test('no more is reserved than there is, and a repeated order counts once', async () => {

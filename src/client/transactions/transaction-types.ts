@@ -13,6 +13,17 @@ export interface KvOf<V> {
   getEntry(key: Key): Promise<Entry<V> | undefined>;
 }
 
+/** A key of another Kv of the same connection, with its namespace and codec: `[users, '42']`. */
+export type KeyIn<V> = readonly [kv: KvOf<V>, key: Key];
+
+/** The values of these keys, each with the type of its Kv. A bare key has a value of type `V`. */
+export type ValuesOf<Keys extends readonly unknown[], V> = {
+  -readonly [At in keyof Keys]: ValueOf<Keys[At], V> | undefined;
+};
+
+/** The type of the value of one such key. */
+export type ValueOf<K, V> = K extends KeyIn<infer T> ? T : V;
+
 export type Lifetime = Pick<PutOptions, 'ttlMs' | 'expiresAtMs'>;
 
 /**
@@ -75,9 +86,9 @@ export interface AtomicTogetherOptions extends AtomicOptions {
 }
 
 /** The result of `kv.atomic` over several keys. */
-export interface UpdatedTogether<V> {
+export interface UpdatedTogether<V, Values = (V | undefined)[]> {
   /** What the keys hold now, in their order. */
-  readonly values: (V | undefined)[];
+  readonly values: Values;
   /** The version of each of these values, for checks; undefined if a key was absent and still is. */
   readonly versions: (Version | undefined)[];
   /** The new version of the keys that were changed, with `shareCommit` their lowest; undefined if none was. */

@@ -13,6 +13,7 @@ import { RetryContext } from '../key-queues/retry-context.js';
 import { updateKeys, readSnapshot } from './multi-key.js';
 import type {
   AtomicTogetherOptions,
+  KeyIn,
   KvOf,
   Lifetime,
   TransactionOptions,
@@ -44,31 +45,37 @@ export class Transactor<V> {
     keys: readonly Key[],
     options: TransactionOptions,
   ): Promise<(Entry<V> | undefined)[]> {
-    const stored = this.#storedKeys(keys);
+    const stored = storedKeys(keys, (key) => this.storedKey(key));
     checkOptions(this.parts.connection, 'snapshot', KNOWN.deadline, options);
     const held = await this.call(options, (retry) => readSnapshot(retry, stored));
     return stored.map((key, at) => this.entryOf(key, held[at]));
   }
 
   async atomic(
-    keys: readonly Key[],
-    update: (current: (V | undefined)[]) => readonly (V | undefined)[],
+    keys: readonly (Key | KeyIn<unknown>)[],
+    update: (current: unknown[]) => readonly unknown[],
     options: AtomicTogetherOptions,
-  ): Promise<UpdatedTogether<V>> {
-    const stored = this.#storedKeys(keys);
+  ): Promise<UpdatedTogether<unknown>> {
+    const owners: Transactor<unknown>[] = [];
+    const stored = storedKeys(keys, (given) => {
+      const [owner, key] = this.#ownerOf(given);
+      owners.push(owner);
+      return owner.storedKey(key);
+    });
+    const ownerAt = (at: number) => owners[at] as Transactor<unknown>;
     checkFunction('update', update);
     checkOptions(this.parts.connection, 'atomic', KNOWN.atomicTogether, options);
     const { ttlMs, keepTtl = false, shareCommit = false } = options;
     checkFlag('shareCommit', shareCommit);
     checkFlag('keepTtl', keepTtl);
-    let values: (V | undefined)[] = [];
+    let values: unknown[] = [];
     const change = (held: Held) => {
-      const current = stored.map((key, at) => this.valueIn(held[at], key));
+      const current = stored.map((key, at) => ownerAt(at).valueIn(held[at], key));
       values = checkedValues(update(current), stored.length);
       return held.map((fields, at) => {
         const value = values[at];
         if (value === undefined) return fields && {};
-        const write = this.writeOf(value, lifetimeAfter(fields, ttlMs, keepTtl));
+        const write = ownerAt(at).writeOf(value, lifetimeAfter(fields, ttlMs, keepTtl));
         const setsExpiry = ttlMs !== undefined && !(keepTtl && expires(fields));
         // By bytes, because `update` may have changed the object that it was given.
         const isSame = fields?.value && Buffer.compare(write.value, fields.value) === 0;
@@ -114,17 +121,22 @@ export class Transactor<V> {
     );
   }
 
-  #storedKeys(keys: readonly Key[]): Uint8Array[] {
-    if (!Array.isArray(keys))
-      throw invalidArgument('keys', `must be an array, got ${typeOf(keys)}`);
-    const bad = checkKeyCount(keys.length);
-    if (bad !== undefined) throw bad;
-    const stored = Array.from(keys, (key: Key, at) =>
-      named(`keys[${at}]`, () => this.storedKey(key)),
-    );
-    if (new Set(stored.map((key) => latin1Of(key))).size === stored.length) return stored;
-    throw invalidArgument('keys', 'must all be different');
+  #ownerOf(given: Key | KeyIn<unknown>): readonly [Transactor<unknown>, Key] {
+    if (!Array.isArray(given)) return [this as Transactor<unknown>, given as Key];
+    if (given.length !== 2)
+      throw invalidArgument('key', 'must be a key, or a pair of a Kv and a key');
+    const [kv, key] = given as unknown as KeyIn<unknown>;
+    return [this.of(kv), key];
   }
+}
+
+function storedKeys<K>(keys: readonly K[], storedKeyOf: (key: K) => Uint8Array): Uint8Array[] {
+  if (!Array.isArray(keys)) throw invalidArgument('keys', `must be an array, got ${typeOf(keys)}`);
+  const bad = checkKeyCount(keys.length);
+  if (bad !== undefined) throw bad;
+  const stored = Array.from(keys, (key: K, at) => named(`keys[${at}]`, () => storedKeyOf(key)));
+  if (new Set(stored.map((key) => latin1Of(key))).size === stored.length) return stored;
+  throw invalidArgument('keys', 'must all be different');
 }
 
 /** A value that was left out by mistake would delete its key. */
