@@ -33,6 +33,9 @@ export function loadMetrics(load: LoadStatus): Metric[] {
     metric('peer_read_p99_seconds', 'Estimated p99 of reads and pings.', byPeer('readP99Ms')),
     metric('last_repaired_seconds', 'Time since both were last equal.', byPeer('repairedAgoMs')),
     metric('client_connections', 'Open channels of SDKs.', load.clientConnections),
+    metric('call_bytes', 'Large values that calls work on.', load.callBytes),
+    metric('buffer_bytes', 'Requests not started, and answers not sent.', load.bufferBytes),
+    metric('memory_waits_total', 'Calls that have waited for memory.', load.memoryWaits),
     metric('spans_dropped_total', 'Spans that could not be exported.', load.spansDropped),
     metric(
       'disk_free_bytes',

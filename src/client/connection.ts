@@ -1,5 +1,5 @@
 import { backoffMs, type Backoff } from '../core/load/backoff.js';
-import { KvError, type ErrorCode } from '../core/errors.js';
+import { KvError, refusesLink, type ErrorCode } from '../core/errors.js';
 import {
   DEFAULT_MAX_DRIFT_MS,
   MAX_TIMEOUT_MS,
@@ -204,13 +204,14 @@ export class Connection {
   }
 
   /**
-   * The code for {@link unreachable}. UNAUTHENTICATED ends watches and is not retryable, so it
+   * The code for {@link unreachable}. A refusal ends watches and is not retryable, so it
    * takes half of the nodes. Fewer may have a bad certificate or clock, while the others restart.
    */
   unreachableCode(): ErrorCode {
     const { nodes } = this.map;
-    const refusals = nodes.filter(isUnauthenticated).length;
-    return refusals > 0 && refusals >= nodes.length / 2 ? 'UNAUTHENTICATED' : 'UNAVAILABLE';
+    const refused = nodes.filter(isRefused);
+    const code = refused.length >= nodes.length / 2 ? refused[0]?.failure?.code : undefined;
+    return code ?? 'UNAVAILABLE';
   }
 
   /** Why no node can be reached: the reason for each endpoint, in one line. */
@@ -328,8 +329,8 @@ export class Connection {
     const { nodes, refused } = this.map;
     if (refused[0] !== undefined && nodes.length === 0)
       return new KvError(refused[0].code, refused[0].message, { node: refused[0].endpoint });
-    if (nodes.length > 0 && nodes.every(isUnauthenticated))
-      return new KvError('UNAUTHENTICATED', this.unreachable());
+    if (nodes.length > 0 && nodes.every(isRefused))
+      return new KvError(this.unreachableCode(), this.unreachable());
     return undefined;
   }
 
@@ -408,8 +409,8 @@ export class Connection {
   }
 }
 
-function isUnauthenticated({ failure }: NodeState): boolean {
-  return failure?.code === 'UNAUTHENTICATED';
+function isRefused({ failure }: NodeState): boolean {
+  return failure !== undefined && refusesLink(failure.code);
 }
 
 function closedError(): KvError {

@@ -1,4 +1,3 @@
-import type { ByteBudget } from '../core/byte-budget.js';
 import type { RecordSizes } from '../core/record-sizes.js';
 import type { Placement } from '../core/cluster/placement.js';
 import type { Limits } from '../core/limits.js';
@@ -54,8 +53,6 @@ export interface CoordinatorOptions extends PeerStateOptions {
   readonly inFlight?: InFlightBounds;
   /** Default: all records count as small. */
   readonly sizes?: RecordSizes;
-  /** The budget for the answers to clients. Pages of watches wait for it. Default: none. */
-  readonly answers?: ByteBudget;
 }
 
 /** What all operations of a coordinator share. */

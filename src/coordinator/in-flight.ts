@@ -1,3 +1,4 @@
+import { FREE_BYTES } from '../core/byte-budget.js';
 import { TICK_MS } from '../core/load/tuning.js';
 import type { Clock } from '../io/ports/clock.js';
 import type { Timers } from '../io/ports/timers.js';
@@ -12,12 +13,16 @@ export const DEFAULT_IN_FLIGHT: InFlightBounds = {
   maxBytes: 64 * 1024 * 1024,
 };
 
+export const NO_ROOM = 'too many large values wait for the answers of other replicas';
+
 /** A request without an answer yet. Requests form a linked list, so adding allocates nothing. */
 export abstract class InFlightRequest {
   /** True from sending until the answer. {@link InFlight} sets it. */
   isInFlight = false;
   before: InFlightRequest | undefined;
   after: InFlightRequest | undefined;
+  /** What replicas have sent it so far. {@link InFlight} sets it. */
+  keptBytes = 0;
   abstract readonly deadlineMs: number;
   /** What the request adds to the bytes in flight. */
   abstract readonly bytes: number;
@@ -41,6 +46,7 @@ export class InFlight {
   #last: InFlightRequest | undefined;
   count = 0;
   #bytes = 0;
+  #keptBytes = 0;
   /** How many of them have {@link InFlightRequest.needsTicks} set. */
   #ticking = 0;
   /** No deadline is earlier than this. */
@@ -76,6 +82,17 @@ export class InFlight {
     if (!this.#sweeping) this.#armSweep();
   }
 
+  /**
+   * Counts what a replica has sent to a request, which keeps it until the others have answered. Its
+   * size was not known at the start. False if it has no room: the request must then end.
+   */
+  keep(operation: InFlightRequest, bytes: number): boolean {
+    if (!operation.isInFlight) return true;
+    operation.keptBytes += bytes;
+    this.#keptBytes += bytes;
+    return bytes <= FREE_BYTES || this.#keptBytes <= this.bounds.maxBytes;
+  }
+
   /** Removes a request that is answered. Called once for each that was added. */
   remove(operation: InFlightRequest): void {
     operation.isInFlight = false;
@@ -88,6 +105,7 @@ export class InFlight {
     operation.after = undefined;
     this.count--;
     this.#bytes -= operation.bytes;
+    this.#keptBytes -= operation.keptBytes;
     if (operation.needsTicks) this.#ticking--;
     if (this.count === 0 && this.#onEmpty.length > 0) {
       for (const onEmpty of this.#onEmpty.splice(0)) onEmpty();

@@ -22,6 +22,7 @@ import {
   type SlotAnswer,
 } from './answers.js';
 import { answerWith, type Context } from './context.js';
+import { NO_ROOM } from './in-flight.js';
 import type { PeerState } from './peer-state.js';
 import { PlainOperation } from './plain-operation.js';
 import type { Operation } from './request.js';
@@ -92,6 +93,10 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     peer.answered(peer.reads, received, this.key.length, sentAtMs);
     const answer = peer.local || this.#isUndamaged(received) ? received : CORRUPT;
     if (!this.isInFlight) return;
+    if (answer.kind === 'found' && !this.context.inFlight.keep(this, answer.record?.length ?? 0)) {
+      this.context.inFlight.remove(this);
+      return this.operation.onAnswer(failure('OVERLOADED', 'none', NO_ROOM));
+    }
     this.answers[slot] = answer;
     this.#metPromise ||= isPromised(answer);
     if (answer.kind === 'found')

@@ -15,7 +15,6 @@ import {
   versionOf,
 } from '../core/records/record.js';
 import type { CoverPart, ScanCover } from '../core/scans/scan-cover.js';
-import { READ_AT_ONCE_BYTES } from '../core/record-sizes.js';
 import { PAGE_BYTES } from '../core/scans/page-bytes.js';
 import { areDigestsOf } from '../core/scans/scan-digest.js';
 import {
@@ -41,7 +40,7 @@ import {
 } from '../io/messages/peer.js';
 import { nextTurn } from '../io/ports/timers.js';
 import type { Context } from './context.js';
-import { InFlightRequest } from './in-flight.js';
+import { InFlightRequest, NO_ROOM } from './in-flight.js';
 import { EARLIER_INCARNATION, hasLostData } from './incarnations.js';
 import { PageRace } from './page-race.js';
 import type { PeerState } from './peer-state.js';
@@ -237,7 +236,7 @@ export class ScanOperation extends InFlightRequest {
     const peer = this.#peerOf(part);
     // Calls to other nodes leave at the end of this turn, so the local read starts in the next.
     if (peer.local && parts.length > 1) await nextTurn(this.context.timers);
-    return race.ask(
+    const page = await race.ask(
       peer,
       {
         ...range,
@@ -252,6 +251,10 @@ export class ScanOperation extends InFlightRequest {
       },
       this.deadlineMs,
     );
+    const entries = page.kind === 'page' ? page.entries : [];
+    const bytes = entries.reduce((sum, { record }) => sum + record.length, 0);
+    if (!this.context.inFlight.keep(this, bytes)) this.#finish(scanFailure('OVERLOADED', NO_ROOM));
+    return page;
   }
 
   /** Answers a page on which all replicas agree, without deleted, expired and reserved keys. */
@@ -306,8 +309,8 @@ export class ScanOperation extends InFlightRequest {
     for (let end = start; end < keys.length; end++) {
       const merged = keys[end] as MergedKey;
       if (this.#isSettled(merged, nowMs)) continue;
-      if (++rereads > REREADS_AT_ONCE || bytes >= READ_AT_ONCE_BYTES) return end;
-      bytes += this.context.sizes?.of(merged.key) ?? 0;
+      if (++rereads > REREADS_AT_ONCE || bytes >= PAGE_BYTES) return end;
+      bytes += this.context.sizes?.sizeOf(merged.key) ?? 0;
     }
     return keys.length;
   }

@@ -1,176 +1,195 @@
+import type { CallSignal } from './cancellation.js';
+
 /** Work on so few bytes is bounded by its count, and never waits for a budget. */
 export const SMALL_BYTES = 1024;
-
-/** A budget that has granted nothing for this many checks in a row is stalled. */
-const STALLED_CHECKS = 2;
-const CHECK_MS = 1_000;
+/** Nor does work that leaves its connection with no more than this. */
+export const FREE_BYTES = 64 * 1024;
 
 /** Starts work whose turn has come. It must `take` the bytes of that work before it returns. */
 export type Claim = () => void;
 
-interface CheckTimer {
-  after(delayMs: number, action: () => void): unknown;
+export interface ByteLimits {
+  /** For the values that the node works on. */
+  readonly callBytes: number;
+  /** A connection starts no work on large values while it holds this much, of both kinds. */
+  readonly connectionBytes: number;
+  /** For the buffers of all connections together. */
+  readonly bufferBytes: number;
 }
 
 /**
- * Bounds the bytes that work in progress holds, however many connections ask for it. Work that does
- * not fit waits, and accounts take turns. Work starts while any byte is free, so the budget may be
- * exceeded by one claim, and no claim is too large.
+ * Bounds the memory of calls, however many connections make them. There are two kinds of bytes.
  *
- * Work that holds bytes must never wait for the same budget.
+ * The node gives back the bytes of *work* by itself, so other work may wait for them. Accounts take
+ * turns. Work starts while any byte is free, so no claim is too large. Work that holds bytes must
+ * never wait for the same budget.
+ *
+ * *Buffers* hold what a client has not read, or has sent only in part. That may last for ever, so
+ * only the same connection waits for them. If all buffers together exceed their limit, the
+ * connection whose bytes have not moved for longest is evicted.
  */
 export class ByteBudget {
-  /** Accounts that want to know when they stall the budget. */
-  readonly #watched = new Set<ByteAccount>();
+  workBytes = 0;
+  bufferBytes = 0;
+  /** How many claims have had to wait. */
+  waits = 0;
   /** Accounts whose next claim waits only for the budget, in the order of their turns. */
   readonly #line = new Set<ByteAccount>();
-  #used = 0;
+  /** Accounts with buffers. The last one has freed some most recently. */
+  readonly #buffering = new Set<ByteAccount>();
   #isGranting = false;
-  #stalledChecks = 0;
-  #isCheckDue = false;
 
-  constructor(
-    readonly limit: number,
-    private readonly timers: CheckTimer,
-  ) {}
+  constructor(readonly limits: ByteLimits) {}
 
   get hasRoom(): boolean {
-    return this.#used < this.limit && this.#line.size === 0;
+    return this.workBytes < this.limits.callBytes && this.#line.size === 0;
   }
 
-  /** Runs `work` in its turn, and holds `bytes()` until it ends. */
-  during<T>(bytes: () => number, work: () => Promise<T>): Promise<T> {
-    if (bytes() <= SMALL_BYTES) return work();
-    const account = new ByteAccount(this);
-    const granted = new Promise<void>((resolve) => {
-      account.wait(() => {
-        account.take(bytes());
-        resolve();
-      });
-    });
-    return granted.then(work).finally(() => account.close());
+  /** Buffers are half full. To put off evictions, each connection then moves one value at a time. */
+  get isCrowded(): boolean {
+    return 2 * this.bufferBytes > this.limits.bufferBytes;
   }
 
-  /** Only for {@link ByteAccount}: its bytes have changed by `bytes`, or its claims have. */
-  changed(account: ByteAccount, bytes: number): void {
-    this.#used += bytes;
+  /** Only for {@link ByteAccount}: its bytes have changed by these amounts, or its claims have. */
+  changed(account: ByteAccount, workBytes: number, bufferBytes: number): void {
+    this.workBytes += workBytes;
+    this.bufferBytes += bufferBytes;
+    if (bufferBytes < 0) this.#buffering.delete(account);
+    if (account.bufferBytes > 0) this.#buffering.add(account);
+    if (this.bufferBytes > this.limits.bufferBytes) this.#buffering.values().next().value?.evict();
     if (account.isReady) this.#line.add(account);
-    else if (this.#line.size > 0) this.#line.delete(account);
-    if (this.#line.size > 0) this.#grant();
-  }
-
-  /** Only for {@link ByteAccount}. */
-  watch(account: ByteAccount, isWatched: boolean): void {
-    if (isWatched) this.#watched.add(account);
-    else this.#watched.delete(account);
+    if (this.#line.size > 0 && !this.#isGranting) this.#grant();
   }
 
   #grant(): void {
-    if (this.#isGranting) return;
     this.#isGranting = true;
     try {
       for (const account of this.#line) {
-        if (this.#used >= this.limit) break;
+        if (this.workBytes >= this.limits.callBytes) break;
         this.#line.delete(account);
-        this.#stalledChecks = 0;
-        account.startNext();
+        if (account.isReady) account.startNext();
       }
     } finally {
       this.#isGranting = false;
     }
-    if (this.#line.size === 0 || this.#isCheckDue) return;
-    this.#isCheckDue = true;
-    this.timers.after(CHECK_MS, this.#check);
   }
-
-  /** Clients that neither read nor send could keep all bytes for ever, and so stop all others. */
-  readonly #check = (): void => {
-    this.#isCheckDue = false;
-    this.#stalledChecks = this.#line.size === 0 ? 0 : this.#stalledChecks + 1;
-    const idle = [...this.#watched].filter((account) => account.wasIdle());
-    if (this.#stalledChecks > STALLED_CHECKS) for (const account of idle) account.onStalled?.();
-    this.#grant();
-  };
 }
 
-/**
- * What one connection or call holds of a budget, and what it waits for. It starts no work while it
- * holds half of the budget, so that one slow client delays no other.
- */
+/** What one connection holds of a budget, and what it waits for. */
 export class ByteAccount {
-  #claims: (Claim | undefined)[] = [];
-  #next = 0;
-  #held = 0;
-  #hasGivenBack = false;
+  bufferBytes = 0;
+  /** How many of its claims have had to wait. */
+  waits = 0;
+  #workBytes = 0;
+  readonly #claims = new Set<Claim>();
   #isClosed = false;
 
-  /**
-   * `onStalled` is called if others have waited for seconds, while this account has kept its bytes.
-   * If its client is to blame, it should end the connection.
-   */
+  /** `onEvicted` must end the connection. The account is closed by then. */
   constructor(
     private readonly budget: ByteBudget,
-    readonly onStalled?: () => void,
-  ) {
-    if (onStalled !== undefined) budget.watch(this, true);
+    private readonly onEvicted: (why: string) => void,
+  ) {}
+
+  /** Whether work on `bytes` may start now. Unless they are few, it passes none that waits. */
+  hasRoomFor(bytes: number): boolean {
+    return (
+      this.#areFew(bytes) || (this.#claims.size === 0 && this.#isWithinShare && this.budget.hasRoom)
+    );
   }
 
-  /** Whether work may start now, without passing any that waits. */
-  get hasRoom(): boolean {
-    return this.#claims.length === 0 && this.#isWithinShare && this.budget.hasRoom;
+  /**
+   * Whether an answer of unforeseen size may be kept. If not, its read should wait for room and be
+   * repeated. That costs a second read, so the connection may exceed its share several times first.
+   */
+  canKeep(bytes: number): boolean {
+    const { isCrowded, limits } = this.budget;
+    return this.#areFew(bytes) || (!isCrowded && this.bufferBytes < 4 * limits.connectionBytes);
   }
 
-  /** Calls `claim` in its turn, perhaps at once. Never, if the account is closed before. */
+  /** Calls `claim` in its turn. Never, if it is withdrawn or the account is closed before. */
   wait(claim: Claim): void {
     if (this.#isClosed) return;
-    this.#claims.push(claim);
-    this.budget.changed(this, 0);
+    this.waits++;
+    this.budget.waits++;
+    this.#claims.add(claim);
+    this.budget.changed(this, 0, 0);
   }
 
-  /** Counts the bytes, whether they fit or not. */
+  withdraw(claim: Claim): void {
+    this.#claims.delete(claim);
+  }
+
+  /** Runs `work` in its turn, and holds `bytes` until it ends. An aborted one runs at once, to fail. */
+  async during<T>(bytes: number, signal: CallSignal, work: () => Promise<T>): Promise<T> {
+    if (signal.aborted || this.hasRoomFor(bytes)) this.take(bytes);
+    else {
+      await new Promise<void>((resolve) => {
+        const claim = (): void => {
+          signal.removeEventListener('abort', claim);
+          this.withdraw(claim);
+          resolve(this.take(bytes));
+        };
+        signal.addEventListener('abort', claim);
+        this.wait(claim);
+      });
+    }
+    return work().finally(() => this.take(-bytes));
+  }
+
+  /** Runs `read`, whose size shows only in its result. If that has no room, it runs again in its turn. */
+  read<T>(signal: CallSignal, read: () => Promise<T>, sizeOf: (result: T) => number): Promise<T> {
+    return read().then((result) => {
+      const bytes = sizeOf(result);
+      return this.canKeep(bytes) ? result : this.during(bytes, signal, read);
+    });
+  }
+
+  /** Counts bytes of work, whether they fit or not. A negative number gives them back. */
   take(bytes: number): void {
-    if (this.#isClosed) return;
-    this.#held += bytes;
-    this.budget.changed(this, bytes);
+    if (this.#isClosed || bytes === 0) return;
+    this.#workBytes += bytes;
+    this.budget.changed(this, bytes, 0);
   }
 
-  giveBack(bytes: number): void {
-    this.#hasGivenBack = true;
-    this.take(-bytes);
+  /** As {@link take}, for bytes in buffers. This may evict any account, also this one. */
+  buffer(bytes: number): void {
+    if (this.#isClosed || bytes === 0) return;
+    this.bufferBytes += bytes;
+    this.budget.changed(this, 0, bytes);
   }
 
   /** Gives back all bytes, and drops the claims. Later calls do nothing. */
   close(): void {
-    this.#claims = [];
-    this.budget.watch(this, false);
-    this.giveBack(this.#held);
+    const [workBytes, bufferBytes] = [this.#workBytes, this.bufferBytes];
     this.#isClosed = true;
+    this.#claims.clear();
+    this.#workBytes = this.bufferBytes = 0;
+    this.budget.changed(this, -workBytes, -bufferBytes);
   }
 
   /** Only for {@link ByteBudget}, as are the next two. */
   get isReady(): boolean {
-    return this.#claims.length > 0 && this.#isWithinShare;
+    return this.#claims.size > 0 && this.#isWithinShare;
   }
 
   startNext(): void {
-    const claim = this.#claims[this.#next] as Claim;
-    this.#claims[this.#next++] = undefined;
-    if (2 * this.#next >= this.#claims.length) {
-      this.#claims = this.#claims.slice(this.#next);
-      this.#next = 0;
-    }
-    claim();
-    this.budget.changed(this, 0);
+    const [claim] = this.#claims;
+    this.#claims.delete(claim as Claim);
+    claim?.();
+    this.budget.changed(this, 0, 0);
   }
 
-  /** Whether it has had bytes, and given none back, since this was last asked. */
-  wasIdle(): boolean {
-    const isIdle = this.#held > 0 && !this.#hasGivenBack;
-    this.#hasGivenBack = false;
-    return isIdle;
+  evict(): void {
+    this.close();
+    this.onEvicted('the buffers of all connections are full, and this one has moved least lately');
+  }
+
+  #areFew(bytes: number): boolean {
+    return bytes <= SMALL_BYTES || this.#workBytes + this.bufferBytes + bytes <= FREE_BYTES;
   }
 
   get #isWithinShare(): boolean {
-    return 2 * this.#held < this.budget.limit;
+    const { isCrowded, limits } = this.budget;
+    return this.#workBytes + this.bufferBytes < (isCrowded ? FREE_BYTES : limits.connectionBytes);
   }
 }

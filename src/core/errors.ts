@@ -198,3 +198,8 @@ export function invalidArgument(field: string, problem: string): KvError {
 export function messageOf(thrown: unknown): string {
   return isError(thrown) ? thrown.message : String(thrown);
 }
+
+/** Whether a link that has ended with this code was refused, by a node or a proxy before it. */
+export function refusesLink(code: ErrorCode): boolean {
+  return code === 'UNAUTHENTICATED' || code === 'FORBIDDEN' || code === 'NOT_SUPPORTED';
+}

@@ -1,3 +1,5 @@
+import type { ByteLimits } from './byte-budget.js';
+
 const MIB = 1024 * 1024;
 
 export const MIN_MEMORY_BYTES = 192 * MIB;
@@ -16,12 +18,13 @@ const MAX_WRITE_BUFFER_BYTES = 64 * MIB;
 /** Well below the largest typed array. */
 const MAX_RECORD_BYTES = 2048 * MIB;
 /** More would not keep disk and network any busier. */
-const MAX_CALL_BYTES = 16 * MIB;
-const BYTES_A_WIDE_CHANNEL = 24 * MIB;
+const MAX_CALL_BYTES = 32 * MIB;
+/** Enough to keep a link busy: the system's buffers hold as much again. */
+const CONNECTION_BYTES = 2 * MIB;
 const TIGHT_BELOW_BYTES = 512 * MIB;
 
 /** How a node divides its memory. Each part is a bound: the memory is taken as keys come. */
-export interface MemoryPlan {
+export interface MemoryPlan extends ByteLimits {
   readonly totalBytes: number;
   /** LevelDB's write buffer. There are two while a full one is written to a table. */
   readonly writeBufferBytes: number;
@@ -29,13 +32,9 @@ export interface MemoryPlan {
   readonly recordBytes: number;
   /** The headers of records, by key. */
   readonly indexBytes: number;
-  /** Each budget for the values of calls in progress (wire/channel/call-budgets.ts). */
-  readonly callBytes: number;
   /** Writes that may wait for one replica. More than the budgets admit, so only a slow one has so many. */
   readonly backlogBytes: number;
-  /** How many channels may each send 1 MiB ahead of what the node has read. Far ones borrow the rest. */
-  readonly wideChannels: number;
-  /** Whether it saves memory at a cost in CPU: it collects buffers early. */
+  /** Whether it collects dead buffers early, which would otherwise fill much of its container. */
   readonly isTight: boolean;
 }
 
@@ -48,15 +47,17 @@ export function planMemory(totalBytes: number): MemoryPlan {
   );
   const recordBytes = Math.min(eighth, MAX_RECORD_BYTES);
   const indexBytes = spare - 2 * writeBufferBytes - recordBytes;
-  const callBytes = Math.min(Math.floor(totalBytes / 48), MAX_CALL_BYTES);
+  const callBytes = Math.min(Math.floor(totalBytes / 24), MAX_CALL_BYTES);
   return {
     totalBytes,
     writeBufferBytes,
     recordBytes,
     indexBytes,
     callBytes,
-    backlogBytes: 4 * callBytes,
-    wideChannels: Math.floor(totalBytes / BYTES_A_WIDE_CHANNEL),
+    connectionBytes: CONNECTION_BYTES,
+    // The plan leaves these out: they lie in the other half of a container.
+    bufferBytes: Math.floor(totalBytes / 3),
+    backlogBytes: 2 * callBytes,
     isTight: totalBytes < TIGHT_BELOW_BYTES,
   };
 }

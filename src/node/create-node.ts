@@ -1,8 +1,6 @@
 import { retryDuringMemberChange } from '../coordinator/member-change-retry.js';
 import type { Coordinator } from '../coordinator/request.js';
-import { ByteBudget } from '../core/byte-budget.js';
 import { SMALL_MEMORY } from '../core/memory-plan.js';
-import type { RecordSizes } from '../core/record-sizes.js';
 import { clusterIdOf } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
 import type { Rumour } from '../core/cluster/membership.js';
@@ -74,8 +72,6 @@ export class Node {
   readonly coordinator: NodeCoordinator;
   /** The coordinator as clients use it: with retries during a member change. */
   readonly requests: Coordinator;
-  /** What the server shares with the coordinator, to bound the memory of calls. */
-  readonly budgets: { readonly answers: ByteBudget; readonly sizes: RecordSizes };
   readonly watch: ClockWatch;
   readonly connections: PeerConnections;
   readonly hintHolders: HintHolders;
@@ -118,8 +114,6 @@ export class Node {
         this.coordinator.settle(...round),
     });
     this.#limits = { ...DEFAULT_LIMITS, maxValueBytes };
-    const answers = new ByteBudget((settings.memory ?? SMALL_MEMORY).callBytes, timers);
-    this.budgets = { answers, sizes: replica.sizes };
     this.watch = new ClockWatch({ ...shared, peers: () => this.connections.ids });
     this.connections = this.#connect();
     this.hintHolders = new HintHolders(shared);
@@ -245,7 +239,7 @@ export class Node {
     const { nodeId, replica, peerOf } = this.#shared;
     return new NodeCoordinator({
       ...this.#shared,
-      ...this.budgets,
+      sizes: replica.sizes,
       clusterId: this.clusterId,
       peerOf: (id) => this.ports.observer?.called(peerOf(id) as Peer) ?? (peerOf(id) as Peer),
       changes: replica.changes,

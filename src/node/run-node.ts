@@ -194,8 +194,8 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       links: links.all,
       coordinator: node.requests,
       replica: node.replica,
-      budgets: node.budgets,
-      wideChannels: options.memory?.wideChannels,
+      memory: options.memory,
+      sizes: node.replica.sizes,
       members: node.members,
       isListed: (nodeId) => node.replica.list.layout.has(nodeId),
       welcome: () => node.welcome(),
@@ -217,7 +217,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
   }
   // SDKs of release 0.1.0 read the member list only when they connect.
   onLeft = () => server.drainClients();
-  observer.start({ clients: () => server.clients(), comparisons: () => dueRounds(node, clock) });
+  observer.start({ server, comparisons: () => dueRounds(node, clock) });
   const stopTasks = [
     warnOfExposure(options, identityReport(), log),
     security?.watch(),

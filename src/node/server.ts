@@ -1,8 +1,5 @@
 import type { Coordinator } from '../coordinator/request.js';
-import { ByteBudget } from '../core/byte-budget.js';
-import { SMALL_MEMORY } from '../core/memory-plan.js';
-import { NO_SIZES } from '../core/record-sizes.js';
-import type { CallBudgets } from '../wire/channel/call-budgets.js';
+import { NO_SIZES, type RecordSizes } from '../core/record-sizes.js';
 import type { Peer } from '../io/messages/peer.js';
 import type { AccessControl, Guard } from '../wire/access/guard.js';
 import { GuardedBackend } from '../wire/access/guarded-backend.js';
@@ -28,7 +25,7 @@ import type { Observer } from '../observe/observer.js';
 export interface ServerOptions
   extends
     Omit<ClusterServiceOptions, 'nodeId' | 'guard' | 'copies'>,
-    Pick<GrpcServerOptions, 'listen' | 'security' | 'links' | 'wideChannels' | 'log'>,
+    Pick<GrpcServerOptions, 'listen' | 'security' | 'links' | 'memory' | 'log'>,
     Pick<PeerChannelOptions, 'needs' | 'isListed'> {
   /** The roles of those who connect with TLS. */
   readonly access?: AccessControl | undefined;
@@ -37,8 +34,8 @@ export interface ServerOptions
   readonly observer?: Observer;
   /** This node's own replica. */
   readonly replica: Peer & FrameSender;
-  /** Default: those of a small node whose records are all small. */
-  readonly budgets?: Omit<CallBudgets, 'requests'>;
+  /** Default: no size is known. */
+  readonly sizes?: RecordSizes;
 }
 
 /**
@@ -47,19 +44,14 @@ export interface ServerOptions
  * can't be used.
  */
 export async function startServer(options: ServerOptions): Promise<GrpcServer> {
-  const { coordinator, replica, welcome, observer, timers, log } = options;
+  const { coordinator, replica, welcome, observer, log, sizes = NO_SIZES } = options;
   const faults = options.faults ?? NO_FAULTS;
   const copies = (key: Uint8Array, deadlineMs: number) => coordinator.explain(key, deadlineMs);
   const { nodeId } = welcome();
-  const { answers = new ByteBudget(SMALL_MEMORY.callBytes, timers), sizes = NO_SIZES } =
-    options.budgets ?? {};
-  const another = () => new ByteBudget(answers.limit, timers);
-  const budgets: CallBudgets = { requests: another(), answers, sizes };
-  const peerBudgets: CallBudgets = { requests: another(), answers: another(), sizes };
   const servicesFor = (guard: Guard): Services => {
     const guarded = new GuardedBackend(coordinator, guard, welcome);
     const backend = observer === undefined ? guarded : new ObservedBackend(guarded, observer);
-    const shared = { ...options, nodeId, guard, backend, faults, budgets };
+    const shared = { ...options, nodeId, guard, backend, faults, sizes };
     const forOperators = { ...options, nodeId, guard, copies };
     return {
       kv: createKvService(shared),
@@ -78,8 +70,7 @@ export async function startServer(options: ServerOptions): Promise<GrpcServer> {
     nodeId,
     access: options.access,
     servicesFor,
-    budgets,
-    peerBudgets,
+    sizes,
   });
   log.info({ event: 'node.listening', address: server.address }, 'listening');
   return server;

@@ -32,7 +32,10 @@ export interface ObserverOptions extends SystemPorts {
 
 /** What the observer asks of a running node. */
 export interface Observed {
-  clients(): SlowResponse['clients'];
+  readonly server: {
+    clients(): SlowResponse['clients'];
+    budgets(): Pick<LoadStatus, 'callBytes' | 'bufferBytes' | 'memoryWaits'>;
+  };
   /** The last comparison with each peer that shares partitions. */
   comparisons(): readonly { peer: string; result: string; agoMs: number }[];
 }
@@ -117,7 +120,8 @@ export class Observer implements Observations {
         heardAgoMs: nowMs - (this.#own?.pingedAtMs.get(nodeId) ?? this.#startedMs),
         repairedAgoMs: nowMs - (this.#repairedAtMs.get(nodeId) ?? nowMs),
       })),
-      clientConnections: this.#node?.clients().length ?? 0,
+      clientConnections: this.#node?.server.clients().length ?? 0,
+      ...(this.#node?.server.budgets() ?? { callBytes: 0, bufferBytes: 0, memoryWaits: 0 }),
       spansDropped: this.#exporter?.dropped ?? 0,
     };
   }
@@ -127,7 +131,7 @@ export class Observer implements Observations {
   }
 
   slow(): SlowResponse {
-    const clients = this.#node?.clients() ?? [];
+    const clients = this.#node?.server.clients() ?? [];
     return {
       slow: this.requests.slowest.list(),
       failed: this.requests.failed.list(),

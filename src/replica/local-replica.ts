@@ -140,7 +140,7 @@ export class LocalReplica extends ForwardingPeer {
       settled: () => this.#commit.alone(async () => undefined),
     });
     this.#known = new KnownRecords(folder.store, options, memory, trees, corrupt, this.changes);
-    this.sizes = this.#known.sizes;
+    this.sizes = this.#known.index;
     this.promises = new PromisedBallots(folder.promises, (...ballot) =>
       this.#validator.checkBallot(...ballot),
     );
@@ -177,7 +177,7 @@ export class LocalReplica extends ForwardingPeer {
     this.introductions = new Introductions(this, this.#commit);
     this.#reads = new ReadBatching(folder.store, clock, timers, table, this.#known);
     this.#bound = new ClockBound({ ...options, hlc: this.hlc, commit: this.#commit });
-    this.#scans = new RangeScans(folder.store, this.#known, table, clock, timers, memory);
+    this.#scans = new RangeScans(folder.store, this.#known, table, clock, timers);
 
     const parts = { store: folder.store, commit: this.#commit, known: this.#known };
     this.snapshots = new Snapshots(options, this, {

@@ -1,93 +1,114 @@
 import { expect, test } from 'vitest';
-import { ByteAccount, ByteBudget, SMALL_BYTES } from '../../src/core/byte-budget.js';
+import { ByteAccount, ByteBudget, FREE_BYTES, SMALL_BYTES } from '../../src/core/byte-budget.js';
+import { Cancellation } from '../../src/core/cancellation.js';
 
-const large = () => 2 * SMALL_BYTES;
+const MB = 1_000_000;
 
-function stage(limit: number) {
-  const checks: (() => void)[] = [];
-  const budget = new ByteBudget(limit, {
-    after(_delayMs, check) {
-      checks.push(check);
-      return () => {};
-    },
-  });
+/** Room for work on four values, two for a connection, and twenty in buffers. */
+function stage() {
+  const limits = { callBytes: 4 * MB, connectionBytes: 2 * MB, bufferBytes: 20 * MB };
+  const budget = new ByteBudget(limits);
   const started: string[] = [];
-  const claim = (account: ByteAccount, name: string, bytes: number) =>
-    account.wait(() => {
-      account.take(bytes);
-      started.push(name);
-    });
-  return { budget, started, claim, passSecond: () => checks.shift()?.() };
+  const evicted: string[] = [];
+  const open = (name: string) => {
+    const account = new ByteAccount(budget, () => evicted.push(name));
+    const claim = (bytes = MB) =>
+      account.wait(() => {
+        account.take(bytes);
+        started.push(name);
+      });
+    return Object.assign(account, { claim });
+  };
+  return { budget, started, evicted, open };
 }
 
 test('a claim starts while any byte is free, however large it is', () => {
-  const { budget, started, claim } = stage(100);
-  const [a, b] = [new ByteAccount(budget), new ByteAccount(budget)];
-  claim(a, 'a', 1_000);
-  claim(b, 'b', 1);
+  const { started, open } = stage();
+  const [a, b] = [open('a'), open('b')];
+  a.claim(100 * MB);
+  b.claim();
   expect(started).toEqual(['a']);
-  a.giveBack(1_000);
+  a.take(-100 * MB);
   expect(started).toEqual(['a', 'b']);
 });
 
-test('an account that holds half of the budget waits, and others pass it', () => {
-  const { budget, started, claim } = stage(100);
-  const [slow, other] = [new ByteAccount(budget), new ByteAccount(budget)];
-  for (const name of ['s1', 's2', 's3']) claim(slow, name, 30);
-  claim(other, 'other', 30);
-  expect(started).toEqual(['s1', 's2', 'other']);
-  slow.giveBack(30);
-  expect(started.at(-1)).toBe('s3');
-});
-
-test('accounts take turns, and one that is closed loses its claims and its bytes', () => {
-  const { budget, started, claim } = stage(100);
-  const full = new ByteAccount(budget);
-  full.take(100);
-  claim(full, 'dropped', 1);
-  const [a, b] = [new ByteAccount(budget), new ByteAccount(budget)];
-  for (const name of ['a1', 'a2', 'a3']) claim(a, name, 1);
-  for (const name of ['b1', 'b2']) claim(b, name, 1);
+test('accounts take turns, however many claims each has', () => {
+  const { started, open } = stage();
+  const [full, a, b] = [open('full'), open('a'), open('b')];
+  full.take(4 * MB);
+  for (const account of [a, a, a, b, b, b]) account.claim();
   full.close();
-  expect(started).toEqual(['a1', 'b1', 'a2', 'b2', 'a3']);
+  expect(started.join('')).toBe('abab');
 });
 
-test('small work never waits, and work that fails gives its bytes back', async () => {
-  const { budget } = stage(2 * SMALL_BYTES);
-  let fail!: (error: Error) => void;
-  const first = budget.during(large, () => new Promise((_, reject) => (fail = reject)));
-  const order: string[] = [];
-  const second = budget.during(large, async () => order.push('large'));
-  await budget.during(
-    () => SMALL_BYTES,
-    async () => order.push('small'),
-  );
-  fail(new Error('failed'));
-  await expect(first).rejects.toThrow('failed');
-  await second;
-  expect([order, budget.hasRoom]).toEqual([['small', 'large'], true]);
+test('what a client has not read delays its own work, and no other', () => {
+  const { started, open } = stage();
+  const [slow, quick] = [open('slow'), open('quick')];
+  slow.buffer(9 * MB);
+  slow.claim();
+  expect(quick.hasRoomFor(MB)).toBe(true);
+  expect(started).toEqual([]);
+  slow.buffer(-8 * MB);
+  expect(started).toEqual(['slow']);
 });
 
-test('only an idle account is told of a stall, and only after others have waited for seconds', () => {
-  const { budget, started, claim, passSecond } = stage(100);
-  const told: string[] = [];
-  const idle: ByteAccount = new ByteAccount(budget, () => {
-    told.push('idle');
-    idle.close();
-  });
-  const slow = new ByteAccount(budget, () => told.push('slow'));
-  const wait = (seconds: number) => {
-    for (let i = 0; i < seconds; i++) {
-      slow.giveBack(1);
-      passSecond();
-    }
-  };
-  idle.take(100);
-  slow.take(50);
-  wait(10);
-  claim(new ByteAccount(budget), 'waiting', 1);
-  wait(2);
-  expect([told, started]).toEqual([[], []]);
-  wait(1);
-  expect([told, started]).toEqual([['idle'], ['waiting']]);
+test('small work never waits, nor does a connection that holds little', () => {
+  const { open } = stage();
+  const [loud, quiet] = [open('loud'), open('quiet')];
+  loud.take(4 * MB);
+  expect(loud.hasRoomFor(SMALL_BYTES)).toBe(true);
+  expect(loud.hasRoomFor(SMALL_BYTES + 1)).toBe(false);
+  expect(quiet.hasRoomFor(FREE_BYTES)).toBe(true);
+  expect(quiet.hasRoomFor(FREE_BYTES + 1)).toBe(false);
+});
+
+test('full buffers evict those whose bytes have not moved for longest, and no more than needed', () => {
+  const { budget, evicted, open } = stage();
+  const [moving, stalled, later] = [open('moving'), open('stalled'), open('later')];
+  for (const account of [moving, stalled, later]) account.buffer(6 * MB);
+  moving.buffer(-1);
+  open('new').buffer(3 * MB);
+  expect(evicted).toEqual(['stalled']);
+  expect(budget.bufferBytes).toBe(15 * MB - 1);
+});
+
+test('a closed account has given back everything, and its claims never start', () => {
+  const { budget, started, open } = stage();
+  const a = open('a');
+  a.take(4 * MB);
+  a.buffer(MB);
+  a.claim();
+  a.close();
+  a.take(-4 * MB);
+  expect([budget.workBytes, budget.bufferBytes, started]).toEqual([0, 0, []]);
+});
+
+test('work that is aborted while it waits does not wait for its turn, and holds nothing after', async () => {
+  const { budget, open } = stage();
+  const a = open('a');
+  a.buffer(2 * MB);
+  const signal = new Cancellation();
+  const ended = a.during(MB, signal, () => Promise.reject(new Error('gone')));
+  signal.abort();
+  await expect(ended).rejects.toThrow('gone');
+  a.buffer(-2 * MB);
+  expect(budget.workBytes).toBe(0);
+});
+
+test('a read whose result has no room is repeated in its turn', async () => {
+  const { open } = stage();
+  const a = open('a');
+  let reads = 0;
+  const read = () =>
+    a.read(
+      new Cancellation(),
+      () => Promise.resolve(++reads),
+      () => MB,
+    );
+  expect(await read()).toBe(1);
+  a.buffer(8 * MB);
+  const repeated = read();
+  await expect.poll(() => a.waits).toBe(1);
+  a.buffer(-8 * MB);
+  expect(await repeated).toBe(3);
 });

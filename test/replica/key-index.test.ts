@@ -15,7 +15,7 @@ const keysOf = (name: string, length: number) =>
 test('the index tells the size of a large record, never too low and at most a tenth too high', () => {
   const index = indexFor(4);
   const key = bytes('key');
-  expect(index.sizeOf(key)).toBeUndefined();
+  expect(index.bytesOf(key)).toBeUndefined();
   fc.assert(
     fc.property(fc.integer({ min: 1_025, max: 4_194_304 }), (size) => {
       index.set(key, recordOf(key, 1), size);

@@ -38,7 +38,8 @@ import type {
 import type { RpcKind, RpcReply, RpcRequest } from '../../src/io/messages/peer-rpcs.js';
 import { askedBy, FakeRegister } from '../client/fake-register.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
-import { startServer } from '../../src/node/server.js';
+import { NO_SIZES, type RecordSizes } from '../../src/core/record-sizes.js';
+import { startServer, type ServerOptions } from '../../src/node/server.js';
 import type { NodeRepairs } from '../../src/wire/server/cluster-service.js';
 import type { GrpcServer } from '../../src/wire/server/grpc-server.js';
 import type { PeerLink } from '../../src/wire/links/peer-link.js';
@@ -301,7 +302,8 @@ export interface FakeNode {
 }
 
 export interface FakeNodeOptions {
-  readonly budgets?: Parameters<typeof startServer>[0]['budgets'];
+  readonly memory?: ServerOptions['memory'];
+  readonly sizes?: RecordSizes;
   /** The finalized features. A test may add to them while the node runs. */
   readonly needs?: readonly string[];
   readonly clusterName?: string;
@@ -310,7 +312,6 @@ export interface FakeNodeOptions {
   readonly faults?: InjectedFaults;
   readonly limits?: Limits;
   readonly listen?: string;
-  readonly wideChannels?: number;
   readonly links?: readonly PeerLink[];
   readonly repairs?: NodeRepairs;
 }
@@ -366,8 +367,8 @@ export async function startFakeNode(options: FakeNodeOptions = {}): Promise<Fake
     finalize: async () => [],
     repairs: options.repairs ?? NO_REPAIRS,
     ...(options.faults === undefined ? {} : { faults: options.faults }),
-    ...(options.budgets === undefined ? {} : { budgets: options.budgets }),
-    wideChannels: options.wideChannels,
+    memory: options.memory,
+    sizes: options.sizes ?? NO_SIZES,
     links: options.links ?? [],
     limits: options.limits ?? DEFAULT_LIMITS,
     clock: systemClock,

@@ -14,8 +14,7 @@ import { FrameWriter } from '../../src/wire/channel/frame-writer.js';
 import { helloOfNode } from '../../src/wire/messages/greeting.js';
 import { v1 } from '../../src/wire/messages/messages.js';
 import { RefusalLog } from '../../src/wire/channel/refusal-log.js';
-import { sessionOfServer } from '../../src/wire/channel/http2-streams.js';
-import { ReceiveWindows } from '../../src/wire/channel/receive-windows.js';
+import { widenReceiveWindow } from '../../src/wire/channel/http2-streams.js';
 import { KV_SERVICE, PEER_SERVICE, type RawMethod } from '../../src/wire/messages/services.js';
 import { codeFromWire } from '../../src/wire/messages/status.js';
 import {
@@ -29,6 +28,7 @@ import {
 } from '../support/fake-node.js';
 import { endOf, GET, greet, HELLO, openRaw, send } from './raw-client.js';
 import { ByteBudget } from '../../src/core/byte-budget.js';
+import { SMALL_MEMORY } from '../../src/core/memory-plan.js';
 import { NO_SIZES } from '../../src/core/record-sizes.js';
 import { systemClock } from '../../src/io/ports/clock.js';
 
@@ -64,11 +64,8 @@ function channelOn(stream: unknown, timers: Timers): ServerChannel {
     host,
     {
       clock: systemClock,
-      budgets: {
-        requests: new ByteBudget(1, timers),
-        answers: new ByteBudget(1, timers),
-        sizes: NO_SIZES,
-      },
+      budget: new ByteBudget(SMALL_MEMORY),
+      sizes: NO_SIZES,
       timers,
       log: silentLog,
       refusals: new RefusalLog(silentLog, timers),
@@ -95,10 +92,8 @@ describe('a channel of a node', () => {
   });
 
   test('survives a stream whose connection is closed already', () => {
-    const gone = { call: { stream: { session: undefined } } } as unknown as ChannelStream;
-    const windows = new ReceiveWindows(1, systemTimers);
-    windows.stop();
-    expect(() => windows.add(sessionOfServer(gone), false)).not.toThrow();
+    const gone = { call: { nextCall: { stream: { session: undefined } } } };
+    expect(() => widenReceiveWindow(gone)).not.toThrow();
   });
 
   test('greets, and answers several calls in one frame', async () => {
@@ -150,7 +145,7 @@ describe('a channel of a node', () => {
     const http2 = new PassThrough();
     const written: Buffer[] = [];
     const stream = Object.assign(new PassThrough(), {
-      call: { incomingEncoding: 'identity', stream: http2 },
+      call: { nextCall: { incomingEncoding: 'identity', stream: http2 } },
       write: (bytes: Buffer, done: () => void) => (written.push(bytes), done()),
     });
     const due: (() => void)[] = [];
@@ -265,28 +260,6 @@ describe('a channel of a node', () => {
       await new Promise((resolve) => setImmediate(resolve));
     }
     expect(node.coordinator.executed.length - before).toBe(count);
-    channel.stream.cancel();
-  });
-});
-
-describe('answers that nobody reads', () => {
-  test('are kept up to a limit; beyond it reads are refused', async () => {
-    node.coordinator.records.set('large', recordOf('large', 'x'.repeat(1_048_576), 3));
-    node.coordinator.hold = true;
-    const channel = openRaw(client);
-    greet(channel);
-    const calls = Array.from({ length: 100 }, (_, i) => ({
-      ...GET,
-      key: text('large'),
-      id: i + 1,
-    }));
-    send(channel, ...calls);
-    await until(() => node.coordinator.held.length === 100);
-    node.coordinator.release();
-    await until(() => channel.answers.length === 100);
-    const refused = channel.answers.filter(({ code }) => codeFromWire(code) === 'OVERLOADED');
-    expect(channel.answers.length - refused.length).toBe(64);
-    expect(refused.every(({ outcome }) => outcome === v1.Outcome.NONE)).toBe(true);
     channel.stream.cancel();
   });
 });

@@ -3,6 +3,7 @@ import { createServer as createHttp2Server, constants, type ServerHttp2Stream } 
 import { createServer, type AddressInfo, type Server } from 'node:net';
 import { expect, onTestFinished, test } from 'vitest';
 import { NO_BYTES } from '../../src/core/bytes.js';
+import { connect } from '../../src/index.js';
 import { PLAIN, type LinkState } from '../../src/io/messages/link.js';
 import { systemClock as clock } from '../../src/io/ports/clock.js';
 import { systemRandom as random } from '../../src/io/ports/random.js';
@@ -34,8 +35,8 @@ function linkTo(endpoint: string) {
 }
 
 /** Expects that a link and a unary call both fail with this text, and that the link tries again. */
-async function expectTold(endpoint: string, text: string): Promise<void> {
-  const told = { code: 'UNAVAILABLE', message: `${endpoint}: ${text}` };
+async function expectTold(endpoint: string, text: string, code = 'UNAVAILABLE'): Promise<void> {
+  const told = { code, message: `${endpoint}: ${text}` };
   const { states } = linkTo(endpoint);
   await until(() => states.length > 0);
   expect(states[0]).toMatchObject({ ...told, fatal: false });
@@ -46,14 +47,43 @@ async function expectTold(endpoint: string, text: string): Promise<void> {
 
 test.each([
   [502, { server: NGINX }, `the proxy ${NGINX} answered HTTP 502 Bad Gateway`],
-  [404, {}, 'a proxy answered HTTP 404 Not Found'],
+  [504, {}, 'a proxy answered HTTP 504 Gateway Timeout'],
+  [429, {}, 'a proxy answered HTTP 429 Too Many Requests'],
   [200, { server: 'Caddy' }, 'the proxy Caddy answered HTTP 200 OK'],
 ])('a page with status %i is not taken for a frame', async (status, headers, text) => {
   const endpoint = await proxyThat((stream) => {
     stream.respond({ ':status': status, 'content-type': 'text/html', ...headers });
     stream.end('<html><body>Sorry</body></html>');
   });
-  await expectTold(endpoint, `${text}; it has reached no node`);
+  await expectTold(endpoint, `${text}; it has passed on no answer of a node`);
+});
+
+test.each([
+  [401, 'Unauthorized', 'UNAUTHENTICATED'],
+  [403, 'Forbidden', 'FORBIDDEN'],
+  [404, 'Not Found', 'NOT_SUPPORTED'],
+])(
+  'status %i of a proxy is not retryable, and fails `connect` at once',
+  async (status, name, code) => {
+    const endpoint = await proxyThat((stream) =>
+      stream.respond({ ':status': status }, { endStream: true }),
+    );
+    await expectTold(endpoint, `a proxy answered HTTP ${status} ${name}`, code);
+    await expect(connect({ endpoints: [endpoint], timeoutMs: 60_000 })).rejects.toMatchObject({
+      code,
+      retryable: false,
+      message: expect.not.stringContaining('within'),
+    });
+  },
+);
+
+test.each([
+  ['16', 'UNAUTHENTICATED'],
+  ['7', 'FORBIDDEN'],
+])('the gRPC status %s of a proxy is %s', async (number, code) => {
+  const status = { 'grpc-status': number, 'grpc-message': 'denied', server: 'envoy' };
+  const endpoint = await proxyThat((stream) => stream.respond(status, { endStream: true }));
+  await expectTold(endpoint, 'denied (through the proxy envoy)', code);
 });
 
 test('a gRPC status that a proxy has made names the proxy', async () => {

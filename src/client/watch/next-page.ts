@@ -183,7 +183,10 @@ class Search {
     }
     this.#refusedSinceMs ??= connection.nowMs();
     if (connection.nowMs() - this.#refusedSinceMs < timeoutMs) return;
-    throw new KvError('UNAUTHENTICATED', `no node is connected: ${connection.unreachable()}`);
+    throw new KvError(
+      connection.unreachableCode(),
+      `no node is connected: ${connection.unreachable()}`,
+    );
   }
 
   /** Chance decides between equally good nodes, which spreads watches over the cluster. */

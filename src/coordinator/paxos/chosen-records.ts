@@ -30,8 +30,6 @@ export class ChosenRecords {
   readonly #oldest = this.#records.keys();
   #bytes = 0;
 
-  constructor(private readonly maxBytes = MAX_BYTES) {}
-
   keep(
     keyName: string,
     record: Uint8Array,
@@ -43,7 +41,7 @@ export class ChosenRecords {
     const own = new Uint8Array(record);
     this.#records.set(keyName, { record: own, incarnationsVersion, placementVersion });
     this.#bytes += keyName.length + own.length;
-    while (this.#records.size > MAX_RECORDS || this.#bytes > this.maxBytes) {
+    while (this.#records.size > MAX_RECORDS || this.#bytes > MAX_BYTES) {
       const oldest = this.#oldest.next().value as string;
       this.take(oldest);
       this.#records.delete(oldest);

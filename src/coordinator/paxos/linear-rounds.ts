@@ -24,7 +24,7 @@ export class LinearRounds implements Rounds {
     this.#shared = {
       context,
       latches: new KeyLatches(context.clock),
-      chosen: new ChosenRecords(context.answers?.limit),
+      chosen: new ChosenRecords(),
       prepares: new AnswerTimes(),
       stamps: new AnswerTimes(),
     };

@@ -33,7 +33,6 @@ import { PAGE_MS, PageReads, type Call } from './page-reads.js';
 import { StallCheck } from './stall-check.js';
 import { WaitingCalls, type Woken } from './waiting-calls.js';
 import { NO_SIZES } from '../../core/record-sizes.js';
-import { pageBytesOf } from '../../core/scans/page-bytes.js';
 
 const MAX_CALLS = 10_000;
 /** A feeder that is cut off sees no changes. So a waiting call looks for a majority this often. */
@@ -144,14 +143,10 @@ export class Feeder {
     let scan = reset ? { provesMs: clock.wallMs(), token: NO_BYTES } : cursor.scan;
     let provenMs = isFirst ? clock.wallMs() : 0;
     let woken: Woken | undefined;
-    // A call that has a page of a scan must not wait for room again: nothing would count that page.
-    const scanned = scan !== undefined;
     if (scan !== undefined) {
       // Only a scan at QUORUM finds all that was acknowledged before it began.
       provenMs = request.level === 'QUORUM' ? scan.provesMs : 0;
-      const { token: after } = scan;
-      const bytes = () => pageBytesOf(request.limit, this.context.sizes ?? NO_SIZES);
-      const token = await this.#withRoom(bytes, () => this.#scan(call, after));
+      const token = await this.#scan(call, scan.token);
       scan = token.length === 0 ? undefined : { provesMs: provenMs, token };
     } else if (!isFirst) woken = await this.#wait(call, own.position, request.waitMs);
 
@@ -160,13 +155,7 @@ export class Feeder {
     this.#checkPosition(epoch, from);
     const head = epoch.position;
     const headAtMs = clock.monotonicMs();
-    const { entries, reached } = await this.#withRoom(
-      () => (scanned ? 0 : this.#pages.bytesFrom(call, from)),
-      async () => {
-        this.#checkPosition(epoch, from);
-        return this.#pages.fill(call, from, woken?.shared);
-      },
-    );
+    const { entries, reached } = await this.#pages.fill(call, from, woken?.shared);
     if (epoch !== this.context.changes?.epoch) throw this.#forgotten();
 
     if (table !== this.#layout.table)
@@ -185,11 +174,6 @@ export class Feeder {
     const positions = this.#positionsAt(call, reached, cursor);
     const token = encodeResumeToken(scope, { partitions, positions, scan });
     return { kind: 'page', entries, token, reset, resolvedMs };
-  }
-
-  /** A call takes room only while it reads: it may wait for changes for a minute. */
-  #withRoom<T>(bytes: () => number, read: () => Promise<T>): Promise<T> {
-    return this.context.answers?.during(bytes, read) ?? read();
   }
 
   /** Runs before the token is checked. So STALE tells the client that a new watch can begin here. */

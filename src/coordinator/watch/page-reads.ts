@@ -1,4 +1,3 @@
-import { SMALL_BYTES } from '../../core/byte-budget.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import type { ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import { KvError } from '../../core/errors.js';
@@ -37,22 +36,6 @@ export class PageReads {
     private readonly sizes: RecordSizes,
   ) {}
 
-  /** The bytes of large records that a page from this position will hold. */
-  bytesFrom(call: Call, from: number): number {
-    if (this.sizes.largest <= SMALL_BYTES || !call.epoch.remembers(from)) return 0;
-    return this.#fitting(changedKeys(call.epoch, from, call, call.request.limit).keys).bytes;
-  }
-
-  /** How many of the keys fill a page, as far as their sizes are known, and their bytes. */
-  #fitting(keys: readonly ChangedKey[]): { count: number; bytes: number } {
-    if (this.sizes.largest <= SMALL_BYTES) return { count: keys.length, bytes: 0 };
-    let [count, bytes] = [0, 0];
-    while (count < keys.length && bytes < PAGE_BYTES) {
-      bytes += this.sizes.of(Buffer.from((keys[count++] as ChangedKey).name, 'latin1'));
-    }
-    return { count, bytes };
-  }
-
   /** Calls that were woken together and ask the same get one page. They have no entries of a scan. */
   fill(call: Call, from: number, shared = new SharedReads()): Promise<FilledPage> {
     const { epoch, entries, gte, lt } = call;
@@ -84,12 +67,8 @@ export class PageReads {
         if (i > 0 && (isLate || call.signal?.aborted === true)) return first;
         const count = i === 0 ? FIRST_READS : Math.min(Math.ceil(PAGE_BYTES / largest), MOST_READS);
         start = i;
-        const next = keys.slice(i, i + count);
-        answers = await Promise.all(
-          next
-            .slice(0, this.#fitting(next).count)
-            .map((key) => this.reads.newest(request, key, shared)),
-        );
+        const next = this.#fitting(keys.slice(i, i + count));
+        answers = await Promise.all(next.map((key) => this.reads.newest(request, key, shared)));
       }
       const answer = answers[i - start] as KeyRecord | KvError;
       if (answer instanceof KvError) {
@@ -104,5 +83,14 @@ export class PageReads {
       entries.push(entry);
     }
     return end;
+  }
+
+  /** The first of the keys that fill a page, as far as their sizes are known. */
+  #fitting(keys: readonly ChangedKey[]): readonly ChangedKey[] {
+    let bytes = 0;
+    const last = keys.findIndex(
+      ({ name }) => (bytes += this.sizes.sizeOf(Buffer.from(name, 'latin1'))) >= PAGE_BYTES,
+    );
+    return last < 0 ? keys : keys.slice(0, last + 1);
   }
 }

@@ -72,12 +72,16 @@ export class KeyIndex {
     return header;
   }
 
-  /** At least the bytes of the record, or 0 if that is at most `SMALL_BYTES`. Undefined if it is not here. */
-  sizeOf(key: Uint8Array): number | undefined {
-    const slot = this.#find(key);
-    if (slot === NONE) return undefined;
-    const bytes = this.#sizeAt(slot);
+  /** At least the bytes of the record, or 0 if that is at most `SMALL_BYTES` or it is not here. */
+  sizeOf(key: Uint8Array): number {
+    const bytes = this.largest <= SMALL_BYTES ? 0 : (this.bytesOf(key) ?? 0);
     return bytes <= SMALL_BYTES ? 0 : bytes;
+  }
+
+  /** At least the bytes of the record. Undefined if it is not here. */
+  bytesOf(key: Uint8Array): number | undefined {
+    const slot = this.#find(key);
+    return slot === NONE ? undefined : this.#sizeAt(slot);
   }
 
   /** Whether the index has a header for the key, and it is not that of `record`. */

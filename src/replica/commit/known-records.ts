@@ -1,5 +1,6 @@
 import { partitionOf } from '../../core/cluster/placement.js';
 import { segmentOf } from '../../core/hash-tree.js';
+import { DEFAULT_LIMITS } from '../../core/limits.js';
 import type { MemoryPlan } from '../../core/memory-plan.js';
 import {
   hasExpiry,
@@ -25,7 +26,6 @@ import type { Trees } from '../merkle/trees.js';
 import type { ChangeBuffer } from './change-buffer.js';
 import type { Snapshots } from '../snapshots/snapshots.js';
 import { OpenRecords } from '../paxos/open-records.js';
-import { KnownSizes } from '../cache/known-sizes.js';
 
 /** The keys of a group that is being committed. */
 export interface CommittingKeys {
@@ -56,7 +56,6 @@ export class KnownRecords {
 
   readonly newKeys = new NewKeys();
   readonly index: KeyIndex;
-  readonly sizes: KnownSizes;
   readonly lockAges: LockAges;
   readonly open: OpenRecords;
   readonly storedKeys: StoredKeys;
@@ -68,7 +67,7 @@ export class KnownRecords {
   constructor(
     private readonly store: Store,
     { clock, log, random }: Omit<SystemPorts, 'timers'>,
-    memory: MemoryPlan,
+    private readonly memory: MemoryPlan,
     readonly trees: Trees,
     readonly corrupt: CorruptKeys,
     readonly changeBuffer?: ChangeBuffer,
@@ -86,7 +85,24 @@ export class KnownRecords {
       corrupt,
       (key, keyHash) => this.foundCorrupt(key, keyHash),
     );
-    this.sizes = new KnownSizes(this.index, this.storedKeys);
+  }
+
+  /**
+   * Where the items end that one read of the store may ask for, from `start` on and up to `last`.
+   * LevelDB tells the size of a record only by reading it. So a read takes as many keys as would fit
+   * into a sixteenth of the memory if each unknown record were the largest. At least one.
+   */
+  endOfRead(items: readonly { readonly key: Uint8Array }[], start: number, last: number): number {
+    const { index, storedKeys } = this;
+    const largest = Math.max(index.largest, storedKeys.complete ? 0 : DEFAULT_LIMITS.maxValueBytes);
+    let room = this.memory.totalBytes / 16;
+    if ((last - start) * largest <= room) return last;
+    let end = start;
+    while (end < last && room > 0) {
+      const { key } = items[end++] as { key: Uint8Array };
+      room -= index.bytesOf(key) ?? (this.mayHave(key) ? largest : 0);
+    }
+    return end;
   }
 
   /** Whether memory knows what is on disk for the key. If so, `held.stored` is set to it. */

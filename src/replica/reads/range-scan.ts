@@ -1,6 +1,4 @@
 import { KvError } from '../../core/errors.js';
-import { SMALL_MEMORY } from '../../core/memory-plan.js';
-import { READ_AT_ONCE_BYTES } from '../../core/record-sizes.js';
 import { hash32 } from '../../core/records/hash.js';
 import { PARTITION_SET_BYTES } from '../../core/cluster/partition-set.js';
 import type { Clock } from '../../io/ports/clock.js';
@@ -68,9 +66,8 @@ export class RangeScans {
     private readonly horizons: HorizonTable,
     private readonly clock: Clock,
     timers: Timers,
-    { callBytes } = SMALL_MEMORY,
   ) {
-    this.#queue = new ScanQueue(clock, timers, () => callBytes / known.sizes.largest);
+    this.#queue = new ScanQueue(clock, timers);
     this.#lists = new KeyLists(known.newKeys);
   }
 
@@ -221,8 +218,7 @@ export class RangeScans {
       const keyHash = list.hashAt(place);
       if (!page.covers(keyHash)) continue;
       if (list.recordAt(place, this.known) !== undefined) continue;
-      if (this.known.sizes.of(list.keyAt(place)) > READ_AT_ONCE_BYTES / READS_AT_ONCE)
-        return undefined;
+      if (this.known.index.sizeOf(list.keyAt(place)) > MAX_RECORD_BYTES) return undefined;
       places.push(place);
     }
     if (places.length > FEW_READS && places.length * KEYS_FOR_A_READ > place - from)

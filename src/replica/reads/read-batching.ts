@@ -1,6 +1,5 @@
 import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { copyOf } from '../../core/bytes.js';
-import { endOfRead } from '../../core/record-sizes.js';
 import { isAtOrBelow, isHidden } from '../../core/records/horizon.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hasExpiry, headerOf } from '../../core/records/record.js';
@@ -100,7 +99,11 @@ export class ReadBatching {
 
   #take(): ReadGroup {
     const gathered = this.#batching;
-    const end = endOfRead(gathered.calls, 0, GROUP_READS, this.known.sizes);
+    const end = this.known.endOfRead(
+      gathered.calls,
+      0,
+      Math.min(gathered.calls.length, GROUP_READS),
+    );
     this.#batching = {
       calls: gathered.calls.splice(end),
       slots: gathered.slots.splice(end),
@@ -194,7 +197,6 @@ export class ReadBatching {
    */
   #checked(call: ReadCall, record: Lookup, part: Part, moment: number): ReadAnswer {
     if (record instanceof StoreError) return refused('STORE_FAILED', describeStoreError(record));
-    this.known.sizes.saw(record?.length ?? 0);
     if (!this.known.confirms(call.key, call.keyHash, record, moment)) {
       this.corrupt += 1;
       return CORRUPT;

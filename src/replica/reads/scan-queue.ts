@@ -9,12 +9,6 @@ import { LATE, refused, STOPPING } from '../failure.js';
  */
 const AT_ONCE = 8;
 
-/**
- * A cursor holds a block of each level of the store, and a block is at least one record. So with
- * large records fewer pages are read at once: each counts as this many of the largest.
- */
-const RECORDS_A_CURSOR = 4;
-
 /** The fixed cost of a page, for its cursor and messages, counted in records. */
 const PAGE_COST = 50;
 
@@ -49,8 +43,6 @@ export class ScanQueue {
   constructor(
     private readonly clock: Clock,
     private readonly timers: Timers,
-    /** How many of the largest record the pages in progress may hold. */
-    private readonly roomInRecords = (): number => Infinity,
   ) {}
 
   /**
@@ -60,7 +52,7 @@ export class ScanQueue {
    */
   run(limit: number, deadlineMs: number, work: PageWork): Promise<ScanAnswer> | ReplicaFailure {
     if (this.#isStopped) return STOPPING;
-    if (this.#hasRoom && this.#waiting.size === 0) return this.#begin(work);
+    if (this.#underWay.size < AT_ONCE && this.#waiting.size === 0) return this.#begin(work);
     const cost = limit + PAGE_COST;
     if (this.#waitingCost + cost > MAX_WAITING_COST) return OVERLOADED;
     this.#waitingCost += cost;
@@ -75,11 +67,6 @@ export class ScanQueue {
     for (const { resolve } of this.#waiting) resolve(STOPPING);
     this.#waiting.clear();
     await Promise.allSettled(this.#underWay);
-  }
-
-  get #hasRoom(): boolean {
-    const { size } = this.#underWay;
-    return size < AT_ONCE && size * RECORDS_A_CURSOR < this.roomInRecords();
   }
 
   async #begin(work: PageWork): Promise<ScanAnswer> {
@@ -98,7 +85,7 @@ export class ScanQueue {
   /** Starts waiting pages, oldest first, and refuses those whose deadline has passed. */
   #next(): void {
     for (const one of this.#waiting) {
-      if (!this.#hasRoom) return;
+      if (this.#underWay.size >= AT_ONCE) return;
       this.#waiting.delete(one);
       this.#waitingCost -= one.cost;
       const isLate = this.clock.monotonicMs() >= one.deadlineMs;

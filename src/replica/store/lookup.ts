@@ -1,6 +1,5 @@
 import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { copyOf } from '../../core/bytes.js';
-import { endOfRead, type RecordSizes } from '../../core/record-sizes.js';
 import { headerOf, isIntact } from '../../core/records/record.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
 import type { HeldKey } from '../commit/held-key.js';
@@ -32,7 +31,7 @@ export async function lookUp(store: Store, keys: readonly Uint8Array[]): Promise
 }
 
 interface Known {
-  readonly sizes: RecordSizes;
+  endOfRead(keys: readonly HeldKey[], start: number, last: number): number;
   foundCorrupt(key: Uint8Array, keyHash: number): void;
 }
 
@@ -47,7 +46,7 @@ export async function lookUpHeld(
 ): Promise<number> {
   let corrupt = 0;
   for (let start = 0, end: number; start < keys.length; start = end) {
-    end = endOfRead(keys, start, keys.length, known.sizes);
+    end = known.endOfRead(keys, start, keys.length);
     corrupt += await lookUpAtOnce(store, keys.slice(start, end), known);
   }
   return corrupt;
@@ -69,7 +68,6 @@ async function lookUpAtOnce(store: Store, keys: readonly HeldKey[], known: Known
       corrupt += 1;
       known.foundCorrupt(held.key, held.keyHash);
     } else {
-      known.sizes.saw(record?.length ?? 0);
       held.stored = record;
       if (record === undefined || record.length <= SMALL_BYTES) continue;
       held.stored = copyOf(headerOf(record));

@@ -1,4 +1,4 @@
-import { KvError, type ErrorCode } from '../../core/errors.js';
+import { KvError, refusesLink, type ErrorCode } from '../../core/errors.js';
 import { TRANSFER_GAP_MS } from '../../core/load/tuning.js';
 import { FRAME_CUT_BYTES, type Limits } from '../../core/limits.js';
 import type { ConnectStep, LinkState, Welcome } from '../../io/messages/link.js';
@@ -186,7 +186,7 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     this.#queue = [];
     this.#cancelledIds = [];
     this.#calls.failAll('UNAVAILABLE', why.message);
-    const code = isForeign(why) || why.code === 'UNAUTHENTICATED' ? why.code : 'UNAVAILABLE';
+    const code = isForeign(why) || refusesLink(why.code) ? why.code : 'UNAVAILABLE';
     this.#setState(closedState(code, why.message, isForeign(why) && !this.options.retryRefused));
   }
 

@@ -1,17 +1,19 @@
 import type { ServerDuplexStream } from '@grpc/grpc-js';
-import { ByteAccount, SMALL_BYTES } from '../../core/byte-budget.js';
+import { ByteAccount, SMALL_BYTES, type ByteBudget, type Claim } from '../../core/byte-budget.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError, messageOf, type ErrorCode } from '../../core/errors.js';
 import { SLOW_FRAME_MS } from '../../core/load/tuning.js';
+import type { RecordSizes } from '../../core/record-sizes.js';
 import type { Incarnations } from '../../io/messages/peer.js';
 import { DEFAULT_TIMEOUT_MS } from '../../core/limits.js';
 import { afterCallback } from '../../io/ports/timers.js';
 import { answerBytes, fillFrame, type WaitingAnswer } from './answer-frames.js';
-import { bytesReadBy, type CallBudgets } from './call-budgets.js';
+import { bytesReadBy, isRepeatable } from './call-budgets.js';
 import { CallsById } from './calls-by-id.js';
 import { FrameReader } from './frame-reader.js';
 import { FrameStream } from './frame-stream.js';
-import { http2OfServer } from './http2-streams.js';
+import { http2OfServer, streamOf } from './http2-streams.js';
+import { SERVER_WINDOW_BYTES } from '../client/grpc-options.js';
 import { FrameWriter, type OutgoingAnswer } from './frame-writer.js';
 import { v1 } from '../messages/messages.js';
 import type { RefusalLog } from './refusal-log.js';
@@ -25,9 +27,6 @@ const PAUSE_AT_BYTES = 32 * 1024 * 1024;
 const PAUSE_AT_UNWRITTEN_BYTES = 8 * 1024 * 1024;
 /** A frame that was already read may exceed them. Calls beyond these bounds are refused. */
 const MAX_CALLS = 4 * PAUSE_AT_CALLS;
-const MAX_UNWRITTEN_BYTES = 8 * PAUSE_AT_UNWRITTEN_BYTES;
-/** Smaller frames need no room in the budget. They may come in one piece, before the server can pause. */
-const LARGE_FRAME_BYTES = 16 * 1024;
 
 /** Serves the calls of the SDK's channels, or those of other nodes. */
 export interface ChannelHost {
@@ -58,7 +57,8 @@ export interface CancellableCall {
 }
 
 export interface ChannelPorts extends Pick<SystemPorts, 'clock' | 'timers' | 'log'> {
-  readonly budgets: CallBudgets;
+  readonly budget: ByteBudget;
+  readonly sizes: RecordSizes;
   readonly refusals: RefusalLog;
   readonly maxMessageBytes: number;
 }
@@ -66,10 +66,11 @@ export interface ChannelPorts extends Pick<SystemPorts, 'clock' | 'timers' | 'lo
 interface RunningCall {
   readonly id: number;
   readonly bytes: number;
-  readonly isGet: boolean;
-  /** What it holds of the budget for requests, and of that for answers. */
-  readonly writeBytes: number;
-  readBytes: number;
+  readonly deadlineMs: number;
+  /** Only of a call that may be repeated, and has not been yet. */
+  repeatable: v1.Call | undefined;
+  /** What it holds of the budget. */
+  workBytes: number;
   started: CancellableCall | undefined;
 }
 
@@ -88,21 +89,24 @@ export class ServerChannel {
   readonly #running = new CallsById<RunningCall>();
   #runningBytes = 0;
   #answers: WaitingAnswer[] = [];
-  #batchedBytes = 0;
   /** The incarnations at the time of the batched answers. */
   #batchedUnder: Incarnations | undefined;
   #flushing = false;
   #unwrittenBytes = 0;
   #paused = false;
-  readonly #requests: ByteAccount;
-  readonly #reads: ByteAccount;
-  /** The size of the large frame that has begun: until it has room, and from then on. Else 0. */
-  #nextFrameBytes = 0;
-  #arrivingBytes = 0;
-  #waitsForRoom = false;
-  /** What the calls that were settled since the last flush hold of the two budgets. */
-  #settledWriteBytes = 0;
-  #settledReadBytes = 0;
+  /** For the work of its calls, and for their answers until those have left. */
+  readonly #account: ByteAccount;
+  /** For what has come in and not started. Work must not wait for it, because only work frees it. */
+  readonly #incoming: ByteAccount;
+  /** What has come of the next frame. */
+  #partBytes = 0;
+  /** Large writes that wait for the budget. No more is read meanwhile. */
+  #waitingWrites = 0;
+  /** What the calls that were settled since the last flush hold of the budget, and their answers. */
+  #settledBytes = 0;
+  #batchedBytes = 0;
+  /** When the frame came that is being read. */
+  #frameAtMs = 0;
   #receivedFrames = 0;
   #isReportDue = false;
 
@@ -112,16 +116,11 @@ export class ServerChannel {
     private readonly ports: ChannelPorts,
     private readonly onEnd: (channel: ServerChannel) => void,
   ) {
-    this.#requests = new ByteAccount(ports.budgets.requests, () => {
-      if (this.#arrivingBytes > 0) this.#cut('has stopped sending in the middle of a frame');
-    });
-    this.#reads = new ByteAccount(ports.budgets.answers, () => {
-      if (this.#unwrittenBytes > 0) this.#cut('has stopped reading its answers');
-    });
+    this.#account = new ByteAccount(ports.budget, (why) => this.#cut(why));
+    this.#incoming = new ByteAccount(ports.budget, (why) => this.#cut(why));
     this.#frames = new FrameStream(stream, ports.maxMessageBytes, {
-      onFrameBegins: (bytes) => this.#onFrameBegins(bytes),
       onFrame: (bytes) => this.#onFrame(bytes),
-      onPart: () => this.#onPart(),
+      onPart: (bytes) => this.#onPart(bytes),
       onTooLarge: (problem) => this.#refuse(new KvError('OVERLOADED', problem)),
     });
     this.#frames.bypass(http2OfServer(stream));
@@ -140,13 +139,14 @@ export class ServerChannel {
     return this.#running.size;
   }
 
+  /** How many of its calls have waited for memory. */
+  get waits(): number {
+    return this.#account.waits;
+  }
+
   /** Answers a call that succeeded, without data. Such answers share one message. */
   succeeded(id: number): void {
-    const running = this.#settle(id);
-    if (running === undefined) return;
-    if (running.isGet) this.ports.budgets.sizes.saw(0);
-    this.#batchedBytes += answerBytes(id);
-    this.#answers.push(id);
+    if (this.#settle(id) !== undefined) this.#answers.push(id);
   }
 
   /**
@@ -154,18 +154,23 @@ export class ServerChannel {
    */
   answer(answer: OutgoingAnswer): void {
     const id = answer.id ?? 0;
-    const running = this.#settle(id);
-    if (running === undefined) return;
-    if (running.isGet && !answer.code) this.ports.budgets.sizes.saw(answer.record?.length ?? 0);
-    const heavy = answer.record !== undefined || answer.body !== undefined;
-    if (heavy && this.#unwrittenBytes + this.#batchedBytes > MAX_UNWRITTEN_BYTES) {
-      this.#answers.push(
-        this.#refusal(id, 'OVERLOADED', 'the client reads its answers too slowly'),
-      );
-    } else {
-      this.#batchedBytes += answerBytes(answer);
-      this.#answers.push(answer);
-    }
+    const bytes = answerBytes(answer);
+    if (bytes > SMALL_BYTES && this.#repeatsLater(id, bytes)) return;
+    if (this.#settle(id) === undefined) return;
+    this.#answers.push(answer);
+    if (bytes <= SMALL_BYTES) return;
+    this.#batchedBytes += bytes;
+    this.#account.buffer(bytes);
+  }
+
+  /** The size of a read may show only in its answer. If that has no room, the read waits for it. */
+  #repeatsLater(id: number, bytes: number): boolean {
+    const running = this.#running.get(id);
+    const call = running?.repeatable;
+    if (!running || !call || running.workBytes > 0 || this.#account.canKeep(bytes)) return false;
+    running.repeatable = undefined;
+    this.#beginLater(running, call, bytes);
+    return true;
   }
 
   /** Removes a call that is about to be answered. Undefined if nobody waits for it. */
@@ -189,8 +194,7 @@ export class ServerChannel {
   #remove(running: RunningCall): void {
     this.#running.delete(running.id);
     this.#runningBytes -= running.bytes;
-    this.#settledWriteBytes += running.writeBytes;
-    this.#settledReadBytes += running.readBytes;
+    this.#settledBytes += running.workBytes;
   }
 
   /** Logs a refusal of the other side, once. */
@@ -218,33 +222,12 @@ export class ServerChannel {
     this.#close();
   }
 
-  #onFrameBegins(bytes: number): void {
-    if (bytes <= LARGE_FRAME_BYTES || this.#ended) return;
-    this.#nextFrameBytes = bytes;
-    if (this.#paused || !this.#requests.hasRoom) this.#frames.pause();
-    if (!this.#paused) this.#readOn();
-  }
-
-  /** Resumes reading, once the next frame has room. */
-  #readOn(): void {
-    const bytes = this.#nextFrameBytes;
-    if (bytes === 0) return this.#frames.resume();
-    if (this.#waitsForRoom) return;
-    this.#waitsForRoom = true;
-    this.#requests.wait(() => {
-      this.#requests.take(bytes);
-      this.#arrivingBytes = bytes;
-      this.#nextFrameBytes = 0;
-      this.#waitsForRoom = this.#paused = false;
-      this.#frames.resume();
-    });
-  }
-
   /**
    * A sender cannot see its bytes leave the buffers on the way. On a slow link it would take this
    * node for silent, and send them again. So an empty frame tells it that they arrive.
    */
-  #onPart(): void {
+  #onPart(bytes: number): void {
+    this.#holdPart(bytes);
     if (this.#isReportDue || !this.#greeted) return;
     this.#isReportDue = true;
     const frames = this.#receivedFrames;
@@ -256,9 +239,18 @@ export class ServerChannel {
     });
   }
 
+  /** Gives the earlier part back first, which tells the budget that the bytes move. */
+  #holdPart(bytes: number): void {
+    this.#incoming.buffer(-this.#partBytes);
+    this.#partBytes = bytes;
+    this.#incoming.buffer(bytes);
+  }
+
   #onFrame(bytes: Uint8Array): void {
     this.#receivedFrames++;
+    this.#holdPart(0);
     if (this.#ended) return;
+    this.#frameAtMs = this.ports.clock.monotonicMs();
     let frame: v1.CallFrame;
     try {
       frame = v1.CallFrame.decode(new FrameReader(bytes));
@@ -280,8 +272,6 @@ export class ServerChannel {
     for (let i = 0; i < cancelled.length; i++) {
       this.#running.get(cancelled[i] as number)?.started?.cancel();
     }
-    if (this.#arrivingBytes > 0) this.#requests.giveBack(this.#arrivingBytes);
-    this.#arrivingBytes = 0;
     this.#settleFlow();
   }
 
@@ -321,10 +311,14 @@ export class ServerChannel {
     if (this.#running.has(id))
       return this.#refuseField('calls.id', `${id} is already in use by another call`);
     const bytes = call.key.length + call.record.length + call.body.length;
-    const writeBytes = call.record.length > SMALL_BYTES ? call.record.length : 0;
-    const isGet = call.kind === v1.CallKind.CALL_GET;
-    const running: RunningCall = { id, bytes, isGet, writeBytes, readBytes: 0, started: undefined };
-    if (writeBytes > 0) this.#requests.take(writeBytes);
+    const running: RunningCall = {
+      id,
+      bytes,
+      deadlineMs: this.#frameAtMs + (call.timeoutMs || DEFAULT_TIMEOUT_MS),
+      repeatable: isRepeatable(call) ? call : undefined,
+      workBytes: 0,
+      started: undefined,
+    };
     this.#running.add(running);
     this.#runningBytes += bytes;
     if (this.#closing) {
@@ -333,32 +327,50 @@ export class ServerChannel {
       const why = `${MAX_CALLS} calls of this channel are in flight, the limit`;
       this.answer(this.#refusal(id, 'OVERLOADED', why));
     } else {
-      const readBytes = bytesReadBy(call, this.ports.budgets.sizes);
-      if (readBytes <= SMALL_BYTES || this.#reads.hasRoom) this.#begin(running, call, readBytes);
-      else this.#beginLater(running, Object.assign(new v1.Call(), call));
+      const { budget, sizes } = this.ports;
+      const workBytes = call.record.length + bytesReadBy(call, sizes);
+      if (this.#account.hasRoomFor(workBytes)) this.#begin(running, call, workBytes);
+      else if (call.record.length > SMALL_BYTES && budget.isCrowded && !budget.hasRoom)
+        this.answer(this.#refusal(id, 'OVERLOADED', 'too many large writes wait for memory'));
+      else this.#beginLater(running, Object.assign(new v1.Call(), call), workBytes);
     }
   }
 
-  #begin(running: RunningCall, call: v1.Call, readBytes: number): void {
-    if (readBytes > SMALL_BYTES) {
-      running.readBytes = readBytes;
-      this.#reads.take(readBytes);
+  #begin(running: RunningCall, call: v1.Call, workBytes: number): void {
+    if (workBytes > SMALL_BYTES) {
+      running.workBytes = workBytes;
+      this.#account.take(workBytes);
     }
-    running.started = this.#startSafely(call);
+    const started = this.#startSafely(call);
+    // The call may have been answered already, and wait to be repeated.
+    running.started ??= started;
   }
 
-  /** Starts the call when the budget has room for what it reads. The wait counts against its timeout. */
-  #beginLater(running: RunningCall, call: v1.Call): void {
-    const { clock, budgets } = this.ports;
-    const deadlineMs = clock.monotonicMs() + (call.timeoutMs || DEFAULT_TIMEOUT_MS);
+  /** Starts the call when the budget has room. The wait counts against its timeout. */
+  #beginLater(running: RunningCall, call: v1.Call, workBytes: number): void {
     const refuse = (code: ErrorCode, why: string) => this.answer(this.#refusal(call.id, code, why));
-    running.started = { cancel: () => refuse('CANCELLED', 'the caller cancelled the call') };
-    this.#reads.wait(() => {
-      if (this.#running.get(call.id) !== running) return;
-      call.timeoutMs = Math.floor(deadlineMs - clock.monotonicMs());
-      if (call.timeoutMs > 0) this.#begin(running, call, bytesReadBy(call, budgets.sizes));
-      else refuse('TIMED_OUT', 'the call waited for memory behind other reads of large values');
-    });
+    const writes = call.record.length > SMALL_BYTES ? 1 : 0;
+    const endWait = (): void => {
+      running.started = undefined;
+      this.#account.withdraw(claim);
+      this.#waitingWrites -= writes;
+      this.#incoming.buffer(-call.record.length);
+    };
+    const claim: Claim = () => {
+      endWait();
+      call.timeoutMs = Math.floor(running.deadlineMs - this.ports.clock.monotonicMs());
+      if (call.timeoutMs > 0) this.#begin(running, call, workBytes);
+      else refuse('TIMED_OUT', 'the call waited for memory behind others with large values');
+      if (writes > 0) afterCallback(() => this.#settleFlow());
+    };
+    const cancel = (): void => {
+      endWait();
+      refuse('CANCELLED', 'the caller cancelled the call');
+    };
+    running.started = { cancel };
+    this.#waitingWrites += writes;
+    this.#incoming.buffer(call.record.length);
+    this.#account.wait(claim);
   }
 
   /** An unexpected error in one call must not end the others. */
@@ -383,12 +395,12 @@ export class ServerChannel {
   readonly #flush = (): void => {
     this.#flushing = false;
     if (this.#ended) return;
+    const [settledBytes, batchedBytes] = [this.#settledBytes, this.#batchedBytes];
+    this.#settledBytes = this.#batchedBytes = 0;
     this.#send();
     // Their answers count as frames by now. This may start other calls, which may answer at once.
-    const [written, read] = [this.#settledWriteBytes, this.#settledReadBytes];
-    this.#settledWriteBytes = this.#settledReadBytes = 0;
-    if (written > 0) this.#requests.giveBack(written);
-    if (read > 0) this.#reads.giveBack(read);
+    this.#account.buffer(-batchedBytes);
+    this.#account.take(-settledBytes);
     this.#settleFlow();
   };
 
@@ -397,7 +409,6 @@ export class ServerChannel {
     const answers = this.#answers;
     if (answers.length === 0) return;
     this.#answers = [];
-    this.#batchedBytes = 0;
     for (let next = 0; next < answers.length;) {
       const frame = this.#newFrame(this.#batchedUnder);
       next = fillFrame(frame, answers, next);
@@ -420,11 +431,11 @@ export class ServerChannel {
   #write(frame: FrameWriter): void {
     const { size } = frame;
     this.#unwrittenBytes += size;
-    this.#reads.take(size);
+    this.#account.buffer(size);
     this.#frames.write(frame, () => {
       this.#unwrittenBytes -= size;
       // That may start calls which wait for memory. Their answers leave in a later flush.
-      this.#reads.giveBack(size);
+      this.#account.buffer(-size);
       if (this.#paused) afterCallback(() => this.#settleFlow());
     });
   }
@@ -442,15 +453,14 @@ export class ServerChannel {
       calls / PAUSE_AT_CALLS,
       this.#runningBytes / PAUSE_AT_BYTES,
       this.#unwrittenBytes / PAUSE_AT_UNWRITTEN_BYTES,
+      this.#waitingWrites,
     );
-    // A frame that has room is read to its end. Otherwise it would keep that room from others.
-    if (!this.#paused && share >= 1 && this.#arrivingBytes === 0) {
-      this.#paused = true;
-      this.#frames.pause();
-    } else if (this.#paused && share <= 0.5) {
-      this.#paused = false;
-      this.#readOn();
-    }
+    if (this.#paused ? share > 0.5 : share < 1) return;
+    this.#paused = !this.#paused;
+    if (this.#paused) this.#frames.pause();
+    else this.#frames.resume();
+    // A paused stream still receives a window.
+    this.#incoming.buffer(this.#paused ? SERVER_WINDOW_BYTES : -SERVER_WINDOW_BYTES);
   }
 
   #close(): void {
@@ -471,10 +481,10 @@ export class ServerChannel {
     this.#refuse(invalidArgument(field, problem));
   }
 
-  /** Ends a channel that keeps others waiting. A status would only queue behind its frames. */
+  /** Ends an evicted channel with its connection. A status would only queue behind its frames. */
   #cut(why: string): void {
-    this.logRefusal('OVERLOADED', `the other side ${why}, and others wait for that memory`);
-    http2OfServer(this.stream)?.destroy();
+    this.logRefusal('OVERLOADED', why);
+    streamOf(this.stream).session?.destroy();
     this.#abandon();
   }
 
@@ -489,8 +499,8 @@ export class ServerChannel {
   #finish(): void {
     this.#ended = true;
     this.#answers = [];
-    this.#requests.close();
-    this.#reads.close();
+    this.#account.close();
+    this.#incoming.close();
     // Unread data would block the connection.
     this.#frames.resume();
     this.onEnd(this);

@@ -13,12 +13,10 @@ interface GrpcCall {
 
 export interface FrameListener {
   onFrame(bytes: Uint8Array): void;
-  /** A part of a frame has come, and the rest has not. */
-  onPart?(): void;
+  /** This many bytes of a frame have come, and the rest has not. */
+  onPart?(bytes: number): void;
   /** A frame exceeds the limit. No further frame follows. */
   onTooLarge(problem: string): void;
-  /** A frame of this size is next. If this pauses the stream, no more of the frame is read. */
-  onFrameBegins?(bytes: number): void;
 }
 
 /**
@@ -87,7 +85,6 @@ export class FrameStream {
         const length = readU32(this.#joined(rest, taken), 1);
         if (length > this.maxBytes) return this.#refuse(length);
         this.#neededBytes += length;
-        this.listener.onFrameBegins?.(length);
         if (length > 0) continue;
       }
       const message = this.#joined(rest, taken);
@@ -99,7 +96,7 @@ export class FrameStream {
     if (rest.length === 0) return;
     this.#parts.push(rest);
     this.#partsBytes += rest.length;
-    this.listener.onPart?.();
+    this.listener.onPart?.(this.#partsBytes);
   };
 
   /** The parts so far and the first `bytes` of `rest`. Without parts, nothing is copied. */

@@ -1,23 +1,37 @@
 import type { Http2Session, Http2Stream } from 'node:http2';
-import type { ServerDuplexStream, ServerUnaryCall } from '@grpc/grpc-js';
+import { MAX_WINDOW_BYTES, SERVER_WINDOW_BYTES } from '../client/grpc-options.js';
 
 // grpc-js keeps the HTTP/2 stream of a call in private fields. Only this file knows them. If a
-// release renames them, channels only get slower, and test/wire/frame-stream.test.ts fails.
+// release renames them, every test of a server fails.
 
-type ServerCall = ServerDuplexStream<Buffer, Buffer>;
+/** What grpc-js gives to a handler. */
+export type ServerCall = object;
 
-interface OfServer {
-  readonly call?: { readonly stream?: Http2Stream; readonly incomingEncoding?: string };
+interface Intercepted {
+  readonly call: {
+    readonly nextCall: { readonly stream: Http2Stream; readonly incomingEncoding: string };
+  };
+}
+
+export function streamOf(call: ServerCall): Http2Stream {
+  return (call as Intercepted).call.nextCall.stream;
 }
 
 /** Undefined if the client compresses its messages: those are left to grpc-js. */
-export function http2OfServer(
-  stream: ServerCall | ServerUnaryCall<Buffer, Buffer>,
-): Http2Stream | undefined {
-  const { call } = stream as unknown as OfServer;
-  return call?.incomingEncoding === 'identity' ? call.stream : undefined;
+export function http2OfServer(call: ServerCall): Http2Stream | undefined {
+  const below = (call as Partial<Intercepted>).call?.nextCall;
+  return below?.incomingEncoding === 'identity' ? below.stream : undefined;
 }
 
-export function sessionOfServer(stream: ServerCall): Http2Session | undefined {
-  return (stream as unknown as OfServer).call?.stream?.session;
+const widened = new WeakSet<Http2Session>();
+
+/** HTTP/2 begins with 64 KiB, so a sender would have to wait in the middle of each large frame. */
+export function widenReceiveWindow(call: ServerCall): void {
+  const { session } = streamOf(call);
+  // The client may have disconnected already.
+  if (session === undefined || session.destroyed || widened.has(session)) return;
+  widened.add(session);
+  session.setLocalWindowSize(MAX_WINDOW_BYTES);
+  // A new setting also changes the windows of open streams (RFC 9113, 6.9.2).
+  session.settings({ initialWindowSize: SERVER_WINDOW_BYTES });
 }

@@ -2,12 +2,23 @@ import { STATUS_CODES } from 'node:http';
 import type { ClientHttp2Stream, IncomingHttpHeaders, OutgoingHttpHeaders } from 'node:http2';
 import { unescape } from 'node:querystring';
 import { Metadata } from '@grpc/grpc-js';
-import { KvError, type Outcome } from '../../core/errors.js';
+import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import { fromGrpcStatus } from '../messages/status.js';
 import type { NodeConnection } from './node-connection.js';
 
 /** To a proxy, a whole channel is one body. */
 const BODY_LIMIT = 'it limits the size of a body (HTTP 413; nginx needs client_max_body_size 0)';
+
+/**
+ * The answers of a proxy that another attempt would get too (grpc/doc/http-grpc-status-mapping.md).
+ * All others count as UNAVAILABLE.
+ */
+const REFUSALS: Readonly<Record<number, ErrorCode>> = {
+  401: 'UNAUTHENTICATED',
+  403: 'FORBIDDEN',
+  404: 'NOT_SUPPORTED',
+};
+const REFUSAL_ADVICE = 'Check the endpoint, and the routes and access rules of the proxy.';
 
 export interface GrpcCallOptions {
   readonly path: string;
@@ -53,7 +64,11 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
     if (headers['grpc-status'] !== undefined) trailers = headers;
     else if (status !== 200 || !headers['content-type']?.startsWith('application/grpc')) {
       const answer = `${proxy ?? 'a proxy'} answered HTTP ${status} ${STATUS_CODES[status] ?? ''}`;
-      fail(`${answer}; ${status === 413 ? BODY_LIMIT : 'it has reached no node'}`);
+      const code = REFUSALS[status];
+      const details = { outcome, node, advice: REFUSAL_ADVICE };
+      if (code !== undefined) end(new KvError(code, `${node}: ${answer}`, details));
+      else
+        fail(`${answer}; ${status === 413 ? BODY_LIMIT : 'it has passed on no answer of a node'}`);
     }
   });
   stream.on('trailers', (headers: IncomingHttpHeaders) => (trailers = headers));

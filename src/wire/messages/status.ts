@@ -51,6 +51,8 @@ const CODE_OF_GRPC: Readonly<Partial<Record<grpc, ErrorCode>>> = {
   [grpc.RESOURCE_EXHAUSTED]: 'OVERLOADED',
   [grpc.UNIMPLEMENTED]: 'INCOMPATIBLE',
   [grpc.UNAVAILABLE]: 'UNAVAILABLE',
+  [grpc.UNAUTHENTICATED]: 'UNAUTHENTICATED',
+  [grpc.PERMISSION_DENIED]: 'FORBIDDEN',
 };
 
 const TRAILER_CODE = 'quorate-code';

@@ -1,20 +1,20 @@
 import { status as grpcStatus, type ServerWritableStream } from '@grpc/grpc-js';
 import type { Caller } from '../../core/access/caller.js';
-import { ByteAccount, SMALL_BYTES, type ByteBudget } from '../../core/byte-budget.js';
+import { SMALL_BYTES, type ByteAccount } from '../../core/byte-budget.js';
 import { bufferOf } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { systemClock } from '../../io/ports/clock.js';
 import { systemPorts } from '../../io/ports/system-ports.js';
-import { http2OfServer } from '../channel/http2-streams.js';
 import { Caller as Connection } from '../client/unary-calls.js';
 import type { PeerLink } from '../links/peer-link.js';
 import { v1 } from '../messages/messages.js';
 import { CLUSTER_SERVICE } from '../messages/services.js';
 import { toGrpcStatus } from '../messages/status.js';
 import type { NodeSecurity } from '../tls/node-security.js';
+import { accountOf } from './unary-accounts.js';
 
-/** Each call with values may hold a whole frame here, until its caller has read the answer. */
+/** For one connection. Each call with values may hold a whole frame here, until its caller has read the answer. */
 const MAX_LARGE_CALLS = 64;
 
 export type ForwardCall = ServerWritableStream<Buffer, Buffer>;
@@ -36,13 +36,10 @@ export interface ForwarderOptions {
 export class Forwarder {
   /** At most two for a member: with TLS, and without. */
   readonly #connections = new Map<string, Connection>();
-  #largeCalls = 0;
+  /** By the account of the caller's connection. */
+  readonly #largeCalls = new WeakMap<ByteAccount, Set<ForwardCall>>();
 
-  /** `answers` counts what callers have not read yet. */
-  constructor(
-    private readonly options: ForwarderOptions,
-    private readonly answers: ByteBudget,
-  ) {}
+  constructor(private readonly options: ForwarderOptions) {}
 
   /** Throws a KvError if nothing was sent. */
   forward(
@@ -53,22 +50,22 @@ export class Forwarder {
   ): void {
     const { node, method } = request;
     const connection = this.#connectionTo(node, principal !== undefined);
+    const account = accountOf(call);
+    const large = this.#largeCalls.get(account) ?? new Set();
     if (method.startsWith('/quorate.v1.Kv/') || request.request.length > SMALL_BYTES) {
-      if (this.#largeCalls >= MAX_LARGE_CALLS)
-        throw new KvError(
-          'OVERLOADED',
-          `a node forwards at most ${MAX_LARGE_CALLS} requests at once`,
-        );
-      this.#largeCalls++;
-      // grpc-js emits this at the end of every call.
-      call.once('cancelled', () => this.#largeCalls--);
+      if (large.size >= MAX_LARGE_CALLS) {
+        const why = `a node forwards at most ${MAX_LARGE_CALLS} requests of a connection at once`;
+        throw new KvError('OVERLOADED', why);
+      }
+      this.#largeCalls.set(account, large.add(call));
     }
     const forwarded = { node, method, request: request.request, caller: { from, ...principal } };
     const leftMs = Number(call.getDeadline()) - systemClock.wallMs();
-    const unread = new ByteAccount(this.answers, () => http2OfServer(call)?.destroy());
+    let answerBytes = 0;
     const gone = new AbortController();
-    call.on('cancelled', () => {
-      unread.close();
+    call.once('cancelled', () => {
+      large.delete(call);
+      account.buffer(-answerBytes);
       gone.abort();
     });
     const answered = connection.run({
@@ -80,8 +77,11 @@ export class Forwarder {
       traceparent: call.metadata.get('traceparent')[0]?.toString(),
       signal: gone.signal,
       onMessage(answer) {
-        unread.take(answer.length);
-        call.write(bufferOf(answer), () => unread.giveBack(answer.length));
+        if (!isStream) {
+          answerBytes += answer.length;
+          account.buffer(answer.length);
+        }
+        call.write(bufferOf(answer));
       },
     });
     answered.then(

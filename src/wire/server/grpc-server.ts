@@ -9,6 +9,9 @@ import {
 } from '@grpc/grpc-js';
 import { HealthImplementation } from 'grpc-health-check';
 import type { Caller } from '../../core/access/caller.js';
+import { ByteBudget, type ByteLimits } from '../../core/byte-budget.js';
+import { SMALL_MEMORY } from '../../core/memory-plan.js';
+import type { RecordSizes } from '../../core/record-sizes.js';
 import type { Limits } from '../../core/limits.js';
 import type { Log } from '../../io/ports/log.js';
 import type { Timers } from '../../io/ports/timers.js';
@@ -20,14 +23,13 @@ import {
   PEER_RIGHTS,
   type Rights,
 } from '../access/method-rules.js';
-import type { CallBudgets } from '../channel/call-budgets.js';
 import { ServerChannel, type ChannelHost, type ChannelStream } from '../channel/channel-server.js';
 import { maxMessageBytes, serverOptions } from '../client/grpc-options.js';
 import { Forwarder, type ForwarderOptions } from './forwarder.js';
 import { listenOn, openPort } from './listen.js';
 import { addReflection } from './reflection.js';
-import { sessionOfServer } from '../channel/http2-streams.js';
-import { ReceiveWindows } from '../channel/receive-windows.js';
+import { unaryAccounts } from './unary-accounts.js';
+import { widenReceiveWindow } from '../channel/http2-streams.js';
 import { RefusalLog } from '../channel/refusal-log.js';
 import {
   ADMIN_SERVICE,
@@ -57,11 +59,9 @@ export interface GrpcServerOptions
   /** `host:port`; port 0 takes a free one. */
   readonly listen: string;
   readonly limits: Limits;
-  /** For the calls of clients, and for those of other nodes. */
-  readonly budgets: CallBudgets;
-  readonly peerBudgets: CallBudgets;
-  /** The memory for receive windows, in places of 1 MiB. Default: no bound. */
-  readonly wideChannels?: number | undefined;
+  /** Default: that of a small node. */
+  readonly memory?: ByteLimits | undefined;
+  readonly sizes: RecordSizes;
   readonly timers: Timers;
   readonly log: Log;
 }
@@ -70,11 +70,19 @@ export type GrpcServer = Awaited<ReturnType<typeof startGrpcServer>>;
 
 /** Starts the server. Throws UNAVAILABLE with the address if it cannot listen there. */
 export async function startGrpcServer(options: GrpcServerOptions) {
-  const { listen, security, limits, clock, timers, log } = options;
+  const { listen, security, limits, clock, timers, log, sizes, memory = SMALL_MEMORY } = options;
+  const refusals = new RefusalLog(log, timers);
+  const ports = { clock, timers, log, refusals, sizes, maxMessageBytes: maxMessageBytes(limits) };
+  const ofClients = new ByteBudget(memory);
+  // The call of a client waits for calls between nodes, so those have a budget of their own. A node
+  // speaks for many clients, and is never evicted.
+  const { callBytes } = memory;
+  const ofPeers = new ByteBudget({ callBytes, connectionBytes: callBytes, bufferBytes: Infinity });
   // Stops gRPC from printing to stderr. Its callers get the same errors, and log them.
   setLogVerbosity(logVerbosity.NONE);
   const server = new Server({
     ...serverOptions(limits),
+    interceptors: [unaryAccounts(ofClients, ports, options.nodeId)],
     ...(security && { 'grpc.max_connection_idle_ms': security.ports.limits.idleMs }),
   });
   /** Each with the remote `ADDRESS:PORT` of its connection. */
@@ -84,20 +92,14 @@ export async function startGrpcServer(options: GrpcServerOptions) {
     new Listener(security, server, (drained) => {
       for (const [channel, from] of channels) if (from === drained) channel.drain();
     });
-  const refusals = new RefusalLog(log, timers);
-  const windows = new ReceiveWindows(options.wideChannels ?? Infinity, timers);
-  const ports = { clock, timers, log, refusals, maxMessageBytes: maxMessageBytes(limits) };
   const forget = (channel: ServerChannel): void => void channels.delete(channel);
   const serve =
-    (host: ChannelHost, budgets: CallBudgets): handleBidiStreamingCall<Buffer, Buffer> =>
+    (host: ChannelHost, budget: ByteBudget): handleBidiStreamingCall<Buffer, Buffer> =>
     (stream: ChannelStream) => {
-      windows.add(sessionOfServer(stream), host.sender !== undefined);
-      channels.set(
-        new ServerChannel(stream, host, { ...ports, budgets }, forget),
-        stream.getPeer(),
-      );
+      widenReceiveWindow(stream);
+      channels.set(new ServerChannel(stream, host, { ...ports, budget }, forget), stream.getPeer());
     };
-  const forwarder = new Forwarder(options, options.budgets.answers);
+  const forwarder = new Forwarder(options);
   const callerOf = (from: string) => (listener ? listener.callerOf(from) : ANYBODY);
   const gate = new Gate({ ...options, callerOf }, forwarder);
   const add = <S extends ServiceDefinition>(
@@ -107,10 +109,10 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   ): void => server.addService(service, gate.before(service, rights, handlersOf));
   add(KV_SERVICE, KV_RIGHTS, ({ kv, kvChannel }) => ({
     ...kv,
-    channel: serve(kvChannel, options.budgets),
+    channel: serve(kvChannel, ofClients),
   }));
   add(PEER_SERVICE, PEER_RIGHTS, ({ peerChannel }) => ({
-    channel: serve(peerChannel, options.peerBudgets),
+    channel: serve(peerChannel, ofPeers),
   }));
   add(CLUSTER_SERVICE, CLUSTER_RIGHTS, ({ cluster }) => cluster);
   add(ADMIN_SERVICE, ADMIN_RIGHTS, ({ admin }) => admin);
@@ -138,7 +140,6 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   try {
     port = await listenOn(tcp.bind, listen);
   } catch (error) {
-    windows.stop();
     tcp.stop();
     listener?.stop();
     server.forceShutdown();
@@ -158,7 +159,13 @@ export async function startGrpcServer(options: GrpcServerOptions) {
     clients: () =>
       [...channels]
         .filter(([{ peerNodeId }]) => peerNodeId === '')
-        .map(([{ inFlight }, address]) => ({ address, inFlight })),
+        .map(([{ inFlight, waits }, address]) => ({ address, inFlight, waits })),
+    /** What calls hold of the memory now, and how many have waited for it. */
+    budgets: () => ({
+      callBytes: ofClients.workBytes + ofPeers.workBytes,
+      bufferBytes: ofClients.bufferBytes + ofPeers.bufferBytes,
+      memoryWaits: ofClients.waits + ofPeers.waits,
+    }),
     /** Ends the channels of SDKs, once their calls are answered. They may connect again. */
     drainClients() {
       for (const channel of channels.keys()) if (channel.peerNodeId === '') channel.drain();
@@ -169,7 +176,6 @@ export async function startGrpcServer(options: GrpcServerOptions) {
     async close(graceMs: number) {
       for (const service of HEALTH_SERVICES) setServing(service, false);
       refusals.stop();
-      windows.stop();
       tcp.stop();
       listener?.stop();
       for (const channel of channels.keys()) channel.drain();

@@ -6,15 +6,15 @@ import type {
   sendUnaryData,
   ServerUnaryCall,
 } from '@grpc/grpc-js';
-import { ByteAccount, SMALL_BYTES, type ByteBudget } from '../../core/byte-budget.js';
+import type { ByteAccount } from '../../core/byte-budget.js';
 import { bufferOf } from '../../core/bytes.js';
-import { http2OfServer } from '../channel/http2-streams.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { systemClock, type Clock } from '../../io/ports/clock.js';
 import { decodeBody } from '../messages/range-codec.js';
 import type { Decoded, Fields, Rpc } from '../messages/services.js';
 import { toGrpcStatus, toKvError } from '../messages/status.js';
 import { parseTraceParent } from '../../core/traceparent.js';
+import { accountOf } from './unary-accounts.js';
 
 const MAX_HEAD_START_MS = 50;
 
@@ -26,6 +26,8 @@ export interface UnaryContext {
   readonly signal: AbortSignal;
   /** From the metadata of that name. Empty unless the caller's trace is sampled. */
   readonly traceparent: Uint8Array;
+  /** That of the caller's connection. */
+  readonly account: ByteAccount;
 }
 
 /** What a request with a stream of answers has besides its message. */
@@ -58,8 +60,6 @@ interface HandlerPorts {
   /** This node's id, for errors that name no node. */
   readonly nodeId: string;
   readonly clock: Clock;
-  /** Counts large answers until they have left. */
-  readonly answers?: ByteBudget;
 }
 
 /**
@@ -93,12 +93,18 @@ function unaryHandler(ports: HandlerPorts, { request, response }: Rpc, handle: U
     setMaxListeners(0, abort.signal);
     const onCancelled = (): void => abort.abort();
     call.on('cancelled', onCancelled);
+    const account = accountOf(call);
     let bytes: Buffer;
     try {
       const message = decodeBody(() => request.decode(call.request), request.name);
       const deadlineMs = ports.clock.monotonicMs() + remainingMs(call);
       const traceparent = parseTraceParent(String(call.metadata.get('traceparent')[0] ?? ''));
-      const result = await handle(message, { deadlineMs, signal: abort.signal, traceparent });
+      const result = await handle(message, {
+        deadlineMs,
+        signal: abort.signal,
+        traceparent,
+        account,
+      });
       bytes = bufferOf(response.encode(result).finish());
     } catch (error) {
       return callback(toGrpcStatus(toKvError(error), ports.nodeId));
@@ -106,11 +112,9 @@ function unaryHandler(ports: HandlerPorts, { request, response }: Rpc, handle: U
       // grpc-js also emits `cancelled` after the answer.
       call.off('cancelled', onCancelled);
     }
-    if (ports.answers !== undefined && bytes.length > SMALL_BYTES && !call.cancelled) {
-      const account = new ByteAccount(ports.answers, () => http2OfServer(call)?.destroy());
-      account.take(bytes.length);
-      call.on('cancelled', () => account.close());
-    }
+    if (call.cancelled) return;
+    account.buffer(bytes.length);
+    call.once('cancelled', () => account.buffer(-bytes.length));
     callback(null, bytes);
   };
   return (...given: Parameters<typeof respond>) => void respond(...given);

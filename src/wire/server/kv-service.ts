@@ -32,7 +32,8 @@ import { handlersOf, type UnaryContext } from './handlers.js';
 import { answerChanges, answerHold, answerScan } from './range-calls.js';
 import { answerCommit } from './commit-call.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
-import { bytesOfCommit, type CallBudgets } from '../channel/call-budgets.js';
+import { bytesOfCommit } from '../channel/call-budgets.js';
+import type { RecordSizes } from '../../core/record-sizes.js';
 
 const MAX_BATCH_ITEMS = 10_000;
 /** Operations of one batch in flight at a time. */
@@ -48,21 +49,21 @@ export interface KvServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> 
   readonly backend: KvBackend;
   readonly limits: Limits;
   readonly faults: LinkFaults;
-  readonly budgets: CallBudgets;
+  readonly sizes: RecordSizes;
 }
 
 /** The unary calls of service Kv, for clients of every language. */
 export function createKvService(options: KvServiceOptions): UntypedServiceImplementation {
-  const { backend, budgets } = options;
+  const { backend } = options;
   const service = new KvService(options);
-  return handlersOf({ ...options, answers: budgets.answers }, KV_SERVICE, {
+  return handlersOf(options, KV_SERVICE, {
     get: (request, at) => service.get(request, at),
     put: (request, at) => service.write(request, at),
     delete: (request, at) => service.write(request, at),
     batch: (request, at) => service.batch(request, at),
     outcome: (request, at) => service.outcome(request, at),
     commit: (request, at) => service.commit(request, at),
-    scan: (request, at) => service.delayed(answerScan(backend, budgets, request, at)),
+    scan: (request, at) => service.delayed(answerScan(backend, request, at)),
     hold: (request, at) => service.delayed(answerHold(backend, request, at)),
     changes: (request, at) => service.delayed(answerChanges(backend, request, at)),
   });
@@ -247,23 +248,21 @@ class KvService {
     }
   }
 
-  /** Waits for room in the budgets. Resolves with a successful answer, and throws for any other. */
+  /** Waits for room in the budget. Resolves with a successful answer, and throws for any other. */
   #execute(target: Target, context: UnaryContext): Promise<NodeAnswer> {
-    const { requests, answers, sizes } = this.options.budgets;
+    const { sizes } = this.options;
     const { kind, key, record = NO_BYTES, options } = target;
-    const readBytes = (): number => {
-      if (kind === 'commit') return bytesOfCommit(key, record, sizes);
-      return kind === 'put' && options.level !== 'LINEARIZABLE' ? 0 : sizes.of(key);
-    };
     const execute = () => this.#executeNow(target, context);
-    return requests.during(
-      () => record.length,
-      () => answers.during(readBytes, execute),
-    );
+    const { account, signal } = context;
+    const stored = kind === 'commit' ? bytesOfCommit(key, record, sizes) : sizes.sizeOf(key);
+    if (kind === 'get' && stored === 0)
+      return account.read(signal, execute, (answer) => answer.record?.length ?? 0);
+    const isPlainWrite = kind === 'put' && options.level !== 'LINEARIZABLE';
+    return account.during(record.length + (isPlainWrite ? 0 : stored), signal, execute);
   }
 
   async #executeNow(target: Target, context: UnaryContext): Promise<NodeAnswer> {
-    const { backend, budgets } = this.options;
+    const { backend } = this.options;
     const { signal, deadlineMs } = context;
     const { kind, key, record = NO_BYTES, wasSentBefore = false } = target;
     const options = { ...PLAIN, ...target.options, traceparent: context.traceparent };
@@ -287,10 +286,7 @@ class KvService {
       backend.execute(operation);
     });
     const answer = await this.delayed(answering);
-    if (answer.code === undefined) {
-      if (kind === 'get') budgets.sizes.saw(answer.record?.length ?? 0);
-      return answer;
-    }
+    if (answer.code === undefined) return answer;
     const outcome = wasSentBefore ? 'unknown' : answer.outcome;
     throw new KvError(answer.code, answer.message, {
       outcome,

@@ -3,9 +3,7 @@ import { invalidArgument, KvError } from '../../core/errors.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import { isTombstone } from '../../core/records/record.js';
 import { prefixEnd } from '../../core/scans/key-range.js';
-import type { NodePage, PageRequest, RangeCall } from '../../io/messages/link.js';
-import { pageBytesOf } from '../../core/scans/page-bytes.js';
-import type { CallBudgets } from '../channel/call-budgets.js';
+import type { NodePage, PageAnswer, PageRequest, RangeCall } from '../../io/messages/link.js';
 import { requireConsistency, requireAtMost } from '../messages/codec.js';
 import { scanEntryToWire } from '../messages/entry-codec.js';
 import { v1 } from '../messages/messages.js';
@@ -18,7 +16,6 @@ const DEFAULT_LIMIT = 1_000;
 /** The unary call `Kv.Scan`. */
 export async function answerScan(
   backend: KvBackend,
-  { answers, sizes }: CallBudgets,
   request: v1.ScanRequest,
   context: UnaryContext,
 ): Promise<v1.ScanResponse.$Properties> {
@@ -28,10 +25,7 @@ export async function answerScan(
     momentMs > 0
       ? { ...range, kind: 'snapshot', step: 'page', momentMs, valuesAfterMs: 0 }
       : { ...range, kind: 'scan' };
-  const { token, entries } = await answers.during(
-    () => pageBytesOf(range.limit, sizes),
-    () => pageOf(backend, scan, context),
-  );
+  const { token, entries } = await pageOf(backend, scan, context);
   return {
     token,
     entries: entries.map(({ key, record }) => scanEntryToWire(key, record, keysOnly)),
@@ -89,8 +83,14 @@ async function pageOf(
   request: PageRequest,
   context: UnaryContext,
 ): Promise<NodePage> {
-  const page = await backend.page(request, context.deadlineMs, context.signal);
+  const read = () => backend.page(request, context.deadlineMs, context.signal);
+  const page = await context.account.read(context.signal, read, bytesOf);
   if (page.kind === 'failure')
     throw new KvError(page.code, page.message, { outcome: page.outcome });
   return page;
+}
+
+function bytesOf(page: PageAnswer): number {
+  const entries = page.kind === 'page' ? page.entries : [];
+  return entries.reduce((sum, { key, record }) => sum + key.length + record.length, 0);
 }

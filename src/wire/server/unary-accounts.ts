@@ -1,0 +1,76 @@
+import type { Http2Session } from 'node:http2';
+import { ServerInterceptingCall, type ServerInterceptor } from '@grpc/grpc-js';
+import { ByteAccount, SMALL_BYTES, type ByteBudget } from '../../core/byte-budget.js';
+import { KvError } from '../../core/errors.js';
+import type { ChannelPorts } from '../channel/channel-server.js';
+import { MESSAGE_PREFIX_BYTES } from '../channel/frame-writer.js';
+import { streamOf, type ServerCall } from '../channel/http2-streams.js';
+import { toGrpcStatus } from '../messages/status.js';
+
+/** What the calls of one connection hold, apart from its channels. */
+interface Accounts {
+  /** For their work, and for their answers until those have left. */
+  readonly calls: ByteAccount;
+  /** For their requests. Work must not wait for these bytes, because only work frees them. */
+  readonly requests: ByteAccount;
+}
+
+const accountsOf = new WeakMap<object, Accounts>();
+
+/** The account of the connection on which a call with a single request has come. */
+export function accountOf(call: ServerCall): ByteAccount {
+  return (accountsOf.get(streamOf(call)) as Accounts).calls;
+}
+
+/**
+ * Sees each call with a single request before its message, and gives it the accounts of its
+ * connection. grpc-js receives a request whole, so a large one that has no room is refused at once.
+ *
+ * grpc-js would also start the handler of a call whose deadline has passed before its request ended,
+ * and never emit `cancelled` on it. A ServerInterceptingCall drops such a call. So every handler gets
+ * that event at the end of its call, and may give back then what it has taken.
+ */
+export function unaryAccounts(
+  budget: ByteBudget,
+  { refusals, maxMessageBytes }: Pick<ChannelPorts, 'refusals' | 'maxMessageBytes'>,
+  nodeId: string,
+): ServerInterceptor {
+  const ofSession = new WeakMap<Http2Session, Accounts>();
+  const open = (session: Http2Session, from: string): Accounts => {
+    const evict = (why: string): void => {
+      refusals.refused('OVERLOADED', from, why);
+      session.destroy();
+    };
+    const [calls, requests] = [new ByteAccount(budget, evict), new ByteAccount(budget, evict)];
+    session.once('close', () => {
+      calls.close();
+      requests.close();
+    });
+    ofSession.set(session, { calls, requests });
+    return { calls, requests };
+  };
+  return ({ requestStream }, below) => {
+    const call = new ServerInterceptingCall(below);
+    const stream = streamOf({ call });
+    const { session } = stream;
+    if (requestStream || session === undefined) return call;
+    const accounts = ofSession.get(session) ?? open(session, call.getPeer());
+    accountsOf.set(stream, accounts);
+    const { requests } = accounts;
+    stream.prependOnceListener('data', (chunk: Buffer) => {
+      const bytes = chunk.length < MESSAGE_PREFIX_BYTES ? 0 : chunk.readUInt32BE(1);
+      if (bytes <= SMALL_BYTES || bytes > maxMessageBytes) return;
+      // One connection alone cannot crowd the buffers.
+      const { connectionBytes, bufferBytes } = budget.limits;
+      const mostBytes = budget.isCrowded ? connectionBytes : bufferBytes / 4;
+      if (requests.bufferBytes <= mostBytes) {
+        requests.buffer(bytes);
+        stream.once('close', () => requests.buffer(-bytes));
+      } else {
+        const why = 'this connection has too many large requests in progress';
+        call.sendStatus(toGrpcStatus(new KvError('OVERLOADED', why), nodeId));
+      }
+    });
+    return call;
+  };
+}
