@@ -27,6 +27,8 @@ const widened = new WeakSet<Http2Session>();
 
 /** HTTP/2 begins with 64 KiB, so a sender would have to wait in the middle of each large frame. */
 export function widenReceiveWindow(call: ServerCall): void {
+  // In Bun, which runs test stores, a server stalls at 64 KiB once its window was widened.
+  if ('bun' in process.versions) return;
   const { session } = streamOf(call);
   // The client may have disconnected already.
   if (session === undefined || session.destroyed || widened.has(session)) return;
