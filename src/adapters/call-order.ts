@@ -176,8 +176,9 @@ function turnIn(line: Line | undefined, likeness: string | undefined): Promise<v
   return line?.alike !== undefined && line.alike.as === likeness ? line.alike.from : line?.free;
 }
 
+const ignore = (): void => {};
+
 function endOf(call: Promise<unknown>): Promise<void> {
-  const ignore = (): void => {};
   return call.then(ignore, ignore);
 }
 

@@ -160,6 +160,8 @@ test.each<object>([
   await expect(sessionStore('invalid/')('set', 'id', { cookie })).rejects.toMatchObject(refusal);
 });
 
+const cookie = (n: number) => ({ maxAge: n * HOUR_MS, originalMaxAge: n * HOUR_MS });
+
 /** Each makes the calls of an adapter under a prefix. A write stores `n`, or lives for `n` hours. */
 type Calls = Record<string, (key: string, n: number) => Promise<unknown>>;
 const ADAPTERS: Record<string, (prefix: string) => { writes: Calls; reads: Calls }> = {
@@ -190,8 +192,7 @@ const ADAPTERS: Record<string, (prefix: string) => { writes: Calls; reads: Calls
   },
   'express-session'(prefix) {
     const call = sessionStore(prefix);
-    const cookie = (n: number) => ({ maxAge: n * HOUR_MS, originalMaxAge: n * HOUR_MS });
-    const tell = (...args: [string, ...unknown[]]) => call(...args).then(() => {});
+    const tell = async (...args: [string, ...unknown[]]) => void (await call(...args));
     return {
       writes: {
         set: (id, n) => tell('set', id, { n, cookie: cookie(n) }),

@@ -1,4 +1,4 @@
-import { connectThrough, createClientThrough } from '../../src/client/connect-through.js';
+import { connectThrough, type createClientThrough } from '../../src/client/connect-through.js';
 import type { Kv } from '../../src/index.js';
 import type { Link, NodeCall } from '../../src/io/messages/link.js';
 import type { SystemPorts } from '../../src/io/ports/system-ports.js';
@@ -39,5 +39,5 @@ export async function clientOn(
   const { clock, timers } = timeOf(process);
   const endpoints = world.shape.members.map(({ address }) => address);
   const linker = wrapLinker(sound, send);
-  return { kv: await through<string>({ endpoints }, { clock, timers, random, linker }), process };
+  return { kv: await through({ endpoints }, { clock, timers, random, linker }), process };
 }

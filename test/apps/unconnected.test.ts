@@ -37,7 +37,9 @@ async function nextJob(kv: Kv<string>): Promise<string> {
   let tell: (data: string) => void;
   const told = new Promise<string>((resolve) => (tell = resolve));
   const worker = kv.queue<string>('q').work((data) => tell(data));
-  return told.finally(() => worker.stop());
+  await told;
+  await worker.stop();
+  return told;
 }
 
 /** Each finds `old` under the key `k`, and gives `true` if all went right. */
@@ -112,15 +114,12 @@ test('calls before the first answer keep their order, and the values that they w
   }));
 
 describe('while no node answers', () => {
-  const unreachable = async () =>
-    createClient({ endpoints: `127.0.0.1:${(await freePorts(1))[0]}`, timeoutMs: 50 });
-
   test('wrong options are refused at once', () => {
     expect(() => createClient('no port')).toThrow(expect.objectContaining(INVALID));
   });
 
   test('close ends a watch, and later calls are refused', async () => {
-    const kv = await unreachable();
+    const kv = createClient(`127.0.0.1:${(await freePorts(1))[0]}`);
     const watching = expect(first(kv.watch())).rejects.toThrow('has been closed');
     expect(() => kv.cluster()).toThrow('No node has answered');
     await kv.close();
