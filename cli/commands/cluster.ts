@@ -36,6 +36,7 @@ import { finalizeCommand } from './finalize.js';
 import { identityNotes } from '../cert/identity-notes.js';
 import { majority } from '../../src/core/quorums/consistency.js';
 import { changeCommands, seedsWarning } from '../members/change-commands.js';
+import { copyFindings, orRescue } from '../observe/next-step.js';
 import { reachesMajority } from '../observe/peers.js';
 import { KvCommand } from '../kv-command.js';
 import { idsOf } from '../../src/core/members/member-list.js';
@@ -137,7 +138,9 @@ The last lines name the features that all nodes know, and what an upgrade waits 
       for (const line of identityNotes(nodes, Date.now())) note(line);
       const fewReplicas = warnOfFewReplicas(cluster.members.length, cluster.replicationFactor);
       if (fewReplicas !== undefined) note(fewReplicas);
-      requireAllAnswered(nodes);
+      for (const { sentence, advice } of copyFindings({ cluster, nodes }))
+        note(`${sentence} ${advice}`);
+      requireAllAnswered(nodes, orRescue(START_SILENT, { cluster, nodes }));
       const failure = notServingFailure(nodes) ?? splitFailure(nodes);
       if (failure !== undefined) throw failure;
     });
@@ -151,15 +154,15 @@ function storeNotes({ id, report }: NodeReport): string[] {
   );
 }
 
-export function requireAllAnswered(nodes: readonly NodeReport[]): void {
+const START_SILENT =
+  'If the connection was refused, the node is not running: start it. If there was no answer, it is paused, overloaded or cut off.';
+
+export function requireAllAnswered(nodes: readonly NodeReport[], advice = START_SILENT): void {
   const missing = idsOf(nodes.filter(({ report }) => report === undefined));
   if (missing.length === 0) return;
   throw unavailable(
     `${missing.length} of ${nodes.length} nodes did not answer: ${missing.join(', ')}`,
-    adviceOnSilent(
-      nodes,
-      'If the connection was refused, the node is not running: start it. If there was no answer, it is paused, overloaded or cut off.',
-    ),
+    adviceOnSilent(nodes, advice),
   );
 }
 

@@ -1,3 +1,4 @@
+import { NO_ADDRESS } from '../../src/core/members/addresses.js';
 import { majority } from '../../src/core/quorums/consistency.js';
 import { formatCount, formatDuration, formatItems, formatNames } from '../output/durations.js';
 import { linkFindings } from './link-findings.js';
@@ -5,6 +6,7 @@ import { loadFindings } from './load-findings.js';
 import { settingFindings } from './setting-findings.js';
 import { replicaSets, running, type Look, type Running, type Seen } from './look.js';
 import { witnessesOf, type Finding } from './verdict.js';
+import { copyFindings, orRescue, splitReason } from './next-step.js';
 import { reaches } from './peers.js';
 
 const CLOCK_OFF_MS = 100;
@@ -18,6 +20,7 @@ export function findingsOf(look: Look): Finding[] {
   const all = [
     ...look.nodes.filter((node) => isSilent(node, look)).map((node) => silence(node, look)),
     ...links,
+    ...copyFindings(look),
     ...running(look).flatMap((node) => rules.flatMap((rule) => [...rule(node, look, links)])),
     ...releases(look),
     ...memberChange(look),
@@ -61,6 +64,13 @@ function silence({ id, address, reason = '', failure, isOutOfReach }: Seen, look
       `Run kvctl cert check. If the certificate of ${id} has ended or is of another CA, give it a file from kvctl cert renew.`,
     );
   }
+  if (address === NO_ADDRESS && witnesses.length === 0) {
+    return found(
+      'wrong-address',
+      `${id} cannot be found (${reason}).`,
+      `If ${id} belongs to this cluster, start it, and name its address in --members.`,
+    );
+  }
   if (witnesses.length > 0) {
     return found(
       'no-connections',
@@ -72,13 +82,13 @@ function silence({ id, address, reason = '', failure, isOutOfReach }: Seen, look
     return found(
       'node-down',
       `${id} does not run: ${address} refuses connections.`,
-      'Start it. Its log says why it ended.',
+      orRescue('Start it. Its log says why it ended.', look),
     );
   }
   return found(
     'node-hangs',
     `${id} answers nobody (${reason}).`,
-    'Look for a machine that is off, paused, swapping or cut from the network.',
+    orRescue('Look for a machine that is off, paused, swapping or cut from the network.', look),
   );
 }
 
@@ -95,12 +105,17 @@ function missingSource(id: string, look: Look): string | undefined {
   return undefined;
 }
 
+function isRefused({ peers }: Running['report']): boolean {
+  return peers.some((peer) => peer.state === 'refused');
+}
+
 function* state({ id, report }: Running, look: Look): Iterable<Finding> {
   const { reason } = report;
+  const { what, step } = splitReason(reason);
   const failure = { node: id, fails: true };
   if (['serving', 'quarantined', 'removed'].includes(report.state)) return;
   const needed =
-    report.state === 'stopping' || report.memberChange?.change
+    report.state === 'stopping' || report.memberChange?.change || isRefused(report)
       ? undefined
       : missingSource(id, look);
   const meetsDamage =
@@ -124,18 +139,20 @@ function* state({ id, report }: Running, look: Look): Iterable<Finding> {
     yield {
       ...failure,
       trouble: 'not-serving',
-      sentence: `${id} is ${report.state}: ${reason}.`,
-      advice: meetsDamage
-        ? 'Deal with the damaged records first.'
-        : 'Wait, and follow it with kvctl events --follow.',
+      sentence: `${id} is ${report.state}: ${what}.`,
+      advice:
+        step ??
+        (meetsDamage
+          ? 'Deal with the damaged records first.'
+          : 'Wait, and follow it with kvctl events --follow.'),
     };
   } else {
     yield {
       ...failure,
       trouble: 'rebuild-stuck',
       because: needed,
-      sentence: `${id} cannot serve before ${needed} runs: ${reason}.`,
-      advice: `Start ${needed}. If it is lost for good, read about --trust-folder.`,
+      sentence: `${id} cannot serve before ${needed} runs: ${what}.`,
+      advice: `Start ${needed}. ${step ?? ''}`.trim(),
     };
   }
 }

@@ -1,6 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { KvError } from '../../src/core/errors.js';
+import { NO_ADDRESS } from '../../src/core/members/addresses.js';
 import type { Welcome } from '../../src/io/messages/link.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { formatDuration } from '../output/durations.js';
@@ -136,7 +137,7 @@ export class MemberSearch {
       (node) => node.endpoint === addresses.get(node.report.nodeId),
     );
     const entry = this.#heard[0]?.report;
-    if (isInside || entry === undefined) return direct;
+    if ((isInside && address !== NO_ADDRESS) || entry === undefined) return direct;
     const link = entry.peers.find(({ nodeId }) => nodeId === id);
     const why =
       link?.reason || (codeOf(forwarded) === 'UNAVAILABLE' && forwarded?.reason) || 'no answer';

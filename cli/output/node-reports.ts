@@ -1,6 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { KvError } from '../../src/core/errors.js';
+import { NO_ADDRESS } from '../../src/core/members/addresses.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 import type { Welcome } from '../../src/io/messages/link.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
@@ -100,8 +101,13 @@ function unheardBy({ peers, members }: NodeStatusReport): number {
   return peers.filter(({ nodeId, state }) => state !== 'connected' || !hears(nodeId)).length;
 }
 
+/** A node that is refused as a copy names no addresses, so the answer of another one is better. */
 export function describeCluster(settings: Settings): Promise<Welcome> {
-  return askAnyNode(settings, (node) => node.describe());
+  return askForMost(
+    settings,
+    (node) => node.describe(),
+    ({ members }) => members.filter(({ address }) => address === NO_ADDRESS).length,
+  );
 }
 
 /**

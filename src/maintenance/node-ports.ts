@@ -4,10 +4,10 @@ import type { Layout } from '../core/members/layout.js';
 import type { MemoryPlan } from '../core/memory-plan.js';
 import type { Tempo } from '../core/tempo.js';
 import type { DiskMeter } from '../io/observations.js';
-import type { Peer, PeerEvents } from '../io/messages/peer.js';
+import type { Peer, PeerEvents, ReplicaFailure } from '../io/messages/peer.js';
+import type { SeedAnswer } from '../io/messages/peer-rpcs.js';
 import type { StoreOpener } from '../io/ports/store.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
-import type { AskSeed } from './gossip/gossip.js';
 
 /** What a node must know of itself and its cluster. */
 export interface NodeSettings {
@@ -20,10 +20,15 @@ export interface NodeSettings {
   readonly clusterId?: string | undefined;
   /** Where others reach this node. Default: as the member list says. */
   readonly address?: string | undefined;
+  /** Where it listens. A copy may differ from its original in this alone. */
+  readonly listensAt?: string;
   /** Its address and zone in its identity file. */
   readonly certified?: Member | undefined;
-  /** The addresses in `--members`. They are asked like seeds, whichever member list counts. */
-  readonly given?: readonly string[];
+  /**
+   * The members that its settings name, whichever member list counts. Absent: the node keeps no
+   * addresses on disk.
+   */
+  readonly given?: readonly Member[];
   /** Whether its flags name no node that it would ask after losing its folder. */
   readonly needsSeeds?: boolean;
   readonly maxDriftMs: number;
@@ -68,5 +73,5 @@ export interface NodePorts extends SystemPorts {
     address: string,
     deadlineMs: number,
     clusterIdentity: () => string,
-  ) => ReturnType<AskSeed>;
+  ) => Promise<SeedAnswer | ReplicaFailure>;
 }

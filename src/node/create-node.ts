@@ -7,9 +7,17 @@ import type { Rumour } from '../core/cluster/membership.js';
 import type { Member, Placement } from '../core/cluster/placement.js';
 import { DEFAULT_TEMPO } from '../core/tempo.js';
 import { NodeCoordinator } from '../coordinator/coordinator.js';
+import { NO_ADDRESS } from '../core/members/addresses.js';
 import { firstList, idsOf } from '../core/members/member-list.js';
 import { KNOWS, type Welcome } from '../io/messages/link.js';
-import type { Peer, ReplicaFailure, PingRequest } from '../io/messages/peer.js';
+import {
+  isReplicaFailure,
+  type Peer,
+  type ReplicaFailure,
+  type PingRequest,
+} from '../io/messages/peer.js';
+import type { SeedAnswer } from '../io/messages/peer-rpcs.js';
+import { refused } from '../replica/failure.js';
 import { openAccessWatch, type AccessWatch } from '../maintenance/access-watch.js';
 import { Bootstrap } from '../maintenance/bootstrap/bootstrap.js';
 import { ClockWatch } from '../maintenance/gossip/clock-watch.js';
@@ -24,7 +32,7 @@ import { Finalizer } from '../maintenance/finalize.js';
 import { ChangeRequests } from '../maintenance/members/change-requests.js';
 import { Reconfiguration } from '../maintenance/members/reconfiguration.js';
 import { PeerConnections } from '../maintenance/members/peer-connections.js';
-import { MovedMembers } from '../maintenance/members/moved-members.js';
+import { AddressBook } from '../maintenance/members/address-book.js';
 import type { NodeSettings, NodePorts } from '../maintenance/node-ports.js';
 import type { IntroducedPeer } from '../replica/membership/introduced-peer.js';
 
@@ -56,7 +64,8 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
   });
   const read: NodeCoordinator['readOwn'] = (...args) => (node as Node).coordinator.readOwn(...args);
   const access = revocations && (await openAccessWatch(replica, revocations, ports, read));
-  node = new Node(settings, ports, clusterId, replica, access, await MovedMembers.load(replica));
+  const addresses = await AddressBook.load(replica, settings);
+  node = new Node(settings, ports, clusterId, replica, access, addresses);
   node.start();
   return node;
 }
@@ -86,6 +95,8 @@ export class Node {
   readonly #shared;
   /** The other members that have last said that their disks are full. */
   readonly #fullDisks = new Set<string>();
+  /** The seeds of which the log has said that they are ignored. */
+  readonly #ignoredSeeds = new Set<string>();
 
   constructor(
     private readonly settings: NodeSettings,
@@ -93,7 +104,7 @@ export class Node {
     readonly clusterId: string,
     readonly replica: LocalReplica,
     readonly access: AccessWatch | undefined,
-    private readonly moved: MovedMembers,
+    private readonly addresses: AddressBook,
   ) {
     const { clock, timers, random, log } = ports;
     const { node: nodeId, maxDriftMs, maxValueBytes, tempo = DEFAULT_TEMPO } = settings;
@@ -137,6 +148,7 @@ export class Node {
       ...shared,
       peerOf: this.#introduced,
       addressOf: (id) => this.connections.addressOf(id),
+      isConfirmed: this.connections.isConfirmed,
       withNonMember: (member, use) => this.connections.withNonMember(member, use),
       busy: this.maintenance.busy,
       needsSeeds: settings.needsSeeds ?? false,
@@ -191,6 +203,7 @@ export class Node {
   /** What the node tells whoever connects. */
   welcome(): Welcome {
     const { nodeId, list, clusterIdentity, features } = this.replica;
+    const { gossip, isConfirmed } = this.connections;
     return {
       nodeId,
       clusterName: this.settings.cluster,
@@ -198,7 +211,9 @@ export class Node {
       clusterIdentity: clusterIdentity.known,
       members: list.layout.placement.members.map((member) => ({
         ...member,
-        address: this.connections.gossip.addressOf(member.id) ?? member.address,
+        address: isConfirmed(member.id)
+          ? (gossip.addressOf(member.id) ?? member.address)
+          : NO_ADDRESS,
       })),
       replicationFactor: list.layout.list.replication,
       placementVersion: list.layout.list.version,
@@ -223,7 +238,8 @@ export class Node {
   #connect(): PeerConnections {
     return new PeerConnections(this.settings, this.ports, {
       replica: this.replica,
-      moved: this.moved,
+      addresses: this.addresses,
+      isRefused: () => this.#bootstrap.isRefused,
       newGossip: (...nodes) => this.#newGossip(...nodes),
       onRefused: (id, refusal) => this.#bootstrap.refused(id, refusal),
       onMet: (id, reply) => this.#bootstrap.met(id, reply),
@@ -264,6 +280,7 @@ export class Node {
   #newGossip(members: readonly Member[], peers: readonly Peer[]): Gossip {
     const { onMoved, askSeed } = this.ports;
     const { seeds = [], given = [] } = this.settings;
+    const likeSeeds = [...given.map(({ address }) => address), ...this.addresses.replaced];
     const clusterIdentity = (): string => this.replica.clusterIdentity.known;
     return new Gossip({
       ...this.#shared,
@@ -281,15 +298,28 @@ export class Node {
       onStatus: (id, status) => this.coordinator.believed(id, status),
       isRecognized: (id) => this.#introduced(id)?.reachable === true,
       // Until the node knows its cluster, one wrong address would lead it to all nodes of another.
-      seeds: () => (clusterIdentity() === '' ? seeds : [...seeds, ...given]),
+      seeds: () => (clusterIdentity() === '' ? seeds : [...seeds, ...likeSeeds]),
       onMoved: (id, address) => {
-        this.moved.record(id, address);
+        this.addresses.moved(id, address);
         onMoved?.(id, address);
       },
       ...(askSeed && {
-        askSeed: (address, deadlineMs) => askSeed(address, deadlineMs, clusterIdentity),
+        askSeed: async (address, deadlineMs) =>
+          this.#checkSeed(address, await askSeed(address, deadlineMs, clusterIdentity)),
       }),
     });
+  }
+
+  #checkSeed(address: string, answer: SeedAnswer | ReplicaFailure): SeedAnswer | ReplicaFailure {
+    const why = !isReplicaFailure(answer) && this.connections.whyNotBelieved(address, answer);
+    if (!why) return answer;
+    if (!this.#ignoredSeeds.has(address))
+      this.ports.log.warn(
+        { event: 'peer.refused', address },
+        `the seed ${address} is ignored: ${why}`,
+      );
+    this.#ignoredSeeds.add(address);
+    return refused('WRONG_CLUSTER', why);
   }
 
   #newBootstrap(): Bootstrap {
@@ -337,7 +367,10 @@ export class Node {
     const { replica, connections } = this;
     const isOther = (id: string): boolean => connections.introduced.has(id);
     replica.answer('store-hints', answerHintRequests(replica.hints, this.#limits, isOther));
-    replica.answer('members', async () => ({ kind: 'reply', members: connections.gossip.rumours }));
+    replica.answer('members', async () => ({
+      kind: 'reply',
+      members: this.#bootstrap.isRefused ? [] : connections.gossip.rumours,
+    }));
     replica.answer('probe', async ({ target }, deadlineMs) => ({
       kind: 'reply',
       reached: await connections.gossip.reaches(target, deadlineMs),

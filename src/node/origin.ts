@@ -1,6 +1,7 @@
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { clusterIdOf } from '../core/cluster/cluster-id.js';
+import { addressAmong, areApart } from '../core/members/addresses.js';
 import { idsOf } from '../core/members/member-list.js';
 import type { ExposureOptions } from './exposure.js';
 import type { Welcome } from '../io/messages/link.js';
@@ -34,7 +35,7 @@ export interface SeekingOptions {
  * A node that its flags do not name as a member waits until a seed answers.
  */
 export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
-  const { node, members, data, identity } = flags;
+  const { node, members, given = members, data, identity } = flags;
   const saved = savedIn(data);
   if (saved !== undefined && idsOf(saved.members).includes(node)) {
     log.info(
@@ -61,13 +62,19 @@ export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
     const [newest] = answers
       .filter((answer) => typeof answer !== 'string')
       .filter((welcome) => !isNamed || isOfFlags(welcome, flags))
+      // A refused node names no address. Old seeds of a copied cluster name only the original ones.
+      .filter((welcome) => addressAmong(welcome.members, welcome.nodeId) !== undefined)
+      .filter((welcome) => !isNamed || !areApart(given, welcome.members, node))
       .sort((a, b) => b.placementVersion - a.placementVersion);
     if (newest !== undefined) {
       const { clusterName: cluster, clusterId, replicationFactor: replication } = newest;
       const isFirst = newest.placementVersion === 1 && idsOf(newest.members).includes(node);
-      return isFirst && isNamed
-        ? flags
-        : { cluster, members: newest.members, replication, ...(!isFirst && { clusterId }) };
+      if (isFirst && isNamed) return flags;
+      const { address } = selfIn(flags);
+      const told = newest.members.map((member) =>
+        member.id === node && address !== undefined ? { ...member, address } : member,
+      );
+      return { cluster, members: told, replication, ...(!isFirst && { clusterId }) };
     }
     if ((isNamed && !mayHaveGrown) || saved !== undefined) return saved ?? flags;
     const problems = answers.filter((answer) => typeof answer === 'string').join('; ');
@@ -96,16 +103,17 @@ export function rememberOrigin(data: string, origin: Origin, log: Log): void {
 export function selfIn({
   node,
   members,
+  given = members,
   listen,
   replication,
   seeds = [],
-}: Flags): Pick<NodeSettings, 'address' | 'given' | 'needsSeeds'> {
-  const listens = ['0.0.0.0', '[::]'].includes(listen.host)
-    ? undefined
-    : `${listen.host}:${listen.port}`;
+}: Flags): Pick<NodeSettings, 'address' | 'listensAt' | 'given' | 'needsSeeds'> {
+  const listensAt = `${listen.host}:${listen.port}`;
+  const listens = ['0.0.0.0', '[::]'].includes(listen.host) ? undefined : listensAt;
   return {
-    address: members.find(({ id }) => id === node)?.address ?? listens,
-    given: members.map(({ address }) => address),
+    address: addressAmong(members, node) ?? listens ?? addressAmong(given, node),
+    listensAt,
+    given,
     needsSeeds: seeds.length === 0 && Math.min(members.length, replication) === 1,
   };
 }

@@ -192,6 +192,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       access: security && accessControlOf(node, { revocations, audit }, limited),
       listen: `${options.listen.host}:${options.listen.port}`,
       links: links.all,
+      mayForwardTo: node.connections.isConfirmed,
       coordinator: node.requests,
       replica: node.replica,
       memory: options.memory,

@@ -25,7 +25,7 @@ import type { Observer } from '../observe/observer.js';
 export interface ServerOptions
   extends
     Omit<ClusterServiceOptions, 'nodeId' | 'guard' | 'copies'>,
-    Pick<GrpcServerOptions, 'listen' | 'security' | 'links' | 'memory' | 'log'>,
+    Pick<GrpcServerOptions, 'listen' | 'security' | 'links' | 'mayForwardTo' | 'memory' | 'log'>,
     Pick<PeerChannelOptions, 'needs' | 'isListed'> {
   /** The roles of those who connect with TLS. */
   readonly access?: AccessControl | undefined;

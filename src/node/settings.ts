@@ -221,6 +221,7 @@ function complete(values: Values, source: SettingSource) {
     members: hasGrown
       ? parseSetting('members', founders, 'founders in the identity file')
       : members,
+    given: members,
     certified: values.members === undefined ? self : undefined,
     seeds: values.seeds ?? others.map((member) => member.address),
     replication: values.replication ?? 3,

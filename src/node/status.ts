@@ -2,6 +2,7 @@ import { ACCESS_KEY } from '../core/access/access-record.js';
 import { hexOf } from '../core/bytes.js';
 import { allPartitions } from '../core/cluster/partition-set.js';
 import { partitionOf } from '../core/cluster/placement.js';
+import { NO_ADDRESS } from '../core/members/addresses.js';
 import { hash32 } from '../core/records/hash.js';
 import { FULL_DISK } from '../io/observations.js';
 import type { Clock } from '../io/ports/clock.js';
@@ -114,6 +115,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
         agoMs: Math.round(clock.monotonicMs() - atMs),
       })),
       injected: faults.settings,
+      refusedCopies: node.connections.refusedCopies,
     },
     contents: replica.treesReady ? contentsOf(replica, node) : undefined,
   };
@@ -193,9 +195,13 @@ function peerReport(link: PeerLink, node: Node): PeerStatusReport {
 
 /** `connected` means that requests are sent to the peer. */
 function peerState(
-  { nodeId, state }: PeerLink,
+  { nodeId, address, state }: PeerLink,
   node: Node,
 ): Pick<PeerStatusReport, 'state' | 'reason'> {
+  if (address === NO_ADDRESS) {
+    const reason = "its address is not known: name it in this node's members";
+    return { state: 'connecting', reason };
+  }
   if (state.kind !== 'connected') return { state: state.kind, reason: state.reason };
   const refusal = node.refusalBy(nodeId);
   if (refusal !== undefined) {

@@ -4,14 +4,13 @@ import {
   INCARNATION_CHANCE_BYTES,
 } from '../core/cluster/incarnation.js';
 import type { ReplicaFailure } from '../io/messages/peer.js';
-import type { Progress, ReplicaState } from '../io/messages/peer-rpcs.js';
+import type { Progress, ReplicaState, Start } from '../io/messages/peer-rpcs.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import { SERVING, type StoredServingState } from './store/data-folder.js';
 import { refused } from './failure.js';
 import type { GroupCommit } from './commit/group-commit.js';
 import { INCARNATION_KEY, PEERS_KEY, seal, SERVING_STATE_KEY, sealJson } from './store/meta.js';
-import { isAhead, type PeerMemory } from './membership/peer-memory.js';
-import { lacksCommit, type Start } from './store/starts.js';
+import { hasLost, type PeerMemory } from './membership/peer-memory.js';
 
 export interface ServingStateOptions extends Omit<SystemPorts, 'timers'> {
   readonly nodeId: string;
@@ -101,6 +100,10 @@ export class ServingState {
     return { incarnation: this.#incarnation, commitCounter };
   }
 
+  get starts(): readonly Start[] {
+    return this.options.starts;
+  }
+
   /** Replaces the reason why it does not serve by a more precise one. */
   explain(reason: string): void {
     if (this.#state !== 'serving') this.#explain(reason);
@@ -116,7 +119,7 @@ export class ServingState {
     const order = compareIncarnations(remembered.incarnation, own.incarnation);
     if (this.#state === 'refilling') {
       if (order > 0) this.#forget(this.cause, remembered.incarnation);
-    } else if (isAhead(remembered, own) || (order === 0 && this.#lacks(remembered))) {
+    } else if (hasLost(remembered, own, this.starts)) {
       const lost =
         order > 0
           ? 'with later data than its folder has'
@@ -166,8 +169,12 @@ export class ServingState {
     this.onChange();
   }
 
-  #lacks({ commitCounter }: Progress): boolean {
-    return lacksCommit(this.options.starts, commitCounter);
+  /** Stops serving until {@link serve} is called again. The folder stays as it is. */
+  suspend(reason: string): void {
+    if (this.#state !== 'serving') return this.#explain(reason);
+    this.#state = 'waiting';
+    this.#explain(reason);
+    this.onChange();
   }
 
   #forget(cause: string, above: Uint8Array): void {

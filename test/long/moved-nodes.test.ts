@@ -140,3 +140,21 @@ test('a new cluster that waits for a node does not ask to be finalized', async (
   expect(stdout).toContain('waiting');
   expect(stdout).not.toContain('cluster finalize');
 });
+
+test('a node that was added, and has only seeds, can move together with the first members', async () => {
+  const launchAdded = (place: number, seed: number): void => {
+    const flags = ['--listen', at(place), '--seeds', at(seed), '--data', join(folder, 'n4')];
+    const node = new NodeProcess('n4', at(place), ['--node', 'n4', ...flags]);
+    node.launch();
+    running.push(node);
+  };
+  launchAll([0, 1, 2]);
+  launchAdded(6, 0);
+  await untilDone(0, 'cluster add n4');
+  await untilDone(0, 'put key value --consistency ALL');
+  await stopAll();
+  launchAll([3, 4, 5]);
+  launchAdded(7, 3);
+  await untilDone(7, 'cluster status');
+  await untilDone(7, 'get key --consistency ALL');
+});

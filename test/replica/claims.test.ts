@@ -35,6 +35,7 @@ async function judgeOfN1() {
     recognition: { classify: () => 'member' } as unknown as Recognition,
     memory,
     clock: time.clock,
+    onCopy() {},
   });
   await time.advance(60_000);
   return {
@@ -42,12 +43,14 @@ async function judgeOfN1() {
     serve: (start: string, wallMs: number) => {
       answering = { start, incarnation: incarnation(wallMs) };
     },
-    async claim(start: string, wallMs: number) {
+    copies: () => claims.copies,
+    async claim(start: string, wallMs: number, more: Partial<Introduction> = {}) {
       const claim: Introduction = {
         nodeId: 'n1',
         start,
         incarnation: incarnation(wallMs),
-        commitCounter: 0,
+        commitCounter: 10,
+        ...more,
       };
       return (await claims.check(claim))?.message;
     },
@@ -78,5 +81,36 @@ describe('a process that claims to be a member which cannot be reached', () => {
     await n1.time.advance(3_000);
     expect(await n1.claim('second', 2)).toBe('n1 serves at n1:1 already');
     expect(await n1.claim('again', 1)).toBeUndefined();
+  });
+});
+
+describe('a process with an old folder of a member', () => {
+  const OLD = 'n1 was last at n1:1, with later data than this folder has';
+
+  test.each([
+    ['an earlier incarnation', 0, {}],
+    ['fewer commits', 1, { commitCounter: 9 }],
+    [
+      'a start before the last commit',
+      1,
+      { commitCounter: 99, starts: [{ found: 9, commitCounter: 99 }] },
+    ],
+  ])('is believed only at the address of the member: %s', async (_, wallMs, folder) => {
+    const n1 = await judgeOfN1();
+    expect(await n1.claim('copy', wallMs, folder)).toBe(OLD);
+    await n1.time.advance(60_000);
+    expect(await n1.claim('copy', wallMs, folder)).toBe(OLD);
+    n1.serve('copy', wallMs);
+    expect(await n1.claim('copy', wallMs, folder)).toBeUndefined();
+  });
+
+  test('is reported for as long as it asks from another address', async () => {
+    const n1 = await judgeOfN1();
+    await n1.claim('restored', 0, { address: 'n1:1' });
+    expect(n1.copies()).toEqual([]);
+    await n1.claim('copy', 0, { address: 'old:1' });
+    expect(n1.copies()).toEqual([{ nodeId: 'n1', address: 'old:1' }]);
+    await n1.time.advance(6_000);
+    expect(n1.copies()).toEqual([]);
   });
 });

@@ -77,7 +77,7 @@ export class Channel {
   /** Whether a channel that `judge` refused is tried again. */
   retryRefused = true;
   readonly #network: Network;
-  readonly #host: number;
+  #host: number;
   readonly #callerName: string;
   readonly #bounds: ChannelBounds;
   #server: SimProcess | undefined;
@@ -108,6 +108,13 @@ export class Channel {
   /** Who is at the other end; undefined while it is not open. */
   get server(): SimProcess | undefined {
     return this.#server;
+  }
+
+  /** Connects to another machine from now on. */
+  moveTo(host: number): void {
+    if (host === this.#host) return;
+    this.#host = host;
+    if (this.#server !== undefined) this.break('the other side has moved');
   }
 
   /** Tries until it is open or closed. */

@@ -54,6 +54,14 @@ export const FAULTS = {
    * restarts with the right ones.
    */
   'other-cluster': (world, stream) => world.strangers.cross(stream),
+  /** Some or all folders are copied, and run as a second cluster at new addresses. */
+  'copied-cluster': (world, stream) => world.copies.ofCluster(stream),
+  /** A copy of one folder runs at a new address, and its settings name the other members. */
+  'copied-node': (world, stream) => world.copies.ofNode(stream, 'copy'),
+  /** The machine that a node had before it was rebuilt is switched on again. */
+  'former-machine': (world, stream) => world.copies.ofNode(stream, 'former'),
+  /** Two nodes start before their volumes are mounted, and are restarted with them. */
+  'late-volumes': (world, stream) => world.copies.lateVolumes(stream),
   /** Two machines do not hear each other. */
   cut(world, stream) {
     const [a, b] = twoHosts(world, stream);
@@ -218,8 +226,18 @@ const FORGETTING: ReadonlySet<FaultName> = new Set([
   'lost-tail',
 ]);
 
-/** Targeted forms of other faults. They are left out by default, or they would occur too often. */
-const AIMED: ReadonlySet<FaultName> = new Set(['quick-crash']);
+/** A copy is told from its original only while the other members keep their memory of it. */
+export const COPYING: ReadonlySet<FaultName> = new Set([
+  'copied-cluster',
+  'copied-node',
+  'former-machine',
+]);
+
+/**
+ * These are left out by default. Targeted forms of other faults would occur too often, and those of
+ * `copies.ts` have runs of their own.
+ */
+const AIMED: ReadonlySet<FaultName> = new Set(['quick-crash', 'late-volumes', ...COPYING]);
 
 /** A second cluster takes as long to simulate as the first. */
 const COSTLY: ReadonlySet<FaultName> = new Set(['other-cluster']);

@@ -12,4 +12,38 @@ export const IDENTITY_DEFECTS: readonly KnownDefect[] = [
       replica.answer('introduce', async (request) => replica.introductions.introduce(request));
     },
   },
+  {
+    name: 'a node believes every seed',
+    laws: ['copies-apart'],
+    shownBy: 4,
+    faults: ['copied-cluster'],
+    nodes: 3,
+    node({ connections }) {
+      connections.whyNotBelieved = () => undefined;
+    },
+  },
+  {
+    name: 'an old folder is believed while its member is down',
+    laws: ['copies-apart'],
+    faults: ['copied-node'],
+    nodes: 3,
+    node({ replica }) {
+      replica.answer('introduce', async (request) => replica.introductions.introduce(request));
+    },
+  },
+  {
+    name: 'an empty node has itself recorded before it can be rebuilt',
+    laws: ['idle-start'],
+    faults: ['late-volumes'],
+    nodes: 3,
+    shape: { replication: 3 },
+    node({ replica, connections }, process) {
+      process.timers.every(100, () => {
+        if (replica.servingState.state !== 'refilling') return;
+        const request = { nodeId: replica.nodeId, incarnation: replica.incarnation };
+        for (const peer of connections.others)
+          void peer.ask('record-incarnation', request, process.clock.monotonicMs() + 1_000);
+      });
+    },
+  },
 ];

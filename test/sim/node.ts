@@ -6,7 +6,7 @@ import type { SimDisk } from './disk.js';
 import type { Kernel } from './kernel.js';
 import { serveNodeCall } from './link-port.js';
 import type { Network } from './network.js';
-import { createSimPeer, greetingOf, isOfPeer, servePeerCall } from './peer-port.js';
+import { askSimSeed, createSimPeer, greetingOf, isOfPeer, servePeerCall } from './peer-port.js';
 import { SimProcess, type MachineClock } from './process.js';
 import type { Stream } from './seed.js';
 import { KNOWS } from '../../src/io/messages/link.js';
@@ -47,6 +47,8 @@ export class SimNode {
   knows = KNOWS;
   /** What its seeds tell it at its next start. */
   seeded: Partial<NodeSettings> = {};
+  /** What it starts on in place of its disk. Change it only while the node is down. */
+  standIn: SimDisk | undefined;
   #incarnations = 0;
   /** Whether it is meant to run, whatever it does now. */
   #wanted = false;
@@ -111,7 +113,7 @@ export class SimNode {
     process.kill(power);
     this.process = undefined;
     this.node = undefined;
-    this.disk.crash(power);
+    (this.standIn ?? this.disk).crash(power);
     this.parts.network.died(process);
   }
 
@@ -150,8 +152,13 @@ export class SimNode {
 
   #portsOf(process: SimProcess): Parameters<typeof createNode>[1] {
     const { network, clock, random, disk, hostOf, defect } = this.parts;
-    const opener = disk.opener(process);
-    const channels = new WeakMap<Peer, Channel>();
+    const opener = (this.standIn ?? disk).opener(process);
+    const channels = new Map<Peer, Channel>();
+    const hostAt = (address: string): number => {
+      const host = hostOf(address);
+      if (host === undefined) throw new Error(`no machine has the address ${address}`);
+      return host;
+    };
     return {
       clock,
       timers: process.timers,
@@ -161,15 +168,19 @@ export class SimNode {
       revocations: this.parts.hasAccess === true ? new Revocations() : undefined,
       opener: defect?.store?.(opener, process) ?? opener,
       peerTo: (member, events) => {
-        const host = hostOf(member.address);
-        if (host === undefined) throw new Error(`no machine has the address ${member.address}`);
-        const channel = network.open(process, host, 'peer');
+        const channel = network.open(process, hostAt(member.address), 'peer');
         const sound = createSimPeer(member.id, process, channel, events);
         const peer = defect?.peer?.(sound, process) ?? sound;
         channels.set(peer, channel);
         return peer;
       },
       release: (peer) => void channels.get(peer)?.close(0),
+      onMoved(nodeId, address) {
+        for (const [peer, channel] of channels)
+          if (peer.nodeId === nodeId) channel.moveTo(hostAt(address));
+      },
+      askSeed: (address, deadlineMs) =>
+        askSimSeed(this.id, process, network.open(process, hostAt(address), 'seed'), deadlineMs),
     };
   }
 

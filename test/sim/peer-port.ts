@@ -20,7 +20,8 @@ import {
   type ReplicaPage,
   type ReplicaScan,
 } from '../../src/io/messages/peer.js';
-import type { RpcKind, RpcReply, RpcRequest } from '../../src/io/messages/peer-rpcs.js';
+import type { RpcKind, RpcReply, RpcRequest, SeedAnswer } from '../../src/io/messages/peer-rpcs.js';
+import { askLinkedSeed } from '../../src/wire/links/seed.js';
 import type { Channel, IncomingCall, NoAnswer } from './channel.js';
 import type { SimProcess } from './process.js';
 
@@ -208,6 +209,25 @@ export function createSimPeer(
         );
       }),
   };
+}
+
+/** The twin of `wire/links/seed.ts`. It closes the channel. */
+export function askSimSeed(
+  from: string,
+  process: SimProcess,
+  channel: Channel,
+  deadlineMs: number,
+): Promise<SeedAnswer | ReplicaFailure> {
+  return new Promise<SeedAnswer | ReplicaFailure>((resolve) => {
+    const seed = createSimPeer('', process, channel, {
+      onGreeted: () => undefined,
+      onConnected: () => resolve(askLinkedSeed(seed, from, deadlineMs)),
+      onIncarnations() {},
+      onCommitCounter() {},
+    });
+    const silence = failureOf({ code: 'UNAVAILABLE', message: 'no answer', sent: false });
+    process.timers.after(deadlineMs - process.clock.monotonicMs(), () => resolve(silence));
+  }).finally(() => void channel.close(0));
 }
 
 export function greetingOf(

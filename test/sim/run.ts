@@ -15,7 +15,7 @@ import { checkUpkeep } from './check/upkeep.js';
 import { checkVersions } from './check/versions.js';
 import { checkWritable } from './check/writable.js';
 import type { Defect } from './defect.js';
-import { defaultFaults, FAULTS, type FaultName } from './faults.js';
+import { COPYING, defaultFaults, FAULTS, type FaultName } from './faults.js';
 import { isOfRounds, isRoundKey, type History } from './history.js';
 import { createStream } from './seed.js';
 import { drawShape, type Shape, type ShapeWish } from './shape.js';
@@ -72,7 +72,12 @@ const MIN_SUCCEEDED = 60;
  */
 export async function run(wish: RunWish): Promise<RunResult> {
   // Defects name a seed that shows them, in a run without an admin.
-  const shape = { ...drawShape(wish), ...(wish.defect && { hasAccess: false }), ...wish.shape };
+  const shape = {
+    ...drawShape(wish),
+    ...(wish.defect && { hasAccess: false }),
+    ...(wish.faults?.some((name) => COPYING.has(name)) && { hasCopies: true }),
+    ...wish.shape,
+  };
   const trace = new Trace(wish.traceLines ?? 0);
   const names = wish.workloads ?? (wish.defect ? COMMON_WORKLOADS : ORDINARY_WORKLOADS);
   const world = new World(shape, trace, names, wish.defect);

@@ -45,6 +45,8 @@ export interface Shape {
    * Machines beside the members. If there are any, members change (../growth/member-changes.ts).
    */
   readonly spares: number;
+  /** Whether nodes keep addresses on disk and ask a seed, as the faults with copies need it. */
+  readonly hasCopies?: boolean;
 }
 
 export interface ShapeWish {

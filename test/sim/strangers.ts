@@ -86,36 +86,40 @@ export class Strangers {
       node.start();
       return node;
     });
-    void this.#write();
+    void writeStrangeValues(this.#world, this.#nodes[0] as SimNode, () => this.#nodes.length > 0);
   }
+}
 
-  /** Writes every key, as soon as the cluster takes writes. */
-  async #write(): Promise<void> {
-    const { kernel, shape } = this.#world;
-    const keys = [...shape.keys];
-    while (keys.length > 0 && this.#nodes.length > 0) {
-      const { node, clock } = this.#nodes[0] as SimNode;
-      if (node !== undefined) {
-        const servingNode = {
-          coordinator: node.requests,
-          welcome: () => node.welcome(),
-          onStamp: () => {},
-        };
-        const put: UnstampedPut = {
-          kind: 'unstamped-put',
-          key: Buffer.from(keys[0] as string),
-          value: VALUE,
-          level: 'QUORUM',
-          zone: '',
-          onStamp: () => {},
-        };
-        const written = stampAndPut(servingNode, put, clock.monotonicMs() + PUT_TIMEOUT_MS);
-        // A process that is killed answers nothing.
-        const answer = await Promise.race([written, kernel.sleep(PUT_TIMEOUT_MS)]);
-        if (answer?.code === undefined) keys.shift();
-      }
-      await kernel.sleep(10);
+/** Writes every key through a node that is no member, as soon as that takes writes. */
+export async function writeStrangeValues(
+  world: World,
+  through: SimNode,
+  goesOn: () => boolean,
+): Promise<void> {
+  const { kernel, shape } = world;
+  const keys = [...shape.keys];
+  while (keys.length > 0 && goesOn()) {
+    const { node, clock } = through;
+    if (node !== undefined) {
+      const servingNode = {
+        coordinator: node.requests,
+        welcome: () => node.welcome(),
+        onStamp: () => {},
+      };
+      const put: UnstampedPut = {
+        kind: 'unstamped-put',
+        key: Buffer.from(keys[0] as string),
+        value: VALUE,
+        level: 'QUORUM',
+        zone: '',
+        onStamp: () => {},
+      };
+      const written = stampAndPut(servingNode, put, clock.monotonicMs() + PUT_TIMEOUT_MS);
+      // A process that is killed answers nothing.
+      const answer = await Promise.race([written, kernel.sleep(PUT_TIMEOUT_MS)]);
+      if (answer?.code === undefined) keys.shift();
     }
+    await kernel.sleep(10);
   }
 }
 

@@ -34,6 +34,7 @@ import {
   type Violation,
 } from './check/evidence.js';
 import { SimClient } from './client.js';
+import { Copies, FORMER_ADDRESS } from './copies.js';
 import type { Defect } from './defect.js';
 import { SimDisk } from './disk.js';
 import { Kernel } from './kernel.js';
@@ -77,6 +78,7 @@ export class World {
   readonly defect: Defect | undefined;
   /** Another cluster, for the fault that mixes up their addresses. */
   readonly strangers = new Strangers(this);
+  readonly copies = new Copies(this);
   /** Those that run now. */
   readonly clients: SimClient[] = [];
   /** Whatever went wrong that no law speaks of. */
@@ -162,7 +164,7 @@ export class World {
   }
 
   hostOf(address: string): number | undefined {
-    return this.#hosts.get(address);
+    return this.#hosts.get(address) ?? this.copies.hostOf(address);
   }
 
   /** A value that nobody has written before. */
@@ -282,9 +284,14 @@ export class World {
     });
   }
 
-  /** A backup of the node's disk that {@link isKnownOlder}. Undefined: there is none. */
-  olderBackupOf(node: SimNode, stream: Stream): SortedEntries | undefined {
-    const backups = this.#backups.get(node) ?? [];
+  /**
+   * A backup of the node's disk that {@link isKnownOlder}, with `isFormer` one of an earlier
+   * incarnation. Undefined: there is none.
+   */
+  olderBackupOf(node: SimNode, stream: Stream, isFormer = false): SortedEntries | undefined {
+    const backups = (this.#backups.get(node) ?? []).filter(
+      (backup) => !isFormer || incarnationOn(backup) !== incarnationOn(node.disk.backup()),
+    );
     const older = backups.filter((backup) => this.isKnownOlder(node, backup));
     const backup = older.length === 0 ? undefined : stream.pick(older);
     return backup && this.#isRecognizable(node, backup) ? backup : undefined;
@@ -470,6 +477,7 @@ export class World {
         node: id,
         address,
         ...(host >= members.length && { clusterId: this.members.clusterId }),
+        ...(this.shape.hasCopies && { given: members, seeds: [FORMER_ADDRESS] }),
         members,
         replication,
         maxDriftMs: DEFAULT_MAX_DRIFT_MS,
@@ -559,6 +567,10 @@ function progressOn(disk: SortedEntries): Progress | undefined {
     incarnation,
     commitCounter: counter === undefined ? 0 : Buffer.from(counter).readUIntBE(0, 6),
   };
+}
+
+function incarnationOn(disk: SortedEntries): string | undefined {
+  return progressOn(disk)?.incarnation.join();
 }
 
 function nameOf(storeKey: Uint8Array): string {

@@ -2,6 +2,7 @@ import { backoffMs } from '../../core/load/backoff.js';
 import { KvError } from '../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { createPlacement, partitionOf, type Placement } from '../../core/cluster/placement.js';
+import { NO_ADDRESS } from '../../core/members/addresses.js';
 import type { Link, Linker, LinkState, NodePong, Welcome } from '../../io/messages/link.js';
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
 import { WriteBatching } from './write-batching.js';
@@ -291,7 +292,7 @@ export class ClusterMap {
   /** `memberId` is the member that is expected at this endpoint. */
   #openLink(endpoint: string, memberId?: string): void {
     if (this.#nodes.some((node) => node.endpoint === endpoint)) return;
-    if (!this.#isGivenUp(endpoint)) this.#add(endpoint, memberId);
+    if (endpoint !== NO_ADDRESS && !this.#isGivenUp(endpoint)) this.#add(endpoint, memberId);
   }
 
   #add(endpoint: string, memberId?: string): void {
@@ -482,7 +483,9 @@ function hasNewerList(welcome: Welcome, known: Welcome): boolean {
   if (welcome.placementVersion !== known.placementVersion) {
     return welcome.placementVersion > known.placementVersion;
   }
-  return welcome.members.some(({ id, address }) =>
-    known.members.every((member) => member.id !== id || member.address !== address),
+  return welcome.members.some(
+    ({ id, address }) =>
+      address !== NO_ADDRESS &&
+      known.members.every((member) => member.id !== id || member.address !== address),
   );
 }

@@ -321,7 +321,28 @@ export interface Introduction extends Introduced {
    * releases.
    */
   readonly start?: string;
+  /** Where the sender says that it is. Absent before release 0.5.0, as is `starts`. */
+  readonly address?: string;
+  /** The last starts on its folder. They show which commits the folder lacks. */
+  readonly starts?: readonly Start[];
 }
+
+/** A start of a node on a folder that had commits. */
+export interface Start {
+  /** The last commit in the folder before the start. */
+  readonly found: number;
+  /**
+   * The number of the commit that the start itself makes. This folder has none of the commits
+   * between the two.
+   */
+  readonly commitCounter: number;
+}
+
+/** What the node at some address knows of the members, and who it is. */
+export type SeedAnswer = RpcReply<'members'> & {
+  readonly nodeId: string;
+  readonly incarnation: Uint8Array;
+};
 
 export interface IntroductionReply extends Introduced {
   readonly kind: 'reply';

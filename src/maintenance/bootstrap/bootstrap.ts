@@ -8,10 +8,13 @@ import {
 import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messages/peer.js';
 import type { IntroductionReply, ReplicaState } from '../../io/messages/peer-rpcs.js';
 import type { PartitionSet } from '../../core/cluster/partition-set.js';
+import { blockingCount } from '../../core/members/member-list.js';
 import type { Tempo } from '../../core/tempo.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
+import { isNameClash } from '../../replica/membership/introduced-peer.js';
 import { untilAborted, Task, Loop, type Blocked } from '../loop.js';
+import { obstacleOf } from './obstacle.js';
 import type { Rebuild } from './rebuild.js';
 
 const TIMEOUT_MS = 5_000;
@@ -28,6 +31,12 @@ interface BootstrapPeer extends Peer {
   readonly reachable: boolean;
 }
 
+/** The member `nodeId` has refused this node, which was in `incarnation` then. */
+interface NameClash extends ReplicaFailure {
+  readonly nodeId: string;
+  readonly incarnation: Uint8Array;
+}
+
 export interface BootstrapOptions extends Omit<SystemPorts, 'random'> {
   readonly replica: LocalReplica;
   /** The node's partitions, grouped by the other replicas that they have. */
@@ -36,7 +45,7 @@ export interface BootstrapOptions extends Omit<SystemPorts, 'random'> {
   /** `gossipMs`: how often memories are saved, and how long absent members are awaited. */
   readonly tempo: Pick<Tempo, 'gossipMs'>;
   readonly sharedWith: (nodeId: string) => PartitionSet;
-  readonly newRebuild: (signal: AbortSignal) => Pick<Rebuild, 'from' | 'finish'>;
+  readonly newRebuild: (signal: AbortSignal) => Pick<Rebuild, 'ahead' | 'from' | 'finish'>;
   /** Takes the place of a rebuild once members have changed: `Reconfiguration.rejoin`. */
   readonly rejoin: (signal: AbortSignal) => Promise<Blocked | undefined>;
 }
@@ -52,8 +61,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
   readonly #met = new Map<string, ReplicaState>();
   /** The cluster identity that each member last reported. */
   readonly #clusters = new Map<string, string>();
-  /** Members that refused this node because another one uses its name, each with its message. */
-  readonly #nameClashes = new Map<string, string>();
+  /** Members that refused this node because another one uses its name, each with its refusal. */
+  readonly #nameClashes = new Map<string, NameClash>();
   /** The members that the log last said it waits for. */
   #awaited = '';
   readonly #saver = new MemorySaver(this.options);
@@ -85,15 +94,30 @@ export class Bootstrap extends Task<BootstrapOptions> {
   }
 
   /** A member has refused this node, perhaps because another one has its name. */
-  refused(nodeId: string, { code, message }: ReplicaFailure): void {
-    if (code === 'LOCKED') this.#nameClashes.set(nodeId, message);
+  refused(nodeId: string, refusal: ReplicaFailure): void {
+    const { incarnation } = this.options.replica;
+    if (isNameClash(refusal)) this.#nameClashes.set(nodeId, { ...refusal, nodeId, incarnation });
     this.wake.raise();
+  }
+
+  /** Whether a member says that another process has this node's name. */
+  get isRefused(): boolean {
+    return this.#nameClash !== undefined;
+  }
+
+  /** The refusal of an old folder ends with its incarnation, because the node is then rebuilt. */
+  get #nameClash(): NameClash | undefined {
+    const { replica } = this.options;
+    return [...this.#nameClashes.values()].find(
+      ({ code, incarnation }) => code !== 'STALE' || incarnation === replica.incarnation,
+    );
   }
 
   protected async run(): Promise<void> {
     const { servingState } = this.options.replica;
     while (!this.signal.aborted) {
       if (servingState.state === 'serving') {
+        if (await this.#hasNameClash()) continue;
         this.#knowsCluster();
         await this.wake.wait(POLL_MS);
       } else if (servingState.state === 'waiting' && !servingState.isNew) await this.#awaitPeers();
@@ -119,17 +143,31 @@ export class Bootstrap extends Task<BootstrapOptions> {
     const obstacle = await this.options.rejoin(this.signal);
     if (servingState.incarnation !== incarnation) return;
     if (obstacle === undefined) return this.#serve();
-    servingState.explain(obstacle.blocked);
+    // If too few others have kept their data to confirm the list, only an operator can help.
+    const { nodeId, list } = this.options.replica;
+    const { voters } = list.layout;
+    const forgot = voters.filter((id) => this.#met.get(id) === 'refilling');
+    const isStuck =
+      servingState.state === 'refilling' &&
+      voters.includes(nodeId) &&
+      forgot.length > 0 &&
+      voters.length - 1 - forgot.length < blockingCount(voters.length);
+    servingState.explain(
+      isStuck ? `${servingState.cause}; ${this.#obstacle(forgot)}` : obstacle.blocked,
+    );
     await this.wake.wait(PAUSE_MS);
   }
 
   /** True, after a wait, while another node serves under this node's name. */
   async #hasNameClash(): Promise<boolean> {
-    const [clash] = this.#nameClashes;
+    const clash = this.#nameClash;
     if (clash === undefined) return false;
-    this.options.replica.servingState.explain(
-      `${clash[0]} refuses it: ${clash[1]}. Two nodes use this name. Stop the wrong one; if it is the other one, restart this one afterwards`,
-    );
+    const { nodeId, code, message } = clash;
+    const advice =
+      code === 'STALE'
+        ? 'This node is a copy, or has been replaced: stop it. If it is to replace the other one, start it with an empty folder'
+        : 'Two nodes use this name. Stop the wrong one; if it is the other one, restart this one afterwards';
+    this.options.replica.servingState.suspend(`${nodeId} refuses it: ${message}. ${advice}`);
     await this.wake.wait(POLL_MS);
     return true;
   }
@@ -243,10 +281,15 @@ export class Bootstrap extends Task<BootstrapOptions> {
     this.#awaited = names;
     servingState.explain(
       servingState.state === 'refilling'
-        ? `${servingState.cause}; ${obstacleOf(missing, replica.nodeId, this.#met)}`
-        : `its data folder is empty, and the node cannot tell whether it is new or has lost its data before ${names} can be asked; ` +
-            'if that never happens, restart it once with --trust-folder, which declares it new',
+        ? `${servingState.cause}; ${this.#obstacle(missing)}`
+        : `its data folder is empty, and the node cannot tell whether it is new or has lost its data before ${names} can be asked. ` +
+            'If that never happens, restart it once with --trust-folder, which declares it new',
     );
+  }
+
+  #obstacle(missing: readonly string[]): string {
+    const forgot = missing.filter((id) => this.#met.get(id) === 'refilling');
+    return obstacleOf(this.options.replica.nodeId, missing, forgot, false);
   }
 
   async #recordAtOthers(recorded: Set<string>): Promise<void> {
@@ -270,7 +313,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
 
   /** Copies data from one member after another, until all that was confirmed here is back. */
   async #rebuild(): Promise<void> {
-    const { peerOf, replica, log } = this.options;
+    const { peerOf, replica, clock, log } = this.options;
     const { servingState } = replica;
     const { incarnation } = servingState;
     const isCurrent = (): boolean =>
@@ -281,6 +324,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
     if (!(await this.#settled())) return;
     const rebuild = this.options.newRebuild(this.signal);
     const sources = new Set<string>();
+    const copiedAhead = new Set<string>();
+    const beganMs = clock.monotonicMs();
     let told = '';
     while (isCurrent()) {
       if (await this.#isBlocked()) continue;
@@ -293,20 +338,30 @@ export class Bootstrap extends Task<BootstrapOptions> {
         continue;
       }
       const candidates = [...new Set(lacking.flatMap(({ others }) => others))];
-      const next = candidates.find((id) => !sources.has(id) && peerOf(id)?.connected);
+      const able = candidates.filter((id) => sources.has(id) || peerOf(id)?.connected);
+      // Once others have recorded this incarnation, the former folder counts as outdated. It may
+      // only lie on a volume that is not mounted yet. So a rebuild that cannot end records nothing.
+      const canEnd = lacking.every((group) => rebuilds(group, new Set(able)));
+      // If that lasts, it copies ahead, so that it has all that is left should an operator trust it.
+      const mayCopyAhead = clock.monotonicMs() - beganMs >= POLL_MS;
+      const next = able.find(
+        (id) => !sources.has(id) && (canEnd || (mayCopyAhead && !copiedAhead.has(id))),
+      );
       if (next === undefined) {
-        const obstacle = obstacleOf(namesOf(lacking, sources), replica.nodeId, this.#met);
+        const missing = namesOf(lacking, new Set(able));
+        const obstacle = this.#obstacle(missing);
         servingState.explain(`${servingState.cause}; ${obstacle}`);
         await this.wake.wait(POLL_MS);
         continue;
       }
-      const isRecorded = await untilAborted(this.#recordAt(peerOf(next)), this.signal);
+      const mayCopy = !canEnd || (await untilAborted(this.#recordAt(peerOf(next)), this.signal));
       if (!isCurrent()) return;
-      const problem = isRecorded
-        ? await this.#pull(rebuild, next)
+      const problem = mayCopy
+        ? await this.#pull(rebuild, canEnd ? 'from' : 'ahead', next)
         : { blocked: `${next} could not record that this node lost its data` };
       if (!isCurrent()) return;
-      if (problem === undefined) {
+      if (problem === undefined && !canEnd) copiedAhead.add(next);
+      else if (problem === undefined) {
         sources.add(next);
         log.info({ event: 'replica.rebuilt', source: next }, `rebuilt from ${next}`);
       } else {
@@ -319,11 +374,15 @@ export class Bootstrap extends Task<BootstrapOptions> {
     }
   }
 
-  #pull(rebuild: Pick<Rebuild, 'from' | 'finish'>, source: string): Promise<Blocked | undefined> {
+  #pull(
+    rebuild: Pick<Rebuild, 'ahead' | 'from'>,
+    how: 'ahead' | 'from',
+    source: string,
+  ): Promise<Blocked | undefined> {
     const { peerOf, sharedWith, replica } = this.options;
     const { servingState } = replica;
     servingState.explain(`${servingState.cause}; it is being rebuilt from ${source}`);
-    return rebuild.from(peerOf(source) as Peer, sharedWith(source));
+    return rebuild[how](peerOf(source) as Peer, sharedWith(source));
   }
 
   async #serve(): Promise<void> {
@@ -376,25 +435,6 @@ class MemorySaver extends Loop<BootstrapOptions> {
       if (!(error instanceof KvError)) throw error;
     }
   }
-}
-
-/** Why no member can supply the data, and what an operator can do. */
-function obstacleOf(
-  missing: readonly string[],
-  nodeId: string,
-  met: ReadonlyMap<string, ReplicaState>,
-): string {
-  const forgot = missing.filter((id) => met.get(id) === 'refilling');
-  const away = missing.filter((id) => !forgot.includes(id));
-  // All nodes that wait for each other must name the same one. If two were started with
-  // --trust-folder, their empty folders would outvote one that has data.
-  const [trusted] = [nodeId, ...forgot].sort();
-  const trust = `restart ${trusted} once with --trust-folder (or QUORATE_TRUST_FOLDER=true), and no other node`;
-  const forgotToo = `${forgot.join(', ')} ${forgot.length === 1 ? 'has' : 'have'} forgotten too`;
-  const needs = `to be rebuilt it needs ${missing.join(', ')}${forgot.length === 0 ? '' : `, and ${forgotToo}`}`;
-  return away.length === 0
-    ? `${needs}: what only they knew is lost. To go on without it, ${trust}`
-    : `${needs}. Should ${away.join(', ')} never come back, ${trust}`;
 }
 
 function hasKeptData(state: ReplicaState | undefined): boolean {

@@ -77,8 +77,11 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     const { replica, others, clock } = this.options;
     const { incarnation } = replica;
     const request = { nodeId: replica.nodeId, incarnation };
+    // A node that waits for its rebuild must not be recorded yet (bootstrap.ts). It only listens.
+    const onlyListens = replica.servingState.state === 'refilling';
     const told = await this.#all(
       others.map(async (peer) => {
+        if (onlyListens) return this.#ask(peer, { ballot: '', identity: '' });
         const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
         const recorded = await peer.ask('record-incarnation', request, deadlineMs);
         return isReplicaFailure(recorded)
@@ -87,7 +90,7 @@ export class IdentityAgreement extends Task<AgreementOptions> {
       }),
     );
     const votes = told.filter((answer) => answer.kind === 'reply');
-    if (this.#learnFrom(votes)) return false;
+    if (this.#learnFrom(votes) || onlyListens) return false;
     // Members of an earlier release do not vote, so they have nothing to tell.
     const silent = told.filter((answer) => isReplicaFailure(answer) && isUnknownRpc(answer));
     const group = { others: others.map(({ nodeId }) => nodeId) };

@@ -54,7 +54,7 @@ export class ListBallots {
    * new incarnation, and then tell its votes. If none has accepted a next list, none was chosen.
    */
   async findNewest(): Promise<Blocked | undefined> {
-    const { replica } = this.ports;
+    const { replica, peerOf } = this.ports;
     const { nodeId, incarnation } = replica;
     const { layout } = replica.list;
     const { list, voters } = layout;
@@ -66,14 +66,20 @@ export class ListBallots {
         ? others
         : idsOf(layout.nodes).filter((id) => id !== nodeId && layout.awaits(id));
     const needed = others.length > 0 ? blockingCount(voters.length) : asked.length;
+    const waiting = {
+      blocked: `it needs ${needed} of ${asked.join(', ')} to confirm member list ${list.version}`,
+    };
+    // The former folder may come back, and would count as outdated once this one is recorded.
+    if (others.length > 0 && asked.filter((id) => peerOf(id)?.connected).length < needed) {
+      // Should an operator trust this folder, its next start must find the list there.
+      await replica.list.persist();
+      return waiting;
+    }
     const recorded = await this.exchange.recordAt(asked);
     const answers = await Promise.all(
       recorded.map((id) => this.exchange.vote(id, list, { ballot: '' })),
     );
     const told = answers.filter((votes) => votes !== undefined);
-    const waiting = {
-      blocked: `it needs ${needed} of ${asked.join(', ')} to confirm member list ${list.version}`,
-    };
     if (told.length < needed || replica.incarnation !== incarnation) return waiting;
     if (!(await replica.list.recover(layout, told))) return waiting;
     if (joinVotes(NO_LIST_VOTES, told).proposal === undefined) return undefined;

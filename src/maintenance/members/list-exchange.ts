@@ -60,14 +60,16 @@ export class ListExchange {
     theirs = Infinity,
     timeoutMs = TIMEOUT_MS,
   ): Promise<RpcReply<'member-list'> | ReplicaFailure> {
-    const { replica, clock, addressOf, certified } = this.ports;
+    const { replica, clock, addressOf, certified, isConfirmed } = this.ports;
     const from = replica.nodeId;
     const knock = replica.list.layout.has(from) ? undefined : addressOf(from) || certified?.address;
-    const request = { ...this.#messageFor(theirs), from, knock };
+    // This node may be a copy, and the peer a node of the original cluster.
+    const mayTell = isConfirmed(peer.nodeId);
+    const request = { ...this.#messageFor(mayTell ? theirs : Infinity), from, knock };
     const reply = await peer.ask('member-list', request, clock.monotonicMs() + timeoutMs);
     if (isReplicaFailure(reply)) return reply;
     await this.#receive(reply);
-    const isBehind = reply.version < request.version && request.list === undefined;
+    const isBehind = mayTell && reply.version < request.version && request.list === undefined;
     return isBehind ? this.sync(peer, reply.version, timeoutMs) : reply;
   }
 

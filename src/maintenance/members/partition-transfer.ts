@@ -7,6 +7,7 @@ import { idsOf } from '../../core/members/member-list.js';
 import { isSource, isUnfilled } from '../../core/members/partition-states.js';
 import type { Peer } from '../../io/messages/peer.js';
 import { forEachAtOnce, untilAborted, type Blocked } from '../loop.js';
+import { obstacleOf } from '../bootstrap/obstacle.js';
 import { Rebuild, rebuiltParts } from '../bootstrap/rebuild.js';
 import { Pace } from '../pace.js';
 import { sourceAmong } from './forwarding.js';
@@ -64,7 +65,12 @@ export class PartitionTransfer {
     let problem: Blocked = {
       blocked: `it needs ${away.join(', ') || 'more replicas'} to fill its partitions`,
     };
-    if (possible.length === 0) return problem;
+    if (possible.length === 0) {
+      const lacks = (id: string) => open.some((at) => reports.get(id)?.places[at] === 'lacking');
+      const forgot = away.filter(lacks);
+      const isStuck = isLacking && forgot.length > 0 && !layout.isChanging;
+      return isStuck ? { blocked: obstacleOf(nodeId, away, forgot, true) } : problem;
+    }
 
     const rebuild = this.#rebuild(layout, possible, isLacking, signal);
     const read: string[] = [];

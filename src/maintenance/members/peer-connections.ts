@@ -3,29 +3,32 @@ import {
   sharedPartitions,
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
+import { compareIncarnations } from '../../core/cluster/incarnation.js';
 import type { Member } from '../../core/cluster/placement.js';
 import { replicaGroups, type ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import type { Layout } from '../../core/members/layout.js';
 import { refusedChange } from '../../core/members/member-change.js';
 import { idsOf } from '../../core/members/member-list.js';
 import type { Peer, ReplicaFailure } from '../../io/messages/peer.js';
-import type { IntroductionReply } from '../../io/messages/peer-rpcs.js';
+import type { IntroductionReply, SeedAnswer } from '../../io/messages/peer-rpcs.js';
 import { refused } from '../../replica/failure.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
-import { Claims } from '../../replica/membership/claims.js';
+import { Claims, type RefusedCopy } from '../../replica/membership/claims.js';
 import { IntroducedPeer } from '../../replica/membership/introduced-peer.js';
 import { Recognition } from '../../replica/membership/recognition.js';
 import type { Gossip } from '../gossip/gossip.js';
 import type { Part } from '../loop.js';
 import type { NodeSettings, NodePorts } from '../node-ports.js';
 import { Signal } from '../signal.js';
-import type { MovedMembers } from './moved-members.js';
+import type { AddressBook } from './address-book.js';
 
 const CONNECT_MS = 2_000;
 
 export interface ConnectionOptions {
   readonly replica: LocalReplica;
-  readonly moved: MovedMembers;
+  readonly addresses: AddressBook;
+  /** Whether a member says that another process has this node's name. */
+  readonly isRefused: () => boolean;
   readonly newGossip: (nodes: readonly Member[], peers: readonly Peer[]) => Gossip;
   readonly onRefused: (nodeId: string, refusal: ReplicaFailure) => void;
   readonly onMet: (nodeId: string, reply: IntroductionReply) => void;
@@ -40,6 +43,7 @@ export class PeerConnections implements Part {
   groups: readonly ReplicaGroup[] = [];
   readonly #peers = new Map<string, IntroducedPeer>();
   readonly #recognition: Recognition;
+  readonly #claims: Claims;
   readonly #shared = new Map<string, PartitionSet>();
   #layout: Layout | undefined;
   #gossip: Gossip | undefined;
@@ -64,7 +68,7 @@ export class PeerConnections implements Part {
       }
     };
 
-    const claims = new Claims({
+    this.#claims = new Claims({
       selfId: nodeId,
       rawPeerOf: (id) => peers.get(id)?.raw,
       addressOf: (id) => this.addressOf(id),
@@ -72,13 +76,18 @@ export class PeerConnections implements Part {
       recognition: this.#recognition,
       memory,
       clock: ports.clock,
+      onCopy: ({ nodeId: peer, address }) =>
+        ports.log.warn(
+          { event: 'peer.refused', peer, address },
+          `the process at ${address} runs on an old data folder of ${peer}, and is refused: stop it`,
+        ),
     });
     replica.answer('introduce', async (request) => {
       const unlisted = [request.nodeId, nodeId].find((id) => !replica.list.layout.has(id));
       if (unlisted !== undefined)
         return refused('UNAVAILABLE', `${unlisted} is not in the member list of ${nodeId}`);
       const refusal =
-        (await claims.check(request)) ?? features.compareWith(request.nodeId, request);
+        (await this.#claims.check(request)) ?? features.compareWith(request.nodeId, request);
       if (refusal !== undefined) return refusal;
       const reply = introductions.introduce(request);
       peers.get(request.nodeId)?.heard(request);
@@ -103,6 +112,28 @@ export class PeerConnections implements Part {
     return this.#gossip?.addressOf(nodeId) ?? '';
   }
 
+  /**
+   * False while this node may be a copy, and the member may belong to its original. Nothing may be
+   * passed on to such a member, and no client may be sent to it.
+   */
+  readonly isConfirmed = (nodeId: string): boolean =>
+    !this.options.isRefused() && this.options.addresses.isConfirmed(nodeId);
+
+  get refusedCopies(): RefusedCopy[] {
+    return this.#claims.copies;
+  }
+
+  /** Why the answer of the seed at `address` must not be believed; undefined if it may. */
+  whyNotBelieved(address: string, seed: SeedAnswer): string | undefined {
+    const { replica, addresses } = this.options;
+    const remembered = replica.memory.of(seed.nodeId)?.incarnation;
+    if (remembered !== undefined && compareIncarnations(remembered, seed.incarnation) > 0)
+      return `it runs on an old data folder of ${seed.nodeId}`;
+    return addresses.distrusts(address, seed.members)
+      ? "it knows every member at another address than this node's settings give, so this node may be a copy of its cluster"
+      : undefined;
+  }
+
   start(): void {
     this.#state = 'started';
     this.gossip.start();
@@ -118,6 +149,7 @@ export class PeerConnections implements Part {
     const { nodeId, list } = this.options.replica;
     const { layout } = list;
     if (layout === this.#layout || this.#state === 'stopped') return false;
+    this.options.addresses.follow(layout);
     const nodes = this.#nodesOf(layout);
     this.#layout = layout;
     const hasChanged = this.#connect(nodes.filter(({ id }) => id !== nodeId));
@@ -162,7 +194,7 @@ export class PeerConnections implements Part {
     );
   }
 
-  /** The nodes of the list, and this one. Keeps a gossiped address unless the new list changes it. */
+  /** The nodes of the list, and this one, each where it was last heard of. */
   #nodesOf({ nodes }: Layout): Member[] {
     const { node: nodeId, address: own } = this.settings;
     const all = idsOf(nodes).includes(nodeId)
@@ -170,18 +202,13 @@ export class PeerConnections implements Part {
       : [...nodes, { id: nodeId, address: '', zone: '' }];
     return all.map((node) => {
       if (node.id === nodeId) return { ...node, address: own ?? node.address };
-      const isOld = this.#layout?.nodes.some(
-        ({ id, address }) => id === node.id && address === node.address,
-      );
-      return {
-        ...node,
-        address: isOld ? this.addressOf(node.id) : this.options.moved.addressOf(node),
-      };
+      const address = this.addressOf(node.id) || this.options.addresses.addressOf(node.id);
+      return { ...node, address };
     });
   }
 
   #open(member: Member): IntroducedPeer {
-    const { replica, onRefused, onMet, onIntroduced } = this.options;
+    const { replica, addresses, onRefused, onMet, onIntroduced } = this.options;
     const { peerTo, clock, timers, log } = this.ports;
     const { id } = member;
     return new IntroducedPeer({
@@ -190,7 +217,10 @@ export class PeerConnections implements Part {
       clock,
       timers,
       memory: replica.memory,
-      introduction: () => replica.introductions.introduction(id, replica.nodeId),
+      introduction: () => ({
+        ...replica.introductions.introduction(id, replica.nodeId),
+        address: this.addressOf(replica.nodeId),
+      }),
       classify: (other) => this.#recognition.classify(other),
       checkFeatures: (reply) => replica.features.compareWith(id, reply),
       // It is pinged at once, so a node with a wrong clock learns that before it stamps a write.
@@ -200,7 +230,10 @@ export class PeerConnections implements Part {
         log.warn({ event: 'peer.refused', peer: id, reason }, `not working with ${id}: ${reason}`);
         onRefused(id, refusal);
       },
-      onMet: (reply) => onMet(id, reply),
+      onMet(reply) {
+        addresses.confirm(id);
+        onMet(id, reply);
+      },
       onIntroduced: () => onIntroduced(id),
     });
   }
@@ -215,11 +248,7 @@ export class PeerConnections implements Part {
       this.ports.release?.(peer.raw);
     }
     const kept = peers.size;
-    for (const node of nodes) {
-      if (!peers.has(node.id)) peers.set(node.id, this.#open(node));
-      else if (node.address !== this.addressOf(node.id))
-        this.ports.onMoved?.(node.id, node.address);
-    }
+    for (const node of nodes) if (!peers.has(node.id)) peers.set(node.id, this.#open(node));
     return gone.length > 0 || peers.size > kept;
   }
 }

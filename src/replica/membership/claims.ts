@@ -4,7 +4,7 @@ import type { Clock } from '../../io/ports/clock.js';
 import type { Peer, PingAnswer, ReplicaFailure } from '../../io/messages/peer.js';
 import type { Introduction } from '../../io/messages/peer-rpcs.js';
 import { refused } from '../failure.js';
-import type { PeerMemory } from './peer-memory.js';
+import { hasLost, type PeerMemory } from './peer-memory.js';
 import type { Recognition } from './recognition.js';
 
 /**
@@ -14,6 +14,14 @@ import type { Recognition } from './recognition.js';
 const ANSWER_MS = 1_000;
 /** After a restart of a member, the connection to it is open again within this time. */
 const RECONNECT_MS = 2_500;
+/** A process that is refused for its old folder asks again within this time, as long as it runs. */
+const ASKS_AGAIN_MS = 5_000;
+
+/** A process that runs on an old folder of a member, at another address. */
+export interface RefusedCopy {
+  readonly nodeId: string;
+  readonly address: string;
+}
 
 export interface ClaimPorts {
   readonly selfId: string;
@@ -28,6 +36,8 @@ export interface ClaimPorts {
   readonly recognition: Recognition;
   readonly memory: PeerMemory;
   readonly clock: Clock;
+  /** Called when a copy is refused that was not refused a moment ago. */
+  readonly onCopy: (copy: RefusedCopy) => void;
 }
 
 /**
@@ -37,19 +47,32 @@ export interface ClaimPorts {
  * name by mistake, through a copied unit file or a copied folder. If other nodes believed it,
  * they would take the real member for one that has lost its data. So a claim is believed only if
  * no other process answers under that name at the known address.
+ *
+ * The member may also be down for a moment. A folder that lacks commits which the member has made
+ * is a copy, or that of a machine that was replaced. So it is believed only at the known address.
  */
 export class Claims {
   readonly #startedMs: number;
   /** By member: the process that claims to be it without having its folder, and since when. */
   readonly #newcomers = new Map<string, { readonly start: string; readonly sinceMs: number }>();
+  /** By member: the last copy that was refused, and when. */
+  readonly #copies = new Map<string, { readonly address: string; readonly atMs: number }>();
 
   constructor(private readonly ports: ClaimPorts) {
     this.#startedMs = ports.clock.monotonicMs();
   }
 
+  /** The refused copies that still run. */
+  get copies(): RefusedCopy[] {
+    const sinceMs = this.ports.clock.monotonicMs() - ASKS_AGAIN_MS;
+    return [...this.#copies]
+      .filter(([, { atMs }]) => atMs > sinceMs)
+      .map(([nodeId, { address }]) => ({ nodeId, address }));
+  }
+
   /**
    * Why the claim is refused; undefined if it is believed. LOCKED: another process serves under
-   * that name.
+   * that name. STALE: the member has gone on since the folder of this process was in use.
    */
   async check(claim: Introduction): Promise<ReplicaFailure | undefined> {
     const { recognition, selfId, isNew, addressOf } = this.ports;
@@ -60,14 +83,35 @@ export class Claims {
     }
     const known = await this.#whoIsKnownAs(nodeId);
     if (known === undefined) {
+      if (this.#hasOldFolder(claim)) {
+        const where = `${nodeId} was last at ${addressOf(nodeId)}`;
+        return this.#refuseCopy(claim, `${where}, with later data than this folder has`);
+      }
       return isNew() || !this.#isGone(claim) ? this.#notMet(nodeId) : undefined;
     }
     this.#newcomers.delete(nodeId);
     if (isSameProcess(known, claim)) return undefined;
     if (isNew()) return this.#notMet(nodeId);
-    return this.#isSuperseded(known, claim)
-      ? undefined
-      : refused('LOCKED', `${nodeId} serves at ${addressOf(nodeId)} already`);
+    if (this.#isSuperseded(known, claim)) return undefined;
+    const clash = `${nodeId} serves at ${addressOf(nodeId)} already`;
+    // Releases that name no address keep from serving only after LOCKED.
+    return claim.address !== undefined && this.#hasOldFolder(claim)
+      ? this.#refuseCopy(claim, clash)
+      : refused('LOCKED', clash);
+  }
+
+  #hasOldFolder(claim: Introduction): boolean {
+    const remembered = this.ports.memory.of(claim.nodeId);
+    return remembered !== undefined && hasLost(remembered, claim, claim.starts ?? []);
+  }
+
+  #refuseCopy({ nodeId, address }: Introduction, why: string): ReplicaFailure {
+    const { addressOf, clock, onCopy } = this.ports;
+    if (address !== undefined && address !== addressOf(nodeId)) {
+      if (!this.copies.some((copy) => copy.nodeId === nodeId)) onCopy({ nodeId, address });
+      this.#copies.set(nodeId, { address, atMs: clock.monotonicMs() });
+    }
+    return refused('STALE', why);
   }
 
   async #whoIsKnownAs(nodeId: string): Promise<PingAnswer | undefined> {

@@ -36,8 +36,15 @@ const PAUSE: Backoff = { baseMs: 50, maxMs: 1_000 };
 const FOREIGN_PAUSE_MS = 5_000;
 
 /** Whether a refusal lasts until an operator acts. All other failures may be over soon. */
-export function needsOperator({ code }: ReplicaFailure): boolean {
-  return code === 'WRONG_CLUSTER' || code === 'LOCKED' || code === 'INCOMPATIBLE';
+export function needsOperator(refusal: ReplicaFailure): boolean {
+  return (
+    refusal.code === 'WRONG_CLUSTER' || refusal.code === 'INCOMPATIBLE' || isNameClash(refusal)
+  );
+}
+
+/** Whether the refusal says that another process is the member that this one claims to be. */
+export function isNameClash({ code }: ReplicaFailure): boolean {
+  return code === 'LOCKED' || code === 'STALE';
 }
 
 export interface IntroductionPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
@@ -288,7 +295,12 @@ export class IntroducedPeer extends ForwardingPeer {
     if (this.#isOfOtherCluster(said.nodeId)) return this.refuse(this.#wrongCluster());
     const reply = await this.inner.ask('introduce', said, clock.monotonicMs() + TIMEOUT_MS);
     if (this.#closed || attempts !== this.#attempts) return undefined;
-    if (isReplicaFailure(reply)) return this.refuse(reply);
+    if (isReplicaFailure(reply)) {
+      // Commits since the introduction was sent may be all that made the folder look old.
+      return reply.code === 'STALE' && isAhead(introduction(), said)
+        ? undefined
+        : this.refuse(reply);
+    }
     const { incarnation } = reply;
     const belonging = this.#classify({ ...reply, remembers: reply.remembers?.incarnation });
     if (belonging === 'foreign') return this.refuse(this.#wrongCluster());

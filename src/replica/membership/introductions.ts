@@ -55,7 +55,8 @@ export class Introductions {
 
   /** The introduction that this node sends to `nodeId`. */
   introduction(nodeId: string, selfId: string): RpcRequest<'introduce'> {
-    return { nodeId: selfId, start: this.replica.writer, ...this.#describeTo(nodeId) };
+    const { writer: start, servingState } = this.replica;
+    return { nodeId: selfId, start, starts: servingState.starts, ...this.#describeTo(nodeId) };
   }
 
   introduce(request: RpcRequest<'introduce'>): RpcReply<'introduce'> {

@@ -54,6 +54,7 @@ export class ListStore {
   /** Called when the list, the partition states or the votes have changed. */
   onChange: () => void = () => {};
   #stored: StoredList;
+  #isOnDisk = true;
   #layout: Layout;
   #states: readonly PartitionState[];
   /** A node that has forgotten its votes may vote after this one list only. */
@@ -148,6 +149,11 @@ export class ListStore {
     });
   }
 
+  /** Writes a list that was learnt before the node knew its cluster. Rejects with a KvError. */
+  async persist(): Promise<void> {
+    if (!this.#isOnDisk) await this.#update((own) => ({ ...own }));
+  }
+
   /** Whether its votes after this list are all that it has ever cast. */
   mayVote(version: number): boolean {
     const { state, incarnation } = this.replica.servingState;
@@ -201,10 +207,12 @@ export class ListStore {
       const stored = servingState.incarnation === incarnation ? change(this.#stored) : this.#stored;
       if (stored === this.#stored) return undefined;
       // Until the node knows its cluster, the list may come from a wrong address.
-      if (clusterIdentity.known !== '') {
-        batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));
-      }
-      return () => this.#goBy(stored);
+      const isWritten = clusterIdentity.known !== '';
+      if (isWritten) batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));
+      return () => {
+        this.#isOnDisk = isWritten;
+        this.#goBy(stored);
+      };
     });
     return servingState.incarnation === incarnation;
   }

@@ -1,7 +1,8 @@
 import { hexOf } from '../../core/bytes.js';
 import { compareIncarnations, INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import type { Incarnations } from '../../io/messages/peer.js';
-import type { Progress } from '../../io/messages/peer-rpcs.js';
+import type { Progress, Start } from '../../io/messages/peer-rpcs.js';
+import { lacksCommit } from '../store/starts.js';
 
 const NO_ONE: Incarnations['known'] = Object.freeze([]);
 
@@ -104,4 +105,10 @@ export class PeerMemory {
 export function isAhead(remembered: Progress, own: Progress): boolean {
   const order = compareIncarnations(remembered.incarnation, own.incarnation);
   return order > 0 || (order === 0 && remembered.commitCounter > own.commitCounter);
+}
+
+/** As {@link isAhead}, but it also finds commits that were lost before one of the node's starts. */
+export function hasLost(remembered: Progress, own: Progress, starts: readonly Start[]): boolean {
+  const isSame = compareIncarnations(remembered.incarnation, own.incarnation) === 0;
+  return isAhead(remembered, own) || (isSame && lacksCommit(starts, remembered.commitCounter));
 }

@@ -6,7 +6,7 @@ import {
   INCARNATION_BYTES,
   INCARNATION_CHANCE_BYTES,
 } from '../../core/cluster/incarnation.js';
-import type { ReplicaState } from '../../io/messages/peer-rpcs.js';
+import type { ReplicaState, Start } from '../../io/messages/peer-rpcs.js';
 import {
   StoreError,
   type Store,
@@ -38,7 +38,7 @@ import {
   sealJson,
   readJson,
 } from './meta.js';
-import { beginAfter, decodeStarts, encodeStarts, type Start } from './starts.js';
+import { beginAfter, decodeStarts, encodeStarts } from './starts.js';
 import { ReopeningStore } from './reopening-store.js';
 import { loadPromises, type StoredEntry } from '../paxos/stored-promises.js';
 import type { Features } from '../../core/cluster/features.js';

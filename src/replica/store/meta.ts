@@ -30,7 +30,7 @@ export const PEERS_KEY = metaKey('peers');
 export const SAVED_ACCESS_KEY = metaKey('access');
 /** The member list, the vote on the next one, and the partition states (list-store.ts). */
 export const MEMBER_LIST_KEY = metaKey('member-list');
-/** The addresses of members that have moved (maintenance/members/moved-members.ts). */
+/** Where the members are (maintenance/members/address-book.ts). */
 export const ADDRESSES_KEY = metaKey('addresses');
 /** About how many bytes a compaction would free, in decimal (maintenance/tombstones/reclaim.ts). */
 export const RELEASED_KEY = metaKey('released');

@@ -1,15 +1,5 @@
+import type { Start } from '../../io/messages/peer-rpcs.js';
 import type { Random } from '../../io/ports/random.js';
-
-/** A start of the node on a folder that had commits. */
-export interface Start {
-  /** The last commit in the folder before the start. */
-  readonly found: number;
-  /**
-   * The number of the commit that the start itself makes. This folder has none of the commits
-   * between the two.
-   */
-  readonly commitCounter: number;
-}
 
 /** More commits than can be lost unnoticed, and few enough for millions of starts in 48 bits. */
 const LEAP = 2 ** 24;

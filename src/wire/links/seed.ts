@@ -1,5 +1,5 @@
-import type { ReplicaFailure } from '../../io/messages/peer.js';
-import type { RpcReply } from '../../io/messages/peer-rpcs.js';
+import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messages/peer.js';
+import type { SeedAnswer } from '../../io/messages/peer-rpcs.js';
 import { ANY_NODE, PeerLink, type PeerLinkOptions } from './peer-link.js';
 
 /**
@@ -10,7 +10,7 @@ export function askSeed(
   options: Omit<PeerLinkOptions, 'nodeId' | 'onState'>,
   deadlineMs: number,
   signal: AbortSignal,
-): Promise<RpcReply<'members'> | ReplicaFailure> {
+): Promise<SeedAnswer | ReplicaFailure> {
   const { address, selfId, clock, timers } = options;
   const unreachable = (reason: string): ReplicaFailure => ({
     kind: 'unreachable',
@@ -20,7 +20,7 @@ export function askSeed(
   // A node closes its links before its gossip stops, so a last round may still ask.
   if (signal.aborted) return Promise.resolve(unreachable('this node is stopping'));
   return new Promise((resolve) => {
-    const settle = (answer: RpcReply<'members'> | ReplicaFailure): void => {
+    const settle = (answer: SeedAnswer | ReplicaFailure): void => {
       cancel();
       signal.removeEventListener('abort', giveUp);
       void link.close(0);
@@ -31,11 +31,24 @@ export function askSeed(
       ...options,
       nodeId: ANY_NODE,
       onState({ kind }) {
-        if (kind === 'connected')
-          void link.ask('members', { from: selfId }, deadlineMs).then(settle);
+        if (kind === 'connected') void askLinkedSeed(link, selfId, deadlineMs).then(settle);
       },
     });
     const cancel = timers.after(deadlineMs - clock.monotonicMs(), giveUp);
     signal.addEventListener('abort', giveUp);
   });
+}
+
+export async function askLinkedSeed(
+  seed: Peer,
+  from: string,
+  deadlineMs: number,
+): Promise<SeedAnswer | ReplicaFailure> {
+  const [pong, reply] = await Promise.all([
+    seed.ping({ from, rumours: [] }, deadlineMs),
+    seed.ask('members', { from }, deadlineMs),
+  ]);
+  if (isReplicaFailure(pong)) return pong;
+  if (isReplicaFailure(reply)) return reply;
+  return { ...reply, nodeId: pong.nodeId, incarnation: Uint8Array.from(pong.incarnation) };
 }

@@ -26,6 +26,7 @@ import {
   type PlacedRpc,
   type ReplicaState,
   type Introduced,
+  type Start,
 } from '../../io/messages/peer-rpcs.js';
 import {
   hexFromWire,
@@ -79,11 +80,15 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     toWire: (request): v1.Introduce.$Properties => ({
       ...introducedToWire(request),
       start: hexToWire(request.start),
+      address: request.address ?? null,
+      starts: [...(request.starts ?? [])],
     }),
     fromWire: (request: v1.Introduce, from) => ({
       nodeId: from,
       ...introducedFromWire(request),
       ...(request.start.length > 0 && { start: hexFromWire(request.start, START_BYTES, 'start') }),
+      ...(request.address !== '' && { address: requireName(request.address, 'address') }),
+      ...(request.starts.length > 0 && { starts: request.starts.map(startFromWire) }),
     }),
     replyToWire: (reply): v1.Introduced.$Properties => ({
       ...introducedToWire(reply),
@@ -347,6 +352,13 @@ function introducedToWire(node: Introduced) {
     remembers: node.remembers ?? null,
     clusterIdentity: hexToWire(node.clusterIdentity),
     features: node.features ?? null,
+  };
+}
+
+function startFromWire({ found, commitCounter }: v1.FolderStart.$Properties): Start {
+  return {
+    found: requireCount(found ?? 0, 'starts.found'),
+    commitCounter: requireCount(commitCounter ?? 0, 'starts.commit_counter'),
   };
 }
 

@@ -23,6 +23,8 @@ export interface ForwarderOptions {
   readonly nodeId: string;
   /** The links to the other members, as of now. */
   readonly links?: readonly Pick<PeerLink, 'nodeId' | 'address' | 'state' | 'hurry'>[];
+  /** False for a member that has not accepted this node, which may be a copy. Default: true. */
+  readonly mayForwardTo?: (member: string) => boolean;
   /** Without it, the node accepts every connection, and none has TLS. */
   readonly security?: NodeSecurity | undefined;
 }
@@ -107,10 +109,10 @@ export class Forwarder {
 
   /** A caller without an identity must not borrow this node's, so its calls travel without TLS. */
   #connectionTo(member: string, hasIdentity: boolean): Connection {
-    const { nodeId, links, security } = this.options;
+    const { nodeId, links, mayForwardTo, security } = this.options;
     const link = links?.find((each) => each.nodeId === member);
-    if (link?.state.kind !== 'connected') {
-      const why = link?.state.reason ?? 'it is no member';
+    if (link?.state.kind !== 'connected' || mayForwardTo?.(member) === false) {
+      const why = link ? link.state.reason || `it has not accepted ${nodeId}` : 'it is no member';
       throw new KvError('UNAVAILABLE', `${nodeId} cannot reach ${member.slice(0, 64)}: ${why}`);
     }
     const name = `${member} ${hasIdentity}`;

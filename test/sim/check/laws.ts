@@ -34,6 +34,8 @@ export const LAWS = {
   'atomic-backup': 'a backup has all of a transaction or nothing',
   'writable-after-skew': 'whatever clocks did, every key takes writes once they are right',
   'safe-finalize': 'nothing is final while a member can go back',
+  'copies-apart': 'a copy of a folder neither works with its original nor sends clients there',
+  'idle-start': 'a start on an empty folder that cannot be rebuilt changes nothing',
   'no-pause': 'one silent node of three holds up no request for long',
   'jobs-handled': 'each added job is handled or becomes a dead letter; without faults it runs once',
   'clean-run': 'nothing is thrown or hangs, locks exclude, and additions count once',

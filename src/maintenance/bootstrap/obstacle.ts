@@ -1,0 +1,24 @@
+/**
+ * Why no member can supply the data, and what an operator can do. `forgot` are those of the
+ * `missing` members that have lost data too. Unless this node `isRecorded`, its former folder is
+ * still valid.
+ */
+export function obstacleOf(
+  nodeId: string,
+  missing: readonly string[],
+  forgot: readonly string[],
+  isRecorded: boolean,
+): string {
+  const away = missing.filter((id) => !forgot.includes(id));
+  // All nodes that wait for each other must name the same one. If two were started with
+  // --trust-folder, their empty folders would outvote one that has data.
+  const [trusted] = [nodeId, ...forgot].sort();
+  const trust = `restart ${trusted} once with --trust-folder (or QUORATE_TRUST_FOLDER=true), and no other node`;
+  const forgotToo = `${forgot.join(', ')} ${forgot.length === 1 ? 'has' : 'have'} forgotten too`;
+  const needs = `to be rebuilt it needs ${missing.join(', ')}${forgot.length === 0 ? '' : `, and ${forgotToo}`}`;
+  if (away.length > 0) return `${needs}. Should ${away.join(', ')} never come back, ${trust}`;
+  const lost = `what only they knew is lost. To go on without it, ${trust}`;
+  return isRecorded
+    ? `${needs}: ${lost}`
+    : `${needs}. If their folders still exist, such as on volumes that were not mounted, restart them with those. If not, ${lost}`;
+}
