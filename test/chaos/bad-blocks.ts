@@ -11,6 +11,9 @@ const BLOCKS_PREFIX = `${BULK_PREFIX}blocks/`;
 const KEYS_PER_NODE = 100;
 const VALUE_BYTES = 1_000;
 
+const keyOf = (i: number) => `${BLOCKS_PREFIX}${String(i).padStart(3, '0')}`;
+const valueOf = (key: string, age: string) => `${age}-${key}~`.padEnd(VALUE_BYTES, '.');
+
 /**
  * Damages a block on every node at once, each with older values below it. Rejects unless all nodes
  * come back with their stores, and every key can be read and written before anything is repaired.
@@ -21,13 +24,11 @@ export async function damageAllNodes(
   withinMs: number,
 ): Promise<void> {
   const { ids, disks, endpoints } = cluster;
-  const keyOf = (i: number) => `${BLOCKS_PREFIX}${String(i).padStart(3, '0')}`;
   const keys = Array.from({ length: ids.length * KEYS_PER_NODE }, (_, i) => keyOf(i));
   const folders = ids.map((id) => disks.get(id)?.folder ?? '');
   const setAside = () =>
     folders.flatMap((folder) => readdirSync(folder).filter((name) => name.startsWith('damaged-')));
   await using kv = await connect({ endpoints, timeoutMs: 30_000, connectTimeoutMs: 30_000 });
-  const valueOf = (key: string, age: string) => `${age}-${key}~`.padEnd(VALUE_BYTES, '.');
   const writeAll = (age: string, consistency: 'ALL' | 'QUORUM') =>
     kv.putMany(
       keys.map((key) => [key, valueOf(key, age)]),

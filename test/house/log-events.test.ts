@@ -2,6 +2,8 @@ import { describe, expect, test } from 'vitest';
 import { readPages, readSources } from './source-tree.js';
 
 const DECLARATION = 'src/io/log-events.ts';
+/** Released, and no longer written. Their names stay listed, because operators filter by them. */
+const RETIRED = ['disk.corrected'];
 const sources = ['src', 'cli'].flatMap(readSources);
 
 /** The names are a type, so they are read from its text: `disk: 'full' | 'slow';`. */
@@ -20,9 +22,9 @@ describe('the log events', () => {
     expect(listed?.toSorted()).toEqual(declaredEvents().sort());
   });
 
-  test('are all written somewhere', () => {
+  test('are all written somewhere, unless they are retired', () => {
     const writers = sources.filter(({ path }) => path !== DECLARATION);
     const isWritten = (event: string) => writers.some(({ text }) => text.includes(`'${event}'`));
-    expect(declaredEvents().filter((event) => !isWritten(event))).toEqual([]);
+    expect(declaredEvents().filter((event) => !isWritten(event))).toEqual(RETIRED);
   });
 });

@@ -98,8 +98,8 @@ describe('a single node', () => {
         await expect(reading).rejects.toThrow('both copies of the names');
         continue;
       }
-      const own = keys.map((key) => key.subarray(1).toString());
-      mistaken += (await reading).filter((key) => !own.includes(key)).length;
+      const own = new Set(keys.map((key) => key.subarray(1).toString()));
+      mistaken += (await reading).filter((key) => !own.has(key)).length;
     }
     // A Bloom filter mistakes a few of the keys between its own for them.
     expect(mistaken).toBeLessThan(blocks.length);

@@ -217,6 +217,8 @@ describe('a manifest', () => {
   });
 });
 
+const mend = (replace: Replace) => levelStoreOpener(folder).mend?.(replace);
+
 describe('a table', () => {
   const LOST = Buffer.from('lost');
 
@@ -244,7 +246,7 @@ describe('a table', () => {
       await restore();
       await change(await fileLike(/\.ldb$/), (bytes) => flip(bytes, at));
       await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
-      expect(await levelStoreOpener(folder).mend?.(markLost)).toBe(true);
+      expect(await mend(markLost)).toBe(true);
       expect(await lostKeys()).toBeLessThanOrEqual(11);
     });
     await fc.assert(isMended, { seed: 1, numRuns: 10 });
@@ -257,7 +259,7 @@ describe('a table', () => {
     await change(join(folder, older), (bytes) => flip(bytes, 800));
     await change(join(folder, newer), (bytes) => flip(bytes, 8 * (bytes.length - 1_400)));
     expect(await badBlocksOf(join(folder, newer))).toMatchObject([{ kind: 'filter' }]);
-    await levelStoreOpener(folder).mend?.(markLost);
+    await mend(markLost);
     expect(await lostKeys()).toBe(0);
   });
 
@@ -267,7 +269,6 @@ describe('a table', () => {
   ])('is mended by the next start, if the process ends %s', async (_, isNoted) => {
     const table = await fileLike(/\.ldb$/);
     await change(table, (bytes) => flip(bytes, 80_000));
-    const mend = (replace: Replace) => levelStoreOpener(folder).mend?.(replace);
     await expect(mend(() => Promise.reject(new Error('killed')))).rejects.toThrow('killed');
     if (isNoted) {
       const unreadable = await readFile(table);
@@ -281,7 +282,7 @@ describe('a table', () => {
 
   test('that is mended can be compacted, and its replacements are written only once', async () => {
     await change(await fileLike(/\.ldb$/), (bytes) => flip(bytes, 80_000));
-    await levelStoreOpener(folder).mend?.(markLost);
+    await mend(markLost);
     const store = await openLevelStore(folder);
     const batch = store.batch();
     for (let i = 0; i < 100; i++) batch.put(KEYS[i] as Buffer, VALUES[i] as Buffer);

@@ -17,7 +17,7 @@ import { newestBlockOf, spoil } from '../support/damaged-block.js';
 const KEYS = Array.from({ length: 60 }, (_, i) => Buffer.from(`${100 + i}`.padEnd(500, '.')));
 const KEY = KEYS[30] as Buffer;
 const entryOf = (key: Uint8Array) => layout.segmentEntryKey(hash32(key), key);
-const ENTRIES = KEYS.map(entryOf).sort(Buffer.compare);
+const ENTRIES = KEYS.map(entryOf).sort((a, b) => a.compare(b));
 const ENTRY = ENTRIES[30] as Buffer;
 
 let folder = '';
@@ -52,11 +52,10 @@ async function openWithout(keys: Uint8Array[], { isAlone = false } = {}) {
   const records = await store.getMany(KEYS.map(layout.recordKey));
   const entries = await store.getMany(ENTRIES);
   await store.close();
-  const count = (values: unknown[]) => values.filter(Boolean).length;
   return {
     isSetAside: servingState.state === 'refilling',
-    records: count(records),
-    entries: count(entries),
+    records: records.filter(Boolean).length,
+    entries: entries.filter(Boolean).length,
   };
 }
 

@@ -47,10 +47,14 @@ export async function mendTables(
   if (damaged.length === 0) return false;
 
   for (const { path, bad } of damaged) await replaceBadBlocks(path, bad, 'unreadable');
-  const database = await open();
-  const entries = await replace(damageOf(folder, database, ranges)).finally(() => database.close());
   const note = await readNote(folder);
-  for (const [key, value] of entries) note.push(value ? [hex(key), hex(value)] : [hex(key)]);
+  const database = await open();
+  try {
+    for (const [key, value] of await replace(damageOf(folder, database, ranges)))
+      note.push(value ? [hex(key), hex(value)] : [hex(key)]);
+  } finally {
+    await database.close();
+  }
   const path = join(folder, NOTE_NAME);
   await writeFile(`${path}.new`, JSON.stringify(note), { flush: true });
   await rename(`${path}.new`, path);
