@@ -4,6 +4,9 @@ import { compareVersions, versionBelow, type Version } from '../../core/records/
 import type { CallOptions } from '../../io/messages/link.js';
 import type { Written } from '../options.js';
 
+/** A power of two, and twice the writes that can be in flight. */
+const LONE_SLOTS = 4_096;
+
 /**
  * Says which writes of a key may be in flight together. Writes of two kinds never are.
  *
@@ -22,6 +25,8 @@ export interface OrderedWrite extends Waiter {
   readonly options: CallOptions;
   readonly record: Uint8Array;
   readonly version: Version;
+  /** Set once the write is in a line. */
+  place: Place | undefined;
   /** Whether the write was found to lack its replicas. */
   readonly isStuck: boolean;
   /** Whether later writes of the key can rely on `version` not being replaced by a higher one. */
@@ -47,17 +52,32 @@ export interface Follower {
 /** Keeps the calls of each key of one connection in their order. See "Order of calls" in README.md. */
 export class KeyOrder {
   readonly #lines = new HashChains<Line>();
+  /**
+   * Most writes end before another call of their key comes. Until then such a write has no line, but
+   * only a slot here, by its hash. If the slot is taken, it gets a line at once.
+   */
+  readonly #lone = Array.from<OrderedWrite | undefined>({ length: LONE_SLOTS });
+  #loneCount = 0;
 
   get isEmpty(): boolean {
-    return this.#lines.size === 0;
+    return this.#lines.size + this.#loneCount === 0;
   }
 
-  /** The write may be sent at once, unless its place says that it waits. */
-  addWrite(write: OrderedWrite): Place {
-    const { key, keyHash } = write;
-    let line = this.#lineOf(key, keyHash);
-    if (line === undefined) this.#lines.add((line = new Line(key, keyHash, this.#lines)));
-    return line.addWrite(write);
+  /** Whether the write may be sent at once. If not, its `resume` is called later. */
+  addWrite(write: OrderedWrite): boolean {
+    const line = this.#lineOf(write.key, write.keyHash);
+    const slot = write.keyHash & (LONE_SLOTS - 1);
+    if (line !== undefined || this.#lone[slot] !== undefined)
+      return (line ?? this.#newLine(write)).addWrite(write);
+    this.#lone[slot] = write;
+    this.#loneCount++;
+    return true;
+  }
+
+  /** Called when a write has ended, with its result if it has taken effect. */
+  endWrite(write: OrderedWrite, written: Written | undefined, clock: { nowMs(): number }): void {
+    if (write.place === undefined) this.#freeSlot(write);
+    else write.place.line.end(write.place, written, clock);
   }
 
   /** Undefined if no write of the key is open. Then the follower is not called. */
@@ -65,10 +85,31 @@ export class KeyOrder {
     return this.#lineOf(key, keyHash)?.append(undefined, follower);
   }
 
+  /** Makes the line if the key has a lone write. */
   #lineOf(key: Uint8Array, keyHash: number): Line | undefined {
+    const lone = this.#lone[keyHash & (LONE_SLOTS - 1)];
+    if (lone?.keyHash === keyHash && Buffer.compare(lone.key, key) === 0) {
+      this.#freeSlot(lone);
+      const line = this.#newLine(lone);
+      line.addWrite(lone);
+      return line;
+    }
     for (let line = this.#lines.chain(keyHash); line !== undefined; line = line.next)
       if (line.keyHash === keyHash && Buffer.compare(line.key, key) === 0) return line;
     return undefined;
+  }
+
+  #newLine({ key, keyHash }: OrderedWrite): Line {
+    const line = new Line(key, keyHash, this.#lines);
+    this.#lines.add(line);
+    return line;
+  }
+
+  #freeSlot(write: OrderedWrite): void {
+    const slot = write.keyHash & (LONE_SLOTS - 1);
+    if (this.#lone[slot] !== write) return;
+    this.#lone[slot] = undefined;
+    this.#loneCount--;
   }
 }
 
@@ -142,15 +183,15 @@ class Line implements Chained<Line> {
     return (this.#last = place);
   }
 
-  addWrite(write: OrderedWrite): Place {
-    const place = this.append(write, undefined);
+  addWrite(write: OrderedWrite): boolean {
+    const place = (write.place = this.append(write, undefined));
     if (this.#waiting === undefined && this.#mayStart(write)) {
       this.#noteStart(place);
     } else {
       place.state = 'waiting';
       (this.#waiting ??= new WaitQueue(write.arrivedMs)).add(place);
     }
-    return place;
+    return place.state === 'running';
   }
 
   /** Called when the write of `place` has ended, with its result if it has taken effect. */

@@ -6,6 +6,9 @@ import type { CallOptions } from '../../io/messages/link.js';
 import { RECENT_WRITES } from '../tuning.js';
 import type { Stored } from './key-order.js';
 
+/** Of a slot: the hash of its key, whether a majority has the write, and the four of its version. */
+const FIELDS = 6;
+
 /**
  * The versions that a connection has written last. A write is acknowledged before all replicas have
  * it, so a read could miss it unless both count a majority.
@@ -14,17 +17,19 @@ import type { Stored } from './key-order.js';
  * the same hash, a read may ask a second time in vain. No result is wrong for that.
  */
 export class RecentWrites {
-  readonly #hashes = new Uint32Array(RECENT_WRITES);
-  readonly #isOnMajority = new Uint8Array(RECENT_WRITES);
-  readonly #versions = Array.from<Version | undefined>({ length: RECENT_WRITES });
+  /** Numbers only, so that nothing of a write outlives it. A slot without a write has the time 0. */
+  readonly #slots = new Float64Array(RECENT_WRITES * FIELDS);
 
   add(keyHash: number, version: Version, level: Consistency): void {
-    const slot = keyHash & (RECENT_WRITES - 1);
-    const held = this.#hashes[slot] === keyHash ? this.#versions[slot] : undefined;
-    if (held !== undefined && compareVersions(held, version) > 0) return;
-    this.#hashes[slot] = keyHash;
-    this.#isOnMajority[slot] = countsMajority(level) ? 1 : 0;
-    this.#versions[slot] = version;
+    const slots = this.#slots;
+    const at = slotOf(keyHash);
+    if (slots[at] === keyHash && compareVersions(this.#versionAt(at), version) > 0) return;
+    slots[at] = keyHash;
+    slots[at + 1] = countsMajority(level) ? 1 : 0;
+    slots[at + 2] = version.wallMs;
+    slots[at + 3] = version.logical;
+    slots[at + 4] = version.writerHi;
+    slots[at + 5] = version.writerLo;
   }
 
   /** The version of a write of the key that a read at `level` could miss. */
@@ -33,22 +38,36 @@ export class RecentWrites {
     level: Consistency,
     clock: { wallMs(): number },
   ): Version | undefined {
-    const slot = keyHash & (RECENT_WRITES - 1);
-    if (this.#hashes[slot] !== keyHash) return undefined;
-    if (this.#isOnMajority[slot] === 1 && countsMajority(level)) return undefined;
-    const version = this.#versions[slot];
+    const at = slotOf(keyHash);
+    if (this.#slots[at] !== keyHash) return undefined;
+    if (this.#slots[at + 1] === 1 && countsMajority(level)) return undefined;
+    const version = this.#versionAt(at);
     // The tombstone of an older delete may be gone, and then every answer would seem to miss it.
-    return version && clock.wallMs() - version.wallMs < MAX_RETRY_AGE_MS ? version : undefined;
+    return clock.wallMs() - version.wallMs < MAX_RETRY_AGE_MS ? version : undefined;
   }
 
   forget(keyHash: number): void {
-    const slot = keyHash & (RECENT_WRITES - 1);
-    if (this.#hashes[slot] === keyHash) this.#versions[slot] = undefined;
+    const at = slotOf(keyHash);
+    if (this.#slots[at] === keyHash) this.#slots.fill(0, at, at + FIELDS);
   }
 
   clear(): void {
-    this.#versions.fill(undefined);
+    this.#slots.fill(0);
   }
+
+  #versionAt(at: number): Version {
+    const slots = this.#slots;
+    return {
+      wallMs: slots[at + 2] as number,
+      logical: (slots[at + 3] as number) | 0,
+      writerHi: slots[at + 4] as number,
+      writerLo: slots[at + 5] as number,
+    };
+  }
+}
+
+function slotOf(keyHash: number): number {
+  return (keyHash & (RECENT_WRITES - 1)) * FIELDS;
 }
 
 /**

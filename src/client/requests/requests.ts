@@ -72,8 +72,9 @@ export interface Reader<R> {
 /** A put or delete, also a conditional one. Its version and record are made once, here. */
 abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrite {
   abstract readonly writeKind: WriteKind;
-  readonly #isOrdered: boolean;
-  #place: Place | undefined = undefined;
+  // Set by the constructor alone: field initializers would cost each write another call.
+  declare place: Place | undefined;
+  declare private readonly isOrdered: boolean;
 
   constructor(
     connection: Connection,
@@ -92,17 +93,17 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
     this.version = version;
     this.record = record;
     this.options = withLagLimit(plan, plan.ttlMs);
-    this.#isOrdered = isOrdered(plan);
+    this.isOrdered = isOrdered(plan);
+    this.place = undefined;
   }
 
   get hasFinalStamp(): boolean {
     if (this.keepsStamp) return false;
-    return this.settled ? this.#place?.written !== undefined || !this.fresh : !this.awaitsNewStamp;
+    return this.settled ? this.place?.written !== undefined || !this.fresh : !this.awaitsNewStamp;
   }
 
   override joinOrder(): boolean {
-    if (this.#isOrdered) this.#place = this.connection.order.addWrite(this);
-    return this.#place?.state !== 'waiting';
+    return !this.isOrdered || this.connection.order.addWrite(this);
   }
 
   resume(): void {
@@ -112,12 +113,12 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
   }
 
   override wake(nowMs: number): void {
-    if (this.#place?.state === 'waiting') this.timeOutBehindWrite();
+    if (this.place?.state === 'waiting') this.timeOutBehindWrite();
     else super.wake(nowMs);
   }
 
   protected override restamp(): void {
-    const below = this.writeKind === 'stamped' ? this.#place?.stampBeforeLaterWrites() : undefined;
+    const below = this.writeKind === 'stamped' ? this.place?.stampBeforeLaterWrites() : undefined;
     // A later write replaces this one, so its time to live does not matter.
     if (below !== undefined) this.options = { ...this.options, maxLagMs: 0 };
     super.restamp(below);
@@ -125,16 +126,15 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
 
   /** Ends the write with `result`. `written` is set if it has taken effect. */
   protected end(result: R, written: Written | undefined): void {
-    const place = this.#place;
-    if (place !== undefined && written !== undefined)
+    if (this.isOrdered && written !== undefined)
       this.connection.recentWrites.add(this.keyHash, written.version, this.options.level);
     this.done(result);
-    place?.line.end(place, written, this.connection);
+    this.connection.order.endWrite(this, written, this.connection);
   }
 
   protected override fail(error: KvError): void {
     super.fail(error);
-    this.#place?.line.end(this.#place, undefined, this.connection);
+    this.connection.order.endWrite(this, undefined, this.connection);
   }
 
   /**
