@@ -70,6 +70,16 @@ describe('a read', () => {
       expect(await kv.get('k')).toBeUndefined();
     }));
 
+  test('at QUORUM does not go back to its first answer if asking for a write at ONE fails', () =>
+    play(async (kv, cluster) => {
+      cluster.script = [SLOW, SLOW];
+      void kv.put('k', 'on a majority');
+      void kv.put('k', 'on one', { consistency: 'ONE' });
+      const reading = kv.get('k');
+      cluster.script = [{ kind: 'refuse', code: 'REFUSED', outcome: 'none' }];
+      expect(await reading).toMatch(/^on /);
+    }));
+
   test('waits for no write that began after it', () =>
     play(async (kv, cluster) => {
       cluster.script = [SLOW, SLOW];

@@ -30,6 +30,11 @@ describe('calls of one key that are not awaited', () => {
     expect(await lawsBroken(seed, faults)).toEqual([]);
   });
 
+  test.each([38, 42, 53])('keep all laws in seed %i, on its own network', async (seed) => {
+    const wish = { seed, nodes: 3, clients: 3, faultsMs: 3_000, workloads: ['pipelines'] } as const;
+    expect((await run(wish)).violations).toEqual([]);
+  });
+
   test('are seen to lose their order if a get does not wait for writes', async () => {
     around(KeyOrder, 'follow', () => undefined);
     expect(await lawsBroken(1, [])).toEqual(['call-order']);

@@ -104,23 +104,35 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
   }
 
   /**
-   * Reads again with `minVersion`. The replicas that have the write may be out of reach. The first
-   * answer is all that the level promises, so after a short time that one counts.
+   * Reads again with `minVersion`. The replicas that have that write may be out of reach, so this gets
+   * only a short time. After it, a level that prefers an answer returns the first one. Any other reads
+   * once more: its first answer may also have missed a write that a majority has.
    */
   #askAgain(least: Version, returnFirstAnswer: () => void): void {
-    const { connection, key, plan, reader } = this;
+    const { connection, plan } = this;
+    const leftMs = () => this.deadlineMs - connection.nowMs();
     const patienceMs = this.#prefersAnswer ? REQUEST_HOLD_MS : LONG_SILENCE_MS;
-    const timeoutMs = Math.min(this.deadlineMs - connection.nowMs(), patienceMs);
-    if (timeoutMs < 1) return returnFirstAnswer();
-    const again = { ...plan, timeoutMs, minVersion: encodeVersion(least), hasHadItsTurn: true };
+    this.#read(Math.min(leftMs() / 2, patienceMs), encodeVersion(least), (error) => {
+      if (error.code === 'CANCELLED' || error.code === 'INVALID_ARGUMENT') return this.fail(error);
+      connection.recentWrites.forget(this.keyHash);
+      if (this.#prefersAnswer) returnFirstAnswer();
+      else this.#read(leftMs(), plan.minVersion, (last) => this.fail(last));
+    });
+  }
+
+  /** Makes another request, whose result is that of this one. */
+  #read(timeoutMs: number, minVersion: Uint8Array, onFailed: (error: KvError) => void): void {
+    const { connection, key, plan, reader } = this;
+    const again: Plan = {
+      ...plan,
+      timeoutMs: Math.max(timeoutMs, 1),
+      wholeTimeoutMs: plan.wholeTimeoutMs ?? plan.timeoutMs,
+      minVersion,
+      hasHadItsTurn: true,
+    };
     const outlet: Outlet<R | undefined> = {
       done: (_, result) => this.done(result),
-      failed: (_, error) => {
-        if (error.code === 'CANCELLED' || error.code === 'INVALID_ARGUMENT')
-          return this.fail(error);
-        connection.recentWrites.forget(this.keyHash);
-        returnFirstAnswer();
-      },
+      failed: (_, error) => onFailed(error),
     };
     connection.start(new Get(connection, key, again, reader, outlet, 0));
   }
