@@ -54,12 +54,13 @@ async function work(checkout: string, endpoint: string): Promise<void> {
   process.send?.(0);
 }
 
+const replyOf = async (child: ChildProcess) => (await once(child, 'message'))[0] as number;
+
 async function compare(other: string, rounds: number): Promise<void> {
   const address = `127.0.0.1:${(await freePorts(1))[0]}`;
   const members = [{ id: 'n1', address, zone: 'z1' }];
   const { coordinator } = await startFakeNode({ listen: address, members });
   coordinator.execute = (operation) => operation.onAnswer(coordinator.answerOf(operation));
-  const replyOf = async (child: ChildProcess) => (await once(child, 'message'))[0] as number;
   const sdks = [other, '.'].map((checkout) =>
     fork(fileURLToPath(import.meta.url), [resolve(checkout), address]).on('exit', () =>
       process.exit(1),

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { hash32 } from '../../src/core/records/hash.js';
 import { compareVersions } from '../../src/core/records/version.js';
-import type { Consistency, Kv, KvError, Written } from '../../src/index.js';
+import type { Consistency, Kv, KvError } from '../../src/index.js';
 import { onStage, type Stage } from '../sim/stage.js';
 import { FakeCluster, type Behaviour } from './fake-cluster.js';
 
@@ -149,7 +149,7 @@ describe('writes of one key', () => {
         versions.map((version, n) => [`${n}`, version]),
       );
       expect(cluster.sent.filter(({ kind }) => kind === 'put')).toHaveLength(2);
-      const { requestId = '' } = results[50]?.[0] as Written;
+      const requestId = results[50]?.[0].requestId ?? '';
       expect(await kv.outcome(requestId)).toMatchObject({ result: 'applied' });
       expect(await kv.get('k')).toBe('99');
     }));
@@ -224,9 +224,9 @@ describe('writes of one key', () => {
     }));
 });
 
-describe('the items of a large batch', () => {
-  const entries = (value: string) => upTo(700).map((n) => [`k${n}`, value] as const);
+const entries = (value: string) => upTo(700).map((n) => [`k${n}`, value] as const);
 
+describe('the items of a large batch', () => {
   test('come before later calls of their keys', () =>
     play(async (kv, cluster) => {
       const putting = kv.putMany(entries('batch'));
@@ -255,21 +255,21 @@ describe('the items of a large batch', () => {
     }));
 });
 
+/** The zone and the node that reads of the key ask first. */
+function firstReplica({ world }: Stage, kv: Kv<string>, key: string) {
+  const host = world.shape.members.findIndex(({ id }) => id === kv.preferenceOf(key)[0]);
+  return { host, zone: world.shape.members[host]?.zone as string };
+}
+
 describe('with real replicas', () => {
   const LEVELS: readonly Consistency[] = ['ONE', 'LOCAL_ONE', 'QUORUM', 'ALL', 'LINEARIZABLE'];
-
-  /** The zone and the node that reads of the key ask first. */
-  function firstReplica({ world }: Stage, kv: Kv<string>, key: string) {
-    const host = world.shape.members.findIndex(({ id }) => id === kv.preferenceOf(key)[0]);
-    return { host, zone: world.shape.members[host]?.zone as string };
-  }
 
   test('a read at any level sees a write at any level, awaited or not, while one replica lags', () =>
     onStage(3, {}, async (stage) => {
       const base = await stage.connect();
       const { host, zone } = firstReplica(stage, base, 'k');
       const others = upTo(3).filter((one) => one !== host);
-      const kv = base.with({ zone: stage.world.shape.members[others[0] ?? 0]?.zone as string });
+      const kv = base.with({ zone: stage.world.shape.members[others[0] ?? 0]?.zone });
       for (const from of others) stage.world.network.delay(from, host, 15);
       for (const write of LEVELS)
         for (const read of LEVELS)

@@ -22,6 +22,8 @@ const scene = (play: (kv: Kv<string>, stage: Stage) => Promise<void>) => () =>
     await play(await stage.connect(), stage);
   });
 
+const count = ([a = '0']: (string | undefined)[]) => [`${Number(a) + 1}`, a];
+
 const settled = <T>(call: Promise<T>) => call.catch((error: unknown) => error as KvError);
 
 const failed = async (calls: Promise<unknown>[]) =>
@@ -196,7 +198,6 @@ describe('calls that share a write', () => {
     'share a commit if they have the same keys, whatever they say of shareCommit',
     scene(async (kv, stage) => {
       const beganMs = stage.wallMs;
-      const count = ([a = '0']: (string | undefined)[]) => [`${Number(a) + 1}`, a];
       await Promise.all(
         upTo(100).map((n) => kv.atomic(['a', 'b'], count, { shareCommit: n % 2 === 0 })),
       );

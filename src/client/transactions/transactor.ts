@@ -122,7 +122,7 @@ export class Transactor<V> {
   }
 
   #ownerOf(given: Key | KeyIn<unknown>): readonly [Transactor<unknown>, Key] {
-    if (!Array.isArray(given)) return [this as Transactor<unknown>, given as Key];
+    if (!Array.isArray(given)) return [this, given as Key];
     if (given.length !== 2)
       throw invalidArgument('key', 'must be a key, or a pair of a Kv and a key');
     const [kv, key] = given as unknown as KeyIn<unknown>;
