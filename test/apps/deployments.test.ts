@@ -22,32 +22,53 @@ async function crashWith(stage: Stage, jobs: readonly string[]): Promise<void> {
 }
 
 describe('at the deadline of stop', () => {
-  test.each<[string, (signal: AbortSignal, stage: Stage) => Promise<unknown>]>([
+  const ends: [string, (signal: AbortSignal, stage: Stage) => Promise<unknown>][] = [
     ['throws', (signal) => once(signal, 'abort').then(() => signal.throwIfAborted())],
     ['returns', (signal) => once(signal, 'abort')],
     ['returns late', (signal, stage) => once(signal, 'abort').then(() => stage.sleep(800))],
     ['goes on', never],
-  ])('the jobs of a handler that %s go back, and run again together as first attempts', (_, end) =>
+  ];
+
+  test.each(ends)(
+    'the jobs of a handler that %s go back, and run again together as first attempts',
+    (_, end) =>
+      scene(async (kv, stage) => {
+        const queue = kv.queue('q');
+        for (const n of upTo(8)) await queue.add(n, n % 2 === 0 ? { id: `${n}` } : {});
+        const options = { concurrency: 16 };
+        const old = await clientOn(stage, 'old');
+        const signals: AbortSignal[] = [];
+        const worker = old.kv
+          .queue('q')
+          .work((_n, { signal }) => signals.push(signal) && end(signal, stage), options);
+        await stage.until(() => signals.length === 8);
+        let isStopped = false;
+        void worker.stop({ timeoutMs: 2_000 }).then(() => (isStopped = true));
+        expect(await stage.until(() => signals.every((one) => one.aborted))).toBeGreaterThan(1_900);
+        expect(await stage.until(() => isStopped)).toBeLessThan(1_100);
+        old.process.kill(false);
+
+        const attempts: number[] = [];
+        queue.work((_n, { attempt }) => attempts.push(attempt) && never(), options);
+        expect(await stage.until(() => attempts.length === 8)).toBeLessThan(500);
+        expect(attempts).toEqual(upTo(8).map(() => 1));
+      }),
+  );
+
+  test.each(ends)('with retries: 0, only a throw lets a job run again: one that %s', (how, end) =>
     scene(async (kv, stage) => {
       const queue = kv.queue('q');
-      for (const n of upTo(8)) await queue.add(n, n % 2 === 0 ? { id: `${n}` } : {});
-      const options = { concurrency: 16, retries: 0 };
-      const old = await clientOn(stage, 'old');
-      const signals: AbortSignal[] = [];
-      const worker = old.kv
-        .queue('q')
-        .work((_n, { signal }) => signals.push(signal) && end(signal, stage), options);
-      await stage.until(() => signals.length === 8);
-      let isStopped = false;
-      void worker.stop({ timeoutMs: 2_000 }).then(() => (isStopped = true));
-      expect(await stage.until(() => signals.every((one) => one.aborted))).toBeGreaterThan(1_900);
-      expect(await stage.until(() => isStopped)).toBeLessThan(1_100);
-      old.process.kill(false);
-
-      const attempts: number[] = [];
-      queue.work((_n, { attempt }) => attempts.push(attempt) && never(), options);
-      expect(await stage.until(() => attempts.length === 8)).toBeLessThan(500);
-      expect(attempts).toEqual(upTo(8).map(() => 1));
+      await queue.add('charge');
+      const options = { retries: 0, leaseMs: 3_000 };
+      let runs = 0;
+      const old = queue.work((_, { signal }) => ++runs && end(signal, stage), options);
+      await stage.until(() => runs === 1);
+      await old.stop({ timeoutMs: 0 });
+      queue.work(() => ++runs, options);
+      await stage.sleep(5_000);
+      const errors = (await all(queue.deadLetters())).map(({ error }) => error);
+      const why = expect.stringContaining(how === 'goes on' ? 'died' : 'was stopped') as unknown;
+      expect([runs, errors]).toEqual(how === 'throws' ? [2, []] : [1, [why]]);
     }),
   );
 

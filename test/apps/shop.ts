@@ -86,7 +86,7 @@ const worker = outbox.work(
       await sleep(50);
     }
   },
-  { concurrency: 4, retries: 0 },
+  { concurrency: 4 },
 );
 
 const server = app.listen(Number(port), '127.0.0.1', () => console.log('ready'));

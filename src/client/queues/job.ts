@@ -77,11 +77,14 @@ export class Attempt<T> {
     const before = this.found.value.attempts;
     if (before > retries) return this.#bury('The worker died or lost its connection.');
     if (aborting.aborted) return this.giveBack(0);
-    const error = await this.#handle(handler);
+    const thrown = await this.#handle(handler);
     onHandled();
-    if (error === undefined) return this.#finish();
-    if (aborting.aborted) return this.giveBack(0);
-    if (before === retries) return this.#bury(error);
+    // A handler whose signal has fired may have returned in the middle of its work.
+    const { signal } = this.#lost;
+    if (thrown === undefined && !signal.aborted) return this.#finish();
+    // It may also have done all of it, and without retries no job may be done twice.
+    if (aborting.aborted && (retries > 0 || thrown !== undefined)) return this.giveBack(0);
+    if (before === retries) return this.#bury(thrown ?? reasonOf(signal.reason, MAX_ERROR_LENGTH));
     const delayMs = Math.min(backoffMs * 2 ** Math.min(before, 32), MAX_BACKOFF_MS);
     return this.#release(before + 1, delayMs);
   }
@@ -91,7 +94,7 @@ export class Attempt<T> {
     return this.#release(this.found.value.attempts, delayMs);
   }
 
-  /** Resolves with why the attempt has failed, or undefined if it has succeeded. */
+  /** Resolves with the handler's error as text, or undefined if it has returned. */
   async #handle(handler: JobHandler<T>): Promise<string | undefined> {
     const { value } = this.found;
     const id = givenIdIn(this.name) ?? this.name;
@@ -99,8 +102,7 @@ export class Attempt<T> {
     const stopRenewing = this.#keepLease();
     try {
       await handler(value.data, job);
-      // A handler that was told to stop may have returned in the middle of its work.
-      return job.signal.aborted ? reasonOf(job.signal.reason, MAX_ERROR_LENGTH) : undefined;
+      return undefined;
     } catch (error) {
       this.work.report(error, job);
       return reasonOf(error, MAX_ERROR_LENGTH);

@@ -66,8 +66,8 @@ export interface WorkOptions {
   /** Jobs at a time, 1 to 1,000. Default: 1. */
   readonly concurrency?: number | undefined;
   /**
-   * Attempts after the first, 0 or more. One whose worker died counts too, so with 0 a job runs
-   * again only if `stop` gave it back. Default: 3.
+   * Attempts after the first, 0 or more. One whose worker died counts too, so with 0 no job runs
+   * twice, unless its handler throws after the deadline of `stop`. Default: 3.
    */
   readonly retries?: number | undefined;
   /** The pause before the first retry, 0 to 3,600,000. It doubles up to that. Default: 1,000. */
@@ -95,7 +95,8 @@ export interface QueueWorker extends AsyncDisposable {
 export interface StopOptions {
   /**
    * After this time, 0 to 86,400,000, `job.signal` fires, and `stop` waits at most one more second.
-   * The jobs under way go back to the queue, and have not used up an attempt. Default: no limit.
+   * The jobs under way go back to the queue, and have not used up an attempt. With `retries: 0`
+   * only those go back whose handlers throw, and the others become dead letters. Default: no limit.
    */
   readonly timeoutMs?: number | undefined;
 }

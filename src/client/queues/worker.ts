@@ -105,14 +105,16 @@ class Worker<T> implements QueueWorker {
   }
 
   async #abortAfter(timeoutMs: number, deadline: AbortController): Promise<void> {
-    const { connection, report } = this.#work;
+    const { connection, report, retries } = this.#work;
     await connection.pause(timeoutMs, this.#tasks.over);
     this.#aborting.abort(new KvError('CANCELLED', 'The worker was stopped.'));
     const halfMs = ABORT_GRACE_MS / 2;
     await connection.pause(halfMs, this.#tasks.over);
-    // If their leases ran out instead, the next worker would take this stop for a crash.
-    for (const attempt of this.#handling)
-      this.#tasks.start(() => attempt.giveBack(halfMs).catch(report));
+    // If the leases of running jobs ran out, the next worker would take this stop for a crash. So
+    // they go back, unless they must not run twice.
+    if (retries > 0)
+      for (const attempt of this.#handling)
+        this.#tasks.start(() => attempt.giveBack(halfMs).catch(report));
     await connection.pause(halfMs, this.#tasks.over);
     deadline.abort();
   }
