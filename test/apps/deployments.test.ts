@@ -191,6 +191,26 @@ describe.each(['done', 'removed'])('a job with an id that is %s', (how) => {
   );
 });
 
+test('a job whose worker dies between its two deletes leaves the id to the next job', () =>
+  scene(async (kv, stage) => {
+    const queue = kv.queue<string>('q');
+    await queue.add('first', { id: 'ada' });
+    let writes = 0;
+    const dying: Client = await clientOn(stage, 'dying', (call, link) =>
+      call.kind === 'get' || ++writes <= 2 ? link.send(call) : dying.process.kill(false),
+    );
+    dying.kv.queue('q').work(() => {}, { leaseMs: 500 });
+    await stage.until(() => writes === 3);
+    for (const added of [true, false]) {
+      const second = await queue.tryAdd('second', { id: 'ada', delayMs: 60_000 });
+      expect(second).toMatchObject({ added, state: 'delayed' });
+      queue.work(() => {});
+      await stage.sleep(1_000);
+    }
+    await queue.remove('ada');
+    expect(await kv.count('queue/')).toBe(0);
+  }));
+
 test('a dead letter that has lost its id can still be removed', () =>
   scene(async (kv, stage) => {
     const queue = kv.queue('q');

@@ -90,23 +90,6 @@ export function givenIdIn(key: string): string | undefined {
 }
 
 /**
- * Deletes the job with this key, its dead letter if asked, and its id in one transaction: after a
- * crash between two deletes the id would stay for ever. False, and nothing is deleted, if the job
- * has no id of the caller, or if that names another job by now.
- */
-export async function deleteWithId<T>(
-  { jobs, dead, ids }: QueueKeys<T>,
-  key: string,
-  { withLetter = false } = {},
-): Promise<boolean> {
-  const id = givenIdIn(key);
-  if (!id) return false;
-  const deletes = ids.transaction().check(id, { value: key }).delete(id).in(jobs).delete(key);
-  if (withLetter) deletes.in(dead).delete(key);
-  return (await deletes.commit()).committed;
-}
-
-/**
  * Moves the value out of the way of the workers, and leaves a dead letter without data. Resolves with
  * what to report. Rejects if the cluster has failed, so that another try may succeed.
  */

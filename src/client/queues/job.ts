@@ -2,7 +2,6 @@ import { KvError } from '../../core/errors.js';
 import { guardedController, reasonOf } from '../reason.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import {
-  deleteWithId,
   givenIdIn,
   MAX_ERROR_LENGTH,
   textOf,
@@ -148,13 +147,13 @@ export class Attempt<T> {
 
   /** The job is done, whoever holds it by now. */
   async #finish(): Promise<void> {
-    const { jobs } = this.work;
+    const { jobs, ids } = this.work;
+    // The id goes first. After a crash in between, the job comes back, but an id would stay for ever.
+    const id = givenIdIn(this.name);
+    if (id) await this.#retrying(() => ids.cas(id, { expect: { value: this.name } }, undefined));
     // A plain delete is cheaper, but could lose to a renewal that is under way.
     const consistency = this.#wasRenewed ? 'LINEARIZABLE' : 'QUORUM';
-    await this.#retrying(async () => {
-      if (!(await deleteWithId(this.work, this.name)))
-        await jobs.delete(this.found.key, { consistency });
-    });
+    await this.#retrying(() => jobs.delete(this.found.key, { consistency }));
   }
 
   async #release(attempts: number, delayMs: number): Promise<void> {

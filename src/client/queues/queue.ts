@@ -13,7 +13,6 @@ import { ABSENT, INSERT, storedKeyIn, transactorOf, partFor } from '../transacti
 import type { TransactionOptions } from '../transactions/transaction-types.js';
 import {
   BOOKKEEPING_BYTES,
-  deleteWithId,
   givenIdIn,
   jobCodec,
   stateOf,
@@ -98,7 +97,7 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
           error = `The key ${keys.prefix}dead/${key} does not hold a dead letter.`,
           failedAtMs = entry.version.wallMs,
         } = objectIn<DeadLetter<T>>(entry.value);
-        // A job that is removed while it fails leaves a letter that only its key can name.
+        // A letter has lost its id if its job was removed while it failed. Then its key names it.
         const givenId = givenIdIn(key);
         const id = givenId && (await ids.get(givenId)) === key ? givenId : key;
         yield { id, data: data as T, attempts, error, failedAtMs };
@@ -127,7 +126,11 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
       // First, because only its dead letter tells of such a value.
       await unreadable.delete(key);
       try {
-        if (key !== id && (await deleteWithId(keys, key, { withLetter: true }))) return;
+        if (key !== id) {
+          // All at once: after a crash between two deletes, the id would stay for ever.
+          const withId = ids.transaction().check(id, { value: key }).delete(id);
+          if ((await withId.in(jobs).delete(key).in(dead).delete(key).commit()).committed) return;
+        }
         await jobs.delete(key, LINEARIZABLE);
         await dead.delete(key, LINEARIZABLE);
       } catch (error) {
