@@ -34,9 +34,9 @@ const WEEK_MS = 7 * 86_400_000;
  * How long the store keeps a record. A holder may die, and waiters may leave, and a lock with the name
  * of an order is never asked for again. So each record expires.
  *
- * Expiry goes by wall clocks, so it only clears away, and lease-watch.ts decides when a lease is over.
- * The record of a holder lasts a week longer than its lease, which is far beyond the error of a wrong
- * time zone. An early end of {@link PASSED_ON} costs only a place in the queue.
+ * Expiry goes by wall clocks, which must not decide when a lease is over (lease-watch.ts). So the
+ * record of a holder lasts a week longer than its lease, far beyond the error of a wrong time zone.
+ * Each renewal starts that time anew. An early end of {@link PASSED_ON} costs only a place in the queue.
  */
 export function lifetimeOf(record: LeaseRecord): { readonly ttlMs: number } {
   return { ttlMs: record === PASSED_ON ? 60_000 : record.ttlMs + WEEK_MS };

@@ -37,14 +37,17 @@ export interface AddOptions {
   readonly id?: string | undefined;
 }
 
-/** As {@link QueueStats} counts them. */
+/** What a job is doing. {@link QueueStats} explains each state. */
 export type JobState = 'waiting' | 'delayed' | 'running' | 'dead';
 
 export interface AddResult {
   readonly id: string;
   /** False if a job or a dead letter had the id. It keeps its own data and delay. */
   readonly added: boolean;
-  /** Of the job that has the id. One that is `running` may have missed what you changed just now. */
+  /**
+   * What the job with this id is doing. A `running` one may have missed your last change, so add it
+   * again later.
+   */
   readonly state: JobState;
 }
 

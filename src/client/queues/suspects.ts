@@ -4,8 +4,8 @@ import { stateOf, textOf, type FoundJob, type QueueKeys } from './job-record.js'
 import type { Value } from './job-view.js';
 
 /**
- * A handler may take hours. So a suspect does not wait for one of its own worker that has run this
- * long, and only briefly for one of another worker of the connection.
+ * A handler may take hours. So a running suspect holds up the next one only for this long: a minute
+ * in its own worker, and briefly in the other workers of the connection.
  */
 const OWN_WORKER_MS = 60_000;
 const OTHER_WORKER_MS = 5_000;
@@ -64,7 +64,7 @@ export class Suspects<T> {
     this.#running.set(attempt, this);
   }
 
-  /** Takes any attempt of the worker. */
+  /** Does nothing if the attempt was no suspect. */
   ended(attempt: Attempt<T>): void {
     this.#running.delete(attempt);
   }

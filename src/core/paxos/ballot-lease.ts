@@ -39,8 +39,9 @@ const WRITER_BYTES = VERSION_BYTES - WRITER_AT;
  * the one before, and only if its ballot is not ahead of the writer's clock.
  *
  * A horizon may drop a record together with its promise. So a tombstone is never leased, and an
- * expiring record only if it outlasts the lease. A horizon that drops such a record is above all
- * ballots of the lease, and refuses them itself.
+ * expiring record only if it expires after the last ballot of the lease. A horizon that drops such a
+ * record is above all these ballots, and refuses them itself. No clock takes part in this: a record
+ * that has expired keeps its promise until a horizon has passed its expiry (records/horizon.ts).
  *
  * "Paxos Made Simple" (Lamport 2001) calls such a writer a distinguished proposer. CASPaxos
  * (Rystsov, arXiv 1802.07000, 2.2.1) piggybacks the next prepare on an accept. That needs to know
