@@ -22,7 +22,7 @@ const scene = (play: (kv: Kv<string>, stage: Stage) => Promise<void>) => () =>
     await play(await stage.connect(), stage);
   });
 
-const count = ([a = '0']: (string | undefined)[]) => [`${Number(a) + 1}`, a];
+const countUp = ([a = '0']: (string | undefined)[]) => [`${Number(a) + 1}`, a];
 
 const settled = <T>(call: Promise<T>) => call.catch((error: unknown) => error as KvError);
 
@@ -199,7 +199,7 @@ describe('calls that share a write', () => {
     scene(async (kv, stage) => {
       const beganMs = stage.wallMs;
       await Promise.all(
-        upTo(100).map((n) => kv.atomic(['a', 'b'], count, { shareCommit: n % 2 === 0 })),
+        upTo(100).map((n) => kv.atomic(['a', 'b'], countUp, { shareCommit: n % 2 === 0 })),
       );
       expect([await kv.get('a'), stage.wallMs - beganMs < 500]).toEqual(['100', true]);
     }),

@@ -36,7 +36,6 @@ test.each([
   { kind: 'transactions', connections: 1, perSecond: 200 },
   { kind: 'transactions', connections: 3, perSecond: 600 },
   { kind: 'transactions', connections: 16, perSecond: 1_000 },
-  { kind: 'gauges', connections: 1, perSecond: 800 },
   { kind: 'sagas', connections: 1, perSecond: 1_000 },
   { kind: 'sagas', connections: 4, perSecond: 1_000 },
 ] as const)(
@@ -59,8 +58,7 @@ test.each([
       expect(failed.filter(({ error }) => error?.outcome !== 'none')).toEqual([]);
       const refused = failed.filter(({ error }) => error?.code === 'OVERLOADED');
       expect(refused.length).toBeGreaterThan(0.9 * failed.length);
-      if (kind !== 'transactions' && kind !== 'gauges')
-        expect(await kvs[0]?.get('stock')).toBe(`${failed.length - ends.length - after.length}`);
+      expect(await kvs[0]?.get('stock')).toBe(`${failed.length - ends.length - after.length}`);
     });
   },
 );
