@@ -1,7 +1,6 @@
-import { DEFAULT_PAGE_SIZE } from '../client/bulk/scan.js';
+import { deletePrefix } from '../client/bulk/prefixes.js';
 import type { Connection } from '../client/connection.js';
 import type { Kv } from '../client/kv.js';
-import type { BatchResult, Entry } from '../client/options.js';
 import { transactorOf } from '../client/transactions/inserts.js';
 import { KvError } from '../core/errors.js';
 
@@ -65,10 +64,10 @@ export class CallOrder {
     return this.#inTurn(keys, call, { kind: 'read' });
   }
 
-  /** For one put or delete. */
-  write<T>(key: string, call: Call<T>): Promise<T> {
-    this.#clearEarly([key]);
-    return this.#noted(this.#inTurn([key], call, { kind: 'write' }));
+  /** For one put, delete or batch. */
+  write<T>(keys: readonly string[], call: Call<T>): Promise<T> {
+    this.#clearEarly(keys);
+    return this.#noted(this.#inTurn(keys, call, { kind: 'write' }));
   }
 
   /** For a write of several steps. Those of one `likeness` do not wait for each other. */
@@ -89,31 +88,20 @@ export class CallOrder {
    * Deletes all keys under `prefix`. That may take minutes, so later calls do not wait for it: they
    * have their own keys deleted first.
    */
-  clear(prefix = ''): Promise<void> {
+  clear(prefix = ''): Promise<number> {
     return this.#noted(this.#clear(prefix));
   }
 
-  async #clear(prefix: string): Promise<void> {
-    const clearing: Clearing = { prefix: this.#prefix + prefix, early: new Map() };
-    const request = { consistency: 'QUORUM' } as const;
-    const deletePage = async (page: readonly Entry<undefined>[]): Promise<void> => {
-      const left = page.filter(({ keyText }) => !clearing.early.has(this.#prefix + keyText));
-      const deletes = left.map(({ key }) => ({ type: 'delete', key }) as const);
-      const keys = left.map(({ keyText }) => keyText);
-      const call = () => this.#kv.batch(deletes, request);
-      throwIfAnyFailed(await this.#inTurn(keys, call, { kind: 'change' }));
-    };
+  async #clear(prefix: string): Promise<number> {
+    const early = new Map<string, Promise<unknown>>();
+    const clearing: Clearing = { prefix: this.#prefix + prefix, early };
+    const isSpared = (key: Uint8Array) => early.has(this.#prefix + Buffer.from(key).toString());
     this.#calls.clearings.add(clearing);
-    try {
-      await this.written();
-      const page: Entry<undefined>[] = [];
-      for await (const entry of this.#kv.scan({ ...request, prefix, keysOnly: true }))
-        if (page.push(entry) === DEFAULT_PAGE_SIZE) await deletePage(page.splice(0));
-      await deletePage(page);
-    } finally {
-      this.#calls.clearings.delete(clearing);
-    }
-    await Promise.all(clearing.early.values());
+    const count = await this.written()
+      .then(() => deletePrefix(this.#kv, prefix, {}, isSpared))
+      .finally(() => this.#calls.clearings.delete(clearing));
+    await Promise.all(early.values());
+    return count;
   }
 
   #clearEarly(keys: readonly string[]): void {
@@ -165,10 +153,6 @@ export class CallOrder {
     writes.set(ended, this.#prefix);
     return write;
   }
-}
-
-export function throwIfAnyFailed(results: readonly BatchResult<unknown>[]): void {
-  for (const result of results) if (!result.ok) throw result.error;
 }
 
 /** What a new call has to wait for. */

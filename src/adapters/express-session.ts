@@ -60,7 +60,7 @@ export function quorateStore<Store extends object>(
   const set = async (id: string, data: SessionData): Promise<unknown> => {
     const { stored } = lifeOf(data, ttlMs);
     const encoded = encodeJson(data, connection.strict);
-    return order.write(id, () => (stored ? bytes.put(id, encoded, stored) : bytes.delete(id)));
+    return order.write([id], () => (stored ? bytes.put(id, encoded, stored) : bytes.delete(id)));
   };
   const touch = async (id: string, data: SessionData): Promise<void> => {
     const { leftMs, marginMs, stored } = lifeOf(data, ttlMs);
@@ -88,7 +88,7 @@ export function quorateStore<Store extends object>(
     return Object.fromEntries(entries);
   };
   const get = (id: string) => order.read([id], () => sessions.get(id));
-  const destroy = (id: string) => order.write(id, () => sessions.delete(id));
+  const destroy = (id: string) => order.write([id], () => sessions.delete(id));
   const length = () => order.written().then(() => sessions.count(''));
   return Object.assign(new (library.Store as new () => Store)(), {
     get: (id: string, done: Done) => answer(get(id), done),

@@ -1,10 +1,11 @@
+import { DEFAULT_PAGE_SIZE } from '../client/bulk/scan.js';
 import { bytesCodec } from '../client/codec.js';
 import { json } from '../client/json.js';
 import type { Kv } from '../client/kv.js';
+import type { BatchResult } from '../client/options.js';
 import { encodeJson } from '../client/requests/entry.js';
 import { transactorOf } from '../client/transactions/inserts.js';
-import { invalidArgument } from '../core/errors.js';
-import { CallOrder, throwIfAnyFailed } from './call-order.js';
+import { CallOrder } from './call-order.js';
 import { lifetime } from './lifetime.js';
 import { namesOf, reportUnknown } from '../client/requests/known-options.js';
 
@@ -39,8 +40,8 @@ export class KeyvQuorate {
   readonly #strict: boolean;
   #keys: Keys | undefined;
   #servesKeyv6 = false;
-  /** The namespaces of each Keyv 6 that took this adapter before the last one did. */
-  readonly #earlierNamespaces = new Set<string>();
+  /** For each `clear` of keyv 6 that is under way: the key that it deletes next, and what to do then. */
+  readonly #nextToClear = new Map<string, () => Promise<void>>();
 
   constructor(kv: Pick<Kv<unknown>, 'withCodec'>, options: KeyvStoreOptions = {}) {
     reportUnknown(kv, 'KeyvQuorate', namesOf<KeyvStoreOptions>()(['prefix']), options);
@@ -50,16 +51,13 @@ export class KeyvQuorate {
   }
 
   /**
-   * Only keyv 6 reads this, when it takes the adapter, which then gains the bulk methods. Keyv 6
-   * leaves namespaces and `clear` to an adapter that has them all, and else goes key by key. Keyv 5
-   * must not find them, because it expects other results.
+   * Only keyv 6 reads this, when it takes the adapter, which then gains `setMany` and `deleteMany`.
+   * Keyv 5 expects other results of them. With `hasMany` too, keyv 6 would stop putting its namespace
+   * into the keys, and several Keyvs could not share an adapter.
    */
   get capabilities(): undefined {
-    if (this.#servesKeyv6) this.#earlierNamespaces.add(this.namespace ?? '');
     this.#servesKeyv6 = true;
     Object.assign(this, {
-      namespace: undefined,
-      hasMany: (keys: string[]) => this.#hasMany(keys),
       setMany: (entries: KeyvEntry[]) => this.#setMany(entries),
       deleteMany: (keys: string[]) => this.#deleteMany(keys),
     });
@@ -79,7 +77,7 @@ export class KeyvQuorate {
   async set(key: string, value: unknown, ttlMs?: number): Promise<boolean> {
     const { bytes, order } = this.#own();
     const encoded = encodeJson(value, this.#strict);
-    await order.write(key, () => bytes.put(key, encoded, ttlMs ? lifetime(ttlMs) : undefined));
+    await order.write([key], () => bytes.put(key, encoded, ttlMs ? lifetime(ttlMs) : undefined));
     return true;
   }
 
@@ -87,24 +85,37 @@ export class KeyvQuorate {
     return (await this.get(key)) !== undefined;
   }
 
-  /** Whether the key was there just before. Two processes may both be told so. */
+  /** Whether the key was there just before. Two concurrent calls may both say so. */
   async delete(key: string): Promise<boolean> {
+    const clearKey = this.#nextToClear.get(key);
+    if (clearKey !== undefined) return clearKey().then(() => true);
     const { bytes, order } = this.#own();
-    return order.change([key], async () => {
+    const deleteKey = async (): Promise<boolean> => {
       const wasThere = (await bytes.get(key)) !== undefined;
       await bytes.delete(key);
       return wasThere;
-    });
+    };
+    // Each reader of an expired key deletes it, so these calls must not wait for each other.
+    return order.change([key], deleteKey, 'delete');
   }
 
   async clear(): Promise<void> {
     await this.#own().order.clear();
   }
 
-  async *iterator<T>(): AsyncGenerator<[string, Awaited<T>], void> {
+  async *iterator<T>(namespace?: string): AsyncGenerator<[string, Awaited<T>], void> {
     const { values, order } = this.#own();
+    const prefix = this.#servesKeyv6 && namespace !== this.namespace ? namespace : undefined;
+    // To clear a namespace, keyv 6 lists its keys without a look at any value.
+    let toClear: string[] | undefined = prefix ? [] : undefined;
     await order.written();
-    for await (const { keyText, value } of values.scan()) yield [keyText, value as Awaited<T>];
+    for await (const { keyText, value } of values.scan({ prefix })) {
+      if (keyText.startsWith(`${prefix}::`)) toClear?.push(keyText);
+      const get = (): unknown => ((toClear = undefined), value);
+      const entry = [keyText, value] as [string, Awaited<T>];
+      yield toClear === undefined ? entry : Object.defineProperty(entry, 1, { get });
+    }
+    if (toClear !== undefined) this.#expectDeletes(toClear.toReversed(), []);
   }
 
   /** Keyv listens for errors. There are no such events: each error rejects its own call. */
@@ -112,8 +123,20 @@ export class KeyvQuorate {
     return this;
   }
 
-  async #hasMany(keys: string[]): Promise<boolean[]> {
-    return (await this.getMany(keys)).map((value) => value !== undefined);
+  /**
+   * Keyv 6 awaits the delete of each listed key before it asks for the next. So that these deletes
+   * travel together, only the last of each page waits, for all of them. No key is deleted unasked.
+   */
+  #expectDeletes(lastFirst: string[], sent: Promise<unknown>[]): void {
+    const key = lastFirst.pop();
+    if (key === undefined) return;
+    this.#nextToClear.set(key, async () => {
+      const { bytes, order } = this.#own();
+      this.#nextToClear.delete(key);
+      const count = sent.push(order.write([key], () => bytes.delete(key)));
+      if (count === DEFAULT_PAGE_SIZE || lastFirst.length === 0) await Promise.all(sent.splice(0));
+      this.#expectDeletes(lastFirst, sent);
+    });
   }
 
   async #setMany(entries: KeyvEntry[]): Promise<boolean[]> {
@@ -125,37 +148,32 @@ export class KeyvQuorate {
       ...(ttl ? lifetime(ttl) : {}),
     }));
     const keys = entries.map(({ key }) => key);
-    throwIfAnyFailed(await order.change(keys, () => bytes.batch(puts)));
+    (await order.write(keys, () => bytes.batch(puts))).forEach(throwIfFailed);
     return entries.map(() => true);
   }
 
   async #deleteMany(keys: string[]): Promise<boolean[]> {
     const { bytes, order } = this.#own();
     return order.change(keys, async () => {
-      const held = await bytes.getMany(keys);
-      throwIfAnyFailed(await bytes.batch(keys.map((key) => ({ type: 'delete', key }))));
-      return held.map((value) => value !== undefined);
+      const found = await bytes.batch(keys.map((key) => ({ type: 'get', key })));
+      (await bytes.batch(keys.map((key) => ({ type: 'delete', key })))).forEach(throwIfFailed);
+      found.forEach(throwIfFailed);
+      const held = new Set(found.map((one) => ('entry' in one ? one.entry?.keyText : undefined)));
+      // A key that is named twice was there only the first time.
+      return keys.map((key) => held.delete(key));
     });
   }
 
+  /** Keyv 5 can be told not to prefix its keys, and `clear` must still spare other namespaces. */
   #own(): Keys {
-    const prefix = this.#prefixOf(this.namespace ?? '');
+    const prefix = `${encodeURIComponent(this.namespace ?? '')}/`;
     if (this.#keys?.prefix === prefix) return this.#keys;
     const bytes = this.#all.namespace(prefix);
     const values = bytes.withCodec(json<unknown>());
     return (this.#keys = { prefix, bytes, values, order: new CallOrder(bytes) });
   }
+}
 
-  /** Stored keys have these forms, so they must stay. */
-  #prefixOf(namespace: string): string {
-    // Keyv 5 can be told not to prefix its keys, and `clear` must still spare other namespaces.
-    if (!this.#servesKeyv6) return `${encodeURIComponent(namespace)}/`;
-    for (const other of this.#earlierNamespaces) {
-      if (other === namespace) continue;
-      const problem = `is shared by the namespaces "${other}" and "${namespace}" of keyv`;
-      throw invalidArgument('store', `${problem}. Give each Keyv its own new KeyvQuorate(kv).`);
-    }
-    // The form that keyv 6 gives its keys if the adapter leaves namespaces to it.
-    return namespace === '' ? '/' : `/${namespace}::`;
-  }
+function throwIfFailed(result: BatchResult<unknown>): void {
+  if (!result.ok) throw result.error;
 }

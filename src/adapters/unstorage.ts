@@ -38,7 +38,7 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
       );
     } else {
       const stored = bytesOf(value, strict);
-      await order.write(key, () => put(stored));
+      await order.write([key], () => put(stored));
     }
   };
   return {
@@ -51,7 +51,7 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
     setItem: set,
     setItemRaw: set,
     async removeItem(key: string) {
-      await order.write(key, () => bytes.delete(key));
+      await order.write([key], () => bytes.delete(key));
     },
     async getMeta(key: string) {
       const entry = await order.read([key], () => bytes.getEntry(key));
@@ -64,7 +64,9 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
       for await (const { keyText } of bytes.scan({ prefix, keysOnly: true })) keys.push(keyText);
       return keys;
     },
-    clear: (prefix = '') => order.clear(prefix),
+    async clear(prefix = '') {
+      await order.clear(prefix);
+    },
     watch(tell: (event: 'update' | 'remove', key: string) => unknown) {
       const stopping = new AbortController();
       const { signal } = stopping;

@@ -22,10 +22,23 @@ interface BulkMethods {
 }
 
 /** Does what the constructor of keyv 6 does. That release needs a newer Node.js. */
-function takenByKeyv6(adapter: KeyvQuorate, namespace?: string) {
+function takenByKeyv6(adapter: KeyvQuorate) {
   expect(adapter.capabilities).toBeUndefined();
-  if (namespace !== undefined) adapter.namespace = namespace;
+  // If an adapter has this too, keyv 6 puts no namespace into the keys.
+  expect(adapter).not.toHaveProperty('hasMany');
   return adapter as KeyvQuorate & BulkMethods;
+}
+
+/** Does what `clear` of keyv 6 does in a namespace. */
+async function clearAsKeyv6(adapter: KeyvQuorate, namespace: string): Promise<void> {
+  const keys = (await all(adapter.iterator(namespace))).map((entry) => entry[0]);
+  for (const key of keys) if (key.startsWith(`${namespace}::`)) await adapter.delete(key);
+}
+
+async function keyv6With(prefix: string, keys: string[], kv = at.kv) {
+  const adapter = takenByKeyv6(new KeyvQuorate(kv, { prefix }));
+  await adapter.setMany(keys.map((key) => ({ key, value: 1 })));
+  return adapter;
 }
 
 test('keyv: values expire in the store, and clear spares other namespaces', async () => {
@@ -40,20 +53,53 @@ test('keyv: values expire in the store, and clear spares other namespaces', asyn
 test('keyv: stored keys have the forms that earlier releases gave them', async () => {
   const adapter = () => new KeyvQuorate(at.kv, { prefix: 'forms/' });
   await Object.assign(adapter(), { namespace: 'five' }).set('five:k', 1);
-  await takenByKeyv6(adapter(), 'six').setMany([{ key: 'k', value: 1 }]);
+  await takenByKeyv6(adapter()).setMany([{ key: 'six::k', value: 1 }]);
   await takenByKeyv6(adapter()).set('k', 1);
   const keys = (await all(at.kv.scan({ prefix: 'forms/' }))).map(({ keyText }) => keyText);
   expect(keys).toEqual(['forms//k', 'forms//six::k', 'forms/five/five:k']);
 });
 
-test.each([
-  ['a', 'b'],
-  ['a', undefined],
-  [undefined, 'b'],
-])('keyv 6: the namespaces %s and %s are never mixed in one adapter', async (one, other) => {
-  const adapter = takenByKeyv6(takenByKeyv6(new KeyvQuorate(at.kv), one), one);
-  expect(await adapter.has('k')).toBe(false);
-  await expect(takenByKeyv6(adapter, other).has('k')).rejects.toMatchObject(INVALID);
+test('keyv 6: namespaces share an adapter, and clear takes only its own keys', async () => {
+  const adapter = await keyv6With('shared/', ['a::1', 'a::2', 'ab::1', 'b::1', 'b::2', 'k']);
+  await Promise.all([clearAsKeyv6(adapter, 'a'), clearAsKeyv6(adapter, 'b')]);
+  expect((await all(adapter.iterator())).map(([key]) => key)).toEqual(['ab::1', 'k']);
+  expect(await adapter.delete('a::1')).toBe(false);
+});
+
+test('keyv 6: the deletes of a clear travel together, and it fails if they do', async () => {
+  const kv = await at.connect({ nodes: ['n1'] });
+  const adapter = await keyv6With('together/', ['a::1', 'a::2', 'a::3'], kv);
+  await all(adapter.iterator('a'));
+  await kv.close();
+  expect([await adapter.delete('a::1'), await adapter.delete('a::2')]).toEqual([true, true]);
+  await expect(adapter.delete('a::3')).rejects.toThrow('has been closed');
+});
+
+test('keyv 6: a delete after an iteration is waited for', async () => {
+  const kv = await at.connect({ nodes: ['n1'] });
+  const adapter = await keyv6With('iterated/', ['a::1', 'a::2'], kv);
+  for await (const [, value] of adapter.iterator('a')) expect(value).toBe(1);
+  await kv.close();
+  await expect(adapter.delete('a::1')).rejects.toThrow('has been closed');
+});
+
+test('keyv 6: deleteMany counts a key once, and a bad key keeps no other', async () => {
+  const adapter = await keyv6With('many/', ['a', 'b']);
+  expect(await adapter.deleteMany(['a', 'c', 'a'])).toEqual([true, false, false]);
+  await expect(adapter.deleteMany(['x'.repeat(9_999), 'b'])).rejects.toMatchObject(INVALID);
+  expect(await adapter.has('b')).toBe(false);
+});
+
+test('keyv: deletes of one key do not wait for each other', async () => {
+  const adapter = new KeyvQuorate(at.kv, { prefix: 'hot/' });
+  await adapter.set('k', 1);
+  expect(await Promise.all([adapter.delete('k'), adapter.delete('k')])).toEqual([true, true]);
+});
+
+test('express-session: clear tells how many sessions it has deleted', async () => {
+  const call = sessionStore('counted/');
+  for (const id of ['a', 'b']) await call('set', id, {});
+  expect(await call('clear')).toBe(2);
 });
 
 test('unstorage: a binary item can be read as text', async () => {
@@ -166,12 +212,12 @@ const cookie = (n: number) => ({ maxAge: n * HOUR_MS, originalMaxAge: n * HOUR_M
 type Calls = Record<string, (key: string, n: number) => Promise<unknown>>;
 const ADAPTERS: Record<string, (prefix: string) => { writes: Calls; reads: Calls }> = {
   keyv(prefix) {
-    const adapter = takenByKeyv6(new KeyvQuorate(at.kv, { prefix }), 'n');
+    const adapter = takenByKeyv6(new KeyvQuorate(at.kv, { prefix }));
     return {
       writes: {
         set: (key, n) => adapter.set(key, n),
         setMany: (key, value) => adapter.setMany([key, 'c'].map((one) => ({ key: one, value }))),
-        delete: (key) => adapter.delete(key),
+        delete: async (key) => void (await adapter.delete(key)),
         deleteMany: (key) => adapter.deleteMany([key, 'c']),
         clear: () => adapter.clear(),
       },
@@ -242,6 +288,8 @@ test('while the cluster is away, calls in a line do not each wait a timeout long
   const kv = await at.connect({ nodes: ['n1'], timeoutMs: 100 });
   const adapter = new KeyvQuorate(kv);
   at.store.partition('n1');
-  const deletes = Array.from({ length: 20 }, () => adapter.delete('k').catch(String));
+  const deletes = Array.from({ length: 20 }, () =>
+    takenByKeyv6(adapter).deleteMany(['k']).catch(String),
+  );
   expect((await Promise.all(deletes)).at(-1)).toContain('earlier calls of its key had not ended');
 });

@@ -67,9 +67,21 @@ test('keyv 6 reads what earlier releases stored, and makes one call for many key
   for await (const entry of cache.iterator()) entries.push(entry);
   expect(entries).toEqual([['b', 3], ['k', 1]]);
   expect(await kv.getEntry('keyv//old::b')).toHaveProperty('expiresAtMs');
+  for (const single of singles) expect(single).not.toHaveBeenCalled();
   await cache.clear();
   expect([await kv.count('keyv//old'), await kv.count('keyv//other')]).toEqual([0, 1]);
-  for (const single of singles) expect(single).not.toHaveBeenCalled();
+});
+
+test('namespaces of keyv 6 share an adapter, and the deletes of a clear travel together', async () => {
+  const adapter = new KeyvQuorate(kv, { prefix: 'shared/' });
+  const caches = ['a', 'ab', undefined].map((namespace) => new Keyv6({ store: adapter, namespace }));
+  const keys = Array.from({ length: 2_500 }, (_, n) => 'k' + n);
+  for (const [value, cache] of caches.entries()) await cache.setMany(keys.map((key) => ({ key, value })));
+  const reads = vi.spyOn(Object.getPrototypeOf(kv), 'get');
+  await caches[0].clear();
+  expect(reads).not.toHaveBeenCalled();
+  expect(await kv.count('shared/')).toBe(2 * keys.length);
+  expect(await Promise.all(caches.map((cache) => cache.get('k7')))).toEqual([undefined, 1, 2]);
 });
 
 test('cache-manager sees the writes that it does not wait for', async () => {
@@ -320,7 +332,7 @@ test("the adapter for keyv passes keyv's own tests", () => {
 
 test('the adapter for keyv works in keyv 6 and cache-manager', () => {
   writeFileSync(join(app, 'caches.test.js'), CACHES);
-  expect(run('npx', 'vitest', 'run', '--testTimeout=60000', 'caches')).toMatch(/Tests +2 passed/);
+  expect(run('npx', 'vitest', 'run', '--testTimeout=60000', 'caches')).toMatch(/Tests +3 passed/);
 });
 
 test('a project with module: commonjs finds all types, and needs no await to connect', () => {

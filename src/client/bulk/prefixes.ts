@@ -19,12 +19,13 @@ export async function deletePrefix(
   kv: BytesKv,
   prefix: Key,
   options: PrefixOptions,
+  isSpared: (key: Uint8Array) => boolean = () => false,
 ): Promise<number> {
   let mayHaveDeleted = false;
   try {
     return await sumOverPages(kv, prefix, options, async (keys, request) => {
       const results = await kv.batch(
-        keys.map((key) => ({ type: 'delete', key })),
+        keys.filter((key) => !isSpared(key)).map((key) => ({ type: 'delete', key })),
         request,
       );
       mayHaveDeleted ||= results.some((result) => result.ok || result.error.outcome === 'unknown');
