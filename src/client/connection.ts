@@ -81,6 +81,8 @@ export class Connection {
   #undialled: readonly string[] | undefined;
   #isGreeted = false;
   readonly #awaitingGreeting = new Set<() => void>();
+  /** Set while a call goes on that has waited for the greeting. */
+  #isResuming = false;
 
   #resyncAgainMs = 0;
   readonly #leaving = new AbortController();
@@ -119,7 +121,7 @@ export class Connection {
 
   /**
    * Resolves when one of the endpoints has answered. Rejects with UNAVAILABLE if none has within
-   * `timeoutMs`, with the reason for each; at once if all refuse for good, or the connection closes;
+   * `timeoutMs`, with the reason for each; at once if all refuse for good, or the connection is closed;
    * with CANCELLED if `signal` fires.
    */
   greeted(timeoutMs: number | undefined, signal?: AbortSignal): Promise<void> {
@@ -150,6 +152,24 @@ export class Connection {
       this.#awaitingGreeting.add(look);
       if (!this.leaving.aborted) this.#dial();
       look();
+    });
+  }
+
+  /** For a call that needs what a node tells. It has begun, so `close` lets it make its request. */
+  async whenGreeted<T>(
+    call: () => Promise<T>,
+    timeoutMs: number,
+    signal?: AbortSignal,
+  ): Promise<T> {
+    this.checkOpen();
+    return this.window.during(async () => {
+      await this.greeted(timeoutMs, signal);
+      this.#isResuming = true;
+      try {
+        return call();
+      } finally {
+        this.#isResuming = false;
+      }
     });
   }
 
@@ -230,7 +250,7 @@ export class Connection {
    * here, so the first one dials.
    */
   checkOpen(isPart = false): void {
-    if (isPart ? this.#isClosed : this.leaving.aborted) throw closedError();
+    if (isPart || this.#isResuming ? this.#isClosed : this.leaving.aborted) throw closedError();
     this.#dial();
   }
 
@@ -301,7 +321,6 @@ export class Connection {
       this.#closing = Promise.resolve().then(() => this.#close());
       // Set `#closing` first: the listeners of this signal may call `close` again.
       this.#leaving.abort(closedError());
-      this.#tellAwaiting();
     }
     return this.#closing;
   }
@@ -309,6 +328,7 @@ export class Connection {
   async #close(): Promise<void> {
     await this.window.idle(CLOSE_GRACE_MS);
     this.#isClosed = true;
+    this.#tellAwaiting();
     this.window.abortAll(
       `The request had not finished ${CLOSE_GRACE_MS} ms after the connection was closed.`,
     );
@@ -325,7 +345,7 @@ export class Connection {
 
   /** Set if it is useless to wait for a greeting. */
   #refusal(): KvError | undefined {
-    if (this.leaving.aborted) return closedError();
+    if (this.#isClosed) return closedError();
     const { nodes, refused } = this.map;
     if (refused[0] !== undefined && nodes.length === 0)
       return new KvError(refused[0].code, refused[0].message, { node: refused[0].endpoint });

@@ -113,6 +113,33 @@ test('calls before the first answer keep their order, and the values that they w
     expect(await read).toEqual([{ n: 297 }, { n: 298 }, { n: 299 }]);
   }));
 
+test('close lets the calls finish that began before the first answer, and no later ones', () =>
+  onStage(3, {}, async (stage) => {
+    const { kv: other } = await clientOn(stage, 'connected');
+    const token = await other.session().token();
+    const writes: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
+      put: (kv) => kv.put('put', 'v'),
+      add: (kv) => kv.queue('q').add(1),
+      transaction: (kv) => kv.transaction().add(kv.queue('q'), 2).commit(),
+      session: (kv) => kv.session().put('session', 'v'),
+      token: (kv) => kv.session(token).put('token', 'v'),
+    };
+    for (const [name, write] of Object.entries(writes)) {
+      const kv = await clientOf(stage, 0, name);
+      const [early, closing] = [write(kv), kv.close()];
+      await Promise.all([early, closing, expect(write(kv)).rejects.toThrow('has been closed')]);
+    }
+    expect(await other.getMany(['put', 'session', 'token'])).toEqual(['v', 'v', 'v']);
+    expect(await other.queue('q').stats()).toMatchObject({ waiting: 2 });
+  }));
+
+test('a new session keeps its place in the order of calls before the first answer', () =>
+  onStage(3, {}, async (stage) => {
+    const kv = await clientOf(stage, 0);
+    await Promise.all([kv.session().put('k', 'first'), kv.put('k', 'last')]);
+    expect(await kv.get('k')).toBe('last');
+  }));
+
 describe('while no node answers', () => {
   test('wrong options are refused at once', () => {
     expect(() => createClient('no port')).toThrow(expect.objectContaining(INVALID));

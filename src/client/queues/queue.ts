@@ -60,8 +60,8 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
     const { id, delayMs, json } = checkJob(keys, data, options);
     if (!connection.isGreeted) {
       // A job is due by the cluster's clock.
-      await connection.greeted(context.timeoutMs);
-      return add(jsonCodec.decode(json) as T, { id, delayMs });
+      const again = () => add(jsonCodec.decode(json) as T, { id, delayMs });
+      return connection.whenGreeted(again, context.timeoutMs);
     }
     const state = delayMs > 0 ? 'delayed' : 'waiting';
     if (id === undefined) {

@@ -50,7 +50,7 @@ export class SeenVersions {
 
   /** Tokens are valid only for the same `scope`. */
   constructor(
-    private readonly scope: Uint8Array,
+    private readonly scope: () => Uint8Array,
     token: string | undefined,
   ) {
     if (token !== undefined && !this.#load(token)) {
@@ -134,7 +134,7 @@ export class SeenVersions {
   }
 
   #checksum(token: Uint8Array): number {
-    return hash32(Buffer.concat([this.scope, token.subarray(CHECKSUM_BYTES)])) >>> 0;
+    return hash32(Buffer.concat([this.scope(), token.subarray(CHECKSUM_BYTES)])) >>> 0;
   }
 }
 

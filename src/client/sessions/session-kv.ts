@@ -52,7 +52,7 @@ export class SessionKv<V> implements KvSession<V> {
 
   #load(): SeenVersions {
     const { connection, prefix } = this.#parts;
-    const scope = Buffer.concat([Buffer.from(connection.view().id), prefix]);
+    const scope = () => Buffer.concat([Buffer.from(connection.view().id), prefix]);
     this.#loaded = new SeenVersions(scope, this.#token);
     connection.observe(this.#loaded.highest);
     return this.#loaded;
@@ -100,17 +100,18 @@ export class SessionKv<V> implements KvSession<V> {
   ): Promise<R> {
     const { connection, prefix, profile } = this.#parts;
     const own = storedKey(prefix, key, connection.limits).subarray(prefix.length);
-    try {
-      if (!connection.isGreeted) {
-        const { timeoutMs, signal } = planRequest(profile.read, {
-          timeoutMs: options?.timeoutMs,
-          signal: options?.signal,
-        });
-        await connection.greeted(timeoutMs, signal);
-      }
-      if (this.#seen.size >= MAX_KEYS) await (this.#makingRoom ??= this.#makeRoom());
-    } catch (error) {
-      throw notSent(error as KvError, options?.version);
+    if (this.#token !== undefined && !connection.isGreeted) {
+      const given = { timeoutMs: options?.timeoutMs, signal: options?.signal };
+      const { timeoutMs, signal } = planRequest(profile.read, given);
+      const again = () => this.#using(own, options, request);
+      return connection.whenGreeted(again, timeoutMs, signal).catch((error: KvError) => {
+        throw connection.isGreeted ? error : notSent(error, options?.version);
+      });
+    }
+    if (this.#seen.size >= MAX_KEYS) {
+      await (this.#makingRoom ??= this.#makeRoom()).catch((error: KvError) => {
+        throw notSent(error, options?.version);
+      });
     }
     const seen = this.#seen.of(own);
     seen.users += 1;
