@@ -77,14 +77,16 @@ describe('the configuration of a node', () => {
   });
 
   test('needs only the node id, the member list and a data folder', () => {
+    const members = [
+      { id: 'n1', address: '127.0.0.1:7101', zone: 'z1' },
+      { id: 'n2', address: '127.0.0.1:7102', zone: 'z2' },
+    ];
     expect(load({ flags: COMPLETE })).toEqual({
       cluster: 'quorate',
       node: 'n1',
       listen: { host: '127.0.0.1', port: 7101 },
-      members: [
-        { id: 'n1', address: '127.0.0.1:7101', zone: 'z1' },
-        { id: 'n2', address: '127.0.0.1:7102', zone: 'z2' },
-      ],
+      members,
+      given: members,
       seeds: [],
       replication: 3,
       data: 'data',
