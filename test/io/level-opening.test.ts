@@ -17,11 +17,18 @@ import { Worker } from 'node:worker_threads';
 import * as fc from 'fast-check';
 import { Level } from 'level';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
+import { withoutSuffix } from '../../src/io/level/field-reader.js';
 import { lockFolder } from '../../src/io/level/folder-lock.js';
 import { keepLogs } from '../../src/io/level/kept-logs.js';
 import { levelStoreOpener, openLevelStore } from '../../src/io/level/level-opener.js';
-import { badBlocksOf } from '../../src/io/level/level-table.js';
+import {
+  badBlocksOf,
+  legibleKeys,
+  visitBlocks,
+  type Block,
+} from '../../src/io/level/level-table.js';
 import type { Replace } from '../../src/io/ports/store.js';
+import { WHOLE_STORE } from '../../src/replica/store/layout.js';
 import { seededRandom } from '../support/seeded-random.js';
 
 const KEYS = Array.from({ length: 600 }, (_, i) =>
@@ -250,6 +257,28 @@ describe('a table', () => {
       expect(await lostKeys()).toBeLessThanOrEqual(11);
     });
     await fc.assert(isMended, { seed: 1, numRuns: 10 });
+  });
+
+  test('shows the keys of a block with any one wrong byte, and no others with more', async () => {
+    const table = await fileLike(/\.ldb$/);
+    const whole = await readFile(table);
+    const blocks: [Buffer[], Block][] = [];
+    await visitBlocks(table, WHOLE_STORE, (keys, block) => blocks.push([keys, block]));
+    // Counted from the end, so that small numbers hit the checksum and the type.
+    const wrongByte = fc.tuple(fc.nat(5_000), fc.integer({ min: 1, max: 255 }));
+    const damage = fc.array(wrongByte, { minLength: 1, maxLength: 2 });
+    const isRead = fc.asyncProperty(fc.constantFrom(...blocks), damage, async (one, wrong) => {
+      const [keys, block] = one;
+      const bytes = Buffer.from(whole);
+      for (const [back, bits] of wrong) {
+        const at = block.at + block.length - 1 - (back % block.length);
+        bytes[at] = bytes.readUInt8(at) ^ bits;
+      }
+      await writeFile(table, bytes);
+      const read = await legibleKeys(table, block);
+      if (wrong.length === 1 || read !== undefined) expect(read).toEqual(keys.map(withoutSuffix));
+    });
+    await fc.assert(isRead, { seed: 1, numRuns: 100 });
   });
 
   test('loses nothing with its filter, nor with a block whose keys have newer values', async () => {

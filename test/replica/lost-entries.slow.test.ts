@@ -1,7 +1,7 @@
 import { mkdtemp, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterEach, beforeEach, expect, test } from 'vitest';
+import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { hash32 } from '../../src/core/records/hash.js';
 import { levelStoreOpener, openLevelStore } from '../../src/io/level/level-opener.js';
 import { systemPorts } from '../../src/io/ports/system-ports.js';
@@ -9,7 +9,7 @@ import { silentLog } from '../../src/io/ports/log.js';
 import type { StoreBatch } from '../../src/io/ports/store.js';
 import { openOrReplaceFolder } from '../../src/replica/store/damaged-folder.js';
 import * as layout from '../../src/replica/store/layout.js';
-import { INCARNATION_KEY } from '../../src/replica/store/meta.js';
+import { INCARNATION_KEY, MEMBER_LIST_KEY, sealJson } from '../../src/replica/store/meta.js';
 import { sealPromises } from '../../src/replica/paxos/stored-promises.js';
 import { newestBlockOf, spoil } from '../support/damaged-block.js';
 
@@ -43,10 +43,10 @@ async function write(fill: (batch: StoreBatch) => void): Promise<void> {
 }
 
 /** Damages the blocks of these entries, and opens the folder. */
-async function openWithout(keys: Uint8Array[], { isAlone = false } = {}) {
+async function openWithout(keys: Uint8Array[], { isAlone = false, bytes = 8 } = {}) {
   for (const key of keys) {
     const { path, block } = await newestBlockOf(folder, key);
-    spoil(path, block);
+    spoil(path, block, bytes);
   }
   const { store, servingState } = await open(isAlone);
   const records = await store.getMany(KEYS.map(layout.recordKey));
@@ -84,6 +84,44 @@ test('bad blocks among both the records and the index cost the store', async () 
   expect(await openWithout([layout.recordKey(KEY), ENTRY])).toEqual(SET_ASIDE);
 });
 
+test('one wrong byte in each of them does not, because their keys can be read', async () => {
+  expect(await openWithout([layout.recordKey(KEY), ENTRY], { bytes: 1 })).toEqual(KEPT);
+});
+
+describe('a block with both copies of a key', () => {
+  const key = Buffer.from('small');
+
+  beforeEach(() =>
+    write((batch) => batch.put(layout.recordKey(key), key).put(entryOf(key), layout.PRESENT)),
+  );
+
+  test.each([
+    ['at the first attempt', false],
+    ['after an interrupted attempt', true],
+  ])('and one wrong byte leaves a damaged record %s', async (_, isInterrupted) => {
+    const { path, block } = await newestBlockOf(folder, entryOf(key));
+    spoil(path, block);
+    const interrupt = () => Promise.reject(new Error('killed'));
+    if (isInterrupted)
+      await expect(levelStoreOpener(folder).mend?.(interrupt)).rejects.toThrow('killed');
+    const { store, servingState } = await open(false);
+    const found = await store.getMany([layout.recordKey(key), entryOf(key)]);
+    await store.close();
+    expect(servingState.state).not.toBe('refilling');
+    expect(found.map((value) => value?.length)).toEqual([1, 1]);
+  });
+
+  test('and wider damage costs the store', async () => {
+    expect(await openWithout([entryOf(key)])).toEqual(SET_ASIDE);
+  });
+
+  test('costs the store if a key that was read from it does not fit its hash', async () => {
+    const misread = layout.segmentEntryKey(hash32(key), Buffer.from('smell'));
+    await write((batch) => batch.put(layout.recordKey(key), key).put(misread, layout.PRESENT));
+    expect(await openWithout([misread], { bytes: 1 })).toEqual(SET_ASIDE);
+  });
+});
+
 test('lost hints cost nothing', async () => {
   const hint = layout.hintKey(Buffer.from('n2'), KEY);
   await write((batch) => batch.put(hint, layout.PRESENT));
@@ -97,6 +135,13 @@ test.each([
 ])('lost %s cost the store only if others rely on the node', async (_, key, value) => {
   for (const isAlone of [true, false]) {
     await write((batch) => batch.put(value ? key : layout.metaKey('other'), value ?? KEY));
-    expect(await openWithout([key], { isAlone })).toEqual(isAlone ? KEPT : SET_ASIDE);
+    expect(await openWithout([key], { isAlone, bytes: 1 })).toEqual(isAlone ? KEPT : SET_ASIDE);
   }
+});
+
+test('a node that began alone and was joined by others does not forget its promises', async () => {
+  await write((batch) => batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, {})));
+  const promises = sealPromises(7, [{ key: KEY, ballot: Buffer.alloc(16) }]);
+  await write((batch) => batch.put(layout.promisesKey(7), promises));
+  await expect(openWithout([layout.promisesKey(7)], { isAlone: true })).rejects.toThrow('promised');
 });

@@ -8,8 +8,7 @@ import { recordKey } from '../../src/replica/store/layout.js';
 
 /**
  * Changes one byte in the block that holds the newest record of `key`, in the folder of a stopped
- * node. The other keys of the block are lost with it: a block ends after 4 KiB. The node deals with one
- * such block by itself, unless it is the first or last of the records in its table.
+ * node. The other keys of the block are lost with it: a block ends after 4 KiB.
  */
 export async function damageBlock(folder: string, key: string): Promise<void> {
   // An opening turns the log into a table.
@@ -18,10 +17,11 @@ export async function damageBlock(folder: string, key: string): Promise<void> {
   spoil(path, block);
 }
 
-export function spoil(path: string, { at, length }: Pick<Block, 'at' | 'length'>): void {
+/** Changes `count` bytes in the middle of a block. With more than one, its keys cannot be read. */
+export function spoil(path: string, { at, length }: Pick<Block, 'at' | 'length'>, count = 1): void {
   const bytes = readFileSync(path);
   const middle = at + (length >> 1);
-  bytes.writeUInt8(bytes.readUInt8(middle) ^ 0xff, middle);
+  for (let i = middle; i < middle + count; i++) bytes.writeUInt8(bytes.readUInt8(i) ^ 0xff, i);
   writeFileSync(path, bytes, { flag: 'r+' });
 }
 

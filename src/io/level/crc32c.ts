@@ -52,23 +52,23 @@ export function masked(crc: number): number {
 }
 
 /**
- * The one bit of `data` that must be flipped for it to have the `stored` (masked) CRC, counted from
- * its start; -1 if one bit of the stored CRC is wrong instead; undefined if no single bit explains
- * the difference.
+ * Each way in which one wrong byte explains why `data` does not have the `stored` (masked) CRC: its
+ * place, and its wrong bits. The four bytes of the CRC count as following the data.
  *
- * Up to 256 MiB, no three errors look like none under CRC32C. So no two look like one. Wider damage
- * passes for one bit with a chance of the number of bits in 2^32.
+ * Wider damage passes for one byte by chance: in 4 KiB, once in 4,000 times. Up to 256 MiB, two
+ * wrong bits never pass for one.
  */
-export function findFlippedBit(data: Uint8Array, stored: number): number | undefined {
+export function wrongBytes(data: Uint8Array, stored: number): [at: number, bits: number][] {
+  const found: [number, number][] = [];
   const crc = crc32c(data);
-  const wrong = (masked(crc) ^ stored) >>> 0;
-  if ((wrong & (wrong - 1)) === 0) return -1;
+  for (let i = 0, wrong = masked(crc) ^ stored; i < 4; i++)
+    if ((wrong & ~(0xff << (8 * i))) === 0) found.push([data.length + i, wrong >>> (8 * i)]);
   const rotated = (stored - MASK_DELTA) >>> 0;
-  const difference = crc ^ ((rotated >>> 17) | (rotated << 15));
-  // A CRC is linear: what a flip changes depends only on how many bits follow it.
-  for (let bit = 8 * data.length - 1, change = 1; bit >= 0; bit--) {
-    change = (change >>> 1) ^ (change & 1 ? POLYNOMIAL : 0);
-    if (change === difference) return bit;
+  // A CRC is linear. Run backwards, the difference shrinks to the wrong bits where they came in.
+  let rest = crc ^ ((rotated >>> 17) | (rotated << 15));
+  for (let at = data.length - 1; at >= 0 && rest !== 0; at--) {
+    for (let bit = 0; bit < 8; bit++) rest = rest < 0 ? ((rest ^ POLYNOMIAL) << 1) | 1 : rest << 1;
+    if (rest >>> 8 === 0) found.push([at, rest]);
   }
-  return undefined;
+  return found;
 }

@@ -1,6 +1,6 @@
 import { readdir, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { crc32c, findFlippedBit, masked } from './crc32c.js';
+import { crc32c, masked, wrongBytes } from './crc32c.js';
 import { hasLostLog } from './level-damage.js';
 import { logsAmong } from './level-files.js';
 
@@ -109,8 +109,8 @@ function isUnfinished(log: Uint8Array, at: number): boolean {
   const end = at + HEADER_BYTES + lengthAt(log, at);
   if (end > endOfBlock(at)) return false;
   if (end > log.length) return true;
-  const data = log.subarray(at + TYPE_AT, end);
-  return hasUnwrittenPart(log, at, end) && findFlippedBit(data, checksumAt(log, at)) === undefined;
+  const wrong = wrongBytes(log.subarray(at + TYPE_AT, end), checksumAt(log, at));
+  return hasUnwrittenPart(log, at, end) && !wrong.some(([, bits]) => (bits & (bits - 1)) === 0);
 }
 
 function hasBatchAfter(log: Uint8Array, at: number): boolean {

@@ -18,7 +18,7 @@ import { compactedBytes, FIRST_KEY, LAST_KEY, sizesIn } from './level-parts.js';
 import { LogWatch } from './log-watch.js';
 import { levelBytes } from './set-aside.js';
 import { SnapshotGate } from './snapshot-gate.js';
-import { checkWhileOpen, markSuspect } from './table-check.js';
+import { checkTable, markSuspect } from './table-check.js';
 import { TableMerger } from './table-merger.js';
 
 /**
@@ -154,7 +154,7 @@ export class LevelStore implements Store {
       for (const number of sizesIn(this.listing()).keys()) {
         if (number % parts !== part) continue;
         if (this.#database.status !== 'open') throw new StoreError('failed', 'the store is closed');
-        const damage = await checkWhileOpen(this.opened.folder, fileName(number, 'ldb'));
+        const damage = await checkTable(this.opened.folder, fileName(number, 'ldb'));
         if (damage === undefined) continue;
         this.#isDamaged = true;
         await markSuspect(this.opened.folder, true);

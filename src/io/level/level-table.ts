@@ -1,10 +1,10 @@
 import { rename, writeFile, type FileHandle } from 'node:fs/promises';
-import { dirname } from 'node:path';
+import { dirname, join } from 'node:path';
 import { NO_BYTES } from '../../core/bytes.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import type { StoreRange } from '../ports/store.js';
 import { syncFolder, withFile } from '../sync-folder.js';
-import { crc32c, masked } from './crc32c.js';
+import { crc32c, masked, wrongBytes } from './crc32c.js';
 import { FieldReader, withoutSuffix } from './field-reader.js';
 import { FIRST_KEY, LAST_KEY } from './level-parts.js';
 
@@ -17,11 +17,14 @@ const FOOTER_BYTES = 48;
 const MAGIC = Buffer.from('57fb808b247547db', 'hex');
 const TRAILER_BYTES = 5;
 const CRC_BYTES = 4;
+const PLAIN = 0;
 const SNAPPY = 1;
 /** LevelDB fails every read of a block whose type it does not know, and does without such a filter. */
 const NO_TYPE = 0xff;
 const READ_BYTES = 1024 * 1024;
 const PAGE_BYTES = 4096;
+
+export type Bounds = readonly [first: Uint8Array, last: Uint8Array];
 
 /** Where a block lies, with its trailer. */
 interface Extent {
@@ -33,16 +36,12 @@ export interface Block extends Extent {
   /** The footer counts as part of the index, and the list that names the filter as part of that. */
   readonly kind: 'data' | 'filter' | 'index';
   /** No key of a block of data is below the first bound or above the second. */
-  readonly bounds?: readonly [Uint8Array, Uint8Array];
+  readonly bounds?: Bounds;
   /** Undefined if the block is sound. */
   readonly problem?: string;
 }
 
-/** The first damage in a table; undefined if there is none. Rejects with errors of the file system. */
-export async function checkTable(path: string): Promise<string | undefined> {
-  return (await badBlocksOf(path))[0]?.problem;
-}
-
+/** Rejects with errors of the file system. */
 export function badBlocksOf(path: string): Promise<Block[]> {
   return withFile(path, 'r', async (file) => {
     const bad: Block[] = [];
@@ -74,6 +73,39 @@ export function visitBlocks(
 }
 
 /**
+ * The keys of a bad block of data, if one wrong byte explains its checksum, and the block is well-formed
+ * without it. That is good evidence, but no proof, so nothing else is taken from such a block.
+ */
+export async function legibleKeys(path: string, bad: Block): Promise<Buffer[] | undefined> {
+  const bytes = await withFile(path, 'r', (file) => read(file, bad.at, bad.length));
+  if (bytes === undefined || bad.bounds === undefined) return undefined;
+  const crcAt = bad.length - CRC_BYTES;
+  // An interrupted mending has overwritten the type.
+  for (const type of [PLAIN, SNAPPY]) {
+    bytes[bad.length - TRAILER_BYTES] = type;
+    for (const [at, bits] of wrongBytes(bytes.subarray(0, crcAt), bytes.readUInt32LE(crcAt))) {
+      const block = Buffer.from(bytes);
+      block[at] = bytes.readUInt8(at) ^ bits;
+      const keys = orderedKeysIn(block, bad.bounds);
+      if (keys !== undefined) return keys;
+    }
+  }
+  return undefined;
+}
+
+function orderedKeysIn(block: Buffer, [first, last]: Bounds): Buffer[] | undefined {
+  try {
+    const keys = entriesIn(block).map(([key]) => withoutSuffix(key));
+    const isOrdered = [...keys, last].every(
+      (key, i) => compareKeys(keys[i - 1] ?? first, key) <= 0,
+    );
+    return isOrdered && keys.length > 0 ? keys : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+/**
  * Replaces a table by a copy, which lies on no bad sector. In the copy the bad blocks are either
  * `unreadable` for LevelDB, and still bad, or `empty` and sound. The index must not be among them.
  */
@@ -82,7 +114,8 @@ export async function replaceBadBlocks(
   bad: readonly Block[],
   by: 'unreadable' | 'empty',
 ): Promise<void> {
-  const copy = `${path}.copy`;
+  // If a file of this name is left behind, LevelDB deletes it.
+  const copy = join(dirname(path), '000000.dbtmp');
   await withFile(path, 'r', (file) => writeFile(copy, pagesOf(file)));
   await withFile(copy, 'r+', async (file) => {
     for (const { kind, at, length } of bad) {
@@ -201,21 +234,24 @@ function entriesIn(block: Buffer): [key: Buffer, value: Buffer][] {
   const stored = block.subarray(0, -TRAILER_BYTES);
   const plain = type === SNAPPY ? uncompress(stored) : stored;
   const offsets = plain.readUInt32LE(plain.length - 4);
-  const reader = new FieldReader(plain.subarray(0, offsets === 0 ? 0 : -4 * (offsets + 1)));
+  const end = offsets === 0 ? 0 : plain.length - 4 * (offsets + 1);
+  const reader = new FieldReader(plain.subarray(0, end));
   const entries: [Buffer, Buffer][] = [];
   for (let key = Buffer.alloc(0); !reader.isAtEnd;) {
     const [shared, keyBytes, valueBytes] = [reader.varint(), reader.varint(), reader.varint()];
     key = Buffer.concat([key.subarray(0, shared), reader.bytes(keyBytes)]);
     entries.push([key, reader.bytes(valueBytes)]);
   }
+  if (reader.at > end) throw new RangeError('the last entry of a block is cut off');
   return entries;
 }
 
-/** Snappy (format_description.txt): literals, and copies of earlier output. The input is sound. */
+/** Snappy (format_description.txt): literals, and copies of earlier output. */
 function uncompress(data: Buffer): Buffer {
   const reader = new FieldReader(data);
   const out = Buffer.allocUnsafe(reader.varint());
-  for (let at = 0; !reader.isAtEnd;) {
+  let at = 0;
+  while (!reader.isAtEnd) {
     const tag = reader.number(1);
     const [kind, size] = [tag & 3, tag >>> 2];
     if (kind === 0) {
@@ -226,6 +262,7 @@ function uncompress(data: Buffer): Buffer {
     const end = at + (kind === 1 ? 4 + (size & 7) : 1 + size);
     for (; at < end; at++) out[at] = out[at - back] as number;
   }
+  if (at !== out.length) throw new RangeError('a block does not have the length that it states');
   return out;
 }
 

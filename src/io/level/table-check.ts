@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import type { Log } from '../ports/log.js';
 import { StoreError } from '../ports/store.js';
 import { sizeOf, bytesOf, type NumberedFile } from './level-files.js';
-import { checkTable } from './level-table.js';
+import { badBlocksOf } from './level-table.js';
 
 // Every start checks all tables, because LevelDB takes damaged bytes for data, or dies of them. A
 // large store would start late, so it is checked while it serves. If that check finds damage, or the
@@ -32,18 +32,18 @@ export async function checkBeforeOpening(
     );
   }
   for (const { name } of tables) {
-    const found = await checkTable(join(folder, name));
-    if (found !== undefined) throw new StoreError('corrupt', `table ${name}: ${found}`);
+    const damage = await checkTable(folder, name);
+    if (damage !== undefined) throw new StoreError('corrupt', damage);
   }
   await markSuspect(folder, false);
   return true;
 }
 
-/** What is wrong with this table of an open store, if anything. */
-export async function checkWhileOpen(folder: string, name: string): Promise<string | undefined> {
+/** What is wrong with this table, if anything. */
+export async function checkTable(folder: string, name: string): Promise<string | undefined> {
   try {
-    const problem = await checkTable(join(folder, name));
-    return problem && `table ${name}: ${problem}`;
+    const [bad] = await badBlocksOf(join(folder, name));
+    return bad && `table ${name}: ${bad.problem}`;
   } catch (error) {
     // A compaction has replaced it.
     if ((error as NodeJS.ErrnoException).code === 'ENOENT') return undefined;

@@ -1,7 +1,13 @@
 import { readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
-import { StoreError, type Damage, type Replace, type StoreRange } from '../ports/store.js';
+import {
+  StoreError,
+  type Damage,
+  type LostBlock,
+  type Replace,
+  type StoreRange,
+} from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
 import { withoutSuffix } from './field-reader.js';
 import type { Database } from './level-database.js';
@@ -9,7 +15,8 @@ import { storeErrorOf } from './level-error.js';
 import { fileName, sizeOf } from './level-files.js';
 import type { LiveTable } from './level-manifest.js';
 import { sizesIn } from './level-parts.js';
-import { badBlocksOf, replaceBadBlocks, visitBlocks, type Block } from './level-table.js';
+import { badBlocksOf, legibleKeys, replaceBadBlocks, visitBlocks } from './level-table.js';
+import type { Block, Bounds } from './level-table.js';
 
 // A bad block cannot stay: LevelDB would take its bytes for data, or stop compacting. But without
 // it, the older entries below it would show. So a store is mended in three steps:
@@ -35,14 +42,16 @@ export async function mendTables(
   replace: Replace,
 ): Promise<boolean> {
   const damaged: { path: string; bad: Block[] }[] = [];
-  const ranges: StoreRange[] = [];
+  const blocks: LostBlock[] = [];
   for (const { name, range } of tables) {
     const path = join(folder, name);
     const bad = await badBlocksOf(path);
     const index = bad.find(({ kind }) => kind === 'index');
     if (index !== undefined) throw new StoreError('corrupt', `table ${name}: ${index.problem}`);
     if (bad.length > 0) damaged.push({ path, bad });
-    for (const { bounds } of bad) if (bounds) ranges.push(commonRange(bounds, range));
+    for (const block of bad)
+      if (block.bounds)
+        blocks.push({ ...commonRange(block.bounds, range), keys: await legibleKeys(path, block) });
   }
   if (damaged.length === 0) return false;
 
@@ -50,7 +59,7 @@ export async function mendTables(
   const note = await readNote(folder);
   const database = await open();
   try {
-    for (const [key, value] of await replace(damageOf(folder, database, ranges)))
+    for (const [key, value] of await replace({ blocks, ...readerOf(folder, database) }))
       note.push(value ? [hex(key), hex(value)] : [hex(key)]);
   } finally {
     await database.close();
@@ -89,7 +98,7 @@ async function readNote(folder: string): Promise<Note> {
 }
 
 /** An opening turns the logs into tables, so the tables have all keys. */
-function damageOf(folder: string, database: Database, ranges: readonly StoreRange[]): Damage {
+function readerOf(folder: string, database: Database): Omit<Damage, 'blocks'> {
   let listing: string;
   do {
     listing = database.getProperty('leveldb.sstables');
@@ -97,7 +106,6 @@ function damageOf(folder: string, database: Database, ranges: readonly StoreRang
     database.keys();
   } while (listing !== database.getProperty('leveldb.sstables'));
   return {
-    ranges,
     async visitKeys(range, visit) {
       for (const number of sizesIn(listing).keys())
         await visitBlocks(join(folder, fileName(number, 'ldb')), range, (keys) =>
@@ -112,8 +120,7 @@ function damageOf(folder: string, database: Database, ranges: readonly StoreRang
   };
 }
 
-/** Both arguments are a first and a last key. */
-function commonRange(...both: (readonly [Uint8Array, Uint8Array])[]): StoreRange {
+function commonRange(...both: Bounds[]): StoreRange {
   const firsts = both.map(([first]) => first).sort(compareKeys);
   const lasts = both.map(([, last]) => last).sort(compareKeys);
   return { gte: firsts.at(-1) as Uint8Array, lt: keyAfter(lasts[0] as Uint8Array) };

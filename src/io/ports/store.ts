@@ -94,12 +94,17 @@ export type Replacement = readonly [key: Uint8Array, value?: Uint8Array];
 
 /** A store with bad blocks. Unless it is replaced, a lost entry has an older value afterwards, or none. */
 export interface Damage {
-  /** Every lost entry lies in one of these. */
-  readonly ranges: readonly StoreRange[];
-  /** Of the keys in the ranges, about one in a hundred is called lost although it is not. */
+  readonly blocks: readonly LostBlock[];
+  /** Of the keys in the range of a block, about one in a hundred is called lost although it is not. */
   get(key: Uint8Array): Promise<Uint8Array | undefined | 'lost'>;
   /** Shows every key of the range of which anything is left, also deleted ones, and some beside it. */
   visitKeys(range: StoreRange, visit: (keys: Uint8Array[]) => Promise<unknown>): Promise<void>;
+}
+
+/** The range in which all entries of a bad block lay. */
+export interface LostBlock extends StoreRange {
+  /** The keys of its entries, if the damage is slight enough to read them. */
+  readonly keys: readonly Uint8Array[] | undefined;
 }
 
 export interface StoreView {

@@ -5,12 +5,14 @@ import { compareKeys } from '../../core/scans/key-range.js';
 import {
   StoreError,
   type Damage,
+  type LostBlock,
   type Replacement,
   type StoreRange,
 } from '../../io/ports/store.js';
 import { newIncarnation, SERVING, type FolderOptions } from './data-folder.js';
 import { FOLDER_FORMAT } from './folder-format.js';
 import * as layout from './layout.js';
+import { ALL_RECORDS, ALL_SEGMENT_ENTRIES } from './layout.js';
 import * as meta from './meta.js';
 
 /** No record is this short. So every release takes it for a damaged one, until it is repaired. */
@@ -18,6 +20,7 @@ const LOST_RECORD = Uint8Array.of(0);
 
 /** What a node has told others, or knows of them. */
 const OF_THE_CLUSTER = [
+  meta.MEMBER_LIST_KEY,
   meta.FORMAT_KEY,
   meta.NEEDS_KEY,
   meta.CLUSTER_KEY,
@@ -32,7 +35,7 @@ const OF_THE_CLUSTER = [
 const PROMISES = { ...layout.ALL_PROMISES, gte: layout.promisesKey(0) };
 
 export interface LossOptions extends FolderOptions {
-  /** The node is the only member. No other relies on what it said before this start. */
+  /** The cluster began with this node alone. While it stays so, no other relies on what it has said. */
   readonly isAlone: boolean;
 }
 
@@ -43,17 +46,21 @@ export interface LossOptions extends FolderOptions {
  */
 export async function replaceLost(damage: Damage, options: LossOptions): Promise<Replacement[]> {
   const isLost = async (key: Uint8Array) => (await damage.get(key)) === 'lost';
-  const vital = options.isAlone
-    ? [meta.MEMBER_LIST_KEY]
-    : [meta.MEMBER_LIST_KEY, ...OF_THE_CLUSTER];
-  if ((await Promise.all(vital.map(isLost))).includes(true))
-    throw unbounded('what the node knows of its cluster');
-  if (!options.isAlone && touches(damage, PROMISES)) throw unbounded('promises for unknown keys');
+  const named = damage.blocks.flatMap((block) => keysOf(block) ?? []);
+  const unnamed = damage.blocks.filter((block) => keysOf(block) === undefined);
+  // A node that began alone has a member list once others join it.
+  if (!options.isAlone || (await damage.get(meta.MEMBER_LIST_KEY)) !== undefined) {
+    const vital = [...OF_THE_CLUSTER, ...named.filter((key) => has(PROMISES, key))];
+    if (touches(unnamed, PROMISES) || (await Promise.all(vital.map(isLost))).includes(true))
+      throw unbounded('what the node knows of its cluster, or has promised to it');
+  }
+  if (touches(unnamed, ALL_RECORDS) && touches(unnamed, ALL_SEGMENT_ENTRIES))
+    throw unbounded('both copies of the names of some keys');
 
   // The saved trees count the lost records.
   const replacements: Replacement[] = [[meta.TREES_KEY]];
   for (const entry of freshEntries(options)) if (await isLost(entry[0])) replacements.push(entry);
-  return replacements.concat(await replaceRecords(damage));
+  return replacements.concat(await replaceRecords(damage, named));
 }
 
 function freshEntries(options: LossOptions): Replacement[] {
@@ -73,51 +80,46 @@ function freshEntries(options: LossOptions): Replacement[] {
  * Each key is stored twice, with its record and in the index of segments, and both are written and
  * deleted together. So either copy names the keys that the other has lost, and says whether they exist.
  */
-async function replaceRecords(damage: Damage): Promise<Replacement[]> {
-  const records = {
-    all: layout.ALL_RECORDS,
-    keyOf: layout.recordKey,
-    userKeyOf: layout.userKeyOf,
-    value: LOST_RECORD,
-  };
-  const index = {
-    all: layout.ALL_SEGMENT_ENTRIES,
-    keyOf: (key: Uint8Array) => layout.segmentEntryKey(hash32(key), key),
-    userKeyOf: layout.userKeyOfEntry,
-    value: layout.PRESENT,
-  };
-  const [hit, whole] = touches(damage, records.all) ? [records, index] : [index, records];
-  if (!touches(damage, hit.all)) return [];
-  if (touches(damage, whole.all)) throw unbounded('both copies of the names of some keys');
-
+async function replaceRecords(damage: Damage, named: Uint8Array[]): Promise<Replacement[]> {
+  const { blocks } = damage;
   const found = new Map<string, Replacement>();
-  const check = async (userKey: Uint8Array): Promise<void> => {
-    const key = hit.keyOf(userKey);
-    if (!damage.ranges.some((range) => has(range, key)) || (await damage.get(key)) !== 'lost')
-      return;
-    const exists = (await damage.get(whole.keyOf(userKey))) !== undefined;
-    found.set(latin1Of(key), exists ? [key, hit.value] : [key]);
+  const replace = async (key: Uint8Array, value: Uint8Array, twin: Uint8Array): Promise<void> => {
+    if (!blocks.some((block) => has(block, key)) || (await damage.get(key)) !== 'lost') return;
+    found.set(latin1Of(key), (await damage.get(twin)) === undefined ? [key] : [key, value]);
   };
-  const checkAll = (family: typeof hit | typeof whole, range: StoreRange) =>
-    damage.visitKeys(range, (keys) =>
-      Promise.all(
-        keys
-          .filter((key) => has(family.all, key))
-          .map(family.userKeyOf)
-          .map(check),
-      ),
-    );
-  await checkAll(whole, whole.all);
+  const check = async (key: Uint8Array): Promise<void> => {
+    const isRecord = has(ALL_RECORDS, key);
+    if (!isRecord && !has(ALL_SEGMENT_ENTRIES, key)) return;
+    const userKey = isRecord ? layout.userKeyOf(key) : layout.userKeyOfEntry(key);
+    const [record, entry] = [layout.recordKey(userKey), entryOf(userKey)];
+    await replace(record, LOST_RECORD, entry);
+    await replace(entry, layout.PRESENT, record);
+  };
+  const checkAll = (keys: Uint8Array[]) => Promise.all(keys.map(check));
+  await checkAll(named);
+  if (touches(blocks, ALL_RECORDS)) await damage.visitKeys(ALL_SEGMENT_ENTRIES, checkAll);
+  if (touches(blocks, ALL_SEGMENT_ENTRIES)) await damage.visitKeys(ALL_RECORDS, checkAll);
   // If a deletion is lost, only the older entry below it may still have the key.
-  for (const range of damage.ranges) await checkAll(hit, range);
+  for (const block of blocks) await damage.visitKeys(block, checkAll);
   return [...found.values()];
+}
+
+/** An entry of the index begins with the hash of its key, so a misread one gives itself away. */
+function keysOf({ keys }: LostBlock): LostBlock['keys'] {
+  const isMisread = (key: Uint8Array) =>
+    has(ALL_SEGMENT_ENTRIES, key) && !entryOf(layout.userKeyOfEntry(key)).equals(key);
+  return keys?.some(isMisread) ? undefined : keys;
+}
+
+function entryOf(userKey: Uint8Array): Buffer {
+  return layout.segmentEntryKey(hash32(userKey), userKey);
 }
 
 function has({ gte, lt }: StoreRange, key: Uint8Array): boolean {
   return compareKeys(gte, key) <= 0 && compareKeys(key, lt) < 0;
 }
 
-function touches({ ranges }: Damage, family: StoreRange): boolean {
+function touches(ranges: readonly StoreRange[], family: StoreRange): boolean {
   return ranges.some((range) => has(range, family.gte) || has(family, range.gte));
 }
 
