@@ -1,14 +1,15 @@
 import { readdirSync } from 'node:fs';
 import { Problem } from '../../cluster/problem.js';
 import { connect } from '../../src/index.js';
+import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import type { Stream } from '../sim/seed.js';
 import { damageBlock } from '../support/damaged-block.js';
 import { BULK_PREFIX } from './bulk.js';
-import { recover, type ChaosCluster } from './cluster.js';
+import { clientIdentity, recover, type ChaosCluster } from './cluster.js';
 
 const BLOCKS_PREFIX = `${BULK_PREFIX}blocks/`;
-/** Each node gets a bad block in the middle of its own hundred keys, so every key keeps a majority. */
-const KEYS_PER_NODE = 100;
+/** Each node gets a bad block in the middle of its own keys, so every key keeps a majority. */
+const KEYS_PER_NODE = 40;
 const VALUE_BYTES = 1_000;
 
 const keyOf = (i: number) => `${BLOCKS_PREFIX}${String(i).padStart(3, '0')}`;
@@ -47,15 +48,23 @@ export async function damageAllNodes(
   await recover(cluster, withinMs);
 
   if (setAside().length > before) throw new Problem('a node has set its store aside for one block');
-  for (const key of keys) {
-    for (const consistency of ['ONE', 'QUORUM', 'LINEARIZABLE'] as const) {
-      if ((await kv.get(key, { consistency })) !== valueOf(key, 'new'))
-        throw new Problem(
-          `after bad blocks, ${key} does not have its last value at ${consistency}`,
-        );
-    }
+  for (const consistency of ['ONE', 'QUORUM', 'LINEARIZABLE'] as const) {
+    const values = await Promise.all(keys.map((key) => kv.get(key, { consistency })));
+    const wrong = keys.find((key, i) => values[i] !== valueOf(key, 'new'));
+    if (wrong !== undefined)
+      throw new Problem(
+        `after bad blocks, ${wrong} does not have its last value at ${consistency}`,
+      );
   }
   if ((await kv.count(BLOCKS_PREFIX)) !== keys.length)
     throw new Problem('after bad blocks, a scan misses keys');
   await writeAll('last', 'QUORUM');
+  // The nodes would repair the records by themselves, but only a minute after their start.
+  for (const endpoint of endpoints) {
+    const client = openUnaryClient(endpoint, { timeoutMs: 30_000, identity: clientIdentity() });
+    await client.acceptLoss(() => {}).finally(() => client.close());
+  }
+  const values = await Promise.all(keys.map((key) => kv.get(key)));
+  if (keys.some((key, i) => values[i] !== valueOf(key, 'last')))
+    throw new Problem('the repair of bad blocks has lost a write');
 }

@@ -31,6 +31,8 @@ export interface ChaosWish extends ClusterWish {
   readonly keys: KeyPlan;
   /** Faults end then, whatever has been reached. */
   readonly withinMs: number;
+  /** After the other faults, every node gets a bad block. Needs `disks`. */
+  readonly endsWithBadBlocks?: boolean;
   /** What happens to the cluster instead of faults. */
   readonly play?: Play;
 }
@@ -157,7 +159,7 @@ class Run implements Surroundings {
         this.#clocksRightFromMs,
         this.#elapsedMs() + SKEW_LINGERS_MS,
       );
-      if (isWell && this.#wish.disks === 'faulty' && play === undefined) {
+      if (isWell && this.#wish.endsWithBadBlocks) {
         this.#tell(`${this.recorder.begun} operations; damaging a block on every node`);
         this.#counts.set('bad blocks on all', 1);
         const stream = createStream(seed, 'blocks');

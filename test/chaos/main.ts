@@ -103,6 +103,8 @@ const wish: ChaosWish = {
   maxSkewMs: flags.skew,
   keys: { epochOperations: flags.epoch, hotKeys: 2, coolKeys: 30 },
   disks: flags.ignoreSyncs ? 'lying' : flags.disk ? 'faulty' : undefined,
+  // The network plays no part in it.
+  endsWithBadBlocks: flags.disk && !flags.ignoreSyncs && !flags.hosts,
   tls: flags.tls,
   withinMs: flags.minutes * 60_000,
   ...(flags.folder === undefined ? {} : { folder: flags.folder }),

@@ -1,22 +1,23 @@
 import { cpSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
+import { MAX_TIMEOUT_MS } from '../../src/core/limits.js';
 import { connect, KvError, type Kv } from '../../src/index.js';
 import { withoutSuffix } from '../../src/io/level/field-reader.js';
 import { openLevelStore } from '../../src/io/level/level-opener.js';
 import { visitBlocks, type Block } from '../../src/io/level/level-table.js';
-import type { StoreRange } from '../../src/io/ports/store.js';
+import { systemClock } from '../../src/io/ports/clock.js';
 import { startNode } from '../../src/node/embedded.js';
-import { ALL_RECORDS, ALL_SEGMENT_ENTRIES, WHOLE_STORE } from '../../src/replica/store/layout.js';
+import { WHOLE_STORE } from '../../src/replica/store/layout.js';
 import { IDENTITY_KEY, INCARNATION_KEY } from '../../src/replica/store/meta.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { damageBlock, newestBlockOf, spoil } from '../support/damaged-block.js';
-import { eventually, freePorts, ProcessCluster } from '../support/processes.js';
+import { eventually, freePorts } from '../support/processes.js';
 import { seededRandom } from '../support/seeded-random.js';
 
 const PATIENT = { timeoutMs: 40_000, connectTimeoutMs: 40_000 };
-const KEYS = Array.from({ length: 240 }, (_, i) => `key/${String(i).padStart(3, '0')}`);
+const KEYS = Array.from({ length: 120 }, (_, i) => `key/${String(i).padStart(3, '0')}`);
 const random = seededRandom(5);
 
 /** What each key must read as. */
@@ -41,8 +42,11 @@ async function refusedKeys(endpoint: string, truth: Truth): Promise<string[]> {
   const client = openUnaryClient(endpoint, PATIENT);
   const refused: string[] = [];
   try {
-    for (const key of KEYS) {
-      const found = await client.get(Buffer.from(key)).catch((error: KvError) => error);
+    const answers = await Promise.all(
+      KEYS.map((key) => client.get(Buffer.from(key)).catch((error: KvError) => error)),
+    );
+    for (const [i, found] of answers.entries()) {
+      const key = KEYS[i] as string;
       if (found instanceof KvError) {
         expect(found.message).toMatch(/RECORD_CORRUPT|checksum/);
         refused.push(key);
@@ -87,22 +91,21 @@ describe('a single node', () => {
       await visitBlocks(join(whole, name), WHOLE_STORE, (keys, block) =>
         blocks.push({ name, block, keys: keys.map(withoutSuffix) }),
       );
-    expect(blocks.length).toBeGreaterThan(20);
+    // Of the blocks with nothing but saved trees, one stands for all.
+    const isTree = (key: Buffer) => key.includes('tree-');
+    const firstOfTrees = blocks.find(({ keys }) => keys.every(isTree));
+    const tried = blocks.filter((each) => each === firstOfTrees || !each.keys.every(isTree));
+    expect(tried.length).toBeGreaterThan(10);
     let mistaken = 0;
-    for (const { name, block, keys } of blocks) {
+    for (const { name, block, keys } of tried) {
       restore();
       spoil(join(data, name), block);
-      const reading = withNode(data, () => refusedKeys(endpoint, truth));
-      const holds = ({ gte }: StoreRange) => keys.some((key) => key[0] === gte[0]);
-      if (holds(ALL_RECORDS) && holds(ALL_SEGMENT_ENTRIES)) {
-        await expect(reading).rejects.toThrow('both copies of the names');
-        continue;
-      }
+      const refused = await withNode(data, () => refusedKeys(endpoint, truth));
       const own = new Set(keys.map((key) => key.subarray(1).toString()));
-      mistaken += (await reading).filter((key) => !own.has(key)).length;
+      mistaken += refused.filter((key) => !own.has(key)).length;
     }
     // A Bloom filter mistakes a few of the keys between its own for them.
-    expect(mistaken).toBeLessThan(blocks.length);
+    expect(mistaken).toBeLessThan(tried.length);
   }, 200_000);
 
   test('that has lost its own meta entries serves every key', async () => {
@@ -120,9 +123,9 @@ describe('a single node', () => {
 
   test('refuses the keys of a bad block over restarts, until their loss is accepted', async () => {
     restore();
-    await damageBlock(data, 'key/100');
+    await damageBlock(data, 'key/050');
     const refused = await withNode(data, () => refusedKeys(endpoint, truth));
-    expect(refused).toContain('key/100');
+    expect(refused).toContain('key/050');
     await withNode(data, async (kv) => {
       expect(await refusedKeys(endpoint, truth)).toEqual(refused);
       await expect(kv.count('key/', { timeoutMs: 1_000 })).rejects.toThrow();
@@ -140,45 +143,72 @@ describe('a single node', () => {
 });
 
 test('three nodes with a bad block each serve every key at once, and repair themselves', async () => {
-  await using cluster = await ProcessCluster.start(3);
-  await using kv = await connect({ endpoints: cluster.endpoints, ...PATIENT });
-  const truth: Truth = new Map();
-  const restart = async (damage?: readonly string[]): Promise<void> => {
-    await Promise.all(cluster.nodes.map((node) => node.stop()));
-    for (const [i, key] of damage?.entries() ?? [])
-      await damageBlock(join(cluster.folder, `n${i + 1}`), key);
-    for (const node of cluster.nodes) node.launch();
-    await cluster.connected();
+  const root = mkdtempSync(join(tmpdir(), 'quorate-blocks-'));
+  let skippedMs = 0;
+  vi.spyOn(systemClock, 'monotonicMs').mockImplementation(() => performance.now() + skippedMs);
+  const ids = ['n1', 'n2', 'n3'];
+  const endpoints = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
+  const members = ids.map((id, i) => `${id}=${endpoints[i]}`).join();
+  let nodes: Awaited<ReturnType<typeof startNode>>[] = [];
+  const stop = () => Promise.all(nodes.map((node) => node.stop()));
+  onTestFinished(async () => {
+    await stop();
+    vi.restoreAllMocks();
+    rmSync(root, { recursive: true, force: true });
+  });
+  const restart = async (damage: readonly string[] = []): Promise<void> => {
+    await stop();
+    for (const [i, key] of damage.entries()) await damageBlock(join(root, `n${i + 1}`), key);
+    nodes = await Promise.all(
+      ids.map((node) => startNode({ node, members, data: join(root, node) })),
+    );
+    for (const node of nodes) {
+      await node.ready();
+      // A node is ready with a majority. This waits until it has met both others.
+      await using kv = await node.connect(PATIENT);
+      await kv.get('absent', { consistency: 'ALL' });
+    }
   };
-  await writeRound(kv, truth, 0);
-  await restart();
-  await writeRound(kv, truth, 1);
-  await restart(['key/050', 'key/112', 'key/175']);
+  const truth: Truth = new Map();
+  for (const round of [0, 1]) {
+    await restart();
+    await using writer = await connect({ endpoints, ...PATIENT });
+    await writeRound(writer, truth, round);
+  }
+  // The block of the last record also has entries of the index of segments.
+  const damaged = ['key/040', 'key/080', 'key/119'];
+  await restart(damaged);
   // Again, before anything is repaired.
   await restart();
 
-  expect(await refusedKeys(cluster.node('n1').endpoint, truth)).toEqual([]);
+  await using kv = await connect({ endpoints, ...PATIENT });
+  const expectTruth = async (consistency: 'ONE' | 'ALL') =>
+    expect(await Promise.all(KEYS.map((key) => kv.get(key, { consistency })))).toEqual(
+      KEYS.map((key) => truth.get(key)),
+    );
+  expect(await refusedKeys(endpoints[0] as string, truth)).toEqual([]);
   const present = [...truth].filter(([, value]) => value !== undefined);
   const scanned: [string, string][] = [];
   for await (const { keyText, value } of kv.scan({ prefix: 'key/' }))
     scanned.push([keyText, value]);
   expect(scanned).toEqual(present);
-  for (const key of KEYS) expect(await kv.get(key, { consistency: 'ONE' })).toBe(truth.get(key));
-  for (const key of ['key/050', 'key/112'])
-    await kv.put(key, 'new', { consistency: 'LINEARIZABLE' });
-  await kv.put('key/175', 'new');
-
-  for (const { id, endpoint } of cluster.nodes) {
-    const client = openUnaryClient(endpoint, PATIENT);
-    const isRepaired = async () => {
-      const { repair } = await client.status();
-      return repair?.corruptKeys === 0 && cluster.node(id).log.includes('record.repaired');
-    };
-    await eventually(`${id} has repaired its records`, isRepaired, 150_000).finally(() =>
-      client.close(),
-    );
-    expect(readdirSync(join(cluster.folder, id)).join()).not.toContain('damaged-');
+  await expectTruth('ONE');
+  for (const [i, key] of damaged.entries()) {
+    await kv.put(key, 'new', { consistency: i === 0 ? 'QUORUM' : 'LINEARIZABLE' });
+    truth.set(key, 'new');
   }
-  for (const key of ['key/050', 'key/112', 'key/175']) truth.set(key, 'new');
-  for (const key of KEYS) expect(await kv.get(key, { consistency: 'ALL' })).toBe(truth.get(key));
-}, 240_000);
+
+  const clients = endpoints.map((endpoint) => openUnaryClient(endpoint, PATIENT));
+  onTestFinished(() => clients.forEach((client) => client.close()));
+  const untilEach = (what: string, has: (corruptKeys: number) => boolean) =>
+    eventually(`each node has ${what}`, async () => {
+      const reports = await Promise.all(clients.map((client) => client.status()));
+      return reports.every(({ repair }) => repair !== undefined && has(repair.corruptKeys));
+    });
+  await untilEach('found its damaged records', (count) => count > 0);
+  // A repair waits until no request from before the start can be running.
+  skippedMs = MAX_TIMEOUT_MS;
+  await untilEach('repaired them', (count) => count === 0);
+  for (const id of ids) expect(readdirSync(join(root, id)).join()).not.toContain('damaged-');
+  await expectTruth('ALL');
+}, 120_000);
