@@ -176,3 +176,17 @@ test.each([false, true])(
     expect(await valueAt(0)).toBe('value');
   },
 );
+
+test('a member change that a copy cannot make is not sent to the original', async () => {
+  const first = IDS.map((id) => launch(id, 'original'));
+  await untilDone(0, 'cluster zone n3 east');
+  await stop(...first);
+  copy('original/n1', 'staging/n1');
+  for (const node of first) node.launch();
+  await untilDone(0, 'cluster status');
+
+  launch('n1', 'staging', STAGING);
+  await untilDone(3, 'cluster placement');
+  expect((await kvctl([at(3)], 'cluster zone n2 west')).code).not.toBe(0);
+  expect((await kvctl([at(0)], 'cluster placement')).stdout).not.toContain('west');
+});

@@ -1,5 +1,6 @@
 import type { Member } from '../../core/cluster/placement.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
+import { NO_ADDRESS } from '../../core/members/addresses.js';
 import type { Layout } from '../../core/members/layout.js';
 import {
   describeChange,
@@ -103,7 +104,13 @@ export class ChangeRequests {
     for (;;) {
       const { layout } = ports.replica.list;
       const reports = await exchange.collectReports(layout);
-      if (ports.replica.list.layout === layout) return changeProgressOf(layout, reports);
+      if (ports.replica.list.layout !== layout) continue;
+      // kvctl turns to these addresses. In a copied folder, the list has those of the original.
+      const members = layout.list.members.map((member) => ({
+        ...member,
+        address: (ports.isConfirmed(member.id) && ports.addressOf(member.id)) || NO_ADDRESS,
+      }));
+      return { ...changeProgressOf(layout, reports), members };
     }
   }
 

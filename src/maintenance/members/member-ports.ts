@@ -13,9 +13,9 @@ export interface MemberPorts extends SystemPorts {
   /** Undefined for the node itself, and for nodes that the list does not name. */
   readonly peerOf: (nodeId: string) => IntroducedPeer | undefined;
   /** The present address of a node, also of this one. Empty if it is not known. */
-  /** See `PeerConnections.isConfirmed`. */
-  readonly isConfirmed: (nodeId: string) => boolean;
   readonly addressOf: (nodeId: string) => string;
+  /** False while this node may be a copy, and that one may belong to its original. */
+  readonly isConfirmed: (nodeId: string) => boolean;
   /** Connects to a node that is no member, for the time of `use`. Rejects with a KvError. */
   readonly withNonMember: <T>(node: Member, use: (peer: Peer) => Promise<T>) => Promise<T>;
   readonly settle: SettleRoundsOptions['settle'];
