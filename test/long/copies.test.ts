@@ -190,3 +190,15 @@ test('a member change that a copy cannot make is not sent to the original', asyn
   expect((await kvctl([at(3)], 'cluster zone n2 west')).code).not.toBe(0);
   expect((await kvctl([at(0)], 'cluster placement')).stdout).not.toContain('west');
 });
+
+test('a copy that differs only in where it listens names no address before it is accepted', async () => {
+  const first = IDS.map((id) => launch(id, 'original'));
+  await untilDone(0, 'put key original --consistency ALL');
+  await stop(...first);
+  copy('original/n1', 'staging/n1');
+
+  launch('n1', 'staging', ORIGINAL, '--listen', at(3));
+  await untilDone(3, 'cluster placement');
+  await using kv = await connect({ endpoints: at(3) });
+  expect(kv.cluster().members.map(({ address }) => address)).toEqual(IDS.map(() => NO_ADDRESS));
+});

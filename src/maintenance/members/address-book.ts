@@ -17,7 +17,10 @@ interface Entry {
   readonly address: string;
   /** What the settings said at the last start. */
   readonly given?: string | undefined;
-  /** The member has not accepted this node since this node got a new address. */
+  /**
+   * The member has not accepted this node since this node got a new address. For the node itself:
+   * no member has, and it listens elsewhere, so its address may still be that of its original.
+   */
   readonly isUnconfirmed?: boolean | undefined;
   /** Only for the node itself. */
   readonly listensAt?: string | undefined;
@@ -90,7 +93,8 @@ export class AddressBook {
 
   /** The member has accepted this node. */
   confirm(nodeId: string): void {
-    if (!this.isConfirmed(nodeId)) this.#change(nodeId, { isUnconfirmed: undefined });
+    for (const id of [nodeId, this.settings.node])
+      if (!this.isConfirmed(id)) this.#change(id, { isUnconfirmed: undefined });
   }
 
   #atStart(stored: ReadonlyMap<string, Entry>): Map<string, Entry> {
@@ -102,13 +106,14 @@ export class AddressBook {
     const hasMoved =
       (Boolean(former) && former !== own) || (self?.listensAt ?? listensAt) !== listensAt;
     const entries = new Map<string, Entry>();
-    let isAllNew = true;
+    // A node that has only seeds must believe them.
+    let isAllNew = members.some(({ id }) => id !== node);
     for (const { id, address: listed } of nodes.filter((member) => member.id !== node)) {
       const entry = stored.get(id);
       const known = entry && (self || entry.listed === listed) ? entry.address : listed;
       const given = addressAmong(members, id);
       const isNew = given !== undefined && given !== entry?.given;
-      // Without an entry of its own, the folder does not say what the settings were before.
+      // A folder of release 0.4.0 has no entry of the node, and does not say what the settings were.
       const wins = isNew && (hasMoved || self !== undefined);
       const address = wins ? given : hasMoved && given === undefined ? NO_ADDRESS : known;
       const wasUnconfirmed = hasMoved || entry?.isUnconfirmed === true;
@@ -119,7 +124,8 @@ export class AddressBook {
     }
     const isArriving = !self || [...entries.values()].every((entry) => entry.isUnconfirmed);
     const isApart = (isArriving && isAllNew) || (!hasMoved && self?.isApart);
-    return entries.set(node, { listed: own, address: own, listensAt, isApart });
+    const isUnconfirmed = entries.size > 0 && former === own && (hasMoved || self?.isUnconfirmed);
+    return entries.set(node, { listed: own, address: own, listensAt, isApart, isUnconfirmed });
   }
 
   /**
