@@ -202,3 +202,21 @@ test('a copy that differs only in where it listens names no address before it is
   await using kv = await connect({ endpoints: at(3) });
   expect(kv.cluster().members.map(({ address }) => address)).toEqual(IDS.map(() => NO_ADDRESS));
 });
+
+test('a rebuilt member with old settings finds the successor once the replaced machine is stopped', async () => {
+  const [former, n2] = IDS.map((id) => launch(id, 'original')) as [NodeProcess, NodeProcess];
+  await untilDone(0, 'put key value --consistency ALL');
+  await stop(former);
+  launch('n1', 'new', [3, 1, 2]);
+  await untilDone(1, 'cluster status');
+  former.launch();
+  await untilSaid(1, 'doctor', `The process at ${at(0)}`);
+
+  await stop(n2);
+  const rebuilt = launch('n2', 'new');
+  await eventually('n2 knows that it has forgotten', () => rebuilt.log.includes('replica.forgot'));
+  await untilDone(3, 'put key later --consistency QUORUM');
+  await stop(former);
+  await untilDone(3, 'cluster status');
+  expect(await valueAt(3)).toBe('later');
+});

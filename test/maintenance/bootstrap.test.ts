@@ -297,3 +297,20 @@ describe('two replicas of a key that have both lost data', () => {
     for (const id of cluster.ids) expect(await cluster.held(id, 'k')).toBe('first');
   });
 });
+
+test('a member that is sent to a copy by mistake does not stop the original of that copy', async () => {
+  const cluster = await threeNodes();
+  const staging = new NodeCluster(3, 3, cluster);
+  for (const id of cluster.ids) await cluster.stop(id);
+  for (const id of cluster.ids) staging.setDisk(id, await copyOf(cluster.diskOf(id)));
+  for (const id of staging.ids) await staging.start(id);
+  for (const id of ['n1', 'n2']) await cluster.start(id);
+  await cluster.untilServing(['n1', 'n2'], MINUTE);
+
+  cluster.misroute('n3', 'n1', () => staging.running('n1'));
+  await cluster.start('n3');
+  await cluster.time.advance(5 * SECOND);
+  expect(cluster.node('n1').refusalBy('n3')?.code).toBe('LOCKED');
+  expect(cluster.servingState('n1')).toBe('serving');
+  expect(await cluster.get('n1', 'k')).toBe('first');
+});

@@ -9,6 +9,7 @@ import { replicaGroups, type ReplicaGroup } from '../../core/cluster/replica-gro
 import type { Layout } from '../../core/members/layout.js';
 import { refusedChange } from '../../core/members/member-change.js';
 import { idsOf } from '../../core/members/member-list.js';
+import { majority } from '../../core/quorums/consistency.js';
 import type { Peer, ReplicaFailure } from '../../io/messages/peer.js';
 import type { IntroductionReply, SeedAnswer } from '../../io/messages/peer-rpcs.js';
 import { refused } from '../../replica/failure.js';
@@ -225,10 +226,10 @@ export class PeerConnections implements Part {
       checkFeatures: (reply) => replica.features.compareWith(id, reply),
       // It is pinged at once, so a node with a wrong clock learns that before it stamps a write.
       onReachable: () => this.gossip.connected(id),
-      onRefused(refusal) {
+      onRefused: (refusal) => {
         const { message: reason } = refusal;
         log.warn({ event: 'peer.refused', peer: id, reason }, `not working with ${id}: ${reason}`);
-        onRefused(id, refusal);
+        if (refusal.code !== 'LOCKED' || !this.#outvotes(id)) onRefused(id, refusal);
       },
       onMet(reply) {
         addresses.confirm(id);
@@ -236,6 +237,19 @@ export class PeerConnections implements Part {
       },
       onIntroduced: () => onIntroduced(id),
     });
+  }
+
+  /**
+   * A wrong address can make a member take a copy for this node, and refuse this one. That must not
+   * stop a node that serves with a majority, unless it has moved and that member never accepted it.
+   */
+  #outvotes(nodeId: string): boolean {
+    const accepting = this.others.filter(({ reachable }) => reachable).length;
+    return (
+      this.options.replica.servingState.state === 'serving' &&
+      this.isConfirmed(nodeId) &&
+      accepting + 1 >= majority(this.others.length + 1)
+    );
   }
 
   /** Returns whether a node has come or gone. */

@@ -194,6 +194,8 @@ export class IntroducedPeer extends ForwardingPeer {
 
   /** The other has introduced itself. If it has changed since, it is asked again at once. */
   heard({ commitCounter }: Introduction): void {
+    // The other took another process for this node, and has now found this one.
+    if (this.refusal?.code === 'LOCKED') return this.#startIntroducing();
     if (commitCounter === this.#heardAt) return;
     this.#heardAt = commitCounter;
     this.#retryNow?.();
