@@ -142,7 +142,6 @@ describe('additions of one connection to one key', () => {
 
   test.each<[string, (kv: Kv<string>, n: number) => Promise<unknown>, number]>([
     ['a time to live', (kv, n) => kv.counter('n').add(1, n % 2 ? { ttlMs: 60_000 + n } : {}), 200],
-    ['the sign', (kv, n) => kv.counter('n').add(n % 2 ? -1 : 2), 100],
     ['adding nothing', (kv, n) => kv.counter('n').add(n % 2), 100],
     [
       'the method',
@@ -164,6 +163,24 @@ describe('additions of one connection to one key', () => {
     );
     expect(cluster.sent.filter(({ kind }) => kind === 'put')).toHaveLength(1);
     expect(await resultUnderTime(cluster, kv.counter('n').get())).toBe(sum);
+  });
+
+  test('of both signs need no read, and get their own sums', async () => {
+    const cluster = new FakeCluster();
+    const counter = (await cluster.connect()).counter('n');
+    const adds = Array.from({ length: 201 }, (_, n) => counter.add(n % 2 ? -1 : 1));
+    const sums = await resultUnderTime(cluster, Promise.all(adds));
+    expect(sums).toEqual(adds.map((_, n) => (n % 2 ? 0 : 1)));
+    expect(cluster.sent.map(({ kind }) => kind)).toEqual(['put', 'put', 'put']);
+  });
+
+  test('of both signs do not pass beyond the safe integers on their way', async () => {
+    const cluster = new FakeCluster();
+    const counter = (await cluster.connect()).counter('n');
+    const most = Number.MAX_SAFE_INTEGER;
+    const ends = [most, -1, 2, -5].map((delta) => outcomeUnderTime(cluster, counter.add(delta)));
+    const refused = { code: 'INVALID_ARGUMENT', outcome: 'none' };
+    expect(await Promise.all(ends)).toMatchObject([most, most - 1, refused, most - 6]);
   });
 
   test('get their own sums in a shared write, and the first time to live counts', async () => {

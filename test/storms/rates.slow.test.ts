@@ -64,6 +64,25 @@ test.each([
   },
 );
 
+test.each([1, 8])('a gauge of %i connections takes a few round trips for any call', (connections) =>
+  afar(connections, async (kvs, stage) => {
+    const ends = await storm(stage, kvs, 700, 1, CALLS.gauges);
+    expect(ends.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 250)).toEqual(
+      [],
+    );
+    expect(await kvs[0]?.get('stock')).toBe('-100');
+  }),
+);
+
+test.each([1, 7])('4,000 additions of %i connections succeed, half with a ttlMs', (connections) =>
+  afar(connections, async (kvs) => {
+    const add = (n: number) =>
+      (kvs[n % connections] as Kv<string>).counter('n').add(1, n % 2 ? { ttlMs: 60_000 + n } : {});
+    const sums = await Promise.all(upTo(4_000).map(add));
+    expect(sums.sort((a, b) => a - b)).toEqual(upTo(4_000).map((n) => n + 1));
+  }),
+);
+
 test(
   'a transaction that a connection has no time for is refused before it reads',
   alone(async (kv, stage) => {

@@ -64,6 +64,7 @@ export const CALLS = {
   },
   appends: (kv, n) => kv.stream('sales').append([n]),
   counters: (kv) => kv.counter('stock').add(-1),
+  gauges: (kv, n) => kv.counter('stock').add(n % 7 < 3 ? 1 : -1),
   sagas(kv, n) {
     const saga =
       sagas.get(kv) ??
