@@ -36,6 +36,8 @@ export class SessionKv<V> implements KvSession<V> {
   #loaded: SeenVersions | undefined;
   readonly #maxStaleMs: number | undefined;
   #makingRoom: Promise<void> | undefined;
+  /** Whether the last attempt to make room has failed. */
+  #lacksRoom = false;
 
   constructor(kv: Kv<Uint8Array>, parts: KeyspaceParts<V>, options: SessionOptions) {
     this.#kv = kv;
@@ -109,9 +111,10 @@ export class SessionKv<V> implements KvSession<V> {
       });
     }
     if (this.#seen.size >= MAX_KEYS) {
-      await (this.#makingRoom ??= this.#makeRoom()).catch((error: KvError) => {
-        throw notSent(error, options?.version);
-      });
+      const making = (this.#makingRoom ??= this.#makeRoom());
+      // A call that waits can be overtaken by later ones of its key. So it waits only after a failure.
+      if (!this.#lacksRoom) making.catch(() => undefined);
+      else await making.catch((error: KvError) => Promise.reject(notSent(error, options?.version)));
     }
     const seen = this.#seen.of(own);
     seen.users += 1;
@@ -162,6 +165,10 @@ export class SessionKv<V> implements KvSession<V> {
       const oldest = this.#seen.allBut(KEPT_KEYS);
       await this.#bringToMajority(oldest);
       for (const seen of oldest) this.#seen.forget(seen);
+      this.#lacksRoom = false;
+    } catch (error) {
+      this.#lacksRoom = true;
+      throw error;
     } finally {
       this.#makingRoom = undefined;
     }
