@@ -121,7 +121,7 @@ describe.each(['the same', 'another'])('through %s coordinator', (which) => {
 });
 
 /** The codes of the writes that have failed; `late` if the last ones took long. */
-async function failuresOf(connections: number, callers: number): Promise<string[]> {
+async function failuresOf(connections: number, callers: number, work = cas): Promise<string[]> {
   const codes = new Set<string>();
   await inCluster(connections, async ({ kernel, network, nodes }, kvs) => {
     // The connections notice the silence one after the other.
@@ -130,7 +130,9 @@ async function failuresOf(connections: number, callers: number): Promise<string[
     const untilMs = kernel.nowMs + 900;
     const writing = Array.from({ length: callers }, async (_, n) => {
       while (kernel.nowMs < untilMs)
-        await cas(kvs[n % connections] as Kv<string>).catch(({ code }: KvError) => codes.add(code));
+        await work(kvs[n % connections] as Kv<string>).catch(({ code }: KvError) =>
+          codes.add(code),
+        );
     });
     await kernel.sleep(200);
     const coordinator = nodes.findIndex(({ node }) => node?.coordinator.counters.rounds !== 0);
@@ -151,6 +153,10 @@ describe('when the coordinator of a hot key freezes', () => {
     [12, 600],
   ])('no write fails: %i connections, %i callers', async (connections, callers) => {
     expect(await failuresOf(connections, callers)).toEqual([]);
+  });
+
+  test('no put fails', async () => {
+    expect(await failuresOf(12, 600, put)).toEqual([]);
   });
 
   test('writes are seen to fail if the key keeps only one table', async () => {
