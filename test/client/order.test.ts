@@ -1,4 +1,5 @@
 import { describe, expect, test } from 'vitest';
+import { KeyOrder, type OrderedWrite } from '../../src/client/requests/key-order.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { compareVersions } from '../../src/core/records/version.js';
 import type { Consistency, Kv, KvError } from '../../src/index.js';
@@ -56,6 +57,16 @@ describe('a read', () => {
       const keys = ['a/k', 'b', 'c', 'd'];
       const reads = [kv.getMany(keys), Promise.all(keys.map((key) => kv.session().get(key)))];
       for (const values of await Promise.all(reads)) expect(values).toEqual(['1', '2', '3', '4']);
+    }));
+
+  test('sees the write of a session that has to make room', () =>
+    play(async (kv, cluster) => {
+      const session = kv.session();
+      await Promise.all(upTo(1_024).map((n) => session.put(`${n}`, '')));
+      cluster.script = [SLOW];
+      const putting = session.put('k', 'v');
+      expect(await kv.get('k')).toBe('v');
+      await putting;
     }));
 
   test('does not return a write that has failed, lost or expired', () =>
@@ -118,6 +129,19 @@ describe('a read', () => {
       ]);
     }));
 
+  test('that has passed a stuck write is not kept in the line of its key', () => {
+    const order = new KeyOrder();
+    const key = Buffer.from('k');
+    const write = { key, keyHash: 1, isStuck: true } as Partial<OrderedWrite> as OrderedWrite;
+    order.addWrite(write);
+    let told = 0;
+    for (let n = 0; n < 100; n++) {
+      const place = order.follow(key, 1, { onWritesEnded: () => void told++ });
+      place?.line.passStuckWrites(place, false);
+    }
+    expect([told, write.place?.next?.number]).toEqual([100, 100]);
+  });
+
   test('leaves its place in the window to the writes that it waits for', () =>
     play(async (kv, cluster) => {
       cluster.script = [SLOW];
@@ -160,7 +184,38 @@ describe('writes of one key', () => {
       cluster.script = [SLOW, HANG];
       const calls = [kv.put('k', '1'), kv.put('k', '2'), kv.put('k', '3', { timeoutMs: 50 })];
       expect(await Promise.all(calls.map(codeOf))).toEqual(['ok', 'ok', 'TIMED_OUT unknown']);
-      expect(await kv.get('k')).toBe('2');
+      expect(await kv.get('k')).toBe('3');
+      cluster.script = [SLOW, { kind: 'refuse', code: 'INVALID_ARGUMENT', outcome: 'none' }];
+      const later = ['4', '5', '6'].map((value) => codeOf(kv.put('k', value)));
+      expect(await Promise.all(later)).toEqual(['ok', 'ok', 'INVALID_ARGUMENT none']);
+      expect(await kv.get('k')).toBe('5');
+    }));
+
+  test.each([
+    { stores: true, result: 'applied', value: undefined },
+    { stores: false, result: 'never', value: '2' },
+  ])('at LINEARIZABLE agree with the outcome $result of a later one', ({ stores, result, value }) =>
+    play(async (base, cluster) => {
+      const kv = base.with(LINEARIZABLE);
+      cluster.script = [SLOW, { kind: 'hang', stores }, NO_QUORUM];
+      const earlier = [kv.put('k', '1'), kv.put('k', '2')].map(codeOf);
+      const error = await kv.delete('k', { timeoutMs: 50 }).catch((failure: KvError) => failure);
+      expect(await kv.outcome(error.requestId ?? '')).toMatchObject({ result });
+      expect([await Promise.all(earlier), await kv.get('k')]).toEqual([['ok', 'ok'], value]);
+    }),
+  );
+
+  test('at LINEARIZABLE are not sent when the signal of all has fired', () =>
+    play(async (base, cluster) => {
+      const kv = base.with(LINEARIZABLE);
+      const abort = new AbortController();
+      cluster.script = [SLOW, HANG];
+      const calls = upTo(5).map((n) => codeOf(kv.put('k', `${n}`, { signal: abort.signal })));
+      await calls[0];
+      abort.abort();
+      const leftOut = upTo(3).map(() => 'CANCELLED none');
+      expect(await Promise.all(calls)).toEqual(['ok', ...leftOut, 'CANCELLED unknown']);
+      expect(cluster.sent).toHaveLength(2);
     }));
 
   test('have no effect if their time passes while they wait', () =>

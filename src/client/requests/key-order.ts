@@ -67,8 +67,8 @@ export class KeyOrder {
   addWrite(write: OrderedWrite): boolean {
     const line = this.#lineOf(write.key, write.keyHash);
     const slot = write.keyHash & (LONE_SLOTS - 1);
-    if (line !== undefined || this.#lone[slot] !== undefined)
-      return (line ?? this.#newLine(write)).addWrite(write);
+    if (line !== undefined) return line.addWrite(write);
+    if (this.#lone[slot] !== undefined) return this.#newLine(write).addWrite(write);
     this.#lone[slot] = write;
     this.#loneCount++;
     return true;
@@ -82,6 +82,7 @@ export class KeyOrder {
 
   /** Undefined if no write of the key is open. Then the follower is not called. */
   follow(key: Uint8Array, keyHash: number, follower: Follower): Place | undefined {
+    if (this.isEmpty) return undefined;
     return this.#lineOf(key, keyHash)?.append(undefined, follower);
   }
 
@@ -125,8 +126,13 @@ export class Place {
     /** Grows along the line. */
     readonly number: number,
     readonly write: OrderedWrite | undefined,
-    readonly follower: Follower | undefined,
+    /** Undefined once it was told that it need not wait. */
+    public follower: Follower | undefined,
   ) {}
+
+  get isVacant(): boolean {
+    return this.write === undefined && this.follower === undefined;
+  }
 
   get arrivedMs(): number {
     return (this.write as OrderedWrite).arrivedMs;
@@ -211,15 +217,31 @@ class Line implements Chained<Line> {
     this.#shorten();
   }
 
-  /** Tells the follower of `place` at once if all open writes before it lack their replicas, or if it `mustEnd`. */
+  /** The `linear` writes that still wait because the later one at `sent` was sent in their place. */
+  leftOutFor(sent: Place): OrderedWrite[] {
+    const leftOut: OrderedWrite[] = [];
+    for (const place of this.#waiting?.values() ?? []) {
+      if (place.number > sent.number) break;
+      leftOut.push(place.write as OrderedWrite);
+    }
+    return leftOut;
+  }
+
+  /**
+   * Tells the follower of `place` at once if all open writes before it lack their replicas, or if it
+   * `mustEnd`. Thousands of reads may pass one stuck write, so their places are unlinked on the way.
+   */
   passStuckWrites(place: Place, mustEnd: boolean): void {
     let newest = this.#newest;
     for (let one = this.#first; one !== place && one !== undefined; one = one.next) {
       const sent = one.state === 'waiting' ? this.#lastStarted : one.write;
       if (one.state !== 'ended' && sent?.isStuck !== true && !mustEnd) return;
       newest = newerOf(newest, one);
+      while (one.next?.isVacant === true) one.next = one.next.next;
     }
-    place.follower?.onWritesEnded(newest);
+    const { follower } = place;
+    place.follower = undefined;
+    follower?.onWritesEnded(newest);
   }
 
   #mayStart({ writeKind }: OrderedWrite): boolean {

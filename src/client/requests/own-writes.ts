@@ -6,7 +6,7 @@ import type { CallOptions } from '../../io/messages/link.js';
 import { RECENT_WRITES } from '../tuning.js';
 import type { Stored } from './key-order.js';
 
-/** Of a slot: the hash of its key, whether a majority has the write, and the four of its version. */
+/** The numbers in a slot: the hash of the key, whether a majority has the write, and four for its version. */
 const FIELDS = 6;
 
 /**
@@ -23,7 +23,8 @@ export class RecentWrites {
   add(keyHash: number, version: Version, level: Consistency): void {
     const slots = this.#slots;
     const at = slotOf(keyHash);
-    if (slots[at] === keyHash && compareVersions(this.#versionAt(at), version) > 0) return;
+    const mayBeOlder = slots[at] === keyHash && (slots[at + 2] as number) >= version.wallMs;
+    if (mayBeOlder && compareVersions(this.#versionAt(at), version) > 0) return;
     slots[at] = keyHash;
     slots[at + 1] = countsMajority(level) ? 1 : 0;
     slots[at + 2] = version.wallMs;

@@ -5,6 +5,7 @@ import { encodeExpectation } from '../../core/paxos/expectation.js';
 import { checkExpiry, expiryAfter } from '../../core/records/expiry.js';
 import { ANSWERED } from '../../core/paxos/dedup-table.js';
 import {
+  decodeRecord,
   encodeRecord,
   expiryOf,
   hasExpiry,
@@ -134,6 +135,11 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
 
   protected override fail(error: KvError): void {
     super.fail(error);
+    this.leaveOrder(error);
+  }
+
+  /** Lets the other calls of the key go on after a failure. */
+  protected leaveOrder(_error?: KvError): void {
     this.connection.order.endWrite(this, undefined, this.connection);
   }
 
@@ -184,6 +190,59 @@ export class Write extends StampedWrite<Written> {
   overwritten(version: Version, { requestId }: Written): void {
     this.settle();
     this.#stored({ version, requestId: requestId as string, ...this.details(SUCCEEDED) });
+  }
+
+  /**
+   * If this write may have taken effect, the earlier ones that were left out for it must not be sent:
+   * they would replace it. So it goes on for them, under its version, for as long as they wait.
+   */
+  protected override leaveOrder(error: KvError): void {
+    const { connection, place } = this;
+    const leftOut = () => (place?.line.leftOutFor(place) ?? []) as Write[];
+    if (error.outcome !== 'unknown' || leftOut().length === 0) return super.leaveOrder();
+    const giveUp = (last: KvError): void => {
+      if (last.outcome === 'unknown') for (const write of leftOut()) write.#failWith(last);
+      super.leaveOrder();
+    };
+    const timeoutMs = leftOut().reduce((most, write) => Math.max(most, write.#leftMs), 0);
+    if (timeoutMs === 0 || error.code === 'WRONG_CLUSTER') return giveUp(error);
+    const plan: Plan = {
+      ...(this.options as Plan),
+      version: this.version,
+      timeoutMs,
+      signal: undefined,
+      hasHadItsTurn: true,
+      onStuck: () => void (this.isStuck = true),
+    };
+    const outlet: Outlet<Written> = {
+      done: (_, written) => connection.order.endWrite(this, written, connection),
+      failed: (_, last) => giveUp(last),
+    };
+    const { tombstone, value } = decodeRecord(this.record) as RecordFields;
+    try {
+      connection.start(
+        new Write(connection, this.key, tombstone ? undefined : value, plan, outlet, 0),
+      );
+    } catch {
+      // Its `expiresAtMs` has passed.
+      giveUp(error);
+    }
+  }
+
+  /** For how long its caller goes on waiting. */
+  get #leftMs(): number {
+    const isCancelled = (this.options as Plan).signal?.aborted === true;
+    return isCancelled ? 0 : this.deadlineMs - this.connection.nowMs();
+  }
+
+  /** Ends a write that was left out for one that has failed with `error`. */
+  #failWith(error: KvError): void {
+    const { signal } = this.options as Plan;
+    if (signal?.aborted === true) return this.abort(signal.reason);
+    const code = error.code === 'CANCELLED' && this.#leftMs <= 0 ? 'TIMED_OUT' : error.code;
+    const message = 'not sent: a later write of the key was to replace it, and has failed';
+    this.settle(code);
+    this.fail(new KvError(code, message, { cause: error }));
   }
 
   #stored(written: Written): void {
