@@ -152,6 +152,19 @@ describe('a read', () => {
     }));
 });
 
+test('a session that could not make room takes no further key until it can', () =>
+  play(async (kv, cluster) => {
+    const session = kv.with({ timeoutMs: 100 }).session();
+    await Promise.all(upTo(1_024).map((n) => session.put(`${n}`, '')));
+    for (const node of cluster.nodes) node.behaviour = NO_QUORUM;
+    await codeOf(session.put('a', '', { timeoutMs: 300 }));
+    const sent = cluster.sent.length;
+    expect(await codeOf(session.put('b', ''))).toBe('NO_QUORUM none');
+    expect(cluster.sent.slice(sent).filter(({ kind }) => kind === 'put')).toEqual([]);
+    for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
+    expect(await codeOf(session.put('b', ''))).toBe('ok');
+  }));
+
 describe('writes of one key', () => {
   test('are all in flight at once if their stamps order them', () =>
     play(async (kv, cluster) => {
