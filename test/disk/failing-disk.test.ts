@@ -145,15 +145,16 @@ test('a sector that fails under a mapped table ends the process, and the next st
   expect(failed).toMatchObject([{ reason: { code: 'RECORD_CORRUPT' } }]);
 });
 
-test('a running node that reads a hidden record refuses it, also after it has mended its table', async () => {
+test('a running node that reads a hidden record refuses it, until it has mended its table', async () => {
   await using cluster = await DiskCluster.start(1);
   const [node] = cluster.nodes;
   await using kv = await cluster.connect();
   const key = 'key/with-a-name-of-its-own';
-  for (let round = 0; round < 2; round++) {
+  const values = [randomBytes(2_000), randomBytes(2_000)];
+  for (const value of values) {
     // It ends the block before the key, which a start reads into LevelDB's cache.
     await kv.put('filler', randomBytes(10_000));
-    await kv.put(key, randomBytes(2_000));
+    await kv.put(key, value);
     await kv.put('later', randomBytes(10_000));
     await kv.put('other', randomBytes(10_000));
     await cluster.restart();
@@ -168,7 +169,7 @@ test('a running node that reads a hidden record refuses it, also after it has me
   await eventually('it has mended', () => node.process.log.includes('have been given up'));
   await cluster.until(node, 'serving');
   expect(await kv.get('filler')).toHaveLength(10_000);
-  await expect(kv.get(key, { timeoutMs: 2_000 })).rejects.toMatchObject({ code: 'RECORD_CORRUPT' });
+  expect(Buffer.from((await kv.get(key)) ?? [])).toEqual(values[1]);
 });
 
 test('if all replicas have lost their manifests at once, a trusted node takes its files back and keeps the rest', async () => {

@@ -9,7 +9,7 @@ import { openLevelStore } from '../../src/io/level/level-opener.js';
 import { visitBlocks, type Block } from '../../src/io/level/level-table.js';
 import { systemClock } from '../../src/io/ports/clock.js';
 import { startNode } from '../../src/node/embedded.js';
-import { WHOLE_STORE } from '../../src/replica/store/layout.js';
+import { recordKey, WHOLE_STORE } from '../../src/replica/store/layout.js';
 import { IDENTITY_KEY, INCARNATION_KEY } from '../../src/replica/store/meta.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { damageBlock, newestBlockOf, spoil } from '../support/damaged-block.js';
@@ -17,8 +17,10 @@ import { eventually, freePorts } from '../support/processes.js';
 import { seededRandom } from '../support/seeded-random.js';
 
 const PATIENT = { timeoutMs: 40_000, connectTimeoutMs: 40_000 };
-const KEYS = Array.from({ length: 120 }, (_, i) => `key/${String(i).padStart(3, '0')}`);
+const KEYS = Array.from({ length: 240 }, (_, i) => `key/${String(i).padStart(3, '0')}`);
 const random = seededRandom(5);
+
+const isTree = (key: Buffer) => key.includes('tree-');
 
 /** What each key must read as. */
 type Truth = Map<string, string | undefined>;
@@ -92,21 +94,34 @@ describe('a single node', () => {
         blocks.push({ name, block, keys: keys.map(withoutSuffix) }),
       );
     // Of the blocks with nothing but saved trees, one stands for all.
-    const isTree = (key: Buffer) => key.includes('tree-');
     const firstOfTrees = blocks.find(({ keys }) => keys.every(isTree));
     const tried = blocks.filter((each) => each === firstOfTrees || !each.keys.every(isTree));
     expect(tried.length).toBeGreaterThan(10);
     let mistaken = 0;
-    for (const { name, block, keys } of tried) {
+    for (const [i, { name, block, keys }] of tried.entries()) {
+      // One wrong byte loses none of the block's keys. With more, a block of several families costs the store.
+      const isWide = i % 2 === 0 && keys[0]?.[0] === keys.at(-1)?.[0];
       restore();
-      spoil(join(data, name), block);
+      spoil(join(data, name), block, isWide ? 8 : 1);
       const refused = await withNode(data, () => refusedKeys(endpoint, truth));
       const own = new Set(keys.map((key) => key.subarray(1).toString()));
+      if (!isWide) expect(refused.filter((key) => own.has(key))).toEqual([]);
       mistaken += refused.filter((key) => !own.has(key)).length;
     }
     // A Bloom filter mistakes a few of the keys between its own for them.
     expect(mistaken).toBeLessThan(tried.length);
   }, 200_000);
+
+  test('with one wrong byte serves the last of several values in the block', async () => {
+    restore();
+    await withNode(data, async (kv) => {
+      for (const value of ['old', 'new']) await kv.put('twice', value);
+    });
+    await (await openLevelStore(data)).close();
+    const { path, block } = await newestBlockOf(data, recordKey(Buffer.from('twice')));
+    spoil(path, block);
+    expect(await withNode(data, (kv) => kv.get('twice'))).toBe('new');
+  });
 
   test('that has lost its own meta entries serves every key', async () => {
     restore();
@@ -175,8 +190,7 @@ test('three nodes with a bad block each serve every key at once, and repair them
     await using writer = await connect({ endpoints, ...PATIENT });
     await writeRound(writer, truth, round);
   }
-  // The block of the last record also has entries of the index of segments.
-  const damaged = ['key/040', 'key/080', 'key/119'];
+  const damaged = ['key/050', 'key/112', 'key/175'];
   await restart(damaged);
   // Again, before anything is repaired.
   await restart();

@@ -23,7 +23,7 @@ import { keepLogs } from '../../src/io/level/kept-logs.js';
 import { levelStoreOpener, openLevelStore } from '../../src/io/level/level-opener.js';
 import {
   badBlocksOf,
-  legibleKeys,
+  legibleEntries,
   visitBlocks,
   type Block,
 } from '../../src/io/level/level-table.js';
@@ -275,7 +275,7 @@ describe('a table', () => {
         bytes[at] = bytes.readUInt8(at) ^ bits;
       }
       await writeFile(table, bytes);
-      const read = await legibleKeys(table, block);
+      const read = (await legibleEntries(table, block))?.map(([key]) => key);
       if (wrong.length === 1 || read !== undefined) expect(read).toEqual(keys.map(withoutSuffix));
     });
     await fc.assert(isRead, { seed: 1, numRuns: 100 });
@@ -305,7 +305,10 @@ describe('a table', () => {
       await writeFile(table, unreadable);
     }
     await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
-    await mend(markLost);
+    // What was noted first stands, because a later attempt may see less of the damage.
+    const markOld: Replace = async (damage) =>
+      (await markLost(damage)).map(([key]) => [key, Buffer.from('old')]);
+    await mend(isNoted ? markOld : markLost);
     expect(await lostKeys()).toBeGreaterThan(0);
   });
 

@@ -20,6 +20,8 @@ const entryOf = (key: Uint8Array) => layout.segmentEntryKey(hash32(key), key);
 const ENTRIES = KEYS.map(entryOf).sort((a, b) => a.compare(b));
 const ENTRY = ENTRIES[30] as Buffer;
 
+const interrupt = () => Promise.reject(new Error('killed'));
+
 let folder = '';
 
 function open(isAlone: boolean) {
@@ -101,7 +103,6 @@ describe('a block with both copies of a key', () => {
   ])('and one wrong byte leaves a damaged record %s', async (_, isInterrupted) => {
     const { path, block } = await newestBlockOf(folder, entryOf(key));
     spoil(path, block);
-    const interrupt = () => Promise.reject(new Error('killed'));
     if (isInterrupted)
       await expect(levelStoreOpener(folder).mend?.(interrupt)).rejects.toThrow('killed');
     const { store, servingState } = await open(false);

@@ -7,17 +7,18 @@ import { visitBlocks, type Block } from '../../src/io/level/level-table.js';
 import { recordKey } from '../../src/replica/store/layout.js';
 
 /**
- * Changes one byte in the block that holds the newest record of `key`, in the folder of a stopped
- * node. The other keys of the block are lost with it: a block ends after 4 KiB.
+ * Changes several bytes in the block that holds the newest record of `key`, in the folder of a stopped
+ * node. The other keys of the block are lost with it: a block ends after 4 KiB. The node deals with one
+ * such block by itself, unless it is the first or last of the records in its table.
  */
 export async function damageBlock(folder: string, key: string): Promise<void> {
   // An opening turns the log into a table.
   await (await openLevelStore(folder)).close();
   const { path, block } = await newestBlockOf(folder, recordKey(Buffer.from(key)));
-  spoil(path, block);
+  spoil(path, block, 8);
 }
 
-/** Changes `count` bytes in the middle of a block. With more than one, its keys cannot be read. */
+/** Changes `count` bytes in the middle of a block. With more than one, its entries cannot be read. */
 export function spoil(path: string, { at, length }: Pick<Block, 'at' | 'length'>, count = 1): void {
   const bytes = readFileSync(path);
   const middle = at + (length >> 1);

@@ -2,7 +2,7 @@ import { rename, writeFile, type FileHandle } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { NO_BYTES } from '../../core/bytes.js';
 import { compareKeys } from '../../core/scans/key-range.js';
-import type { StoreRange } from '../ports/store.js';
+import type { StoreEntry, StoreRange } from '../ports/store.js';
 import { syncFolder, withFile } from '../sync-folder.js';
 import { crc32c, masked, wrongBytes } from './crc32c.js';
 import { FieldReader, withoutSuffix } from './field-reader.js';
@@ -73,10 +73,10 @@ export function visitBlocks(
 }
 
 /**
- * The keys of a bad block of data, if one wrong byte explains its checksum, and the block is well-formed
- * without it. That is good evidence, but no proof, so nothing else is taken from such a block.
+ * The entries of a bad block of data, if one wrong byte explains its checksum, and the block is
+ * well-formed without it. That is good evidence, but no proof.
  */
-export async function legibleKeys(path: string, bad: Block): Promise<Buffer[] | undefined> {
+export async function legibleEntries(path: string, bad: Block): Promise<StoreEntry[] | undefined> {
   const bytes = await withFile(path, 'r', (file) => read(file, bad.at, bad.length));
   if (bytes === undefined || bad.bounds === undefined) return undefined;
   const crcAt = bad.length - CRC_BYTES;
@@ -86,20 +86,19 @@ export async function legibleKeys(path: string, bad: Block): Promise<Buffer[] | 
     for (const [at, bits] of wrongBytes(bytes.subarray(0, crcAt), bytes.readUInt32LE(crcAt))) {
       const block = Buffer.from(bytes);
       block[at] = bytes.readUInt8(at) ^ bits;
-      const keys = orderedKeysIn(block, bad.bounds);
-      if (keys !== undefined) return keys;
+      const entries = orderedEntriesIn(block, bad.bounds);
+      if (entries !== undefined) return entries;
     }
   }
   return undefined;
 }
 
-function orderedKeysIn(block: Buffer, [first, last]: Bounds): Buffer[] | undefined {
+function orderedEntriesIn(block: Buffer, [first, last]: Bounds): StoreEntry[] | undefined {
   try {
-    const keys = entriesIn(block).map(([key]) => withoutSuffix(key));
-    const isOrdered = [...keys, last].every(
-      (key, i) => compareKeys(keys[i - 1] ?? first, key) <= 0,
-    );
-    return isOrdered && keys.length > 0 ? keys : undefined;
+    const entries = entriesIn(block).map(([key, value]): StoreEntry => [withoutSuffix(key), value]);
+    const keys = [...entries.map(([key]) => key), last];
+    const isOrdered = keys.every((key, i) => compareKeys(keys[i - 1] ?? first, key) <= 0);
+    return isOrdered && entries.length > 0 ? entries : undefined;
   } catch {
     return undefined;
   }

@@ -15,7 +15,7 @@ import { storeErrorOf } from './level-error.js';
 import { fileName, sizeOf } from './level-files.js';
 import type { LiveTable } from './level-manifest.js';
 import { sizesIn } from './level-parts.js';
-import { badBlocksOf, legibleKeys, replaceBadBlocks, visitBlocks } from './level-table.js';
+import { badBlocksOf, legibleEntries, replaceBadBlocks, visitBlocks } from './level-table.js';
 import type { Block, Bounds } from './level-table.js';
 
 // A bad block cannot stay: LevelDB would take its bytes for data, or stop compacting. But without
@@ -51,12 +51,15 @@ export async function mendTables(
     if (bad.length > 0) damaged.push({ path, bad });
     for (const block of bad)
       if (block.bounds)
-        blocks.push({ ...commonRange(block.bounds, range), keys: await legibleKeys(path, block) });
+        blocks.push({
+          ...commonRange(block.bounds, range),
+          entries: await legibleEntries(path, block),
+        });
   }
   if (damaged.length === 0) return false;
 
   for (const { path, bad } of damaged) await replaceBadBlocks(path, bad, 'unreadable');
-  const note = await readNote(folder);
+  const note: Note = [];
   const database = await open();
   try {
     for (const [key, value] of await replace({ blocks, ...readerOf(folder, database) }))
@@ -65,7 +68,9 @@ export async function mendTables(
     await database.close();
   }
   const path = join(folder, NOTE_NAME);
-  await writeFile(`${path}.new`, JSON.stringify(note), { flush: true });
+  // What an interrupted mending has noted comes last, and wins: some of its blocks may be empty by now.
+  const all = note.concat(await readNote(folder));
+  await writeFile(`${path}.new`, JSON.stringify(all), { flush: true });
   await rename(`${path}.new`, path);
   await syncFolder(folder);
   // LevelDB has kept the damaged tables, unless only their filters were bad.

@@ -103,8 +103,11 @@ export interface Damage {
 
 /** The range in which all entries of a bad block lay. */
 export interface LostBlock extends StoreRange {
-  /** The keys of its entries, if the damage is slight enough to read them. */
-  readonly keys: readonly Uint8Array[] | undefined;
+  /**
+   * Its entries, if the damage is slight enough to read them. They may be misread, so check them. The
+   * newest entry of a key comes first, and a deletion has an empty value.
+   */
+  readonly entries: readonly StoreEntry[] | undefined;
 }
 
 export interface StoreView {

@@ -1,6 +1,7 @@
 import { latin1Of } from '../../core/bytes.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
+import { isIntact } from '../../core/records/record.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import {
   StoreError,
@@ -83,6 +84,12 @@ function freshEntries(options: LossOptions): Replacement[] {
 async function replaceRecords(damage: Damage, named: Uint8Array[]): Promise<Replacement[]> {
   const { blocks } = damage;
   const found = new Map<string, Replacement>();
+  const readable = new Map(blocks.map((block) => [block, intactRecordsOf(block)]));
+  // Of two bad blocks, either may have had the newer record.
+  const rescued = (key: Uint8Array): Uint8Array | undefined => {
+    const [block, other] = blocks.filter((each) => has(each, key));
+    return block && !other ? readable.get(block)?.get(latin1Of(key)) : undefined;
+  };
   const replace = async (key: Uint8Array, value: Uint8Array, twin: Uint8Array): Promise<void> => {
     if (!blocks.some((block) => has(block, key)) || (await damage.get(key)) !== 'lost') return;
     found.set(latin1Of(key), (await damage.get(twin)) === undefined ? [key] : [key, value]);
@@ -92,7 +99,7 @@ async function replaceRecords(damage: Damage, named: Uint8Array[]): Promise<Repl
     if (!isRecord && !has(ALL_SEGMENT_ENTRIES, key)) return;
     const userKey = isRecord ? layout.userKeyOf(key) : layout.userKeyOfEntry(key);
     const [record, entry] = [layout.recordKey(userKey), entryOf(userKey)];
-    await replace(record, LOST_RECORD, entry);
+    await replace(record, rescued(record) ?? LOST_RECORD, entry);
     await replace(entry, layout.PRESENT, record);
   };
   const checkAll = (keys: Uint8Array[]) => Promise.all(keys.map(check));
@@ -104,11 +111,22 @@ async function replaceRecords(damage: Damage, named: Uint8Array[]): Promise<Repl
   return [...found.values()];
 }
 
-/** An entry of the index begins with the hash of its key, so a misread one gives itself away. */
-function keysOf({ keys }: LostBlock): LostBlock['keys'] {
-  const isMisread = (key: Uint8Array) =>
-    has(ALL_SEGMENT_ENTRIES, key) && !entryOf(layout.userKeyOfEntry(key)).equals(key);
+function keysOf({ entries }: LostBlock): Uint8Array[] | undefined {
+  const keys = entries?.map(([key]) => key);
   return keys?.some(isMisread) ? undefined : keys;
+}
+
+/** An entry of the index begins with the hash of its key, so a misread one gives itself away. */
+function isMisread(key: Uint8Array): boolean {
+  return has(ALL_SEGMENT_ENTRIES, key) && !entryOf(layout.userKeyOfEntry(key)).equals(key);
+}
+
+/** The newest record of each key. None unless all pass their checksums: a misread one may be newer. */
+function intactRecordsOf({ entries = [] }: LostBlock): Map<string, Uint8Array> | undefined {
+  const records = entries.filter(([key]) => has(ALL_RECORDS, key));
+  if (!records.every(([key, record]) => isIntact(hash32(layout.userKeyOf(key)), record)))
+    return undefined;
+  return new Map(records.toReversed().map(([key, record]) => [latin1Of(key), record]));
 }
 
 function entryOf(userKey: Uint8Array): Buffer {
