@@ -56,9 +56,16 @@ export class ByteBudget {
     this.bufferBytes += bufferBytes;
     if (bufferBytes < 0) this.#buffering.delete(account);
     if (account.bufferBytes > 0) this.#buffering.add(account);
-    if (this.bufferBytes > this.limits.bufferBytes) this.#buffering.values().next().value?.evict();
+    if (this.bufferBytes > this.limits.bufferBytes) this.#evictOne();
     if (account.isReady) this.#line.add(account);
     if (this.#line.size > 0 && !this.#isGranting) this.#grant();
+  }
+
+  /** Spares accounts that hold less than half the average, because ending them would free little. */
+  #evictOne(): void {
+    const leastBytes = this.bufferBytes / this.#buffering.size / 2;
+    for (const account of this.#buffering)
+      if (account.bufferBytes >= leastBytes) return account.evict();
   }
 
   #grant(): void {
@@ -103,7 +110,7 @@ export class ByteAccount {
    */
   canKeep(bytes: number): boolean {
     const { isCrowded, limits } = this.budget;
-    return this.#areFew(bytes) || (!isCrowded && this.bufferBytes < 4 * limits.connectionBytes);
+    return this.hasRoomFor(bytes) || (!isCrowded && this.bufferBytes < 4 * limits.connectionBytes);
   }
 
   /** Calls `claim` in its turn. Never, if it is withdrawn or the account is closed before. */

@@ -72,6 +72,22 @@ test('full buffers evict those whose bytes have not moved for longest, and no mo
   expect(budget.bufferBytes).toBe(15 * MB - 1);
 });
 
+test('a connection that holds little is not evicted, although all others have moved since', () => {
+  const { evicted, open } = stage();
+  open('small').buffer(FREE_BYTES);
+  for (const name of ['a', 'b', 'c']) open(name).buffer(7 * MB);
+  expect(evicted).toEqual(['a']);
+});
+
+test('beside crowded buffers, a connection that holds nothing keeps a large answer', () => {
+  const { open } = stage();
+  open('stalled').buffer(15 * MB);
+  const quiet = open('quiet');
+  expect(quiet.canKeep(MB)).toBe(true);
+  quiet.buffer(MB);
+  expect(quiet.canKeep(MB)).toBe(false);
+});
+
 test('a closed account has given back everything, and its claims never start', () => {
   const { budget, started, open } = stage();
   const a = open('a');
