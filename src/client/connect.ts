@@ -20,6 +20,7 @@ import type { ClientOptions, ConnectOptions } from './options.js';
  * - UNAVAILABLE if no endpoint answered in time; the message says why for each,
  * - WRONG_CLUSTER or INCOMPATIBLE if all endpoints refuse the connection,
  * - UNAUTHENTICATED if the nodes refuse the identity or need one, or are not trusted themselves,
+ * - UNAUTHENTICATED, FORBIDDEN or NOT_SUPPORTED if a proxy answers HTTP 401, 403 or 404,
  * - CANCELLED if the signal fired.
  *
  * ```ts

@@ -1,5 +1,5 @@
 import { backoffMs, type Backoff } from '../core/load/backoff.js';
-import { KvError, refusesLink, type ErrorCode } from '../core/errors.js';
+import { KvError, PROXY_ADVICE, refusesLink, type ErrorCode } from '../core/errors.js';
 import {
   DEFAULT_MAX_DRIFT_MS,
   MAX_TIMEOUT_MS,
@@ -226,10 +226,13 @@ export class Connection {
   /**
    * The code for {@link unreachable}. A refusal ends watches and is not retryable, so it
    * takes half of the nodes. Fewer may have a bad certificate or clock, while the others restart.
+   * A proxy that had a route before and answers HTTP 404 now is being deployed, so that is an outage.
    */
   unreachableCode(): ErrorCode {
     const { nodes } = this.map;
-    const refused = nodes.filter(isRefused);
+    const refused = nodes.filter(
+      (node) => isRefused(node) && !(this.#isGreeted && node.failure?.code === 'NOT_SUPPORTED'),
+    );
     const code = refused.length >= nodes.length / 2 ? refused[0]?.failure?.code : undefined;
     return code ?? 'UNAVAILABLE';
   }
@@ -349,9 +352,10 @@ export class Connection {
     const { nodes, refused } = this.map;
     if (refused[0] !== undefined && nodes.length === 0)
       return new KvError(refused[0].code, refused[0].message, { node: refused[0].endpoint });
-    if (nodes.length > 0 && nodes.every(isRefused))
-      return new KvError(this.unreachableCode(), this.unreachable());
-    return undefined;
+    if (nodes.length === 0 || !nodes.every(isRefused)) return undefined;
+    const code = this.unreachableCode();
+    const details = code === 'UNAUTHENTICATED' ? {} : { advice: PROXY_ADVICE };
+    return new KvError(code, this.unreachable(), details);
   }
 
   #tellAwaiting(): void {

@@ -199,6 +199,8 @@ export function messageOf(thrown: unknown): string {
   return isError(thrown) ? thrown.message : String(thrown);
 }
 
+export const PROXY_ADVICE = 'Check the endpoint, and the routes and access rules of the proxy.';
+
 /** Whether a link that has ended with this code was refused, by a node or a proxy before it. */
 export function refusesLink(code: ErrorCode): boolean {
   return code === 'UNAUTHENTICATED' || code === 'FORBIDDEN' || code === 'NOT_SUPPORTED';

@@ -11,8 +11,9 @@ import { systemTimers as timers } from '../../src/io/ports/timers.js';
 import { FrameWriter } from '../../src/wire/channel/frame-writer.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
+import { welcomeToWire } from '../../src/wire/messages/codec.js';
 import { PROTOCOL_VERSION } from '../../src/wire/messages/messages.js';
-import { until } from '../support/fake-node.js';
+import { until, welcomeOf } from '../support/fake-node.js';
 
 const NGINX = 'nginx/1.22.1';
 
@@ -73,9 +74,37 @@ test.each([
       code,
       retryable: false,
       message: expect.not.stringContaining('within'),
+      advice: expect.stringMatching(status === 401 ? /identity/ : /proxy/),
     });
   },
 );
+
+test('to a client that has been connected, HTTP 404 is an outage, which its watch outlasts', async () => {
+  const served: ServerHttp2Stream[] = [];
+  let hasRoute = true;
+  const endpoint: string = await proxyThat((stream) => {
+    if (!hasRoute) return stream.respond({ ':status': 404 }, { endStream: true });
+    served.push(stream.resume());
+    stream.respond({ 'content-type': 'application/grpc' });
+    const members = [{ id: 'n1', address: endpoint, zone: 'z1' }];
+    const welcome = { ...welcomeOf('test', members), replicationFactor: 1, wallMs: Date.now() };
+    const frame = new FrameWriter().welcome(welcomeToWire(welcome, '0.4.0'));
+    stream.write(Buffer.concat(frame.asMessage()));
+  });
+  await using kv = await connect({ endpoints: [endpoint], timeoutMs: 30_000 });
+  const hasty = kv.with({ timeoutMs: 50 });
+  hasRoute = false;
+  for (const stream of served) stream.destroy();
+  const failure = () => hasty.get('k').catch((error: unknown) => error);
+  await expect.poll(async () => String(await failure()), { timeout: 30_000 }).toContain('404');
+  const leaving = new AbortController();
+  const watch = hasty.watch({ prefix: 'k', signal: leaving.signal })[Symbol.asyncIterator]();
+  const ended = watch.next().catch((error: unknown) => error);
+  for (let i = 0; i < 8; i++)
+    expect(await failure()).toMatchObject({ code: 'UNAVAILABLE', retryable: true });
+  leaving.abort();
+  expect(await ended).not.toMatchObject({ code: 'NOT_SUPPORTED' });
+});
 
 test.each([
   ['16', 'UNAUTHENTICATED'],

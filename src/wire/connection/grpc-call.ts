@@ -2,7 +2,7 @@ import { STATUS_CODES } from 'node:http';
 import type { ClientHttp2Stream, IncomingHttpHeaders, OutgoingHttpHeaders } from 'node:http2';
 import { unescape } from 'node:querystring';
 import { Metadata } from '@grpc/grpc-js';
-import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
+import { KvError, PROXY_ADVICE, type ErrorCode, type Outcome } from '../../core/errors.js';
 import { fromGrpcStatus } from '../messages/status.js';
 import type { NodeConnection } from './node-connection.js';
 
@@ -18,7 +18,6 @@ const REFUSALS: Readonly<Record<number, ErrorCode>> = {
   403: 'FORBIDDEN',
   404: 'NOT_SUPPORTED',
 };
-const REFUSAL_ADVICE = 'Check the endpoint, and the routes and access rules of the proxy.';
 
 export interface GrpcCallOptions {
   readonly path: string;
@@ -65,7 +64,7 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
     else if (status !== 200 || !headers['content-type']?.startsWith('application/grpc')) {
       const answer = `${proxy ?? 'a proxy'} answered HTTP ${status} ${STATUS_CODES[status] ?? ''}`;
       const code = REFUSALS[status];
-      const details = { outcome, node, advice: REFUSAL_ADVICE };
+      const details = { outcome, node, advice: PROXY_ADVICE };
       if (code !== undefined) end(new KvError(code, `${node}: ${answer}`, details));
       else
         fail(`${answer}; ${status === 413 ? BODY_LIMIT : 'it has passed on no answer of a node'}`);
