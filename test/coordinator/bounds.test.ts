@@ -2,7 +2,7 @@ import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { PeerState } from '../../src/coordinator/peer-state.js';
 import { decodeRecord, encodeRecord } from '../../src/core/records/record.js';
-import type { ApplyAnswer } from '../../src/io/messages/peer.js';
+import type { ApplyAnswer, PrepareCall, ReadCall } from '../../src/io/messages/peer.js';
 import { createVirtualTime } from '../support/virtual-time.js';
 import {
   bytes,
@@ -400,4 +400,29 @@ test('a quarantined node issues no stamps, so its versions are right once its cl
   });
   stage.quarantined = false;
   await expect(stage.coordinator.stamp()).resolves.toBeDefined();
+});
+
+test.each([
+  ['reads', () => getOf('k')],
+  ['rounds', (key: string) => putOf(key, recordAt(key, 'v', 0), { level: 'LINEARIZABLE' })],
+])('%s are refused while too many large records wait for a second replica', async (_, make) => {
+  const stage = createStage({ maxOperations: 100, maxBytes: 250_000 });
+  const record = recordAt('k', 'x'.repeat(100_000), -1);
+  const [near, ...far] = stage.peers;
+  Object.assign(near, {
+    read: (call: ReadCall, slot: number) =>
+      queueMicrotask(() => call.onRead(slot, { kind: 'found', header: record, record })),
+    prepare: (call: PrepareCall, slot: number) =>
+      queueMicrotask(() => call.onPrepared(slot, { kind: 'promised', record })),
+  });
+  for (const peer of far) peer.prepare = () => {};
+  const codesOf = async (...keys: string[]) => {
+    const operations = keys.map((key) => stage.run(make(key)));
+    await stage.time.settle();
+    const codes = operations.map(({ answers }) => answers[0]?.code);
+    for (const operation of operations) stage.coordinator.cancel(operation);
+    return codes;
+  };
+  expect(await codesOf('a', 'b', 'c')).toEqual([undefined, undefined, 'OVERLOADED']);
+  expect(await codesOf('d', 'e')).toEqual([undefined, undefined]);
 });

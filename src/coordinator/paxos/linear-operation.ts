@@ -35,7 +35,7 @@ import {
 import type { Operation } from '../request.js';
 import type { Target } from '../validation.js';
 import { canSkipPrepare, type ChosenRecords } from './chosen-records.js';
-import { InFlightRequest } from '../in-flight.js';
+import { InFlightRequest, NO_ROOM } from '../in-flight.js';
 import type { KeyLatches, LatchWaiter } from './key-latches.js';
 import { answerOfChosen, FORGOTTEN } from './linear-answers.js';
 import { Round, type RoundEvents } from './round.js';
@@ -225,6 +225,14 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
       this.#stamps = stamps;
       return stamps.at(-1) as Version;
     });
+  }
+
+  /** Only the largest record counts, because each further round brings the same one again. */
+  onRecord(bytes: number): void {
+    // The records of one transaction alone may exceed the bound, so it could never commit.
+    if (this.#step !== undefined) return;
+    const moreBytes = Math.max(bytes - this.keptBytes, 0);
+    if (!this.shared.context.inFlight.keep(this, moreBytes)) this.#fail('OVERLOADED', NO_ROOM);
   }
 
   onPromised(): void {

@@ -28,6 +28,8 @@ import type { Target } from '../validation.js';
 
 /** How a round reports to its request: at most one result for each phase. */
 export interface RoundEvents {
+  /** A promise has brought a record of this size. The request may leave the round for lack of room. */
+  onRecord(bytes: number): void;
   /** A majority has promised the ballot. */
   onPromised(): void;
   /** A majority has the record on disk. Called again for each further replica. */
@@ -173,6 +175,8 @@ export class Round implements PrepareCall, ApplyCall {
   onPrepared(slot: number, received: PrepareAnswer): void {
     const peer = this.#route.peers[slot] as PeerState;
     peer.answered(peer.writes, received, this.key.length, this.#preparedMs);
+    if (this.#phase === 'prepare' && received.kind === 'promised')
+      this.events.onRecord(received.record?.length ?? 0);
     if (this.#phase !== 'prepare') return;
     const answer = peer.local || this.#isUndamaged(received) ? received : CORRUPT;
     if (answer.kind === 'promised') {
