@@ -1,9 +1,14 @@
+import { EventEmitter, once } from 'node:events';
+import { constants, createServer } from 'node:http2';
+import type { AddressInfo } from 'node:net';
 import { Client, credentials, status } from '@grpc/grpc-js';
-import { expect, onTestFinished, test } from 'vitest';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { NO_SIZES, type RecordSizes } from '../../src/core/record-sizes.js';
+import { systemClock } from '../../src/io/ports/clock.js';
 import { FrameWriter } from '../../src/wire/channel/frame-writer.js';
+import type { PeerLink } from '../../src/wire/links/peer-link.js';
 import { v1 } from '../../src/wire/messages/messages.js';
-import { KV_SERVICE } from '../../src/wire/messages/services.js';
+import { CLUSTER_SERVICE, KV_SERVICE } from '../../src/wire/messages/services.js';
 import { codeFromWire } from '../../src/wire/messages/status.js';
 import { recordOf, startFakeNode, text, until } from '../support/fake-node.js';
 import { asMessage, frameOf, RawConnection, statusOf } from '../support/raw-calls.js';
@@ -24,13 +29,17 @@ const KNOWN: RecordSizes = {
 };
 
 /** A node with room for work on four values, two for a connection, and 80 in buffers. */
-async function stage(sizes = KNOWN) {
+async function stage(sizes = KNOWN, links: PeerLink[] = []) {
   const [callBytes, connectionBytes, bufferBytes] = [
     4 * VALUE_BYTES,
     2 * VALUE_BYTES,
     80 * VALUE_BYTES,
   ];
-  const node = await startFakeNode({ memory: { callBytes, connectionBytes, bufferBytes }, sizes });
+  const node = await startFakeNode({
+    memory: { callBytes, connectionBytes, bufferBytes },
+    sizes,
+    links,
+  });
   node.coordinator.records.set('large', RECORD);
   const closers: (() => void)[] = [];
   onTestFinished(async () => {
@@ -154,15 +163,94 @@ test('unary calls that read no answers delay only their own connection', async (
   await until(isEmpty);
 });
 
+test('a watch that has waited long for its page gets a new timeout if it is repeated', async () => {
+  const { server, coordinator, open } = await stage(NO_SIZES);
+  const page = {
+    kind: 'page' as const,
+    entries: [{ key: text('large'), record: RECORD }],
+    token: text('t'),
+  };
+  const changes = new EventEmitter();
+  const changed = once(changes, 'change');
+  let reads = 0;
+  coordinator.page = () => {
+    reads++;
+    return changed.then(() => page);
+  };
+  const channel = open();
+  const body = v1.RangeRequest.encode({ limit: 1 }).finish();
+  const watch = { kind: v1.CallKind.CALL_CHANGES, body, timeoutMs: 60_000 };
+  send(channel, ...idsTo(20).map((id) => ({ ...watch, id })));
+  await until(() => reads === 20);
+  const laterMs = systemClock.monotonicMs() + 61_000;
+  const clock = vi.spyOn(systemClock, 'monotonicMs').mockReturnValue(laterMs);
+  onTestFinished(() => clock.mockRestore());
+  changes.emit('change');
+  await until(() => answered(channel) === 20);
+  expect(server.budgets().memoryWaits).toBeGreaterThan(0);
+  expect(new Set(codesOf(channel))).toEqual(new Set([undefined]));
+});
+
+test('a forwarded stream counts until it is read', async () => {
+  const member = createServer().on('stream', (stream) => {
+    stream.on('error', () => {}).respond({ 'content-type': 'application/grpc' });
+    for (const _ of idsTo(4)) stream.write(asMessage(RECORD));
+  });
+  await once(member.listen(0, '127.0.0.1'), 'listening');
+  onTestFinished(() => void member.close());
+  const address = `127.0.0.1:${(member.address() as AddressInfo).port}`;
+  const link = { nodeId: 'n2', address, state: { kind: 'connected' } } as PeerLink;
+  const { server, openRawly, isEmpty } = await stage(KNOWN, [link]);
+  const request = v1.ForwardRequest.encode({ node: 'n2', method: CLUSTER_SERVICE.verify.path });
+  const call = openRawly().call(CLUSTER_SERVICE.forward.path).end(asMessage(request.finish()));
+  await until(() => server.budgets().bufferBytes === 4 * RECORD.length);
+  call.resume();
+  await until(isEmpty);
+});
+
+const UNARY_PUT = asMessage(
+  v1.PutRequest.encode({ key: text('large'), value: Buffer.alloc(VALUE_BYTES) }).finish(),
+);
+
+test('a burst of large unary requests beyond the buffers is read in turn, and all succeed', async () => {
+  const { server, coordinator, openRawly, isEmpty } = await stage();
+  coordinator.hold = true;
+  const connection = openRawly();
+  const ended = idsTo(100).map(() => statusOf(connection.call(KV_SERVICE.put.path).end(UNARY_PUT)));
+  await until(() => server.budgets().memoryWaits >= 97 && coordinator.held.length === 2);
+  expect(server.budgets().bufferBytes).toBeLessThan(20 * VALUE_BYTES);
+  coordinator.hold = false;
+  coordinator.release();
+  expect(new Set(await Promise.all(ended))).toEqual(new Set([0]));
+  await until(isEmpty);
+});
+
+test('large unary requests that end while they wait leave nothing behind', async () => {
+  const { server, openRawly, isEmpty } = await stage();
+  const connection = openRawly();
+  const begin = (bytes: Buffer, headers = {}) => {
+    const call = connection.call(KV_SERVICE.put.path, headers);
+    call.write(bytes);
+    return call;
+  };
+  const ahead = idsTo(3).map(() => begin(UNARY_PUT.subarray(0, 100)));
+  const given = idsTo(2).map(() => begin(UNARY_PUT.subarray(0, 30_000)));
+  await until(() => server.budgets().memoryWaits === 2);
+  given[0]?.close(constants.NGHTTP2_CANCEL);
+  given[1]?.close(constants.NGHTTP2_NO_ERROR);
+  const late = begin(UNARY_PUT, { 'grpc-timeout': '100m' }).end();
+  expect(await statusOf(late)).toBe(status.DEADLINE_EXCEEDED);
+  for (const call of ahead) call.close(constants.NGHTTP2_CANCEL);
+  await until(isEmpty);
+});
+
 test('a connection with too many large unary requests is refused, and no other', async () => {
   const { openRawly, isEmpty } = await stage();
-  const put = { key: text('large'), value: Buffer.alloc(VALUE_BYTES) };
-  const request = asMessage(v1.PutRequest.encode(put).finish());
   const slow = openRawly();
-  const calls = idsTo(21).map(() => slow.call(KV_SERVICE.put.path));
-  for (const call of calls) call.write(request.subarray(0, 100));
+  const calls = idsTo(160).map(() => slow.call(KV_SERVICE.put.path));
+  for (const call of calls) call.write(UNARY_PUT.subarray(0, 100));
   expect(await Promise.race(calls.map(statusOf))).toBe(status.RESOURCE_EXHAUSTED);
-  expect(await statusOf(openRawly().call(KV_SERVICE.put.path).end(request))).toBe(0);
+  expect(await statusOf(openRawly().call(KV_SERVICE.put.path).end(UNARY_PUT))).toBe(0);
   slow.session.destroy();
   await until(isEmpty);
 });

@@ -66,7 +66,8 @@ export interface ChannelPorts extends Pick<SystemPorts, 'clock' | 'timers' | 'lo
 interface RunningCall {
   readonly id: number;
   readonly bytes: number;
-  readonly deadlineMs: number;
+  /** When its timeout began. */
+  sinceMs: number;
   /** Only of a call that may be repeated, and has not been yet. */
   repeatable: v1.Call | undefined;
   /** What it holds of the budget. */
@@ -169,6 +170,8 @@ export class ServerChannel {
     const call = running?.repeatable;
     if (!running || !call || running.workBytes > 0 || this.#account.canKeep(bytes)) return false;
     running.repeatable = undefined;
+    // The timeout of a watch does not include its wait for changes.
+    if (call.kind === v1.CallKind.CALL_CHANGES) running.sinceMs = this.ports.clock.monotonicMs();
     this.#beginLater(running, call, bytes);
     return true;
   }
@@ -314,7 +317,7 @@ export class ServerChannel {
     const running: RunningCall = {
       id,
       bytes,
-      deadlineMs: this.#frameAtMs + (call.timeoutMs || DEFAULT_TIMEOUT_MS),
+      sinceMs: this.#frameAtMs,
       repeatable: isRepeatable(call) ? call : undefined,
       workBytes: 0,
       started: undefined,
@@ -358,7 +361,8 @@ export class ServerChannel {
     };
     const claim: Claim = () => {
       endWait();
-      call.timeoutMs = Math.floor(running.deadlineMs - this.ports.clock.monotonicMs());
+      const waitedMs = this.ports.clock.monotonicMs() - running.sinceMs;
+      call.timeoutMs = Math.floor((call.timeoutMs || DEFAULT_TIMEOUT_MS) - waitedMs);
       if (call.timeoutMs > 0) this.#begin(running, call, workBytes);
       else refuse('TIMED_OUT', 'the call waited for memory behind others with large values');
       if (writes > 0) afterCallback(() => this.#settleFlow());

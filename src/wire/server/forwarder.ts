@@ -63,11 +63,16 @@ export class Forwarder {
     }
     const forwarded = { node, method, request: request.request, caller: { from, ...principal } };
     const leftMs = Number(call.getDeadline()) - systemClock.wallMs();
-    let answerBytes = 0;
+    let unreadBytes = 0;
     const gone = new AbortController();
+    const count = (bytes: number): void => {
+      if (gone.signal.aborted) return;
+      unreadBytes += bytes;
+      account.buffer(bytes);
+    };
     call.once('cancelled', () => {
       large.delete(call);
-      account.buffer(-answerBytes);
+      count(-unreadBytes);
       gone.abort();
     });
     const answered = connection.run({
@@ -79,11 +84,8 @@ export class Forwarder {
       traceparent: call.metadata.get('traceparent')[0]?.toString(),
       signal: gone.signal,
       onMessage(answer) {
-        if (!isStream) {
-          answerBytes += answer.length;
-          account.buffer(answer.length);
-        }
-        call.write(bufferOf(answer));
+        count(answer.length);
+        call.write(bufferOf(answer), () => count(-answer.length));
       },
     });
     answered.then(
