@@ -6,6 +6,7 @@ import { expect, onTestFinished, test, vi } from 'vitest';
 import { NO_SIZES, type RecordSizes } from '../../src/core/record-sizes.js';
 import { systemClock } from '../../src/io/ports/clock.js';
 import { FrameWriter } from '../../src/wire/channel/frame-writer.js';
+import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import type { PeerLink } from '../../src/wire/links/peer-link.js';
 import { v1 } from '../../src/wire/messages/messages.js';
 import { CLUSTER_SERVICE, KV_SERVICE } from '../../src/wire/messages/services.js';
@@ -213,15 +214,16 @@ const UNARY_PUT = asMessage(
 );
 
 test('a burst of large unary requests beyond the buffers is read in turn, and all succeed', async () => {
-  const { server, coordinator, openRawly, isEmpty } = await stage();
+  const { server, coordinator, endpoint, isEmpty } = await stage();
   coordinator.hold = true;
-  const connection = openRawly();
-  const ended = idsTo(100).map(() => statusOf(connection.call(KV_SERVICE.put.path).end(UNARY_PUT)));
-  await until(() => server.budgets().memoryWaits >= 97 && coordinator.held.length === 2);
+  const client = openUnaryClient(endpoint, { timeoutMs: 60_000 });
+  onTestFinished(() => client.close());
+  const puts = idsTo(75).map(() => client.put(text('large'), Buffer.alloc(2 * VALUE_BYTES)));
+  await until(() => server.budgets().memoryWaits >= 73 && coordinator.held.length === 1);
   expect(server.budgets().bufferBytes).toBeLessThan(20 * VALUE_BYTES);
   coordinator.hold = false;
   coordinator.release();
-  expect(new Set(await Promise.all(ended))).toEqual(new Set([0]));
+  expect(await Promise.all(puts)).toHaveLength(75);
   await until(isEmpty);
 });
 

@@ -16,7 +16,7 @@ const KEEPALIVE_TIMEOUT_MS = 4_000;
  * Memory that HTTP/2 may use for one connection, in MB: several windows of frames in both
  * directions.
  */
-export const SESSION_MEMORY_MB = 64;
+const SESSION_MEMORY_MB = 64;
 /** Our clients open one channel and a few unary calls on a connection. */
 const MAX_CONCURRENT_STREAMS = 1_024;
 

@@ -6,7 +6,7 @@ import { KvError, messageOf } from '../../core/errors.js';
 import type { ConnectStep } from '../../io/messages/link.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
-import { MAX_WINDOW_BYTES, SESSION_MEMORY_MB } from '../client/grpc-options.js';
+import { MAX_WINDOW_BYTES } from '../client/grpc-options.js';
 import { dial, type DialOptions, type OwnSocket } from '../tls/dial.js';
 import { peek, refusalIn } from '../tls/refusal.js';
 
@@ -170,7 +170,8 @@ function beginHttp2(socket: Socket): Promise<ClientHttp2Session> {
     const session = connectHttp2('http://node', {
       createConnection: () => socket,
       settings: { initialWindowSize: MAX_WINDOW_BYTES },
-      maxSessionMemory: SESSION_MEMORY_MB,
+      // Node.js counts the requests that wait to be sent, and beyond this bound refuses their answers.
+      maxSessionMemory: Number.MAX_SAFE_INTEGER,
     });
     session.on('error', reject).once('remoteSettings', () => resolve(session));
     session.once('close', () => reject(new Error('it closed the connection')));
