@@ -10,6 +10,7 @@ import { MAX_TTL_MS } from '../core/limits.js';
 import { callGuarded } from '../client/reason.js';
 import { systemClock } from '../io/ports/clock.js';
 import { CallOrder } from './call-order.js';
+import { checkKv } from './check-kv.js';
 import { lifetime } from './lifetime.js';
 import { namesOf, reportUnknown } from '../client/requests/known-options.js';
 
@@ -43,6 +44,7 @@ export function quorateStore<Store extends object>(
   kv: Pick<Kv<unknown>, 'withCodec'>,
   options: SessionStoreOptions = {},
 ): Store {
+  checkKv(kv);
   reportUnknown(kv, 'quorateStore', namesOf<SessionStoreOptions>()(['prefix', 'ttlMs']), options);
   const { prefix = 'sess/', ttlMs = 86_400_000 } = options;
   if (typeof library?.Store !== 'function') {

@@ -6,6 +6,7 @@ import type { BatchResult } from '../client/options.js';
 import { encodeJson } from '../client/requests/entry.js';
 import { transactorOf } from '../client/transactions/inserts.js';
 import { CallOrder } from './call-order.js';
+import { checkKv } from './check-kv.js';
 import { lifetime } from './lifetime.js';
 import { namesOf, reportUnknown } from '../client/requests/known-options.js';
 
@@ -44,6 +45,7 @@ export class KeyvQuorate {
   readonly #nextToClear = new Map<string, () => Promise<void>>();
 
   constructor(kv: Pick<Kv<unknown>, 'withCodec'>, options: KeyvStoreOptions = {}) {
+    checkKv(kv);
     reportUnknown(kv, 'KeyvQuorate', namesOf<KeyvStoreOptions>()(['prefix']), options);
     const { prefix = 'keyv/' } = options;
     this.#all = kv.withCodec(bytesCodec).namespace(prefix);

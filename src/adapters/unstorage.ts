@@ -4,6 +4,7 @@ import { callGuarded } from '../client/reason.js';
 import { encodeJson } from '../client/requests/entry.js';
 import { tagOf } from '../core/realms.js';
 import { CallOrder } from './call-order.js';
+import { checkKv } from './check-kv.js';
 import { lifetime } from './lifetime.js';
 import { namesOf, reportUnknown } from '../client/requests/known-options.js';
 
@@ -19,6 +20,7 @@ export interface DriverOptions extends Expiry {
 
 /** A driver for unstorage: `createStorage({ driver: quorateDriver(kv) })`. Leaves `kv` open. */
 export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: DriverOptions = {}) {
+  checkKv(kv);
   reportUnknown(kv, 'quorateDriver', namesOf<DriverOptions>()(['prefix', 'ttl']), options);
   const bytes = kv.withCodec(bytesCodec).namespace(options.prefix ?? 'unstorage/');
   const order = new CallOrder(bytes);

@@ -293,3 +293,14 @@ test('while the cluster is away, calls in a line do not each wait a timeout long
   );
   expect((await Promise.all(deletes)).at(-1)).toContain('earlier calls of its key had not ended');
 });
+
+test.each([
+  [Promise.resolve(), 'a promise'],
+  ['127.0.0.1:7101', 'string'],
+])('an adapter that is given %s in place of a Kv says what it needs', (given, got) => {
+  const kv = given as never;
+  const message = `must come from createClient(…) or await connect(…), got ${got}`;
+  expect(() => new KeyvQuorate(kv)).toThrow(message);
+  expect(() => quorateDriver(kv)).toThrow(message);
+  expect(() => quorateStore({ Store: EventEmitter }, kv)).toThrow(message);
+});

@@ -135,8 +135,10 @@ function storedKeys<K>(keys: readonly K[], storedKeyOf: (key: K) => Uint8Array):
   const bad = checkKeyCount(keys.length);
   if (bad !== undefined) throw bad;
   const stored = Array.from(keys, (key: K, at) => named(`keys[${at}]`, () => storedKeyOf(key)));
-  if (new Set(stored.map((key) => latin1Of(key))).size === stored.length) return stored;
-  throw invalidArgument('keys', 'must all be different');
+  const names = stored.map((key) => latin1Of(key));
+  const twice = names.findIndex((name, at) => names.indexOf(name) < at);
+  if (twice < 0) return stored;
+  throw invalidArgument('keys', `must all be different, but keys[${twice}] repeats an earlier one`);
 }
 
 /** A value that was left out by mistake would delete its key. */
