@@ -7,8 +7,8 @@ import { EXIT, usageError } from '../failure.js';
 import { FOREIGN_STORES, type ForeignStore } from '../import/foreign-export.js';
 import { openInput } from '../input.js';
 import { neededFields, planText, type ImportPlan } from '../import/import-entry.js';
-import { ImportProgress } from '../import/import-progress.js';
-import { runImport } from '../import/import-run.js';
+import { ImportProgress, rejectionLines } from '../import/import-progress.js';
+import { checkExpiryFields, runImport } from '../import/import-run.js';
 import { parseKeyTemplate } from '../import/key-template.js';
 import { note, printFields, type Format } from '../output/output.js';
 import { dryRunOption, Preview, TRIES_AT_ONCE } from '../output/preview.js';
@@ -127,6 +127,7 @@ Examples:
       const concurrency = Math.min(options.concurrency, preview ? TRIES_AT_ONCE : Infinity);
       const source = { format, encoding, separator, from, fields: neededFields(plan) };
       try {
+        await checkExpiryFields(input, plan, source);
         await withKv(settings, (kv) => {
           const target = preview ? previewTarget(kv, preview) : kv;
           return runImport(target, input, plan, { source, concurrency, giveUpMs }, progress);
@@ -229,8 +230,7 @@ function noteProblems(
   { rejected, firstRejections, duplicates }: ImportProgress,
   { rejects: file, dryRun }: ImportOptions,
 ): void {
-  for (const { line, reason } of firstRejections)
-    note(`rejected: line ${line}: ${printable(reason)}`);
+  for (const line of rejectionLines(firstRejections)) note(printable(line));
   if (rejected > firstRejections.length) {
     const where =
       file === undefined || dryRun

@@ -28,6 +28,22 @@ export interface PendingRecord {
   readonly text: string;
 }
 
+interface Rejection {
+  /** Of the record in the input, from 0. */
+  readonly index: number;
+  readonly line: number;
+  readonly reason: string;
+}
+
+/** Names each record by its line. If records share lines, as in an array, also by its number. */
+export function rejectionLines(rejections: readonly Rejection[]): string[] {
+  const sharesLines = rejections.some(({ index, line }) => index >= line);
+  return rejections.map(
+    ({ index, line, reason }) =>
+      `rejected: line ${line}${sharesLines ? `, record ${index + 1}` : ''}: ${reason}`,
+  );
+}
+
 /** Counts stored and rejected records, and saves where an interrupted import can continue. */
 export class ImportProgress {
   private readonly options: ImportProgressOptions;
@@ -37,7 +53,7 @@ export class ImportProgress {
   /** How many records earlier runs have finished. This run skips them. */
   readonly resumedAfter: number;
   readonly duplicates = new DuplicateKeys();
-  readonly firstRejections: { readonly line: number; readonly reason: string }[] = [];
+  readonly firstRejections: Rejection[] = [];
   /** Records that this run has stored, and those that had expired before. */
   stored = 0;
   expired = 0;
@@ -93,7 +109,8 @@ export class ImportProgress {
     const { line, text } = this.#pending.get(index) as PendingRecord;
     this.rejected++;
     if (this.options.resumeFile !== undefined) this.#rejectedAhead.add(index);
-    if (this.firstRejections.length < REJECTIONS_SHOWN) this.firstRejections.push({ line, reason });
+    if (this.firstRejections.length < REJECTIONS_SHOWN)
+      this.firstRejections.push({ index, line, reason });
     if (this.#rejects !== undefined) {
       writeSync(this.#rejects, `${JSON.stringify({ line, reason, text })}\n`);
     }

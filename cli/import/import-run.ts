@@ -5,7 +5,7 @@ import { entryOf, type ImportPlan } from './import-entry.js';
 import type { ImportProgress } from './import-progress.js';
 import { ImportPump, type PumpOptions, type PutTarget } from './import-pump.js';
 import { openRecords, type SourceOptions } from './import-source.js';
-import type { Input } from '../input.js';
+import { openInput, type Input } from '../input.js';
 import { note } from '../output/output.js';
 import { startProgress, type Progress } from '../output/progress.js';
 import type { RecordBatches } from './record-assembler.js';
@@ -102,6 +102,33 @@ export async function runImport(
     clearInterval(showing);
     progress?.stop();
   }
+}
+
+/**
+ * Reads a file up to the first records with the fields that options name for the expiry, so that a
+ * wrong name is refused before anything is stored. A pipe cannot be read twice: there, the error
+ * comes at the end of the import.
+ */
+export async function checkExpiryFields(
+  { path, stats }: Input,
+  plan: ImportPlan,
+  source: SourceOptions,
+): Promise<void> {
+  const unused = new UnusedFields(plan);
+  if (stats === undefined || unused.hasSeenExpiryFields) return;
+  const input = openInput(path, '');
+  let hasRecords = false;
+  try {
+    const { batches } = await openRecords(input, source, () => {});
+    for await (const records of batches) {
+      for (const record of records) if ('value' in record) unused.see(record.value);
+      if (unused.hasSeenExpiryFields) return;
+      hasRecords ||= records.length > 0;
+    }
+  } finally {
+    input.chunks.destroy();
+  }
+  if (hasRecords) unused.end();
 }
 
 async function pumpRecords(

@@ -1,5 +1,6 @@
 import { InvalidArgumentError } from 'commander';
 import { MAX_TTL_MS } from '../../src/core/limits.js';
+import { MAX_WALL_MS } from '../../src/core/records/version.js';
 import { parseTtlMs, TTL_RULE } from '../settings.js';
 import { fieldOf } from './key-template.js';
 
@@ -87,6 +88,8 @@ export function expiryIn(record: unknown, field: ExpiryField): ImportedExpiry | 
   }
   // Every present time in seconds is in January 1970 if it is read as milliseconds.
   if (ms >= 1e9 && ms < 1e10) return `has in ${name} a time in 1970; is it in another unit?`;
+  if (ms > MAX_WALL_MS)
+    return `has in ${name} a time thousands of years away: give ${likelyOption(path, value)}`;
   return { expiresAtMs: Math.max(ms, LONG_AGO.expiresAtMs) };
 }
 

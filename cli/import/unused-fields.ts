@@ -1,5 +1,6 @@
 import { parseVersion } from '../../src/core/records/version.js';
 import { printable } from '../output/byte-text.js';
+import { BrokenInput } from './broken-input.js';
 import { base64Mark, usedFields, type ImportPlan } from './import-entry.js';
 import { fieldOf } from './key-template.js';
 import { isSaid, likelyOption, optionOf, type ExpiryField } from './record-expiry.js';
@@ -23,6 +24,7 @@ export class UnusedFields {
   /** The whole record is stored, so only an expiry can be lost. */
   readonly #isWhole: boolean;
   #named = 0;
+  #hasUnusedExpiry = false;
 
   constructor(private readonly plan: ImportPlan) {
     this.#used = usedFields(plan);
@@ -48,6 +50,7 @@ export class UnusedFields {
       if (this.#settled.size < MOST_REMEMBERED) this.#settled.add(name);
       if (this.#isAlias(record, name, value) || isOfAnExport(record, name)) continue;
       const isExpiry = isLikeExpiry(name, value);
+      this.#hasUnusedExpiry ||= isExpiry;
       if (!isExpiry && this.#isWhole) continue;
       if (++this.#named > MOST_NAMED) break;
       this.#settled.add(name);
@@ -59,9 +62,24 @@ export class UnusedFields {
     return warnings.map(printable);
   }
 
-  /** The warnings after the last record. */
+  /** Whether each field that an option names for the expiry was in some record. */
+  get hasSeenExpiryFields(): boolean {
+    return this.#unseen.size === 0;
+  }
+
+  /**
+   * The warnings after the last record. A misspelt expiry field would make records stay for ever,
+   * so a field that no record has throws {@link BrokenInput}. It is only a warning if the other
+   * option has found its field, and no unused field looks like an expiry.
+   */
   end(): string[] {
-    return [...this.#unseen].map((field) => `${optionOf(field)}: no record has that field`);
+    const lines = [...this.#unseen].map((field) => `${optionOf(field)}: no record has that field`);
+    const isHarmless = lines.length !== this.plan.expiryFields?.length && !this.#hasUnusedExpiry;
+    if (lines.length === 0 || isHarmless) return lines;
+    throw new BrokenInput(
+      lines.join('; '),
+      'Correct the name, or leave the option out, and import again. Until then no record expires by it.',
+    );
   }
 
   #newFields(record: unknown, parent: string): string[] {

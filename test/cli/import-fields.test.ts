@@ -1,8 +1,15 @@
-import { describe, expect, test } from 'vitest';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { describe, expect, onTestFinished, test } from 'vitest';
 import { entryOf, type ImportPlan } from '../../cli/import/import-entry.js';
+import { rejectionLines } from '../../cli/import/import-progress.js';
+import { checkExpiryFields } from '../../cli/import/import-run.js';
+import type { SourceOptions } from '../../cli/import/import-source.js';
 import { parseKeyTemplate } from '../../cli/import/key-template.js';
 import { expiryFieldArgument, expiryIn } from '../../cli/import/record-expiry.js';
 import { UnusedFields } from '../../cli/import/unused-fields.js';
+import { openInput } from '../../cli/input.js';
 import { readInput } from './read-input.js';
 
 const [ttl, expires] = [expiryFieldArgument('ttl'), expiryFieldArgument('expires')];
@@ -33,6 +40,7 @@ describe('the expiry in a field', () => {
     [expires('f:s'), null, undefined],
     [expires('f:s'), 0, expect.stringContaining('never or already')],
     [expires('f:ms'), 1_800_000_000, expect.stringContaining('a time in 1970')],
+    [expires('f:s'), 1.8e12, expect.stringMatching(/^has in "f" .* --expires-field f:ms/)],
     [expires('f'), 1.8e12, expect.stringContaining('--expires-field f:ms')],
   ])('%j reads %j as %j', (field, value, expiry: unknown) => {
     expect(expiryIn({ f: value }, field)).toEqual(expiry);
@@ -101,8 +109,39 @@ describe('a field that is not used', () => {
   });
 });
 
-test('an option whose field no record has is named', () => {
-  expect(warnings({ ...WHOLE, expiryFields: [ttl('tll:s')] }, { id: 1 })).toEqual([
-    '--ttl-field tll:s: no record has that field',
-  ]);
+describe('an option whose field no record has', () => {
+  const MISSING = '--ttl-field tll:s: no record has that field';
+  const misspelt = { ...WHOLE, expiryFields: [ttl('tll:s')] };
+
+  test('fails the import', () => {
+    expect(() => warnings(misspelt, { id: 1 })).toThrow(MISSING);
+  });
+
+  test('is a warning if the other option finds its field, and no expiry is left unused', () => {
+    const both = { ...WHOLE, expiryFields: [ttl('tll:s'), expires('at:s')] };
+    expect(warnings(both, { id: 1, at: 2e9 })).toEqual([MISSING]);
+    expect(() => warnings(both, { id: 1, at: 2e9 }, { id: 2, ttl: 5 })).toThrow(MISSING);
+  });
+
+  test('is found in a file before the import, but not if the last record has the field', async () => {
+    const folder = mkdtempSync(join(tmpdir(), 'quorate-'));
+    onTestFinished(() => rmSync(folder, { recursive: true }));
+    const check = async (text: string): Promise<void> => {
+      const path = join(folder, 'in.jsonl');
+      writeFileSync(path, text);
+      const input = openInput(path, '');
+      const source = { fields: [] as readonly string[] } as SourceOptions;
+      await checkExpiryFields(input, misspelt, source).finally(() => input.chunks.destroy());
+    };
+    const many = `{"id":1,"text":"${'x'.repeat(1_000)}"}\n`.repeat(600);
+    await expect(check(many)).rejects.toThrow(MISSING);
+    await expect(check(`${many}{"id":2,"tll":5}`)).resolves.toBeUndefined();
+    await expect(check('')).resolves.toBeUndefined();
+  });
+});
+
+test('a rejected record is named by its number too if records share a line', () => {
+  const linesOf = (index: number, line: number) => rejectionLines([{ index, line, reason: 'bad' }]);
+  expect(linesOf(4, 5)).toEqual(['rejected: line 5: bad']);
+  expect(linesOf(4, 1)).toEqual(['rejected: line 1, record 5: bad']);
 });
