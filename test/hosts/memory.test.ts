@@ -91,12 +91,11 @@ test('in a container of twice its memory, no node is killed by the largest value
         if (change.type === 'put' && isValue(change.value) && ++seen === 2) break;
     }),
   );
-  await survives('unary puts, of which some are refused', async () => {
+  await survives('unary puts, of which the last may wait beyond their deadline', async () => {
     using connection = new RawConnection(n1);
     const put = asMessage(v1.PutRequest.encode({ key: Buffer.from('put'), value: VALUE }).finish());
-    expect(
-      await times(BURST, () => statusOf(connection.call(KV_SERVICE.put.path).end(put))),
-    ).toContain(0);
+    const call = () => connection.call(KV_SERVICE.put.path, { 'grpc-timeout': '15S' }).end(put);
+    expect(await times(BURST, () => statusOf(call()))).toContain(0);
   });
   await survives('clients that stop reading or sending', async () => {
     const call = (kind: v1.CallKind, i: number) => ({
