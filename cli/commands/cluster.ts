@@ -36,7 +36,7 @@ import { finalizeCommand } from './finalize.js';
 import { identityNotes } from '../cert/identity-notes.js';
 import { majority } from '../../src/core/quorums/consistency.js';
 import { changeCommands, seedsWarning } from '../members/change-commands.js';
-import { copyFindings, orRescue } from '../observe/next-step.js';
+import { copyFindings, isCopy, orRescue, reportedAt } from '../observe/next-step.js';
 import { reachesMajority } from '../observe/peers.js';
 import { KvCommand } from '../kv-command.js';
 import { idsOf } from '../../src/core/members/member-list.js';
@@ -56,7 +56,7 @@ export function clusterCommand(): KvCommand {
 
 const STATUS_COLUMNS: readonly Column<NodeReport>[] = [
   { title: 'NODE', cell: ({ id }) => id },
-  { title: 'ADDRESS', cell: ({ address }) => address },
+  { title: 'ADDRESS', cell: reportedAt },
   { title: 'ZONE', cell: ({ zone }) => zone },
   { title: 'STATE', cell: stateOf },
   reported('UP', ({ uptimeMs }) => formatDuration(uptimeMs)),
@@ -129,7 +129,8 @@ The last lines name the features that all nodes know, and what an upgrade waits 
       for (const node of nodes) {
         const { id, report, reason } = node;
         if (report?.memberChange?.needsSeeds === true) note(seedsWarning(id));
-        if (report?.reason) note(`${id} is ${report.state}: ${report.reason}`);
+        const name = isCopy(node) ? `${id} at ${reportedAt(node)}` : id;
+        if (report?.reason) note(`${name} is ${report.state}: ${report.reason}`);
         if (report?.state === 'serving' && !reachesMajority(report)) note(cutOffNote(report));
         for (const fault of report?.faults ?? []) note(`${id} has an injected fault: ${fault}`);
         for (const line of [...repairNotes(node), ...storeNotes(node)]) note(line);

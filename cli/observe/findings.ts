@@ -6,7 +6,7 @@ import { loadFindings } from './load-findings.js';
 import { settingFindings } from './setting-findings.js';
 import { replicaSets, running, type Look, type Running, type Seen } from './look.js';
 import { witnessesOf, type Finding } from './verdict.js';
-import { copyFindings, orRescue, splitReason } from './next-step.js';
+import { copyFindings, isCopy, orRescue, splitReason } from './next-step.js';
 import { reaches } from './peers.js';
 
 const CLOCK_OFF_MS = 100;
@@ -17,10 +17,15 @@ const MIXED_MS = 60 * 60_000;
 export function findingsOf(look: Look): Finding[] {
   const rules = [state, clock, hints, differences, certificates];
   const links = [...linkFindings(look)];
+  // A copy withholds the addresses of the members, so it cannot tell whether they run.
+  const hidesAddresses = running(look).length > 0 && running(look).every(isCopy);
+  const silent = look.nodes.filter(
+    (node) => isSilent(node, look) && !(hidesAddresses && node.address === NO_ADDRESS),
+  );
   const all = [
-    ...look.nodes.filter((node) => isSilent(node, look)).map((node) => silence(node, look)),
-    ...links,
     ...copyFindings(look),
+    ...silent.map((node) => silence(node, look)),
+    ...links,
     ...running(look).flatMap((node) => rules.flatMap((rule) => [...rule(node, look, links)])),
     ...releases(look),
     ...memberChange(look),
@@ -109,18 +114,19 @@ function isRefused({ peers }: Running['report']): boolean {
   return peers.some((peer) => peer.state === 'refused');
 }
 
-function* state({ id, report }: Running, look: Look): Iterable<Finding> {
+function* state(node: Running, look: Look): Iterable<Finding> {
+  const { id, report } = node;
   const { reason } = report;
   const { what, step } = splitReason(reason);
   const failure = { node: id, fails: true };
-  if (['serving', 'quarantined', 'removed'].includes(report.state)) return;
+  if (['serving', 'quarantined', 'removed'].includes(report.state) || isCopy(node)) return;
   const needed =
     report.state === 'stopping' || report.memberChange?.change || isRefused(report)
       ? undefined
       : missingSource(id, look);
   const meetsDamage =
     report.state === 'refilling' &&
-    running(look).some((node) => node.report.repair.corruptKeys > 0);
+    running(look).some((each) => each.report.repair.corruptKeys > 0);
   if (report.conditions?.folderGone) {
     yield {
       ...failure,
@@ -152,7 +158,8 @@ function* state({ id, report }: Running, look: Look): Iterable<Finding> {
       trouble: 'rebuild-stuck',
       because: needed,
       sentence: `${id} cannot serve before ${needed} runs: ${what}.`,
-      advice: `Start ${needed}. ${step ?? ''}`.trim(),
+      // A waiting node names its steps in their order: its volume comes before its peers.
+      advice: report.state === 'waiting' && step ? step : `Start ${needed}. ${step ?? ''}`.trim(),
     };
   }
 }
@@ -205,7 +212,7 @@ function* differences({ id, report }: Running, look: Look): Iterable<Finding> {
     yield {
       ...about,
       sentence: `${id} cannot read ${formatItems(corruptKeys, 'record')}.`,
-      advice: `It repairs them if enough other replicas serve. If that cannot be, kvctl repair --node ${id} --accept-loss gives them up.`,
+      advice: `Start all replicas, and wait for the repair. Only if the records stay damaged then, kvctl repair --node ${id} --accept-loss gives them up.`,
     };
   for (const { nodeId, repairedAgoMs } of report.load?.peers ?? []) {
     if (repairedAgoMs <= NOT_REPAIRED_MS || report.memberChange?.change) continue;

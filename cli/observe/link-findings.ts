@@ -1,6 +1,7 @@
 import { DEFAULT_TIMEOUT_MS } from '../../src/core/limits.js';
 import { formatDuration, formatNames } from '../output/durations.js';
 import { addressIn, running, type Look, type Running } from './look.js';
+import { isCopy } from './next-step.js';
 import { isLocalCluster } from './setting-findings.js';
 import type { Finding } from './verdict.js';
 import { heardAgoMs, reaches } from './peers.js';
@@ -26,7 +27,8 @@ export function* linkFindings(look: Look): Iterable<Finding> {
   for (const node of nodes.values()) {
     for (const link of node.report.peers) {
       const peer = nodes.get(link.nodeId);
-      if (peer === undefined) continue;
+      // A copy has a finding of its own. Its links must not be mended.
+      if (peer === undefined || isCopy(node) || isCopy(peer)) continue;
       if (link.state === 'refused') {
         yield {
           trouble: 'link-refused',

@@ -1,9 +1,11 @@
 // Advice that `cluster status` and `doctor` share, so that they never name different steps.
 
+import { NO_ADDRESS } from '../../src/core/members/addresses.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 import { majority } from '../../src/core/quorums/consistency.js';
+import { REFUSED_COPY } from '../../src/io/observations.js';
 import { formatNames } from '../output/durations.js';
-import { replicaSets, running, type Look } from './look.js';
+import { addressIn, replicaSets, running, type Look, type Seen } from './look.js';
 import { witnessesOf, type Finding } from './verdict.js';
 
 /** A node's reason says first what has happened. Further sentences say what to do. */
@@ -28,15 +30,35 @@ export function orRescue(advice: string, look: Look): string {
   return `${advice} If ${formatNames(silent)} ${are} gone for good, \`kvctl cluster rescue --lost ${silent.join(',')}\` shows what going on would lose.`;
 }
 
+/** Whether a refused copy has answered in place of the member. */
+export function isCopy({ report }: Seen): boolean {
+  return report?.reason.endsWith(REFUSED_COPY) === true;
+}
+
+/** The address of the process that a report is about. That of a copy is not the member's. */
+export function reportedAt(node: Seen): string {
+  const isDirect = addressIn(node.endpoint) === node.endpoint;
+  return isCopy(node) && isDirect ? node.endpoint : node.address;
+}
+
 /** The processes that members refuse because they run on old data folders. */
 export function copyFindings(look: Look): Finding[] {
-  const copies = running(look).flatMap(({ report }) => report.conditions?.refusedCopies ?? []);
-  return [...new Map(copies.map((copy) => [copy.address, copy])).values()].map(
-    ({ nodeId, address }) => ({
-      trouble: 'old-copy',
-      node: nodeId,
-      sentence: `The process at ${address} runs on an old data folder of ${nodeId}, and is refused.`,
-      advice: 'Stop it: it is a copy, or a machine that has been replaced.',
-    }),
-  );
+  const found = (node: string, address: string): Finding => ({
+    trouble: 'old-copy',
+    node,
+    sentence: `The process at ${address} runs on an old data folder of ${node}, and is refused.`,
+    advice: 'Stop it: it is a copy, or a machine that has been replaced.',
+  });
+  const refused = running(look)
+    .flatMap(({ report }) => report.conditions?.refusedCopies ?? [])
+    .map(({ nodeId, address }) => found(nodeId, address));
+  const answering = look.nodes.filter(isCopy).map((node) => {
+    const { id, address } = node;
+    const finding = found(id, reportedAt(node));
+    const next = [NO_ADDRESS, reportedAt(node)].includes(address)
+      ? 'For a staging cluster, give every copy --members with the new addresses.'
+      : `Then start ${id} at ${address} with the folder that it has there, unless it runs.`;
+    return { ...finding, fails: true, advice: `${finding.advice} ${next}` };
+  });
+  return [...new Map([...refused, ...answering].map((each) => [each.sentence, each])).values()];
 }

@@ -53,6 +53,8 @@ export function verdictOf(look: Look): string {
   if (fewest < majority(replicas) && isFull)
     return `Puts at QUORUM fail: ${fewest} of ${replicas} replicas take new data. Full ones still serve reads and deletes.`;
   if (fewest < majority(replicas)) return `Requests at QUORUM fail: ${count}.`;
+  if (running(look).some(({ report }) => report.repair.corruptKeys > 0))
+    return `Requests at QUORUM work, but may fail for keys with damaged records: ${count}.`;
   const then = fewest > majority(replicas) ? 'also' : 'but not';
   return `Requests at QUORUM work, ${then} after one more failure: ${count}.`;
 }

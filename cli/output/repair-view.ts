@@ -28,7 +28,7 @@ export function repairNotes({ id, report }: NodeReport): string[] {
   if (repair.corruptKeys > 0) {
     const keys = formatItems(repair.corruptKeys, 'key');
     notes.push(
-      `${id} has damaged records of ${keys} (checksums fail). It repairs them if enough other replicas serve. If that cannot be, \`kvctl repair --node ${id} --accept-loss\` gives them up`,
+      `${id} has damaged records of ${keys} (checksums fail). Start all replicas, and wait for the repair. Only if the records stay damaged then, \`kvctl repair --node ${id} --accept-loss\` gives them up`,
     );
   }
   for (const { target, keys } of hints.owed) {

@@ -263,7 +263,7 @@ describe('the status of repair', () => {
     const repair = { ...STATUS.repair, treesReady: false, corruptKeys: 1 };
     expect(repairNotes(member('n1', { repair }))).toEqual([
       'n1 is rebuilding its hash trees, and cannot be compared with others until that is done',
-      'n1 has damaged records of 1 key (checksums fail). It repairs them if enough other replicas serve. If that cannot be, `kvctl repair --node n1 --accept-loss` gives them up',
+      'n1 has damaged records of 1 key (checksums fail). Start all replicas, and wait for the repair. Only if the records stay damaged then, `kvctl repair --node n1 --accept-loss` gives them up',
       'n1 owes 3 keys to n2, and will deliver them once n2 is reachable again',
     ]);
     expect(repairNotes(member('n1', undefined))).toEqual([]);

@@ -46,7 +46,7 @@ describe('the first start', () => {
     await cluster.start('n2');
     await cluster.time.advance(MINUTE);
     expect(cluster.servingState('n1')).toMatch(
-      /^waiting: its data folder is empty, .* n3 .*--trust-folder/,
+      /^waiting: its data folder is empty, .* n3 .*volume is mounted.*--trust-folder.*empty cluster/,
     );
     expect(await cluster.put('n1', 'k', 'v', 2 * MINUTE)).toBe('NO_QUORUM');
     await cluster.start('n3');

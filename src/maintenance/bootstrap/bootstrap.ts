@@ -7,6 +7,7 @@ import {
 } from '../../core/cluster/replica-groups.js';
 import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messages/peer.js';
 import type { IntroductionReply, ReplicaState } from '../../io/messages/peer-rpcs.js';
+import { REFUSED_COPY } from '../../io/observations.js';
 import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import { blockingCount } from '../../core/members/member-list.js';
 import type { Tempo } from '../../core/tempo.js';
@@ -165,7 +166,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     const { nodeId, code, message } = clash;
     const advice =
       code === 'STALE'
-        ? 'This node is a copy, or has been replaced: stop it. If it is to replace the other one, start it with an empty folder'
+        ? REFUSED_COPY
         : 'Two nodes use this name. Stop the wrong one; if it is the other one, restart this one afterwards';
     this.options.replica.servingState.suspend(`${nodeId} refuses it: ${message}. ${advice}`);
     await this.wake.wait(POLL_MS);
@@ -283,7 +284,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
       servingState.state === 'refilling'
         ? `${servingState.cause}; ${this.#obstacle(missing)}`
         : `its data folder is empty, and the node cannot tell whether it is new or has lost its data before ${names} can be asked. ` +
-            'If that never happens, restart it once with --trust-folder, which declares it new',
+            `If it has had data, check that its volume is mounted, and restart it. If not, start ${names}. ` +
+            'Only if no member has any data, restart it once with --trust-folder, which begins a new, empty cluster',
     );
   }
 
