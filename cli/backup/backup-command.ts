@@ -41,13 +41,13 @@ export function backupCommand(): Command {
     .option('--full', 'save all keys, and begin a new chain')
     .count(
       '--full-every <count>',
-      `make every so many backups a full one (default: ${DEFAULT_FULL_EVERY})`,
+      `make one in this many backups a full one (default: ${DEFAULT_FULL_EVERY})`,
       1,
       MAX_FULL_EVERY,
     )
     .count(
       '--keep <count>',
-      'keep so many intact full backups with their increments, remove older ones',
+      'keep this many intact full backups with their increments, remove older ones',
       1,
       100_000,
     )

@@ -1,7 +1,7 @@
 import { scatter32, type Dice } from './dice.js';
 
 const VALUES = 64;
-/** Only so many keys are cached, which bounds memory. Others are built on each use. */
+/** Only this many keys are cached, which bounds memory. Others are built on each use. */
 const MOST_KEPT = 1_000_000;
 
 /** Keys and values of a benchmark. Values are random bytes, so that they do not compress. */

@@ -32,7 +32,7 @@ export function benchCommand(): KvCommand {
   return new KvCommand('bench', 'measure throughput and latency with the workloads of YCSB')
     .choice('--workload <name>', 'see below', [...Object.keys(WORKLOADS), 'cas'], 'A')
     .count('--records <n>', 'records to work on', 1, 10_000_000, 10_000)
-    .count('--operations <n>', 'stop after so many operations', 1, 1e12)
+    .count('--operations <n>', 'stop after this many operations', 1, 1e12)
     .count('--seconds <n>', `start operations for so long (default: ${DEFAULT_SECONDS})`, 1, 86_400)
     .addOption(durationOption('--warmup', 'run so long before measuring', '1s'))
     .count('--in-flight <n>', 'operations under way at the same time', 1, 100_000, 256)

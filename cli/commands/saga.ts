@@ -45,7 +45,7 @@ export function sagaCommand(): KvCommand {
   const list = new KvCommand('list', 'list the open runs')
     .argument('[saga]', 'only those of this saga')
     .option('--all', 'also runs that have ended')
-    .option('--limit <n>', 'at most so many runs', countArgument(1, 100_000), 1_000)
+    .option('--limit <n>', 'at most this many runs', countArgument(1, 100_000), 1_000)
     .addOption(namespaceOption())
     .details(`${STATES}\n\nExample:\n  kvctl saga list buy --all`)
     .run(async (settings, saga: string | undefined, options: ListFlags) => {

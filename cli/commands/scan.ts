@@ -28,7 +28,7 @@ const EXPIRES_AT: Column<Found> = {
   cell: ({ expiresAtMs }) => (expiresAtMs === undefined ? '-' : isoTime(expiresAtMs)),
 };
 const PREVIEW_CHARACTERS = 60;
-/** Tables are printed in blocks of so many rows, so that memory stays bounded for any scan. */
+/** Tables are printed in blocks of this many rows, so that memory stays bounded for any scan. */
 const ROWS_A_BLOCK = 500;
 
 /** A command that takes a range of keys, which {@link rangeOf} reads. */
@@ -43,7 +43,11 @@ export function rangeCommand(name: string, description: string): KvCommand {
 export function scanCommand(): KvCommand {
   return rangeCommand('scan', 'print keys in order, with their values')
     .option('--reverse', 'from the last key to the first')
-    .option('--limit <n>', 'print at most so many keys', countArgument(1, Number.MAX_SAFE_INTEGER))
+    .option(
+      '--limit <n>',
+      'print at most this many keys',
+      countArgument(1, Number.MAX_SAFE_INTEGER),
+    )
     .option('--keys-only', 'print only keys; values are not even sent')
     .addOption(keyHexOption())
     .details(

@@ -17,7 +17,7 @@ import { KvCommand } from '../kv-command.js';
 
 const DEFAULT_LISTED = 100;
 const MAX_LISTED = 10_000;
-const LIMIT_HELP = `show at most so many of the differing keys, up to ${formatCount(MAX_LISTED)}`;
+const LIMIT_HELP = `show at most this many of the differing keys, up to ${formatCount(MAX_LISTED)}`;
 
 export interface Verification {
   readonly summary: VerifySummaryReport;

@@ -21,9 +21,9 @@ export interface CsvOptions {
 }
 
 const SEPARATORS: readonly string[] = [',', ';', '\t', '|'];
-/** The header must be within so many lines. */
+/** The header must be within this many lines. */
 const HEADER_WITHIN = 100;
-/** The header may contain so many line breaks, inside quotes. */
+/** The header may contain this many line breaks, inside quotes. */
 const MOST_BREAKS = 10;
 
 /**

@@ -12,7 +12,7 @@ const PAGE_ROWS = 50;
 const MAX_SCANS = 16;
 /** Deleted keys count towards the limit of a scan, so a run of them is crossed in longer steps. */
 const LONG_STEP = 1_000;
-/** A list that is watched rests so many times as long as its scans took, without the way there. */
+/** A list that is watched rests this many times as long as its scans took, without the way there. */
 const REST_TIMES = 50;
 const MAX_REST_MS = 15_000;
 

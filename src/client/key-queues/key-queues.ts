@@ -43,7 +43,7 @@ export function exclusively<R>(
  */
 class KeyQueues {
   readonly #queues = new Map<string, Queue>();
-  /** Their first call may be able to begin. */
+  /** Queues whose first call may now be ready to run. */
   readonly #changed = new Set<Queue>();
 
   constructor(private readonly connection: Connection) {}

@@ -38,10 +38,10 @@ export class Hedging {
   }
 
   /**
-   * Whether the attempt waits for its replicas, and not behind other calls. It takes unusually long,
-   * and its node answers others. If the whole window stands still, a ping has to show that.
+   * Whether the attempt takes unusually long while its node answers other calls, so that it must be
+   * stuck on its replicas. If the whole window stands still, a ping has to show that.
    */
-  isPassed(callClass: CallClass, node: NodeState, sentAtMs: number, nowMs: number): boolean {
+  isOvertaken(callClass: CallClass, node: NodeState, sentAtMs: number, nowMs: number): boolean {
     if (nowMs - sentAtMs < node.times[callClass].silenceMs(REQUEST_HOLD_MS)) return false;
     const answers = ({ times }: NodeState) => nowMs - times[callClass].answeredMs < REQUEST_HOLD_MS;
     return (

@@ -83,7 +83,7 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
   keyPermit: Permit | undefined = undefined;
   hasWaited = false;
   settled = false;
-  /** A caller that has stopped waiting was told its version, so that must stay. */
+  /** An error has shown this version to a caller, so the write must never get a new stamp. */
   isPinned = false;
   /** It was found to lack its replicas, and has given up its place in the window. */
   isStuck = false;
@@ -317,7 +317,8 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
   #hedge(node: NodeState, nowMs: number): void {
     const { hedging } = this.connection;
     const remainingMs = this.deadlineMs - nowMs;
-    if (hedging.isPassed(this.callClass, node, this.#sentAtMs, nowMs)) this.#release(nowMs, false);
+    if (hedging.isOvertaken(this.callClass, node, this.#sentAtMs, nowMs))
+      this.#release(nowMs, false);
     const other =
       remainingMs < MIN_ATTEMPT_MS ? undefined : hedging.second(this, node, this.#sentAtMs, nowMs);
     if (other === undefined) return this.#awaitAnswer(node, nowMs);
@@ -385,7 +386,8 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     this.#isLastChance = false;
     const mayPass = ERROR_CODES[code].retryable || ofTheNode || this.#isStampTooLow(code);
     if (!mayPass || this.#isStampRefusedAgain(code)) {
-      // A node may refuse a hedge only because it is one, or because it runs an earlier release.
+      // A hedge is never `fresh`, and may reach an earlier release. So it may be refused while the
+      // first attempt succeeds.
       this.#isLastChance = this.#attempts.some(isOpen);
       if (this.#isLastChance) this.connection.window.wakeAt(this, this.deadlineMs);
       else this.#giveUp();

@@ -16,7 +16,7 @@ import { copyOfJson } from '../requests/entry.js';
 import { checkOptions, KNOWN, reportExtra, reportUnknown } from '../requests/known-options.js';
 
 const DAY_MS = 86_400_000;
-/** So many runs are taken over at a time, also if they release their permits. */
+/** This many runs are taken over at a time, also if they release their permits. */
 const MAX_RESUMED = 1_024;
 const IDENTITY_PAUSES_MS = [20, 100, 500];
 const GOES_ON = 'The run may still be open. Call run again with its id, or leave it to resume().';

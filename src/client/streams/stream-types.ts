@@ -19,7 +19,7 @@ export interface Stream<E, S = unknown> {
 }
 
 export interface AppendOptions {
-  /** Appends only if the stream has exactly so many events. Default: at any length. */
+  /** Appends only if the stream has exactly this many events. Default: at any length. */
   readonly expected?: number | undefined;
   /**
    * Names this append; needs `expected`. If the same call is made again, as after an unknown

@@ -10,7 +10,7 @@ export const GROWTH = 1.1;
 export const WAITING_SHARE = 0.25;
 /** Commits at once, on a connection and on a node. A warm core ends that many within a second. */
 export const COMMIT_WINDOW = { calls: 256, bytes: Infinity };
-/** A node begins with so many. Before its code is compiled, it takes ten times as long for each. */
+/** A node begins with this many. Before its code is compiled, it takes ten times as long for each. */
 export const FIRST_COMMITS = 16;
 
 /** The weight of an answer in the usual time of a node. One slow answer must not double that. */

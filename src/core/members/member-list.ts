@@ -76,7 +76,7 @@ export function formerBy({ before }: MemberList): (readonly Member[])[] {
   return before ? replicasBy(before).map((replicas, at) => before.standIns?.[at] ?? replicas) : [];
 }
 
-/** So many of `count` that every majority has one of them: 2 of 3, 3 of 5. */
+/** Enough of `count` that every majority has one of them: 2 of 3, 3 of 5. */
 export function blockingCount(count: number): number {
   return count - majority(count) + 1;
 }

@@ -81,7 +81,7 @@ export function decodeTransaction(first: Uint8Array, record: Uint8Array): Transa
   return { sinceMs: readWallMs(since, 0), parts };
 }
 
-/** Returns undefined if a transaction or snapshot may have so many keys. */
+/** Returns undefined if a transaction or snapshot may have this many keys. */
 export function checkKeyCount(count: number): KvError | undefined {
   if (count >= 1 && count <= MAX_TRANSACTION_KEYS) return undefined;
   return invalidArgument('keys', `${count} keys in one step, must be 1 to ${MAX_TRANSACTION_KEYS}`);

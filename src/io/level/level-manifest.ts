@@ -12,7 +12,7 @@ const REMOVED_TABLE = 6;
 const NEW_TABLE = 7;
 /**
  * A manifest is a log of edits to the list of tables (db/version_edit.cc). An edit has changes, each
- * a tag and these fields: `n` is a varint, `b` a varint length and so many bytes.
+ * a tag and these fields: `n` is a varint, `b` a varint length and that many bytes.
  */
 const FIELDS_BY_TAG: Readonly<Record<number, string>> = {
   1: 'b',

@@ -23,7 +23,7 @@ export interface Store {
    */
   compact(from?: Uint8Array): Promise<Uint8Array | undefined>;
   /**
-   * Checks the files of the store against their own checksums: one of so many parts, or all of them.
+   * Checks the files of the store against their own checksums: one of this many parts, or all of them.
    * Damage is reported to whoever opened the store, and rejects. Absent if there are no files.
    */
   checkFiles?(part?: number, parts?: number): Promise<void>;
@@ -37,9 +37,9 @@ export interface Store {
 export interface Space {
   /** Whether only the reserve is left. */
   readonly isFull: boolean;
-  /** The store is full when the disk has only about so many bytes free. */
+  /** The store is full when the disk has only about this many bytes free. */
   readonly reservedBytes: number;
-  /** Whether so many bytes may be written now. If so, they are counted. Repairs may use some of the reserve. */
+  /** Whether this many bytes may be written now. If so, they are counted. Repairs may use some of the reserve. */
   admit(bytes: number, kind: 'new' | 'repair' | 'delete'): boolean;
 }
 

@@ -85,7 +85,7 @@ export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
     /** Those that are only compared, and not copied in pages first. */
     readonly begun: PartitionSet;
     readonly pace: Pace | undefined;
-    /** So many copy at once. They divide the size of a page, so that all fit the queue of writes. */
+    /** How many copy in parallel. They divide the size of a page, so that all fit the queue of writes. */
     readonly atOnce?: number;
   };
 }

@@ -21,7 +21,7 @@ const MOVING = refused('PLACEMENT_CHANGED', 'tombstones are kept until the membe
 export type Use = 'read' | 'write' | 'horizon' | 'fill';
 
 /**
- * The one rule for requests. Each names the version of a list that it goes by. The replica answers
+ * Every request carries the version of the member list by which it was routed. The replica answers
  * only if it knows that list, the partition has not moved since, and it holds the partition.
  *
  * A replica that has left still answers reads by the new list. No coordinator sends it those: they

@@ -273,7 +273,7 @@ export function isForeign({ code }: Pick<KvError, 'code'>): boolean {
   return code === 'WRONG_CLUSTER' || code === 'INCOMPATIBLE';
 }
 
-/** How long to wait after so many failed attempts in a row. `fraction` is random, from 0 to 1. */
+/** How long to wait after this many failed attempts in a row. `fraction` is random, from 0 to 1. */
 export function reconnectDelayMs(failures: number, isFull: boolean, fraction: number): number {
   if (isFull) return backoffMs(IF_FULL, failures, fraction);
   return backoffMs(USUAL, failures, 0.5 + fraction / 2);
