@@ -37,8 +37,8 @@ export function isCopy({ report }: Seen): boolean {
 
 /** The address of the process that a report is about. That of a copy is not the member's. */
 export function reportedAt(node: Seen): string {
-  const isDirect = addressIn(node.endpoint) === node.endpoint;
-  return isCopy(node) && isDirect ? node.endpoint : node.address;
+  // No member forwards to a copy that it refuses, so the endpoint is the copy's own.
+  return isCopy(node) ? addressIn(node.endpoint) : node.address;
 }
 
 /** The processes that members refuse because they run on old data folders. */

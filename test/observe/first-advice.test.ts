@@ -28,7 +28,7 @@ function down(node: Running): Seen {
 function copyOf(node: Running): Running {
   const reason = `n2 refuses it: it was elsewhere. ${REFUSED_COPY}`;
   const peers = node.report.peers.map((peer) => ({ ...peer, state: 'refused' as const }));
-  return { ...saying(node, { state: 'waiting', reason, peers }), endpoint: 'old:1' };
+  return { ...saying(node, { state: 'waiting', reason, peers }), endpoint: `old:1/${node.id}` };
 }
 
 function failuresOf(...nodes: Seen[]) {
