@@ -43,22 +43,25 @@ export function reportedAt(node: Seen): string {
 
 /** The processes that members refuse because they run on old data folders. */
 export function copyFindings(look: Look): Finding[] {
-  const found = (node: string, address: string): Finding => ({
-    trouble: 'old-copy',
-    node,
-    sentence: `The process at ${address} runs on an old data folder of ${node}, and is refused.`,
-    advice: 'Stop it: it is a copy, or a machine that has been replaced.',
-  });
   const refused = running(look)
     .flatMap(({ report }) => report.conditions?.refusedCopies ?? [])
-    .map(({ nodeId, address }) => found(nodeId, address));
+    .map(({ nodeId, address }) => oldCopy(nodeId, address));
   const answering = look.nodes.filter(isCopy).map((node) => {
     const { id, address } = node;
-    const finding = found(id, reportedAt(node));
+    const finding = oldCopy(id, reportedAt(node));
     const next = [NO_ADDRESS, reportedAt(node)].includes(address)
       ? 'For a staging cluster, give every copy --members with the new addresses.'
       : `Then start ${id} at ${address} with the folder that it has there, unless it runs.`;
     return { ...finding, fails: true, advice: `${finding.advice} ${next}` };
   });
   return [...new Map([...refused, ...answering].map((each) => [each.sentence, each])).values()];
+}
+
+function oldCopy(node: string, address: string): Finding {
+  return {
+    trouble: 'old-copy',
+    node,
+    sentence: `The process at ${address} runs on an old data folder of ${node}, and is refused.`,
+    advice: 'Stop it: it is a copy, or a machine that has been replaced.',
+  };
 }

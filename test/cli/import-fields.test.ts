@@ -141,7 +141,8 @@ describe('an option whose field no record has', () => {
 });
 
 test('a rejected record is named by its number too if records share a line', () => {
-  const linesOf = (index: number, line: number) => rejectionLines([{ index, line, reason: 'bad' }]);
-  expect(linesOf(4, 5)).toEqual(['rejected: line 5: bad']);
-  expect(linesOf(4, 1)).toEqual(['rejected: line 1, record 5: bad']);
+  expect(rejectionLines([{ index: 4, line: 5, reason: 'bad' }])).toEqual(['rejected: line 5: bad']);
+  expect(rejectionLines([{ index: 4, line: 1, reason: 'bad' }])).toEqual([
+    'rejected: line 1, record 5: bad',
+  ]);
 });
