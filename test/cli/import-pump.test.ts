@@ -1,7 +1,7 @@
 import { describe, expect, test, vi } from 'vitest';
 import { ImportPump, type PumpOptions } from '../../cli/import/import-pump.js';
 import { KvError } from '../../src/core/errors.js';
-import type { Kv, Written } from '../../src/index.js';
+import type { Written } from '../../src/index.js';
 
 interface Put {
   readonly text: string;
@@ -31,7 +31,7 @@ class FakeKv {
 function start(options: Partial<PumpOptions> = {}) {
   const kv = new FakeKv();
   const events: string[] = [];
-  const pump = new ImportPump(kv as unknown as Kv<Uint8Array>, {
+  const pump = new ImportPump(kv, {
     concurrency: 2,
     giveUpMs: 60_000,
     onDone: (index) => events.push(`done ${index}`),

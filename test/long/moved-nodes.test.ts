@@ -33,6 +33,14 @@ function launch(id: string, places: readonly number[], ...extra: string[]): Node
   return node;
 }
 
+/** Starts n4, which has no member list, but only a seed. */
+function launchAdded(place: number, seed: number): void {
+  const flags = ['--listen', at(place), '--seeds', at(seed), '--data', join(folder, 'n4')];
+  const node = new NodeProcess('n4', at(place), ['--node', 'n4', ...flags]);
+  node.launch();
+  running.push(node);
+}
+
 /** Waits until the node is connected to the others at these addresses. */
 async function isConnectedTo(node: NodeProcess, others: readonly number[]): Promise<void> {
   const client = openUnaryClient(node.endpoint, { timeoutMs: 1_000 });
@@ -142,12 +150,6 @@ test('a new cluster that waits for a node does not ask to be finalized', async (
 });
 
 test('a node that was added, and has only seeds, can move together with the first members', async () => {
-  const launchAdded = (place: number, seed: number): void => {
-    const flags = ['--listen', at(place), '--seeds', at(seed), '--data', join(folder, 'n4')];
-    const node = new NodeProcess('n4', at(place), ['--node', 'n4', ...flags]);
-    node.launch();
-    running.push(node);
-  };
   launchAll([0, 1, 2]);
   launchAdded(6, 0);
   await untilDone(0, 'cluster add n4');
