@@ -62,6 +62,14 @@ async function untilSaid(place: number, words: string, text: string): Promise<st
   return said;
 }
 
+/** Stores the key, and waits until the cluster has its identity, by which emptied nodes know each other. */
+async function establish(value: string): Promise<void> {
+  await untilDone(0, `put key ${value} --consistency ALL`);
+  await eventually('the cluster has an identity', () =>
+    running.every(({ log }) => log.includes('cluster.identified')),
+  );
+}
+
 const valueAt = async (place: number, flags = '') =>
   (await kvctl([at(place)], `get key --consistency ALL${flags}`)).stdout.trim();
 
@@ -101,7 +109,7 @@ test.each([false, true])(
 
 test('a copy of one folder serves nothing and names no address, also while its original is down', async () => {
   const [n1] = IDS.map((id) => launch(id, 'original')) as [NodeProcess];
-  await untilDone(0, 'put key original --consistency ALL');
+  await establish('original');
   await stop(n1);
   copy('original/n1', 'staging/n1');
   n1.launch();
@@ -122,7 +130,7 @@ test('a copy of one folder serves nothing and names no address, also while its o
 
 test('a replaced machine stays refused while its successor restarts, and doctor says to stop it', async () => {
   const [former] = IDS.map((id) => launch(id, 'original')) as [NodeProcess];
-  await untilDone(0, 'put key value --consistency ALL');
+  await establish('value');
   await stop(former);
   const successor = launch('n1', 'new', [3, 1, 2]);
   await untilDone(1, 'cluster status');
@@ -144,7 +152,7 @@ test.each([false, true])(
   async (hasChanged) => {
     const [n1, n2] = IDS.map((id) => launch(id, 'original')) as [NodeProcess, NodeProcess];
     if (hasChanged) await untilDone(0, 'cluster zone n3 east');
-    await untilDone(0, 'put key value --consistency ALL');
+    await establish('value');
     await stop(n1, n2);
     await untilSaid(2, 'cluster status', 'kvctl cluster rescue --lost n1,n2');
     await untilSaid(2, 'doctor', 'kvctl cluster rescue --lost n1,n2');
@@ -166,7 +174,7 @@ test.each([false, true])(
   async (hasChanged) => {
     const [n1, n2] = IDS.map((id) => launch(id, 'original')) as [NodeProcess, NodeProcess];
     if (hasChanged) await untilDone(0, 'cluster zone n3 east');
-    await untilDone(0, 'put key value --consistency ALL');
+    await establish('value');
     await stop(n1, n2);
     const [named] = ['n1', 'n2'].map((id) => launch(id, 'new')) as [NodeProcess];
     await untilSaid(2, 'cluster status', 'n2 has forgotten too');
@@ -193,7 +201,7 @@ test('a member change that a copy cannot make is not sent to the original', asyn
 
 test('a copy that differs only in where it listens names no address before it is accepted', async () => {
   const first = IDS.map((id) => launch(id, 'original'));
-  await untilDone(0, 'put key original --consistency ALL');
+  await establish('original');
   await stop(...first);
   copy('original/n1', 'staging/n1');
 
@@ -205,7 +213,7 @@ test('a copy that differs only in where it listens names no address before it is
 
 test('a rebuilt member with old settings finds the successor once the replaced machine is stopped', async () => {
   const [former, n2] = IDS.map((id) => launch(id, 'original')) as [NodeProcess, NodeProcess];
-  await untilDone(0, 'put key value --consistency ALL');
+  await establish('value');
   await stop(former);
   launch('n1', 'new', [3, 1, 2]);
   await untilDone(1, 'cluster status');
