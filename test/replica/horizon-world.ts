@@ -337,7 +337,7 @@ export class HorizonWorld {
 
   async #read(): Promise<void> {
     const floor = this.#floor;
-    const order = this.replicas.map((_, slot) => slot).sort(() => this.#random.fraction() - 0.5);
+    const order = shuffled(this.replicas.length, () => this.#random.fraction() < 0.5);
     const tally = new ReadTally(this.#majority, order, NO_HORIZON);
     let isDone = false;
     const ask = (slot: number, part: 'record' | 'header'): void => {
@@ -536,4 +536,26 @@ function nameOf(version: Uint8Array): string {
 /** Lets all pending promises continue until they wait for another step. */
 async function settled(): Promise<void> {
   for (let i = 0; i < 25; i++) await Promise.resolve();
+}
+
+/**
+ * The numbers below `count`, 2 or more, in an order that coin tosses decide: a rising or falling
+ * run, into which the rest is inserted by bisection. A sort with a random comparator would do too,
+ * but tosses differently in each release of V8, and the seeds that show defects are pinned.
+ */
+function shuffled(count: number, toss: () => boolean): number[] {
+  const isFalling = toss();
+  const order = [0, 1];
+  while (order.length < count && toss() === isFalling) order.push(order.length);
+  if (isFalling) order.reverse();
+  while (order.length < count) {
+    let [low, high] = [0, order.length];
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if (toss()) high = middle;
+      else low = middle + 1;
+    }
+    order.splice(low, 0, order.length);
+  }
+  return order;
 }
