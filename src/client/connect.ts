@@ -1,5 +1,5 @@
 // oxlint-disable-next-line import/no-unassigned-import -- loading it is the purpose
-import '../wire/client/load-grpc.js';
+import '../io/node-globals.cjs';
 import { invalidArgument } from '../core/errors.js';
 import { systemClock } from '../io/ports/clock.js';
 import { systemRandom } from '../io/ports/random.js';

@@ -1,3 +1,5 @@
+import { execFile } from 'node:child_process';
+import { promisify } from 'node:util';
 import protobuf from 'protobufjs';
 import { expect, test } from 'vitest';
 
@@ -17,4 +19,30 @@ test('importing the package does not change how the application uses protobufjs'
   await import('../../src/index.js');
   expect(shared()).toEqual(before);
   expect(decoded()).toBe(BEYOND_NUMBERS);
+});
+
+/** Prints what it has read, and then whether grpc-js is loaded, before and after importing it. */
+const PROGRAM = `
+import { createRequire } from 'node:module';
+import { connect } from 'quorate';
+
+const { cache } = createRequire(import.meta.url);
+const hasGrpc = () => Object.keys(cache).some((file) => file.includes('grpc-js'));
+const kv = await connect(process.argv[1], { timeoutMs: 60_000, connectTimeoutMs: 60_000 });
+await kv.put('a', 'read');
+for await (const { value } of kv.scan()) console.log(value);
+await kv.close();
+console.log(hasGrpc());
+await import('@grpc/grpc-js');
+console.log(hasGrpc());
+`;
+
+test('a program that uses the SDK loads no grpc-js', async () => {
+  // Imported late, because the test above must be the first to load the SDK.
+  const { startTestStore } = await import('../../src/testing/test-store.js');
+  await using store = await startTestStore();
+  const args = ['--input-type=module', '--eval', PROGRAM, String(store.endpoints)];
+  const env = { ...process.env, FORCE_COLOR: '0' };
+  const { stdout } = await promisify(execFile)(process.execPath, args, { env });
+  expect(stdout).toBe('read\nfalse\ntrue\n');
 });

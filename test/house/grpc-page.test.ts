@@ -2,7 +2,7 @@ import { readFileSync } from 'node:fs';
 import { status } from '@grpc/grpc-js';
 import { expect, test } from 'vitest';
 import { ERROR_CODES, KvError, type ErrorCode } from '../../src/core/errors.js';
-import { toGrpcStatus } from '../../src/wire/messages/status.js';
+import { toGrpcStatus } from '../../src/wire/server/grpc-status.js';
 
 test('proto/README.md gives each error code the status and the trailer that a node sends', () => {
   const rows = readFileSync('proto/README.md', 'utf8').matchAll(

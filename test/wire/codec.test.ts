@@ -25,12 +25,9 @@ import {
   nodePageBody,
   replicaPageBody,
 } from '../../src/wire/messages/range-codec.js';
-import {
-  codeFromWire,
-  codeToWire,
-  fromGrpcStatus,
-  toGrpcStatus,
-} from '../../src/wire/messages/status.js';
+import { codeFromWire, codeToWire } from '../../src/wire/messages/status.js';
+import { toGrpcStatus } from '../../src/wire/server/grpc-status.js';
+import { fromGrpcStatus } from './grpc-status.js';
 import { text } from '../support/fake-node.js';
 import { written } from './written.js';
 

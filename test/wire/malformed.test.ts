@@ -4,7 +4,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { FrameWriter } from '../../src/wire/channel/frame-writer.js';
 import { v1 } from '../../src/wire/messages/messages.js';
 import { asIs, KV_SERVICE } from '../../src/wire/messages/services.js';
-import { fromGrpcStatus } from '../../src/wire/messages/status.js';
+import { fromGrpcStatus } from './grpc-status.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { recordOf, startFakeNode, text, type FakeNode } from '../support/fake-node.js';
 import { endOf, GET, greet, HELLO, openRaw, send } from './raw-client.js';

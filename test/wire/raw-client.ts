@@ -3,7 +3,7 @@ import type { KvError } from '../../src/core/errors.js';
 import { FrameWriter } from '../../src/wire/channel/frame-writer.js';
 import { PROTOCOL_VERSION, v1 } from '../../src/wire/messages/messages.js';
 import { asIs, KV_SERVICE, type RawMethod } from '../../src/wire/messages/services.js';
-import { fromGrpcStatus } from '../../src/wire/messages/status.js';
+import { fromGrpcStatus } from './grpc-status.js';
 import { text, until } from '../support/fake-node.js';
 
 /** A channel that sends any bytes. */

@@ -7,7 +7,7 @@ import type { Clock } from '../../io/ports/clock.js';
 import { v1 } from '../messages/messages.js';
 import { decodeBody } from '../messages/range-codec.js';
 import { CLUSTER_SERVICE } from '../messages/services.js';
-import { toGrpcStatus, toKvError } from '../messages/status.js';
+import { toGrpcStatus } from '../server/grpc-status.js';
 import type { ForwardCall, Forwarder } from '../server/forwarder.js';
 import { Guard, type AccessControl } from './guard.js';
 import type { Right, Rights } from './method-rules.js';
@@ -73,7 +73,7 @@ export class Gate<Services> {
           if (isForward) this.#forward(call as ForwardCall, caller);
           else this.#admit(caller, method)(call, callback);
         } catch (error) {
-          const status = toGrpcStatus(toKvError(error), this.options.nodeId);
+          const status = toGrpcStatus(error, this.options.nodeId);
           if (callback === undefined) call.emit('error', status);
           else callback(status);
         }

@@ -18,7 +18,8 @@ import { FrameWriter, type OutgoingAnswer } from './frame-writer.js';
 import { v1 } from '../messages/messages.js';
 import type { RefusalLog } from './refusal-log.js';
 import { decodeRest } from './batch-frame.js';
-import { codeToWire, toGrpcStatus, toKvError } from '../messages/status.js';
+import { codeToWire, toKvError } from '../messages/status.js';
+import { toGrpcStatus } from '../server/grpc-status.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Above these bounds the server stops reading the channel, until half of it is done. */

@@ -1,9 +1,8 @@
 import { STATUS_CODES } from 'node:http';
 import type { ClientHttp2Stream, IncomingHttpHeaders, OutgoingHttpHeaders } from 'node:http2';
 import { unescape } from 'node:querystring';
-import { Metadata } from '@grpc/grpc-js';
 import { KvError, PROXY_ADVICE, type ErrorCode, type Outcome } from '../../core/errors.js';
-import { fromGrpcStatus } from '../messages/status.js';
+import { errorOf } from '../messages/status.js';
 import type { NodeConnection } from './node-connection.js';
 
 /** To a proxy, a whole channel is one body. */
@@ -97,6 +96,5 @@ function failureIn(
   const code = Number(trailers['grpc-status']);
   if (code === 0) return undefined;
   const details = unescape(String(trailers['grpc-message'] ?? `gRPC status ${code}`));
-  const status = { code, details, metadata: Metadata.fromHttp2Headers(trailers) };
-  return fromGrpcStatus(status, endpoint, outcome, proxy);
+  return errorOf({ code, details, trailers }, endpoint, outcome, proxy);
 }

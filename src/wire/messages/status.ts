@@ -1,4 +1,4 @@
-import { Metadata, status as grpc, type ServiceError, type StatusObject } from '@grpc/grpc-js';
+import type { IncomingHttpHeaders } from 'node:http2';
 import { bufferOf } from '../../core/bytes.js';
 import {
   ERROR_CODES,
@@ -11,8 +11,31 @@ import type { Receipt } from '../../core/quorums/receipt.js';
 import { receiptFromWire, receiptToWire } from './codec.js';
 import { v1 } from './messages.js';
 
+/** How a gRPC call has failed. Trailers whose names end in `-bin` are in base64. */
+interface Status {
+  readonly code: number;
+  readonly details: string;
+  readonly trailers: IncomingHttpHeaders;
+}
+
+/** From grpc/doc/statuscodes.md. grpc-js has them too, but the SDK does not load it. */
+const grpc = {
+  CANCELLED: 1,
+  INVALID_ARGUMENT: 3,
+  DEADLINE_EXCEEDED: 4,
+  PERMISSION_DENIED: 7,
+  RESOURCE_EXHAUSTED: 8,
+  FAILED_PRECONDITION: 9,
+  ABORTED: 10,
+  UNIMPLEMENTED: 12,
+  INTERNAL: 13,
+  UNAVAILABLE: 14,
+  DATA_LOSS: 15,
+  UNAUTHENTICATED: 16,
+} as const;
+
 /** The gRPC status of each error code, for clients in other languages. */
-const GRPC_STATUS: Readonly<Record<ErrorCode, grpc>> = {
+const GRPC_STATUS: Readonly<Record<ErrorCode, number>> = {
   INVALID_ARGUMENT: grpc.INVALID_ARGUMENT,
   NO_QUORUM: grpc.UNAVAILABLE,
   UNAVAILABLE: grpc.UNAVAILABLE,
@@ -44,7 +67,7 @@ const CODE_OF_NUMBER = new Map(
  * The code for a gRPC status without our trailers. Such errors come from gRPC itself or from a
  * proxy.
  */
-const CODE_OF_GRPC: Readonly<Partial<Record<grpc, ErrorCode>>> = {
+const CODE_OF_GRPC: Readonly<Partial<Record<number, ErrorCode>>> = {
   [grpc.CANCELLED]: 'CANCELLED',
   [grpc.INVALID_ARGUMENT]: 'INVALID_ARGUMENT',
   [grpc.DEADLINE_EXCEEDED]: 'TIMED_OUT',
@@ -96,76 +119,64 @@ export function toKvError(thrown: unknown): KvError {
 }
 
 /** The gRPC status and trailers of an error. `node` is this node, for errors that name none. */
-export function toGrpcStatus(error: KvError, node: string): StatusObject {
-  const metadata = new Metadata();
-  metadata.set(TRAILER_CODE, error.code);
-  metadata.set(TRAILER_OUTCOME, error.outcome);
-  metadata.set(TRAILER_RETRYABLE, String(error.retryable));
-  metadata.set(TRAILER_NODE, (error.node ?? node).replace(/[^ -~]/g, '?'));
-  if (error.receipt !== undefined) {
-    const bytes = v1.Receipt.encode(receiptToWire(error.receipt)).finish();
-    if (bytes.length <= MAX_RECEIPT_BYTES) metadata.set(TRAILER_RECEIPT, bufferOf(bytes));
-  }
-  if (error.advice !== ERROR_CODES[error.code].advice) {
-    metadata.set(TRAILER_ADVICE, Buffer.from(error.advice.slice(0, MAX_MESSAGE_CHARACTERS)));
-  }
-  const { requestId } = error;
-  if (requestId !== undefined && requestId.length <= MAX_REQUEST_ID_CHARACTERS) {
-    metadata.set(TRAILER_REQUEST_ID, requestId);
-  }
-  return {
-    code: GRPC_STATUS[error.code],
-    details: wellFormed(error.message.slice(0, MAX_MESSAGE_CHARACTERS)),
-    metadata,
+export function statusOf(error: KvError, node: string): Status {
+  const { code, receipt, advice, requestId } = error;
+  const trailers: IncomingHttpHeaders = {
+    [TRAILER_CODE]: code,
+    [TRAILER_OUTCOME]: error.outcome,
+    [TRAILER_RETRYABLE]: String(error.retryable),
+    [TRAILER_NODE]: (error.node ?? node).replace(/[^ -~]/g, '?'),
   };
+  const bytes = receipt && v1.Receipt.encode(receiptToWire(receipt)).finish();
+  if (bytes !== undefined && bytes.length <= MAX_RECEIPT_BYTES)
+    trailers[TRAILER_RECEIPT] = bufferOf(bytes).toString('base64');
+  if (advice !== ERROR_CODES[code].advice)
+    trailers[TRAILER_ADVICE] = Buffer.from(shortened(advice)).toString('base64');
+  if (requestId !== undefined && requestId.length <= MAX_REQUEST_ID_CHARACTERS)
+    trailers[TRAILER_REQUEST_ID] = requestId;
+  return { code: GRPC_STATUS[code], details: shortened(error.message), trailers };
 }
 
 /**
- * The inverse of {@link toGrpcStatus}. `outcome` is assumed if the other side sent none. It must be
+ * The inverse of {@link statusOf}. `outcome` is assumed if the other side sent none. It must be
  * `unknown` for calls that change something, because a broken connection does not show whether they
  * did.
  */
-export function fromGrpcStatus(
-  failure: Pick<ServiceError, 'code' | 'details' | 'metadata'>,
+export function errorOf(
+  status: Status,
   endpoint: string,
   outcome: Outcome,
   proxy?: string,
 ): KvError {
-  const { metadata } = failure;
-  const code = textTrailer(metadata, TRAILER_CODE);
+  const trailer = (name: string) => status.trailers[name]?.toString();
+  const code = trailer(TRAILER_CODE);
   if (code === undefined || !Object.hasOwn(GRPC_STATUS, code)) {
-    const message = `${endpoint}: ${failure.details}${proxy ? ` (through ${proxy})` : ''}`;
+    const message = `${endpoint}: ${status.details}${proxy ? ` (through ${proxy})` : ''}`;
     const details = { outcome, node: endpoint };
-    return new KvError(CODE_OF_GRPC[failure.code] ?? 'INTERNAL', message, details);
+    return new KvError(CODE_OF_GRPC[status.code] ?? 'INTERNAL', message, details);
   }
-  const told = textTrailer(metadata, TRAILER_OUTCOME);
-  const receipt = receiptTrailer(metadata);
-  const advice = metadata.get(TRAILER_ADVICE)[0]?.toString();
-  const requestId = textTrailer(metadata, TRAILER_REQUEST_ID);
-  return new KvError(code as ErrorCode, failure.details, {
+  const told = trailer(TRAILER_OUTCOME);
+  const receipt = receiptIn(trailer(TRAILER_RECEIPT));
+  const advice = trailer(TRAILER_ADVICE);
+  const requestId = trailer(TRAILER_REQUEST_ID);
+  return new KvError(code as ErrorCode, status.details, {
     outcome: told === 'none' || told === 'unknown' ? told : outcome,
-    node: textTrailer(metadata, TRAILER_NODE) ?? endpoint,
+    node: trailer(TRAILER_NODE) ?? endpoint,
     ...(receipt === undefined ? {} : { receipt }),
-    ...(advice === undefined ? {} : { advice }),
+    ...(advice === undefined ? {} : { advice: Buffer.from(advice, 'base64').toString() }),
     ...(requestId === undefined ? {} : { requestId }),
   });
 }
 
-/** Replaces half surrogate pairs, which remain if a text is cut. gRPC throws at them. */
-function wellFormed(text: string): string {
-  return Buffer.from(text).toString();
+/** A cut may leave half a surrogate pair, at which gRPC throws. The way through UTF-8 replaces it. */
+function shortened(text: string): string {
+  return Buffer.from(text.slice(0, MAX_MESSAGE_CHARACTERS)).toString();
 }
 
-function textTrailer(metadata: Metadata, name: string): string | undefined {
-  const value = metadata.get(name)[0];
-  return typeof value === 'string' ? value : undefined;
-}
-
-function receiptTrailer(metadata: Metadata): Receipt | undefined {
-  const value = metadata.get(TRAILER_RECEIPT)[0];
-  if (!Buffer.isBuffer(value)) return undefined;
+function receiptIn(trailer: string | undefined): Receipt | undefined {
+  if (trailer === undefined) return undefined;
   try {
-    return receiptFromWire(v1.Receipt.decode(value));
+    return receiptFromWire(v1.Receipt.decode(Buffer.from(trailer, 'base64')));
   } catch {
     // An unreadable receipt must not hide the error that it explains.
     return undefined;

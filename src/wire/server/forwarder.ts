@@ -10,7 +10,7 @@ import { Caller as Connection } from '../client/unary-calls.js';
 import type { PeerLink } from '../links/peer-link.js';
 import { v1 } from '../messages/messages.js';
 import { CLUSTER_SERVICE } from '../messages/services.js';
-import { toGrpcStatus } from '../messages/status.js';
+import { toGrpcStatus } from './grpc-status.js';
 import type { NodeSecurity } from '../tls/node-security.js';
 import { accountOf } from './unary-accounts.js';
 

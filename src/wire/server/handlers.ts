@@ -12,7 +12,7 @@ import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { systemClock, type Clock } from '../../io/ports/clock.js';
 import { decodeBody } from '../messages/range-codec.js';
 import type { Decoded, Fields, Rpc } from '../messages/services.js';
-import { toGrpcStatus, toKvError } from '../messages/status.js';
+import { toGrpcStatus } from './grpc-status.js';
 import { parseTraceParent } from '../../core/traceparent.js';
 import { accountOf } from './unary-accounts.js';
 
@@ -107,7 +107,7 @@ function unaryHandler(ports: HandlerPorts, { request, response }: Rpc, handle: U
       });
       bytes = bufferOf(response.encode(result).finish());
     } catch (error) {
-      return callback(toGrpcStatus(toKvError(error), ports.nodeId));
+      return callback(toGrpcStatus(error, ports.nodeId));
     } finally {
       // grpc-js also emits `cancelled` after the answer.
       call.off('cancelled', onCancelled);
@@ -134,7 +134,7 @@ function streamHandler(ports: HandlerPorts, { request, response }: Rpc, handle: 
       await handle(message, { signal: abort.signal, send });
       call.end();
     } catch (error) {
-      call.emit('error', toGrpcStatus(toKvError(error), ports.nodeId));
+      call.emit('error', toGrpcStatus(error, ports.nodeId));
     }
   };
   return (call: ServerWritableStream<Buffer, Buffer>) => void respond(call);

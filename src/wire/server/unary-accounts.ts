@@ -5,7 +5,7 @@ import { KvError } from '../../core/errors.js';
 import type { ChannelPorts } from '../channel/channel-server.js';
 import { MESSAGE_PREFIX_BYTES } from '../channel/frame-writer.js';
 import { streamOf, type ServerCall } from '../channel/http2-streams.js';
-import { toGrpcStatus } from '../messages/status.js';
+import { toGrpcStatus } from './grpc-status.js';
 
 /** What the calls of one connection hold, apart from its channels. */
 interface Accounts {
