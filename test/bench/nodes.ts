@@ -1,79 +1,182 @@
-// The CPU time of one operation, in clusters of several sizes. A node computes on one core, so the
-// main thread of the busiest node bounds the rate of a cluster whose nodes have machines of their own.
+// Whether more nodes do more. Each node gets the same small share of a core, as if it had a slow
+// machine of its own, and callers and keys grow with the nodes. README.md has the method.
 
+import { Option } from 'commander';
 import { formatCount } from '../../cli/output/durations.js';
-import { benchCommand, positive } from './speed/flags.js';
-import { mainThreadSecondsOf } from './speed/kernel-counts.js';
-import { cpuOf } from './speed/measured.js';
+import { withCpuShares } from './speed/cpu-shares.js';
+import { benchCommand, positive, wholeFrom } from './speed/flags.js';
+import { busySeconds, mainThreadWritesOf } from './speed/kernel-counts.js';
+import { machineText } from './speed/machine.js';
+import { cpuOf, sum } from './speed/measured.js';
 import { markdownTable, putInPage } from './speed/page.js';
 import { Processes } from './speed/processes.js';
 import { quorateStore } from './speed/quorate-store.js';
 import { QuorateCluster } from './speed/quorate.js';
-import { FEW_KEYS, GET, MANY_MIX, PUT, VALUE_BYTES, type Row } from './speed/rows.js';
-import type { Store } from './speed/task.js';
-import { fill, tell } from './speed/turns.js';
+import { VALUE_BYTES } from './speed/rows.js';
+import type { Task } from './speed/task.js';
+import { tell, type Entrant } from './speed/turns.js';
 
-const flags = benchCommand(
+interface Work extends Pick<Task, 'level' | 'operation'> {
+  readonly title: string;
+  /** For each node. */
+  readonly callers: number;
+  /** For each node. Default: one for all. */
+  readonly connections?: number;
+}
+
+/** What one turn took. Times are in seconds. */
+interface Turn {
+  readonly operations: number;
+  readonly seconds: number;
+  readonly messages: number;
+  readonly nodesCpu: number;
+  readonly clientCpu: number;
+  readonly machineCpu: number;
+}
+
+const MIX = { level: 'QUORUM', operation: 'mix', callers: 64 } as const;
+const ROUNDS = { level: 'LINEARIZABLE', callers: 64 } as const;
+const WORKS: Readonly<Record<string, Work>> = {
+  mix: { ...MIX, title: '`QUORUM` get and put, half each' },
+  linearizable: { ...ROUNDS, title: '`LINEARIZABLE` put', operation: 'put' },
+  transaction: { ...ROUNDS, title: 'transaction of 3 puts', operation: 'transaction', callers: 16 },
+  scan: { title: '`QUORUM` scan of 100 keys', level: 'QUORUM', operation: 'scan', callers: 8 },
+  connections: { ...MIX, title: 'get and put, 8 connections for each node', connections: 8 },
+};
+const TITLES = [
+  'work',
   'nodes',
-  'Measures the CPU time of an operation by the size of the cluster.',
-)
-  .option('--sizes <numbers>', 'how many nodes, with commas between them', '3,5,9')
-  .option(
-    '--seconds <n>',
-    'of each measurement; its warm-up is as long for every two nodes',
-    positive,
-    4,
-  )
+  'a second',
+  'times three nodes',
+  'CPU of nodes, µs',
+  'messages',
+  'CPU of client, µs',
+  'shares used',
+  'cores busy',
+];
+const KEYS_PER_NODE = 3_000;
+/** Connections are opened, and their first requests made, before the turns. */
+const LEAD_IN_MS = 300;
+
+const flags = benchCommand('nodes', 'Measures larger clusters by turns with one of three nodes.')
+  .option('--sizes <numbers...>', 'of the larger clusters', ['6', '9', '12'])
+  .addOption(new Option('--rows <names...>', 'only these').choices(Object.keys(WORKS)))
+  .option('--share <percent>', 'of a core, for each node', wholeFrom(1), 12)
+  .option('--rounds <n>', 'turns of each cluster in each row', wholeFrom(1), 2)
+  .option('--seconds <n>', 'of a turn', positive, 2)
+  .option('--warm-up <seconds>', 'for each node and row', positive, 1.1)
   .option('--page', 'put the table into test/bench/README.md')
   .parse()
-  .opts<{ folder: string; sizes: string; seconds: number; page?: true }>();
+  .opts<{
+    folder: string;
+    sizes: string[];
+    rows?: string[];
+    share: number;
+    rounds: number;
+    seconds: number;
+    warmUp: number;
+    page?: true;
+  }>();
+const sizes = flags.sizes.map(wholeFrom(4));
+const share = flags.share / 100;
+const rows = (flags.rows ?? Object.keys(WORKS)).map((name) => ({
+  work: WORKS[name] as Work,
+  turnsOfThree: [] as Turn[],
+  lines: [] as string[][],
+}));
 
-const DATA = { keys: FEW_KEYS, valueBytes: VALUE_BYTES };
-const LINEAR_PUT: Row = {
-  ...MANY_MIX,
-  work: '`LINEARIZABLE` put',
-  level: 'LINEARIZABLE',
-  operation: 'put',
-};
-const ROWS = [PUT, GET, MANY_MIX, LINEAR_PUT];
-
+for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.once(signal, () => process.exit(1));
+// Without the right to make control groups, fail before any node starts.
+await withCpuShares([process.pid], 1, async () => {});
 const processes = new Processes(flags.folder);
-const sizes = flags.sizes.split(',').map(Number);
-const lines = ROWS.map(({ work, connections, inFlight }) => [
-  work,
-  `${connections}`,
-  `${inFlight}`,
+const machine = machineText(processes.folder);
+await Promise.race([measure(), processes.broken]);
+const lines = rows.flatMap(({ work, turnsOfThree, lines: larger }) => [
+  [work.title, ...cellsOf(3, turnsOfThree, turnsOfThree)],
+  ...larger.map((cells) => ['', ...cells]),
 ]);
-for (const size of sizes) {
-  const store = quorateStore(
-    `${size} nodes`,
-    await QuorateCluster.start(processes, `${size}`, { size }),
-  );
-  await fill({ store, data: DATA });
-  for (const [at, row] of ROWS.entries()) lines[at]?.push(await costOf(store, row));
-  await store.stop();
-}
-const titles = ['work', 'connections', 'in flight', ...sizes.map((size) => `${size} nodes`)];
-const table = markdownTable(titles, lines);
-console.log(table);
-if (flags.page) await putInPage('nodes', table);
+const text = `${machine} \`--share ${flags.share}\`.\n\n${markdownTable(TITLES, lines)}`;
+console.log(text);
+if (flags.page) await putInPage('nodes', text);
 process.exit();
 
-/** In µs: the busiest main thread, and all threads of all nodes. */
-async function costOf(store: Store, row: Row): Promise<string> {
-  const { pids } = store;
-  const read = () => Promise.all([cpuOf(pids), ...pids.map(mainThreadSecondsOf)]);
+async function measure(): Promise<void> {
+  const three = await start(3);
+  for (const size of sizes) {
+    const larger = await start(size);
+    for (const row of rows) {
+      const [ofThree, ofLarger] = await byTurns(row.work, [three, larger]);
+      const cells = cellsOf(size, ofLarger ?? [], ofThree ?? []);
+      row.turnsOfThree.push(...(ofThree ?? []));
+      row.lines.push(cells);
+      tell(`${row.work.title}: ${cells.join(' | ')}`);
+    }
+    await larger.store.stop();
+  }
+  await three.store.stop();
+}
+
+async function start(size: number): Promise<Entrant> {
+  const cluster = await QuorateCluster.start(processes, `${size}`, { size });
+  const store = quorateStore(`${size} nodes`, cluster);
+  const data = { keys: size * KEYS_PER_NODE, valueBytes: VALUE_BYTES };
+  await store.load(data, 0);
   // Each node compiles its own code, and all share the cores.
-  await store.run(row, DATA, (flags.seconds * 1_000 * pids.length) / 2);
+  for (const { work } of rows.toReversed())
+    await run(work, { store, data }, flags.warmUp * 1_000 * size);
+  return { store, data };
+}
+
+/** The turns of each cluster. A machine that is slow for a while slows all alike. */
+async function byTurns(work: Work, entrants: readonly Entrant[]): Promise<Turn[][]> {
+  const lanes = entrants.map((entrant) => ({ entrant, turns: [] as Turn[] }));
+  for (const entrant of entrants) await run(work, entrant, LEAD_IN_MS);
+  for (let round = 0; round < flags.rounds; round++) {
+    for (const { entrant, turns } of round % 2 === 0 ? lanes : lanes.toReversed())
+      turns.push(await withCpuShares(entrant.store.pids, share, () => takeTurn(work, entrant)));
+  }
+  return lanes.map(({ turns }) => turns);
+}
+
+async function takeTurn(work: Work, entrant: Entrant): Promise<Turn> {
+  const { pids } = entrant.store;
+  const read = () =>
+    Promise.all([
+      process.uptime(),
+      Promise.all(pids.map(mainThreadWritesOf)).then(sum),
+      cpuOf(pids),
+      cpuOf([process.pid]),
+      busySeconds(),
+    ]);
   const before = await read();
-  const { operations, durationMs, firstError } = await store.run(row, DATA, flags.seconds * 1_000);
-  if (firstError !== undefined) throw new Error(firstError);
-  const [all = 0, ...mains] = (await read()).map(
-    (now, at) => ((now - (before[at] ?? 0)) * 1e6) / operations,
-  );
-  const cost = `${formatCount(Math.max(...mains))} of ${formatCount(all)}`;
-  tell(
-    `${store.name}, ${row.work}: ${formatCount((operations * 1_000) / durationMs)} a second, ${cost} µs`,
-  );
-  return cost;
+  const operations = await run(work, entrant, flags.seconds * 1_000);
+  const used = (await read()).map((now, at) => now - (before[at] ?? 0));
+  const [seconds = 0, messages = 0, nodesCpu = 0, clientCpu = 0, machineCpu = 0] = used;
+  return { operations, seconds, messages, nodesCpu, clientCpu, machineCpu };
+}
+
+/** Resolves with the number of operations. */
+async function run(work: Work, { store, data }: Entrant, durationMs: number): Promise<number> {
+  const size = store.pids.length;
+  const connections = work.connections === undefined ? 1 : work.connections * size;
+  const task = { ...work, connections, inFlight: work.callers * size };
+  const { operations, errors, firstError } = await store.run(task, data, durationMs);
+  if (errors > 0) tell(`${store.name}, ${work.title}: ${errors} failed (${firstError})`);
+  return operations;
+}
+
+function cellsOf(size: number, turns: readonly Turn[], ofThree: readonly Turn[]): string[] {
+  const per = (what: keyof Turn, unit: keyof Turn, of = turns): number =>
+    sum(of.map((turn) => turn[what])) / sum(of.map((turn) => turn[unit]));
+  const rate = per('operations', 'seconds');
+  return [
+    `${size}`,
+    formatCount(rate),
+    (rate / per('operations', 'seconds', ofThree)).toFixed(1),
+    formatCount(per('nodesCpu', 'operations') * 1e6),
+    per('messages', 'operations').toFixed(2),
+    formatCount(per('clientCpu', 'operations') * 1e6),
+    `${Math.round((100 * per('nodesCpu', 'seconds')) / (size * share))} %`,
+    per('machineCpu', 'seconds').toFixed(1),
+  ];
 }

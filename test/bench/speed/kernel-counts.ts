@@ -53,19 +53,17 @@ function socketOf(line: string): Socket[] {
 }
 
 /** Seconds of CPU that a process has used so far, user and system time. */
-export function cpuSecondsOf(pid: number): Promise<number> {
-  return cpuSecondsIn(`/proc/${pid}/stat`);
-}
-
-export function mainThreadSecondsOf(pid: number): Promise<number> {
-  return cpuSecondsIn(`/proc/${pid}/task/${pid}/stat`);
-}
-
-async function cpuSecondsIn(file: string): Promise<number> {
-  const text = await readFile(file, 'utf8');
+export async function cpuSecondsOf(pid: number): Promise<number> {
+  const text = await readFile(`/proc/${pid}/stat`, 'utf8');
   // The name may contain brackets, so look for the last one. The third field follows it.
   const fields = text.slice(text.lastIndexOf(')') + 2).split(' ');
   return (Number(fields[11]) + Number(fields[12])) / TICKS_PER_SECOND;
+}
+
+/** System calls that write. In a node those of the main thread go to sockets, and others to the disk. */
+export async function mainThreadWritesOf(pid: number): Promise<number> {
+  const text = await readFile(`/proc/${pid}/task/${pid}/io`, 'utf8');
+  return Number(/^syscw: (\d+)$/m.exec(text)?.[1]);
 }
 
 /** RssAnon of /proc/PID/status. It leaves out mapped files, such as LevelDB's tables. */

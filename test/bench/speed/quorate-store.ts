@@ -48,6 +48,11 @@ function operationOf(
   if (operation === 'put') return put;
   if (operation === 'get') return get;
   if (operation === 'mix') return () => (below(2) === 0 ? put() : get());
+  if (operation === 'scan') {
+    return async () => {
+      for await (const entry of kv.scan({ gte: keyOf(below(keys)), limit: 100 })) mustExist(entry);
+    };
+  }
   if (operation === 'increment') {
     const counts = kv.withCodec(json<number>());
     return () => counts.atomic('hot', (count = 0) => count + 1);

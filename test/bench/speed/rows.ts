@@ -27,7 +27,7 @@ export const GET = row('get-256', 'QUORUM', 'get');
 const MIX = row('mix-256', 'QUORUM', 'mix', { length: 6 });
 /** As applications call: many processes, with one request each. */
 const MANY = { connections: 64, inFlight: 64 };
-export const MANY_MIX = row('mix-64', 'QUORUM', 'mix', MANY);
+const MANY_MIX = row('mix-64', 'QUORUM', 'mix', MANY);
 const ONE_KEY = row('one-key', 'LINEARIZABLE', 'put', { inFlight: 64 });
 
 export function stagesOf(keys: number): Stage[] {

@@ -7,9 +7,10 @@ export interface Task {
    * - `increment`: all callers add 1 to one key, each as a client of its own.
    * - `transaction`: puts three keys, drawn uniformly.
    * - `checked-transaction`: as `cas`, but each caller checks and puts three keys in one step.
+   * - `scan`: reads 100 keys in order, from one that is drawn uniformly. Only Quorate is asked to.
    */
   readonly operation:
-    'put' | 'get' | 'mix' | 'cas' | 'increment' | 'transaction' | 'checked-transaction';
+    'put' | 'get' | 'mix' | 'cas' | 'increment' | 'transaction' | 'checked-transaction' | 'scan';
   /** etcd reads serializably for `ONE`, and is linearizable in all else. */
   readonly level: 'LINEARIZABLE' | 'QUORUM' | 'ONE';
   readonly inFlight: number;
