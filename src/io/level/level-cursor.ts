@@ -154,7 +154,7 @@ type Snapshot = ReturnType<Database['snapshot']>;
  * one leads to stale reads (snapshot-gate.ts). The iterators no longer need it: each keeps the
  * sequence number, and pins the memtables and tables that it reads.
  */
-function withSnapshot<T>(database: Database, make: (snapshot: Snapshot) => T): T {
+export function withSnapshot<T>(database: Database, make: (snapshot: Snapshot) => T): T {
   const snapshot = database.snapshot();
   // With these, abstract-level would refuse every step of an iterator whose snapshot is closed.
   snapshot.ref = snapshot.unref = doNothing;

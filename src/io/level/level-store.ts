@@ -9,6 +9,7 @@ import {
 } from '../ports/store.js';
 import { sleep, systemTimers, type CancelTimer } from '../ports/timers.js';
 import { DiskSpace } from './disk-space.js';
+import { readByIterators } from './iterator-reads.js';
 import { LevelBatches } from './level-batch.js';
 import { LevelCursor, LevelView } from './level-cursor.js';
 import type { Database } from './level-database.js';
@@ -34,7 +35,12 @@ const BUFFER_SHARE = 1 / 4;
 const COUNTED_ENTRY_BYTES = 4 * 1024;
 /** No table has this key, so a compaction of it only turns the memtable into a table. */
 const BEYOND_ALL_KEYS = Buffer.concat([LAST_KEY, LAST_KEY]);
-const MEASURE_SPACE_MS = 1_000;
+/**
+ * Beside gets, LevelDB rewrites the whole store for each write buffer (iterator-reads.ts). Up to a
+ * store of this many buffers, that is about twice what it writes anyway, and gets are cheaper.
+ */
+const GROWN_BUFFERS = 8;
+const MEASURE_MS = 1_000;
 
 export interface OpenedLevel {
   readonly folder: string;
@@ -58,6 +64,9 @@ export class LevelStore implements Store {
   readonly #batches: LevelBatches;
   readonly #merger: TableMerger;
   readonly #stopMeasuring: CancelTimer;
+  /** Whether keys are read by iterators. */
+  #isGrown = false;
+  readonly #iteratorReads = new Set<Promise<unknown>>();
   /** How many bytes may be written until the write buffer is ended early. */
   #bufferLeft: number;
   /** The check that began with the opening, if the tables were not checked before it. */
@@ -70,10 +79,17 @@ export class LevelStore implements Store {
     this.#database = database;
     this.#bufferLeft = this.#bufferBytes();
     this.#batches = new LevelBatches(database, this.#gate, new LogWatch(folder), this.#wrote);
-    this.#merger = new TableMerger(this);
+    this.#merger = new TableMerger({
+      listing: () => this.listing(),
+      getMany: (keys) => this.#readByGets(keys),
+    });
     const tables = () => sizesIn(this.listing());
     this.space = new DiskSpace({ folder, writeBufferBytes, tables, onChange: this.#onSpace });
-    this.#stopMeasuring = systemTimers.every(MEASURE_SPACE_MS, () => void this.space.measure());
+    this.#measureSize();
+    this.#stopMeasuring = systemTimers.every(MEASURE_MS, () => {
+      this.#measureSize();
+      void this.space.measure();
+    });
   }
 
   /** LevelDB's own list of its tables. */
@@ -82,14 +98,20 @@ export class LevelStore implements Store {
   }
 
   async get(key: Uint8Array): Promise<Uint8Array | undefined> {
-    try {
-      return await this.#gate.read(this.#database.get(key));
-    } catch (error) {
-      throw this.#readFailed(error);
-    }
+    return (await this.getMany([key]))[0];
   }
 
-  async getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
+  getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
+    if (!this.#isGrown) return this.#readByGets(keys);
+    // An iterator also fails for damage beside its key. A get tells whether the key is affected.
+    const reading = readByIterators(this.#database, keys)
+      .catch(() => this.#readByGets(keys))
+      .finally(() => this.#iteratorReads.delete(reading));
+    this.#iteratorReads.add(reading);
+    return reading;
+  }
+
+  async #readByGets(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     try {
       return await this.#gate.read(this.#database.getMany(keys as Uint8Array[]));
     } catch (error) {
@@ -193,6 +215,10 @@ export class LevelStore implements Store {
     return { done };
   }
 
+  #measureSize(): void {
+    this.#isGrown = compactedBytes(this.listing()) > GROWN_BUFFERS * this.opened.writeBufferBytes;
+  }
+
   #bufferBytes(): number {
     const bytes = Math.max(SMALL_BUFFER_BYTES, BUFFER_SHARE * compactedBytes(this.listing()));
     return bytes < this.opened.writeBufferBytes ? bytes : Infinity;
@@ -229,6 +255,7 @@ export class LevelStore implements Store {
     return attempt('cannot close the store', async () => {
       this.#stopMeasuring();
       await this.space.stop();
+      await Promise.allSettled(this.#iteratorReads);
       try {
         await this.#gate.write(() => this.#database.close());
         await this.#firstCheck;
