@@ -162,7 +162,7 @@ describe('reads of a replica', () => {
       ['absent'],
     ]);
     expect(calls[1]?.answers[0]).toMatchObject({ code: 'TIMED_OUT' });
-    expect(disk.keysRead).toBe(before + 2);
+    expect(disk.keysRead).toBe(before + 1);
   });
 
   test('of a cached header do not touch the disk, and earlier answers do not change', async () => {

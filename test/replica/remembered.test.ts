@@ -115,6 +115,15 @@ test('the record of a round is not read from the disk for the next round', async
   }
 });
 
+test('a key that was never written is absent without a read of the disk', async () => {
+  const disk = createFaultyDisk();
+  const node = await openTestReplica(disk);
+  await node.time.settle();
+  const before = disk.keysRead;
+  expect(await readOne(node, KEY)).toEqual({ kind: 'absent' });
+  expect(disk.keysRead).toBe(before);
+});
+
 describe('a record that has been read', () => {
   test('is read again without the disk, and so is the record that replaces it', async () => {
     const disk = createFaultyDisk();

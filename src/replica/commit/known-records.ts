@@ -126,6 +126,11 @@ export class KnownRecords {
     return this.index.get(key);
   }
 
+  /** Whether memory knows that the key has no record, also while a batch is being written. */
+  isAbsent(key: Uint8Array, keyHash: number): boolean {
+    return !this.mayHave(key) && this.#committing?.mentions(keyHash) !== true;
+  }
+
   /** As {@link header}, for the whole record. It is a view: copy it before the cache changes. */
   record(key: Uint8Array, keyHash: number): Uint8Array | undefined {
     return this.recordAt(this.placeOf(key, keyHash));
@@ -240,7 +245,7 @@ export class KnownRecords {
       const record = winner as Uint8Array;
       // If the index does not have the earlier record, it was read.
       this.#release(this.index.set(key, record) ?? (storedBytes ?? record.length) - record.length);
-      // A key that is read stays in memory. Reads of freshly written tables make LevelDB compact them.
+      // A key that is read stays in memory.
       const keys = this.index.size;
       const isKept = stored !== undefined && this.#records.replace(stored, record, keys);
       if (!isKept && isReadByNextRound(key, record)) this.#records.add(record, keys);

@@ -163,7 +163,7 @@ export class ReadBatching {
         continue;
       }
       const known = this.#recall(call, part);
-      if (known !== undefined) {
+      if (known !== undefined || this.known.isAbsent(call.key, call.keyHash)) {
         call.onRead(slot, this.#answer(call, known, part));
         continue;
       }
