@@ -1,13 +1,12 @@
 // Overwrites, deletes and expiry at full speed. The keys that are deleted or expire are never used
 // again, so memory and disk use level off only if the nodes really forget them.
 
-import { readdirSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { formatCount } from '../../cli/output/durations.js';
 import { below, keyOf, runCallers, someValue } from './speed/callers.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
 import { machineText } from './speed/machine.js';
-import { cpuOf, PeakMemory, sum } from './speed/measured.js';
+import { bytesIn, cpuOf, PeakMemory } from './speed/measured.js';
 import { Processes } from './speed/processes.js';
 import { quorateStore } from './speed/quorate-store.js';
 import { QuorateCluster } from './speed/quorate.js';
@@ -15,7 +14,7 @@ import { PUT, VALUE_BYTES } from './speed/rows.js';
 import { fill, tell } from './speed/turns.js';
 
 const TTL_MS = 10_000;
-/** A key is deleted so many operations after it was put. */
+/** A key is deleted this many operations after it was put. */
 const LIFE = 80_000;
 const TITLES = ['minute', 'a second', 'p99, ms', 'CPU, µs', 'memory, MB', 'disk, MB', 'failed'];
 
@@ -69,14 +68,6 @@ function operate(): Promise<unknown> {
   if (number % 8 === 1) return kv.put(`passing/${keyOf(number)}`, value);
   if (number % 8 === 2) return kv.delete(`passing/${keyOf(number - 1 - LIFE)}`);
   return kv.put(keyOf(below(flags.keys)), value);
-}
-
-function bytesIn(folder: string): number {
-  const names = readdirSync(folder, { recursive: true, encoding: 'utf8' });
-  // Compaction may remove a file meanwhile.
-  return sum(
-    names.map((name) => statSync(join(folder, name), { throwIfNoEntry: false })?.size ?? 0),
-  );
 }
 
 function print(cells: readonly string[]): void {

@@ -1,3 +1,5 @@
+import { readdirSync, statSync } from 'node:fs';
+import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { anonBytesOf, cpuSecondsOf } from './kernel-counts.js';
 
@@ -50,6 +52,14 @@ export class PeakMemory {
     const sizes = await Promise.all(this.pids.map((pid) => anonBytesOf(pid).catch(() => 0)));
     this.bytes = Math.max(this.bytes, ...sizes);
   }
+}
+
+export function bytesIn(folder: string): number {
+  const names = readdirSync(folder, { recursive: true, encoding: 'utf8' });
+  // Compaction may remove a file meanwhile.
+  return sum(
+    names.map((name) => statSync(join(folder, name), { throwIfNoEntry: false })?.size ?? 0),
+  );
 }
 
 export function sum(numbers: readonly number[]): number {

@@ -22,6 +22,8 @@ export interface QuorateOptions {
   readonly keptIn?: string | undefined;
   /** Further environment variables of the nodes. */
   readonly env?: NodeJS.ProcessEnv;
+  /** A shell script that runs its arguments, by which the nodes are started. */
+  readonly script?: string;
   /** Whether nodes and client have identities. */
   readonly secure?: boolean;
   /**
@@ -132,7 +134,8 @@ export class QuorateCluster {
     const flags = Object.entries(settings).flatMap(([flag, value]) => [`--${flag}`, value]);
     const kvctl = checkout === undefined ? KVCTL : kvctlOf(checkout);
     const args = [...(isProfiled ? ['--import', PROFILER] : []), kvctl, 'serve', ...flags];
-    this.#nodes[at] = this.processes.launch(id, process.execPath, args, {
+    const shell = ['-c', this.options.script ?? 'exec "$@"', 'sh', process.execPath];
+    this.#nodes[at] = this.processes.launch(id, 'sh', [...shell, ...args], {
       stdio: ['ignore', 'ignore', 'pipe'],
       env: {
         ...process.env,

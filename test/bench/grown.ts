@@ -1,0 +1,175 @@
+// One node whose store is much larger than its memory, under mixed work at half of what it can do.
+// Needs the right to make a control group, which bounds the system's cache of the store too.
+
+import { existsSync, readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { Latencies } from '../../cli/bench/latencies.js';
+import { formatCount } from '../../cli/output/durations.js';
+import { ControlGroup } from '../hosts/control-group.js';
+import { below, mustExist, runCallers, someValue } from './speed/callers.js';
+import { benchCommand, positive, wholeFrom } from './speed/flags.js';
+import { machineText } from './speed/machine.js';
+import { bytesIn, cpuOf, PeakMemory, settle } from './speed/measured.js';
+import { Processes } from './speed/processes.js';
+import { QuorateCluster } from './speed/quorate.js';
+import { tell } from './speed/turns.js';
+
+const VALUE_BYTES = 2_000;
+const TTL_MS = 60_000;
+const SCAN_ENTRIES = 20;
+const CALLERS = 64;
+const FILL_STEP = 100_000;
+const KINDS = ['get', 'put', 'scan'] as const;
+const TITLES = [
+  'minute',
+  'a second',
+  ...KINDS.map((kind) => `${kind} p50 / p99, ms`),
+  'CPU, µs',
+  'memory, MB',
+  'disk, MB',
+  'read, MB/s',
+  'written for a byte put',
+  'failed',
+];
+
+const flags = benchCommand('grown', 'Shows whether a node with a grown store levels off.')
+  .option('--keys <n>', `of ${VALUE_BYTES} bytes each`, wholeFrom(1_000), 5_000_000)
+  .option('--container <MiB>', 'the limit of the node, with its cache', wholeFrom(384), 2_048)
+  .option('--keep <folder>', 'keep the store there; a later run goes on with what it holds')
+  .option('--probe <minutes>', 'at full speed; the second half gives the capacity', positive, 6)
+  .option('--rate <n>', 'operations a second, in place of half of the capacity', positive)
+  .option('--minutes <n>', 'how long', positive, 60)
+  .option('--every <seconds>', 'how often a line is printed', positive, 300)
+  .option('--profile <folder>', 'SIGUSR2 to the node then begins and ends a profile')
+  .parse()
+  .opts<{
+    folder: string;
+    keys: number;
+    container: number;
+    keep?: string;
+    probe: number;
+    rate?: number;
+    minutes: number;
+    every: number;
+    profile?: string;
+  }>();
+
+/** What the operations of one line of the table have seen. */
+class Period {
+  readonly latencies = { get: new Latencies(), put: new Latencies(), scan: new Latencies() };
+  failed = 0;
+}
+
+for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1));
+const processes = new Processes(flags.folder);
+const group = new ControlGroup(flags.container * 2 ** 20);
+console.log(machineText(processes.folder));
+const cluster = await QuorateCluster.start(processes, 'nodes', {
+  size: 1,
+  keptIn: flags.keep,
+  script: group.script,
+  env: { QUORATE_MEMORY: `${Math.floor(flags.container / 2)}MiB` },
+  profileFolder: flags.profile,
+});
+const { kv, pids } = cluster;
+let period = new Period();
+try {
+  await Promise.race([measure(), processes.broken]);
+} finally {
+  await cluster.stop();
+  group[Symbol.dispose]();
+}
+
+async function measure(): Promise<void> {
+  await fill();
+  await settle(pids);
+  console.log(`| ${TITLES.join(' | ')} |\n|${' --- |'.repeat(TITLES.length)}`);
+  const rate = flags.rate ?? (await capacity()) / 2;
+  for (let line = 1; line <= Math.ceil((flags.minutes * 60) / flags.every); line++)
+    await report(((line * flags.every) / 60).toFixed(1), () => atRate(rate, flags.every * 1_000));
+}
+
+/** In the order of the keys, which is quickest. The probe then mixes the levels of the store. */
+async function fill(): Promise<void> {
+  const countFile = join(cluster.folder, 'keys');
+  let next = existsSync(countFile) ? Number(readFileSync(countFile, 'utf8')) : 0;
+  while (next < flags.keys) {
+    const end = Math.min(next + FILL_STEP, flags.keys);
+    const put = async (): Promise<void> => {
+      while (next < end) await kv.put(keyOf(next++), someValue(VALUE_BYTES), { timeoutMs: 60_000 });
+    };
+    await Promise.all(Array.from({ length: 1_024 }, put));
+    writeFileSync(countFile, `${end}`);
+    tell(`${formatCount(end)} of ${formatCount(flags.keys)} keys are stored`);
+  }
+}
+
+async function capacity(): Promise<number> {
+  const half = () => report('probe', () => runCallers(CALLERS, flags.probe * 30_000, operate));
+  await half();
+  return half();
+}
+
+/** Begins operations on schedule, whether earlier ones have ended or not. */
+async function atRate(perSecond: number, durationMs: number): Promise<void> {
+  const startMs = performance.now();
+  for (let [begun, ms] = [0, 0]; ms < durationMs; ms = performance.now() - startMs) {
+    for (; begun < (ms * perSecond) / 1_000; begun++) void operate();
+    await sleep(1);
+  }
+}
+
+/** Of 20 operations, 10 are gets, 7 overwrite, 2 put a new key that expires, and one is a scan. */
+async function operate(): Promise<void> {
+  const [draw, key, beganMs] = [below(20), keyOf(below(flags.keys)), performance.now()];
+  const kind = draw < 10 ? 'get' : draw < 19 ? 'put' : 'scan';
+  try {
+    if (kind === 'get') mustExist(await kv.get(key));
+    else if (kind === 'scan')
+      for await (const entry of kv.scan({ gte: key, limit: SCAN_ENTRIES })) mustExist(entry);
+    else if (draw < 17) await kv.put(key, someValue(VALUE_BYTES));
+    else await kv.put(`expiring/${below(2 ** 50)}`, someValue(VALUE_BYTES), { ttlMs: TTL_MS });
+    period.latencies[kind].record(performance.now() - beganMs);
+  } catch (error) {
+    if (period.failed++ === 0) tell(String(error));
+  }
+}
+
+/** Prints a line about `work`, and returns its operations a second. */
+async function report(label: string, work: () => Promise<unknown>): Promise<number> {
+  const [cpu, io, startMs] = [await cpuOf(pids), diskTraffic(), performance.now()];
+  const memory = new PeakMemory(pids);
+  await work();
+  memory.stop();
+  const seconds = (performance.now() - startMs) / 1_000;
+  const { latencies, failed } = period;
+  period = new Period();
+  const summaries = KINDS.map((kind) => latencies[kind].summary());
+  const operations = summaries.reduce((count, summary) => count + summary.count, 0);
+  const { read, written } = diskTraffic();
+  const cells = [
+    label,
+    formatCount(operations / seconds),
+    ...summaries.map(({ p50Ms, p99Ms }) => `${p50Ms.toFixed(1)} / ${p99Ms.toFixed(0)}`),
+    formatCount((((await cpuOf(pids)) - cpu) * 1e6) / operations),
+    formatCount(memory.bytes / 1e6),
+    formatCount(bytesIn(cluster.folder) / 1e6),
+    formatCount((read - io.read) / 1e6 / seconds),
+    ((written - io.written) / (latencies.put.summary().count * VALUE_BYTES)).toFixed(1),
+    formatCount(failed),
+  ];
+  console.log(`| ${cells.join(' | ')} |`);
+  return operations / seconds;
+}
+
+/** The bytes that the node has read from the disk and written to it so far. */
+function diskTraffic(): { read: number; written: number } {
+  const text = readFileSync(`/proc/${pids[0]}/io`, 'utf8');
+  const bytes = (name: string) => Number(new RegExp(`^${name}_bytes: (\\d+)`, 'm').exec(text)?.[1]);
+  return { read: bytes('read'), written: bytes('write') };
+}
+
+function keyOf(number: number): string {
+  return `key/${String(number).padStart(10, '0')}`;
+}
