@@ -20,6 +20,12 @@ export function isStored(answer: SlotAnswer | undefined): boolean {
   return typeof answer === 'object' && (answer.kind === 'applied' || answer.kind === 'kept');
 }
 
+/** Whether the replica has stored the record, or may yet. A discarded answer no longer tells. */
+export function mayHaveStored(answer: SlotAnswer): boolean {
+  if (typeof answer === 'string') return answer === 'pending';
+  return answer.kind === 'applied' || (answer.kind === 'failed' && answer !== EARLIER_INCARNATION);
+}
+
 /** Whether the replica refused because it has promised a higher version. */
 export function isPromised(answer: SlotAnswer | undefined): boolean {
   return typeof answer === 'object' && answer.kind === 'refused' && answer.promised !== undefined;
@@ -48,6 +54,13 @@ export const CORRUPT: ReplicaFailure = Object.freeze({
   kind: 'refused',
   code: 'RECORD_CORRUPT',
   message: 'sent a record that fails its checksum',
+});
+
+/** Stands in for the answer of a replica that has lost data since (incarnations.ts). */
+export const EARLIER_INCARNATION: ReplicaFailure = Object.freeze({
+  kind: 'failed',
+  code: 'UNAVAILABLE',
+  message: 'it has lost data since it answered, so its answer does not count',
 });
 
 export function failure(

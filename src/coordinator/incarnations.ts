@@ -1,5 +1,5 @@
-import { isReplicaFailure, type ReplicaFailure } from '../io/messages/peer.js';
-import type { SlotAnswer } from './answers.js';
+import { isReplicaFailure } from '../io/messages/peer.js';
+import { EARLIER_INCARNATION, type SlotAnswer } from './answers.js';
 import type { PeerState } from './peer-state.js';
 
 /**
@@ -15,13 +15,6 @@ export interface IncarnationChanges {
   /** The {@link version} at which this replica's last change was found. */
   changedAt(nodeId: string): number;
 }
-
-/** Replaces a discarded answer. */
-export const EARLIER_INCARNATION: ReplicaFailure = Object.freeze({
-  kind: 'failed',
-  code: 'UNAVAILABLE',
-  message: 'it has lost data since it answered, so its answer does not count',
-});
 
 export function hasLostData(changes: IncarnationChanges, since: number, peer: PeerState): boolean {
   return changes.changedAt(peer.nodeId) > since;

@@ -1,3 +1,4 @@
+import { invariant } from '../core/invariant.js';
 import { isPromised, isStored, type SlotAnswer } from './answers.js';
 import type { Context } from './context.js';
 import type { PeerState } from './peer-state.js';
@@ -19,6 +20,7 @@ export function keepHints(
 ): void {
   for (let slot = 0; slot < peers.length; slot++) {
     if (isStored(answers[slot]) || isPromised(answers[slot])) continue;
+    invariant(answers[slot] !== 'pending', 'hints were kept before all replicas had answered');
     const holder = holderAmong(peers, answers);
     if (holder === undefined) return;
     context.keepHint?.((peers[slot] as PeerState).nodeId, key, holder);

@@ -52,7 +52,7 @@ export abstract class PlainOperation extends InFlightRequest {
     return this.context.clock.monotonicMs() >= this.deadlineMs;
   }
 
-  /** Call it before every verdict: see {@link discardEarlierIncarnations}. */
+  /** Must run before every verdict: see {@link discardEarlierIncarnations}. */
   protected discardLost(
     tally: { discard(slot: number): void },
     isCounted?: (answer: SlotAnswer) => boolean,

@@ -1,3 +1,4 @@
+import { invariant } from '../core/invariant.js';
 import { NO_BYTES } from '../core/bytes.js';
 import { KvError } from '../core/errors.js';
 import { expiredAnswer, isExpired } from '../core/records/expiry.js';
@@ -201,6 +202,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       this.#ask(step.slot, step.part, nowMs);
       return;
     }
+    invariant(!this.#tally.needsAgreement, 'a LINEARIZABLE read would repair without a round');
     this.answers[step.slot] = 'pending';
     peer.sent(peer.writes, nowMs, this.#repairBytes);
     peer.peer.apply(this, step.slot);

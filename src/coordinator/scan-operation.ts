@@ -41,7 +41,8 @@ import {
 import { nextTurn } from '../io/ports/timers.js';
 import type { Context } from './context.js';
 import { InFlightRequest, NO_ROOM } from './in-flight.js';
-import { EARLIER_INCARNATION, hasLostData } from './incarnations.js';
+import { EARLIER_INCARNATION } from './answers.js';
+import { hasLostData } from './incarnations.js';
 import { PageRace } from './page-race.js';
 import type { PeerState } from './peer-state.js';
 import { readKey } from './read-operation.js';

@@ -1,3 +1,4 @@
+import { invariant } from '../core/invariant.js';
 import type { ErrorCode } from '../core/errors.js';
 import { compareHorizons, NO_HORIZON } from '../core/records/horizon.js';
 import { reachMs } from '../core/clocks/hlc.js';
@@ -12,6 +13,7 @@ import {
   failure,
   isDiskFull,
   isPromised,
+  mayHaveStored,
   missCode,
   replicaOutcome,
   type SlotAnswer,
@@ -76,6 +78,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   }
 
   onApplied(slot: number, answer: ApplyAnswer): void {
+    invariant(this.answers[slot] === 'pending', 'a replica answered a write twice, or unasked');
     const tally = this.#tally;
     this.answers[slot] = answer;
     const peer = this.peers[slot] as PeerState;
@@ -153,6 +156,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   }
 
   #succeed(): void {
+    invariant(this.#tally.answered >= this.target.needed, 'too few replicas have a write');
     this.context.inFlight.remove(this);
     const shadow = this.#shadow;
     if (shadow !== undefined) this.context.observe(versionOf(shadow));
@@ -184,6 +188,10 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   }
 
   protected override fail(code: ErrorCode, outcome = this.#tally.outcome): void {
+    invariant(
+      outcome !== 'none' || !this.answers.some(mayHaveStored),
+      'a write that may be on disk would be reported as having no effect',
+    );
     super.fail(code, outcome);
   }
 

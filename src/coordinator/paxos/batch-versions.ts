@@ -1,3 +1,4 @@
+import { invariant } from '../../core/invariant.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 
 /**
@@ -46,6 +47,7 @@ export class BatchVersions {
 
   /** A change has got `version`, or the ballot. Later ones must get higher versions. */
   use(version: Version | undefined): void {
+    invariant(this.mayChange, 'two values would have the same version');
     this.#isAtBallot = version === undefined;
     this.#versions.splice(0, this.#isAtBallot ? Infinity : 1);
   }

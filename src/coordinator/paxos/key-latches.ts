@@ -6,7 +6,7 @@ import type { Clock } from '../../io/ports/clock.js';
 export interface LatchWaiter extends Waiter {
   readonly keyHash: number;
   readonly keyName: string;
-  /** Called when it holds the latch, which it does until it releases it. */
+  /** Called when the request gets the latch, which it holds until it releases it. */
   onAcquired(): void;
 }
 
@@ -47,6 +47,10 @@ export class KeyLatches<T extends LatchWaiter> {
     queue.waiting?.delete(next);
     queue.holder = next;
     next.onAcquired();
+  }
+
+  isHeldBy(one: T): boolean {
+    return this.#queueOf(one)?.holder === one;
   }
 
   /** Up to `most` requests that wait behind `one`, which holds the latch. */

@@ -1,3 +1,4 @@
+import { invariant } from '../../core/invariant.js';
 import { latin1Of, NO_BYTES } from '../../core/bytes.js';
 import { backoffMs } from '../../core/load/backoff.js';
 import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
@@ -238,6 +239,7 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
   onPromised(): void {
     if (this.#isLate) return this.expire();
     const { ballot, prepared, wasHedged } = this.#round as Round;
+    invariant(prepared.verdict === 'promised', 'a round would propose without a majority');
     const { context, prepares } = this.shared;
     const nowMs = context.clock.monotonicMs();
     if (!wasHedged) prepares.measured(nowMs - this.#preparedMs, nowMs);
@@ -248,6 +250,7 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
   onChosen(): void {
     if (this.#isLate) return this.expire();
     const round = this.#round as Round;
+    invariant(round.accepted.verdict === 'met', 'a record counted as chosen without a majority');
     if (!this.#isLevelMet(round)) return;
     const { context, chosen } = this.shared;
     if (this.#step?.kind !== 'decide') {
@@ -326,6 +329,7 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
 
   #begin(stamp: Version): void {
     if (!this.isInFlight || this.#state !== 'stamping') return;
+    invariant(this.shared.latches.isHeldBy(this), 'two rounds of a key would run at once');
     this.#state = 'voting';
     this.#noteOutcome();
     const { context, chosen } = this.shared;
@@ -334,6 +338,7 @@ export class LinearOperation extends InFlightRequest implements LatchWaiter, Rou
     if (intent) return void this.#waitFor(intent).catch((error) => this.#failWith(error));
     const first = this.#retries === 0 ? transaction?.firstBallot : undefined;
     const ballot = first ?? ballotFrom(stamp, this.#above, context);
+    invariant(ballot === first || compareVersions(ballot, this.#above) > 0, 'a ballot is too low');
     const last = chosen.take(this.keyName);
     const round = new Round(context, this, target, ballot, this.#preemptedBy, last?.record);
     this.#round = round;

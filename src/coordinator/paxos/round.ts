@@ -18,7 +18,7 @@ import {
   type Version,
 } from '../../core/records/version.js';
 import type { ApplyAnswer, ApplyCall, PrepareAnswer, PrepareCall } from '../../io/messages/peer.js';
-import { CORRUPT, type SlotAnswer } from '../answers.js';
+import { CORRUPT, mayHaveStored, type SlotAnswer } from '../answers.js';
 import type { Context } from '../context.js';
 import { discardEarlierIncarnations } from '../incarnations.js';
 import { keepHints } from '../keep-hints.js';
@@ -140,6 +140,7 @@ export class Round implements PrepareCall, ApplyCall {
       compareBytesAt(record, VERSION_AT, this.ballot, 0, VERSION_BYTES) === 0,
       'a round was to propose a record that does not have its ballot',
     );
+    invariant(this.record === NO_BYTES, 'one ballot would be used for two records');
     this.#phase = 'accept';
     this.record = record;
     const nowMs = this.context.clock.monotonicMs();
@@ -195,6 +196,7 @@ export class Round implements PrepareCall, ApplyCall {
   }
 
   onApplied(slot: number, answer: ApplyAnswer): void {
+    invariant(this.answers[slot] === 'pending', 'a replica answered an accept twice, or unasked');
     const peer = this.#route.peers[slot] as PeerState;
     peer.answered(peer.writes, answer, this.#recordBytes, this.#proposedMs);
     this.answers[slot] = answer;
@@ -248,6 +250,10 @@ export class Round implements PrepareCall, ApplyCall {
     else if (verdict === 'met') this.events.onChosen();
     else {
       this.#phase = 'left';
+      invariant(
+        this.accepted.outcome !== 'none' || !this.answers.some(mayHaveStored),
+        'a proposal that may be on disk would count as having no effect',
+      );
       this.events.onQuorumMissed(preemptedBy);
     }
   }

@@ -1,3 +1,4 @@
+import { invariant } from '../invariant.js';
 import { MAX_RETRY_AGE_MS, REPLICA_DRIFT_FACTOR } from '../limits.js';
 import {
   compareVersions,
@@ -139,6 +140,7 @@ export class HybridClock {
   stamp(): Version | undefined {
     const version = nextVersion(this.#latest, this.#wallMs(), this.#writer);
     if (version.wallMs > this.#limitMs || version.wallMs > MAX_WALL_MS) return undefined;
+    invariant(compareVersions(version, this.#latest) > 0, 'a clock would repeat a version');
     this.#latest = version;
     return version;
   }

@@ -1,3 +1,4 @@
+import { invariant } from '../invariant.js';
 import {
   ANSWERED,
   floorOf,
@@ -222,6 +223,7 @@ class TableUpdate {
     const oldestMs = this.#oldestMs;
     const overflow = new Overflow(stored, floorOf(this.table));
     for (const request of this.#dropped) {
+      invariant(compareVersions(request.id, this.#floor) <= 0, 'a dropped request would look new');
       if (request.id.wallMs >= oldestMs) overflow.update(request.id, oldestMs, request);
       else overflow.floor = higherVersion(overflow.floor, request.id);
     }

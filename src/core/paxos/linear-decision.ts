@@ -147,6 +147,10 @@ export function decide(
   if (change.kind === 'add') return decideAddition(register, change.delta);
   const isMet = !change.expect || meets(register.present, changedOf(held), change.expect);
   const { writeAt } = prepared;
+  invariant(
+    writeAt === undefined || compareVersions(writeAt, prepared.ballot) < 0,
+    'a write would get a version above that of its record',
+  );
   return isMet ? register.write(change.next, ANSWERED.applied, writeAt, writeAt) : register.lose();
 }
 

@@ -9,7 +9,7 @@ export interface RequestId {
   readonly isCommit?: boolean;
 }
 
-/** These need no escape: the unreserved characters of RFC 3986, and two common in keys. */
+/** Characters that need no escape: the unreserved ones of RFC 3986, and two common in keys. */
 const PLAIN = /^[A-Za-z0-9._~:/-]*$/;
 
 const OTHER = /[^A-Za-z0-9._~:/-]/gs;

@@ -1,7 +1,8 @@
+import { invariant } from '../invariant.js';
 import { WriteTally } from '../quorums/write-tally.js';
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../records/horizon.js';
 import { compareRecords } from '../records/record.js';
-import { countSlots, slotBit, type Slots } from '../quorums/slots.js';
+import { countSlots, hasSlot, slotBit, type Slots } from '../quorums/slots.js';
 import { compareBytesAt, VERSION_BYTES } from '../records/version.js';
 
 /*
@@ -48,6 +49,7 @@ export class PrepareTally {
   }
 
   promised(slot: number, record: Uint8Array | undefined, horizon: Uint8Array = NO_HORIZON): void {
+    invariant(hasSlot(this.#awaited, slot), 'a replica promised twice, or without being asked');
     this.#awaited &= ~slotBit(slot);
     this.#promised |= slotBit(slot);
     this.#records[slot] = record;
@@ -110,7 +112,7 @@ export class PrepareTally {
 
   #eachPromised(visit: (slot: number) => void): void {
     for (let slot = 0; slot < this.#records.length; slot++) {
-      if ((this.#promised & slotBit(slot)) !== 0) visit(slot);
+      if (hasSlot(this.#promised, slot)) visit(slot);
     }
   }
 }

@@ -1,3 +1,4 @@
+import { invariant } from '../invariant.js';
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../records/horizon.js';
 import { compareRecords, isTombstone, VERSION_AT } from '../records/record.js';
 import { countSlots, hasSlot, slotBit, type Slots } from './slots.js';
@@ -131,6 +132,7 @@ export class ReadTally {
 
   /** The best `needed` slots are asked: the first for its record, the others for headers. */
   start(): void {
+    invariant(this.order.length >= this.needed, 'a read began with too few replicas');
     for (let i = 0; i < this.needed; i++) this.#asked |= slotBit(this.order[i] as number);
     this.#askedWhole = slotBit(this.order[0] as number);
   }
@@ -205,7 +207,7 @@ export class ReadTally {
   overdue(slot: number): void {
     this.#overdue |= slotBit(slot);
     if (this.#chosen || slot !== this.#fetching) return;
-    // Its header counts again when its record comes. Until then, enough others may settle the read.
+    // The replica counts again when its record comes. Until then, enough others may decide the read.
     this.#fetching = -1;
     this.#answered &= ~slotBit(slot);
     this.#findHorizon();
@@ -306,6 +308,7 @@ export class ReadTally {
   }
 
   #choose(record: Uint8Array): void {
+    invariant(!this.#isStale(record), 'a read would return a record below its minVersion');
     this.#chosen = true;
     for (const slot of this.order) {
       if (!hasSlot(this.#answered, slot)) continue;

@@ -1,3 +1,4 @@
+import { invariant } from '../invariant.js';
 import { NO_BYTES } from '../bytes.js';
 import { hash32, matchesHash64, writeHash64 } from './hash.js';
 import { mayBeDedupTable } from '../paxos/dedup-table.js';
@@ -112,6 +113,7 @@ export function encodeRecord(key: Uint8Array, fields: RecordFields): Uint8Array 
     at += VERSION_BYTES;
   }
   if (dedupTable !== undefined) {
+    invariant(dedupTable.length <= 0xffff, 'a deduplication table is too long for its record');
     flags |= DEDUP_TABLE;
     writeU16(bytes, at, dedupTable.length);
     bytes.set(dedupTable, at + 2);

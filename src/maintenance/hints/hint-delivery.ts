@@ -32,7 +32,7 @@ const PASSING: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
 /** The replica that keeps the hints: this node's own. */
 export interface HintHolder extends Peer {
   readonly hints: Hints;
-  /** Why its disk accepts no writes; undefined if it does. */
+  /** Why the replica's disk accepts no writes; undefined if it does. */
   readonly problem: string | undefined;
 }
 

@@ -31,7 +31,7 @@ export class ChangeBuffer {
   onChange: () => void = () => {};
   /** Called when a watcher comes to a node that had none. */
   onWatched: () => void = () => {};
-  /** They get what each group commit has stored, with or without an epoch. */
+  /** Each listener gets what every group commit has stored, with or without an epoch. */
   readonly listeners = new Set<(winners: readonly HeldKey[]) => void>();
   #epoch: Epoch | undefined;
   #keptUntilMs = 0;

@@ -1,3 +1,4 @@
+import { invariant } from '../../core/invariant.js';
 import { AnswerTimes } from '../../core/load/answer-times.js';
 import { KvError } from '../../core/errors.js';
 import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
@@ -304,6 +305,7 @@ export class GroupCommit {
 
   /** Commits the batch together with the next commit counter. */
   async #sync(batch: StoreBatch): Promise<ReplicaFailure | undefined> {
+    invariant(this.#failure === undefined, 'the store was not reopened after a failed sync');
     const commitCounter = this.commitCounter + 1;
     try {
       batch.put(COMMIT_COUNTER_KEY, sealNumber(COMMIT_COUNTER_KEY, commitCounter));
@@ -321,6 +323,7 @@ export class GroupCommit {
       const message = `it may or may not be on disk: ${problem}`;
       return { kind: 'failed', code: 'STORE_FAILED', message };
     }
+    invariant(commitCounter === this.commitCounter + 1, 'two batches were written at once');
     this.commitCounter = commitCounter;
     return undefined;
   }

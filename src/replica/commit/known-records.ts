@@ -1,3 +1,4 @@
+import { invariant } from '../../core/invariant.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { segmentOf } from '../../core/hash-tree.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
@@ -26,6 +27,8 @@ import type { Trees } from '../merkle/trees.js';
 import type { ChangeBuffer } from './change-buffer.js';
 import type { Snapshots } from '../snapshots/snapshots.js';
 import { OpenRecords } from '../paxos/open-records.js';
+
+const DURING_BATCH = 'the index was taken for the disk while a batch was being written';
 
 /** The keys of a group that is being committed. */
 export interface CommittingKeys {
@@ -107,6 +110,7 @@ export class KnownRecords {
 
   /** Whether memory knows what is on disk for the key. If so, `held.stored` is set to it. */
   recall(held: HeldKey): boolean {
+    invariant(this.#committing === undefined, DURING_BATCH);
     held.stored = this.index.get(held.key);
     return held.stored !== undefined || !this.mayHave(held.key);
   }
@@ -203,6 +207,7 @@ export class KnownRecords {
    * progress.
    */
   isOnDisk(key: Uint8Array, header: Uint8Array): boolean {
+    invariant(this.#committing === undefined, DURING_BATCH);
     if (header.length !== HEADER_BYTES || hasExpiry(header)) return false;
     const held = this.index.get(key);
     return held !== undefined && haveSameHeader(held, header);
@@ -293,6 +298,7 @@ export class KnownRecords {
 
   /** Empties the index, and starts a walk that fills it. No batch may be in progress. */
   walk(): void {
+    invariant(this.#committing === undefined, DURING_BATCH);
     this.#changes.anyChanged();
     this.newKeys.forget();
     this.storedKeys.walk();

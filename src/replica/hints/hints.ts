@@ -1,3 +1,4 @@
+import { invariant } from '../../core/invariant.js';
 import { pagesOf, type Store } from '../../io/ports/store.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import { HintSaver, type HintSaverOptions } from './hint-saver.js';
@@ -196,6 +197,7 @@ export class Hints {
   #end(nodeId: string, mark: Mark): boolean {
     const keys = this.#targets.get(nodeId);
     if (keys?.settle(mark) !== true) return false;
+    invariant(this.#isLoaded, 'a hint was removed that the load may bring back');
     if (keys.size === 0) this.#overflowing.delete(nodeId);
     this.#bytes -= bytesOf(mark);
     this.#unsave(nodeId, mark);

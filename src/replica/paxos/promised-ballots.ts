@@ -1,3 +1,4 @@
+import { invariant } from '../../core/invariant.js';
 import { latin1Of, NO_BYTES } from '../../core/bytes.js';
 import { HashChains, type Chained } from '../../core/hash-chains.js';
 import { hash32 } from '../../core/records/hash.js';
@@ -288,6 +289,7 @@ export class PromisedBallots {
   }
 
   #setBallot(promised: Promised, ballot: Uint8Array): void {
+    invariant(compareHorizons(ballot, promised.ballot) > 0, 'a promise would be lowered');
     promised.ballot = new Uint8Array(ballot);
     promised.isStale = false;
     this.entries.changed(promised);

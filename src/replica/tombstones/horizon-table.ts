@@ -1,6 +1,7 @@
 import { KvError } from '../../core/errors.js';
 import { invariant } from '../../core/invariant.js';
 import {
+  compareHorizons,
   HORIZON_STATE_BYTES,
   isAtOrBelow,
   isHidden,
@@ -69,6 +70,11 @@ export class HorizonTable {
     // A horizon that is committed but not promised would hide deletes, while older writes are
     // still accepted.
     invariant(isInOrder(state), 'a tombstone GC horizon was to skip a step');
+    // Only a replica that is being rebuilt sets its horizons aside.
+    invariant(
+      state === NO_HORIZONS || compareHorizons(state.committed, this.of(partition).committed) >= 0,
+      'a committed tombstone GC horizon would go back',
+    );
     if (this.of(partition).committed !== state.committed) {
       this.commits += 1;
       this.#committedAt[partition] = this.commits;
