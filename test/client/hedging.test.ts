@@ -77,6 +77,24 @@ describe('a node that falls silent', () => {
   });
 });
 
+describe.each([
+  ['a get', (kv: Kv<string>) => kv.get('k')],
+  ['a page', (kv: Kv<string>) => kv.scan()[Symbol.asyncIterator]().next()],
+])('a node that refuses %s', (_, ask) => {
+  test.each([
+    ['is avoided after UNAVAILABLE', 'UNAVAILABLE', false],
+    ['is still asked by other calls after TIMED_OUT', 'TIMED_OUT', true],
+  ] as const)('%s', async (__, code, isAsked) => {
+    const { cluster, kv, getAll } = await warm();
+    const node = cluster.node(kv.preferenceOf('k')[0] ?? '');
+    node.script = [{ kind: 'refuse', code, outcome: 'none' }];
+    while (node.script.length > 0) await resultUnderTime<unknown>(cluster, ask(kv));
+    cluster.sent.length = 0;
+    await getAll();
+    expect(cluster.route.includes(node.member.id)).toBe(isAsked);
+  });
+});
+
 describe('a probe that is refused for good', () => {
   const REFUSE: Behaviour = { kind: 'refuse', code: 'FORBIDDEN', outcome: 'none' };
 

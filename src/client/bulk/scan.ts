@@ -12,7 +12,7 @@ import {
 } from '../../core/records/record.js';
 import type { NodePage, NodeScan } from '../../io/messages/link.js';
 import { nextTurn } from '../../io/ports/timers.js';
-import { retryPage, type PageFailure } from '../requests/page-attempts.js';
+import { retryPage, type PageFailure, type PageRetries } from '../requests/page-attempts.js';
 import type { Plan } from '../requests/request-options.js';
 import type { Connection } from '../connection.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
@@ -140,7 +140,7 @@ function checkSameCluster(connection: Connection, identity: string): void {
 async function fetchPage(
   connection: Connection,
   { gte, lt, reverse, keysOnly }: ScanRange,
-  retries: Parameters<typeof retryPage>[1] & { readonly plan: Plan },
+  retries: PageRetries & { readonly plan: Plan },
   limit: number,
   token: Uint8Array,
   trace: OperationTrace | undefined,

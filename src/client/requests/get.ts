@@ -3,7 +3,7 @@ import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import { isLocal } from '../../core/quorums/consistency.js';
 import type { RecordFields } from '../../core/records/record.js';
 import { compareVersions, encodeVersion, type Version } from '../../core/records/version.js';
-import { SUCCEEDED, type NodeAnswer, type NodeCall } from '../../io/messages/link.js';
+import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
 import type { Connection } from '../connection.js';
 import { REQUEST_HOLD_MS, SWEEP_MS } from '../tuning.js';
 import type { Follower, Place, Stored } from './key-order.js';
@@ -33,7 +33,7 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
   constructor(
     connection: Connection,
     key: Uint8Array,
-    private readonly plan: Plan,
+    plan: Plan,
     private readonly reader: Reader<R>,
     outlet: Outlet<R | undefined>,
     index: number,
@@ -55,7 +55,7 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
   }
 
   onWritesEnded(newest: Stored | undefined): void {
-    if (this.settled) return;
+    if (this.hasEnded) return;
     this.#place = undefined;
     const version = newest?.written.version;
     if (version && (this.#least === undefined || compareVersions(version, this.#least) >= 0)) {
@@ -63,10 +63,6 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
       this.#least = version;
     }
     if (this.#held !== undefined) super.finish(this.#held.answer, this.#held.fields);
-  }
-
-  override answered(call: NodeCall, answer: NodeAnswer): void {
-    if (this.#held === undefined) super.answered(call, answer);
   }
 
   override wake(nowMs: number): void {
@@ -80,14 +76,15 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
     const nowMs = this.connection.nowMs();
     this.#held = { answer, fields };
     this.connection.window.wakeAt(this, this.deadlineMs);
-    this.linger(nowMs);
+    this.endAttempts('answered');
+    this.connection.window.release(this, nowMs);
     if (this.#prefersAnswer) this.#passStuckWrites(nowMs);
   }
 
   /** Looks again with every sweep. In the last one it waits for no write any more. */
   #passStuckWrites(nowMs: number): void {
     this.#place?.line.passStuckWrites(this.#place, nowMs + SWEEP_MS >= this.deadlineMs);
-    if (!this.settled) this.connection.window.wakeAt(this, nowMs + 1);
+    if (!this.hasEnded) this.connection.window.wakeAt(this, nowMs + 1);
   }
 
   protected override succeed(answer: NodeAnswer, fields: RecordFields | undefined): void {

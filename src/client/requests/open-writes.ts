@@ -6,7 +6,7 @@ import { KEY_WINDOW } from '../tuning.js';
 export interface KeyWrite {
   readonly keyHash: number;
   readonly version: Version;
-  readonly settled: boolean;
+  readonly hasEnded: boolean;
   keyPermit: Permit | undefined;
 }
 
@@ -33,11 +33,11 @@ export class OpenWrites {
     this.#windows.enter(keyHash, permit, permit.arrivedMs);
   }
 
-  /** Call this when the write has settled. */
+  /** Call this when the write has ended. */
   leave({ keyHash, keyPermit }: KeyWrite, nowMs: number): void {
     if (keyPermit?.state === 'waiting') this.#windows.leave(keyHash, keyPermit, nowMs);
     const started = this.#started.get(keyHash) ?? [];
-    while (started[0]?.settled === true) {
+    while (started[0]?.hasEnded === true) {
       const ended = started.shift() as KeyWrite;
       if (started.length === 0) this.#started.delete(keyHash);
       this.#windows.leave(keyHash, ended.keyPermit as Permit, nowMs);
@@ -47,8 +47,8 @@ export class OpenWrites {
   /** How much older than `write` the oldest open write of its key is. */
   openMs({ keyHash, version: { wallMs } }: KeyWrite): number {
     let openMs = 0;
-    for (const { version, settled } of this.#started.get(keyHash) ?? [])
-      if (!settled) openMs = Math.max(openMs, wallMs - version.wallMs);
+    for (const { version, hasEnded } of this.#started.get(keyHash) ?? [])
+      if (!hasEnded) openMs = Math.max(openMs, wallMs - version.wallMs);
     return Math.min(openMs, MAX_RETRY_AGE_MS);
   }
 }

@@ -1,5 +1,5 @@
 import { NO_BYTES } from '../../core/bytes.js';
-import { ERROR_CODES, KvError, type ErrorCode, type KvErrorDetails } from '../../core/errors.js';
+import { KvError, type ErrorCode, type KvErrorDetails } from '../../core/errors.js';
 import { DEFAULT_MAX_DRIFT_MS } from '../../core/limits.js';
 import { expiryAfter } from '../../core/records/expiry.js';
 import {
@@ -10,7 +10,6 @@ import {
 } from '../../core/records/record.js';
 import { hash32 } from '../../core/records/hash.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
-import type { Receipt } from '../../core/quorums/receipt.js';
 import { readVersion, ZERO_VERSION, type Version } from '../../core/records/version.js';
 import {
   operationName,
@@ -19,6 +18,7 @@ import {
   type NodeAnswer,
   type NodeCall,
 } from '../../io/messages/link.js';
+import { AttemptLoop, MIN_ATTEMPT_MS } from './attempt-loop.js';
 import {
   CORRUPT,
   adviceOn,
@@ -38,12 +38,7 @@ import { overloaded } from '../../core/load/wait-queue.js';
 import type { Permit, Ticket } from '../../core/load/window.js';
 import type { Queued } from './request-window.js';
 import type { OperationTrace } from './tracing.js';
-import { SWEEP_MS } from '../tuning.js';
 
-const NO_ATTEMPTS: readonly PastAttempt[] = [];
-
-/** With less time left than this, no further attempt is made. */
-const MIN_ATTEMPT_MS = SWEEP_MS / 2;
 const OVERLOAD_ADVICE =
   'Start fewer requests at once, or retry after a pause. `kvctl top` shows busy nodes, and `kvctl slow` hot keys.';
 const OWN_DELAY_ADVICE =
@@ -59,13 +54,16 @@ export interface Outlet<R> {
 }
 
 /**
- * One get, put, commit or outcome request, until its promise settles. It is also the call object of
- * its first attempt, so a request that succeeds at once costs one object.
+ * One get, put, commit or outcome request. Its phases and their transitions are in `attempt-loop.ts`.
+ * This class adds a place in the window, the version of a write, and the outcome of a failure. It is
+ * also the call of its first attempt, so a request that succeeds at once costs one object.
  *
- * An attempt at a silent node stays open while another node is asked (`hedging.ts`). It counts as
- * `unknown` until it is answered. The first success ends the operation, and cancels the others.
+ * Unlike a page, it ends at its deadline, whatever attempts are open. Those count as `unknown`.
  */
-export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
+export abstract class ClientOperation<R = unknown>
+  extends AttemptLoop<NodeCall>
+  implements NodeCall, Queued
+{
   readonly keyHash: number;
   readonly callClass: CallClass;
   readonly sharesCoordinator: boolean;
@@ -75,66 +73,42 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
   /** The version of a put. For an outcome request, the version of the put that it asks about. */
   version: Version = ZERO_VERSION;
   timeoutMs: number;
+  /** An error has shown this version to a caller, so the write must never get a new stamp. */
+  isPinned = false;
+  /** The request lacks its replicas, and has given up its place in the window. */
+  isStuck = false;
 
+  // Kept for the window (`request-window.ts`).
+  readonly arrivedMs: number;
   wakeAtMs: number;
   previous: Queued | undefined = undefined;
   next: Queued | undefined = undefined;
   state: Ticket['state'] = 'outside';
   keyPermit: Permit | undefined = undefined;
   hasWaited = false;
-  settled = false;
-  /** An error has shown this version to a caller, so the write must never get a new stamp. */
-  isPinned = false;
-  /** It was found to lack its replicas, and has given up its place in the window. */
-  isStuck = false;
 
-  readonly deadlineMs: number;
-  readonly arrivedMs: number;
-  readonly #limitMs: number;
-  /** The caller gave the version. So the write was sent before, and may have taken effect. */
-  readonly #ownStamp: boolean;
-  /** Set if the put expires this long after its version. */
-  readonly #ttlMs: number | undefined;
-  readonly #signal: AbortSignal | undefined;
-  readonly #onStuck: Plan['onStuck'];
-  readonly #trace: OperationTrace | undefined;
-  #attempts: readonly PastAttempt[] = NO_ATTEMPTS;
-  /** The latest attempt, while it is unanswered. */
-  #call: NodeCall | undefined = undefined;
-  #node: NodeState | undefined = undefined;
-  #sentAtMs = 0;
-  #waits = 0;
-  /** No further attempt can succeed, and only an open one is waited for. */
-  #isLastChance = false;
-  /** How long it waited for a place in the window. */
+  /** How long the request waited for its place in the window. */
   #queuedMs = 0;
-  /** The last failure, reported if the time runs out between attempts. */
-  #lastCode: ErrorCode = 'TIMED_OUT';
-  #lastMessage = '';
-  #lastReceipt: Receipt | undefined = undefined;
+  readonly #trace: OperationTrace | undefined;
 
   constructor(
-    protected readonly connection: Connection,
+    connection: Connection,
     readonly kind: CallKind,
     readonly key: Uint8Array,
-    plan: Plan,
+    protected readonly plan: Plan,
     protected readonly outlet: Outlet<R>,
     private readonly index = 0,
   ) {
+    const nowMs = connection.nowMs();
+    super(connection, nowMs + plan.timeoutMs);
     this.keyHash = hash32(key);
     this.callClass = classOf(kind, plan.level);
     this.sharesCoordinator = plan.level === 'LINEARIZABLE' && !plan.isOfLock;
     this.options = plan;
     this.timeoutMs = plan.timeoutMs;
-    this.#limitMs = plan.wholeTimeoutMs ?? plan.timeoutMs;
-    this.arrivedMs = connection.nowMs();
-    this.deadlineMs = this.arrivedMs + plan.timeoutMs;
-    this.#ownStamp = plan.version !== undefined;
-    this.#ttlMs = plan.ttlMs;
-    this.#signal = plan.signal;
-    this.#onStuck = plan.onStuck;
-    this.#trace = connection.tracing?.begin(operationName(kind), plan.level);
+    this.arrivedMs = nowMs;
     this.wakeAtMs = this.deadlineMs;
+    this.#trace = connection.tracing?.begin(operationName(kind), plan.level);
     if (plan.signal !== undefined) abortWith(plan.signal, this);
   }
 
@@ -166,14 +140,9 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     return isBatched ? this.key.length + this.record.length : 0;
   }
 
-  /** Whether a refused version ends the operation instead of being replaced. */
-  protected get keepsStamp(): boolean {
-    return this.#ownStamp || this.isPinned;
-  }
-
-  /** Earlier attempts. Routing prefers other nodes. */
-  get tried(): readonly PastAttempt[] {
-    return this.#attempts;
+  /** The timeout that the caller knows. */
+  get #limitMs(): number {
+    return this.plan.wholeTimeoutMs ?? this.plan.timeoutMs;
   }
 
   /**
@@ -188,15 +157,8 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
 
   /** Ends the operation with a successful answer. */
   protected finish(answer: NodeAnswer, fields: RecordFields | undefined): void {
-    this.settle();
+    this.conclude();
     this.succeed(answer, fields);
-  }
-
-  /** Keeps the operation open after a successful answer, without attempts and outside the window. */
-  protected linger(nowMs: number): void {
-    this.#cancelAttempts();
-    this.#attempts = NO_ATTEMPTS;
-    this.connection.window.release(this, nowMs);
   }
 
   /** Ends an operation whose time has passed behind an earlier write of its key. */
@@ -224,59 +186,47 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     if (this.hasWaited && this.isLinearWrite && !this.keepsStamp) this.restamp();
     const remainingMs = this.deadlineMs - nowMs;
     this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
-    if (remainingMs <= 0) return this.#timeOut();
-    const node = this.#route(nowMs);
-    if (node !== undefined) this.#send(node, nowMs, remainingMs);
+    if (remainingMs > 0) this.begin(nowMs);
+    else this.timeOut();
   }
 
   refuse(): void {
     const waitedMs = Math.round(this.connection.nowMs() - this.arrivedMs);
     const message = `not sent after a wait of ${waitedMs} ms: this connection is given more than the cluster or one key can take`;
     const error = overloaded(message, OVERLOAD_ADVICE);
-    this.settle(error.code);
+    this.conclude(error.code);
     this.fail(notSent(error, this.#ownStamp && this.kind !== 'get' ? this.version : undefined));
   }
 
   /** The first node has greeted. Nothing was sent so far, and stamps came from an unchecked clock. */
   greeted(nowMs: number): void {
-    if (this.fresh && !this.keepsStamp) this.#stampWith(this.connection.stamp());
+    if (this.#mayRestamp) this.#stampWith(this.connection.stamp());
     if (this.state === 'running') this.connection.window.wakeAt(this, nowMs);
   }
 
   /** What may have taken effect in the old cluster must not be repeated in the new one. */
   clusterReplaced(): void {
-    if (this.kind === 'get' || outcomeOf(this.#attemptsNow(), false) === 'none') return;
+    if (this.kind === 'get' || outcomeOf(this.allAttempts(), false) === 'none') return;
     this.#interrupt('WRONG_CLUSTER', 'The cluster was replaced while the request was under way.', {
       advice: 'It was not sent to the new cluster. Read what that holds before you write again.',
     });
   }
 
   #interrupt(code: ErrorCode, message: string, details: KvErrorDetails): void {
-    if (this.settled) return;
-    const attempts = this.#attemptsNow();
-    this.settle(code);
+    if (this.hasEnded) return;
+    const attempts = this.allAttempts();
+    this.conclude(code);
     this.fail(new KvError(code, message, { ...this.#outcomeDetails(attempts), ...details }));
   }
 
-  /** The node for the next attempt. If there is none, returns undefined and waits. */
-  #route(nowMs: number): NodeState | undefined {
-    const node = this.connection.map.route(this, nowMs);
-    if (node !== undefined) return node;
-    if (!this.#attempts.some(isOpen)) {
-      this.#lastCode = this.connection.unreachableCode();
-      this.#lastMessage = `no node is connected: ${this.connection.unreachable()}`;
-    }
-    this.#wait(nowMs);
-    return undefined;
+  protected override newCall(timeoutMs: number): NodeCall {
+    if (this.tried.length > 0) return new Retry(this, timeoutMs);
+    this.timeoutMs = timeoutMs;
+    return this;
   }
 
-  #send(node: NodeState, nowMs: number, remainingMs: number): void {
-    const call = this.#attempts.length === 0 ? this : new Retry(this);
-    call.timeoutMs = Math.ceil(remainingMs);
-    this.#call = call;
-    this.#node = node;
-    this.#sentAtMs = nowMs;
-    this.#awaitAnswer(node, nowMs);
+  protected override send(node: NodeState, call: NodeCall, nowMs: number): void {
+    if (call !== this) this.#renewStamp(nowMs);
     const { batchedBytes } = this;
     if (batchedBytes > 0) this.connection.map.batching.add(node, batchedBytes);
     if (this.isLinearWrite)
@@ -285,125 +235,76 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
     node.link.send(call);
   }
 
-  #awaitAnswer(node: NodeState, nowMs: number): void {
-    const { hedging, window } = this.connection;
-    const lookAtMs = hedging.nextLookMs(this.callClass, node, this.#sentAtMs, nowMs);
-    window.wakeAt(this, Math.min(lookAtMs, this.deadlineMs));
+  protected override cancel(node: NodeState, call: NodeCall): void {
+    node.link.cancel(call);
   }
 
-  /** The answer to the first attempt. */
-  onAnswer(answer: NodeAnswer): void {
-    this.answered(this, answer);
+  protected override sleepUntil(atMs: number): void {
+    this.connection.window.wakeAt(this, Math.min(atMs, this.deadlineMs));
   }
 
-  /** Takes the answer to any attempt. */
-  answered(call: NodeCall, answer: NodeAnswer): void {
-    if (this.settled) return;
-    if (answer.code !== undefined) return this.#refused(call, answer);
-    if (answer.record === undefined) return this.#succeeded(call, answer, undefined);
-    const fields = isIntact(this.keyHash, answer.record) ? decodeRecord(answer.record) : undefined;
-    if (fields === undefined) this.#refused(call, CORRUPT);
-    else this.#succeeded(call, answer, fields);
+  override wake(nowMs: number): void {
+    if (nowMs >= this.deadlineMs) this.timeOut();
+    else super.wake(nowMs);
   }
 
-  /** Called when {@link ClientOperation.wakeAtMs} has passed. */
-  wake(nowMs: number): void {
-    if (nowMs >= this.deadlineMs) this.#timeOut();
-    else if (this.#call !== undefined) this.#hedge(this.#node as NodeState, nowMs);
-    else this.#retry(nowMs);
-  }
-
-  /** Asks another node as well, if `node` is silent. */
-  #hedge(node: NodeState, nowMs: number): void {
-    const { hedging } = this.connection;
-    const remainingMs = this.deadlineMs - nowMs;
-    if (hedging.isOvertaken(this.callClass, node, this.#sentAtMs, nowMs))
-      this.#release(nowMs, false);
-    const other =
-      remainingMs < MIN_ATTEMPT_MS ? undefined : hedging.second(this, node, this.#sentAtMs, nowMs);
-    if (other === undefined) return this.#awaitAnswer(node, nowMs);
-    this.#attempts = this.#attemptsNow();
-    this.#lastCode = 'TIMED_OUT';
-    this.#lastReceipt = undefined;
-    this.#send(other, nowMs, remainingMs);
-  }
-
-  #succeeded(call: NodeCall, answer: NodeAnswer, fields: RecordFields | undefined): void {
-    const nowMs = this.connection.nowMs();
-    let node = this.#node as NodeState;
-    let sentAtMs = this.#sentAtMs;
-    if (call !== this.#call) {
-      const won = this.#attempts.find((past) => past.call === call) as PastAttempt;
-      ({ node, sentAtMs } = won);
-      this.#attempts = this.#attemptsNow().filter((past) => past !== won);
-      this.#trace?.answered('CANCELLED');
+  /** Takes the answer to the attempt `call`. */
+  onAnswer(answer: NodeAnswer, call: NodeCall = this): void {
+    if (!this.awaitsAnswer) return;
+    const { code, record, version } = answer;
+    if (code !== undefined) {
+      if (this.isLatest(call)) this.#trace?.answered(code);
+      // The versions of later writes must be above this one.
+      if (version !== undefined) this.connection.observe(readVersion(version, 0));
+      return this.refused(call, { ...answer, code });
     }
-    this.#call = undefined;
-    node.times[this.callClass].measured(nowMs - sentAtMs, nowMs);
+    const fields = record && isIntact(this.keyHash, record) ? decodeRecord(record) : undefined;
+    if (record !== undefined && fields === undefined) return this.onAnswer(CORRUPT, call);
+    if (!this.isLatest(call)) this.#trace?.answered('CANCELLED');
+    this.accept(call);
     this.finish(answer, fields);
   }
 
-  #refused(call: NodeCall, answer: NodeAnswer): void {
-    const code = answer.code ?? 'INTERNAL';
-    if (call !== this.#call) return this.#refusedLate(call, code, answer);
-    const { outcome, message } = answer;
-    this.#trace?.answered(code);
-    const node = this.#node as NodeState;
-    const nowMs = this.connection.nowMs();
-    this.#call = undefined;
-    this.#lastCode = code;
-    this.#lastMessage = message;
-    if (code === 'TIMED_OUT' && answer.isUnsent) return this.#giveUp();
-    const ofTheNode = FAILURES_OF_THE_NODE.has(code);
-    this.#attempts = [
-      ...this.#attempts,
-      { node, call, sentAtMs: this.#sentAtMs, outcome, code, message },
-    ];
-    this.#lastReceipt = answer.receipt;
-    if (code === 'QUARANTINED') node.quarantined = true;
-    // A timeout may be that of a busy key. Only a probe can tell.
-    else if (ofTheNode && code !== 'TIMED_OUT') node.failed(nowMs);
-    // The versions of later writes must be above this one.
-    if (answer.version !== undefined) this.connection.observe(readVersion(answer.version, 0));
-    this.#goOn(node, nowMs);
-    if (code !== 'NO_QUORUM' || this.settled) return;
-    this.#release(nowMs, true);
-    // The node may be the one that is cut off.
-    this.connection.lagging.suspect(node, this.key);
+  protected override second(
+    node: NodeState,
+    sentAtMs: number,
+    nowMs: number,
+  ): NodeState | undefined {
+    if (this.connection.hedging.isOvertaken(this.callClass, node, sentAtMs, nowMs))
+      this.#release(nowMs, false);
+    return this.deadlineMs - nowMs < MIN_ATTEMPT_MS
+      ? undefined
+      : super.second(node, sentAtMs, nowMs);
   }
 
-  /** It may wait until its deadline, and must not hold up requests whose keys have a majority. */
+  protected override lacksQuorum(node: NodeState, nowMs: number): void {
+    this.#release(nowMs, true);
+    super.lacksQuorum(node, nowMs);
+  }
+
+  /** A stuck request may wait until its deadline, and must not hold up those whose keys have a majority. */
   #release(nowMs: number, hasNoQuorum: boolean): void {
     this.isStuck = true;
     this.connection.window.release(this, nowMs);
-    this.#onStuck?.(hasNoQuorum);
+    this.plan.onStuck?.(hasNoQuorum);
   }
 
-  /** Decides what follows the last refusal, which came from `node`. */
-  #goOn(node: NodeState, nowMs: number): void {
-    const code = this.#lastCode;
-    const ofTheNode = FAILURES_OF_THE_NODE.has(code);
-    this.#isLastChance = false;
-    const mayPass = ERROR_CODES[code].retryable || ofTheNode || this.#isStampTooLow(code);
-    if (!mayPass || this.#isStampRefusedAgain(code)) {
-      // A hedge is never `fresh`, and may reach an earlier release. So it may be refused while the
-      // first attempt succeeds.
-      this.#isLastChance = this.#attempts.some(isOpen);
-      if (this.#isLastChance) this.connection.window.wakeAt(this, this.deadlineMs);
-      else this.#giveUp();
-    } else if (code === 'CLOCK_DRIFT') {
-      this.connection.resyncClock();
-      // Meanwhile the clocks of the nodes are measured again.
-      this.#wait(nowMs, 2 * SWEEP_MS);
-    } else if (
-      ofTheNode &&
-      this.#attempts.length === 1 &&
-      this.connection.map.hasOther(node, nowMs)
-    ) {
-      this.#retry(nowMs);
-    } else {
-      this.#wait(nowMs);
-    }
+  protected override mayPass(code: ErrorCode): boolean {
+    return (super.mayPass(code) || this.#isStampTooLow(code)) && !this.#isStampRefusedAgain(code);
+  }
+
+  /** The caller gave the version. So the write was sent before, and may have taken effect. */
+  get #ownStamp(): boolean {
+    return this.plan.version !== undefined;
+  }
+
+  /** Whether a refused version ends the operation instead of being replaced. */
+  protected get keepsStamp(): boolean {
+    return this.#ownStamp || this.isPinned;
+  }
+
+  get #mayRestamp(): boolean {
+    return this.fresh && !this.keepsStamp;
   }
 
   /**
@@ -411,9 +312,7 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
    * forgotten the requests of that time, or holds a plain write by a clock ahead of ours.
    */
   #isStampTooLow(code: ErrorCode): boolean {
-    return (
-      code === 'REFUSED' && this.options.level === 'LINEARIZABLE' && this.fresh && !this.keepsStamp
-    );
+    return code === 'REFUSED' && this.options.level === 'LINEARIZABLE' && this.#mayRestamp;
   }
 
   /**
@@ -422,33 +321,16 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
    */
   #isStampRefusedAgain(code: ErrorCode): boolean {
     if (code !== 'CLOCK_DRIFT' || !this.keepsStamp) return false;
-    return this.#attempts.filter((attempt) => attempt.code === code).length > 1;
+    return this.tried.filter((attempt) => attempt.code === code).length > 1;
   }
 
-  /** Takes the refusal of an attempt that was hedged. It can show that it did not take effect. */
-  #refusedLate(call: NodeCall, code: ErrorCode, answer: NodeAnswer): void {
-    const attempt = this.#attempts.find((past) => past.call === call);
-    if (attempt === undefined) return;
-    attempt.outcome = answer.outcome;
-    attempt.code = code;
-    attempt.message = answer.message;
-    if (answer.version !== undefined) this.connection.observe(readVersion(answer.version, 0));
-    if (this.#isLastChance) this.#goOn(attempt.node, this.connection.nowMs());
-  }
-
-  /** Makes another attempt if the retry budget allows it, else waits again. */
-  #retry(nowMs: number): void {
-    const remainingMs = this.deadlineMs - nowMs;
-    if (remainingMs < MIN_ATTEMPT_MS) return this.#timeOut();
-    const node = this.#route(nowMs);
-    if (node === undefined) return;
-    if (this.#attempts.length > 0 && !this.connection.budget.withdraw(nowMs))
-      return this.#wait(nowMs);
-    const stampRefused = this.#lastCode === 'CLOCK_DRIFT' || this.#isStampTooLow(this.#lastCode);
-    const hasWaited = this.#lastCode === 'OVERLOADED' && this.isLinearWrite;
-    if (stampRefused && this.#wasOnlySlow(nowMs)) this.options = { ...this.options, maxLagMs: 0 };
-    else if ((stampRefused || hasWaited) && this.fresh && !this.keepsStamp) this.restamp();
-    this.#send(node, nowMs, remainingMs);
+  /** Before another attempt: deals with a stamp that was refused, or has aged under overload. */
+  #renewStamp(nowMs: number): void {
+    const { code } = this.setback;
+    const isRefused = code === 'CLOCK_DRIFT' || this.#isStampTooLow(code);
+    const hasAged = code === 'OVERLOADED' && this.isLinearWrite;
+    if (isRefused && this.#wasOnlySlow(nowMs)) this.options = { ...this.options, maxLagMs: 0 };
+    else if ((isRefused || hasAged) && this.#mayRestamp) this.restamp();
   }
 
   /**
@@ -469,12 +351,12 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
    * version: with two versions it could apply twice.
    */
   get fresh(): boolean {
-    return this.record.length > 0 && outcomeOf(this.#attempts, this.#ownStamp) === 'none';
+    return this.record.length > 0 && outcomeOf(this.tried, this.#ownStamp) === 'none';
   }
 
   /** Whether the last attempt was refused for its stamp, and the next one has not been made. */
   protected get awaitsNewStamp(): boolean {
-    return this.#call === undefined && this.#lastCode === 'CLOCK_DRIFT' && this.fresh;
+    return this.phase === 'pausing' && this.setback.code === 'CLOCK_DRIFT' && this.fresh;
   }
 
   protected restamp(version = this.connection.stamp()): void {
@@ -482,48 +364,41 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
   }
 
   #stampWith(version: Version): void {
+    const { ttlMs } = this.plan;
     this.version = version;
     this.record = encodeRecord(this.key, {
       ...(decodeRecord(this.record) as RecordFields),
       version,
-      ...(this.#ttlMs === undefined ? {} : { expiresAtMs: expiryAfter(version, this.#ttlMs) }),
+      ...(ttlMs === undefined ? {} : { expiresAtMs: expiryAfter(version, ttlMs) }),
     });
   }
 
-  #wait(nowMs: number, leastMs = 0): void {
-    const remainingMs = this.deadlineMs - nowMs;
-    if (remainingMs < MIN_ATTEMPT_MS) return this.#timeOut();
-    const delayMs = Math.max(this.connection.backoffMs(this.#waits++), leastMs);
-    // At most half of the remaining time, so that the last attempt has time too.
-    this.connection.window.wakeAt(this, nowMs + Math.min(delayMs, remainingMs / 2));
-  }
-
-  /** Ends the operation at its deadline. */
-  #timeOut(): void {
+  protected override timeOut(): void {
+    const { code } = this.setback;
     // A refusal that concerns the whole cluster says more than the silence of some node.
-    const isUnexplained = FAILURES_OF_THE_NODE.has(this.#lastCode) && this.#attempts.some(isOpen);
-    if (this.#call !== undefined || isUnexplained || this.#isStampTooLow(this.#lastCode))
-      this.#lastCode = 'TIMED_OUT';
-    this.#giveUp();
+    const isUnexplained = FAILURES_OF_THE_NODE.has(code) && this.tried.some(isOpen);
+    if (this.phase === 'asking' || isUnexplained || this.#isStampTooLow(code))
+      this.setback = { ...this.setback, code: 'TIMED_OUT' };
+    this.giveUp();
   }
 
-  #giveUp(): void {
-    const attempts = this.#attemptsNow();
-    const code = this.#lastCode;
+  protected override giveUp(): void {
+    const attempts = this.allAttempts();
+    const { code, receipt } = this.setback;
     const queuedMs = code === 'TIMED_OUT' ? this.#queuedMs : 0;
-    const message = failureMessage(attempts, code, this.#lastMessage, this.#limitMs, queuedMs);
-    // If it spent most of its time waiting for the window, a timeout is no node's fault.
+    const message = failureMessage(attempts, code, this.setback.message, this.#limitMs, queuedMs);
+    // If the request spent most of its time waiting for the window, a timeout is no node's fault.
     const isOwnDelay =
       code === 'TIMED_OUT' && (attempts.length === 0 || queuedMs > this.#limitMs / 2);
-    this.settle(this.#lastCode);
+    this.conclude(code);
     this.fail(
-      new KvError(this.#lastCode, message, {
+      new KvError(code, message, {
         ...this.#outcomeDetails(attempts),
         ...(isOwnDelay ? { advice: OWN_DELAY_ADVICE } : adviceOn(code, this.options.level)),
         ...(attempts.length === 0 || isOwnDelay
           ? {}
           : { node: (attempts.at(-1) as PastAttempt).node.name }),
-        ...(this.#lastReceipt === undefined ? {} : { receipt: this.#lastReceipt }),
+        ...(receipt === undefined ? {} : { receipt }),
       }),
     );
   }
@@ -543,33 +418,12 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
       : { outcome, version };
   }
 
-  /** All attempts. Those without an answer say how long they have waited. */
-  #attemptsNow(): readonly PastAttempt[] {
-    const call = this.#call;
-    const node = this.#node as NodeState;
-    const attempts = [...this.#attempts];
-    if (call !== undefined) {
-      const sentAtMs = this.#sentAtMs;
-      attempts.push({ node, call, sentAtMs, outcome: 'unknown', code: undefined, message: '' });
-    }
-    for (const open of attempts.filter(isOpen))
-      open.message = `no answer in ${Math.round(this.connection.nowMs() - open.sentAtMs)} ms`;
-    return attempts;
-  }
-
-  protected settle(error?: ErrorCode): void {
+  /** Lets go of all that the operation holds. The caller is told after this. */
+  protected conclude(error?: ErrorCode): void {
     this.#trace?.end(error);
-    this.settled = true;
-    this.#cancelAttempts();
-    if (this.#signal !== undefined) releaseFrom(this.#signal, this);
+    this.endAttempts('ended');
+    if (this.plan.signal !== undefined) releaseFrom(this.plan.signal, this);
     this.connection.window.remove(this);
-  }
-
-  #cancelAttempts(): void {
-    for (const past of this.#attempts)
-      if (isOpen(past)) past.node.link.cancel(past.call as NodeCall);
-    if (this.#call !== undefined) this.#node?.link.cancel(this.#call);
-    this.#call = undefined;
   }
 }
 
@@ -578,9 +432,10 @@ export abstract class ClientOperation<R = unknown> implements NodeCall, Queued {
  * not taken for the answer to another attempt.
  */
 class Retry implements NodeCall {
-  timeoutMs = 0;
-
-  constructor(private readonly operation: ClientOperation) {}
+  constructor(
+    private readonly operation: ClientOperation,
+    readonly timeoutMs: number,
+  ) {}
 
   get kind(): CallKind {
     return this.operation.kind;
@@ -599,6 +454,6 @@ class Retry implements NodeCall {
   }
 
   onAnswer(answer: NodeAnswer): void {
-    this.operation.answered(this, answer);
+    this.operation.onAnswer(answer, this);
   }
 }

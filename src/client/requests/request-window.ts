@@ -85,7 +85,7 @@ export class RequestWindow {
     this.#window.leave(operation, nowMs);
   }
 
-  /** Called when a request has settled. */
+  /** Called when a request has ended. */
   remove(operation: Queued): void {
     this.#unlink(operation);
     this.#count--;
@@ -96,7 +96,7 @@ export class RequestWindow {
   }
 
   /**
-   * Counts `task` as in flight until it settles. Between its requests there may be none in the
+   * Counts `task` as in flight until it ends. Between its requests there may be none in the
    * window.
    */
   async during<T>(task: () => Promise<T>): Promise<T> {
@@ -195,6 +195,6 @@ export class RequestWindow {
         this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, one.wakeAtMs);
     }
     this.#wakeAtMs = nextMs;
-    for (const operation of due) if (!operation.settled) operation.wake(nowMs);
+    for (const operation of due) if (!operation.hasEnded) operation.wake(nowMs);
   }
 }

@@ -100,7 +100,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
 
   get hasFinalStamp(): boolean {
     if (this.keepsStamp) return false;
-    return this.settled ? this.place?.written !== undefined || !this.fresh : !this.awaitsNewStamp;
+    return this.hasEnded ? this.place?.written !== undefined || !this.fresh : !this.awaitsNewStamp;
   }
 
   override joinOrder(): boolean {
@@ -188,7 +188,7 @@ export class Write extends StampedWrite<Written> {
   }
 
   overwritten(version: Version, { requestId }: Written): void {
-    this.settle();
+    this.conclude();
     this.#stored({ version, requestId: requestId as string, ...this.details(SUCCEEDED) });
   }
 
@@ -231,17 +231,17 @@ export class Write extends StampedWrite<Written> {
 
   /** For how long its caller goes on waiting. */
   get #leftMs(): number {
-    const isCancelled = (this.options as Plan).signal?.aborted === true;
+    const isCancelled = this.plan.signal?.aborted === true;
     return isCancelled ? 0 : this.deadlineMs - this.connection.nowMs();
   }
 
   /** Ends a write that was left out for one that has failed with `error`. */
   #failWith(error: KvError): void {
-    const { signal } = this.options as Plan;
+    const { signal } = this.plan;
     if (signal?.aborted === true) return this.abort(signal.reason);
     const code = error.code === 'CANCELLED' && this.#leftMs <= 0 ? 'TIMED_OUT' : error.code;
     const message = 'not sent: a later write of the key was to replace it, and has failed';
-    this.settle(code);
+    this.conclude(code);
     this.fail(new KvError(code, message, { cause: error }));
   }
 

@@ -17,8 +17,8 @@ import {
   type WatchScope,
 } from '../../core/watch/resume-token.js';
 import type { NodeScan, NodeWatch, Welcome } from '../../io/messages/link.js';
-import { sleep } from '../../io/ports/timers.js';
 import { verifiedPage, type ScannedRecord } from '../bulk/scan.js';
+import { PageAttempts } from '../requests/page-attempts.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Connection } from '../connection.js';
 
@@ -58,76 +58,105 @@ export type Step =
   | { readonly kind: 'forgotten' };
 
 /** Asks node after node for the next page of a part. Rejects when `signal` fires. */
-export async function nextPage(
+export function nextPage(
   connection: Connection,
   plan: WatchPlan,
   part: Part,
   fromNow: boolean,
   signal: Cancellation,
 ): Promise<Step> {
-  const { cursor, token } = part;
-  const { partitions } = cursor;
-  const { gte, lt, level, keysOnly } = plan;
-  let search: Search | undefined;
-  let node = part.feeder?.open === true ? part.feeder : undefined;
-  for (let attempt = 0; ; attempt++, node = undefined) {
-    if (attempt > 1) await sleep(connection.timers, connection.backoffMs(attempt - 2), signal);
-    signal.throwIfAborted();
-    if (attempt > 1) connection.lagging.lookForOther();
-    if (node === undefined) {
-      if (search === undefined || search.welcome !== connection.map.welcome)
-        search = new Search(connection, part);
-      search.checkIdentity(plan.timeoutMs);
-      node = search.best();
-      if (node === undefined) continue;
-      const held = search.heldBy(node);
-      if (!isSubset(partitions, held))
-        return { kind: 'split', partitions: held, feeder: node, failures: search.failures };
+  const page = new WatchPage(connection, plan, part, fromNow);
+  const leave = (): void => page.fail(signal.reason);
+  signal.addEventListener('abort', leave);
+  return page.run().finally(() => signal.removeEventListener('abort', leave));
+}
+
+const ENDLESS = { zone: '', timeoutMs: Infinity };
+
+/**
+ * Only some nodes can continue a watch, so a {@link Search} chooses them and takes their refusals.
+ * These cost no retry budget: all watches of a node fail at once, and would leave none for requests.
+ */
+class WatchPage extends PageAttempts<Step> {
+  /** Not needed while the feeder answers. */
+  #search: Search | undefined;
+  #hasFailed = false;
+
+  constructor(
+    connection: Connection,
+    private readonly plan: WatchPlan,
+    private readonly part: Part,
+    private readonly fromNow: boolean,
+  ) {
+    super(connection, { plan: ENDLESS, key: plan.gte, keyHash: 0, isHeld: true });
+  }
+
+  get #isFirstTry(): boolean {
+    return !this.#hasFailed && this.pauses === 0;
+  }
+
+  protected override route(): NodeState | undefined {
+    const { connection, part } = this;
+    if (this.#isFirstTry && part.feeder?.open === true) return part.feeder;
+    if (this.pauses > 0) connection.lagging.lookForOther();
+    if (this.#search === undefined || this.#search.welcome !== connection.map.welcome)
+      this.#search = new Search(connection, part);
+    this.#search.checkIdentity(this.plan.timeoutMs);
+    return this.#search.best();
+  }
+
+  protected override async attempt(feeder: NodeState, call: Cancellation): Promise<void> {
+    const { connection, plan, part } = this;
+    const split = this.#search?.splitFor(feeder);
+    if (split !== undefined) return this.done(split);
+    const mayLeave = () => hasSuccessor(connection, feeder, part.cursor);
+    const answer = await connection.lagging.hold(feeder, plan.gte, call, mayLeave, (unwanted) =>
+      connection.watchLinks.to(feeder).page(this.#request(), unwanted),
+    );
+    if (this.hasEnded) return;
+    if (answer.kind !== 'page') {
+      if (FINAL.has(answer.code))
+        throw new KvError(answer.code, answer.message, { node: feeder.name });
+      return this.#failed(feeder, answer.code);
     }
-    const timeoutMs =
-      attempt === 0 && cursor.scan === undefined ? HUNG_MS : Math.max(plan.timeoutMs, HUNG_MS);
-    const waitMs = part.resolvedMs === 0 && part.feeder === undefined ? 0 : WAIT_MS;
-    const request: NodeWatch = {
+    const page = verifiedPage(answer, plan.keysOnly);
+    const cursor = decodeResumeToken(plan, answer.token);
+    if (!('records' in page) || cursor === undefined) return this.#failed(feeder, 'RECORD_CORRUPT');
+    const resolvedMs = answer.resolvedMs || part.resolvedMs;
+    const next = { cursor, token: Buffer.from(answer.token), resolvedMs, feeder };
+    this.done({ kind: 'page', records: page.records, next });
+  }
+
+  #failed(node: NodeState, code: string): void {
+    const { connection } = this;
+    this.#search ??= new Search(connection, this.part);
+    if (this.#search.failed(node, code)) return this.done({ kind: 'forgotten' });
+    const wasFirstTry = this.#isFirstTry;
+    this.#hasFailed = true;
+    if (wasFirstTry) this.retry(connection.nowMs());
+    else this.pause(connection.nowMs());
+  }
+
+  #request(): NodeWatch {
+    const { gte, lt, level, keysOnly, timeoutMs } = this.plan;
+    const { cursor, token, resolvedMs, feeder } = this.part;
+    return {
       kind: 'watch',
       gte,
       lt,
       level,
       keysOnly,
       token,
-      timeoutMs,
-      fromNow,
-      waitMs,
-      partitions,
+      timeoutMs:
+        this.#isFirstTry && cursor.scan === undefined ? HUNG_MS : Math.max(timeoutMs, HUNG_MS),
+      fromNow: this.fromNow,
+      waitMs: resolvedMs === 0 && feeder === undefined ? 0 : WAIT_MS,
+      partitions: cursor.partitions,
       limit: PAGE_SIZE,
       reverse: false,
       zone: '',
       traceparent: NO_BYTES,
     };
-    const feeder = node;
-    const mayLeave = () => hasSuccessor(connection, feeder, cursor);
-    const answer = await connection.lagging.hold(feeder, gte, signal, mayLeave, (unwanted) =>
-      connection.watchLinks.to(feeder).page(request, unwanted),
-    );
-    signal.throwIfAborted();
-    if (answer.kind === 'page') {
-      const page = verifiedPage(answer, keysOnly);
-      const reached = decodeResumeToken(plan, answer.token);
-      if ('records' in page && reached !== undefined) {
-        const resolvedMs = answer.resolvedMs || part.resolvedMs;
-        const next = {
-          cursor: reached,
-          token: Buffer.from(answer.token),
-          resolvedMs,
-          feeder: node,
-        };
-        return { kind: 'page', records: page.records, next };
-      }
-    } else if (FINAL.has(answer.code)) {
-      throw new KvError(answer.code, answer.message, { node: node.name });
-    }
-    search ??= new Search(connection, part);
-    if (search.failed(node, answer.kind === 'page' ? 'RECORD_CORRUPT' : answer.code))
-      return { kind: 'forgotten' };
   }
 }
 
@@ -145,8 +174,8 @@ function hasSuccessor(connection: Connection, feeder: NodeState, { positions }: 
 
 /** The search for a node that can feed a part. */
 class Search {
-  readonly failures: Map<string, number>;
-  /** The member list that it goes by. */
+  readonly #failures: Map<string, number>;
+  /** The member list by which nodes are chosen. */
   readonly welcome: Welcome;
   /** The replicas of the part, with its partitions that they have. */
   readonly #replicas = new Map<string, PartitionSet>();
@@ -159,7 +188,7 @@ class Search {
     private readonly connection: Connection,
     private readonly part: Part,
   ) {
-    this.failures = new Map(part.failures);
+    this.#failures = new Map(part.failures);
     this.welcome = connection.map.welcome as Welcome;
     const { partitions } = part.cursor;
     for (const [id, held] of partitionsByMember(this.welcome)) {
@@ -167,11 +196,18 @@ class Search {
     }
   }
 
-  heldBy(node: NodeState): PartitionSet {
+  /** Undefined if `feeder` has all partitions of the part. */
+  splitFor(feeder: NodeState): Step | undefined {
+    const partitions = this.#heldBy(feeder);
+    if (isSubset(this.part.cursor.partitions, partitions)) return undefined;
+    return { kind: 'split', partitions, feeder, failures: this.#failures };
+  }
+
+  #heldBy(node: NodeState): PartitionSet {
     return this.#replicas.get(node.name) as PartitionSet;
   }
 
-  /** Throws if nodes have refused the identity for so long. A revoked name would wait for ever. */
+  /** Throws if nodes have refused the identity for `timeoutMs`. A revoked name would wait for ever. */
   checkIdentity(timeoutMs: number): void {
     const { connection } = this;
     if (
@@ -196,10 +232,10 @@ class Search {
       .filter((node) => node.open && this.#replicas.has(node.name))
       .map((node) => ({
         node,
-        failures: this.failures.get(node.name) ?? 0,
+        failures: this.#failures.get(node.name) ?? 0,
         doubts:
           Number(node.isAvoided(nowMs) || node.quarantined) + Number(!this.#isNamed(node.name)),
-        held: countPartitions(this.heldBy(node)),
+        held: countPartitions(this.#heldBy(node)),
         chance: this.connection.anyHash(),
       }))
       .sort(
@@ -215,7 +251,7 @@ class Search {
 
   /** Returns whether the watch must begin anew. Throws if no node supports watches. */
   failed({ name }: NodeState, code: string): boolean {
-    this.failures.set(name, Math.max(0, ...this.failures.values()) + 1);
+    this.#failures.set(name, Math.max(0, ...this.#failures.values()) + 1);
     this.#refusals.delete(name);
     if (code !== 'STALE' && code !== 'NOT_SUPPORTED') return false;
     this.#refusals.set(name, code);
@@ -229,7 +265,7 @@ class Search {
         hasBegun && (isOver || replicas.every((id) => this.#refusals.has(id) || !this.#isNamed(id)))
       );
     }
-    const counted = isOver && !hasBegun ? [...this.failures.keys()] : replicas;
+    const counted = isOver && !hasBegun ? [...this.#failures.keys()] : replicas;
     if (counted.some((id) => this.#refusals.get(id) !== code)) return false;
     throw new KvError(code, `The release on ${counted.join(', ')} has no watches.`, {
       advice: 'Upgrade the nodes.',
