@@ -2,46 +2,37 @@
 const POLYNOMIAL = 0x82f63b78;
 
 /**
- * Eight tables, to process eight bytes at a time. Table n has the remainder of each byte when n
- * zero bytes follow it.
+ * Eight tables of 256 entries, to process eight bytes at a time. Table n has the remainder of each
+ * byte when n zero bytes follow it.
  */
-const TABLES = makeTables();
-type Four = [Uint32Array, Uint32Array, Uint32Array, Uint32Array];
+const TABLES = new Int32Array(8 * 256);
+for (let at = 0; at < TABLES.length; at++) {
+  let rest = at < 256 ? at : (TABLES[at - 256] as number);
+  for (let bit = 0; bit < 8; bit++) rest = (rest >>> 1) ^ (rest & 1 ? POLYNOMIAL : 0);
+  TABLES[at] = rest;
+}
 
-function makeTables(): readonly Uint32Array[] {
-  const first = Uint32Array.from({ length: 256 }, (_, byte) => {
-    let rest = byte;
-    for (let bit = 0; bit < 8; bit++) rest = (rest >>> 1) ^ (rest & 1 ? POLYNOMIAL : 0);
-    return rest;
-  });
-  const tables = [first];
-  for (let zeros = 1; zeros < 8; zeros++) {
-    const before = tables[zeros - 1] as Uint32Array;
-    tables.push(before.map((rest) => (rest >>> 8) ^ (first[rest & 0xff] as number)));
-  }
-  return tables;
+/** The remainder of the four bytes of `word`, when this many zero bytes follow them. */
+function remainderOf(word: number, zeros: number): number {
+  return (
+    (TABLES[(zeros + 3) * 256 + (word & 0xff)] as number) ^
+    (TABLES[(zeros + 2) * 256 + ((word >>> 8) & 0xff)] as number) ^
+    (TABLES[(zeros + 1) * 256 + ((word >>> 16) & 0xff)] as number) ^
+    (TABLES[zeros * 256 + (word >>> 24)] as number)
+  );
 }
 
 /** The CRC32C of `bytes` from `start` up to `end`, unsigned. */
 export function crc32c(bytes: Uint8Array, start = 0, end = bytes.length): number {
-  const [t0, t1, t2, t3, t4, t5, t6, t7] = TABLES as [...Four, ...Four];
-  const at = (i: number): number => bytes[i] as number;
-  let crc = 0xffffffff;
+  const words = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+  let crc = -1;
   let i = start;
   for (; i + 8 <= end; i += 8) {
-    const low = crc ^ (at(i) | (at(i + 1) << 8) | (at(i + 2) << 16) | (at(i + 3) << 24));
     crc =
-      (t7[low & 0xff] as number) ^
-      (t6[(low >>> 8) & 0xff] as number) ^
-      (t5[(low >>> 16) & 0xff] as number) ^
-      (t4[low >>> 24] as number) ^
-      (t3[at(i + 4)] as number) ^
-      (t2[at(i + 5)] as number) ^
-      (t1[at(i + 6)] as number) ^
-      (t0[at(i + 7)] as number);
+      remainderOf(crc ^ words.getInt32(i, true), 4) ^ remainderOf(words.getInt32(i + 4, true), 0);
   }
-  for (; i < end; i++) crc = (crc >>> 8) ^ (t0[(crc ^ at(i)) & 0xff] as number);
-  return (crc ^ 0xffffffff) >>> 0;
+  for (; i < end; i++) crc = (crc >>> 8) ^ (TABLES[(crc ^ (bytes[i] as number)) & 0xff] as number);
+  return ~crc >>> 0;
 }
 
 /** LevelDB stores a CRC rotated and shifted, because its data may contain CRCs itself. */
