@@ -10,7 +10,7 @@ import { ControlGroup } from '../hosts/control-group.js';
 import { below, mustExist, runCallers, someValue } from './speed/callers.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
 import { machineText } from './speed/machine.js';
-import { bytesIn, cpuOf, PeakMemory, settle } from './speed/measured.js';
+import { bytesIn, cpuOf, PeakMemory } from './speed/measured.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
 import { tell } from './speed/turns.js';
@@ -83,7 +83,8 @@ try {
 
 async function measure(): Promise<void> {
   await fill();
-  await settle(pids);
+  // After a start, a node reads its whole store, to check it and to fill its index.
+  for (let read = -1; read !== diskTraffic().read; await sleep(3_000)) ({ read } = diskTraffic());
   console.log(`| ${TITLES.join(' | ')} |\n|${' --- |'.repeat(TITLES.length)}`);
   const rate = flags.rate ?? (await capacity()) / 2;
   for (let line = 1; line <= Math.ceil((flags.minutes * 60) / flags.every); line++)
