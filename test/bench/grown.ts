@@ -91,18 +91,26 @@ async function measure(): Promise<void> {
     await report(((line * flags.every) / 60).toFixed(1), () => atRate(rate, flags.every * 1_000));
 }
 
-/** In the order of the keys, which is quickest. The probe then mixes the levels of the store. */
+/**
+ * Puts the keys in their order, which is quickest. Then it overwrites a fifth of them at random, so
+ * that every level of the store has keys from everywhere, as after long use.
+ */
 async function fill(): Promise<void> {
-  const countFile = join(cluster.folder, 'keys');
+  const countFile = join(cluster.folder, 'puts');
+  const all = Math.round(1.2 * flags.keys);
   let next = existsSync(countFile) ? Number(readFileSync(countFile, 'utf8')) : 0;
-  while (next < flags.keys) {
-    const end = Math.min(next + FILL_STEP, flags.keys);
+  while (next < all) {
+    const end = Math.min(next + FILL_STEP, all);
     const put = async (): Promise<void> => {
-      while (next < end) await kv.put(keyOf(next++), someValue(VALUE_BYTES), { timeoutMs: 60_000 });
+      while (next < end) {
+        const number = next++;
+        const key = keyOf(number < flags.keys ? number : below(flags.keys));
+        await kv.put(key, someValue(VALUE_BYTES), { timeoutMs: 60_000 });
+      }
     };
     await Promise.all(Array.from({ length: 1_024 }, put));
     writeFileSync(countFile, `${end}`);
-    tell(`${formatCount(end)} of ${formatCount(flags.keys)} keys are stored`);
+    tell(`${formatCount(end)} of ${formatCount(all)} puts have filled the store`);
   }
 }
 
