@@ -10,7 +10,7 @@ import type { ClientOperation } from '../requests/operation.js';
 import { BASE_PROFILE, type Plan } from '../requests/request-options.js';
 import { PromisedResult } from '../requests/requests.js';
 import { abortWith, releaseFrom, type Abortable } from '../requests/signals.js';
-import { RetryContext } from './retry-context.js';
+import { LazyAbort, RetryContext } from './retry-context.js';
 import { SWEEP_MS } from '../tuning.js';
 
 const OVERLOAD_ADVICE =
@@ -50,14 +50,14 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
     readonly task: T,
     private readonly onOver: () => void,
   ) {
-    const { connection, plan, leftMs } = retry;
+    const { connection, signal, leftMs } = retry;
     this.arrivedMs = connection.nowMs();
     this.deadlineMs = retry.deadlineMs;
     this.#cancelTimer = connection.deadlines.after(leftMs, () => {
       // If the request of its group ends at about this time too, that has the better error.
       if (this.group?.retry.isOver(2 * SWEEP_MS) !== true) this.leave();
     });
-    if (plan.signal !== undefined) abortWith(plan.signal, this);
+    if (signal !== undefined) abortWith(signal, this);
   }
 
   /** The last call of a group cancels the request, which knows its outcome best. */
@@ -99,7 +99,7 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
     if (this.isOver) return false;
     this.isOver = true;
     this.#cancelTimer();
-    const { signal } = this.retry.plan;
+    const { signal } = this.retry;
     if (signal !== undefined) releaseFrom(signal, this);
     if (this.group !== undefined) this.group.open--;
     this.onOver();
@@ -114,7 +114,9 @@ export class Group<T = unknown, R = unknown> {
   /** How many of its calls have not ended. */
   open: number;
   readonly #all: readonly Call<T, R>[];
-  readonly #cancelled = new AbortController();
+  readonly #cancelled = new LazyAbort();
+  /** The last write. It is cancelled directly, so a group that only writes needs no signal. */
+  #write: ClientOperation | undefined;
   /** Those whose changes are being written; undefined while the group reads. */
   #writers: readonly Call<T, R>[] | undefined;
   #writtenAtMs = 0;
@@ -137,13 +139,12 @@ export class Group<T = unknown, R = unknown> {
       level: 'LINEARIZABLE',
       zone: last.plan.zone,
       timeoutMs: last.plan.timeoutMs,
-      signal: this.#cancelled.signal,
       onStuck: (hasNoQuorum) => {
         this.#release();
         if (hasNoQuorum) this.#dissolve();
       },
     };
-    this.retry = new RetryContext(connection, plan, sinceMs, last.deadlineMs);
+    this.retry = new RetryContext(connection, plan, sinceMs, last.deadlineMs, this.#cancelled);
     this.retry.conflicts = conflicts;
   }
 
@@ -153,6 +154,7 @@ export class Group<T = unknown, R = unknown> {
   }
 
   cancel(cause: unknown): void {
+    this.#write?.abort(cause);
     this.#cancelled.abort(cause);
   }
 
@@ -201,7 +203,7 @@ export class Group<T = unknown, R = unknown> {
     if (open === 0) return undefined;
     return connection
       .pause(this.retry.leftMs, this.#cancelled.signal, ended.signal)
-      .then(() => void this.retry.next());
+      .then(() => void this.retry.nextTimeoutMs());
   }
 
   /** Does `work` when the connection has room for another commit. */
@@ -216,7 +218,7 @@ export class Group<T = unknown, R = unknown> {
     if (this.#all.length > 1)
       timers.push(connection.timers.after(this.retry.leftMs / 2, () => this.#dissolve()));
     try {
-      this.retry.next();
+      this.retry.nextTimeoutMs();
       await work();
     } finally {
       for (const cancel of timers) cancel();
@@ -247,15 +249,17 @@ export class Group<T = unknown, R = unknown> {
     writers: readonly Call<T, R>[],
     make: (plan: Plan, result: PromisedResult<A>) => ClientOperation,
   ): Promise<A | undefined> {
-    const { connection } = this.retry;
+    const { connection, plan } = this.retry;
     for (const call of writers) if (!call.isOver && call.retry.isOver()) call.leave();
     if (writers.some(({ isOver }) => isOver)) return undefined;
     this.#writers = writers;
     this.#writtenAtMs = connection.nowMs();
     const result = new PromisedResult<A>();
-    const request = make({ ...this.retry.next(), hasHadItsTurn: true }, result);
-    for (const call of writers) call.write = request;
-    connection.start(request);
+    const timeoutMs = this.retry.nextTimeoutMs();
+    const own = { ...plan, timeoutMs, wholeTimeoutMs: plan.timeoutMs, hasHadItsTurn: true };
+    this.#write = make(own, result);
+    for (const call of writers) call.write = this.#write;
+    connection.start(this.#write);
     return result.promise;
   }
 

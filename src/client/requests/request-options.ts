@@ -20,14 +20,17 @@ import { encodeText, typeOf } from '../codec.js';
 import type { BatchOptions, KvDefaults, PutOptions, ReadOptions } from '../options.js';
 import type { LockAgeOption } from '../locks/lease-record.js';
 
-/** The options of one request, checked and with all defaults filled in. */
+/**
+ * The options of one request, checked and with all defaults filled in. No field is optional: V8 takes
+ * microseconds for a copy such as `{ ...plan, onStuck }` if the original lacks the field.
+ */
 export interface Plan extends CallOptions {
   readonly timeoutMs: number;
   /** For messages: the timeout of the user's call, if this request is only a part of it. */
-  readonly wholeTimeoutMs?: number;
+  readonly wholeTimeoutMs: number | undefined;
   readonly signal: AbortSignal | undefined;
   /** Called when the request gives up its place. `hasNoQuorum`: a node has said why. */
-  readonly onStuck?: (hasNoQuorum: boolean) => void;
+  readonly onStuck: ((hasNoQuorum: boolean) => void) | undefined;
   /** The version that the caller gave, to send a write again. */
   readonly version: Version | undefined;
   /** For a put: milliseconds from its version until it expires. */
@@ -37,11 +40,11 @@ export interface Plan extends CallOptions {
   /** Such a request goes to the first replica of its key, where the waiters of all releases queue. */
   readonly isOfLock: boolean;
   /** Such a request is a step of a call that has waited for the earlier writes of its key already. */
-  readonly hasHadItsTurn?: boolean;
+  readonly hasHadItsTurn: boolean;
 }
 
 /** Whether a request keeps the order of its key. The waiters of a lock are independent callers. */
-export function isOrdered({ isOfLock, hasHadItsTurn = false }: Plan): boolean {
+export function isOrdered({ isOfLock, hasHadItsTurn }: Plan): boolean {
   return !isOfLock && !hasHadItsTurn;
 }
 
@@ -62,6 +65,9 @@ const BASE_PLAN: Plan = {
   ttlMs: undefined,
   expiresAtMs: undefined,
   isOfLock: false,
+  hasHadItsTurn: false,
+  wholeTimeoutMs: undefined,
+  onStuck: undefined,
 };
 
 export const BASE_PROFILE: Profile = { read: BASE_PLAN, write: BASE_PLAN };
@@ -124,6 +130,9 @@ export function planRequest(
     ttlMs,
     expiresAtMs,
     isOfLock: base.isOfLock,
+    hasHadItsTurn: false,
+    wholeTimeoutMs: undefined,
+    onStuck: undefined,
   };
   if (isLocal(plan.level) && plan.zone === '') throw zoneMissing(plan.level);
   return plan;
