@@ -141,7 +141,7 @@ export function planRequest(
 /**
  * When a put expires. Whether that time has passed can only be checked once the version is known.
  */
-function lifetimeOf(
+export function lifetimeOf(
   options: Pick<PutOptions, 'ttlMs' | 'expiresAtMs'>,
 ): Pick<Plan, 'ttlMs' | 'expiresAtMs'> {
   const { ttlMs, expiresAtMs } = options;

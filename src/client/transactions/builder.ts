@@ -105,11 +105,12 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   #set(own: Key, more: Partial<Part>): this {
     const key = this.#kv.storedKey(own);
     const name = latin1Of(key);
-    const part = this.#draft.parts.get(name) ?? { key, expect: NO_BYTES, write: undefined };
-    if (part.expect.length > 0 && Buffer.compare(part.expect, more.expect ?? part.expect) !== 0) {
+    const earlier = this.#draft.parts.get(name);
+    const { expect = earlier?.expect ?? NO_BYTES, write = earlier?.write } = more;
+    if (earlier?.expect.length && Buffer.compare(earlier.expect, expect) !== 0) {
       throw invalidArgument('check', 'the transaction has another check of this key already');
     }
-    this.#draft.parts.set(name, { ...part, ...more, kv: this.#kv });
+    this.#draft.parts.set(name, { key, expect, write, kv: this.#kv });
     return this;
   }
 }

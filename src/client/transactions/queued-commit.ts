@@ -26,10 +26,8 @@ export function queueCommit(
   const hasParts = parts.length > 0 || inserts.length === 0;
   const bad = hasParts ? checkParts(parts, sinceMs, connection.limits) : undefined;
   if (bad !== undefined) throw bad;
-  const names = [
-    ...parts.map(({ key }) => latin1Of(key)),
-    ...inserts.flatMap(({ conflictsOn }) => conflictsOn ?? []),
-  ];
+  const names = parts.map(({ key }) => latin1Of(key));
+  for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
   if (names.length === 0) names.push(connection.randomId());
   return enqueue(retry, names, BUILT, { parts, inserts });
 }

@@ -7,7 +7,7 @@ import type { Entry, Key } from '../options.js';
 import type { KeyspaceParts } from '../sessions/session-kv.js';
 import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
 import { named } from '../requests/items.js';
-import { checkFlag, checkFunction, planRequest, type Plan } from '../requests/request-options.js';
+import { checkFlag, checkFunction, lifetimeOf, planRequest } from '../requests/request-options.js';
 import { expires, lifetimeAfter, type Held } from '../key-queues/draft.js';
 import { RetryContext } from '../key-queues/retry-context.js';
 import { updateKeys, readSnapshot } from './multi-key.js';
@@ -104,10 +104,8 @@ export class Transactor<V> {
 
   /** A copy: the caller may change its bytes before they are sent. */
   writeOf(value: V, lifetime: Lifetime = {}): Write & { readonly value: Uint8Array } {
-    const { codec, profile } = this.parts;
-    const linear: Plan = { ...profile.write, level: 'LINEARIZABLE' };
-    const { ttlMs, expiresAtMs } = planRequest(linear, lifetime);
-    return { value: new Uint8Array(encodeValue(codec, value)), ttlMs, expiresAtMs };
+    const { ttlMs, expiresAtMs } = lifetimeOf(lifetime);
+    return { value: Buffer.from(encodeValue(this.parts.codec, value)), ttlMs, expiresAtMs };
   }
 
   /** Of a copy: a codec may hand out the bytes themselves, and the caller may change them. */

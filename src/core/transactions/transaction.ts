@@ -39,8 +39,11 @@ export function encodeWrite(write: Write | undefined): Uint8Array {
   if (write === undefined) return NO_BYTES;
   const { value, ttlMs, expiresAtMs } = write;
   const put = ttlMs !== undefined ? PUT_FOR : expiresAtMs !== undefined ? PUT_UNTIL : PUT;
-  const kind = Uint8Array.of(value === undefined ? DELETE : put);
-  return Buffer.concat([kind, encodeTime(ttlMs ?? expiresAtMs ?? 0), value ?? NO_BYTES]);
+  const bytes = Buffer.allocUnsafe(1 + TIME_BYTES + (value?.length ?? 0));
+  bytes[0] = value === undefined ? DELETE : put;
+  bytes.writeUIntBE(ttlMs ?? expiresAtMs ?? 0, 1, TIME_BYTES);
+  bytes.set(value ?? NO_BYTES, 1 + TIME_BYTES);
+  return bytes;
 }
 
 /** Undefined if the bytes are no write. */
@@ -58,8 +61,9 @@ export function decodeWrite(bytes: Uint8Array): Write | undefined {
  * `sinceMs`, and then key, expectation and write of each part.
  */
 export function encodeTransaction(id: Version, { sinceMs, parts }: Transaction): Uint8Array {
-  const items = parts.flatMap(({ key, expect, write }) => [key, expect, encodeWrite(write)]);
-  const value = joinList([encodeTime(sinceMs), ...items]);
+  const items = [encodeTime(sinceMs)];
+  for (const { key, expect, write } of parts) items.push(key, expect, encodeWrite(write));
+  const value = joinList(items);
   return encodeRecord(parts[0]?.key ?? NO_BYTES, { version: id, tombstone: false, value });
 }
 
@@ -101,7 +105,7 @@ export function checkParts(
     const bad = checkKey(key, limits) ?? checkValue(value.length, limits);
     if (bad !== undefined) return bad;
     if (isReserved(key)) return invalidArgument('key', 'belongs to the store itself');
-    if (parts.findIndex((other) => Buffer.compare(other.key, key) === 0) < at) {
+    if (parts.some((other, before) => before < at && Buffer.compare(other.key, key) === 0)) {
       return invalidArgument(
         'keys',
         `key ${at + 1} of the transaction is the same as an earlier one`,
