@@ -18,10 +18,11 @@ export interface Waiter {
  * share of their timeout, until a slice has neither growth nor a refusal.
  */
 export class WaitQueue<T extends Waiter> {
-  readonly #calls = new Set<T>();
-  /** A new iterator would pass all deleted entries again, for each call of a long queue. */
-  readonly #rest = this.#calls.values();
   #first: T | undefined;
+  /** The calls behind the first. Most queues of keys never have any, and so need no Set. */
+  #behind: Set<T> | undefined;
+  /** A new iterator would pass all deleted entries again, for each call of a long queue. */
+  #next: Iterator<T, undefined> | undefined;
   #sliceStartMs: number;
   #arrived = 0;
   #served = 0;
@@ -33,26 +34,30 @@ export class WaitQueue<T extends Waiter> {
   }
 
   get size(): number {
-    return this.#calls.size;
+    return this.#first === undefined ? 0 : 1 + (this.#behind?.size ?? 0);
   }
 
   get first(): T | undefined {
-    if (this.#calls.size === 0) return undefined;
-    while (!this.#calls.has(this.#first as T)) this.#first = this.#rest.next().value;
     return this.#first;
   }
 
-  values(): IterableIterator<T, undefined> {
-    return this.#calls.values();
+  *values(): IterableIterator<T, undefined> {
+    if (this.#first !== undefined) yield this.#first;
+    if (this.#behind !== undefined) yield* this.#behind;
   }
 
   add(call: T): void {
-    this.#calls.add(call);
+    if (this.#first === undefined) this.#first = call;
+    else (this.#behind ??= new Set()).add(call);
     this.#arrived++;
   }
 
   delete(call: T): boolean {
-    return this.#calls.delete(call);
+    const behind = this.#behind;
+    if (call !== this.#first) return behind?.delete(call) ?? false;
+    this.#first = behind?.size ? (this.#next ??= behind.values()).next().value : undefined;
+    if (this.#first !== undefined) behind?.delete(this.#first);
+    return true;
   }
 
   /**
@@ -74,7 +79,7 @@ export class WaitQueue<T extends Waiter> {
   refuseLate(nowMs: number): void {
     for (let call; (call = this.first) && this.#growingSlices >= OVERLOAD_SLICES;) {
       if (nowMs - call.arrivedMs <= WAITING_SHARE * (call.deadlineMs - call.arrivedMs)) return;
-      this.#calls.delete(call);
+      this.delete(call);
       this.#hasRefused = true;
       call.refuse();
     }
