@@ -229,8 +229,8 @@ export abstract class ClientOperation<R = unknown>
     if (call !== this) this.#renewStamp(nowMs);
     const { batchedBytes } = this;
     if (batchedBytes > 0) this.connection.map.batching.add(node, batchedBytes);
-    if (this.isLinearWrite)
-      this.options = { ...this.options, openMs: this.connection.window.openWrites.openMs(this) };
+    const openMs = this.isLinearWrite ? this.connection.window.openWrites.openMs(this) : 0;
+    if (openMs !== this.options.openMs) this.options = { ...this.options, openMs };
     if (this.#trace !== undefined) this.options = this.#trace.attempt(node.link, this.options);
     node.link.send(call);
   }
