@@ -1,6 +1,6 @@
 import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
-import type { NodeAnswer } from '../../io/messages/link.js';
+import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Consistency } from '../../core/quorums/consistency.js';
 
@@ -131,10 +131,7 @@ export const FAILURES_OF_THE_NODE: ReadonlySet<ErrorCode> = new Set([
 
 /** Stands for an answer whose record is damaged. */
 export const CORRUPT: NodeAnswer = {
+  ...SUCCEEDED,
   code: 'RECORD_CORRUPT',
-  outcome: 'none',
   message: 'the record in the answer fails its checksum',
-  record: undefined,
-  shadow: undefined,
-  receipt: undefined,
 };

@@ -41,7 +41,7 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
     super(connection, 'get', key, plan, outlet, index);
   }
 
-  /** Such levels are chosen to get an answer while other replicas cannot be reached. */
+  /** ONE and the local levels are chosen to get an answer while other replicas cannot be reached. */
   get #prefersAnswer(): boolean {
     return this.plan.level === 'ONE' || isLocal(this.plan.level);
   }
@@ -81,7 +81,7 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
     if (this.#prefersAnswer) this.#passStuckWrites(nowMs);
   }
 
-  /** Looks again with every sweep. In the last one it waits for no write any more. */
+  /** Repeats with every sweep. In the last sweep before its deadline, the get passes all writes. */
   #passStuckWrites(nowMs: number): void {
     this.#place?.line.passStuckWrites(this.#place, nowMs + SWEEP_MS >= this.deadlineMs);
     if (!this.hasEnded) this.connection.window.wakeAt(this, nowMs + 1);

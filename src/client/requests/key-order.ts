@@ -118,7 +118,7 @@ export class KeyOrder {
 export class Place {
   next: Place | undefined = undefined;
   state: 'waiting' | 'running' | 'ended' = 'ended';
-  /** Set if its write has taken effect. */
+  /** Set if the write has taken effect. */
   written: Written | undefined = undefined;
 
   constructor(
@@ -126,7 +126,7 @@ export class Place {
     /** Grows along the line. */
     readonly number: number,
     readonly write: OrderedWrite | undefined,
-    /** Undefined once it was told that it need not wait. */
+    /** Undefined once the follower was told that it need not wait. */
     public follower: Follower | undefined,
   ) {}
 

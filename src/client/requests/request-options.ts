@@ -37,9 +37,9 @@ export interface Plan extends CallOptions {
   readonly ttlMs: number | undefined;
   /** For a put: when it expires, if that was given instead. */
   readonly expiresAtMs: number | undefined;
-  /** Such a request goes to the first replica of its key, where the waiters of all releases queue. */
+  /** A request of a lock goes to the first replica of its key, where the waiters of all releases queue. */
   readonly isOfLock: boolean;
-  /** Such a request is a step of a call that has waited for the earlier writes of its key already. */
+  /** The request is a step of a call that has waited for the earlier writes of its key already. */
   readonly hasHadItsTurn: boolean;
 }
 

@@ -10,13 +10,13 @@ import { OpenWrites, type KeyWrite } from './open-writes.js';
  */
 export interface Queued extends Ticket, KeyWrite {
   readonly isLinearWrite: boolean;
-  /** True if it starts later than the call that adds it. */
+  /** False during the call that adds the request, so `start` can tell whether it had to wait. */
   hasWaited: boolean;
   /** When {@link Queued.wake} is due, on the monotonic clock. */
   wakeAtMs: number;
   previous: Queued | undefined;
   next: Queued | undefined;
-  /** Takes its place among the calls of its key. False if it must wait: it then calls `admit` later. */
+  /** Puts the request in line with the calls of its key. If false, it must wait, and calls `admit` later. */
   joinOrder(): boolean;
   wake(nowMs: number): void;
   abort(cause: unknown, message: string): void;
@@ -40,7 +40,7 @@ export class RequestWindow {
   #count = 0;
   /** No request has to be woken before this time. */
   #wakeAtMs = Infinity;
-  /** The same for those that wait. They may be many, and need no look until their deadlines. */
+  /** The same for the requests that wait. They may be many, and need no look until their deadlines. */
   #waitingWakeAtMs = Infinity;
   #sweeping = false;
   #onIdle: (() => void) | undefined;
@@ -80,7 +80,7 @@ export class RequestWindow {
     this.#lastInFlight = operation;
   }
 
-  /** Lets another request have its place. It goes on without one, within the retry budget. */
+  /** Frees the place of `operation`, which goes on without one, within the retry budget. */
   release(operation: Queued, nowMs: number): void {
     this.#window.leave(operation, nowMs);
   }

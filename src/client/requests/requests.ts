@@ -85,7 +85,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
     outlet: Outlet<R>,
     index: number,
   ) {
-    // These may throw, so they come before `super` registers the operation with its signal.
+    // The stamp and the expiry may throw, so they come before `super` registers the operation with its signal.
     const version = plan.version ?? connection.stamp();
     const expiresAtMs = expiryOfWrite(plan, version);
     const stays = { version, tombstone: value === undefined, value: value ?? NO_BYTES };
@@ -224,12 +224,12 @@ export class Write extends StampedWrite<Written> {
         new Write(connection, this.key, tombstone ? undefined : value, plan, outlet, 0),
       );
     } catch {
-      // Its `expiresAtMs` has passed.
+      // The `expiresAtMs` of the write has passed.
       giveUp(error);
     }
   }
 
-  /** For how long its caller goes on waiting. */
+  /** How much longer the caller of this write waits. */
   get #leftMs(): number {
     const isCancelled = this.plan.signal?.aborted === true;
     return isCancelled ? 0 : this.deadlineMs - this.connection.nowMs();

@@ -19,9 +19,9 @@ const MAX_START_MS = 86_400_000;
 interface Held<V> {
   readonly bytes: Uint8Array;
   readonly expiresAtMs: number | undefined;
-  /** Whether `onChange` takes it to be there. That follows its expiry at the next sweep. */
+  /** Whether `onChange` was last told that the key has a value. After an expiry, true until the next sweep. */
   isKnown: boolean;
-  /** Kept only if it is no object. A caller that changed an object would change the copy. */
+  /** The value, unless it is an object. A caller that changed an object would change the copy. */
   decoded?: V;
 }
 
@@ -61,7 +61,7 @@ class Cache<V> implements Cached<V> {
   #entries = new Map<string, Held<V>>();
   /** A sweep before this time would find nothing to do. */
   #sweepAtMs = Infinity;
-  /** Why it has ended, unless that was by `close`. */
+  /** Why the copy has ended, unless that was by `close`. */
   #failure: KvError | undefined;
   readonly #ended = guardedController();
   readonly #changes: Changes;

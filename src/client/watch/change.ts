@@ -96,7 +96,7 @@ export interface Cached<V> extends Iterable<[string, V]>, AsyncDisposable {
   has(key: string): boolean;
   /** Counts the keys one by one. */
   readonly size: number;
-  /** It has every write acknowledged at QUORUM or above before this time, in ms since 1970. */
+  /** The copy has every write acknowledged at QUORUM or above before this time, in ms since 1970. */
   readonly resolved: number;
   /** Fires when it no longer follows the cluster. Its reason says why. */
   readonly signal: AbortSignal;

@@ -46,7 +46,7 @@ export class Feed {
     connection.onReplaced.add(this.#reset);
   }
 
-  /** Undefined once it is closed. */
+  /** Undefined once the feed is aborted. */
   async next(): Promise<FeedPage | undefined> {
     while (this.#parts.size > 0) {
       const ready = this.#ready.shift();
@@ -117,11 +117,11 @@ export class Feed {
   #ask(part: Part, calls = new Cancellation()): void {
     this.#parts.set(part, calls);
     const step = nextPage(this.connection, this.plan, part, this.#fromNow, calls);
-    const onSettled = (): void => {
+    const onStep = (): void => {
       this.#ready.push({ part, step });
       this.#onReady?.();
     };
-    step.then(onSettled, onSettled);
+    step.then(onStep, onStep);
   }
 
   #narrowed(part: Part, partitions: PartitionSet): Part {

@@ -55,6 +55,6 @@ export const CLUSTER_RIGHTS: Rights<typeof CLUSTER_SERVICE> = {
 
 export const ADMIN_RIGHTS: Rights<typeof ADMIN_SERVICE> = {
   getFaults: 'admin',
-  // Its handler writes the audit event, with the faults in it.
+  // The handler writes the audit event, with the faults in it.
   setFaults: 'admin',
 };

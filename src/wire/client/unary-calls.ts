@@ -34,13 +34,13 @@ interface Request {
   readonly bytes: Uint8Array;
   /** Assumed for a failure if the node did not report one. */
   readonly outcome: Outcome;
-  /** Whether many messages answer it. The timeout then applies to each. */
+  /** Whether many messages answer the request. The timeout then applies to each. */
   readonly isStream: boolean;
-  /** Replace those of the caller. */
+  /** In place of the timeout and trace context of the {@link Caller}. */
   readonly timeoutMs?: number;
   readonly traceparent?: string | undefined;
   readonly signal?: AbortSignal;
-  /** If it throws, the call is cancelled and the error passed on. */
+  /** If this throws, the call is cancelled and the error passed on. */
   onMessage(bytes: Uint8Array): void;
 }
 

@@ -81,7 +81,7 @@ export interface UnaryClientOptions extends Partial<Pick<SystemPorts, 'clock' | 
    * How long a call may take. For a call with a stream of answers: how long each of them may take.
    */
   readonly timeoutMs: number;
-  /** Without it, the connection has no TLS. */
+  /** Without an identity, the connection has no TLS. */
   readonly identity?: IdentitySource | undefined;
   /** A W3C trace context, sent with each unary call. */
   readonly traceparent?: string;

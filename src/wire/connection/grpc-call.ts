@@ -75,7 +75,7 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
     if (connection.session.destroyed || connection.failure !== undefined)
       return fail('the connection broke');
     const cut = `cut the call after ${call.sentBytes()} bytes`;
-    // Once it has begun its answer, a proxy can only reset the stream, whatever its reason.
+    // A proxy that has begun its answer can only reset the stream, whatever its reason.
     fail(
       proxy === undefined ? `it ${cut}` : `${proxy} ${cut}: it has lost the node, or ${BODY_LIMIT}`,
     );

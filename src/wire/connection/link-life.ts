@@ -24,7 +24,7 @@ const CHECK_MS = { least: 125, most: 1_000 };
 const SILENT_CHECKS = 3;
 /** Node.js reads nothing while a write is blocked, and a slow link frees its buffer in large steps. */
 const SILENT_CHECKS_IF_BLOCKED = 12;
-/** A connection that is silent for so long ends, also without another to take its place. */
+/** A connection that is silent for this long ends, also without another to take its place. */
 const DEAD_MS = 7_000;
 const KEEPALIVE_MS = 5_000;
 
@@ -65,7 +65,7 @@ export class LinkLife {
   step: ConnectStep = 'lookup';
   #inUse: NodeConnection | undefined;
   #attempt: NodeConnection | undefined;
-  /** Also those that only finish their calls, because the node takes no new ones on them. */
+  /** Includes connections that only finish their calls, because the node takes no new ones on them. */
   readonly #all = new Set<NodeConnection>();
   #isStopped = false;
   /** Whether the last attempt did not reach the node, as opposed to being refused or cut off later. */
@@ -202,7 +202,7 @@ export class LinkLife {
   readonly #check = (): void => {
     const connection = this.#inUse as NodeConnection;
     this.#cancelCheck = undefined;
-    // Its last calls have deadlines, and the next one dials anyway.
+    // The last calls of a closed session have deadlines, and the next call dials anyway.
     if (connection.session.closed && this.options.redials === 'on-demand') return this.#release();
     if (!this.#hasSpoken()) {
       const checks = ++this.#silentChecks;
@@ -233,7 +233,7 @@ export class LinkLife {
     return true;
   }
 
-  /** HTTP/2 answers it, also while the node reads no calls because it has too many. */
+  /** HTTP/2 answers a ping, also while the node reads no calls because it has too many. */
   #ping({ session }: NodeConnection): void {
     if (session.destroyed) return;
     session.ping((error, roundTripMs) => {

@@ -25,7 +25,7 @@ const SOCKET_ERRORS: Readonly<Record<string, string>> = {
 export interface Target extends Pick<SystemPorts, 'timers' | 'random'> {
   /** `host:port`. */
   readonly endpoint: string;
-  /** Without it, the connection has no TLS. */
+  /** Undefined for a connection without TLS. */
   readonly tls?: DialOptions | undefined;
 }
 
@@ -41,7 +41,7 @@ export interface ConnectionEvents {
 export class NodeConnection {
   /** Set before `onConnected`. */
   session!: ClientHttp2Session;
-  /** Why it has ended; undefined until then. */
+  /** Why the connection has ended; undefined until then. */
   failure: KvError | undefined;
   /** For each address that is being dialled its sockets, oldest first. Then those of the winner. */
   readonly #dials = new Set<Socket[]>();
@@ -67,7 +67,7 @@ export class NodeConnection {
     return handle?.writeQueueSize ?? 0;
   }
 
-  /** A text is said of the endpoint. Destroys all sockets: a frozen node would never close them. */
+  /** A text `why` follows the endpoint in the message. Destroys all sockets: a frozen node would never close them. */
   end(why: KvError | string): void {
     if (this.failure !== undefined) return;
     this.failure = typeof why === 'string' ? this.#unavailable(` ${why}`) : why;
@@ -95,7 +95,7 @@ export class NodeConnection {
         .catch((error: unknown) => {
           if (!this.#dials.delete(sockets)) return;
           destroy(sockets);
-          // It says more than the socket error of another address.
+          // A refusal says more than the socket error of another address.
           if (error instanceof KvError) refusal = error;
           if (addresses.length + this.#dials.size > 0) dialNext();
           else this.end(this.#explain(refusal ?? error));

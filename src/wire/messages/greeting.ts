@@ -1,5 +1,5 @@
 import { hexOf } from '../../core/bytes.js';
-import { KvError } from '../../core/errors.js';
+import { KvError, type ErrorCode } from '../../core/errors.js';
 import type { Member } from '../../core/cluster/placement.js';
 import type { ClusterFacts } from '../../io/messages/link.js';
 import { membersFromWire } from './codec.js';
@@ -48,37 +48,28 @@ export function checkHello(
   facts: ClusterFacts,
 ): KvError | undefined {
   const who = hello.nodeId === '' ? 'the client' : `node ${hello.nodeId}`;
+  const refuse = (code: ErrorCode, why: string) => new KvError(code, why, { node: nodeId });
+  const ours = `node ${nodeId}`;
   if (!sharesProtocol(hello)) {
-    return new KvError(
-      'INCOMPATIBLE',
-      `node ${nodeId} speaks protocol ${rangeText(PROTOCOLS)}, ${who} speaks ${rangeText(hello)}`,
-      { node: nodeId },
-    );
+    const why = `${ours} speaks protocol ${rangeText(PROTOCOLS)}, ${who} speaks ${rangeText(hello)}`;
+    return refuse('INCOMPATIBLE', why);
   }
   if (hello.clusterId !== '' && hello.clusterId !== facts.clusterId) {
-    const theirs = hello.clusterName === '' ? hello.clusterId : hello.clusterName;
-    return new KvError(
-      'WRONG_CLUSTER',
-      `node ${nodeId} belongs to cluster "${facts.clusterName}", ${who} to "${theirs}": ${differenceOf(hello, facts)}`,
-      { node: nodeId },
-    );
+    const why = `${ours} belongs to cluster "${facts.clusterName}", ${who} to "${hello.clusterName || hello.clusterId}"`;
+    return refuse('WRONG_CLUSTER', `${why}: ${differenceOf(hello, facts)}`);
   }
   const identity = hexOf(hello.clusterIdentity);
   const own = facts.clusterIdentity ?? '';
   if (identity !== '' && own !== '' && identity !== own) {
-    return new KvError(
-      'WRONG_CLUSTER',
-      `node ${nodeId} belongs to another cluster than ${who}, though both are called "${facts.clusterName}" ` +
-        `(${own} here, ${identity} there)`,
-      { node: nodeId },
-    );
+    const why = `${ours} belongs to another cluster than ${who}, though both are called "${facts.clusterName}"`;
+    return refuse('WRONG_CLUSTER', `${why} (${own} here, ${identity} there)`);
   }
   // Clients store nothing, so they need not know what is finalized.
   if (hello.nodeId === '') return undefined;
   const tooOld =
     whyTooOld(hello.nodeId, hello.knows, facts.needs ?? []) ??
     whyTooOld(nodeId, facts.knows ?? [], hello.needs);
-  return tooOld === undefined ? undefined : new KvError('INCOMPATIBLE', tooOld, { node: nodeId });
+  return tooOld === undefined ? undefined : refuse('INCOMPATIBLE', tooOld);
 }
 
 /** Checks the answer to a greeting. Returns the reason to refuse it, or undefined. */

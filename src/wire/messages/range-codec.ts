@@ -12,7 +12,7 @@ import { TRACEPARENT_BYTES } from './call-options.js';
 import { requireConsistency, requireLength, requireFromOne } from './codec.js';
 import { v1 } from './messages.js';
 import { bytesSize, elementSize, putBytes, putElement } from './protobuf-fields.js';
-import { PARTITION_SET_BYTES } from '../../core/cluster/partition-set.js';
+import { requirePartitions } from './rpc-fields.js';
 
 // Field numbers and wire types of RangePage.
 const KEYS_TAG = 10;
@@ -46,11 +46,10 @@ export function decodePageRequest(call: v1.Call): PageRequest {
   const level = requireConsistency(call.consistency);
   const traceparent = requireLength(call.traceparent, TRACEPARENT_BYTES, 'traceparent');
   const request = decodeBody(() => v1.RangeRequest.decode(call.body), 'RangeRequest');
-  const { gte, lt, reverse, keysOnly, token, momentMs, valuesAfterMs } = request;
+  const { gte, lt, reverse, limit, keysOnly, token, momentMs, valuesAfterMs } = request;
   const step = STEPS[request.step];
   if (step === undefined) throw invalidArgument('step', `${request.step}, it must be 0 to 2`);
   const { kind, zone, timeoutMs } = call;
-  const { limit } = request;
   requireFromOne(limit, MAX_SCAN_LIMIT, 'limit');
   const range = { gte, lt, reverse, limit, keysOnly, token };
   const scan: NodeScan = { kind: 'scan', level, zone, timeoutMs, traceparent, ...range };
@@ -76,8 +75,8 @@ export function encodeReplicaScan(scan: ReplicaScan): Uint8Array {
 /** Throws INVALID_ARGUMENT naming what is wrong. */
 export function decodeReplicaScan(body: Uint8Array, placementVersion: number): ReplicaScan {
   const request = decodeBody(() => v1.RangeRequest.decode(body), 'RangeRequest');
-  requireBitmap(request.partitions, 'partitions');
-  requireBitmap(request.whole, 'whole');
+  requirePartitions(request.partitions);
+  requirePartitions(request.whole, 'whole');
   const { gte, lt, reverse, maxBytes, partitions, whole, asDigest, momentMs } = request;
   const scan = { gte, lt, reverse, maxBytes, partitions, whole, asDigest, placementVersion };
   return { ...scan, limit: Math.max(request.limit, 1), ...(momentMs > 0 && { momentMs }) };
@@ -122,10 +121,7 @@ function snapshotFields({
 /** Throws INVALID_ARGUMENT for a page that no node writes. The bytes are views of `body`. */
 export function decodeReplicaPage(body: Uint8Array): ReplicaPage {
   const page = decodeBody(() => v1.RangePage.decode(new FrameReader(body)), 'RangePage');
-  const { digest } = page;
-  if (digest.length !== 0 && digest.length !== DIGEST_BYTES) {
-    throw invalidArgument('page.digest', `${digest.length} bytes, a digest has ${DIGEST_BYTES}`);
-  }
+  const digest = requireLength(page.digest, DIGEST_BYTES, 'page.digest');
   return {
     kind: 'page',
     entries: rows(page),
@@ -162,7 +158,7 @@ class PageBody implements Body {
     private readonly token: Uint8Array,
     private readonly digest: Uint8Array,
     /** The further fields, encoded. */
-    private readonly rest: Uint8Array = NO_BYTES,
+    private readonly rest: Uint8Array,
   ) {
     let length = bytesSize(scannedTo) + bytesSize(token) + bytesSize(digest) + rest.length;
     for (const { key, record } of entries) length += elementSize(key) + elementSize(record);
@@ -193,12 +189,4 @@ function rows(page: v1.RangePage): readonly KeyRecord[] {
     }
     return new KeyRecord(key, record);
   });
-}
-
-function requireBitmap(bytes: Uint8Array, field: string): void {
-  if (bytes.length === PARTITION_SET_BYTES) return;
-  throw invalidArgument(
-    field,
-    `${bytes.length} bytes, the bitmap of partitions has ${PARTITION_SET_BYTES}`,
-  );
 }

@@ -28,7 +28,7 @@ export type NodeStatusReport = Plain<
     peers: readonly PeerStatusReport[];
     repair: RepairStatusReport;
     members: readonly BeliefReport[];
-    /** Undefined while it is not known. */
+    /** Undefined while the contents are not known. */
     contents: ContentsReport | undefined;
     /** `pending`: what waits for `kvctl cluster finalize`. */
     upgrade?: Features & { readonly pending: readonly string[] };

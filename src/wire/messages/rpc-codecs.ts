@@ -62,7 +62,7 @@ export type DecodedRpc = { readonly [K in RpcKind]: { kind: K; request: RpcReque
  * out of bounds, or does not fit the request.
  */
 interface Codec<K extends RpcKind> {
-  /** Its field in the oneof of the messages Ask and AskReply. */
+  /** The field of this kind in the oneof of the messages Ask and AskReply. */
   readonly field: NonNullable<v1.Ask['ask']>;
   /** Not needed if the request has the fields of its message. The same goes for `replyToWire`. */
   readonly toWire?: (request: RpcRequest<K>) => object;
@@ -144,13 +144,13 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   'commit-horizon': {
     field: 'commitFence',
     toWire: horizonToWire,
-    fromWire: settlementFromWire,
+    fromWire: endOfPromiseFromWire,
     ...NO_REPLY,
   },
   'release-horizon': {
     field: 'releaseFence',
     toWire: horizonToWire,
-    fromWire: settlementFromWire,
+    fromWire: endOfPromiseFromWire,
     ...NO_REPLY,
   },
   digests: {
@@ -399,7 +399,7 @@ function horizonFromWire({ partition, fence }: Pick<v1.FenceRequest, 'partition'
   };
 }
 
-function settlementFromWire(request: v1.SettleFence): RpcBody<'commit-horizon'> {
+function endOfPromiseFromWire(request: v1.SettleFence): RpcBody<'commit-horizon'> {
   const horizon = horizonFromWire(request);
   return { ...horizon, promised: requireSmall(request.promised, HORIZON_BYTES, 'promised') };
 }

@@ -49,8 +49,8 @@ export function requirePartition(partition: number): number {
   return requireBelow(partition, PARTITIONS, 'partition');
 }
 
-export function requirePartitions(set: Uint8Array): PartitionSet {
-  return requireBytes(set, PARTITION_SET_BYTES, 'partitions');
+export function requirePartitions(set: Uint8Array, field = 'partitions'): PartitionSet {
+  return requireBytes(set, PARTITION_SET_BYTES, field);
 }
 
 export function requireBelow(number: number, bound: number, field: string): number {
@@ -60,8 +60,8 @@ export function requireBelow(number: number, bound: number, field: string): numb
 
 /** A 64-bit number that JavaScript represents exactly. */
 export function requireCount(number: number, field: string): number {
-  if (Number.isSafeInteger(number)) return number;
-  throw invalidArgument(field, `${number}, the limit is ${Number.MAX_SAFE_INTEGER}`);
+  requireAtMost(number, Number.MAX_SAFE_INTEGER, field);
+  return number;
 }
 
 /** A node id or an address. */
@@ -148,8 +148,6 @@ export function featuresFromWire({ knows, needs, final }: v1.Features.$Propertie
 }
 
 function requireNames(names: readonly string[], field: string): string[] {
-  if (names.length > MAX_FEATURES) {
-    throw invalidArgument(field, `${names.length} names, the limit is ${MAX_FEATURES}`);
-  }
+  requireAtMost(names.length, MAX_FEATURES, field);
   return names.map((name, at) => requireName(name, `${field}[${at}]`));
 }

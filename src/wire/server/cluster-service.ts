@@ -56,7 +56,7 @@ export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'time
   readonly welcome: () => Welcome;
   /** The version of the package. */
   readonly release: string;
-  /** Without it, the members cannot change. */
+  /** Absent if the members cannot change. */
   readonly members?: MemberChanges;
   readonly observer?: Observations;
   /** Absent if the node was started without --unsafe-faults. Admin then refuses all calls. */

@@ -25,7 +25,7 @@ export interface ForwarderOptions {
   readonly links?: readonly Pick<PeerLink, 'nodeId' | 'address' | 'state' | 'hurry'>[];
   /** False for a member that has not accepted this node, which may be a copy. Default: true. */
   readonly mayForwardTo?: (member: string) => boolean;
-  /** Without it, the node accepts every connection, and none has TLS. */
+  /** Absent if the node accepts every connection, and none has TLS. */
   readonly security?: NodeSecurity | undefined;
 }
 
@@ -101,7 +101,7 @@ export class Forwarder {
     for (const connection of this.#connections.values()) connection.close();
   }
 
-  /** It states no outcome, because only the caller knows whether its call changes anything. */
+  /** The status names no outcome, because only the caller knows whether its call changes anything. */
   #statusOnTheWay({ code, message }: KvError) {
     return {
       code: code === 'INCOMPATIBLE' ? grpcStatus.UNIMPLEMENTED : grpcStatus.UNAVAILABLE,

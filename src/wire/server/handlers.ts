@@ -26,7 +26,7 @@ export interface UnaryContext {
   readonly signal: AbortSignal;
   /** From the metadata of that name. Empty unless the caller's trace is sampled. */
   readonly traceparent: Uint8Array;
-  /** That of the caller's connection. */
+  /** The memory account of the caller's connection. */
   readonly account: ByteAccount;
 }
 

@@ -1,25 +1,25 @@
 import { Cancellation } from '../../core/cancellation.js';
-import { invalidArgument, type KvError } from '../../core/errors.js';
+import type { KvError } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import {
   SUCCEEDED,
   type CallKind,
   type CallOptions,
   type NodeAnswer,
-  type NodeFailure,
   type Welcome,
 } from '../../io/messages/link.js';
 import type { CancellableCall, ChannelHost, ServerChannel } from '../channel/channel-server.js';
 import { kindFromWire, optionsFromWire } from '../messages/call-options.js';
-import { receiptToWire, welcomeToWire } from '../messages/codec.js';
+import { receiptToWire, requireAtMost, welcomeToWire } from '../messages/codec.js';
 import type { OutgoingAnswer } from '../channel/frame-writer.js';
 import { checkHello } from '../messages/greeting.js';
 import type { AnswerMeter, KvBackend, KvOperation } from './kv-backend.js';
 import type { LinkFaults } from '../links/link-faults.js';
 import { v1 } from '../messages/messages.js';
 import { decodePageRequest, nodePageBody } from '../messages/range-codec.js';
-import { codeToWire, outcomeToWire, toKvError } from '../messages/status.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import { codeToWire, outcomeToWire } from '../messages/status.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
+import { failedAnswer, Replier } from './replies.js';
 
 export interface KvChannelOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly backend: KvBackend;
@@ -30,10 +30,11 @@ export interface KvChannelOptions extends Pick<SystemPorts, 'clock' | 'timers'> 
 }
 
 /** Serves the SDK's channels. Every call becomes an operation of the coordinator. */
-export class KvChannelHost implements ChannelHost {
+export class KvChannelHost extends Replier implements ChannelHost {
   readonly nodeId: string;
 
   constructor(readonly options: KvChannelOptions) {
+    super(options);
     this.nodeId = options.welcome().nodeId;
   }
 
@@ -56,32 +57,10 @@ export class KvChannelHost implements ChannelHost {
       case v1.CallKind.CALL_PING:
         this.reply(channel, { id: call.id, body: this.#pong() });
         return undefined;
-      case v1.CallKind.CALL_UNSPECIFIED:
-      case v1.CallKind.CALL_APPLY:
-      case v1.CallKind.CALL_COPY:
-      case v1.CallKind.CALL_READ:
-      case v1.CallKind.CALL_READ_HEADER:
-      case v1.CallKind.CALL_REPLICA_SCAN:
-      case v1.CallKind.CALL_ASK:
-      case v1.CallKind.CALL_PREPARE:
-      case v1.CallKind.CALL_ACCEPT:
       default:
-        this.reply(channel, unknownKind(call));
+        this.refuseKind(channel, call);
         return undefined;
     }
-  }
-
-  /** Sends an answer, after the injected delay if there is one. */
-  reply(channel: ServerChannel, answer: OutgoingAnswer): void {
-    const { delayMs } = this.options.faults;
-    if (delayMs === 0) channel.answer(answer);
-    else this.options.timers.after(delayMs, () => channel.answer(answer));
-  }
-
-  /** As {@link reply}, for a call that succeeded without any data. */
-  succeeded(channel: ServerChannel, id: number): void {
-    if (this.options.faults.delayMs > 0) this.reply(channel, { id });
-    else channel.succeeded(id);
   }
 
   #startOperation(call: v1.Call, channel: ServerChannel): CancellableCall | undefined {
@@ -89,7 +68,7 @@ export class KvChannelHost implements ChannelHost {
     try {
       operation = new ChannelOperation(this, call, channel, this.#deadlineOf(call));
     } catch (error) {
-      this.reply(channel, failedAnswer(call.id, toKvError(error)));
+      this.refuse(channel, call, error);
       return undefined;
     }
     this.options.backend.execute(operation);
@@ -98,11 +77,7 @@ export class KvChannelHost implements ChannelHost {
 
   #startPage(call: v1.Call, channel: ServerChannel): CancellableCall {
     const signal = new Cancellation();
-    this.#page(call, signal)
-      .catch((error: unknown) => failedAnswer(call.id, toKvError(error)))
-      .then((answer) => this.reply(channel, answer))
-      // Never reached. It only satisfies the rule that every promise is handled.
-      .catch(() => {});
+    this.replyLater(channel, call, this.#page(call, signal));
     return { cancel: () => signal.abort() };
   }
 
@@ -120,10 +95,8 @@ export class KvChannelHost implements ChannelHost {
   }
 
   #deadlineOf(call: v1.Call): number {
-    const timeoutMs = call.timeoutMs === 0 ? DEFAULT_TIMEOUT_MS : call.timeoutMs;
-    if (timeoutMs > MAX_TIMEOUT_MS) {
-      throw invalidArgument('timeout_ms', `${timeoutMs}, the limit is ${MAX_TIMEOUT_MS}`);
-    }
+    const timeoutMs = call.timeoutMs || DEFAULT_TIMEOUT_MS;
+    requireAtMost(timeoutMs, MAX_TIMEOUT_MS, 'timeout_ms');
     return this.options.clock.monotonicMs() + timeoutMs;
   }
 }
@@ -177,17 +150,4 @@ class ChannelOperation implements KvOperation, CancellableCall {
   cancel(): void {
     this.host.options.backend.cancel(this);
   }
-}
-
-/** The answer to a kind of call that this release does not know or this channel does not take. */
-export function unknownKind(call: v1.Call): OutgoingAnswer {
-  const message = `kind: ${call.kind} is not a call that this channel takes`;
-  return { id: call.id, code: codeToWire('NOT_SUPPORTED'), message };
-}
-
-export function failedAnswer(
-  id: number,
-  { code, outcome, message }: Pick<NodeFailure, 'code' | 'outcome' | 'message'>,
-): OutgoingAnswer {
-  return { id, code: codeToWire(code), outcome: outcomeToWire(outcome), message };
 }

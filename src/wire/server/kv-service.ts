@@ -69,17 +69,16 @@ export function createKvService(options: KvServiceOptions): UntypedServiceImplem
   });
 }
 
+/** A get of any unary call. */
+type Read = Pick<v1.GetRequest, 'key' | 'consistency' | 'zone' | 'receipt' | 'minVersion'>;
+
 /** A put or delete of any unary call. */
-interface Write {
-  readonly key: Uint8Array;
+interface Write extends Omit<Read, 'minVersion'> {
   /** Absent for a delete. */
   readonly value?: Uint8Array;
-  /** 0 if it does not expire. */
+  /** 0 if the value does not expire. */
   readonly ttlMs?: number;
   readonly version?: v1.Version.$Properties | null | undefined;
-  readonly consistency: v1.Consistency;
-  readonly zone: string;
-  readonly receipt: boolean;
   readonly expect?: v1.Expectation.$Properties | null | undefined;
 }
 
@@ -98,7 +97,7 @@ interface Target extends Pick<KvOperation, 'kind' | 'key'> {
 class KvService {
   constructor(private readonly options: KvServiceOptions) {}
 
-  async get(request: v1.GetRequest, context: UnaryContext): Promise<v1.GetResponse.$Properties> {
+  async get(request: Read, context: UnaryContext): Promise<v1.GetResponse.$Properties> {
     const { zone, receipt, minVersion: least } = request;
     const key = this.#checkedKey(request.key);
     const minVersion = least ? encodeVersion(versionFromWire(least, 'min_version')) : NO_BYTES;
@@ -183,7 +182,7 @@ class KvService {
 
   async #item(
     item: v1.BatchItem,
-    level: { readonly consistency: v1.Consistency; readonly zone: string },
+    level: Pick<Read, 'consistency' | 'zone'>,
     context: UnaryContext,
   ): Promise<v1.BatchResult.$Properties> {
     const { kind, key, version, value, ttlMs } = item;
@@ -191,12 +190,7 @@ class KvService {
       throw invalidArgument('ttl_ms', 'is only for puts');
     }
     const { GET, PUT, DELETE } = v1.BatchItem.Kind;
-    if (kind === GET) {
-      const checked = this.#checkedKey(key);
-      const options = { level: requireConsistency(level.consistency), zone: level.zone };
-      const answer = await this.#execute({ kind: 'get', key: checked, options }, context);
-      return entryToWire(answer.record);
-    }
+    if (kind === GET) return this.get({ key, ...level, receipt: false }, context);
     if (kind === PUT || kind === DELETE) {
       const write = { key, ttlMs, version, ...level, receipt: false };
       const written = await this.write(kind === PUT ? { ...write, value } : write, context);

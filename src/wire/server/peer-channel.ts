@@ -15,7 +15,6 @@ import {
   type ApplyCall,
   type ApplySource,
   type Peer,
-  type PingAnswer,
   type PrepareAnswer,
   type PrepareCall,
   type ReadAnswer,
@@ -26,24 +25,19 @@ import type { Guard } from '../access/guard.js';
 import { rumoursFromWire, rumoursToWire } from '../messages/rpc-fields.js';
 import { decodeRpc, encodeRpcReply } from '../messages/rpc-codecs.js';
 import { RPC_RULES } from '../../io/messages/peer-rpcs.js';
-import type {
-  CancellableCall,
-  ChannelHost,
-  FrameSender,
-  ServerChannel,
-} from '../channel/channel-server.js';
+import type { ChannelHost, FrameSender, ServerChannel } from '../channel/channel-server.js';
 import { welcomeToWire } from '../messages/codec.js';
 import type { OutgoingAnswer } from '../channel/frame-writer.js';
 import { checkHello } from '../messages/greeting.js';
 import type { ForwarderOptions } from './forwarder.js';
-import { failedAnswer, unknownKind } from './kv-channel.js';
+import { Replier } from './replies.js';
 import type { LinkFaults } from '../links/link-faults.js';
 import { hexToWire, v1 } from '../messages/messages.js';
 import { decodeBody, decodeReplicaScan, replicaPageBody } from '../messages/range-codec.js';
-import { codeToWire, toKvError } from '../messages/status.js';
+import { codeToWire } from '../messages/status.js';
 import { missingFrom, whyTooOld } from '../../core/cluster/features.js';
 import { idsOf, MEMBER_LIST } from '../../core/members/member-list.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 const UNLISTED: ReplicaFailure = {
   kind: 'refused',
@@ -71,7 +65,7 @@ export interface PeerChannelOptions
 }
 
 /** Serves the calls of other nodes to this node's replica. */
-export class PeerChannelHost implements ChannelHost {
+export class PeerChannelHost extends Replier implements ChannelHost {
   readonly nodeId: string;
   readonly sender: FrameSender;
   readonly #replica: Peer;
@@ -79,6 +73,7 @@ export class PeerChannelHost implements ChannelHost {
   readonly #older = new Map<string, readonly string[]>();
 
   constructor(readonly options: PeerChannelOptions) {
+    super(options);
     this.nodeId = options.welcome().nodeId;
     this.sender = options.sender;
     this.#replica = options.replica;
@@ -95,84 +90,44 @@ export class PeerChannelHost implements ChannelHost {
     return welcomeToWire(welcome, this.options.release);
   }
 
-  start(call: v1.Call, channel: ServerChannel): CancellableCall | undefined {
-    if (this.options.faults.dropsFrom(channel.peerNodeId)) {
-      channel.swallow(call.id);
-      return undefined;
-    }
-    if (this.#older.size > 0 && this.#refusesAsTooOld(call, channel)) return undefined;
-    if (
-      call.kind !== v1.CallKind.CALL_PING &&
-      call.kind !== v1.CallKind.CALL_ASK &&
-      this.#isUnlisted(channel)
-    ) {
+  /** A replica cannot cancel a call. */
+  start(call: v1.Call, channel: ServerChannel): undefined {
+    const isForAnybody = call.kind === v1.CallKind.CALL_PING || call.kind === v1.CallKind.CALL_ASK;
+    const tooOld = this.#older.size > 0 ? this.#whyTooOld(channel) : undefined;
+    if (this.options.faults.dropsFrom(channel.peerNodeId)) channel.swallow(call.id);
+    else if (tooOld !== undefined) this.refuse(channel, call, new KvError('INCOMPATIBLE', tooOld));
+    else if (!isForAnybody && this.#isUnlisted(channel))
       this.reply(channel, failedReply(call.id, UNLISTED));
-      return undefined;
-    }
+    else this.#serve(call, channel);
+  }
+
+  #serve(call: v1.Call, channel: ServerChannel): void {
     switch (call.kind) {
       case v1.CallKind.CALL_APPLY:
-        this.#replica.apply(new IncomingApply(this, call, channel, 'write'), 0);
-        break;
+        return this.#replica.apply(new IncomingApply(this, call, channel, 'write'), 0);
       case v1.CallKind.CALL_COPY:
-        if (call.fence.length === 0 || call.fence.length === HORIZON_BYTES) {
-          this.#replica.apply(new IncomingApply(this, call, channel, 'copy'), 0);
-        } else {
-          const why = `${call.fence.length} bytes, it must be ${HORIZON_BYTES}, or 0 for none`;
-          this.reply(channel, failedAnswer(call.id, invalidArgument('fence', why)));
-        }
-        break;
+        return this.#copy(call, channel);
       case v1.CallKind.CALL_ACCEPT:
-        this.#replica.apply(new IncomingApply(this, call, channel, 'accept'), 0);
-        break;
+        return this.#replica.apply(new IncomingApply(this, call, channel, 'accept'), 0);
       case v1.CallKind.CALL_PREPARE:
-        this.#prepare(call, channel);
-        break;
+        return this.#prepare(call, channel);
       case v1.CallKind.CALL_READ:
-        this.#replica.read(new IncomingRead(this, call, channel), 0, 'record');
-        break;
+        return this.#replica.read(new IncomingRead(this, call, channel), 0, 'record');
       case v1.CallKind.CALL_READ_HEADER:
-        this.#replica.read(new IncomingRead(this, call, channel), 0, 'header');
-        break;
+        return this.#replica.read(new IncomingRead(this, call, channel), 0, 'header');
       case v1.CallKind.CALL_REPLICA_SCAN:
-        this.#answerWith(call, channel, this.#scan(call));
-        break;
+        return this.replyLater(channel, call, this.#scan(call));
       case v1.CallKind.CALL_PING:
-        this.#answerWith(call, channel, this.#ping(call, channel));
-        break;
+        return this.replyLater(channel, call, this.#ping(call, channel));
       case v1.CallKind.CALL_ASK:
-        this.#answerWith(call, channel, this.#ask(call, channel));
-        break;
-      case v1.CallKind.CALL_UNSPECIFIED:
-      case v1.CallKind.CALL_GET:
-      case v1.CallKind.CALL_PUT:
-      case v1.CallKind.CALL_SCAN:
-      case v1.CallKind.CALL_CHANGES:
-      case v1.CallKind.CALL_HOLD:
-      case v1.CallKind.CALL_OUTCOME:
-      case v1.CallKind.CALL_COMMIT:
+        return this.replyLater(channel, call, this.#ask(call, channel));
       default:
-        this.reply(channel, unknownKind(call));
+        return this.refuseKind(channel, call);
     }
-    return undefined;
-  }
-
-  /** Sends an answer, unless an injected fault drops or delays it. */
-  reply(channel: ServerChannel, answer: OutgoingAnswer): void {
-    const { faults, timers } = this.options;
-    if (faults.dropsTo(channel.peerNodeId)) channel.swallow(answer.id ?? 0);
-    else if (faults.delayMs === 0) channel.answer(answer);
-    else timers.after(faults.delayMs, () => channel.answer(answer));
-  }
-
-  /** As {@link reply}, for a call that succeeded without any data. */
-  succeeded(channel: ServerChannel, id: number): void {
-    const { faults } = this.options;
-    if (faults.delayMs > 0 || faults.dropsTo(channel.peerNodeId)) this.reply(channel, { id });
-    else channel.succeeded(id);
   }
 
   deadlineOf(call: v1.Call): number {
-    const timeoutMs = call.timeoutMs === 0 ? DEFAULT_TIMEOUT_MS : call.timeoutMs;
+    const timeoutMs = call.timeoutMs || DEFAULT_TIMEOUT_MS;
     return this.options.clock.monotonicMs() + Math.min(timeoutMs, MAX_TIMEOUT_MS);
   }
 
@@ -199,30 +154,27 @@ export class PeerChannelHost implements ChannelHost {
   }
 
   /** A member that was taken for dead may have a channel from before the cluster was finalized. */
-  #refusesAsTooOld(call: v1.Call, channel: ServerChannel): boolean {
-    const knows = this.#older.get(channel.peerNodeId);
-    const why = knows && whyTooOld(channel.peerNodeId, knows, this.options.needs());
-    if (why === undefined) return false;
-    this.reply(channel, failedAnswer(call.id, new KvError('INCOMPATIBLE', why)));
-    return true;
+  #whyTooOld({ peerNodeId }: ServerChannel): string | undefined {
+    const knows = this.#older.get(peerNodeId);
+    return knows && whyTooOld(peerNodeId, knows, this.options.needs());
   }
 
-  #answerWith(call: v1.Call, channel: ServerChannel, answer: Promise<OutgoingAnswer>): void {
-    answer
-      .catch((error: unknown) => failedAnswer(call.id, toKvError(error)))
-      .then((settled) => this.reply(channel, settled))
-      // Never reached. It only satisfies the rule that every promise is handled.
-      .catch(() => {});
+  #copy(call: v1.Call, channel: ServerChannel): void {
+    const { length } = call.fence;
+    if (length === 0 || length === HORIZON_BYTES)
+      return this.#replica.apply(new IncomingApply(this, call, channel, 'copy'), 0);
+    const why = `${length} bytes, it must be ${HORIZON_BYTES}, or 0 for none`;
+    this.refuse(channel, call, invalidArgument('fence', why));
   }
 
   #prepare(call: v1.Call, channel: ServerChannel): void {
     const { version, above } = call;
     if (version.length !== VERSION_BYTES) {
       const why = `${version.length} bytes, a ballot has ${VERSION_BYTES}`;
-      this.reply(channel, failedAnswer(call.id, invalidArgument('version', why)));
+      this.refuse(channel, call, invalidArgument('version', why));
     } else if (above.length !== 0 && above.length !== VERSION_BYTES) {
       const why = `${above.length} bytes, it must be ${VERSION_BYTES}, or 0 for none`;
-      this.reply(channel, failedAnswer(call.id, invalidArgument('above', why)));
+      this.refuse(channel, call, invalidArgument('above', why));
     } else {
       this.#replica.prepare(new IncomingPrepare(this, call, channel), 0);
     }
@@ -241,7 +193,7 @@ export class PeerChannelHost implements ChannelHost {
 
   async #ping(call: v1.Call, channel: ServerChannel): Promise<OutgoingAnswer> {
     const ping = decodeBody(() => v1.Ping.decode(call.body), 'Ping');
-    const pong: PingAnswer | ReplicaFailure = await this.#replica.ping(
+    const pong = await this.#replica.ping(
       {
         from: channel.peerNodeId,
         rumours: rumoursFromWire(ping.rumours, 'rumours'),
@@ -278,8 +230,10 @@ export class PeerChannelHost implements ChannelHost {
     const bound = this.options.limits.maxFrameBytes - FRAME_CUT_BYTES;
     if (body.length <= bound) return { id: call.id, body };
     // A frame above the limit would end the whole channel.
-    const message = `the reply to "${kind}" has ${body.length} bytes, the limit is ${bound}`;
-    return failedAnswer(call.id, new KvError('INTERNAL', message, { node: this.nodeId }));
+    throw new KvError(
+      'INTERNAL',
+      `the reply to "${kind}" has ${body.length} bytes, the limit is ${bound}`,
+    );
   }
 }
 

@@ -9,7 +9,7 @@ import { toGrpcStatus } from './grpc-status.js';
 
 /** What the calls of one connection hold, apart from its channels. */
 interface Accounts {
-  /** For their work, and for their answers until those have left. */
+  /** For the work of calls, and for their answers until those have left. */
   readonly calls: ByteAccount;
   /** For the first window of each request, which comes unasked. Nothing waits for these bytes. */
   readonly windows: ByteAccount;

@@ -113,7 +113,7 @@ export function problemOf(
   { holder, certificate, issuers }: Identity,
   nowMs: number,
 ): string | undefined {
-  // These are the extended key usages. A certificate that states none may be used for anything.
+  // `keyUsage` lists the extended key usages. A certificate that states none may be used for anything.
   const usages = (certificate.keyUsage as string[] | undefined) ?? SERVER_AND_CLIENT_AUTH;
   if (holder.role === NODE_ROLE && !SERVER_AND_CLIENT_AUTH.every((id) => usages.includes(id))) {
     return 'the certificate of a node must allow both server and client authentication';

@@ -30,7 +30,7 @@ interface Arrival extends Stranger {
   top: Socket;
   /** Set when the handshake begins. From then on, only TLS may write to the socket. */
   inHandshake?: true;
-  /** Set once it is accepted. */
+  /** Set once the connection is accepted. */
   connection?: Connection;
 }
 
