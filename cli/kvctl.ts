@@ -2,9 +2,9 @@
 import { runBundle } from './run-bundle.js';
 
 /**
- * Commands that serve, work for long or issue certificates. They run with the libraries that are
- * installed now, and with V8 tuned for steady load. Every command works that way, so it does no
- * harm if one of these words is only a key.
+ * Commands that serve, work for long or issue certificates. They run from the single modules, as the
+ * tests do, with the libraries that are installed now, and with V8 tuned for steady load. Every
+ * command works that way, so it does no harm if one of these words is only a key.
  */
 const LONG = new Set(['serve', 'dev', 'cert', 'bench', 'echo-server', 'import', 'export', 'ui']);
 
@@ -21,8 +21,7 @@ try {
     (await import('./compiled-code.js')).keepCompiledCode();
     // The next import can use up all file handles, so the code that reports errors is loaded first.
     await import('./failure.js');
-    // @ts-expect-error The build makes this file after it has compiled.
-    await import('../bundle/long/command-line.js');
+    await import('./command-line.js');
   } else {
     runBundle(new URL('../bundle/kvctl.js', import.meta.url));
   }

@@ -1,27 +1,16 @@
-// The last step of the build. Loading hundreds of modules would be most of a start of kvctl, so it
-// is joined twice: with its libraries into the one file that cli/run-bundle.ts runs, and without
-// them for long commands. In both, a `//#region` comment names the module that a line comes from.
-// The page of the console is joined with its libraries too.
+// The last step of the build. Loading hundreds of modules would be most of a short command, so kvctl
+// is joined with its libraries into the one file that cli/run-bundle.ts runs. There, a `//#region`
+// comment names the module that a line comes from. The page of the console is joined too.
 
-import {
-  copyFileSync,
-  existsSync,
-  mkdirSync,
-  readdirSync,
-  readFileSync,
-  rmSync,
-  writeFileSync,
-} from 'node:fs';
-import { dirname, isAbsolute, join, relative } from 'node:path';
+import { copyFileSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { dirname, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { build, type Plugin } from 'rolldown';
 import { chooseShippedFiles } from './shipped.js';
 
 const DIST = fileURLToPath(new URL('../..', import.meta.url));
 const FOLDER = join(DIST, 'bundle');
-const LONG = join(FOLDER, 'long');
 const PAGE = join(DIST, '..', 'cli', 'ui', 'page');
-const input = join(DIST, 'cli', 'command-line.js');
 
 /**
  * What only the long commands of cli/kvctl.ts need. Name only what is loaded
@@ -31,31 +20,22 @@ const input = join(DIST, 'cli', 'command-line.js');
 const LEFT_OUT = [/\/(run-node|node-log|ca-folder|start-console)\.js$/, '@grpc/proto-loader'];
 
 /** Lets each module find its files as if it still stood in its own folder. */
-function ownUrls(folder: string, base: string): Plugin {
-  const urlOf = (id: string) => `new URL(${JSON.stringify(relative(folder, id))}, ${base}).href`;
-  return {
-    name: 'own-urls',
-    transform: {
-      filter: { code: 'import.meta.url' },
-      handler: (code, id) => ({ code: code.replaceAll('import.meta.url', urlOf(id)), map: null }),
+const ownUrls: Plugin = {
+  name: 'own-urls',
+  transform: {
+    filter: { code: 'import.meta.url' },
+    handler(code, id) {
+      const url = `new URL(${JSON.stringify(relative(FOLDER, id))}, bundleUrl).href`;
+      return { code: code.replaceAll('import.meta.url', url), map: null };
     },
-  };
-}
-
-/** Hands on the source maps of tsc, so that those of a bundle lead to the .ts files. */
-const compilerMaps: Plugin = {
-  name: 'compiler-maps',
-  load: (id) =>
-    existsSync(`${id}.map`)
-      ? { code: readFileSync(id, 'utf8'), map: readFileSync(`${id}.map`, 'utf8') }
-      : null,
+  },
 };
 
 const { output } = await build({
-  input,
+  input: join(DIST, 'cli', 'command-line.js'),
   platform: 'node',
   external: LEFT_OUT,
-  plugins: [ownUrls(FOLDER, 'bundleUrl')],
+  plugins: [ownUrls],
   write: false,
   output: {
     format: 'cjs',
@@ -68,24 +48,6 @@ const { output } = await build({
 const [{ code, moduleIds }] = output;
 rmSync(FOLDER, { recursive: true, force: true });
 mkdirSync(FOLDER);
-await build({
-  input,
-  platform: 'node',
-  external: (id) => !id.startsWith('.') && !isAbsolute(id),
-  plugins: [compilerMaps, ownUrls(LONG, 'import.meta.url')],
-  checks: { ineffectiveDynamicImport: false },
-  // Nodes must run the code that was tested. Both `treeshake` and `minify` drop statements whose
-  // effect they cannot see, such as an allocation that begins a garbage collection.
-  treeshake: false,
-  output: {
-    dir: LONG,
-    chunkFileNames: '[name].js',
-    minify: false,
-    comments: false,
-    sourcemap: true,
-    sourcemapExcludeSources: true,
-  },
-});
 writeFileSync(join(FOLDER, 'LICENSES'), licencesOf([...moduleIds, ...(await bundlePage())]));
 chooseShippedFiles(DIST);
 writeFileSync(join(FOLDER, 'kvctl.js'), `(function (require, bundleUrl) {${asAscii(code)}\n})`);

@@ -61,7 +61,6 @@ const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
   // The rest of src/node binds a node to the wire, the disk and the real clock.
   ['src/node/', { imports: ['src/'], packages: NO_GRPC }],
   ['src/release.ts', { imports: [], packages: NO_GRPC }],
-  ['cli/kvctl.ts', { imports: ['cli/', 'bundle/'], packages: NO_GRPC }],
   ['cli/', { imports: ['src/', 'cli/'], packages: NO_GRPC }],
   ['cluster/', { imports: ['src/', 'cli/', 'cluster/'], packages: NO_GRPC }],
 ];
