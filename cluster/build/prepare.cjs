@@ -30,6 +30,10 @@ const BUNDLE = 'dist/bundle/kvctl.js';
 const { npm_lifecycle_event: script, npm_command: npmCommand } = process.env;
 /** An install may have left out development dependencies on purpose. */
 const isEndOfInstall = script === 'prepare' && !['pack', 'publish'].includes(npmCommand);
+/** npm is about to pack the files: for `npm pack`, or for a project that installs a git URL. */
+const isForPackage =
+  script === 'prepare' &&
+  (!isEndOfInstall || (process.env.npm_config_local_prefix || process.cwd()) !== process.cwd());
 const hasCompiler = fs.existsSync('node_modules/typescript');
 if (isEndOfInstall && !hasCompiler) {
   console.error(
@@ -46,9 +50,11 @@ if (isOlder(SHIPPED_PROTO, PROTO, INSTALLED, __filename)) {
   write(SHIPPED_PROTO, read(PROTO));
 }
 for (const folder of ['src', 'cli', 'cluster', 'test']) removeOrphans(folder);
+// The package has no source maps, so its files must name none. The next build brings them back.
+const mapOptions = isForPackage ? ['--sourceMap', 'false'] : [];
 // `cluster status` must be quick, and --build needs only the times of the files. It can miss one
 // that was saved during a build, so all other scripts let tsc compare contents.
-runTool('typescript', 'tsc', script === 'precluster' ? '--build' : '--project', '.');
+runTool('typescript', 'tsc', script === 'precluster' ? '--build' : '--project', '.', ...mapOptions);
 // The console's page has the types of a browser, and none of Node.js, so it is checked apart.
 const consoleFiles = filesIn('cli/ui');
 if (isOlder(BUNDLE, ...consoleFiles)) runTool('typescript', 'tsc', '--project', 'cli/ui/page');

@@ -5,6 +5,7 @@ import {
   existsSync,
   mkdirSync,
   mkdtempSync,
+  readdirSync,
   readFileSync,
   rmSync,
   writeFileSync,
@@ -34,6 +35,13 @@ function run(folder: string, command: string, ...args: string[]): string {
 
 function succeeds(folder: string, command: string, ...args: string[]): boolean {
   return spawnSync(command, args, { cwd: folder, stdio: 'ignore' }).status === 0;
+}
+
+/** The package has no source maps, and bundlers and test runners warn of each missing one. */
+function filesThatNameSourceMaps(folder: string): string[] {
+  return readdirSync(folder, { recursive: true, encoding: 'utf8' })
+    .filter((file) => /\.(?:c?[jt]s|css)$/.test(file))
+    .filter((file) => readFileSync(join(folder, file), 'utf8').includes('# sourceMappingURL='));
 }
 
 /** A repository with the files of this one as they are now, committed or not. */
@@ -72,6 +80,7 @@ describe('installed into an empty folder', () => {
       source = `git+${pathToFileURL(repository).href}`;
     }
     run(app, 'npm', 'install', '--prefer-offline', '--no-audit', '--no-fund', source);
+    expect(filesThatNameSourceMaps(join(app, 'node_modules/quorate/dist'))).toEqual([]);
 
     const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
     const serve = ['kvctl', 'serve', '--node', 'n1', '--members', `n1=${endpoint}/z1`];
