@@ -1,25 +1,30 @@
 import { describe, expect, test } from 'vitest';
 import { COMMIT_COUNTER_KEY, sealNumber } from '../../src/replica/store/meta.js';
-import { copyOf, createDisk, NodeCluster, type TestDisk } from './node-cluster.js';
+import type { SimDisk } from '../sim/disk.js';
+import { ScriptedCluster } from '../sim/scripted-cluster.js';
+import { textOf } from '../sim/sorted-entries.js';
 
 const SECOND = 1_000;
 const MINUTE = 60 * SECOND;
 
 /** A cluster of three that serves, with a record on every node. */
-async function threeNodes(): Promise<NodeCluster> {
-  const cluster = new NodeCluster(3);
+async function threeNodes(): Promise<ScriptedCluster> {
+  const cluster = new ScriptedCluster(3);
   for (const id of cluster.ids) await cluster.start(id);
   await cluster.untilServing(cluster.ids, SECOND);
-  expect(await cluster.put('n1', 'k', 'first', 0)).toBe('stored');
-  await cluster.time.advance(3 * SECOND);
+  expect(await cluster.put('n1', 'k', 'first')).toBe('stored');
+  await cluster.advance(3 * SECOND);
   return cluster;
 }
 
-async function setCommitCounter(disk: TestDisk, counter: number): Promise<void> {
-  const store = await disk.open();
-  const sealed = sealNumber(COMMIT_COUNTER_KEY, counter);
-  await store.batch().put(COMMIT_COUNTER_KEY, sealed).commit({ sync: true });
-  await store.close();
+function setCommitCounter(disk: SimDisk, counter: number): void {
+  const entries = disk.backup();
+  entries.set(textOf(COMMIT_COUNTER_KEY), sealNumber(COMMIT_COUNTER_KEY, counter));
+  disk.restore(entries);
+}
+
+function damageLog(disk: SimDisk): void {
+  disk.restore(disk.backup(), 'damaged');
 }
 
 describe('the first start', () => {
@@ -32,64 +37,61 @@ describe('the first start', () => {
     [5, 5],
     [3, 1],
   ])('of %i nodes with %i replicas takes milliseconds', async (size, replication) => {
-    const cluster = new NodeCluster(size, replication);
+    const cluster = new ScriptedCluster(size, replication);
     for (const id of cluster.ids) await cluster.start(id);
     await cluster.untilServing(cluster.ids, 200);
-    expect(await cluster.put('n1', 'k', 'v', 0)).toBe('stored');
+    expect(await cluster.put('n1', 'k', 'v')).toBe('stored');
     expect(await cluster.get(cluster.ids.at(-1) ?? '', 'k')).toBe('v');
   });
 
   test('of three nodes, started one after the other, needs no operator', async () => {
-    const cluster = new NodeCluster(3);
+    const cluster = new ScriptedCluster(3);
     await cluster.start('n1');
-    await cluster.time.advance(MINUTE);
+    await cluster.advance(MINUTE);
     await cluster.start('n2');
-    await cluster.time.advance(MINUTE);
+    await cluster.advance(MINUTE);
     expect(cluster.servingState('n1')).toMatch(
       /^waiting: its data folder is empty, .* n3 .*volume is mounted.*--trust-folder.*empty cluster/,
     );
-    expect(await cluster.put('n1', 'k', 'v', 2 * MINUTE)).toBe('NO_QUORUM');
+    expect(await cluster.put('n1', 'k', 'v')).toBe('NO_QUORUM');
     await cluster.start('n3');
     await cluster.untilServing(['n1', 'n2', 'n3'], 2 * SECOND);
-    expect(await cluster.put('n1', 'k', 'v', 2 * MINUTE)).toBe('stored');
+    expect(await cluster.put('n1', 'k', 'v')).toBe('stored');
   });
 
   test('of five replicas succeeds without a minority', async () => {
-    const cluster = new NodeCluster(5, 5);
+    const cluster = new ScriptedCluster(5, 5);
     for (const id of ['n1', 'n2', 'n3']) await cluster.start(id);
-    await cluster.time.advance(MINUTE);
+    await cluster.advance(MINUTE);
     expect(cluster.serves('n1') || cluster.serves('n2') || cluster.serves('n3')).toBe(false);
     await cluster.start('n4');
     await cluster.untilServing(['n1', 'n2', 'n3', 'n4'], 2 * SECOND);
   });
 
   test('of three nodes waits for an operator if one never comes', async () => {
-    const cluster = new NodeCluster(3);
+    const cluster = new ScriptedCluster(3);
     for (const id of ['n1', 'n2']) await cluster.start(id);
-    await cluster.time.advance(10 * MINUTE);
+    await cluster.advance(10 * MINUTE);
     expect(cluster.servingState('n1')).toContain('before n3 can be asked');
     for (const id of ['n1', 'n2']) {
       await cluster.stop(id);
       await cluster.start(id, true);
       expect(cluster.servingState(id)).toBe('serving');
     }
-    await cluster.time.until(
-      () => cluster.node('n1').connections.gossip.beliefs().length > 0,
-      SECOND,
-    );
-    await cluster.time.advance(SECOND);
-    expect(await cluster.put('n1', 'k', 'v', 10 * MINUTE)).toBe('stored');
+    await cluster.until(() => cluster.node('n1').connections.gossip.beliefs().length > 0, SECOND);
+    await cluster.advance(SECOND);
+    expect(await cluster.put('n1', 'k', 'v')).toBe('stored');
     // The late node counts as new, because nobody remembers it.
     await cluster.start('n3');
     await cluster.untilServing(['n3'], SECOND);
   });
 
   test('continues after an interruption, whatever had been recorded', async () => {
-    const cluster = new NodeCluster(3);
+    const cluster = new ScriptedCluster(3);
     for (const id of cluster.ids) await cluster.start(id);
     // All have met by now, and none serves yet.
     for (let ms = 0; ms < 200 && !cluster.serves('n1'); ms++) {
-      await cluster.time.advance(0.5);
+      await cluster.advance(0.5);
     }
     for (const id of cluster.ids) await cluster.stop(id);
     for (const id of cluster.ids) await cluster.start(id);
@@ -109,7 +111,7 @@ describe('a node that comes back', () => {
     await cluster.stop('n1');
     await cluster.start('n1');
     await cluster.untilServing(['n1'], 1_100);
-    await cluster.time.advance(SECOND);
+    await cluster.advance(SECOND);
     expect(await cluster.get('n1', 'k')).toBe('first');
   });
 
@@ -117,7 +119,7 @@ describe('a node that comes back', () => {
     const cluster = await threeNodes();
     for (const id of cluster.ids) await cluster.stop(id);
     await cluster.start('n1');
-    await cluster.time.advance(29 * SECOND);
+    await cluster.advance(29 * SECOND);
     expect(cluster.servingState('n1')).toBe(
       'waiting: it has just started, and waits to hear from n2, n3',
     );
@@ -130,22 +132,22 @@ describe('a node that comes back', () => {
     async (what) => {
       const cluster = await threeNodes();
       await cluster.stop('n3');
-      const older = await copyOf(cluster.diskOf('n3'));
+      const older = cluster.diskOf('n3').backup();
       await cluster.start('n3');
       await cluster.untilServing(['n3'], SECOND);
       const incarnation = Buffer.from(cluster.node('n3').replica.incarnation);
-      expect(await cluster.put('n1', 'k', 'second', 3 * SECOND)).toBe('stored');
-      expect(await cluster.put('n1', 'other', 'new', 3 * SECOND)).toBe('stored');
-      await cluster.time.advance(3 * SECOND);
+      expect(await cluster.put('n1', 'k', 'second')).toBe('stored');
+      expect(await cluster.put('n1', 'other', 'new')).toBe('stored');
+      await cluster.advance(3 * SECOND);
       await cluster.stop('n3');
-      if (what === 'an empty folder') cluster.setDisk('n3', createDisk());
-      else if (what === 'an older folder') cluster.setDisk('n3', older);
-      else if (what === 'a damaged log') cluster.diskOf('n3').damaged = true;
+      if (what === 'an empty folder') cluster.diskOf('n3').restore();
+      else if (what === 'an older folder') cluster.diskOf('n3').restore(older);
+      else if (what === 'a damaged log') damageLog(cluster.diskOf('n3'));
       else cluster.diskOf('n3').unreadable = true;
 
       await cluster.stop('n2');
       await cluster.start('n3');
-      await cluster.time.advance(5 * SECOND);
+      await cluster.advance(5 * SECOND);
       expect(cluster.servingState('n3')).toMatch(
         /^refilling: .*to be rebuilt it needs n2\. Should n2 never come back, restart n3 once/,
       );
@@ -177,7 +179,7 @@ describe('a node that comes back', () => {
       const told = cluster.node('n2').replica.memory.of('n3')?.commitCounter ?? 0;
       await cluster.stop('n3');
       // A torn log, as after any crash. But this part of it had been synced.
-      await setCommitCounter(cluster.diskOf('n3'), told - 1);
+      setCommitCounter(cluster.diskOf('n3'), told - 1);
       await cluster.stop('n1');
       await cluster.stop('n2');
       for (let i = 0; i < starts; i++) {
@@ -189,12 +191,12 @@ describe('a node that comes back', () => {
       await cluster.untilServing(['n3'], MINUTE);
       for (let i = 0; i < 5; i++) {
         const commit = cluster.node('n3').replica.introductions.persist();
-        await cluster.time.advance(10);
+        await cluster.advance(10);
         await commit;
       }
       await cluster.start('n1');
       await cluster.start('n2');
-      await cluster.time.until(() => !cluster.serves('n3'), SECOND);
+      await cluster.until(() => !cluster.serves('n3'), SECOND);
       expect(cluster.servingState('n3')).toMatch(
         /^refilling: n[12] remembers it at commit \d+, which/,
       );
@@ -206,11 +208,11 @@ describe('a node that comes back', () => {
     const cluster = await threeNodes();
     const incarnation = Buffer.from(cluster.node('n3').replica.incarnation);
     await cluster.stop('n3');
-    const older = await copyOf(cluster.diskOf('n3'));
+    const older = cluster.diskOf('n3').backup();
     await cluster.start('n3');
-    await cluster.time.advance(3 * SECOND);
+    await cluster.advance(3 * SECOND);
     await cluster.stop('n3');
-    cluster.setDisk('n3', older);
+    cluster.diskOf('n3').restore(older);
     await cluster.start('n3');
     await cluster.untilServing(['n3'], 2 * SECOND);
     const next = Buffer.from(cluster.node('n3').replica.incarnation);
@@ -221,9 +223,9 @@ describe('a node that comes back', () => {
     const cluster = await threeNodes();
     await cluster.stop('n2');
     await cluster.stop('n3');
-    cluster.setDisk('n3', createDisk());
+    cluster.diskOf('n3').restore();
     await cluster.start('n3');
-    await cluster.time.advance(SECOND);
+    await cluster.advance(SECOND);
     const { replica } = cluster.node('n3');
     const why = { kind: 'refused', code: 'UNAVAILABLE', message: expect.stringContaining('n1') };
     const request = { partitions: new Uint8Array(32).fill(0xff), placementVersion: 1 };
@@ -237,12 +239,13 @@ describe('a node whose store is damaged, and whose data has no other replica,', 
   test.each(['unreadable', 'damaged'] as const)(
     'does not start when it is %s, but on the word of a person',
     async (how) => {
-      const cluster = new NodeCluster(1);
+      const cluster = new ScriptedCluster(1);
       await cluster.start('n1');
       await cluster.untilServing(['n1'], SECOND);
-      expect(await cluster.put('n1', 'k', 'v', 0)).toBe('stored');
+      expect(await cluster.put('n1', 'k', 'v')).toBe('stored');
       await cluster.stop('n1');
-      cluster.diskOf('n1')[how] = true;
+      if (how === 'damaged') damageLog(cluster.diskOf('n1'));
+      else cluster.diskOf('n1').unreadable = true;
       for (let attempt = 0; attempt < 2; attempt++) {
         await expect(cluster.start('n1')).rejects.toMatchObject({
           code: 'STORE_FAILED',
@@ -264,10 +267,10 @@ describe('two replicas of a key that have both lost data', () => {
       cluster.diskOf(id).unreadable = id !== 'n1';
     }
     for (const id of ['n2', 'n3']) await cluster.start(id);
-    await cluster.time.advance(MINUTE);
+    await cluster.advance(MINUTE);
     for (const id of ['n2', 'n3']) expect(cluster.servingState(id)).toMatch(/^refilling: /);
     await cluster.start('n1');
-    await cluster.time.advance(MINUTE);
+    await cluster.advance(MINUTE);
     expect(await cluster.get('n1', 'k')).toBe('NO_QUORUM');
     expect(cluster.servingState('n2')).toMatch(/^refilling: .*n3 has forgotten too/);
   });
@@ -279,12 +282,12 @@ describe('two replicas of a key that have both lost data', () => {
     const cluster = await threeNodes();
     for (const id of ids) await cluster.stop(id);
     for (const id of ids) {
-      if (what === 'two emptied folders') cluster.setDisk(id, createDisk());
-      else cluster.diskOf(id).damaged = true;
+      if (what === 'two emptied folders') cluster.diskOf(id).restore();
+      else damageLog(cluster.diskOf(id));
     }
     for (const id of ids) await cluster.start(id);
     for (let step = 1; step < ids.length; step++) {
-      await cluster.time.advance(MINUTE);
+      await cluster.advance(MINUTE);
       const waiting = ids.filter((id) => !cluster.serves(id));
       const advised = waiting.map(
         (id) => /restart (n\d) once with/.exec(cluster.servingState(id))?.[1],
@@ -300,16 +303,16 @@ describe('two replicas of a key that have both lost data', () => {
 
 test('a member that is sent to a copy by mistake does not stop the original of that copy', async () => {
   const cluster = await threeNodes();
-  const staging = new NodeCluster(3, 3, cluster);
+  const staging = new ScriptedCluster(3, 3, cluster);
   for (const id of cluster.ids) await cluster.stop(id);
-  for (const id of cluster.ids) staging.setDisk(id, await copyOf(cluster.diskOf(id)));
+  for (const id of cluster.ids) staging.diskOf(id).restore(cluster.diskOf(id).backup());
   for (const id of staging.ids) await staging.start(id);
   for (const id of ['n1', 'n2']) await cluster.start(id);
   await cluster.untilServing(['n1', 'n2'], MINUTE);
 
-  cluster.misroute('n3', 'n1', () => staging.running('n1'));
+  cluster.misroute('n3', 'n1', staging);
   await cluster.start('n3');
-  await cluster.time.advance(5 * SECOND);
+  await cluster.advance(5 * SECOND);
   expect(cluster.node('n1').refusalBy('n3')?.code).toBe('LOCKED');
   expect(cluster.servingState('n1')).toBe('serving');
   expect(await cluster.get('n1', 'k')).toBe('first');

@@ -2,44 +2,47 @@ import { describe, expect, test } from 'vitest';
 import type { KvError } from '../../src/core/errors.js';
 import { KNOWS } from '../../src/io/messages/link.js';
 import type { Peer } from '../../src/io/messages/peer.js';
-import { FORMAT_KEY, readMetaNumber } from '../../src/replica/store/meta.js';
-import { copyOf, createDisk, NodeCluster } from './node-cluster.js';
+import { FORMAT_KEY, unseal } from '../../src/replica/store/meta.js';
+import { ScriptedCluster } from '../sim/scripted-cluster.js';
 
 const EARLIER: readonly string[] = [];
 const SETTLED_MS = 10_000;
 
-async function clusterOf(...releases: (readonly string[])[]): Promise<NodeCluster> {
-  const cluster = new NodeCluster(releases.length);
+async function clusterOf(...releases: (readonly string[])[]): Promise<ScriptedCluster> {
+  const cluster = new ScriptedCluster(releases.length);
   for (const [at, id] of cluster.ids.entries()) await cluster.start(id, false, releases[at]);
-  await cluster.time.advance(SETTLED_MS);
+  await cluster.advance(SETTLED_MS);
   return cluster;
 }
 
-async function restart(cluster: NodeCluster, id: string, knows = KNOWS): Promise<void> {
+async function restart(cluster: ScriptedCluster, id: string, knows = KNOWS): Promise<void> {
   await cluster.stop(id);
   await cluster.start(id, false, knows);
-  await cluster.time.advance(SETTLED_MS);
+  await cluster.advance(SETTLED_MS);
 }
 
 /** Three nodes of the earlier release, of which these have been upgraded. */
-async function upgraded(...ids: string[]): Promise<NodeCluster> {
+async function upgraded(...ids: string[]): Promise<ScriptedCluster> {
   const cluster = await clusterOf(EARLIER, EARLIER, EARLIER);
   for (const id of ids) await restart(cluster, id);
   return cluster;
 }
 
 /** The features that became final, or the error. */
-async function finalize(cluster: NodeCluster, ...dead: string[]): Promise<string[] | string> {
-  const result = cluster
+async function finalize(cluster: ScriptedCluster, ...dead: string[]): Promise<string[] | string> {
+  let result: string[] | string | undefined;
+  void cluster
     .node('n1')
     .finalizer.finalize(dead, Infinity)
-    .catch(({ code, outcome, message }: KvError) => `${code}, ${outcome}: ${message}`);
-  await cluster.time.advance(1_000);
-  return result;
+    .catch(({ code, outcome, message }: KvError) => `${code}, ${outcome}: ${message}`)
+    .then((ended) => (result = ended));
+  await cluster.until(() => result !== undefined, SETTLED_MS);
+  await cluster.advance(1_000);
+  return result as string[] | string;
 }
 
 /** How far each node has come. */
-function steps(cluster: NodeCluster): string {
+function steps(cluster: ScriptedCluster): string {
   const each = cluster.ids.map((id) => {
     const own = cluster.running(id)?.replica.features.own;
     if (own === undefined) return 'down';
@@ -48,12 +51,10 @@ function steps(cluster: NodeCluster): string {
   return each.join(' ');
 }
 
-async function formatOf(cluster: NodeCluster, id: string): Promise<number> {
+async function formatOf(cluster: ScriptedCluster, id: string): Promise<number | undefined> {
   await cluster.stop(id);
-  const store = await cluster.diskOf(id).open();
-  const format = await readMetaNumber(store, FORMAT_KEY);
-  await store.close();
-  return format;
+  const sealed = cluster.diskOf(id).holds(FORMAT_KEY);
+  return sealed && unseal(FORMAT_KEY, sealed)?.readUIntBE(0, 6);
 }
 
 describe('without an operator', () => {
@@ -66,15 +67,15 @@ describe('without an operator', () => {
     ['n1', 'n2', 'n3'],
     ['n2', 'n3', 'n1'],
   ])('a new cluster of %s and %s finalizes while %s is missing', async (first, second, late) => {
-    const cluster = new NodeCluster(3);
+    const cluster = new ScriptedCluster(3);
     // One of them has waited for the missing node before it is trusted.
     await cluster.start(first);
     await cluster.stop(first);
     for (const id of [first, second]) await cluster.start(id, true);
-    await cluster.time.advance(SETTLED_MS);
+    await cluster.advance(SETTLED_MS);
     expect(steps(cluster).split(' ').sort()).toEqual(['down', 'final', 'final']);
     await cluster.start(late);
-    await cluster.time.advance(SETTLED_MS);
+    await cluster.advance(SETTLED_MS);
     expect(steps(cluster)).toBe('final final final');
   });
 
@@ -87,7 +88,8 @@ describe('without an operator', () => {
   test('an upgraded cluster keeps the way back, even after all its disks were replaced', async () => {
     const cluster = await upgraded('n1', 'n2', 'n3');
     for (const id of cluster.ids.toReversed()) {
-      cluster.setDisk(id, createDisk());
+      await cluster.stop(id);
+      cluster.diskOf(id).restore();
       await restart(cluster, id);
     }
     expect(steps(cluster)).toBe('open open open');
@@ -125,10 +127,7 @@ describe('finalizing', () => {
       const stopAfterCheck: Peer['ask'] = async (kind, request, deadlineMs) => {
         const reply = await ask(kind, request, deadlineMs);
         if (kind === 'finalize' && link.nodeId === 'n3') {
-          for (const id of ['n1', 'n2']) {
-            cluster.misroute(id, 'n3', () => undefined);
-            cluster.misroute('n3', id, () => undefined);
-          }
+          for (const id of ['n1', 'n2']) cluster.cut(id, 'n3');
         }
         return reply;
       };
@@ -145,11 +144,12 @@ describe('finalizing', () => {
   test('reaches a node that comes back with an empty or an old folder', async () => {
     const cluster = await upgraded('n1', 'n2', 'n3');
     await cluster.stop('n3');
-    const old = await copyOf(cluster.diskOf('n3'));
+    const old = cluster.diskOf('n3').backup();
     await restart(cluster, 'n3');
     await finalize(cluster);
-    for (const disk of [old, createDisk()]) {
-      cluster.setDisk('n3', disk);
+    for (const disk of [old, undefined]) {
+      await cluster.stop('n3');
+      cluster.diskOf('n3').restore(disk);
       await restart(cluster, 'n3');
       expect(steps(cluster)).toBe('final final final');
       expect(await formatOf(cluster, 'n3')).toBe(5);
@@ -158,11 +158,12 @@ describe('finalizing', () => {
 
   test('does not reach another cluster through a wrong address', async () => {
     const cluster = await upgraded('n1', 'n2', 'n3');
-    const other = new NodeCluster(3, 3, cluster);
+    const other = new ScriptedCluster(3, 3, cluster);
     for (const id of other.ids) await other.start(id);
-    await cluster.time.advance(SETTLED_MS);
-    cluster.misroute('n1', 'n2', () => other.running('n2'));
-    cluster.setDisk('n1', createDisk());
+    await cluster.advance(SETTLED_MS);
+    cluster.misroute('n1', 'n2', other);
+    await cluster.stop('n1');
+    cluster.diskOf('n1').restore();
     await restart(cluster, 'n1');
     expect([steps(cluster), steps(other)]).toEqual(['open open open', 'final final final']);
   });
@@ -175,8 +176,8 @@ describe('a member that was declared dead', () => {
     expect(await finalize(cluster, 'n3')).toContain('finalize');
     await restart(cluster, 'n3', EARLIER);
     expect(cluster.node('n1').refusalBy('n3')?.message).toMatch(/upgrade n3$/);
-    expect(await cluster.put('n1', 'k', 'v', cluster.time.clock.monotonicMs())).toBe('stored');
-    await cluster.time.advance(60_000);
+    expect(await cluster.put('n1', 'k', 'v')).toBe('stored');
+    await cluster.advance(60_000);
     expect(await cluster.held('n3', 'k')).toBe('absent');
     await restart(cluster, 'n3');
     expect(steps(cluster)).toBe('final final final');

@@ -1,29 +1,35 @@
 import { describe, expect, test } from 'vitest';
 import { CLUSTER_KEY } from '../../src/replica/store/meta.js';
-import { createDisk, NodeCluster, type TestDisk } from './node-cluster.js';
+import type { SimDisk } from '../sim/disk.js';
+import { ScriptedCluster } from '../sim/scripted-cluster.js';
+import { textOf } from '../sim/sorted-entries.js';
 
 const SECOND = 1_000;
 const MINUTE = 60 * SECOND;
 
-function identityOf(cluster: NodeCluster, id: string): string {
+function identityOf(cluster: ScriptedCluster, id: string): string {
   return cluster.node(id).welcome().clusterIdentity ?? '';
 }
 
-function identities(cluster: NodeCluster, ids = cluster.ids): string[] {
+function identities(cluster: ScriptedCluster, ids = cluster.ids): string[] {
   return [...new Set(ids.map((id) => identityOf(cluster, id)))];
 }
 
-async function started(size: number, beside?: NodeCluster, replication = 3): Promise<NodeCluster> {
-  const cluster = new NodeCluster(size, replication, beside);
+async function started(
+  size: number,
+  beside?: ScriptedCluster,
+  replication = 3,
+): Promise<ScriptedCluster> {
+  const cluster = new ScriptedCluster(size, replication, beside);
   for (const id of cluster.ids) await cluster.start(id);
   await cluster.untilServing(cluster.ids, 2 * SECOND);
   await agreed(cluster);
   return cluster;
 }
 
-async function agreed(cluster: NodeCluster, ids = cluster.ids): Promise<string> {
+async function agreed(cluster: ScriptedCluster, ids = cluster.ids): Promise<string> {
   const isKnown = () => ids.every((id) => identityOf(cluster, id) !== '');
-  await cluster.time.until(isKnown, 5 * SECOND);
+  await cluster.until(isKnown, 5 * SECOND);
   const [identity = '', ...others] = identities(cluster, ids);
   expect(others).toEqual([]);
   expect(identity).toMatch(/^[0-9a-f]{32}$/);
@@ -31,13 +37,13 @@ async function agreed(cluster: NodeCluster, ids = cluster.ids): Promise<string> 
 }
 
 /** A folder as the earlier release leaves it. */
-async function withoutIdentity(disk: TestDisk): Promise<void> {
-  const store = await disk.open();
-  await store.batch().del(CLUSTER_KEY).commit({ sync: true });
-  await store.close();
+function withoutIdentity(disk: SimDisk): void {
+  const entries = disk.backup();
+  entries.delete(textOf(CLUSTER_KEY));
+  disk.restore(entries);
 }
 
-async function harmless(a: NodeCluster, b: NodeCluster): Promise<void> {
+async function harmless(a: ScriptedCluster, b: ScriptedCluster): Promise<void> {
   for (const [cluster, value] of [
     [a, 'of a'],
     [b, 'of b'],
@@ -47,27 +53,14 @@ async function harmless(a: NodeCluster, b: NodeCluster): Promise<void> {
   }
 }
 
-async function twoClusters(): Promise<[NodeCluster, NodeCluster]> {
+async function twoClusters(): Promise<[ScriptedCluster, ScriptedCluster]> {
   const a = await started(3);
   const b = await started(3, a);
-  expect(await a.put('n1', 'k', 'of a', 0)).toBe('stored');
-  expect(await b.put('n1', 'k', 'of b', 0)).toBe('stored');
-  await a.time.advance(3 * SECOND);
+  expect(await a.put('n1', 'k', 'of a')).toBe('stored');
+  expect(await b.put('n1', 'k', 'of b')).toBe('stored');
+  await a.advance(3 * SECOND);
   expect(identityOf(a, 'n1')).not.toBe(identityOf(b, 'n1'));
   return [a, b];
-}
-
-/** A second `n1` with its own disk, and the right addresses of the others. */
-async function withTwin(
-  cluster: NodeCluster,
-  disk: TestDisk,
-): Promise<{ twin: NodeCluster; incarnation: string }> {
-  const twin = new NodeCluster(3, 3, cluster);
-  for (const id of ['n2', 'n3']) twin.misroute('n1', id, () => cluster.running(id));
-  twin.setDisk('n1', disk);
-  const incarnation = Buffer.from(cluster.node('n1').replica.incarnation).toString('hex');
-  await twin.start('n1');
-  return { twin, incarnation };
 }
 
 describe('the members of a cluster', () => {
@@ -103,7 +96,7 @@ describe('the members of a cluster', () => {
     const cluster = await started(3);
     const identity = identityOf(cluster, 'n1');
     await cluster.stop('n3');
-    cluster.setDisk('n3', createDisk());
+    cluster.diskOf('n3').restore();
     await cluster.start('n3');
     await cluster.untilServing(['n3'], 5 * SECOND);
     expect(identities(cluster)).toEqual([identity]);
@@ -114,17 +107,17 @@ describe('the members of a cluster', () => {
     const identity = identityOf(cluster, 'n1');
     await cluster.stop('n2');
     await cluster.stop('n3');
-    cluster.setDisk('n3', createDisk());
+    cluster.diskOf('n3').restore();
     await cluster.start('n3', true);
-    await cluster.time.advance(3 * SECOND);
+    await cluster.advance(3 * SECOND);
     expect(identityOf(cluster, 'n3')).toBe(identity);
-    expect(await cluster.put('n1', 'k', 'v', 0)).toBe('stored');
+    expect(await cluster.put('n1', 'k', 'v')).toBe('stored');
   });
 
   test('agree on one identity after an upgrade, even if one member is down', async () => {
     const cluster = await started(3);
     for (const id of cluster.ids) await cluster.stop(id);
-    for (const id of cluster.ids) await withoutIdentity(cluster.diskOf(id));
+    for (const id of cluster.ids) withoutIdentity(cluster.diskOf(id));
     await cluster.start('n1');
     await cluster.start('n2');
     await cluster.untilServing(['n1', 'n2'], 5 * SECOND);
@@ -138,8 +131,8 @@ describe('the members of a cluster', () => {
   test('agree although one of them lost its disk before', async () => {
     const cluster = await started(3);
     for (const id of cluster.ids) await cluster.stop(id);
-    for (const id of cluster.ids) await withoutIdentity(cluster.diskOf(id));
-    cluster.setDisk('n1', createDisk());
+    for (const id of cluster.ids) withoutIdentity(cluster.diskOf(id));
+    cluster.diskOf('n1').restore();
     for (const id of cluster.ids) await cluster.start(id);
     await cluster.untilServing(cluster.ids, 10 * SECOND);
     await agreed(cluster);
@@ -150,11 +143,11 @@ describe('two clusters of the same name and ids', () => {
   test('stay separate if a node of one restarts with addresses of the other', async () => {
     const [a, b] = await twoClusters();
     await b.stop('n3');
-    for (const id of ['n1', 'n2']) b.misroute('n3', id, () => a.running(id));
+    for (const id of ['n1', 'n2']) b.misroute('n3', id, a);
     await b.start('n3');
-    await a.time.advance(MINUTE);
+    await a.advance(MINUTE);
     await harmless(a, b);
-    for (const id of ['n1', 'n2']) b.misroute('n3', id);
+    for (const id of ['n1', 'n2']) b.misroute('n3', id, b);
     await b.stop('n3');
     await b.start('n3');
     await b.untilServing(['n3'], 2 * SECOND);
@@ -165,30 +158,30 @@ describe('two clusters of the same name and ids', () => {
     const [a, b] = await twoClusters();
     for (const cluster of [a, b]) {
       for (const id of cluster.ids) await cluster.stop(id);
-      for (const id of cluster.ids) await withoutIdentity(cluster.diskOf(id));
+      for (const id of cluster.ids) withoutIdentity(cluster.diskOf(id));
     }
-    b.misroute('n3', 'n2', () => a.running('n2'));
+    b.misroute('n3', 'n2', a);
     for (const id of ['n3', 'n1', 'n2']) {
       await b.start(id);
       await a.start(id);
     }
-    await a.time.advance(MINUTE);
+    await a.advance(MINUTE);
     await harmless(a, b);
     expect(await agreed(a)).not.toBe(await agreed(b));
   });
 
   test('stay separate if both start for the first time with mixed-up addresses', async () => {
-    const a = new NodeCluster(3);
-    const b = new NodeCluster(3, 3, a);
-    b.misroute('n3', 'n2', () => a.running('n2'));
+    const a = new ScriptedCluster(3);
+    const b = new ScriptedCluster(3, 3, a);
+    b.misroute('n3', 'n2', a);
     for (const id of ['n1', 'n2']) await a.start(id);
     for (const id of b.ids) await b.start(id);
-    await a.time.advance(MINUTE);
+    await a.advance(MINUTE);
     expect(b.servingState('n3')).toMatch(/^waiting: .*n2 can be asked/);
     await a.start('n3');
     await a.untilServing(a.ids, 2 * SECOND);
     await b.stop('n3');
-    b.misroute('n3', 'n2');
+    b.misroute('n3', 'n2', b);
     await b.start('n3');
     await b.untilServing(b.ids, 2 * SECOND);
     expect(await agreed(a)).not.toBe(await agreed(b));
@@ -198,15 +191,15 @@ describe('two clusters of the same name and ids', () => {
     const [a, b] = await twoClusters();
     await a.stop('n3');
     await b.stop('n3');
-    b.setDisk('n3', createDisk());
-    b.misroute('n3', 'n2', () => a.running('n2'));
+    b.diskOf('n3').restore();
+    b.misroute('n3', 'n2', a);
     await b.start('n3');
-    await a.time.advance(MINUTE);
+    await a.advance(MINUTE);
     expect(b.servingState('n3')).toMatch(/: n. and n. belong to different clusters/);
     await a.start('n3');
     await a.untilServing(['n3'], 5 * SECOND);
     await b.stop('n3');
-    b.misroute('n3', 'n2');
+    b.misroute('n3', 'n2', b);
     await b.start('n3');
     await b.untilServing(['n3'], 5 * SECOND);
     await harmless(a, b);
@@ -216,11 +209,15 @@ describe('two clusters of the same name and ids', () => {
 describe('a second process with the name of a member', () => {
   test('is refused, and the member continues, also after a restart', async () => {
     const cluster = await started(3);
-    const { twin, incarnation } = await withTwin(cluster, createDisk());
-    await cluster.time.advance(MINUTE);
+    const incarnation = Buffer.from(cluster.node('n1').replica.incarnation).toString('hex');
+    // A second n1 with an empty disk, and the right addresses of the others.
+    const twin = new ScriptedCluster(3, 3, cluster);
+    for (const id of ['n2', 'n3']) twin.misroute('n1', id, cluster);
+    await twin.start('n1');
+    await cluster.advance(MINUTE);
     expect(twin.servingState('n1')).toMatch(/^waiting: n. refuses it: n1 serves at n1:1 already/);
     await cluster.stop('n1');
-    await cluster.time.advance(5 * SECOND);
+    await cluster.advance(5 * SECOND);
     await cluster.start('n1');
     await cluster.untilServing(['n1'], 2 * SECOND);
     expect(Buffer.from(cluster.node('n1').replica.incarnation).toString('hex')).toBe(incarnation);

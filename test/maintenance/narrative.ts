@@ -6,7 +6,7 @@ import { isReplicaFailure, type ApplyAnswer, type Peer } from '../../src/io/mess
 import { Conversation } from '../support/conversation.js';
 import type { Stage } from '../support/golden.js';
 import { termsOf, wrapPeer } from '../sim/wrap.js';
-import { createDisk, NodeCluster } from './node-cluster.js';
+import { ScriptedCluster } from '../sim/scripted-cluster.js';
 
 const SECOND = 1_000;
 const TOMBSTONE = 'a tombstone';
@@ -75,7 +75,7 @@ const HORIZON_STEPS: ReadonlySet<RpcKind> = new Set([
 export class ClusterStage implements Stage {
   readonly events: string[] = [];
   readonly #conversation = new Conversation(this.events);
-  readonly #cluster = new NodeCluster(3);
+  readonly #cluster = new ScriptedCluster(3);
   /** Nodes that have begun to move a horizon, and compare for it. */
   readonly #voting = new Set<string>();
   #isTold = false;
@@ -88,16 +88,16 @@ export class ClusterStage implements Stage {
         cluster.via = (from, link) => this.#way(from, link);
         for (const id of cluster.ids) await cluster.start(id);
         await cluster.untilServing(cluster.ids, SECOND);
-        await cluster.time.advance(SECOND);
+        await cluster.advance(SECOND);
         this.#isTold = true;
         break;
       case 'put':
-        this.#answer(word, await cluster.put(word, key, value, this.#nowMs));
-        await cluster.time.advance(SECOND);
+        this.#answer(word, await cluster.put(word, key, value));
+        await cluster.advance(SECOND);
         break;
       case 'delete':
-        this.#answer(word, await cluster.put(word, key, undefined, this.#nowMs));
-        await cluster.time.advance(SECOND);
+        this.#answer(word, await cluster.put(word, key, undefined));
+        await cluster.advance(SECOND);
         break;
       case 'get':
         this.#answer(word, (await cluster.get(word, key)) ?? 'nothing');
@@ -109,10 +109,10 @@ export class ClusterStage implements Stage {
         await cluster.start(word);
         break;
       case 'lose':
-        cluster.setDisk(word, createDisk());
+        cluster.diskOf(word).restore();
         break;
       case 'advance':
-        await cluster.time.advance(Number(word) * SECOND);
+        await cluster.advance(Number(word) * SECOND);
         break;
       case 'serves':
         await cluster.untilServing([word], 10 * SECOND);
@@ -126,10 +126,6 @@ export class ClusterStage implements Stage {
       default:
         throw new Error(`no such step: ${step}`);
     }
-  }
-
-  get #nowMs(): number {
-    return Math.floor(this.#cluster.time.clock.monotonicMs());
   }
 
   #answer(node: string, text: string): void {

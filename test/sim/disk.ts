@@ -56,6 +56,8 @@ export class SimDisk {
   hangs: 'nothing' | 'writes' | 'everything' = 'nothing';
   /** No commit succeeds, and it cannot be opened. */
   full = false;
+  /** LevelDB cannot open the store, until that is set aside or salvaged. */
+  unreadable = false;
   /** The probability that a commit fails. A failed commit may still appear after reopening. */
   failureChance = 0;
   /** Called for every change that reached the disk. */
@@ -91,6 +93,7 @@ export class SimDisk {
           user.post(this.#delayMs(this.#latency.openMs), () => {
             if (this.#session !== undefined) reject(new StoreError('locked', 'it is open already'));
             else if (this.full) reject(new StoreError('full', 'no space left to open it'));
+            else if (this.unreadable) reject(new StoreError('corrupt', 'CURRENT is missing'));
             else {
               this.#replay();
               this.#log = [];
@@ -108,7 +111,10 @@ export class SimDisk {
         this.restore(undefined, 'damaged');
         return Promise.resolve('nowhere');
       },
-      salvage: () => Promise.resolve(),
+      salvage: () => {
+        this.unreadable = false;
+        return Promise.resolve();
+      },
       hasRoom: () =>
         new Promise((resolve) => {
           user.post(this.#delayMs(this.#latency.readMs), () => resolve(!this.full));
@@ -181,6 +187,7 @@ export class SimDisk {
   /** Replaces the contents, like restoring a folder. Default: empty. The store must be closed. */
   restore(from = new SortedEntries(), condition: 'intact' | 'damaged' = 'intact'): void {
     this.#entries = from.copy();
+    this.unreadable = false;
     this.#damaged = condition === 'damaged';
     this.#unsynced = [];
     this.#limbo = [];

@@ -84,21 +84,26 @@ export class Kernel {
       ended = true;
     });
     result.catch(() => {});
+    await this.fireUntil(() => ended);
+    if (!ended)
+      throw new Error('nothing is left that could happen, and the scenario has not ended');
+    return await result;
+  }
+
+  /** Fires events until `isDone` or until none is left. Rejects if an event throws. */
+  async fireUntil(isDone: () => boolean): Promise<void> {
     await new Promise<void>((resolve) => {
       // The microtask runs after all that are queued and what they queue; the tick runs when they
       // have run dry.
       const hop = () => queueMicrotask(later);
       const later = () => process.nextTick(step);
       const step = () => {
-        if (ended || this.#failed || !this.#fire()) resolve();
+        if (isDone() || this.#failed || !this.#fire()) resolve();
         else hop();
       };
       hop();
     });
     if (this.#failed) throw this.#failure;
-    if (!ended)
-      throw new Error('nothing is left that could happen, and the scenario has not ended');
-    return await result;
   }
 
   /** Fires the next event; false when there is none. */

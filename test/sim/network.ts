@@ -90,6 +90,11 @@ export class Network {
     return channel;
   }
 
+  /** Every channel that is not open tries again now. */
+  reconnect(): void {
+    for (const channel of this.#channels) channel.connect();
+  }
+
   forget(channel: Channel): void {
     this.#channels.delete(channel);
   }

@@ -49,6 +49,8 @@ export class SimNode {
   seeded: Partial<NodeSettings> = {};
   /** What it starts on in place of its disk. Change it only while the node is down. */
   standIn: SimDisk | undefined;
+  /** The error of the last start that failed. */
+  startFailure: unknown;
   #incarnations = 0;
   /** Whether it is meant to run, whatever it does now. */
   #wanted = false;
@@ -91,6 +93,7 @@ export class SimNode {
       );
     } catch (error) {
       if (!process.alive) return;
+      this.startFailure = error;
       process.say(`cannot start: ${String(error)}`);
       this.#kill(process, false);
       this.parts.kernel.schedule(START_AGAIN_MS, undefined, () => {
