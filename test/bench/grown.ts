@@ -98,9 +98,10 @@ async function measure(): Promise<void> {
 async function fill(): Promise<void> {
   const countFile = join(cluster.folder, 'puts');
   const all = Math.round(1.2 * flags.keys);
-  let next = existsSync(countFile) ? Number(readFileSync(countFile, 'utf8')) : 0;
-  while (next < all) {
-    const end = Math.min(next + FILL_STEP, all);
+  const done = existsSync(countFile) ? Number(readFileSync(countFile, 'utf8')) : 0;
+  for (let start = done; start < all; start += FILL_STEP) {
+    const end = Math.min(start + FILL_STEP, all);
+    let next = start;
     const put = async (): Promise<void> => {
       while (next < end) {
         const number = next++;
@@ -115,9 +116,12 @@ async function fill(): Promise<void> {
 }
 
 async function capacity(): Promise<number> {
-  const half = () => report('probe', () => runCallers(CALLERS, flags.probe * 30_000, operate));
-  await half();
-  return half();
+  await halfOfProbe();
+  return halfOfProbe();
+}
+
+function halfOfProbe(): Promise<number> {
+  return report('probe', () => runCallers(CALLERS, flags.probe * 30_000, operate));
 }
 
 /** Begins operations on schedule, whether earlier ones have ended or not. */

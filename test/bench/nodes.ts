@@ -142,7 +142,7 @@ async function takeTurn(work: Work, entrant: Entrant): Promise<Turn> {
   const { pids } = entrant.store;
   const read = () =>
     Promise.all([
-      process.uptime(),
+      Promise.resolve(process.uptime()),
       Promise.all(pids.map(mainThreadWritesOf)).then(sum),
       cpuOf(pids),
       cpuOf([process.pid]),

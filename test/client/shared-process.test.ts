@@ -41,7 +41,7 @@ test('a program that uses the SDK loads no grpc-js', async () => {
   // Imported late, because the test above must be the first to load the SDK.
   const { startTestStore } = await import('../../src/testing/test-store.js');
   await using store = await startTestStore();
-  const args = ['--input-type=module', '--eval', PROGRAM, String(store.endpoints)];
+  const args = ['--input-type=module', '--eval', PROGRAM, store.endpoints];
   const env = { ...process.env, FORCE_COLOR: '0' };
   const { stdout } = await promisify(execFile)(process.execPath, args, { env });
   expect(stdout).toBe('read\nfalse\ntrue\n');
