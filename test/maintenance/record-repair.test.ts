@@ -15,6 +15,7 @@ import { recordKey } from '../../src/replica/store/layout.js';
 import { SAVED_ACCESS_KEY } from '../../src/replica/store/meta.js';
 import { createFaultyDisk } from '../replica/faulty-disk.js';
 import {
+  applyCall,
   applyOne,
   bytes,
   prepareOne,
@@ -235,7 +236,8 @@ describe('a damaged record', () => {
   );
 
   test('is not replaced before requests of an earlier process must have ended', async () => {
-    const { time, spoil, isAbstaining } = await open({ longestRequestMs: 60_000 });
+    const { time, node, spoil, isAbstaining } = await open({ longestRequestMs: 60_000 });
+    await applyOne(node, KEY, recordOf(KEY, 3), { deadlineMs: time.clock.monotonicMs() + 1 });
     await spoil(recordOf(KEY, 3));
     expect(await isAbstaining()).toBe(true);
     await time.advance(60_000);
@@ -398,7 +400,11 @@ test('records that cannot be repaired yet do not hold up others', async () => {
     time,
   );
   const batch = disk.store.batch();
-  for (const key of [...ofSecond, ofThird]) batch.put(recordKey(key), Buffer.alloc(40));
+  for (const key of [...ofSecond, ofThird]) {
+    replica.apply(applyCall(key, recordOf(key, 1)), 0);
+    batch.put(recordKey(key), Buffer.alloc(40));
+  }
+  await time.settle();
   await batch.commit({ sync: true });
   const node = { replica, time };
   for (const key of [...ofSecond, ofThird]) {
