@@ -1,8 +1,8 @@
 import { randomBytes } from 'node:crypto';
-import { mkdtemp, readFile, rm } from 'node:fs/promises';
+import { mkdtemp, readFile, rm, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
 import { LevelDB } from '../../src/io/level/level-database.js';
 import { fileName } from '../../src/io/level/level-files.js';
 import { openLevelStore } from '../../src/io/level/level-opener.js';
@@ -75,6 +75,16 @@ describe('a store of many write buffers', () => {
     const store = await openLevelStore(folder, GROWN);
     await rm(upperTable);
     for (const i of [10, 11]) await expect(store.get(keyOf(i))).rejects.toThrow(StoreError);
+    await store.close();
+  });
+
+  test('answers a key that lies beside damage, and reports the damage', async () => {
+    const reasons: string[] = [];
+    const store = await openLevelStore(folder, { ...GROWN, onDamage: (why) => reasons.push(why) });
+    await writeFile(upperTable, (await readFile(upperTable)).fill(0));
+    // The upper table has only later keys.
+    expect(await store.get(Buffer.of(1))).toBeUndefined();
+    await vi.waitFor(() => expect(reasons).not.toEqual([]));
     await store.close();
   });
 

@@ -103,9 +103,12 @@ export class LevelStore implements Store {
 
   getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     if (!this.#isGrown) return this.#readByGets(keys);
-    // An iterator also fails for damage beside its key. A get tells whether the key is affected.
     const reading = readByIterators(this.#database, keys)
-      .catch(() => this.#readByGets(keys))
+      .catch((error: unknown) => {
+        // An iterator also fails for damage beside its key. A get tells whether the key is affected.
+        this.#readFailed(error);
+        return this.#readByGets(keys);
+      })
       .finally(() => this.#iteratorReads.delete(reading));
     this.#iteratorReads.add(reading);
     return reading;
@@ -165,6 +168,7 @@ export class LevelStore implements Store {
     return (this.#checking ??= this.#check(0, 1).finally(() => (this.#checking = undefined)));
   }
 
+  /** Looks for a damaged table in the background, and returns the error for the reader. */
   #readFailed(cause: unknown): StoreError {
     const error = storeErrorOf(cause, 'a read failed');
     if (error.reason !== 'handles') this.checkFiles().catch(() => {});
