@@ -1,4 +1,9 @@
 import { test } from 'vitest';
 import { runAgainstModel } from './store-model.js';
 
-test('LevelDB reads as a map does, whatever is open or under way', () => runAgainstModel(5, 150));
+test.each([
+  ['gets', 150],
+  ['iterators', 50],
+] as const)('by %s, LevelDB reads as a map does, whatever is open or under way', (readsBy, steps) =>
+  runAgainstModel(5, steps, readsBy),
+);

@@ -37,12 +37,17 @@ function valueOf(write: number): Uint8Array {
  * Runs random steps on a store on LevelDB and on a map, and expects every read to agree. The seed
  * decides the steps; LevelDB decides when it compacts.
  */
-export async function runAgainstModel(seed: number, steps: number): Promise<void> {
+export async function runAgainstModel(
+  seed: number,
+  steps: number,
+  readsBy: 'gets' | 'iterators',
+): Promise<void> {
+  const sizes = { ...SIZES, grownBytes: readsBy === 'gets' ? Infinity : -1 };
   const folder = await mkdtemp(join(tmpdir(), 'quorate-model-'));
   const random = seededRandom(seed);
   const below = (bound: number): number => Math.floor(random.fraction() * bound);
   const model: Model = new Map();
-  let store: Store = await openLevelStore(folder, SIZES);
+  let store: Store = await openLevelStore(folder, sizes);
   let writes = 0;
   /** What is left open or under way. Each function checks it, and ends it. */
   const open: (() => Promise<unknown>)[] = [];
@@ -134,7 +139,7 @@ export async function runAgainstModel(seed: number, steps: number): Promise<void
       else if (chance === 199) {
         await expectAll();
         await store.close();
-        store = await openLevelStore(folder, SIZES);
+        store = await openLevelStore(folder, sizes);
       }
     }
     await expectAll();

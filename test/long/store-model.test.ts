@@ -1,7 +1,11 @@
 import { test } from 'vitest';
 import { runAgainstModel } from '../io/store-model.js';
 
-test.each([2, 3, 4])(
-  'LevelDB reads as a map does, whatever is open or under way (seed %i)',
-  (seed) => runAgainstModel(seed, 1_500),
+test.each([
+  ['gets', 2],
+  ['gets', 3],
+  ['iterators', 4],
+] as const)(
+  'by %s, LevelDB reads as a map does, whatever is open or under way (seed %i)',
+  (readsBy, seed) => runAgainstModel(seed, 1_500, readsBy),
 );

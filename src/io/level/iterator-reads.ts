@@ -18,7 +18,8 @@ const NO_KEYS = { format: 'utf8', encode: same, decode: same } as const;
  * charged only once for each MiB that it reads.
  *
  * The price is about four times the CPU, and a block from each level, as iterators use no Bloom
- * filter. Each key has an iterator of its own, because `seek` would read the disk on the main thread.
+ * filter. Like a scan, an iterator also walks over the deleted entries behind its key, until LevelDB
+ * has dropped them. Each key has its own iterator, because `seek` reads the disk on the main thread.
  */
 export async function readByIterators(
   database: Database,

@@ -31,6 +31,8 @@ export interface LevelStoreOptions {
   readonly writeBufferBytes?: number | undefined;
   /** The size of a sorted file; at least 1 MiB. */
   readonly fileBytes?: number;
+  /** Keys are read by iterators while the store is larger than this. */
+  readonly grownBytes?: number;
   readonly log?: Log;
   /** The caller's lock of the folder. Without it, the store locks the folder while it is open. */
   readonly lock?: FolderLock;
@@ -44,9 +46,13 @@ const BLOCK_CACHE_BYTES = 8 * 1024 * 1024;
 /**
  * The size of a sorted file, as a share of the write buffer. LevelDB's default of 2 MiB gives a
  * large store very many files. Each is synced separately, and up to a thousand are open at once.
- * After a hundred reads that searched a file in vain, LevelDB also merges it with the next level.
  */
 const FILE_SHARE = 1 / 2;
+/**
+ * Beside gets, LevelDB rewrites the whole store for each write buffer (iterator-reads.ts). Up to a
+ * store of this many buffers, that is about twice what it writes anyway, and gets are cheaper.
+ */
+const GROWN_BUFFERS = 8;
 
 /** Opens the store of `folder`, and can open it again after each close. */
 export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}): StoreOpener {
@@ -105,6 +111,7 @@ export async function openLevelStore(
 ): Promise<Store> {
   const { log = silentLog, writeBufferBytes = SMALL_BUFFER_BYTES } = options;
   const { onDamage = () => {}, onFull = () => {} } = options;
+  const sizes = { writeBufferBytes, grownBytes: options.grownBytes ?? GROWN_BUFFERS * writeBufferBytes };
   const lock = options.lock ?? (await lockFolder(folder));
   const onClosed = async (): Promise<void> => (options.lock ? undefined : lock.release());
   return attempt(`cannot open ${folder}`, async () => {
@@ -118,7 +125,7 @@ export async function openLevelStore(
         await markOrdered(folder);
       }
       const events = { onDamage, onFull, onClosed };
-      const store = new LevelStore({ folder, database, writeBufferBytes, log, ...events });
+      const store = new LevelStore({ folder, database, log, ...sizes, ...events });
       await store.space.measure({ trim: true });
       if (!isChecked) await store.checkInBackground();
       return store;

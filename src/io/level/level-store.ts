@@ -35,17 +35,14 @@ const BUFFER_SHARE = 1 / 4;
 const COUNTED_ENTRY_BYTES = 4 * 1024;
 /** No table has this key, so a compaction of it only turns the memtable into a table. */
 const BEYOND_ALL_KEYS = Buffer.concat([LAST_KEY, LAST_KEY]);
-/**
- * Beside gets, LevelDB rewrites the whole store for each write buffer (iterator-reads.ts). Up to a
- * store of this many buffers, that is about twice what it writes anyway, and gets are cheaper.
- */
-const GROWN_BUFFERS = 8;
 const MEASURE_MS = 1_000;
 
 export interface OpenedLevel {
   readonly folder: string;
   readonly database: Database;
   readonly writeBufferBytes: number;
+  /** Keys are read by iterators while the store is larger than this. */
+  readonly grownBytes: number;
   readonly log: Log;
   /** A check has found a damaged table. Only the next opening can deal with it. */
   readonly onDamage: (reason: string) => void;
@@ -220,7 +217,7 @@ export class LevelStore implements Store {
   }
 
   #measureSize(): void {
-    this.#isGrown = compactedBytes(this.listing()) > GROWN_BUFFERS * this.opened.writeBufferBytes;
+    this.#isGrown = compactedBytes(this.listing()) > this.opened.grownBytes;
   }
 
   #bufferBytes(): number {
