@@ -13,7 +13,7 @@ import { Processes } from './speed/processes.js';
 import { quorateStore } from './speed/quorate-store.js';
 import { QuorateCluster } from './speed/quorate.js';
 import { VALUE_BYTES } from './speed/rows.js';
-import type { Task } from './speed/task.js';
+import type { Seen, Task } from './speed/task.js';
 import { tell, type Entrant } from './speed/turns.js';
 
 interface Work extends Pick<Task, 'level' | 'operation'> {
@@ -27,6 +27,7 @@ interface Work extends Pick<Task, 'level' | 'operation'> {
 /** What one turn took. Times are in seconds. */
 interface Turn {
   readonly operations: number;
+  readonly errors: number;
   readonly seconds: number;
   readonly messages: number;
   readonly nodesCpu: number;
@@ -53,6 +54,7 @@ const TITLES = [
   'CPU of client, µs',
   'shares used',
   'cores busy',
+  'failed',
 ];
 const KEYS_PER_NODE = 3_000;
 /** Connections are opened, and their first requests made, before the turns. */
@@ -140,29 +142,27 @@ async function byTurns(work: Work, entrants: readonly Entrant[]): Promise<Turn[]
 
 async function takeTurn(work: Work, entrant: Entrant): Promise<Turn> {
   const { pids } = entrant.store;
-  const read = () =>
-    Promise.all([
-      Promise.resolve(process.uptime()),
-      Promise.all(pids.map(mainThreadWritesOf)).then(sum),
-      cpuOf(pids),
-      cpuOf([process.pid]),
-      busySeconds(),
-    ]);
+  const read = async () => [
+    process.uptime(),
+    sum(await Promise.all(pids.map(mainThreadWritesOf))),
+    await cpuOf(pids),
+    await cpuOf([process.pid]),
+    await busySeconds(),
+  ];
   const before = await read();
-  const operations = await run(work, entrant, flags.seconds * 1_000);
+  const { operations, errors } = await run(work, entrant, flags.seconds * 1_000);
   const used = (await read()).map((now, at) => now - (before[at] ?? 0));
   const [seconds = 0, messages = 0, nodesCpu = 0, clientCpu = 0, machineCpu = 0] = used;
-  return { operations, seconds, messages, nodesCpu, clientCpu, machineCpu };
+  return { operations, errors, seconds, messages, nodesCpu, clientCpu, machineCpu };
 }
 
-/** Resolves with the number of operations. */
-async function run(work: Work, { store, data }: Entrant, durationMs: number): Promise<number> {
+async function run(work: Work, { store, data }: Entrant, durationMs: number): Promise<Seen> {
   const size = store.pids.length;
   const connections = work.connections === undefined ? 1 : work.connections * size;
   const task = { ...work, connections, inFlight: work.callers * size };
-  const { operations, errors, firstError } = await store.run(task, data, durationMs);
-  if (errors > 0) tell(`${store.name}, ${work.title}: ${errors} failed (${firstError})`);
-  return operations;
+  const seen = await store.run(task, data, durationMs);
+  if (seen.errors > 0) tell(`${store.name}, ${work.title}: ${seen.firstError}`);
+  return seen;
 }
 
 function cellsOf(size: number, turns: readonly Turn[], ofThree: readonly Turn[]): string[] {
@@ -178,5 +178,6 @@ function cellsOf(size: number, turns: readonly Turn[], ofThree: readonly Turn[])
     formatCount(per('clientCpu', 'operations') * 1e6),
     `${Math.round((100 * per('nodesCpu', 'seconds')) / (size * share))} %`,
     per('machineCpu', 'seconds').toFixed(1),
+    formatCount(sum(turns.map((turn) => turn.errors))),
   ];
 }
