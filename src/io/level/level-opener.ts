@@ -111,7 +111,10 @@ export async function openLevelStore(
 ): Promise<Store> {
   const { log = silentLog, writeBufferBytes = SMALL_BUFFER_BYTES } = options;
   const { onDamage = () => {}, onFull = () => {} } = options;
-  const sizes = { writeBufferBytes, grownBytes: options.grownBytes ?? GROWN_BUFFERS * writeBufferBytes };
+  const sizes = {
+    writeBufferBytes,
+    grownBytes: options.grownBytes ?? GROWN_BUFFERS * writeBufferBytes,
+  };
   const lock = options.lock ?? (await lockFolder(folder));
   const onClosed = async (): Promise<void> => (options.lock ? undefined : lock.release());
   return attempt(`cannot open ${folder}`, async () => {
