@@ -61,6 +61,14 @@ describe('a store of many write buffers', () => {
     await store.close();
   });
 
+  test('reads many keys as they were at the call', async () => {
+    const store = await openLevelStore(folder, GROWN);
+    const reading = store.getMany(ALL_KEYS);
+    await store.batch().put(keyOf(KEYS), Buffer.of(7)).commit({ sync: false });
+    expect((await reading)[KEYS]).toBeUndefined();
+    await store.close();
+  });
+
   test('is not rewritten by reads, as a small one is', async () => {
     const compactionsBy = async (options: typeof GROWN): Promise<number> => {
       const store = await openLevelStore(folder, options);

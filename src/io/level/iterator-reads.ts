@@ -25,31 +25,33 @@ export async function readByIterators(
   database: Database,
   keys: readonly Uint8Array[],
 ): Promise<(Uint8Array | undefined)[]> {
+  const iterators = withSnapshot(database, (snapshot) =>
+    keys.map((key) =>
+      database.iterator<Uint8Array, Uint8Array>({
+        gte: key,
+        lte: key,
+        keys: false,
+        keyEncoding: NO_KEYS as never,
+        highWaterMarkBytes: 2 ** 31,
+        snapshot,
+      }),
+    ),
+  );
   const values: (Uint8Array | undefined)[] = [];
-  for (let at = 0; at < keys.length; at += KEYS_AT_ONCE) {
-    const iterators = withSnapshot(database, (snapshot) =>
-      keys.slice(at, at + KEYS_AT_ONCE).map((key) =>
-        database.iterator<Uint8Array, Uint8Array>({
-          gte: key,
-          lte: key,
-          keys: false,
-          keyEncoding: NO_KEYS as never,
-          highWaterMarkBytes: 2 ** 31,
-          snapshot,
-        }),
-      ),
-    );
-    try {
+  try {
+    while (values.length < keys.length) {
+      const some = iterators.slice(values.length, values.length + KEYS_AT_ONCE);
       // An iterator skips a block that it cannot read, and may then find an older value. It reports
       // that only at the end of its range, so it is asked for one entry more than there can be.
-      for (const [entry] of await Promise.all(iterators.map((iterator) => iterator.nextv(2)))) {
+      for (const [entry] of await Promise.all(some.map((iterator) => iterator.nextv(2)))) {
+        void iterators[values.length]?.close();
         const keyBytes = (keys[values.length] as Uint8Array).length;
         leaveToCollector(ITERATOR_BYTES + 2 * keyBytes + (entry?.[1].length ?? 0));
         values.push(entry?.[1]);
       }
-    } finally {
-      for (const iterator of iterators) void iterator.close();
     }
+  } finally {
+    for (const iterator of iterators.slice(values.length)) void iterator.close();
   }
   return values;
 }

@@ -1,7 +1,7 @@
 /** A sorted map from bytes to bytes on one disk. Keys are in lexicographic order. */
 export interface Store {
   get(key: Uint8Array): Promise<Uint8Array | undefined>;
-  /** In the order of `keys`; undefined for absent ones. */
+  /** The values at the moment of the call, in the order of `keys`; undefined for absent ones. */
   getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]>;
   /**
    * An empty batch. Fill it with chained calls, then commit it. All of it is stored, or nothing.
