@@ -309,18 +309,18 @@ export class ScanOperation extends InFlightRequest {
     let bytes = 0;
     for (let end = start; end < keys.length; end++) {
       const merged = keys[end] as MergedKey;
-      if (this.#isSettled(merged, nowMs)) continue;
+      if (!this.#needsReread(merged, nowMs)) continue;
       if (++rereads > REREADS_AT_ONCE || bytes >= PAGE_BYTES) return end;
       bytes += this.context.sizes?.sizeOf(merged.key) ?? 0;
     }
     return keys.length;
   }
 
-  #isSettled({ key, agreed, whole, newest }: MergedKey, nowMs: number): boolean {
+  #needsReread({ key, agreed, whole, newest }: MergedKey, nowMs: number): boolean {
     // A reserved key is left out anyway, so damage to it must not fail the scan.
-    if (isReserved(key)) return true;
-    if (!agreed || newest === undefined || coversIntent(newest)) return false;
-    return whole || this.request.keysOnly || isDead(newest, nowMs);
+    if (isReserved(key)) return false;
+    if (!agreed || newest === undefined || coversIntent(newest)) return true;
+    return !whole && !this.request.keysOnly && !isDead(newest, nowMs);
   }
 
   /** The record to answer for each key, held by as many replicas as the level needs. */
@@ -328,7 +328,7 @@ export class ScanOperation extends InFlightRequest {
     const records = keys.map(({ newest }) => newest);
     const rereads: Promise<void>[] = [];
     for (const [i, key] of keys.entries()) {
-      if (!this.#isSettled(key, nowMs)) rereads.push(this.#reread(key, records, i));
+      if (this.#needsReread(key, nowMs)) rereads.push(this.#reread(key, records, i));
     }
     if (rereads.length > 0) await Promise.all(rereads);
     return records;

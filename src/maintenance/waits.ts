@@ -27,7 +27,7 @@ export class Waits {
 
   /**
    * Resolves with `answer`, or with false at `untilMs` or when the node stops. Pass undefined, not
-   * a promise that never settles: that would keep all its waiters in memory.
+   * a promise that stays pending: that would keep all its waiters in memory.
    */
   within(answer: Promise<boolean> | undefined, untilMs: number): Promise<boolean> {
     return new Promise((resolve) => {
@@ -35,15 +35,15 @@ export class Waits {
         resolve(false);
         return;
       }
-      const settle = (value: boolean): void => {
+      const finish = (value: boolean): void => {
         cancel();
         this.#ends.delete(end);
         resolve(value);
       };
-      const end = (): void => settle(false);
+      const end = (): void => finish(false);
       const cancel = this.timers.after(Math.max(0, untilMs - this.clock.monotonicMs()), end);
       this.#ends.add(end);
-      void answer?.then(settle);
+      void answer?.then(finish);
     });
   }
 }

@@ -131,7 +131,7 @@ export class ServingState {
   }
 
   /** Resolves when state and incarnation are on disk. Rejects with a KvError if that fails. */
-  async settle(): Promise<void> {
+  async persist(): Promise<void> {
     const stored = this.#stored;
     const incarnation = this.#incarnation;
     await this.options.commit.change((batch) => {
@@ -191,8 +191,8 @@ export class ServingState {
       { event: 'replica.forgot' },
       `the replica has lost data: ${cause}; it answers no requests until it has been rebuilt from the others`,
     );
-    // If this fails, the rebuild calls `settle` again before it goes on.
-    this.settle().catch(() => {});
+    // If this fails, the rebuild calls `persist` again before it goes on.
+    this.persist().catch(() => {});
     this.onChange();
   }
 

@@ -25,7 +25,7 @@ export class StallCheck {
     private readonly onStalled: (error: KvError) => void,
   ) {}
 
-  /** Settles as `page` does, unless the feeder stalls first. */
+  /** Ends as `page` does, but rejects if the feeder stalls first. */
   during<T>(page: Promise<T>): Promise<T> {
     this.#cancel ??= this.context.timers.every(CHECK_MS, this.#check);
     return new Promise((resolve, reject) => {

@@ -56,12 +56,12 @@ export interface Rpcs extends MemberRpcs {
    * All replicas have sealed the horizon: drop what it hides. Refused if it is not sealed here, or
    * if `promised` is not the horizon promised last.
    */
-  readonly 'commit-horizon': { readonly request: HorizonSettlement; readonly reply: Done };
+  readonly 'commit-horizon': { readonly request: HorizonOutcome; readonly reply: Done };
   /**
    * The horizon will never be committed: release its seal. Refused if `promised` is not the
    * horizon promised last.
    */
-  readonly 'release-horizon': { readonly request: HorizonSettlement; readonly reply: Done };
+  readonly 'release-horizon': { readonly request: HorizonOutcome; readonly reply: Done };
   /**
    * The promised ballots that no record has followed yet. A replica that has forgotten its
    * promises copies them from others.
@@ -276,7 +276,7 @@ interface HorizonRequest extends Placed {
  * Decides whether a sealed horizon is committed or released. Only the node with the newest promise
  * may decide that, so two nodes cannot decide differently.
  */
-interface HorizonSettlement extends HorizonRequest {
+interface HorizonOutcome extends HorizonRequest {
   /** The horizon that all replicas have promised last, 16 bytes. */
   readonly promised: Uint8Array;
 }

@@ -78,8 +78,8 @@ export function deadlineTimers(timers: Timers, clock: Clock): Timers {
 const RESOLVED = Promise.resolve();
 
 /**
- * Calls `action` after the current callback has returned and the promises that it settled have
- * been handled. This is earlier than {@link Timers.turn}, and no time passes.
+ * Calls `action` after the current callback has returned and the promises that it resolved or
+ * rejected have been handled. This is earlier than {@link Timers.turn}, and no time passes.
  */
 export function afterCallback(action: () => void): void {
   // process.nextTick alone would run before the promises of this callback. From within a

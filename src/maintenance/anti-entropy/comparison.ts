@@ -38,7 +38,7 @@ export interface ComparisonOptions {
    * Differences are checked again after this time, and only those that remain are followed up. 0:
    * no second check.
    */
-  readonly settleMs: number;
+  readonly recheckMs: number;
   /** Called with the position of the peer's change buffer at the start, if the peer reports one. */
   readonly onPosition?: ((theirs: BufferPosition) => void) | undefined;
   /** Told how many partitions differ, before any of them is followed up. */
@@ -68,7 +68,7 @@ export async function compareReplicas(
   if (first === undefined || first.size === 0) return;
   options.onPartitions(first.size);
   const segments = await segmentsOf(dialogue, [...first.keys()], options);
-  if (segments.size > 0 && options.settleMs > 0) await settle(dialogue, first, segments, options);
+  if (segments.size > 0 && options.recheckMs > 0) await recheck(dialogue, first, segments, options);
   if (dialogue.over) return;
   options.onPartitions(segments.size);
   const atOnce = partitionsAtOnce(dialogue, segments);
@@ -108,13 +108,13 @@ async function segmentsOf(
  * only a look at hash trees in memory. If a partition differs in exactly the same way as before,
  * nothing was written to it, and its tree is not compared again.
  */
-async function settle(
+async function recheck(
   dialogue: Dialogue,
   first: DifferingPartitions,
   segments: DifferingSegments,
   options: ComparisonOptions,
 ): Promise<void> {
-  await dialogue.wait(options.settleMs);
+  await dialogue.wait(options.recheckMs);
   const looked = emptyPartitionSet();
   for (const partition of segments.keys()) addPartition(looked, partition);
   const second = await differingPartitions(dialogue, looked);

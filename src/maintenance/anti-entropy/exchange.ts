@@ -15,7 +15,7 @@ import { type SystemPorts } from '../../io/ports/system-ports.js';
  */
 const REST_SHARE = 3;
 /** A write normally reaches all replicas in much less time. */
-const SETTLE_MS = 50;
+const RECHECK_MS = 50;
 
 const NOTHING_COPIED: CopyCounts = { pulled: 0, pushed: 0, keptOut: 0, corrupt: 0 };
 
@@ -37,7 +37,7 @@ export interface ExchangeOptions {
    * Differences are checked again after this time, so that writes in progress are not copied. 0:
    * no second check. Default: 50.
    */
-  readonly settleMs?: number;
+  readonly recheckMs?: number;
   /** A horizon (16 bytes). Differing keys with a version at or below it are counted separately. */
   readonly horizonOf?: (partition: number) => Uint8Array | undefined;
   /**
@@ -118,7 +118,7 @@ export async function exchange(
   const findings = new Findings(dialogue.traffic, options);
   await compareReplicas(dialogue, partitions, {
     exact: options.exact ?? options.horizonOf !== undefined,
-    settleMs: options.settleMs ?? SETTLE_MS,
+    recheckMs: options.recheckMs ?? RECHECK_MS,
     onPosition: options.onPosition,
     onPartitions: (count) => findings.expect(count),
     onDifferences(partition, { keys, corrupt }) {

@@ -15,7 +15,7 @@ import { Pace } from '../pace.js';
  * Differences are checked again after this time. Those caused by writes in progress are gone by
  * then.
  */
-const SETTLE_MS = 1_000;
+const RECHECK_MS = 1_000;
 const BUSY_PAUSE_MS = 250;
 const TIMEOUT_MS = 5_000;
 /** Time reserved at the end for checking differences again. */
@@ -116,7 +116,7 @@ class Verification {
     const { deadlineMs, timeoutMs = TIMEOUT_MS } = options;
     this.#timeoutMs = timeoutMs;
     const halfMs = (deadlineMs - ports.clock.monotonicMs()) / 2;
-    this.#compareUntilMs = deadlineMs - Math.min(SETTLE_MS + READ_AGAIN_MS, halfMs);
+    this.#compareUntilMs = deadlineMs - Math.min(RECHECK_MS + READ_AGAIN_MS, halfMs);
   }
 
   async run(): Promise<VerifyReport> {
@@ -225,7 +225,7 @@ class Verification {
       });
       await compareReplicas(dialogue, partitionSetOf(partitions), {
         exact: true,
-        settleMs: 0,
+        recheckMs: 0,
         onPartitions: () => {},
         onDifferences: async (_, { keys, corrupt }) => {
           for (const { key } of keys) this.#suspect(key);
@@ -260,7 +260,7 @@ class Verification {
     const { maxKeys = 1_000 } = this.options;
     const told: KeyCopies[] = [];
     if (this.#suspects.size === 0) return told;
-    await sleep(this.ports.timers, SETTLE_MS);
+    await sleep(this.ports.timers, RECHECK_MS);
     const keys = [...this.#suspects].map((name) => Buffer.from(name, 'latin1'));
     const { deadlineMs } = this.options;
     const ports: VerifyPorts = {

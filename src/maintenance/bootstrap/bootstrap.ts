@@ -323,7 +323,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
       !this.#hasChanged &&
       servingState.state === 'refilling' &&
       servingState.incarnation === incarnation;
-    if (!(await this.#settled())) return;
+    if (!(await this.#saveIncarnation())) return;
     const rebuild = this.options.newRebuild(this.signal);
     const sources = new Set<string>();
     const copiedAhead = new Set<string>();
@@ -399,9 +399,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
   }
 
   /** Saves the new incarnation before others record it: a crash could undo it here. */
-  async #settled(): Promise<boolean> {
+  async #saveIncarnation(): Promise<boolean> {
     try {
-      await this.options.replica.servingState.settle();
+      await this.options.replica.servingState.persist();
       return true;
     } catch (error) {
       await this.#pauseAfter(error);

@@ -293,7 +293,7 @@ export class Rebuild {
       const result = await exchange(this.ports, source, partitions, {
         deadlineMs: Math.max(clock.monotonicMs(), pacedUntilMs) + COMPARE_TIMEOUT_MS,
         copies: 'pull',
-        settleMs: 0,
+        recheckMs: 0,
         // Half a digest may be equal by chance, and nothing may be missed here.
         exact: true,
         busy: () => clock.monotonicMs() < pacedUntilMs && pace?.busy === true,
@@ -376,7 +376,7 @@ export class Rebuild {
       readonly applied: Promise<ReplicaFailure | undefined>;
       readonly next: Uint8Array;
     }[] = [];
-    const settleFirst = async (): Promise<ReplicaFailure | undefined> => {
+    const awaitOldest = async (): Promise<ReplicaFailure | undefined> => {
       const first = underWay.shift();
       const failure = await first?.applied;
       if (failure === undefined && first !== undefined) copying.next = first.next;
@@ -395,12 +395,12 @@ export class Rebuild {
       // Lets the request leave first, so that the source reads while this page is checked.
       await nextTurn(this.ports.timers);
       const isFull = underWay.length >= PAGES_AT_ONCE / this.#pace.widening;
-      const failure = isFull ? await settleFirst() : undefined;
+      const failure = isFull ? await awaitOldest() : undefined;
       if (failure !== undefined) return failure;
       underWay.push({ applied: this.#applyAll(page.entries), next });
     }
     while (underWay.length > 0) {
-      const failure = await settleFirst();
+      const failure = await awaitOldest();
       if (failure !== undefined) return failure;
     }
     this.#copying = undefined;

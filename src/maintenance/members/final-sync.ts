@@ -91,7 +91,7 @@ export class FinalSync {
     const result = await exchange(ports, from, partitionSetOf(partitions), {
       deadlineMs: clock.monotonicMs() + COMPARE_MS,
       copies: 'pull',
-      settleMs: 0,
+      recheckMs: 0,
       exact: true,
       signal,
       onDifference(_, difference) {
@@ -103,8 +103,8 @@ export class FinalSync {
     for (const { partition, corrupt, keptOut } of result.differences) {
       if (corrupt + keptOut === 0) continue;
       const keys = noted.filter(({ keyHash }) => partitionOf(keyHash) === partition);
-      const settled = await Promise.all(keys.map((key) => this.#settle(layout, key)));
-      if (corrupt > 0 || noted.length === MAX_NOTED || settled.includes(false))
+      const areTaken = await Promise.all(keys.map((key) => this.#hasOrSettles(layout, key)));
+      if (corrupt > 0 || noted.length === MAX_NOTED || areTaken.includes(false))
         taken.delete(partition);
     }
     return [...taken];
@@ -115,7 +115,7 @@ export class FinalSync {
    * is in doubt of it, a round above it decides the key. Below a sealed horizon, all replicas were
    * found equal.
    */
-  async #settle(layout: Layout, { key, keyHash, header }: KeyDifference): Promise<boolean> {
+  async #hasOrSettles(layout: Layout, { key, keyHash, header }: KeyDifference): Promise<boolean> {
     const { replica, clock, settle } = this.ports;
     if (isAtOrBelow(header, replica.horizons.of(partitionOf(keyHash)).sealed)) return true;
     const deadlineMs = clock.monotonicMs() + KEY_MS;

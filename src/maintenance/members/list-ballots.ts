@@ -58,7 +58,7 @@ export class ListBallots {
     const { nodeId, incarnation } = replica;
     const { layout } = replica.list;
     const { list, voters } = layout;
-    await replica.servingState.settle();
+    await replica.servingState.persist();
     const others = voters.filter((id) => id !== nodeId);
     // If it was the only voter, any other node may be the only one that knows what it chose.
     const asked =

@@ -37,7 +37,7 @@ export interface HorizonRoundsOptions extends AllParts<'sharedWith'> {
 
 /** What one round did, for people. */
 export interface HorizonRoundReport {
-  /** Partitions that had tombstones to drop, or a vote to settle. */
+  /** Partitions that had tombstones to drop, or an unfinished vote. */
   readonly voted: number;
   /** Partitions among these whose horizon has moved on all replicas. */
   readonly moved: number;
@@ -147,9 +147,9 @@ class HorizonRound {
         votes.push(new HorizonVote(partition, this.horizon, replicas, clock, version));
       }
     }
-    const unsettled = await this.#unsettled(votes);
+    const unfinished = await this.#unfinished(votes);
     return votes.filter(
-      ({ partition }) => unsettled.has(partition) || this.#isOverdue(partition, 0),
+      ({ partition }) => unfinished.has(partition) || this.#isOverdue(partition, 0),
     );
   }
 
@@ -165,19 +165,19 @@ class HorizonRound {
   }
 
   /** Partitions whose replicas have different horizons, or an unfinished vote. */
-  async #unsettled(votes: readonly HorizonVote[]): Promise<ReadonlySet<number>> {
+  async #unfinished(votes: readonly HorizonVote[]): Promise<ReadonlySet<number>> {
     const { replica } = this.options;
-    const unsettled = new Set<number>();
+    const unfinished = new Set<number>();
     for (const [peer, partitions] of byPeer(votes, replica)) {
       const states = await this.#horizonsOf(peer, partitions);
       for (const [i, state] of states.entries()) {
         const partition = partitions[i] as number;
         const own = replica.horizons.of(partition);
         const isSame = compareHorizons(own.committed, state.committed) === 0;
-        if (!isSame || isUndecided(own) || isUndecided(state)) unsettled.add(partition);
+        if (!isSame || isUndecided(own) || isUndecided(state)) unfinished.add(partition);
       }
     }
-    return unsettled;
+    return unfinished;
   }
 
   async #horizonsOf(peer: Peer, partitions: readonly number[]): Promise<readonly HorizonState[]> {

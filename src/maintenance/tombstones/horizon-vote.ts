@@ -48,7 +48,7 @@ export class HorizonVote {
       throw new KvError('REFUSED', 'another node is moving the tombstone GC horizon already');
     }
     this.#marks = promises.map(({ mark }) => mark);
-    await this.#settleEarlier(promises);
+    await this.#finishEarlier(promises);
   }
 
   /**
@@ -80,7 +80,7 @@ export class HorizonVote {
     await this.#all(() => ['commit-horizon', { partition, horizon, promised: horizon }]);
   }
 
-  async #settleEarlier(promises: readonly HorizonPromise[]): Promise<void> {
+  async #finishEarlier(promises: readonly HorizonPromise[]): Promise<void> {
     const committed = promises.map((one) => one.committed);
     const { partition } = this;
     await Promise.all(

@@ -47,8 +47,7 @@ class Counts implements PartitionCounts {
     this.#count(header, -1);
   }
 
-  /** Clears the drop times if no record is left that could be dropped. */
-  settle(): void {
+  clearUnusedDropTimes(): void {
     if (this.tombstones === 0 && this.expiring === 0) this.dropTimes.clear();
   }
 
@@ -101,7 +100,7 @@ export class Trees {
   /** The walk has added all records. */
   complete(): void {
     this.#ready = true;
-    for (const counts of this.#counts) counts.settle();
+    for (const counts of this.#counts) counts.clearUnusedDropTimes();
   }
 
   /** Empties the trees. They are not ready until {@link complete}. */
@@ -126,7 +125,7 @@ export class Trees {
     const counts = this.#counts[partition] as Counts;
     change(counts, segment, before, after);
     // During a rebuild, a record that could be dropped may still have to be added.
-    if (this.#ready) counts.settle();
+    if (this.#ready) counts.clearUnusedDropTimes();
     const recount = this.#recount;
     if (recount?.isValid && recount.partition === partition && segment < recount.countedTo) {
       change(recount.counts, segment, before, after);
@@ -165,7 +164,7 @@ export class Trees {
   endRecount(recount: Recount): void {
     if (!recount.isValid) return;
     recount.isValid = false;
-    recount.counts.settle();
+    recount.counts.clearUnusedDropTimes();
     this.#counts[recount.partition] = recount.counts;
   }
 

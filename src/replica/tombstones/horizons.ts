@@ -36,7 +36,7 @@ import { encodeHorizonEntry, type HorizonTable } from './horizon-table.js';
 import { HiddenRecords, type HiddenRecordsOptions } from './hidden-records.js';
 import { horizonKey } from '../store/layout.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
-import { SettledWall } from '../membership/settled-wall.js';
+import { CautiousClock } from './cautious-clock.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 export interface HorizonsOptions extends HiddenRecordsOptions, Pick<SystemPorts, 'clock'> {
@@ -59,7 +59,7 @@ const DISTURBED = refused(
  */
 export class Horizons {
   readonly #table: HorizonTable;
-  readonly #wall: SettledWall;
+  readonly #wall: CautiousClock;
   readonly hidden: HiddenRecords;
   /** Horizons that are not enforced while the replica is being rebuilt. */
   readonly #aside: (HorizonState | undefined)[] = [];
@@ -68,7 +68,7 @@ export class Horizons {
 
   constructor(private readonly options: HorizonsOptions) {
     this.#table = options.table;
-    this.#wall = new SettledWall(options.clock);
+    this.#wall = new CautiousClock(options.clock);
     this.hidden = new HiddenRecords(options);
     this.#stored = Array.from({ length: PARTITIONS }, (_, partition) =>
       options.table.of(partition),
@@ -126,7 +126,7 @@ export class Horizons {
     const sealed = sealHorizon(state, horizon);
     if (sealed === undefined) return OTHER_PROMISE;
     if (sealed !== state && mark !== this.#mark(partition)) return DISTURBED;
-    return this.#settle(partition, sealed);
+    return this.#store(partition, sealed);
   }
 
   async commit(request: RpcBody<'commit-horizon'>): Promise<Done | ReplicaFailure> {
@@ -135,7 +135,7 @@ export class Horizons {
     const { partition, horizon, promised } = request;
     const committed = commitHorizon(this.#table.of(partition), horizon, promised);
     if (committed === undefined) return NOT_SEALED;
-    const answer = await this.#settle(partition, committed);
+    const answer = await this.#store(partition, committed);
     if (answer.kind === 'reply') {
       this.hidden.drop(partition);
       this.options.promises.drop(partition, horizon);
@@ -149,7 +149,7 @@ export class Horizons {
     const { partition, horizon, promised } = request;
     const released = releaseHorizon(this.#table.of(partition), horizon, promised);
     if (released === undefined) return OTHER_PROMISE;
-    return this.#settle(partition, released);
+    return this.#store(partition, released);
   }
 
   /**
@@ -188,7 +188,7 @@ export class Horizons {
     return this.#table.mark(partition) + this.options.known.corrupt.repaired;
   }
 
-  async #settle(partition: number, state: HorizonState): Promise<typeof DONE | ReplicaFailure> {
+  async #store(partition: number, state: HorizonState): Promise<Done | ReplicaFailure> {
     this.#table.set(partition, state);
     if (this.#stored[partition] === state) return DONE;
     return (await this.#write(partition)) ?? DONE;

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { SettledWall } from '../../src/replica/membership/settled-wall.js';
+import { CautiousClock } from '../../src/replica/tombstones/cautious-clock.js';
 import { createVirtualTime } from '../support/virtual-time.js';
 
 const HOUR_MS = 3_600_000;
@@ -7,7 +7,7 @@ const HOUR_MS = 3_600_000;
 test('a wall clock that is set back is followed at once, and one that is set ahead after a day', async () => {
   const time = createVirtualTime();
   const { clock } = time;
-  const wall = new SettledWall(clock);
+  const wall = new CautiousClock(clock);
   const aheadMs = (): number => wall.wallMs() - clock.wallMs() + clock.skewMs;
   for (const [skewMs, followedMs] of [
     [900, 900],
@@ -27,7 +27,7 @@ test('a wall clock that is set back is followed at once, and one that is set ahe
 test('a wall clock that is corrected within a day is never followed ahead', async () => {
   const time = createVirtualTime();
   const { clock } = time;
-  const wall = new SettledWall(clock);
+  const wall = new CautiousClock(clock);
   for (let day = 0; day < 3; day++) {
     clock.skewMs = HOUR_MS;
     expect(wall.wallMs()).toBe(clock.wallMs() - HOUR_MS);

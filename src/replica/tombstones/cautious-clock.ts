@@ -9,7 +9,7 @@ const TRUST_AFTER_MS = 24 * 3_600_000;
  * node runs, it may be wrong. So a jump ahead is followed only after it has lasted for a day. A
  * step back is followed at once.
  */
-export class SettledWall {
+export class CautiousClock {
   /** The wall clock that is followed, minus the monotonic clock. */
   #baseMs: number;
   #aheadSinceMs: number | undefined;
