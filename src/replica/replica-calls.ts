@@ -93,7 +93,7 @@ export class ReplicaCalls implements Peer {
       this.#closed ??
       validator.checkCall(call, this.#reading) ??
       replica.promises.checkNotInDoubt(call) ??
-      reads.read(replica.gate.guarded(call, this.#reading), slot, part);
+      reads.read(replica.gate.checkedAtAnswer(call, this.#reading), slot, part);
     if (refusal !== undefined) nextTurn.run(() => call.onRead(slot, refusal));
   }
 

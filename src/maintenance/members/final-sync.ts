@@ -15,19 +15,20 @@ import type { ListExchange } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
 import { AdaptiveTimeout } from './adaptive-timeout.js';
 
-const COMPARE_MS = 10 * 60_000;
-const KEY_MS = 2_000;
-/** With more differences than this, partitions with refused copies are compared again. */
-const MAX_NOTED = 4_096;
+const COMPARE_TIMEOUT_MS = 10 * 60_000;
+const KEY_TIMEOUT_MS = 2_000;
+/** How many differing keys are remembered. Beyond that, refused copies cannot be checked. */
+const MAX_NEWER_KEYS = 4_096;
 
 /**
- * After a switch, takes over whatever any former replica has. Otherwise a write that one change
- * leaves on a minority could be lost by the next one.
+ * The last step of a member change. A write may be on only a minority of the new replicas, and the
+ * next change could remove exactly those. So before the change ends, each new replica copies
+ * whatever is newer on any former replica.
  */
 export class FinalSync {
   #signal: AbortSignal | undefined;
-  /** The partitions that have been read, by source. */
-  readonly #read = new Map<string, Set<number>>();
+  /** By former replica: the partitions that have been copied from it completely. */
+  readonly #copied = new Map<string, Set<number>>();
   readonly #timeout: AdaptiveTimeout;
 
   constructor(
@@ -37,44 +38,41 @@ export class FinalSync {
     this.#timeout = new AdaptiveTimeout(ports.clock);
   }
 
-  /** Continues where the last call with this signal ended. */
+  /** Call this until it is no longer blocked. With a new signal, it starts from the beginning. */
   async run(layout: Layout, signal: AbortSignal): Promise<Blocked | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
-    if (signal !== this.#signal) this.#read.clear();
+    if (signal !== this.#signal) this.#copied.clear();
     this.#signal = signal;
     const moving = replica.list.partitions((state, at) => state === 'held' && layout.isMoving(at));
     if (moving.length === 0) return undefined;
     const sources = [...new Set(idsOf(moving.flatMap((at) => layout.formerOf(at))))].sort();
     const reports = await untilAborted(this.lists.collectReports(layout, sources), signal);
-    const unread: string[] = [];
-    const readAll = async (id: string): Promise<void> => {
+    const unfinished: string[] = [];
+    const copyFrom = async (id: string): Promise<void> => {
       signal.throwIfAborted();
       const source = peerOf(id);
-      const read = this.#read.get(id) ?? new Set();
-      this.#read.set(id, read);
-      const open = moving.filter(
-        (at) => !read.has(at) && layout.formerOf(at).some((former) => former.id === id),
-      );
-      if (source === undefined || open.length === 0) return;
-      const able = open.filter((at) => isSource(reports.get(id)?.places[at]));
-      const taken = able.length === 0 ? [] : await this.#pull(layout, source, able, signal);
-      for (const partition of taken) read.add(partition);
-      if (taken.length < open.length) unread.push(id);
+      const copied = this.#copied.get(id) ?? new Set();
+      this.#copied.set(id, copied);
+      const due = moving.filter((at) => !copied.has(at) && idsOf(layout.formerOf(at)).includes(id));
+      if (source === undefined || due.length === 0) return;
+      const offered = due.filter((at) => isSource(reports.get(id)?.places[at]));
+      const done = offered.length === 0 ? [] : await this.#pull(layout, source, offered, signal);
+      for (const partition of done) copied.add(partition);
+      if (done.length < due.length) unfinished.push(id);
     };
-    await untilAborted(forEachAtOnce(sources, layout.list.replication, readAll), signal);
+    await untilAborted(forEachAtOnce(sources, layout.list.replication, copyFrom), signal);
     const isDone = moving.every((partition) =>
       isSynced({
         layout,
         partition,
         nodeId,
-        hasRead: (id) => this.#read.get(id)?.has(partition) === true,
+        hasRead: (id) => this.#copied.get(id)?.has(partition) === true,
         stateOf: (id) => reports.get(id)?.places[partition],
       }),
     );
-    return isDone
-      ? undefined
-      : { blocked: `it has yet to compare its records with ${unread.sort().join(', ')}` };
+    if (isDone) return undefined;
+    return { blocked: `it has yet to compare its records with ${unfinished.sort().join(', ')}` };
   }
 
   /** Returns the partitions in which this replica now has all that the source had. */
@@ -85,40 +83,43 @@ export class FinalSync {
     signal: AbortSignal,
   ): Promise<number[]> {
     const { replica: self, clock, timers } = this.ports;
-    const noted: KeyDifference[] = [];
+    const newer: KeyDifference[] = [];
     const ports = { self, clock, timers, placementVersion: () => layout.placement.version };
     const from = this.#timeout.wrap(source, layout.list.version);
     const result = await exchange(ports, from, partitionSetOf(partitions), {
-      deadlineMs: clock.monotonicMs() + COMPARE_MS,
+      deadlineMs: clock.monotonicMs() + COMPARE_TIMEOUT_MS,
       copies: 'pull',
       recheckMs: 0,
       exact: true,
       signal,
       onDifference(_, difference) {
-        if (difference.winner === 'theirs' && noted.length < MAX_NOTED) noted.push(difference);
+        if (difference.winner === 'theirs' && newer.length < MAX_NEWER_KEYS) newer.push(difference);
       },
     });
     if (result.end !== 'complete') return [];
-    const taken = new Set(partitions);
+    const done = new Set(partitions);
     for (const { partition, corrupt, keptOut } of result.differences) {
       if (corrupt + keptOut === 0) continue;
-      const keys = noted.filter(({ keyHash }) => partitionOf(keyHash) === partition);
-      const areTaken = await Promise.all(keys.map((key) => this.#hasOrSettles(layout, key)));
-      if (corrupt > 0 || noted.length === MAX_NOTED || areTaken.includes(false))
-        taken.delete(partition);
+      // The result only counts the copies that failed, so each newer key is checked.
+      const keys = newer.filter(({ keyHash }) => partitionOf(keyHash) === partition);
+      const areHere = await Promise.all(keys.map((key) => this.#hasOrSettles(layout, key)));
+      if (corrupt > 0 || newer.length === MAX_NEWER_KEYS || areHere.includes(false))
+        done.delete(partition);
     }
-    return [...taken];
+    return [...done];
   }
 
   /**
-   * Whether this replica no longer needs the record. If a promise keeps the copy out, or the source
-   * is in doubt of it, a round above it decides the key. Below a sealed horizon, all replicas were
-   * found equal.
+   * True if this replica has the source's record or a newer one. Also true below a sealed horizon,
+   * because all replicas were found equal there.
+   *
+   * Otherwise a promise has kept the copy out, or the source is in doubt of its record. Only a
+   * round can decide such a key. So one is run, and the next comparison sees its result.
    */
   async #hasOrSettles(layout: Layout, { key, keyHash, header }: KeyDifference): Promise<boolean> {
     const { replica, clock, settle } = this.ports;
     if (isAtOrBelow(header, replica.horizons.of(partitionOf(keyHash)).sealed)) return true;
-    const deadlineMs = clock.monotonicMs() + KEY_MS;
+    const deadlineMs = clock.monotonicMs() + KEY_TIMEOUT_MS;
     const placementVersion = layout.placement.version;
     const own = await readFrom(replica, 'header', { key, keyHash, deadlineMs, placementVersion });
     if (own.kind === 'found' && compareRecords(own.header, header) >= 0) return true;

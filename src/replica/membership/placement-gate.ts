@@ -9,31 +9,35 @@ import type { ApplyCall, PrepareCall, ReadCall, ReplicaFailure } from '../../io/
 import { refused } from '../failure.js';
 import type { ListStore } from './list-store.js';
 
-const OLDER = refused(
+const OUTDATED = refused(
   'PLACEMENT_CHANGED',
   'the request went by an older member list than that of the replica',
 );
-const LATER = refused('PLACEMENT_CHANGED', 'the replica has not recorded that member list yet');
+const UNKNOWN = refused('PLACEMENT_CHANGED', 'the replica has not recorded that member list yet');
 const NOT_HELD = refused('PLACEMENT_CHANGED', 'the replica does not hold the partition at present');
 const MOVING = refused('PLACEMENT_CHANGED', 'tombstones are kept until the member change is over');
 
-/** `fill`: the node copies records to itself. That is allowed before it holds the partition. */
+/**
+ * What a request does to a partition. `horizon` is a step that moves its tombstone GC horizon.
+ * `fill` copies records to a replica, which is allowed before that replica holds the partition.
+ */
 export type Use = 'read' | 'write' | 'horizon' | 'fill';
 
 /**
- * Every request carries the version of the member list by which it was routed. The replica answers
- * only if it knows that list, the partition has not moved since, and it holds the partition.
+ * A coordinator with an outdated member list would count replicas that no longer make a quorum. So
+ * every request carries the version of the list by which it was routed. The replica answers only if
+ * it knows that list, the partition has not moved since, and it holds the partition.
  *
- * A replica that has left still answers reads by the new list. No coordinator sends it those: they
- * come from replicas that take over its records.
+ * A replica that has left a partition still answers reads, so that the new replicas can copy its
+ * records. No coordinator sends it any, because the new list does not name it.
  */
 export class PlacementGate {
   constructor(private readonly list: ListStore) {}
 
   check(partition: number, version: number, use: Use): ReplicaFailure | undefined {
     const { layout, states } = this.list;
-    if (version < (layout.list.moved[partition] as number)) return OLDER;
-    if (version > layout.list.version) return LATER;
+    if (version < (layout.list.moved[partition] as number)) return OUTDATED;
+    if (version > layout.list.version) return UNKNOWN;
     // A horizon that moved now could pass a record that only a leaving replica has.
     if (use === 'horizon' && layout.isMoving(partition)) return MOVING;
     const state = states[partition];
@@ -49,12 +53,13 @@ export class PlacementGate {
     return this.check(partitionOf(call.keyHash), call.placementVersion, use);
   }
 
-  /** For a call that has waited for its group commit. A list may have been recorded meanwhile. */
+  /** Checks the list again: a new one may have come while the call waited for its commit. */
   recheck(call: ApplyCall | PrepareCall): ReplicaFailure | undefined {
     return this.checkCall(call, 'fill');
   }
 
   checkSet(partitions: PartitionSet, version: number, use: Use): ReplicaFailure | undefined {
+    // Until the members change for the first time, there is only one list.
     if (version === 1 && !this.list.mayHaveChanged) return undefined;
     for (let partition = 0; partition < PARTITIONS; partition++) {
       const refusal = hasPartition(partitions, partition) && this.check(partition, version, use);
@@ -71,12 +76,15 @@ export class PlacementGate {
     const partitions =
       'partitions' in placed ? placed.partitions : partitionSetOf([placed.partition]);
     // Watches assume that every shared partition was compared, so refuse an outdated list.
-    if (placed.watched === true && version < this.list.layout.placement.version) return OLDER;
+    if (placed.watched === true && version < this.list.layout.placement.version) return OUTDATED;
     return this.checkSet(partitions, version, use);
   }
 
-  /** During a change, the partition may be deleted while a read waits for the disk. */
-  guarded(call: ReadCall, use: Use): ReadCall {
+  /**
+   * During a change, a partition may be deleted while a read waits for the disk. The read would
+   * answer "absent". So this returns a call that is checked again when its answer comes.
+   */
+  checkedAtAnswer(call: ReadCall, use: Use): ReadCall {
     if (!this.list.layout.isChanging) return call;
     const { key, keyHash, deadlineMs, placementVersion, traceparent } = call;
     const onRead: ReadCall['onRead'] = (slot, answer) =>

@@ -22,16 +22,26 @@ const ENTRIES_AT_ONCE = 256;
 /** Today's horizons would hide values that have expired only after the moment. */
 const NO_HORIZONS = new HorizonTable();
 
-/** What one replica has of a snapshot: a view of its store, and the records that came after it. */
+/**
+ * What one replica has of a snapshot: its records up to `momentMs` (see README.md).
+ *
+ * A view of the store is taken before the first change after the moment is written. But writes from
+ * before the moment may still arrive after that. These *late* records are kept in memory, and each
+ * page merges them with the view.
+ *
+ * The steps are {@link beforeBatch} for every batch, {@link close}, {@link complete}, and then
+ * {@link page}.
+ */
 export class HeldMoment {
   #view: StoreView | undefined;
-  readonly #arriving = new Map<string, KeyRecord>();
-  readonly #known = new KnownChanges();
+  /** The newest late record of each key, until the snapshot is complete. */
+  readonly #lateByKey = new Map<string, KeyRecord>();
+  readonly #knownChanges = new KnownChanges();
   #lateBytes = 0;
   /** Records with intents that may take effect up to the moment. */
   readonly #intents: KeyRecord[] = [];
   isClosed = false;
-  /** In the order of keys. Undefined until the snapshot can be read. */
+  /** The late records in the order of keys. Undefined until the snapshot is complete. */
   #late: readonly KeyRecord[] | undefined;
 
   constructor(
@@ -46,8 +56,9 @@ export class HeldMoment {
   }
 
   /**
-   * Sees the accepted calls of a batch before it is written. Also those that lose on disk are kept,
-   * because the record that beats them may be after the moment. Throws if the snapshot is lost.
+   * Call this with the accepted calls of each batch, before it is written. A record is kept even if
+   * it loses on disk, because the winner may be from after the moment. Throws if the view cannot be
+   * taken, or memory is full.
    */
   beforeBatch(calls: readonly ApplyCall[], wallMs: number): void {
     const { momentMs } = this;
@@ -58,11 +69,11 @@ export class HeldMoment {
     for (const { key, keyHash, record } of calls) {
       if (this.served[partitionOf(keyHash)] !== true) continue;
       if (isAfter(record, momentMs)) {
-        this.#known.note(key, record, momentMs);
+        this.#knownChanges.note(key, record, momentMs);
         continue;
       }
       if (hasIntent(record)) this.#noteIntent(key, record);
-      this.#keep(key, record);
+      this.#keepLate(key, record);
     }
   }
 
@@ -71,11 +82,11 @@ export class HeldMoment {
     this.#intents.push(this.#copy(key, record));
   }
 
-  #keep(key: Uint8Array, record: Uint8Array): void {
+  #keepLate(key: Uint8Array, record: Uint8Array): void {
     const name = latin1Of(key);
-    const before = this.#arriving.get(name);
+    const before = this.#lateByKey.get(name);
     if (before !== undefined && compareRecords(record, before.record) <= 0) return;
-    this.#arriving.set(name, this.#copy(key, record));
+    this.#lateByKey.set(name, this.#copy(key, record));
   }
 
   #copy(key: Uint8Array, record: Uint8Array): KeyRecord {
@@ -92,14 +103,15 @@ export class HeldMoment {
   }
 
   /**
-   * Makes the closed snapshot readable. A transaction up to the moment may not have reached all its
-   * keys yet, so its intents become their values here. `inView` are the keys with intents in the view.
+   * Makes the closed snapshot readable. A transaction that committed up to the moment may have left
+   * intents in place of its values. So each such intent is turned into a late record with its
+   * value. `intentKeys` are the keys that have intents in the view.
    */
   async complete(
-    inView: readonly Uint8Array[],
+    intentKeys: readonly Uint8Array[],
     commitVersionOf: (intent: Intent) => Promise<Version | undefined>,
   ): Promise<void> {
-    for (const key of inView) {
+    for (const key of intentKeys) {
       const cursor = (this.#view as StoreView).cursor(recordRange(key, keyAfter(key)));
       const [entry] = await firstPageOf(cursor, 1);
       const isServed = this.served[partitionOf(hash32(key))] === true;
@@ -109,17 +121,18 @@ export class HeldMoment {
       const committedAt = await commitVersionOf(intentIn(record) as Intent);
       if (committedAt === undefined || committedAt.wallMs > this.momentMs) return;
       const fields = resolveIntent(record, committedAt);
+      // The transaction has only read the key, or a newer plain write covers its value.
       if (fields.changed !== committedAt) return;
-      // It must win over the intent, which a read may have carried to a ballot above `committedAt`.
+      // The value must win over the intent, which a read may have stored again at a higher ballot.
       const version = higherVersion(committedAt, successorOf(fields.version));
-      this.#keep(key, encodeRecord(key, { ...fields, version }));
+      this.#keepLate(key, encodeRecord(key, { ...fields, version }));
     });
     await Promise.all(resolving);
-    this.#late = [...this.#arriving.values()].sort((a, b) => compareKeys(a.key, b.key));
-    this.#arriving.clear();
+    this.#late = [...this.#lateByKey.values()].sort((a, b) => compareKeys(a.key, b.key));
+    this.#lateByKey.clear();
   }
 
-  /** One page of a closed snapshot, in ascending order. Rejects with a StoreError. */
+  /** One page of a complete snapshot, in ascending order. Rejects with a StoreError. */
   async page(request: ReplicaScan): Promise<ReplicaPage> {
     const page = new PageFiller(request, NO_HORIZONS);
     const all = this.#late ?? [];
@@ -130,7 +143,7 @@ export class HeldMoment {
     const cursor = (this.#view as StoreView).cursor(page.rest);
     try {
       const filled = (await fill(page, cursor, late)) ? page.end() : page.stop();
-      return this.#known.checked(filled, request);
+      return this.#knownChanges.checked(filled, request);
     } finally {
       await cursor.close();
     }
@@ -154,24 +167,24 @@ async function fill(
       return late.slice(at).every(({ key, record }) => offer(page, key, record));
     for (const [storeKey, stored] of entries) {
       const key = userKeyOf(storeKey);
-      let rival: Uint8Array | undefined;
+      let lateRecord: Uint8Array | undefined;
       for (let next = late[at]; next !== undefined; next = late[++at]) {
         const order = compareKeys(next.key, key);
         if (order > 0) break;
-        if (order === 0) rival = next.record;
+        if (order === 0) lateRecord = next.record;
         else if (!offer(page, next.key, next.record)) return false;
       }
-      if (!offer(page, key, stored, rival)) return false;
+      if (!offer(page, key, stored, lateRecord)) return false;
     }
   }
 }
 
-/** Adds the newer of `record` and `rival`. Returns false if the page is full. */
-function offer(page: PageFiller, key: Uint8Array, record: Uint8Array, rival?: Uint8Array): boolean {
+/** Adds the newer of a key's stored and late record. Returns false if the page is full. */
+function offer(page: PageFiller, key: Uint8Array, record: Uint8Array, late?: Uint8Array): boolean {
   if (page.isFull) return false;
   const keyHash = hash32(key);
   if (!page.covers(keyHash)) page.pass(key);
   else if (!isIntact(keyHash, record)) page.addCorrupt(key);
-  else return page.add(key, keyHash, rival && compareRecords(rival, record) > 0 ? rival : record);
+  else return page.add(key, keyHash, late && compareRecords(late, record) > 0 ? late : record);
   return true;
 }
