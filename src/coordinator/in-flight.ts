@@ -21,7 +21,7 @@ export abstract class InFlightRequest {
   isInFlight = false;
   before: InFlightRequest | undefined;
   after: InFlightRequest | undefined;
-  /** What replicas have sent it so far. {@link InFlight} sets it. */
+  /** The bytes that replicas have sent to the request. {@link InFlight} sets it. */
   keptBytes = 0;
   abstract readonly deadlineMs: number;
   /** What the request adds to the bytes in flight. */
@@ -47,7 +47,7 @@ export class InFlight {
   count = 0;
   #bytes = 0;
   #keptBytes = 0;
-  /** How many of them have {@link InFlightRequest.needsTicks} set. */
+  /** How many requests have {@link InFlightRequest.needsTicks} set. */
   #ticking = 0;
   /** No deadline is earlier than this. */
   #earliestMs = Infinity;

@@ -15,7 +15,7 @@ export class PageRace<T> {
   /** The last call or answer. A large page takes long everywhere, so waits count from here. */
   #sinceMs = 0;
   #attempts = 0;
-  /** Of the first attempt, which may use all nodes. */
+  /** The error of the first attempt, which may use all nodes. */
   #error: unknown;
   #resolve!: (result: T) => void;
   #reject!: (error: unknown) => void;

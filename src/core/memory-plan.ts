@@ -32,7 +32,7 @@ export interface MemoryPlan extends ByteLimits {
   readonly recordBytes: number;
   /** The headers of records, by key. */
   readonly indexBytes: number;
-  /** Writes that may wait for one replica. More than the budgets admit, so only a slow one has so many. */
+  /** The writes that may wait for one replica. Only a slow one gets there: budgets admit less. */
   readonly backlogBytes: number;
   /** Whether it collects dead buffers early, which would otherwise fill much of its container. */
   readonly isTight: boolean;

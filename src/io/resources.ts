@@ -44,7 +44,7 @@ function residentBytes(): number {
   try {
     return process.memoryUsage.rss();
   } catch {
-    // It opens a file, and the process may have no handle left.
+    // Node.js opens a file for this, and the process may have no handle left.
     return 0;
   }
 }
@@ -59,12 +59,12 @@ export function anonymousMemoryBytes(): number {
   return match === null ? residentBytes() : Number(match[1]) * 1024;
 }
 
-/** These files wait for no disk, and the thread pool would cost more than the read. */
+/** Files in /proc wait for no disk, and the thread pool would cost more than the read. */
 function procText(name: string): string {
   try {
     return readFileSync(`/proc/self/${name}`, 'utf8');
   } catch {
-    // This is not Linux, or the process has no handle left.
+    // The system is not Linux, or the process has no handle left.
     return '';
   }
 }

@@ -28,7 +28,7 @@ export interface AccessWatchOptions extends Pick<SystemPorts, 'timers' | 'log'> 
   readonly saved: Uint8Array | undefined;
   /** Resolves when the bytes are synced to the data folder. */
   readonly save: (bytes: Uint8Array) => Promise<unknown>;
-  /** Its incarnation stays the same object until the node finds that it has lost data. */
+  /** The incarnation stays the same object until the node finds that it has lost data. */
   readonly replica: { readonly incarnation: Uint8Array };
   readonly revocations: Revocations;
 }

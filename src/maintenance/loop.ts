@@ -25,7 +25,7 @@ export abstract class Loop<Options extends Ports> implements Part {
 
   constructor(protected readonly options: Options) {}
 
-  /** Is asked before each piece of work. */
+  /** The pause before the next piece of work. */
   protected abstract pauseMs(): number;
 
   /**

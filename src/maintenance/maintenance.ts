@@ -61,7 +61,7 @@ export class Maintenance implements Part {
       isCatchingUp,
       changes: replica.changes,
     });
-    // Until the others have been compared, none of them can continue a watch.
+    // Another replica can continue a watch only after it has been compared with this one.
     replica.changes.onWatched = () => {
       for (const { nodeId } of others()) this.antiEntropy.connected(nodeId);
     };

@@ -20,16 +20,16 @@ export interface NodeSettings {
   readonly clusterId?: string | undefined;
   /** Where others reach this node. Default: as the member list says. */
   readonly address?: string | undefined;
-  /** Where it listens. A copy may differ from its original in this alone. */
+  /** Where the node listens. A copy may differ from its original in this alone. */
   readonly listensAt?: string;
-  /** Its address and zone in its identity file. */
+  /** The address and zone in the node's identity file. */
   readonly certified?: Member | undefined;
   /**
-   * The members that its settings name, whichever member list counts. Absent: the node keeps no
-   * addresses on disk.
+   * The members that the node's settings name, whichever member list counts. Absent: the node keeps
+   * no addresses on disk.
    */
   readonly given?: readonly Member[];
-  /** Whether its flags name no node that it would ask after losing its folder. */
+  /** Whether the node's flags name no node that it would ask after losing its folder. */
   readonly needsSeeds?: boolean;
   readonly maxDriftMs: number;
   readonly maxValueBytes: number;

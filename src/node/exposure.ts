@@ -26,8 +26,9 @@ export interface ExposureOptions {
 }
 
 /**
- * This file marks a folder that was started with an identity. It is no entry of the store, because
- * it must remain when a damaged store is set aside. LevelDB and earlier releases ignore it.
+ * A file of this name marks a folder that was started with an identity. It is no entry of the
+ * store, because it must remain when a damaged store is set aside. LevelDB and earlier releases
+ * ignore it.
  */
 const MARK_NAME = 'had-identity';
 const WARN_EVERY_MS = 3_600_000;

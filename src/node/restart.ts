@@ -24,7 +24,7 @@ export async function restartAfterDamage<Node extends Restartable>(
 ): Promise<Node> {
   const stopping = new AbortController();
   const { signal } = stopping;
-  /** Each start has its own, aborted with the reason of the damage. */
+  /** A new controller for each start. It is aborted with the reason of the damage. */
   let damage = new AbortController();
   /** Why the node is down; undefined while it runs. */
   let problem: string | undefined;

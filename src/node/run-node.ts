@@ -254,7 +254,7 @@ function openerOf(
   made: () => Node | undefined,
 ): StoreOpener {
   const damaged = (reason: string): void => {
-    // They may have been computed from damaged bytes, so the stop must not save them.
+    // The trees may have been computed from damaged bytes, so the stop must not save them.
     made()?.replica.trees.clear();
     onDamage(reason);
   };

@@ -14,7 +14,7 @@ const SLOWEST_PER_MINUTE = 16;
 const KEPT_FAILURES = 256;
 const SLOW_MS = 1_000;
 
-/** These are reported from the start. Otherwise `rate()` would miss the first failure. */
+/** Operations and codes that are reported from the start, so `rate()` sees the first failure. */
 const COMMON_OPERATIONS = ['get', 'put', 'scan', 'outcome'];
 const COMMON_CODES = ['NO_QUORUM', 'TIMED_OUT', 'OVERLOADED', 'UNAVAILABLE'];
 
@@ -60,7 +60,7 @@ interface Series {
   succeeded: number;
 }
 
-/** All requests that arrive together share one, so timing allocates nothing for each. */
+/** The time of arrival. Requests that arrive together share it, so timing allocates little. */
 class Arrival implements AnswerMeter {
   constructor(
     private readonly requests: RequestLog,

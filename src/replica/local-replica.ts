@@ -213,7 +213,7 @@ export class LocalReplica extends ForwardingPeer {
     this.hints = new Hints({ store: folder.store, change, timers, log });
   }
 
-  /** Keys with damaged records, for which it does not answer until they are repaired. */
+  /** Keys with damaged records, for which the replica does not answer until they are repaired. */
   get corruptKeys(): readonly CorruptKey[] {
     return this.#known.corrupt.list();
   }
@@ -294,7 +294,7 @@ export class LocalReplica extends ForwardingPeer {
     };
   }
 
-  /** Why it accepts no writes; undefined while it accepts them. */
+  /** Why the replica accepts no writes; undefined while it accepts them. */
   get problem(): string | undefined {
     return this.#commit.problem;
   }
@@ -303,7 +303,7 @@ export class LocalReplica extends ForwardingPeer {
     return this.#folder.store.space;
   }
 
-  /** Whether it takes no new data, because only the reserve of its disk is left. */
+  /** Whether the replica takes no new data, because only the reserve of its disk is left. */
   get isFull(): boolean {
     return this.space?.isFull === true;
   }

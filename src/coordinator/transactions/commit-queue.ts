@@ -69,7 +69,7 @@ export class CommitQueue {
       request.onEnd = () => (clock.monotonicMs() < request.deadlineMs ? leave() : giveUp());
       cancelHold = timers.after(STUCK_CALL_MS, () => {
         if (this.#lacksMajority(parts)) leave();
-        // It may be stuck. The next commit of its keys then begins, and can abort it.
+        // The commit may be stuck. The next commit of its keys then begins, and can abort it.
         cancelHold = timers.after(LONG_SILENCE_MS - STUCK_CALL_MS, () => {
           giveUp();
           release();

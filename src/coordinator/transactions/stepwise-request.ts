@@ -14,7 +14,7 @@ export class StepwiseRequest extends InFlightRequest implements Scope {
   /** The outcome that a failure reports. After `none` is reported, the work must have no effect. */
   outcome: Outcome = 'none';
   abandonAtMs = Infinity;
-  /** Called when it is answered. */
+  /** Called when the request is answered. */
   onEnd: (() => void) | undefined;
 
   constructor(

@@ -208,7 +208,7 @@ export class Feeder {
   #checkHealth(groups: readonly ReplicaGroup[]): void {
     const { clock, nodeId } = this.context;
     if (this.#stopped !== undefined) throw this.#stopped;
-    // Its clock gives the resolved timestamp, and decides which values have expired.
+    // The feeder's clock gives the resolved timestamp, and decides which values have expired.
     if (this.context.quarantined())
       throw new KvError('QUARANTINED', `the clock of ${nodeId} is too far from its peers`);
     const nowMs = clock.monotonicMs();

@@ -15,7 +15,7 @@ const STALL_MS = 100;
  * fresh: a peer that was frozen would otherwise be expected to take that long again.
  */
 export class StallCheck {
-  /** Each rejects one page that is under way. */
+  /** For each page that is under way, the function that rejects it. */
   readonly #calls = new Set<(error: KvError) => void>();
   #cancel: CancelTimer | undefined;
   #wasStalled = false;
@@ -34,7 +34,10 @@ export class StallCheck {
     });
   }
 
-  /** It takes two checks in a row: after a blocked event loop, the first one precedes the answers. */
+  /**
+   * A stall counts at its second check. After a blocked event loop, the first check runs before the
+   * answers are read.
+   */
   readonly #check = (): void => {
     const problem = this.#problem();
     if (problem !== undefined && this.#wasStalled) {

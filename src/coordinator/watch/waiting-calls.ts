@@ -28,9 +28,9 @@ interface Call extends Watched {
 /** The calls that wait for a change in one epoch. Each new entry is looked at once for all. */
 export class WaitingCalls {
   readonly #calls = new Set<Call>();
-  /** Those that no entry before `#seen` concerns. */
+  /** Calls for which no entry before `#seen` has a watched key. */
   readonly #idle = new RangeTable<Call>();
-  /** The others. They are woken together, so that they can share reads. */
+  /** Calls that may make their page. They are woken together, so that they can share reads. */
   readonly #due = new Set<Call>();
   #seen = 0;
   #isScheduled = false;

@@ -4,7 +4,7 @@ import { compareKeys, hasPrefix, prefixEnd } from '../scans/key-range.js';
 /** What a role may do with keys. The empty prefix covers all keys of users. */
 export interface RoleRules {
   readonly read: readonly string[];
-  /** These may be read too, because a compare-and-set that loses answers with the value. */
+  /** Prefixes to write. They are readable too: a compare-and-set that loses returns the value. */
   readonly write: readonly string[];
   /** Calls a second on each node, by all identities of the role together. Absent: no limit. */
   readonly perSecond?: number;

@@ -12,7 +12,7 @@ const FORMAT_FEATURES: ReadonlySet<string> = new Set(['finalize', 'member-list',
 export interface Finalized {
   /** What a release must know to open this node's folder, or to work with this node. */
   readonly needs: readonly string[];
-  /** Those of `needs` that every member has on disk. Only these may be used. */
+  /** The features of `needs` that every member has on disk. Only these may be used. */
   readonly final: readonly string[];
 }
 

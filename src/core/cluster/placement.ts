@@ -2,7 +2,7 @@ import { hash32 } from '../records/hash.js';
 
 /** A node that may store data, as listed in the agreed member list. */
 export interface Member {
-  /** 1 to 64 characters of `[a-zA-Z0-9._-]`.  */
+  /** 1 to 64 characters of `[a-zA-Z0-9._-]`. */
   readonly id: string;
   /** `host:port` for nodes and SDKs. It does not affect placement, so a node may move. */
   readonly address: string;

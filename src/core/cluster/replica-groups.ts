@@ -7,7 +7,7 @@ export interface ReplicaGroup {
   readonly partitions: PartitionSet;
   /** The ids of the other replicas. */
   readonly others: readonly string[];
-  /** Those of the other replicas that are in the node's own zone. */
+  /** The other replicas that are in the node's own zone. */
   readonly zoneOthers: readonly string[];
 }
 

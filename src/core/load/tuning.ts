@@ -15,7 +15,7 @@ export const FIRST_COMMITS = 16;
 
 /** The weight of an answer in the usual time of a node. One slow answer must not double that. */
 export const USUAL_WEIGHT = 0.1;
-/** A node is silent after this many of its usual answer times. Few answers take so long. */
+/** A node is silent after this many of its usual answer times. Few answers take that long. */
 export const SILENCE_FACTOR = 4;
 /** No shorter silence counts. Healthy processes stand still too: for a garbage collection, or a busy core. */
 export const MIN_SILENCE_MS = 20;
@@ -30,7 +30,7 @@ export const LONG_SILENCE_MS = 1_000;
 export const TICK_MS = 5;
 /** The receiver of a frame that is incomplete for this long reports its progress, before it counts as silent. */
 export const SLOW_FRAME_MS = MIN_SILENCE_MS / 2;
-/** Such a frame counts as moving for this long after its last bytes: longer than TCP waits to resend. */
+/** A slow frame counts as moving this long after its last bytes: longer than TCP's resend delay. */
 export const TRANSFER_GAP_MS = 250;
 
 /** Retries and hedges add at most this share to the requests. */

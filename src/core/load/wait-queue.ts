@@ -5,7 +5,7 @@ import { GROWTH, OVERLOAD_SLICES, SLICE_MS, WAITING_SHARE } from './tuning.js';
 export interface Waiter {
   readonly arrivedMs: number;
   readonly deadlineMs: number;
-  /** It has been taken out of its queue, and will not be served. */
+  /** The call has been taken out of its queue, and will not be served. */
   refuse(): void;
 }
 
@@ -61,8 +61,9 @@ export class WaitQueue<T extends Waiter> {
   }
 
   /**
-   * Counts a call that has ended; one that timed out was not served. Only an end closes a slice, so a
-   * stall is one slice, however long it lasts.
+   * Counts a call that has ended; one that timed out was not served. Slices advance only here, when
+   * a call ends. So a stall counts as one slice, however long it lasts, and does not look like
+   * overload.
    */
   countEnd(wasServed: boolean, nowMs: number): void {
     if (nowMs - this.#sliceStartMs >= SLICE_MS) {

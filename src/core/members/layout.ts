@@ -70,7 +70,7 @@ export class Layout {
     return this.#next[partition] ?? [];
   }
 
-  /** Whether it has been switched to other replicas, and that change is not over. */
+  /** Whether the partition has been switched to other replicas, and that change is not over. */
   isMoving(partition: number): boolean {
     const { before, moved } = this.list;
     return before !== undefined && before.moved[partition] !== moved[partition];

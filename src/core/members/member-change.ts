@@ -203,7 +203,7 @@ function rescued(layout: Layout, named: readonly string[], id: string): MemberLi
       'Start one under its old name, with an empty folder and --seeds.',
     );
   }
-  // It is needed whenever `remove --dead` would be refused, now or for the change under way.
+  // A rescue is needed whenever `remove --dead` would be refused, now or for the change under way.
   const removals = lost.map((one) => rosterAfter(list, { kind: 'remove', id: one, absent: [] }, 0));
   const isNeeded = [list, list.next ?? list, ...removals].some(
     (roster) => !hasMajorities(roster, lost),

@@ -56,7 +56,7 @@ export function decisionKey(first: Uint8Array, id: Version): Uint8Array {
   key.set(PREFIX);
   writeVersion(id, key, PREFIX.length);
   writeU32(key, HASH_AT, firstHash);
-  // It takes 256 tries on average. The number comes after two whole stripes, so they are hashed once.
+  // The search takes 256 tries on average. The two stripes before the number are hashed only once.
   const stripes = hashStripes(key);
   for (let number = 1; partitionOf(hash32(key, 0, stripes)) !== partitionOf(firstHash); number++) {
     writeU32(key, NUMBER_AT, number);

@@ -92,7 +92,7 @@ export class DiskSpace implements Space {
     await this.#measuring;
   }
 
-  /** A new byte takes its place, and may take as much again in a compaction. */
+  /** Each new byte counts twice, because a compaction may write it again. */
   get #left(): number {
     return this.#room - 2 * (this.#admitted - this.#measured);
   }

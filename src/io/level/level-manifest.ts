@@ -28,7 +28,7 @@ const FIELDS_BY_TAG: Readonly<Record<number, string>> = {
 type KeyRange = [first: Buffer, last: Buffer];
 
 interface Edit {
-  /** Its end in the manifest. */
+  /** The offset in the manifest at which the edit ends. */
   readonly end: number;
   firstLog?: number | undefined;
   lastSequence?: number | undefined;

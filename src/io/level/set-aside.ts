@@ -11,8 +11,8 @@ const SET_ASIDE = /^damaged-(\d{4}-\d\d-\d\d)T(\d\d)-(\d\d)-(\d\d\.\d{3}Z)-/;
 const REASON_NAME = 'reason.txt';
 const MAX_NAME_LENGTH = 100;
 /**
- * This file in a data folder marks its store as damaged. If the store is being moved aside, the
- * file contains the target. LevelDB ignores files with unknown names.
+ * A file of this name marks the store of a data folder as damaged. If the store is being moved
+ * aside, the file contains the target. LevelDB ignores files with unknown names.
  */
 const MARK_NAME = 'log-damaged';
 
@@ -71,7 +71,7 @@ export async function moveBack(folder: string): Promise<boolean> {
   if (last === undefined) return false;
   await markDamaged(folder);
   for (const name of await levelFiles(folder)) await rm(join(folder, name));
-  // They keep their old names until all are back, so that an interruption loses none.
+  // The files keep their old names until all are back, so that an interruption loses none.
   for (const name of await levelFiles(last))
     await link(join(last, name), join(folder, name)).catch(() =>
       copyFile(join(last, name), join(folder, name)),

@@ -11,7 +11,7 @@ import { badBlocksOf } from './level-table.js';
 
 /** Checking this much takes about half a second. */
 const SMALL_STORE_BYTES = 256 * 1024 * 1024;
-/** This file exists until a check of the open store has found nothing, and after one has. */
+/** Marks a store whose check has found damage, or has not ended yet. */
 const SUSPECT_NAME = 'check-tables';
 
 /**

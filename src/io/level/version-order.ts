@@ -13,8 +13,8 @@ import { levelBytes } from './set-aside.js';
 // level, whatever their age. Iterators go by sequence numbers, and are right in any case.
 
 /**
- * This file names the manifest of the last opening with all versions in order. Any other program
- * that opens the store begins a new manifest, and so voids it.
+ * A file of this name holds the name of the manifest of the last opening with all versions in
+ * order. Any other program that opens the store begins a new manifest, and so voids it.
  */
 const MARK_NAME = 'versions-ordered';
 const PARTS_PER_LOG_LINE = 16;

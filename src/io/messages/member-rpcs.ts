@@ -23,7 +23,7 @@ export interface MemberReport {
   readonly isLost?: boolean;
   /** The zone in its identity file. It joins in that one, unless the operator names another. */
   readonly zone?: string | undefined;
-  /** With an empty folder it would take itself for a new cluster. */
+  /** Whether the node would take itself for a new cluster if it lost its folder. */
   readonly needsSeeds: boolean;
   /** How many records it has in the partitions that it holds, and in those that it gains. */
   readonly held: number;
@@ -90,6 +90,6 @@ export interface ChangeBegun {
   readonly again: boolean;
   /** For a rescue: the partitions that may have lost acknowledged writes. */
   readonly endangered: readonly number[];
-  /** Those of them that have no replica left. */
+  /** The endangered partitions that have no replica left. */
   readonly withoutCopy: readonly number[];
 }

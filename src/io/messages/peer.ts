@@ -273,7 +273,7 @@ export interface PingRequest {
   readonly from: string;
   /** A bounded number of rumours about members. */
   readonly rumours: readonly Rumour[];
-  /** Its disk has just become full. */
+  /** The sender's disk has just become full. */
   readonly diskFull?: boolean;
 }
 
@@ -284,7 +284,7 @@ export interface PingAnswer {
   /** The highest version that the node has issued or seen. */
   readonly hlc: Version;
   readonly quarantined: boolean;
-  /** It takes no new data. */
+  /** The node takes no new data. */
   readonly diskFull?: boolean;
   /** How many group commits the node has made. Its peers remember this. */
   readonly commitCounter: number;

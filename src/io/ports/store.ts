@@ -104,8 +104,8 @@ export interface Damage {
 /** The range in which all entries of a bad block lay. */
 export interface LostBlock extends StoreRange {
   /**
-   * Its entries, if the damage is slight enough to read them. They may be misread, so check them. The
-   * newest entry of a key comes first, and a deletion has an empty value.
+   * The block's entries, if the damage is slight enough to read them. They may be misread, so check
+   * them. The newest entry of a key comes first, and a deletion has an empty value.
    */
   readonly entries: readonly StoreEntry[] | undefined;
 }

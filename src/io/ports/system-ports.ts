@@ -11,5 +11,5 @@ export interface SystemPorts {
   readonly log: Log;
 }
 
-/** Those of this machine, without a log. */
+/** The ports of this machine, without a log. */
 export const systemPorts = { clock: systemClock, timers: systemTimers, random: systemRandom };

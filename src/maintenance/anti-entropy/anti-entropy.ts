@@ -155,7 +155,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
       (peer) => peer.connected && countPartitions(sharedWith(peer.nodeId)) > 0,
     );
     for (const nodeId of this.#urgent) {
-      // It becomes urgent again when it reconnects.
+      // A peer becomes urgent again when it reconnects.
       if (connected.every((peer) => peer.nodeId !== nodeId)) this.#urgent.delete(nodeId);
     }
     const able = connected

@@ -14,7 +14,7 @@ import { differingPartitions, differingSegments, type DifferingPartitions } from
 import type { BufferPosition } from '../../core/watch/resume-token.js';
 import { forEachAtOnce } from '../loop.js';
 
-// These numbers are for a near peer, and grow with the distance (core/load/distance.ts).
+// The numbers below are for a near peer, and grow with the distance (core/load/distance.ts).
 
 /** Partitions whose hash trees are compared at the same time. Each takes little work. */
 const LOOKS_AT_ONCE = 32;

@@ -82,10 +82,10 @@ export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
   /** If only some partitions are filled, while the node serves others. */
   readonly part?: {
     readonly partitions: PartitionSet;
-    /** Those that are only compared, and not copied in pages first. */
+    /** The partitions that are only compared, and not copied in pages first. */
     readonly begun: PartitionSet;
     readonly pace: Pace | undefined;
-    /** How many copy in parallel. They divide the size of a page, so that all fit the queue of writes. */
+    /** How many sources are copied in parallel. Pages shrink by this, to fit the write queue. */
     readonly atOnce?: number;
   };
 }
@@ -182,8 +182,9 @@ export class Rebuild {
           isAtOrBelow(local.header, horizons.committed),
       ),
     );
-    // Each gets a tombstone of the same version, which wins. The horizon then removes it from
-    // disk. An intent on an absent key would win that tie, so intents need the next version.
+    // Each deleted record gets a tombstone of the same version, which wins. The horizon then
+    // removes it from disk. An intent on an absent key would win that tie, so intents need the next
+    // version.
     const tombstones = gone.map(({ key, header }) => {
       const version = hasIntent(header) ? successorOf(versionOf(header)) : versionOf(header);
       return { key, record: encodeRecord(key, { version, tombstone: true, value: NO_BYTES }) };

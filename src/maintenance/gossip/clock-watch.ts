@@ -32,7 +32,7 @@ export interface ClockWatchOptions extends Pick<SystemPorts, 'clock' | 'log'> {
  */
 export interface WatchedPeer {
   readonly nodeId: string;
-  /** Its wall clock minus ours. The error is at most half of `roundTripMs`. */
+  /** The peer's wall clock minus ours. The error is at most half of `roundTripMs`. */
   readonly offsetMs: number | undefined;
   readonly roundTripMs: number | undefined;
   /** Whether the peer says that it is in quarantine. */

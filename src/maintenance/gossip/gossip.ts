@@ -323,7 +323,7 @@ export class Gossip implements Part {
     void probe.ping(this.options.clock.monotonicMs() + this.options.intervalMs);
   }
 
-  /** Whether it has answered this node since its status last changed. */
+  /** Whether the member has answered this node since its status last changed. */
   #hasAnswered(nodeId: string): boolean {
     const heardAtMs = this.#probeOf.get(nodeId)?.heardAtMs ?? -Infinity;
     return heardAtMs >= this.#members.sinceMs(nodeId);
@@ -351,7 +351,7 @@ export class Gossip implements Part {
     return status === 'dead' && !hasFailed ? 'suspect' : status;
   }
 
-  /** Picks `count` of them at random, or all if there are fewer (Fisher-Yates shuffle). */
+  /** Picks `count` probes at random, or all if there are fewer (Fisher-Yates shuffle). */
   #some(probes: readonly Probe[], count: number): readonly Probe[] {
     const drawn = [...probes];
     const size = Math.min(count, drawn.length);

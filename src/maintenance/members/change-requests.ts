@@ -128,7 +128,10 @@ export class ChangeRequests {
     };
   }
 
-  /** Asking them also brings the newest list. Those declared dead are not waited for. */
+  /**
+   * The nodes that do not answer. Asking also brings the newest list. Nodes that are declared dead
+   * are not waited for.
+   */
   async #silentNodes({ absent }: MemberChange): Promise<string[]> {
     const { replica, peerOf } = this.reconfiguration.ports;
     if (!replica.features.own.final.includes(MEMBER_LIST)) return [];

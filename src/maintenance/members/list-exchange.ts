@@ -118,7 +118,7 @@ export class ListExchange {
     return reply.votes;
   }
 
-  /** Those of the nodes that now have the incarnation of this one on disk. */
+  /** Asks the nodes to record this node's incarnation on disk. Returns those that have. */
   async recordAt(ids: readonly string[]): Promise<string[]> {
     const { replica, peerOf, clock } = this.ports;
     const request = { nodeId: replica.nodeId, incarnation: replica.incarnation };

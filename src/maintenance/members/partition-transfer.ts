@@ -127,7 +127,7 @@ export class PartitionTransfer {
         return { blocked: `it needs one of ${replicas.join(', ')} to copy from` };
       bySource.set(source, [...(bySource.get(source) ?? []), partition]);
     }
-    // Distant sources are read at once, so that they share their round trips. Only a few: each takes memory.
+    // Distant sources are read in parallel to save round trips, but only a few: each takes memory.
     const distanceMs = Math.max(
       0,
       ...[...bySource.keys()].map((id) => peerOf(id)?.roundTripMs ?? 0),

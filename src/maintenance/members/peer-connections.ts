@@ -38,7 +38,7 @@ export interface ConnectionOptions {
 
 /** Opens and closes the connections to other nodes as member lists come, and gossips with them. */
 export class PeerConnections implements Part {
-  /** These three are new arrays for each list. */
+  /** `others`, `ids` and `groups` are new arrays for each list. */
   others: readonly IntroducedPeer[] = [];
   ids: readonly string[] = [];
   groups: readonly ReplicaGroup[] = [];
@@ -100,7 +100,7 @@ export class PeerConnections implements Part {
     return this.#peers;
   }
 
-  /** It is replaced when nodes come or go. */
+  /** A new object whenever nodes come or go. */
   get gossip(): Gossip {
     return this.#gossip as Gossip;
   }
@@ -224,7 +224,7 @@ export class PeerConnections implements Part {
       }),
       classify: (other) => this.#recognition.classify(other),
       checkFeatures: (reply) => replica.features.compareWith(id, reply),
-      // It is pinged at once, so a node with a wrong clock learns that before it stamps a write.
+      // Pinging at once lets a node learn that its clock is wrong before it stamps a write.
       onReachable: () => this.gossip.connected(id),
       onRefused: (refusal) => {
         const { message: reason } = refusal;

@@ -41,7 +41,7 @@ export interface HorizonRoundReport {
   readonly voted: number;
   /** Partitions among these whose horizon has moved on all replicas. */
   readonly moved: number;
-  /** Why it has not moved on the others, each reason once. */
+  /** Why the other horizons have not moved, each reason once. */
   readonly obstacles: readonly string[];
 }
 
@@ -154,8 +154,8 @@ class HorizonRound {
   }
 
   /**
-   * Whether tombstones could have been dropped for so long that it is the turn of the replica at
-   * this place of the preference list.
+   * Whether the partition is due for the replica at place `turn` of the preference list. The later
+   * the place, the longer the tombstones must have waited.
    */
   #isOverdue(partition: number, turn: number): boolean {
     const { replica, tempo } = this.options;

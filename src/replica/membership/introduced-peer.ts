@@ -49,7 +49,7 @@ export function isNameClash({ code }: ReplicaFailure): boolean {
 
 export interface IntroductionPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly nodeId: string;
-  /** Opens the connection to it. */
+  /** Opens the connection to that node. */
   readonly connect: (events: PeerEvents) => Peer;
   readonly memory: PeerMemory;
   /**
@@ -93,11 +93,11 @@ export class IntroducedPeer extends ForwardingPeer {
    */
   #recognized = false;
   #refusal: ReplicaFailure | undefined;
-  /** Whether its last introduction said so. */
+  /** Whether the other has said in its last introduction that it is being rebuilt. */
   #isRebuilding = false;
-  /** The cluster identity that it named when it connected. */
+  /** The cluster identity that the other named when it connected. */
   #clusterIdentity = '';
-  /** The incarnations that it named last: its own and those of others. */
+  /** The incarnations that the other named last: its own and those of others. */
   #incarnations: Incarnations | undefined;
   /**
    * The last commit counter of the other. It is remembered only when the next one comes: it may
@@ -313,7 +313,7 @@ export class IntroducedPeer extends ForwardingPeer {
     this.#isRebuilding = reply.state === 'refilling';
     onMet(reply);
     if (belonging !== 'member' || reply.state !== 'serving') return undefined;
-    // It lacks what this node remembers of it, was told so, and still claims to serve. Do not
+    // The peer lacks what this node remembers of it, was told so, and still claims to serve. Do not
     // rely on it.
     if (said.remembers !== undefined && isAhead(said.remembers, reply)) return undefined;
     memory.learn(this.nodeId, incarnation, reply.commitCounter);
@@ -332,7 +332,7 @@ export class IntroducedPeer extends ForwardingPeer {
     return this.ports.classify({ nodeId: this.nodeId, ...identity });
   }
 
-  /** Whether what it said when it connected shows that it belongs to another cluster. */
+  /** Whether what the other said when it connected shows that it belongs to another cluster. */
   #isOfOtherCluster(selfId: string): boolean {
     if (this.#incarnations === undefined || this.#recognized) return false;
     const { incarnation, known } = this.#incarnations;
@@ -361,7 +361,7 @@ export class IntroducedPeer extends ForwardingPeer {
     if (!needsOperator(failure)) return undefined;
     this.#recognized = false;
     if (isNews) this.ports.onRefused(failure);
-    // It was introduced before this was known, so introduce it anew.
+    // The peer was introduced before the refusal was known, so introduce it anew.
     if (this.#incarnation !== undefined) this.#startIntroducing();
     return undefined;
   }

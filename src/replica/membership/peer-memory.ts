@@ -58,7 +58,7 @@ export class PeerMemory {
     return this.#known;
   }
 
-  /** The node has, or had, this incarnation, and had committed so much in it. */
+  /** Notes that the node has reached this commit in this incarnation. */
   learn(nodeId: string, incarnation: Uint8Array, commitCounter: number): void {
     const before = this.#nodes.get(nodeId);
     const order = before === undefined ? 1 : compareIncarnations(incarnation, before.incarnation);

@@ -41,7 +41,7 @@ export interface TreeAnswersOptions {
  * with this one at a time. If two did, both would send it the same records.
  */
 export class TreeAnswers {
-  /** Such nodes are answered `busy`: hints are already bringing them what they lack. */
+  /** Whether hints are bringing a node what it lacks. If so, it is answered `busy`. */
   isCatchingUp: (nodeId: string) => boolean = () => false;
   #leasedTo = '';
   #leaseEndsMs = 0;

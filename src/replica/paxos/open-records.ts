@@ -35,7 +35,7 @@ export class OpenRecords {
     return [...this.#open.values()].filter(({ key }) => !isDecisionKey(key));
   }
 
-  /** This record is on disk, or has been a moment ago. Returns whether it is open. */
+  /** Notes a record that is on disk, or was a moment ago. Returns whether it is open. */
   found(key: Uint8Array, record: Uint8Array): boolean {
     if (!hasIntent(record) && (isPlainRecord(record) || isTombstone(record) || !isDecisionKey(key)))
       return false;

@@ -11,9 +11,9 @@ export interface TrackedPromise extends StoredPromise {
   readonly isInDoubt: boolean;
   /** The entry that is known to have it on disk, perhaps with an earlier ballot. */
   entry: PromiseEntry | undefined;
-  /** It must be written with the next batch. */
+  /** Whether the promise must be written with the next batch. */
   isDue: boolean;
-  /** It has ended, by a record or a horizon at or above its ballot. */
+  /** Whether a record or a horizon at or above its ballot has ended the promise. */
   hasEnded: boolean;
 }
 
@@ -21,7 +21,7 @@ interface PromiseEntry {
   readonly number: number;
   /** How many promises it had when it was written. */
   readonly size: number;
-  /** Those of its promises that may still be live. */
+  /** The promises that may still be live. */
   readonly promises: readonly TrackedPromise[];
   /** How many of its promises are live: they have not ended, and no later entry has them. */
   live: number;

@@ -71,7 +71,7 @@ interface Promised extends Chained<Promised>, TrackedPromise {
 export class PromisedBallots {
   readonly #promised = new HashChains<Promised>();
   readonly #doubted = new Set<Promised>();
-  /** What the disk has of them. The group commit writes it. */
+  /** The promises as the disk has them. The group commit writes these entries. */
   readonly entries = new PromiseEntries();
   /** Keys of which a copy was refused because of a ballot lease, by the key as text. */
   readonly #refusedCopies = new Map<string, UnsettledKey>();

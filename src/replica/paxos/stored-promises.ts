@@ -32,7 +32,7 @@ export interface StoredEntry {
   readonly number: number;
   /** How many promises it has. */
   readonly size: number;
-  /** Those that may still refuse something. */
+  /** The promises that may still refuse something. */
   readonly promises: readonly StoredPromise[];
 }
 

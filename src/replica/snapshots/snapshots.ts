@@ -48,7 +48,7 @@ interface Held {
   readonly intents: readonly Uint8Array[];
   readonly placementVersion: number;
   readonly incarnation: Uint8Array;
-  /** Its reason says why the snapshot was let go. */
+  /** Aborted when the snapshot is let go, with the reason why. */
   readonly ended: AbortController;
   cancelExpiry?: CancelTimer;
 }

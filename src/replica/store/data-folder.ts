@@ -240,7 +240,7 @@ async function claim(
   const promises = await loadPromises(store, horizons);
   const [peers, memberList] = await readMetas(store, [PEERS_KEY, MEMBER_LIST_KEY]);
   const stoppedCleanly = !isDamaged && (await readMeta(store, CLEAN_STOP_KEY)) !== undefined;
-  // This also shows that the folder can be written, before the node reports that it is ready.
+  // The commit also shows that the folder can be written, before the node reports that it is ready.
   await writeFormat(store.batch(), features)
     .del(CLEAN_STOP_KEY)
     .put(INCARNATION_KEY, seal(INCARNATION_KEY, incarnation))

@@ -12,9 +12,9 @@ const MAX_KEYS = 100;
 
 export interface DiskCheck {
   readonly records: number;
-  /** How many of them a lookup and a scan read differently. */
+  /** How many records a lookup and a scan read differently. */
   readonly misread: number;
-  /** The first of their keys. */
+  /** The keys of the first misread records. */
   readonly misreadKeys: readonly Uint8Array[];
 }
 

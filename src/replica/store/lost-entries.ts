@@ -19,7 +19,7 @@ import * as meta from './meta.js';
 /** No record is this short. So every release takes it for a damaged one, until it is repaired. */
 const LOST_RECORD = Uint8Array.of(0);
 
-/** What a node has told others, or knows of them. */
+/** The entries that hold what a node has told others, or knows of them. */
 const OF_THE_CLUSTER = [
   meta.MEMBER_LIST_KEY,
   meta.FORMAT_KEY,
