@@ -63,5 +63,5 @@ test('the end of a dialogue releases all waiting calls', async () => {
   await dialogue.whenOver();
   await dialogue.wait(1e9);
   expect(await dialogue.askPeer('keys', KEYS)).toBeUndefined();
-  expect(dialogue.end.end).toBe('late');
+  expect(dialogue.finish({ end: 'complete' }).end).toBe('late');
 });

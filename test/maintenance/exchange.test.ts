@@ -104,15 +104,12 @@ describe('an exchange', () => {
     );
   });
 
-  test('copies in one direction only, or nothing at all, if told so', async () => {
+  test('copies in one direction only, if told so', async () => {
     const three = await ThreeReplicas.open();
     await three.hold(0, [put('a', 1), put('b', 2), put('both', 1)]);
     await three.hold(1, [put('b', 1), put('c', 1), put('both', 1)]);
     const [before, theirs] = [await three.contents(0), await three.contents(1)];
-    const looked = await three.exchange(0, three.far(1), { copies: 'look' });
-    expect(await three.contents(0)).toEqual(before);
-    expect(looked).toMatchObject({ end: 'complete', partitionsLeft: 3, recordBytes: 0 });
-    const pulled = await three.exchange(0, three.far(1), { copies: 'pull' });
+    const pulled = await three.exchange(0, three.far(1), { onlyPulls: true });
     expect(copies(pulled)).toEqual({ pulled: 1, pushed: 0 });
     expect(pulled.partitionsLeft).toBe(2);
     expect(await three.contents(0)).toEqual(merged([before, theirs]));
@@ -201,7 +198,7 @@ describe('an exchange', () => {
     await three.hold(1, [put('older there', 1)]);
     const horizon = new Uint8Array(16);
     new DataView(horizon.buffer).setBigUint64(0, BigInt(1_700_000_000_005) << 16n);
-    const { differences } = await three.exchange(0, three.far(1), { horizonOf: () => horizon });
+    const { differences } = await three.exchange(0, three.far(1), { horizon });
     const sum = (pick: (one: (typeof differences)[number]) => number): number =>
       differences.reduce((total, one) => total + pick(one), 0);
     expect([sum((one) => one.differing), sum((one) => one.belowHorizon)]).toEqual([3, 2]);

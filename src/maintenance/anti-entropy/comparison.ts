@@ -1,11 +1,7 @@
 import { hash32 } from '../../core/records/hash.js';
 import { segmentOf } from '../../core/hash-tree.js';
 import { compareKeys } from '../../core/scans/key-range.js';
-import {
-  addPartition,
-  emptyPartitionSet,
-  type PartitionSet,
-} from '../../core/cluster/partition-set.js';
+import { partitionSetOf, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import type { KeysReply } from '../../io/messages/peer-rpcs.js';
 import type { Dialogue, Unreadable } from './dialogue.js';
@@ -28,21 +24,21 @@ const BUSY_PARTITIONS_AT_ONCE = 1;
 /** Maximum number of segments in one request, so that others need not wait long behind it. */
 const SEGMENTS_AT_ONCE = 128;
 
-export interface ComparisonOptions {
+export interface ComparisonSettings {
   /**
-   * Whether to compare whole digests only. Otherwise halves are compared where they are likely to
-   * do.
+   * Whether to compare whole digests only. Otherwise halves are sent where they are likely to do;
+   * a difference that they hide is found in a later comparison.
    */
   readonly exact: boolean;
-  /**
-   * Differences are checked again after this time, and only those that remain are followed up. 0:
-   * no second check.
-   */
+  /** Only differences that are still there after this time are followed up. 0: all are. */
   readonly recheckMs: number;
   /** Called with the position of the peer's change buffer at the start, if the peer reports one. */
   readonly onPosition?: ((theirs: BufferPosition) => void) | undefined;
+}
+
+export interface ComparisonOptions extends ComparisonSettings {
   /** Told how many partitions differ, before any of them is followed up. */
-  readonly onPartitions: (count: number) => void;
+  readonly onPartitions?: (count: number) => void;
   /** Told how some segments of a partition differ. The next segments follow when this resolves. */
   readonly onDifferences: (partition: number, differences: KeyDifferences) => Promise<void>;
   /**
@@ -51,7 +47,7 @@ export interface ComparisonOptions {
    */
   readonly onUnreadable: (partition: number, nodeId: string, reason: string) => void;
   /** The partition is finished, as far as it could be compared. */
-  readonly onDone: (partition: number) => void;
+  readonly onDone?: (partition: number) => void;
 }
 
 /**
@@ -66,15 +62,15 @@ export async function compareReplicas(
 ): Promise<void> {
   const first = await differingPartitions(dialogue, partitions, options.onPosition);
   if (first === undefined || first.size === 0) return;
-  options.onPartitions(first.size);
+  options.onPartitions?.(first.size);
   const segments = await segmentsOf(dialogue, [...first.keys()], options);
   if (segments.size > 0 && options.recheckMs > 0) await recheck(dialogue, first, segments, options);
   if (dialogue.over) return;
-  options.onPartitions(segments.size);
+  options.onPartitions?.(segments.size);
   const atOnce = partitionsAtOnce(dialogue, segments);
   await forEachAtOnce([...segments], atOnce, async ([partition, differing]) => {
     await compareSegments(dialogue, partition, differing, options);
-    if (!dialogue.over) options.onDone(partition);
+    if (!dialogue.over) options.onDone?.(partition);
   });
 }
 
@@ -115,9 +111,7 @@ async function recheck(
   options: ComparisonOptions,
 ): Promise<void> {
   await dialogue.wait(options.recheckMs);
-  const looked = emptyPartitionSet();
-  for (const partition of segments.keys()) addPartition(looked, partition);
-  const second = await differingPartitions(dialogue, looked);
+  const second = await differingPartitions(dialogue, partitionSetOf([...segments.keys()]));
   if (second === undefined) return;
   const moving: number[] = [];
   for (const partition of segments.keys()) {
@@ -152,10 +146,8 @@ async function compareSegments(
     const { own, theirs } = both;
     if (!isSound(own, asked.length) || !isSound(theirs, asked.length)) {
       const { nodeId } = isSound(own, asked.length) ? dialogue.peer : dialogue.self;
-      dialogue.finish({
-        end: 'failed',
-        reason: `${nodeId}: sent a list of keys that is malformed`,
-      });
+      const reason = `${nodeId}: sent a list of keys that is malformed`;
+      dialogue.finish({ end: 'failed', reason });
       return;
     }
     const listed = Math.min(own.listed, theirs.listed);

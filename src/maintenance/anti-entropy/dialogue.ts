@@ -82,7 +82,7 @@ export class Dialogue {
   /** Called at the end, to release all waiting calls. */
   readonly #waiting = new Set<() => void>();
   readonly #cancelDeadline: () => void;
-  readonly #onAbort = (): void => this.finish({ end: 'stopped', reason: 'it was stopped' });
+  readonly #onAbort = (): void => void this.finish({ end: 'stopped', reason: 'it was stopped' });
 
   constructor(private readonly options: DialogueOptions) {
     const { clock, timers, deadlineMs, signal } = options;
@@ -102,10 +102,6 @@ export class Dialogue {
     return this.#end !== undefined;
   }
 
-  get end(): Ending {
-    return this.#end ?? { end: 'complete' };
-  }
-
   /** Resolves at the end of the comparison. */
   whenOver(): Promise<void> {
     return new Promise((resolve) => {
@@ -114,14 +110,15 @@ export class Dialogue {
     });
   }
 
-  /** Ends the comparison. Only the first call counts. */
-  finish(ending: Ending): void {
-    if (this.#end !== undefined) return;
+  /** Ends the comparison, unless it has ended already. Returns how it has ended. */
+  finish(ending: Ending): Ending {
+    if (this.#end !== undefined) return this.#end;
     this.#end = ending;
     this.#cancelDeadline();
     this.options.signal?.removeEventListener('abort', this.#onAbort);
     for (const letGo of this.#waiting) letGo();
     this.#waiting.clear();
+    return ending;
   }
 
   fail(nodeId: string, failure: ReplicaFailure): void {

@@ -1,12 +1,11 @@
 import { isAtOrBelow, NO_HORIZON } from '../../core/records/horizon.js';
 import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import type { Peer } from '../../io/messages/peer.js';
-import { compareReplicas } from './comparison.js';
+import { compareReplicas, type ComparisonSettings } from './comparison.js';
 import { CopyWindow, type CopyCounts, type Traffic } from './copy-window.js';
 import { Dialogue, type DialogueEnd } from './dialogue.js';
 import type { KeyDifference } from './key-difference.js';
 import { Pace } from '../pace.js';
-import type { BufferPosition } from '../../core/watch/resume-token.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
@@ -25,35 +24,23 @@ export interface ExchangePorts extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly placementVersion: () => number;
 }
 
-export interface ExchangeOptions {
+/**
+ * By default `recheckMs` is 50, so that writes in progress are not copied, and `exact` is true only
+ * if there is a `horizon`.
+ */
+export interface ExchangeOptions extends Partial<ComparisonSettings> {
   /** A time on the monotonic clock. The exchange ends then, however far it has come. */
   readonly deadlineMs: number;
-  /**
-   * `both`: each replica gets what is newer on the other. `pull`: only the own replica does.
-   * `look`: nothing is copied. Default: `both`.
-   */
-  readonly copies?: 'both' | 'pull' | 'look';
-  /**
-   * Differences are checked again after this time, so that writes in progress are not copied. 0:
-   * no second check. Default: 50.
-   */
-  readonly recheckMs?: number;
-  /** A horizon (16 bytes). Differing keys with a version at or below it are counted separately. */
-  readonly horizonOf?: (partition: number) => Uint8Array | undefined;
-  /**
-   * Whether to compare whole digests only. Otherwise halves are sent where they are likely to do;
-   * a difference that they hide is found in a later comparison. Default: true if `horizonOf` is
-   * given.
-   */
-  readonly exact?: boolean;
+  /** Whether only the own replica gets what is newer on the other. Default: both do. */
+  readonly onlyPulls?: boolean;
+  /** 16 bytes. Differing keys with a version at or below it are counted separately. */
+  readonly horizon?: Uint8Array;
   /**
    * Whether the node has client requests to serve, so that the exchange should rest now and then
    * (pace.ts). Default: never.
    */
   readonly busy?: () => boolean;
   readonly signal?: AbortSignal | undefined;
-  /** Called with the position of the peer's change buffer at the start, if the peer reports one. */
-  readonly onPosition?: ((theirs: BufferPosition) => void) | undefined;
   /** Called for each key that differs, before it is copied. */
   readonly onDifference?: (partition: number, difference: KeyDifference) => void;
   /** Called after each partition. */
@@ -73,9 +60,9 @@ export interface PartitionDifference extends Readonly<CopyCounts> {
   readonly partition: number;
   /** Keys that differed, without those that one of the two can't read. */
   readonly differing: number;
-  /** Keys among these whose version, on either side, is at or below `horizonOf`. */
+  /** Keys among these whose version, on either side, is at or below `horizon`. */
   readonly belowHorizon: number;
-  /** Keys that were not copied because `copies` excludes them. */
+  /** Keys that were not copied because of `onlyPulls`. */
   readonly left: number;
 }
 
@@ -105,9 +92,8 @@ export async function exchange(
   const { self, clock, timers } = ports;
   const startedMs = clock.monotonicMs();
   const pace = new Pace(clock, timers, options.busy ?? (() => false), REST_SHARE);
-  const { deadlineMs, signal } = options;
+  const { deadlineMs, signal, onlyPulls: takes = false } = options;
   const shared = { self, peer, clock, timers, pace, placementVersion: ports.placementVersion() };
-  const takes = options.copies === 'pull';
   const dialogue = new Dialogue({ ...shared, from: self.nodeId, takes, deadlineMs, signal });
   const copies = new CopyWindow({
     ...shared,
@@ -117,10 +103,10 @@ export async function exchange(
   void dialogue.whenOver().then(() => copies.stop());
   const findings = new Findings(dialogue.traffic, options);
   await compareReplicas(dialogue, partitions, {
-    exact: options.exact ?? options.horizonOf !== undefined,
+    exact: options.exact ?? options.horizon !== undefined,
     recheckMs: options.recheckMs ?? RECHECK_MS,
     onPosition: options.onPosition,
-    onPartitions: (count) => findings.expect(count),
+    onPartitions: (count) => (findings.partitions = count),
     onDifferences(partition, { keys, corrupt }) {
       const found = findings.of(partition);
       found.corrupt += corrupt.length;
@@ -129,8 +115,7 @@ export async function exchange(
     onUnreadable: (partition, _, reason) => findings.unreadable(partition, reason),
     onDone: (partition) => findings.done(partition),
   });
-  dialogue.finish({ end: 'complete' });
-  const { end, reason } = dialogue.end;
+  const { end, reason } = dialogue.finish({ end: 'complete' });
   return {
     end,
     reason: reason ?? findings.obstacle,
@@ -147,7 +132,8 @@ class Findings {
   readonly #found = new Map<number, Found>();
   /** Why part of a partition could not be read. */
   obstacle: string | undefined;
-  #partitions = 0;
+  /** How many partitions differ. */
+  partitions = 0;
   #done = 0;
   #equal = 0;
 
@@ -161,11 +147,7 @@ class Findings {
   }
 
   get partitionsLeft(): number {
-    return this.#partitions - this.#equal;
-  }
-
-  expect(partitions: number): void {
-    this.#partitions = partitions;
+    return this.partitions - this.#equal;
   }
 
   of(partition: number): Found {
@@ -179,14 +161,13 @@ class Findings {
 
   /** Counts the differences, and returns those that should be copied. */
   toCopy(found: Found, keys: readonly KeyDifference[]): KeyDifference[] {
-    const { copies = 'both', onDifference } = this.options;
-    const horizon = this.options.horizonOf?.(found.partition) ?? NO_HORIZON;
+    const { onlyPulls = false, horizon = NO_HORIZON, onDifference } = this.options;
     return keys.filter((difference) => {
       const { winner, header, losing, keptOut } = difference;
       found.differing += 1;
       onDifference?.(found.partition, difference);
       if (isAtOrBelow(losing ?? header, horizon)) found.belowHorizon += 1;
-      if (copies === 'look' || (copies === 'pull' && winner === 'own')) {
+      if (onlyPulls && winner === 'own') {
         found.left += 1;
         return false;
       }
@@ -207,6 +188,6 @@ class Findings {
     let copied = 0;
     for (const { pulled, pushed } of this.#found.values()) copied += pulled + pushed;
     const bytes = this.traffic.bytesSent + this.traffic.bytesReceived;
-    this.options.onProgress?.({ partitions: this.#partitions, done: this.#done, copied, bytes });
+    this.options.onProgress?.({ partitions: this.partitions, done: this.#done, copied, bytes });
   }
 }

@@ -226,17 +226,14 @@ class Verification {
       await compareReplicas(dialogue, partitionSetOf(partitions), {
         exact: true,
         recheckMs: 0,
-        onPartitions: () => {},
         onDifferences: async (_, { keys, corrupt }) => {
           for (const { key } of keys) this.#suspect(key);
           for (const key of corrupt) this.#suspect(key);
         },
         onUnreadable: (partition, unreadable, reason) =>
           this.#giveUp(unreadable, [partition], reason),
-        onDone: () => {},
       });
-      dialogue.finish({ end: 'complete' });
-      const { end, reason } = dialogue.end;
+      const { end, reason } = dialogue.finish({ end: 'complete' });
       if (end === 'complete') return undefined;
       if (dialogue.failed !== undefined) this.#silent.set(dialogue.failed, reason);
       if (end !== 'busy') return reason;

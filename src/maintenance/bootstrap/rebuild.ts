@@ -293,7 +293,7 @@ export class Rebuild {
     for (;;) {
       const result = await exchange(this.ports, source, partitions, {
         deadlineMs: Math.max(clock.monotonicMs(), pacedUntilMs) + COMPARE_TIMEOUT_MS,
-        copies: 'pull',
+        onlyPulls: true,
         recheckMs: 0,
         // Half a digest may be equal by chance, and nothing may be missed here.
         exact: true,

@@ -88,7 +88,7 @@ export class FinalSync {
     const from = this.#timeout.wrap(source, layout.list.version);
     const result = await exchange(ports, from, partitionSetOf(partitions), {
       deadlineMs: clock.monotonicMs() + COMPARE_TIMEOUT_MS,
-      copies: 'pull',
+      onlyPulls: true,
       recheckMs: 0,
       exact: true,
       signal,

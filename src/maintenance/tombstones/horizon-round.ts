@@ -225,7 +225,7 @@ class HorizonRound {
     for (let tries = 1; ; tries++) {
       const result = await turns.exchange(peer, partitionSetOf(partitions), {
         deadlineMs: clock.monotonicMs() + COMPARISON_MS,
-        horizonOf: () => this.horizon,
+        horizon: this.horizon,
         busy,
         signal: this.signal,
       });
