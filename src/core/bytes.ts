@@ -19,6 +19,13 @@ export function latin1Of(bytes: Uint8Array): string {
   return bufferOf(bytes).toString('latin1');
 }
 
+/** A whole number in six bytes, the highest first. */
+export function encodeUint48(value: number): Buffer {
+  const bytes = Buffer.allocUnsafe(6);
+  bytes.writeUIntBE(value, 0, 6);
+  return bytes;
+}
+
 export function hexOf(bytes: Uint8Array): string {
   return bufferOf(bytes).toString('hex');
 }

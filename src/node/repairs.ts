@@ -1,4 +1,5 @@
 import { hash32 } from '../core/records/hash.js';
+import { countPartitions } from '../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../core/cluster/placement.js';
 import { readVersion } from '../core/records/version.js';
 import type { Clock } from '../io/ports/clock.js';
@@ -114,10 +115,7 @@ export function repairStatus(node: Node, clock: Clock): RepairStatusReport {
 
 /** The last comparison with each peer that shares a partition. Others are never compared. */
 export function dueRounds(node: Node, clock: Clock): RoundReport[] {
-  const sharesWith = (peer: string): boolean =>
-    Array.from({ length: PARTITIONS }, (_, partition) => node.replicasOf(partition)).some(
-      (ids) => ids.includes(peer) && ids.includes(node.replica.nodeId),
-    );
+  const sharesWith = (peer: string) => countPartitions(node.connections.sharedWith(peer)) > 0;
   return roundsOf(node, clock).filter(({ peer, result }) => result !== 'never' || sharesWith(peer));
 }
 

@@ -55,7 +55,7 @@ export function mergePages(
 ): MergedRange {
   const sign = reverse ? -1 : 1;
   const order = (a: Uint8Array, b: Uint8Array): number => sign * compareKeys(a, b);
-  const scannedTo = leastScanned(pages, order);
+  const [scannedTo] = pages.flatMap((page) => page.scannedTo ?? []).sort(order);
   const cursors = pages.flatMap((page, place) => cursorsOf(page, place, order));
   const keys: MergedKey[] = [];
   let last: Uint8Array | undefined;
@@ -154,16 +154,3 @@ function firstKey(
 }
 
 const NO_PLACES: readonly number[] = [];
-
-function leastScanned(
-  pages: readonly MergePage[],
-  order: (a: Uint8Array, b: Uint8Array) => number,
-): Uint8Array | undefined {
-  let least: Uint8Array | undefined;
-  for (const { scannedTo } of pages) {
-    if (scannedTo !== undefined && (least === undefined || order(scannedTo, least) < 0)) {
-      least = scannedTo;
-    }
-  }
-  return least;
-}

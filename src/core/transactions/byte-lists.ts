@@ -28,10 +28,3 @@ export function splitList(bytes: Uint8Array, most: number): Uint8Array[] {
   }
   return items;
 }
-
-/** Milliseconds in 48 bits, as `readWallMs` reads them. */
-export function encodeTime(ms: number): Uint8Array {
-  const bytes = Buffer.allocUnsafe(TIME_BYTES);
-  bytes.writeUIntBE(ms, 0, TIME_BYTES);
-  return bytes;
-}

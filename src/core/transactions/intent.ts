@@ -1,4 +1,4 @@
-import { NO_BYTES } from '../bytes.js';
+import { encodeUint48, NO_BYTES } from '../bytes.js';
 import { invariant } from '../invariant.js';
 import {
   changedOf,
@@ -15,7 +15,7 @@ import {
   readWallMs,
   type Version,
 } from '../records/version.js';
-import { encodeTime, joinList, splitList } from './byte-lists.js';
+import { joinList, splitList } from './byte-lists.js';
 import { idIn, type Decision } from './decision.js';
 import { decodeWrite, encodeWrite, type Write } from './transaction.js';
 
@@ -56,7 +56,7 @@ export function encodeIntent(
     decisionKey,
     writer,
     encodeVersion(placedAt),
-    encodeTime(sinceMs),
+    encodeUint48(sinceMs),
     encodeWrite(write),
   ]);
 }

@@ -1,4 +1,4 @@
-import { NO_BYTES } from '../bytes.js';
+import { encodeUint48, NO_BYTES } from '../bytes.js';
 import { invalidArgument, type KvError } from '../errors.js';
 import { checkKey, checkValue, MAX_TTL_MS, type Limits } from '../limits.js';
 import { decodeExpectation } from '../paxos/expectation.js';
@@ -7,7 +7,7 @@ import { hash32 } from '../records/hash.js';
 import { decodeRecord, encodeRecord, isIntact } from '../records/record.js';
 import { readWallMs, type Version } from '../records/version.js';
 import { isReserved } from '../reserved-keys.js';
-import { encodeTime, joinList, splitList, TIME_BYTES } from './byte-lists.js';
+import { joinList, splitList, TIME_BYTES } from './byte-lists.js';
 
 export const MAX_TRANSACTION_KEYS = 32;
 /** For all new values together, and again for all expected ones. So a commit fits a frame. */
@@ -61,7 +61,7 @@ export function decodeWrite(bytes: Uint8Array): Write | undefined {
  * `sinceMs`, and then key, expectation and write of each part.
  */
 export function encodeTransaction(id: Version, { sinceMs, parts }: Transaction): Uint8Array {
-  const items = [encodeTime(sinceMs)];
+  const items: Uint8Array[] = [encodeUint48(sinceMs)];
   for (const { key, expect, write } of parts) items.push(key, expect, encodeWrite(write));
   const value = joinList(items);
   return encodeRecord(parts[0]?.key ?? NO_BYTES, { version: id, tombstone: false, value });

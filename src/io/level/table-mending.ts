@@ -1,5 +1,6 @@
 import { readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
+import { hexOf } from '../../core/bytes.js';
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import {
   StoreError,
@@ -63,7 +64,7 @@ export async function mendTables(
   const database = await open();
   try {
     for (const [key, value] of await replace({ blocks, ...readerOf(folder, database) }))
-      note.push(value ? [hex(key), hex(value)] : [hex(key)]);
+      note.push(value ? [hexOf(key), hexOf(value)] : [hexOf(key)]);
   } finally {
     await database.close();
   }
@@ -129,8 +130,4 @@ function commonRange(...both: Bounds[]): StoreRange {
   const firsts = both.map(([first]) => first).sort(compareKeys);
   const lasts = both.map(([, last]) => last).sort(compareKeys);
   return { gte: firsts.at(-1) as Uint8Array, lt: keyAfter(lasts[0] as Uint8Array) };
-}
-
-function hex(bytes: Uint8Array): string {
-  return Buffer.from(bytes).toString('hex');
 }

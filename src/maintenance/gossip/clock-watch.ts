@@ -158,10 +158,7 @@ function withSample(samples: readonly Sample[], sample: Sample): Sample[] {
   return [...samples.filter(agrees), sample].slice(-SAMPLES);
 }
 
+/** The reading with the shortest round trip, and the newest of those. */
 function bestOf(samples: readonly Sample[]): Sample | undefined {
-  let best: Sample | undefined;
-  for (const sample of samples) {
-    if (best === undefined || sample.roundTripMs <= best.roundTripMs) best = sample;
-  }
-  return best;
+  return samples.toReversed().sort((a, b) => a.roundTripMs - b.roundTripMs)[0];
 }

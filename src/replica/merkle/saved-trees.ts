@@ -1,3 +1,4 @@
+import { encodeUint48 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { addPartition, emptyPartitionSet, partitionsIn } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
@@ -24,7 +25,7 @@ export function saveTrees(batch: StoreBatch, trees: Trees, commitCounter: number
     addPartition(partitions, partition);
     batch.put(treeKey(partition), seal(treeKey(partition), saved));
   }
-  batch.put(TREES_KEY, seal(TREES_KEY, Buffer.concat([counterBytes(commitCounter), partitions])));
+  batch.put(TREES_KEY, seal(TREES_KEY, Buffer.concat([encodeUint48(commitCounter), partitions])));
 }
 
 /**
@@ -39,7 +40,7 @@ export async function loadTrees(
   try {
     const saved = await readMeta(store, TREES_KEY);
     if (saved === undefined) return false;
-    if (!saved.subarray(0, COUNTER_BYTES).equals(counterBytes(commitCounter))) return false;
+    if (!saved.subarray(0, COUNTER_BYTES).equals(encodeUint48(commitCounter))) return false;
     const partitions = saved.subarray(COUNTER_BYTES);
     for (const partition of partitionsIn(partitions)) {
       const tree = await readMeta(store, treeKey(partition));
@@ -53,10 +54,4 @@ export async function loadTrees(
     if (error instanceof StoreError || error instanceof KvError) return false;
     throw error;
   }
-}
-
-function counterBytes(commitCounter: number): Buffer {
-  const bytes = Buffer.alloc(COUNTER_BYTES);
-  bytes.writeUIntBE(commitCounter, 0, COUNTER_BYTES);
-  return bytes;
 }

@@ -1,9 +1,8 @@
 import { latin1Of } from '../../core/bytes.js';
-import { hasIntent, isPlainRecord, isTombstone, VERSION_AT } from '../../core/records/record.js';
-import { VERSION_BYTES } from '../../core/records/version.js';
+import { hasIntent, isPlainRecord, isTombstone } from '../../core/records/record.js';
 import { isDecisionKey } from '../../core/transactions/decision.js';
 import type { Clock } from '../../io/ports/clock.js';
-import type { UnsettledKey } from './promised-ballots.js';
+import { copyOfVersion, type UnsettledKey } from './promised-ballots.js';
 
 export interface OpenRecord extends UnsettledKey {
   /** Since when the key has had open records, on the monotonic clock. */
@@ -40,7 +39,7 @@ export class OpenRecords {
     if (!hasIntent(record) && (isPlainRecord(record) || isTombstone(record) || !isDecisionKey(key)))
       return false;
     const name = latin1Of(key);
-    const above = Uint8Array.from(record.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES));
+    const above = copyOfVersion(record);
     const sinceMs = this.#open.get(name)?.sinceMs ?? this.clock.monotonicMs();
     this.#open.set(name, { key: Uint8Array.from(key), above, sinceMs, bytes: record.length });
     return true;

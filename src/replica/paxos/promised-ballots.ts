@@ -312,7 +312,7 @@ function isBelow(record: Uint8Array, ballot: Uint8Array): boolean {
   return compareBytesAt(record, VERSION_AT, ballot, 0, VERSION_BYTES) < 0;
 }
 
-function copyOfVersion(record: Uint8Array): Uint8Array {
+export function copyOfVersion(record: Uint8Array): Uint8Array {
   return Uint8Array.from(record.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES));
 }
 

@@ -1,3 +1,4 @@
+import { encodeUint48 } from '../../core/bytes.js';
 import { hash32 } from '../../core/records/hash.js';
 import { readU32, writeU32 } from '../../core/records/version.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
@@ -80,9 +81,7 @@ export async function readJson<T>(store: Store, key: Uint8Array): Promise<T | un
 
 /** A whole number of up to 48 bits, sealed. */
 export function sealNumber(key: Uint8Array, value: number): Uint8Array {
-  const bytes = Buffer.allocUnsafe(NUMBER_BYTES);
-  bytes.writeUIntBE(value, 0, NUMBER_BYTES);
-  return seal(key, bytes);
+  return seal(key, encodeUint48(value));
 }
 
 /**
