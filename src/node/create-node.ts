@@ -255,7 +255,7 @@ export class Node {
     const { nodeId, replica, peerOf } = this.#shared;
     return new NodeCoordinator({
       ...this.#shared,
-      sizes: replica.sizes,
+      sizes: replica.index,
       clusterId: this.clusterId,
       peerOf: (id) => this.ports.observer?.called(peerOf(id) as Peer) ?? (peerOf(id) as Peer),
       changes: replica.changes,

@@ -196,7 +196,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       coordinator: node.requests,
       replica: node.replica,
       memory: options.memory,
-      sizes: node.replica.sizes,
+      sizes: node.replica.index,
       members: node.members,
       isListed: (nodeId) => node.replica.list.layout.has(nodeId),
       welcome: () => node.welcome(),

@@ -44,7 +44,7 @@ export interface ServerOptions
  * can't be used.
  */
 export async function startServer(options: ServerOptions): Promise<GrpcServer> {
-  const { coordinator, replica, welcome, observer, log, sizes = NO_SIZES } = options;
+  const { coordinator, replica, welcome, observer, access, log, sizes = NO_SIZES } = options;
   const faults = options.faults ?? NO_FAULTS;
   const copies = (key: Uint8Array, deadlineMs: number) => coordinator.explain(key, deadlineMs);
   const { nodeId } = welcome();
@@ -65,13 +65,7 @@ export async function startServer(options: ServerOptions): Promise<GrpcServer> {
       admin: createAdminService(forOperators),
     };
   };
-  const server = await startGrpcServer({
-    ...options,
-    nodeId,
-    access: options.access,
-    servicesFor,
-    sizes,
-  });
+  const server = await startGrpcServer({ ...options, nodeId, access, servicesFor, sizes });
   log.info({ event: 'node.listening', address: server.address }, 'listening');
   return server;
 }

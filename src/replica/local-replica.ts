@@ -50,7 +50,6 @@ import { ListStore } from './membership/list-store.js';
 import { PlacementGate } from './membership/placement-gate.js';
 import { Snapshots } from './snapshots/snapshots.js';
 import type { OpenRecords } from './paxos/open-records.js';
-import type { RecordSizes } from '../core/record-sizes.js';
 import { openOrReplaceFolder } from './store/damaged-folder.js';
 import { allPartitions } from '../core/cluster/partition-set.js';
 import { PARTITIONS } from '../core/cluster/placement.js';
@@ -90,7 +89,12 @@ export class LocalReplica extends ForwardingPeer {
   /** The keys that have changed, while somebody watches. */
   readonly changes: ChangeBuffer;
   readonly snapshots: Snapshots;
-  readonly sizes: RecordSizes;
+  /** The headers and sizes of the records on disk, as far as memory has them. */
+  readonly index: KeyIndex;
+  /** Intents and decisions that their transactions have yet to replace. */
+  readonly open: OpenRecords;
+  /** The most memory that the node is to take. */
+  readonly memoryBytes: number;
   /** Writes and prepares of coordinators, without copies: work that a client waits for. */
   writesTaken = 0;
   readonly #options: LocalReplicaOptions;
@@ -140,7 +144,9 @@ export class LocalReplica extends ForwardingPeer {
       settled: () => this.#commit.alone(async () => undefined),
     });
     this.#known = new KnownRecords(folder.store, options, memory, trees, corrupt, this.changes);
-    this.sizes = this.#known.index;
+    this.index = this.#known.index;
+    this.open = this.#known.open;
+    this.memoryBytes = memory.totalBytes;
     this.promises = new PromisedBallots(folder.promises, (...ballot) =>
       this.#validator.checkBallot(...ballot),
     );
@@ -189,7 +195,7 @@ export class LocalReplica extends ForwardingPeer {
     });
     this.#known.snapshots = this.snapshots;
     this.sweeper = new Sweeper(folder.store, this.#commit, this.#known, options);
-    this.compared = new TreeAnswers({ ...parts, nodeId, horizons: table, clock });
+    this.compared = new TreeAnswers({ ...parts, replica: this, horizons: table, clock });
     const calls = {
       ...parts,
       replica: this,
@@ -202,10 +208,7 @@ export class LocalReplica extends ForwardingPeer {
     };
     this.inner = new ReplicaCalls(calls, false);
     this.whileRebuilding = new ReplicaCalls(calls, true);
-    this.introductions.answerOn(this);
-    this.clusterIdentity.answerOn(this);
     this.promiseTransfer = new PromiseTransfer(this, this.#commit, folder.store, this.open);
-    this.compared.answerOn(this);
     const { promises } = this;
     this.horizons = new Horizons({ ...options, ...parts, table, promises, horizonLagMs });
     this.horizons.answerOn(this);
@@ -216,21 +219,6 @@ export class LocalReplica extends ForwardingPeer {
   /** Keys with damaged records, for which the replica does not answer until they are repaired. */
   get corruptKeys(): readonly CorruptKey[] {
     return this.#known.corrupt.list();
-  }
-
-  /** The most memory that the node is to take. */
-  get memoryBytes(): number {
-    return (this.#options.memory ?? SMALL_MEMORY).totalBytes;
-  }
-
-  /** The headers of the records on disk, as far as memory has them. */
-  get index(): KeyIndex {
-    return this.#known.index;
-  }
-
-  /** Intents and decisions that their transactions have yet to replace. */
-  get open(): OpenRecords {
-    return this.#known.open;
   }
 
   get incarnation(): Uint8Array {
@@ -366,7 +354,6 @@ export class LocalReplica extends ForwardingPeer {
       mended: known.corrupt.repaired,
       scrubPasses: sweeper.swept / PARTITIONS,
       treesDiffered: sweeper.differed,
-
       driftRefusals: this.#validator.driftRefusals,
       corrupt: this.#commit.corrupt + this.#reads.corrupt,
       storeBytes: withSize

@@ -148,12 +148,11 @@ test.for([
   { nodeId: 'n2', address: 'x:1', generation: Number.MAX_VALUE, status: 'alive' },
   { nodeId: 'n1', address: 'x:1', generation: Number.NaN, status: 'dead' },
 ] as const)(
-  'a rumour about a stranger, or with an impossible generation, is counted and ignored: $nodeId',
+  'a rumour about a stranger, or with an impossible generation, is ignored: $nodeId',
   (rumour) => {
     const members = membership();
     const before = members.all;
     expect(members.take(rumour, 0)).toBe('stranger');
-    expect(members.strangers).toBe(1);
     expect(members.all).toEqual(before);
   },
 );

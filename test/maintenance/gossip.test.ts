@@ -292,14 +292,13 @@ describe('what requests assume about a member', () => {
   });
 });
 
-test('rumours about unknown nodes are counted and not passed on', () => {
+test('rumours about unknown nodes are not passed on', () => {
   const net = new GossipNet({ nodes: 3 });
   return running(net, async (host) => {
     const stranger: Rumour = { nodeId: 'n9', address: 'n9:1', generation: 5, status: 'alive' };
     const { gossip } = host('n1');
     const answer = gossip?.exchange({ from: 'n2', rumours: [stranger] });
     expect(answer?.map(({ nodeId }) => nodeId)).not.toContain('n9');
-    expect(gossip?.strangers).toBe(1);
     expect(gossip?.exchange({ from: 'n9', rumours: [stranger] })).toEqual([]);
     expect(gossip?.beliefs().map(({ nodeId }) => nodeId)).toEqual(['n1', 'n2', 'n3']);
   });

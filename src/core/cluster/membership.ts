@@ -105,8 +105,6 @@ export class Membership {
   readonly #fresh = new Map<string, number>();
   readonly #order: readonly string[];
   #next = 0;
-  /** How many rumours were about nodes that are no members. */
-  strangers = 0;
 
   /**
    * The node itself is alive in `generation`. Nothing is known about the others yet, so they count
@@ -159,10 +157,7 @@ export class Membership {
   take(rumour: Rumour, nowMs: number): RumourOutcome {
     const { nodeId, generation } = rumour;
     const entry = this.#entries.get(nodeId);
-    if (entry === undefined || !(generation <= MAX_GENERATION)) {
-      this.strangers++;
-      return 'stranger';
-    }
+    if (entry === undefined || !(generation <= MAX_GENERATION)) return 'stranger';
     if (nodeId === this.selfId) return this.#takeAboutSelf(rumour, entry.rumour, nowMs);
     if (!isNewer(rumour, entry.rumour)) return 'old';
     // Only the node itself announces its address, always with a new generation.

@@ -157,7 +157,7 @@ type Snapshot = ReturnType<Database['snapshot']>;
 export function withSnapshot<T>(database: Database, make: (snapshot: Snapshot) => T): T {
   const snapshot = database.snapshot();
   // With these, abstract-level would refuse every step of an iterator whose snapshot is closed.
-  snapshot.ref = snapshot.unref = doNothing;
+  snapshot.ref = snapshot.unref = () => {};
   try {
     return make(snapshot);
   } finally {
@@ -170,8 +170,6 @@ function bytesOf(entries: readonly GivenEntry[]): number {
   for (const entry of entries) bytes += entry[0].length + (entry[1]?.length ?? 0);
   return bytes;
 }
-
-function doNothing(): void {}
 
 function iterate(
   database: Database,

@@ -315,7 +315,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
 
   /** Copies data from one member after another, until all that was confirmed here is back. */
   async #rebuild(): Promise<void> {
-    const { peerOf, replica, clock, log } = this.options;
+    const { peerOf, sharedWith, replica, clock, log } = this.options;
     const { servingState } = replica;
     const { incarnation } = servingState;
     const isCurrent = (): boolean =>
@@ -358,8 +358,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
       }
       const mayCopy = !canEnd || (await untilAborted(this.#recordAt(peerOf(next)), this.signal));
       if (!isCurrent()) return;
+      if (mayCopy) servingState.explain(`${servingState.cause}; it is being rebuilt from ${next}`);
       const problem = mayCopy
-        ? await this.#pull(rebuild, canEnd ? 'from' : 'ahead', next)
+        ? await rebuild[canEnd ? 'from' : 'ahead'](peerOf(next) as Peer, sharedWith(next))
         : { blocked: `${next} could not record that this node lost its data` };
       if (!isCurrent()) return;
       if (problem === undefined && !canEnd) copiedAhead.add(next);
@@ -374,17 +375,6 @@ export class Bootstrap extends Task<BootstrapOptions> {
         await this.wake.wait(PAUSE_MS);
       }
     }
-  }
-
-  #pull(
-    rebuild: Pick<Rebuild, 'ahead' | 'from'>,
-    how: 'ahead' | 'from',
-    source: string,
-  ): Promise<Blocked | undefined> {
-    const { peerOf, sharedWith, replica } = this.options;
-    const { servingState } = replica;
-    servingState.explain(`${servingState.cause}; it is being rebuilt from ${source}`);
-    return rebuild[how](peerOf(source) as Peer, sharedWith(source));
   }
 
   async #serve(): Promise<void> {

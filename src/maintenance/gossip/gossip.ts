@@ -163,11 +163,6 @@ export class Gossip implements Part {
     return this.#members.all;
   }
 
-  /** How many rumours were ignored because they were about unknown nodes. */
-  get strangers(): number {
-    return this.#members.strangers;
-  }
-
   /** The address of a member; undefined if there is no such member. */
   addressOf(nodeId: string): string | undefined {
     return this.#members.of(nodeId)?.address;

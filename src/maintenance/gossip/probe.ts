@@ -162,9 +162,9 @@ export class Probe {
 function anyOf(answers: readonly Promise<boolean>[]): Promise<boolean> {
   return new Promise((resolve) => {
     let open = answers.length;
-    const reportStatus = (reached: boolean): void => {
+    const onAnswer = (reached: boolean): void => {
       if (reached || --open === 0) resolve(reached);
     };
-    for (const answer of answers) void answer.then(reportStatus);
+    for (const answer of answers) void answer.then(onAnswer);
   });
 }

@@ -82,13 +82,13 @@ export class ClusterIdentity {
   #stored: StoredIdentity;
   #dirty = false;
 
-  /** `servingState` has the present incarnation. */
   constructor(
     stored: StoredIdentity,
     private readonly commit: GroupCommit,
-    private readonly servingState: { readonly incarnation: Uint8Array },
+    private readonly replica: RpcServer & { readonly incarnation: Uint8Array },
   ) {
     this.#stored = stored;
+    replica.answer('vote-identity', (ballot) => this.vote(ballot));
   }
 
   /** Empty while it is not known. */
@@ -102,18 +102,13 @@ export class ClusterIdentity {
   }
 
   get #hasLostData(): boolean {
-    return this.#stored.votesOf !== hexOf(this.servingState.incarnation);
+    return this.#stored.votesOf !== hexOf(this.replica.incarnation);
   }
 
   /** All known incarnations of the folder, the present one included. */
   get incarnations(): readonly Uint8Array[] {
     const earlier = this.#stored.incarnations.map((hex) => Buffer.from(hex, 'hex'));
-    return [...earlier, this.servingState.incarnation];
-  }
-
-  /** Registers the answer to requests for a vote. */
-  answerOn(replica: RpcServer): void {
-    replica.answer('vote-identity', (ballot) => this.vote(ballot));
+    return [...earlier, this.replica.incarnation];
   }
 
   /**
@@ -127,10 +122,8 @@ export class ClusterIdentity {
     this.onKnown();
   }
 
-  async vote({
-    ballot,
-    identity,
-  }: IdentityBallot): Promise<RpcReply<'vote-identity'> | ReplicaFailure> {
+  async vote(asked: IdentityBallot): Promise<RpcReply<'vote-identity'> | ReplicaFailure> {
+    const { ballot, identity } = asked;
     const before = this.#stored.votes;
     if (this.known !== '') return { kind: 'reply', ...before, decided: this.known };
     if (this.#hasLostData || (ballot !== '' && !this.mayVote)) return MAY_HAVE_VOTED;
@@ -150,7 +143,7 @@ export class ClusterIdentity {
   takeOver(told: readonly IdentityVotes[]): void {
     const { promised, accepted, identity } = joinVotes(this.#stored.votes, told);
     const votes = { promised, accepted, identity };
-    const votesOf = hexOf(this.servingState.incarnation);
+    const votesOf = hexOf(this.replica.incarnation);
     this.#change({ ...this.#stored, votes, votesOf, votesAreAll: true });
   }
 

@@ -12,7 +12,7 @@ import type { ListStore } from './list-store.js';
 import type { NodeFeatures } from './node-features.js';
 
 /** The parts of the own replica that others are told of. */
-export interface IntroducedReplica {
+export interface IntroducedReplica extends RpcServer {
   readonly servingState: ServingState;
   readonly memory: PeerMemory;
   readonly clusterIdentity: ClusterIdentity;
@@ -32,10 +32,7 @@ export class Introductions {
   constructor(
     private readonly replica: IntroducedReplica,
     private readonly commit: GroupCommit,
-  ) {}
-
-  /** Registers the answers to requests about incarnations. */
-  answerOn(replica: RpcServer): void {
+  ) {
     replica.answer('introduce', async (request) => this.introduce(request));
     replica.answer('record-incarnation', (request) => this.recordIncarnation(request));
   }

@@ -28,7 +28,7 @@ const MAX_READ_BYTES = 16 * 1024 * 1024;
 const REBUILDING = refused('UNAVAILABLE', 'the hash trees of this replica are being rebuilt');
 
 export interface TreeAnswersOptions {
-  readonly nodeId: string;
+  readonly replica: RpcServer & { readonly nodeId: string };
   readonly store: Store;
   readonly known: KnownRecords;
   readonly horizons: HorizonTable;
@@ -47,7 +47,12 @@ export class TreeAnswers {
   #leaseEndsMs = 0;
   #exchanges = 0;
 
-  constructor(private readonly options: TreeAnswersOptions) {}
+  constructor(private readonly options: TreeAnswersOptions) {
+    const { replica } = options;
+    replica.answer('digests', (request) => this.digests(request));
+    replica.answer('segments', (request) => this.segments(request));
+    replica.answer('keys', (request) => this.keys(request));
+  }
 
   /**
    * This node compares itself with another one, until the returned function is called. Others
@@ -62,13 +67,6 @@ export class TreeAnswers {
     };
   }
 
-  /** Registers the answers to requests about hash trees. */
-  answerOn(replica: RpcServer): void {
-    replica.answer('digests', (request) => this.digests(request));
-    replica.answer('segments', (request) => this.segments(request));
-    replica.answer('keys', (request) => this.keys(request));
-  }
-
   /**
    * Compares all digests at once. Equal replicas are always told so. If they differ, the answer
    * is `busy` while another node compares. This node sends the same request to its own replica.
@@ -80,12 +78,11 @@ export class TreeAnswers {
     const epoch = request.watched === true ? this.options.known.changeBuffer?.keep() : undefined;
     const told = epoch && { changes: { epoch: epoch.id, position: epoch.position } };
     const said = { kind: 'reply', ready: trees.ready, equal: false, busy: false, ...told } as const;
-    const none = NO_BYTES;
-    if (!trees.ready) return { ...said, digests: none };
+    if (!trees.ready) return { ...said, digests: NO_BYTES };
     if (Buffer.compare(trees.combined(partitions), combined) === 0) {
-      return { ...said, equal: true, digests: none };
+      return { ...said, equal: true, digests: NO_BYTES };
     }
-    if (!takes && this.#isBusyFor(from)) return { ...said, busy: true, digests: none };
+    if (!takes && this.#isBusyFor(from)) return { ...said, busy: true, digests: NO_BYTES };
     return { ...said, digests: trees.digests(partitions) };
   }
 
@@ -154,10 +151,8 @@ export class TreeAnswers {
     const corrupt: Uint8Array[] = [];
     let bytes = 0;
     let segment: number | undefined;
-    for await (const { entryKey, key, keyHash, record } of indexedRecords(
-      this.options.store,
-      entries,
-    )) {
+    const { store, known } = this.options;
+    for await (const { entryKey, key, keyHash, record } of indexedRecords(store, entries)) {
       if (segmentOfEntry(entryKey) !== segment && bytes > MAX_READ_BYTES) {
         return { keys, headers, corrupt, unread: segmentOfEntry(entryKey) };
       }
@@ -168,7 +163,7 @@ export class TreeAnswers {
       if (record instanceof StoreError) {
         corrupt.push(key);
       } else if (!isIntact(keyHash, record)) {
-        this.options.known.foundCorrupt(key, keyHash);
+        known.foundCorrupt(key, keyHash);
         corrupt.push(key);
       } else if (!isHidden(record, committed)) {
         keys.push(key);
@@ -182,13 +177,13 @@ export class TreeAnswers {
   #isBusyFor(from: string): boolean {
     // The node that is comparing may go on. All others wait, this node's own comparison included.
     if (this.options.clock.monotonicMs() < this.#leaseEndsMs) return from !== this.#leasedTo;
-    if (from === this.options.nodeId) return false;
+    if (from === this.options.replica.nodeId) return false;
     return this.#exchanges > 0 || this.isCatchingUp(from);
   }
 
   #lease(from: string): void {
     // This node's own comparison ends by a call, not after a time: see {@link beginExchange}.
-    if (from === this.options.nodeId) return;
+    if (from === this.options.replica.nodeId) return;
     // A rebuild that waits for a damaged record compares again and again. It would shut others out.
     if (this.options.known.corrupt.size > 0) return;
     this.#leasedTo = from;

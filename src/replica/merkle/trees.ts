@@ -42,9 +42,10 @@ class Counts implements PartitionCounts {
     this.dropTimes.note(segment, record);
   }
 
-  /** A record or a header. The drop times stay. */
-  subtract(header: Uint8Array): void {
-    this.#count(header, -1);
+  /** `before` may be a header. Its drop time stays. */
+  replace(segment: number, before: Uint8Array | undefined, after: Uint8Array | undefined): void {
+    if (before !== undefined) this.#count(before, -1);
+    if (after !== undefined) this.add(segment, after);
   }
 
   clearUnusedDropTimes(): void {
@@ -123,12 +124,12 @@ export class Trees {
     else if (before !== undefined) tree.toggle(segment, before);
     else if (after !== undefined) tree.toggle(segment, after);
     const counts = this.#counts[partition] as Counts;
-    change(counts, segment, before, after);
+    counts.replace(segment, before, after);
     // During a rebuild, a record that could be dropped may still have to be added.
     if (this.#ready) counts.clearUnusedDropTimes();
     const recount = this.#recount;
     if (recount?.isValid && recount.partition === partition && segment < recount.countedTo) {
-      change(recount.counts, segment, before, after);
+      recount.counts.replace(segment, before, after);
     }
   }
 
@@ -252,16 +253,6 @@ export class Trees {
       tree.readSegment(saved.readUInt16BE(at), saved, at + 2);
     }
   }
-}
-
-function change(
-  counts: Counts,
-  segment: number,
-  before: Uint8Array | undefined,
-  after: Uint8Array | undefined,
-): void {
-  if (before !== undefined) counts.subtract(before);
-  if (after !== undefined) counts.add(segment, after);
 }
 
 /**

@@ -70,9 +70,7 @@ export class Horizons {
     this.#table = options.table;
     this.#wall = new CautiousClock(options.clock);
     this.hidden = new HiddenRecords(options);
-    this.#stored = Array.from({ length: PARTITIONS }, (_, partition) =>
-      options.table.of(partition),
-    );
+    this.#stored = Array.from({ length: PARTITIONS }, (_, at) => options.table.of(at));
   }
 
   answerOn(replica: RpcServer): void {
