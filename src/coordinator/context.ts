@@ -24,7 +24,6 @@ export interface CoordinatorOptions extends PeerStateOptions {
   readonly clusterId: string;
   /** The placement in force. It is a new object whenever the member list changes. */
   readonly placement: () => Placement;
-
   readonly timers: Timers;
   readonly random: Random;
   readonly limits: Limits;
@@ -39,7 +38,6 @@ export interface CoordinatorOptions extends PeerStateOptions {
   readonly isDiskFull?: (nodeId: string) => boolean;
   /** Asks `holder`, which has a write on disk, to keep a hint for `nodeId`, which missed it. */
   readonly keepHint?: (nodeId: string, key: Uint8Array, holder: string) => void;
-
   /** Default: no replica ever loses data. */
   readonly incarnations?: IncarnationChanges;
   /** What is finalized. Until transactions are, an earlier release could write over an intent. */

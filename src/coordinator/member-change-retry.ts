@@ -11,7 +11,7 @@ import { failure } from './answers.js';
 import { DEFAULT_IN_FLIGHT } from './in-flight.js';
 import type { Coordinator, Operation } from './request.js';
 import { failureOf } from './scan-operation.js';
-import { type SystemPorts } from '../io/ports/system-ports.js';
+import type { SystemPorts } from '../io/ports/system-ports.js';
 
 const PAUSE: Backoff = { baseMs: 4, maxMs: 50 };
 /** A new member list usually reaches all nodes within this time, so retries end after it. */

@@ -5,16 +5,14 @@ import {
   pendingOf,
   type Finalized,
 } from '../core/cluster/features.js';
-import type { Placement } from '../core/cluster/placement.js';
 import { invalidArgument, KvError, type KvErrorDetails } from '../core/errors.js';
 import { refusedChange } from '../core/members/member-change.js';
 import { isReplicaFailure, type Peer } from '../io/messages/peer.js';
 import type { RpcReply } from '../io/messages/peer-rpcs.js';
-import type { SystemPorts } from '../io/ports/system-ports.js';
-import type { LocalReplica } from '../replica/local-replica.js';
 import type { IntroducedPeer } from '../replica/membership/introduced-peer.js';
 import { NOT_FINALIZED } from '../replica/store/folder-format.js';
 import { untilAborted, Task } from './loop.js';
+import type { Parts } from './node-parts.js';
 
 const NEW_CLUSTER_TIMEOUT_MS = 5_000;
 /** A new cluster tries again after this long, or as soon as a member connects. */
@@ -32,10 +30,8 @@ const PARTLY_DONE: KvErrorDetails = {
     'Do not go back to the earlier release. Run `kvctl cluster finalize` again when all members serve.',
 };
 
-export interface FinalizerOptions extends Omit<SystemPorts, 'random'> {
-  readonly replica: LocalReplica;
+interface FinalizerOptions extends Parts<'replica' | 'placement' | 'clock' | 'timers' | 'log'> {
   readonly others: () => readonly IntroducedPeer[];
-  readonly placement: () => Placement;
 }
 
 /**

@@ -11,7 +11,7 @@ import type { Part } from './loop.js';
 import { Reclaim } from './tombstones/reclaim.js';
 import { RecordRepair, type RecordRepairOptions } from './record-repair.js';
 import { Scrub } from './scrub.js';
-import { SettleRounds, type SettleRoundsOptions } from './settle-rounds.js';
+import { SettleRounds } from './settle-rounds.js';
 import { verify, type VerifyOptions, type VerifyReport } from './anti-entropy/verify.js';
 
 export interface MaintenanceOptions extends AllParts<'busy'> {
@@ -23,7 +23,6 @@ export interface MaintenanceOptions extends AllParts<'busy'> {
    * far.
    */
   readonly requests: { readonly underWay: () => number; readonly begun: () => number };
-  readonly settle: SettleRoundsOptions['settle'];
 }
 
 /** All background work that keeps replicas equal and the disk in order. */

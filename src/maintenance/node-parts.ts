@@ -18,6 +18,8 @@ interface NodeParts extends SystemPorts {
   readonly busy: () => boolean;
   /** Whether the node's clock is wrong at present. */
   readonly quarantined: () => boolean;
+  /** Runs a round of the key that changes nothing, at a ballot above that version. */
+  readonly settle: (key: Uint8Array, above: Uint8Array, deadlineMs: number) => Promise<unknown>;
 }
 
 export type Parts<Name extends keyof NodeParts> = Pick<NodeParts, Name>;

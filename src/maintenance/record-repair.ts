@@ -28,7 +28,7 @@ const KEYS_LOGGED = 10;
 export const IF_DAMAGE_STAYS = 'if that lasts, see --accept-loss in `kvctl repair --help`';
 
 export interface RecordRepairOptions extends AllParts<
-  'random' | 'tempo' | 'sharedWith' | 'busy' | 'quarantined'
+  'random' | 'tempo' | 'sharedWith' | 'busy' | 'quarantined' | 'settle'
 > {
   /** Whether these are enough sources for a partition that moves (core/members/sources.ts). */
   readonly mayRepair?: (

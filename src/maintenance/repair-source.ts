@@ -1,8 +1,7 @@
 import { partitionSetOf } from '../core/cluster/partition-set.js';
-import { partitionOf, type Placement } from '../core/cluster/placement.js';
+import { partitionOf } from '../core/cluster/placement.js';
 import { isIntact, headerOf } from '../core/records/record.js';
 import { compareKeys, keyAfter } from '../core/scans/key-range.js';
-import type { Clock } from '../io/ports/clock.js';
 import type { RpcRequest } from '../io/messages/peer-rpcs.js';
 import {
   isReplicaFailure,
@@ -13,6 +12,7 @@ import {
 } from '../io/messages/peer.js';
 import { CORRUPT } from '../replica/failure.js';
 import { hash32 } from '../core/records/hash.js';
+import type { Parts } from './node-parts.js';
 
 const READ_TIMEOUT_MS = 2_000;
 
@@ -31,7 +31,7 @@ export async function askReplica(
   peer: Peer,
   key: Uint8Array,
   keyHash: number,
-  { clock, placement }: { readonly clock: Clock; readonly placement: () => Placement },
+  { clock, placement }: Parts<'clock' | 'placement'>,
 ): Promise<Heard | ReplicaFailure> {
   const deadlineMs = clock.monotonicMs() + READ_TIMEOUT_MS;
   // Promises must be read before the record. A promise that ends in between is followed by a

@@ -1,10 +1,8 @@
 import { PARTITIONS } from '../core/cluster/placement.js';
-import type { SystemPorts } from '../io/ports/system-ports.js';
-import type { LocalReplica } from '../replica/local-replica.js';
 import { Loop } from './loop.js';
+import type { Parts } from './node-parts.js';
 
-export interface ScrubOptions extends Omit<SystemPorts, 'clock'> {
-  readonly replica: LocalReplica;
+export interface ScrubOptions extends Parts<'replica' | 'timers' | 'random' | 'log'> {
   /** Time between two partitions. */
   readonly everyMs: number;
 }

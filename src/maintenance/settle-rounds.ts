@@ -1,8 +1,7 @@
 import { partitionOf } from '../core/cluster/placement.js';
 import { hash32 } from '../core/records/hash.js';
-import type { LocalReplica } from '../replica/local-replica.js';
 import { untilAborted, Loop } from './loop.js';
-import type { SystemPorts } from '../io/ports/system-ports.js';
+import type { Parts } from './node-parts.js';
 
 /** Time between two checks. A round that is older than this has ended or was abandoned. */
 const EVERY_MS = 1_000;
@@ -17,11 +16,7 @@ const TIMEOUT_MS = 2_000;
  */
 const [MS_PER_MIB, MOST_EXTRA_MS] = [500, 16_000];
 
-export interface SettleRoundsOptions extends SystemPorts {
-  readonly replica: LocalReplica;
-  /** Runs a round of the key that changes nothing, at a ballot above that version. */
-  readonly settle: (key: Uint8Array, above: Uint8Array, deadlineMs: number) => Promise<unknown>;
-}
+type SettleRoundsOptions = Parts<'replica' | 'settle' | 'clock' | 'timers' | 'random' | 'log'>;
 
 /**
  * Finishes CASPaxos rounds that were given up, because their coordinator died or its caller went

@@ -5,10 +5,14 @@ import type { StoreOpener } from '../io/ports/store.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import type { PingRequest } from '../io/messages/peer.js';
 import type { QueueBounds } from './commit/apply-queue.js';
+import type { DamageOptions } from './store/damaged-folder.js';
 import type { FolderIdentity } from './store/data-folder.js';
 import type { DiskMeter } from '../io/observations.js';
 
-export interface LocalReplicaOptions extends SystemPorts {
+/** The settings for opening the data folder. The three flags are false by default. */
+type OfFolder = Partial<Pick<DamageOptions, 'trustFolder' | 'hasCopies' | 'isAlone' | 'knows'>>;
+
+export interface LocalReplicaOptions extends SystemPorts, OfFolder {
   readonly opener: StoreOpener;
   readonly identity: FolderIdentity;
   readonly meter?: DiskMeter | undefined;
@@ -19,14 +23,6 @@ export interface LocalReplicaOptions extends SystemPorts {
   readonly quarantined: () => boolean;
   /** Takes the gossip that a ping brings, and returns the gossip for the answer. */
   readonly gossip?: (request: PingRequest) => readonly Rumour[];
-  /** The operator vouches that the folder has lost nothing (`--trust-folder`). Default: false. */
-  readonly trustFolder?: boolean;
-  /** The features of the release. Default: those of this one. */
-  readonly knows?: readonly string[];
-  /** Whether other nodes have copies of everything that this node stores. Default: false. */
-  readonly hasCopies?: boolean;
-  /** Whether this node is the only member. Default: false. */
-  readonly isAlone?: boolean;
   /** Default: that of 256 MiB. */
   readonly memory?: MemoryPlan | undefined;
   readonly queueBounds?: QueueBounds;

@@ -31,7 +31,6 @@ const DAMAGED = refused('STALE', 'has a damaged record in the snapshot, or has m
 export interface PageCall {
   readonly context: Context;
   readonly table: RouteTable;
-
   readonly request: NodeSnapshot;
   readonly deadlineMs: number;
 }

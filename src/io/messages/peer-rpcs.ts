@@ -2,6 +2,7 @@ import type { IdentityBallot, IdentityVotes } from '../../core/cluster/votes.js'
 import type { Rumour } from '../../core/cluster/membership.js';
 import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import type { Features, Finalized } from '../../core/cluster/features.js';
+import type { HorizonState } from '../../core/records/horizon.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
 import type { MemberRpcs } from './member-rpcs.js';
 
@@ -281,13 +282,9 @@ interface HorizonOutcome extends HorizonRequest {
   readonly promised: Uint8Array;
 }
 
-/** The horizons of a partition after a promise. Empty: none. */
-export interface HorizonPromise {
+/** The horizons of a partition after a promise. `promised` is at or above the requested one. */
+export interface HorizonPromise extends HorizonState {
   readonly kind: 'reply';
-  /** At or above the requested horizon. */
-  readonly promised: Uint8Array;
-  readonly sealed: Uint8Array;
-  readonly committed: Uint8Array;
   /**
    * Changes when a copy at or below the promised horizon is stored, and at every start of the
    * node.

@@ -3,7 +3,7 @@ import { sleep } from '../../io/ports/timers.js';
 import { CopyFlow, type Copy, type CopyEnd, type KeyToCopy } from '../copy-flow.js';
 import type { KeyDifference } from './key-difference.js';
 import type { Pace } from '../pace.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Maximum number of copies in flight with a near peer. */
 const MAX_WINDOW = 256;

@@ -3,7 +3,7 @@ import type { RpcBody, RpcKind, RpcReply, RpcRequest } from '../../io/messages/p
 import { sleep } from '../../io/ports/timers.js';
 import type { Traffic } from './copy-window.js';
 import type { Pace } from '../pace.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
  * Digests are in memory, so an answer that takes longer means that the peer can't be reached.

@@ -6,7 +6,7 @@ import { CopyWindow, type CopyCounts, type Traffic } from './copy-window.js';
 import { Dialogue, type DialogueEnd } from './dialogue.js';
 import type { KeyDifference } from './key-difference.js';
 import { Pace } from '../pace.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
  * While clients send requests, a comparison rests three times as long as it works. It is not

@@ -8,13 +8,10 @@ import {
 import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messages/peer.js';
 import type { IntroductionReply, ReplicaState } from '../../io/messages/peer-rpcs.js';
 import { REFUSED_COPY } from '../../io/observations.js';
-import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import { blockingCount } from '../../core/members/member-list.js';
-import type { Tempo } from '../../core/tempo.js';
-import type { SystemPorts } from '../../io/ports/system-ports.js';
-import type { LocalReplica } from '../../replica/local-replica.js';
 import { isNameClash } from '../../replica/membership/introduced-peer.js';
 import { untilAborted, Task, Loop, type Blocked } from '../loop.js';
+import type { AllParts } from '../node-parts.js';
 import { obstacleOf } from './obstacle.js';
 import type { Rebuild } from './rebuild.js';
 
@@ -38,14 +35,10 @@ interface NameClash extends ReplicaFailure {
   readonly incarnation: Uint8Array;
 }
 
-export interface BootstrapOptions extends Omit<SystemPorts, 'random'> {
-  readonly replica: LocalReplica;
+export interface BootstrapOptions extends AllParts<'peerOf' | 'busy'> {
   /** The node's partitions, grouped by the other replicas that they have. */
   readonly groups: () => readonly ReplicaGroup[];
   readonly peerOf: (nodeId: string) => BootstrapPeer | undefined;
-  /** `gossipMs`: how often memories are saved, and how long absent members are awaited. */
-  readonly tempo: Pick<Tempo, 'gossipMs'>;
-  readonly sharedWith: (nodeId: string) => PartitionSet;
   readonly newRebuild: (signal: AbortSignal) => Pick<Rebuild, 'ahead' | 'from' | 'finish'>;
   /** Takes the place of a rebuild once members have changed: `Reconfiguration.rejoin`. */
   readonly rejoin: (signal: AbortSignal) => Promise<Blocked | undefined>;

@@ -12,17 +12,17 @@ import {
 import { witnessesNeeded } from '../../core/cluster/replica-groups.js';
 import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messages/peer.js';
 import type { RpcReply } from '../../io/messages/peer-rpcs.js';
-import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { hexOf } from '../../core/bytes.js';
-import type { LocalReplica } from '../../replica/local-replica.js';
 import { untilAborted, Task } from '../loop.js';
+import type { Parts } from '../node-parts.js';
 
 const TIMEOUT_MS = 2_000;
 /** Pauses are partly random, so that two proposers do not keep preempting each other. */
 const PAUSE: Backoff = { baseMs: 50, maxMs: 5_000 };
+/** Only asks how a member has voted. */
+const NO_BALLOT: IdentityBallot = { ballot: '', identity: '' };
 
-export interface AgreementOptions extends SystemPorts {
-  readonly replica: LocalReplica;
+export interface AgreementOptions extends Parts<'replica' | 'clock' | 'timers' | 'random' | 'log'> {
   /** All members but the node itself. */
   readonly others: readonly Peer[];
 }
@@ -81,12 +81,10 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     const onlyListens = replica.servingState.state === 'refilling';
     const told = await this.#all(
       others.map(async (peer) => {
-        if (onlyListens) return this.#ask(peer, { ballot: '', identity: '' });
+        if (onlyListens) return this.#ask(peer, NO_BALLOT);
         const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
         const recorded = await peer.ask('record-incarnation', request, deadlineMs);
-        return isReplicaFailure(recorded)
-          ? recorded
-          : this.#ask(peer, { ballot: '', identity: '' });
+        return isReplicaFailure(recorded) ? recorded : this.#ask(peer, NO_BALLOT);
       }),
     );
     const votes = told.filter((answer) => answer.kind === 'reply');

@@ -1,6 +1,6 @@
 import { checkClockHealth, type ClockHealth } from '../../core/clocks/clock-health.js';
 import type { PingAnswer } from '../../io/messages/peer.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
  * The offset is taken from the ping with the shortest round trip among this many. Its two

@@ -2,14 +2,11 @@ import type { Member } from '../../core/cluster/placement.js';
 import { KvError } from '../../core/errors.js';
 import type { Peer } from '../../io/messages/peer.js';
 import { StoreError } from '../../io/ports/store.js';
-import type { LocalReplica } from '../../replica/local-replica.js';
 import type { IntroducedPeer } from '../../replica/membership/introduced-peer.js';
-import type { SettleRoundsOptions } from '../settle-rounds.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { AllParts } from '../node-parts.js';
 
 /** What the parts of this folder use of their node. */
-export interface MemberPorts extends SystemPorts {
-  readonly replica: LocalReplica;
+export interface MemberPorts extends AllParts<'placement' | 'tempo' | 'peerOf' | 'sharedWith'> {
   /** Undefined for the node itself, and for nodes that the list does not name. */
   readonly peerOf: (nodeId: string) => IntroducedPeer | undefined;
   /** The present address of a node, also of this one. Empty if it is not known. */
@@ -18,9 +15,6 @@ export interface MemberPorts extends SystemPorts {
   readonly isConfirmed: (nodeId: string) => boolean;
   /** Connects to a node that is no member, for the time of `use`. Rejects with a KvError. */
   readonly withNonMember: <T>(node: Member, use: (peer: Peer) => Promise<T>) => Promise<T>;
-  readonly settle: SettleRoundsOptions['settle'];
-  readonly quarantined: () => boolean;
-  readonly busy: () => boolean;
   readonly needsSeeds: boolean;
   readonly certified?: Member | undefined;
 }

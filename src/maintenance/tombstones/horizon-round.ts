@@ -31,7 +31,7 @@ const ASK_TIMEOUT_MS = 5_000;
  */
 const TAKEOVER_ROUNDS = 10;
 
-export interface HorizonRoundsOptions extends AllParts<'sharedWith'> {
+export interface HorizonRoundsOptions extends AllParts<'sharedWith' | 'settle'> {
   readonly turns: ExchangeTurns;
 }
 

@@ -25,7 +25,7 @@ import {
 import { refused } from '../failure.js';
 import { isAhead, type PeerMemory } from './peer-memory.js';
 import type { PeerIdentity, Belonging } from './recognition.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 const TIMEOUT_MS = 2_000;
 const PAUSE: Backoff = { baseMs: 50, maxMs: 1_000 };

@@ -13,7 +13,7 @@ import type { Version } from '../../core/records/version.js';
 import type { Decision } from '../../core/transactions/decision.js';
 import { commitVersionOf, type Intent } from '../../core/transactions/intent.js';
 import type { OpenRecords } from '../paxos/open-records.js';
-import { type SystemPorts } from '../../io/ports/system-ports.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Each snapshot keeps overwritten records on disk, and late ones in memory. */
 const MAX_SNAPSHOTS = 4;
