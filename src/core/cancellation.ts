@@ -27,11 +27,6 @@ export class Cancellation implements CallSignal {
     if (at >= 0) this.#listeners.splice(at, 1);
   }
 
-  throwIfAborted(): void {
-    const { reason } = this;
-    if (reason !== undefined) throw reason;
-  }
-
   abort(): void {
     this.aborted = true;
     while (this.#listeners.length > 0) this.#listeners.shift()?.();
