@@ -112,10 +112,7 @@ export class InFlight {
     }
   }
 
-  /**
-   * Searches from the oldest. A broken channel cancels its requests in that order, so each is
-   * found at once.
-   */
+  /** Searches from the oldest, because a broken channel cancels its requests in that order. */
   find(operation: object): InFlightRequest | undefined {
     for (let one = this.#first; one !== undefined; one = one.after) {
       if (one.operation === operation) return one;

@@ -28,9 +28,7 @@ export const FRAME_CUT_BYTES = 256 * 1024;
  */
 export const DEFAULT_MAX_DRIFT_MS = 500;
 
-/**
- * A replica accepts new writes that are up to this many times `maxDriftMs` ahead of its own clock.
- */
+/** A replica accepts new writes up to this many times `maxDriftMs` ahead of its own clock. */
 export const REPLICA_DRIFT_FACTOR = 3;
 
 export const DEFAULT_TIMEOUT_MS = 5_000;
@@ -44,10 +42,7 @@ export const DEFAULT_TIMEOUT_MS = 5_000;
  */
 export const MAX_RETRY_AGE_MS = 60_000;
 
-/**
- * Not above {@link MAX_RETRY_AGE_MS}: otherwise the stamp of a request could become too old while
- * it is under way.
- */
+/** At most {@link MAX_RETRY_AGE_MS}, or a stamp could get too old during its own request. */
 export const MAX_TIMEOUT_MS = 60_000;
 export const MAX_SCAN_LIMIT = 10_000;
 

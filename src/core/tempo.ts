@@ -1,9 +1,6 @@
 import { MAX_RETRY_AGE_MS, MAX_TIMEOUT_MS } from './limits.js';
 
-/**
- * How often a node does its background work. All times are in ms. Tests and simulations use
- * shorter ones.
- */
+/** How often a node does its background work. Tests and simulations use shorter times. */
 export interface Tempo {
   /** Between two rounds of gossip. Each round pings a bounded number of peers. */
   readonly gossipMs: number;
@@ -11,9 +8,7 @@ export interface Tempo {
   readonly antiEntropyMs: number;
   /** Between two attempts to drop tombstones. */
   readonly horizonEveryMs: number;
-  /**
-   * How far a horizon stays behind the clock. It must be longer than any stamped write is retried.
-   */
+  /** How far a horizon stays behind the clock. It must be longer than any write is retried. */
   readonly horizonLagMs: number;
   /**
    * Between two partitions of the scrub, which reads all records to find damaged ones. A pass over

@@ -11,10 +11,7 @@ export const HANDLES_ADVICE =
 /** With a lower limit, the process may fail to load its own modules. */
 const ENOUGH_TO_LOAD = 256;
 
-/**
- * Whether an error means that this process or the whole system has too many files and connections
- * open.
- */
+/** Whether an error means that the process or the system has run out of file handles. */
 export function isOutOfHandles(error: unknown): boolean {
   const code = (error as NodeJS.ErrnoException | undefined)?.code;
   // Node.js reports a module that it cannot open as missing.

@@ -40,10 +40,7 @@ export interface KeyToCopy<T> {
   readonly to: Peer;
 }
 
-/**
- * `taken`: the receiver has the record, or a newer one, on disk. `absent`: the record no longer
- * exists.
- */
+/** `taken`: the receiver has the record or a newer one on disk. `absent`: the record is gone. */
 export type CopyEnd = 'taken' | 'absent' | ReplicaFailure;
 
 export interface CopyFlowOptions<T> {
@@ -181,10 +178,7 @@ export class CopyFlow<T> {
   }
 }
 
-/**
- * One key being copied. The object is the call that reads the record, and then the call that
- * stores it.
- */
+/** One key being copied. It is both the call that reads the record and the one that stores it. */
 export class Copy<T> implements ReadCall, ApplyCall {
   readonly of: T;
   readonly key: Uint8Array;

@@ -18,10 +18,7 @@ export interface MaintenanceOptions extends AllParts<'busy'> {
   /** A new array for each member list. */
   readonly others: () => readonly Peer[];
   readonly mayRepair: NonNullable<RecordRepairOptions['mayRepair']>;
-  /**
-   * The requests that this node coordinates: how many are in flight, and how many have started so
-   * far.
-   */
+  /** How many requests this node is coordinating, and how many it has begun so far. */
   readonly requests: { readonly underWay: () => number; readonly begun: () => number };
 }
 

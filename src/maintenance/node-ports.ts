@@ -37,14 +37,9 @@ export interface NodeSettings {
   readonly memory?: MemoryPlan | undefined;
   /** Default: {@link DEFAULT_TEMPO}. */
   readonly tempo?: Tempo;
-  /**
-   * Addresses of nodes to ask where the members are, in case the list is outdated. Default: none.
-   */
+  /** Addresses at which to ask where the members are, if the list is outdated. Default: none. */
   readonly seeds?: readonly string[];
-  /**
-   * An operator declares that the data folder is complete, although it looks incomplete. Default:
-   * false.
-   */
+  /** An operator declares that the data folder is complete, whatever it looks like. */
   readonly trustFolder?: boolean;
   /** Lets the simulation run nodes of an earlier release. Default: {@link KNOWS}. */
   readonly knows?: readonly string[];

@@ -72,10 +72,7 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
   protected readonly name = 'the repair of damaged records';
   /** Where this pass continues. Keys that can't be repaired yet must not hold up the others. */
   #next = 0;
-  /**
-   * Partitions with repaired records. Their counts of records and bytes are not exact until they
-   * are counted again.
-   */
+  /** Partitions with repaired records. Their counts are inexact until they are swept again. */
   readonly #toRecount = new Set<number>();
   /** How many keys were damaged at the last check. */
   #told = 0;

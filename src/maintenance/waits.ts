@@ -1,10 +1,7 @@
 import type { Clock } from '../io/ports/clock.js';
 import type { Timers } from '../io/ports/timers.js';
 
-/**
- * Waits that end when the node stops, so that no timer outlives it. All times are on the monotonic
- * clock.
- */
+/** Waits by the monotonic clock. They end when the node stops, so that no timer outlives it. */
 export class Waits {
   readonly #ends = new Set<() => void>();
   stopped = false;

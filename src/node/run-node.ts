@@ -43,15 +43,11 @@ import { createPeerLinks, FLUSH_MS } from './peer-links.js';
 export interface NodeOptions extends NodeSettings, ExposureOptions, SeekingOptions, OtlpSources {
   /** For tests. Default: {@link CONNECTION_LIMITS}. */
   readonly connectionLimits?: ConnectionLimits;
-  /**
-   * For the test store: what replaces the machine's clock and LevelDB, and the faults that it sets.
-   */
+  /** For the test store: its own clock and store, and the faults that it sets. */
   readonly replaced?: { clock: Clock; opener: StoreOpener; faults: InjectedFaults };
   /** How long `stop` waits for requests in progress. */
   readonly graceMs: number;
-  /**
-   * Lets the Admin service cut this node off and change its clock. For tests and demonstrations.
-   */
+  /** For tests and demonstrations: the Admin service may cut this node off and set its clock. */
   readonly unsafeFaults: boolean;
 }
 
@@ -61,10 +57,7 @@ export interface RunningNode {
   /** The `host:port` that it listens on. */
   readonly endpoint: string;
   status(): Promise<NodeStatusReport>;
-  /**
-   * Answers requests in progress, for up to `graceMs`, and closes everything. Further calls do
-   * nothing more.
-   */
+  /** Answers requests in progress, for up to `graceMs`, and closes everything. May be repeated. */
   stop(): Promise<void>;
 }
 

@@ -16,9 +16,7 @@ import type { IdentitySource } from '../wire/tls/identity-source.js';
 /** The configuration of a node. */
 export type NodeConfig = Readonly<ReturnType<typeof complete>>;
 
-/**
- * A setting. `name` is the key in a TOML file. Flag and environment variable are derived from it.
- */
+/** `name` is the key in a TOML file. The flag and the environment variable are derived from it. */
 export interface Setting {
   readonly name: SettingName;
   readonly placeholder: string;

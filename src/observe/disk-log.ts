@@ -73,9 +73,7 @@ export class DiskLog implements DiskMeter {
     return reading;
   }
 
-  /**
-   * For a write or promise that is being answered: adds the phases of its commit, if it had one.
-   */
+  /** Adds the phases of its commit, if any, to a write or promise that is being answered. */
   explainWrite(span: OpenSpan): void {
     const { beganMs, lookedUpMs, endedMs, writes } = this.#commit;
     if (beganMs < span.beganMs || endedMs < beganMs) return;

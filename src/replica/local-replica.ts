@@ -396,10 +396,7 @@ export class LocalReplica extends ForwardingPeer {
   }
 }
 
-/**
- * Opens the node's data folder, and the replica on it. Rejects with a KvError, as
- * {@link openOrReplaceFolder} does.
- */
+/** Opens the data folder, and the replica on it. Rejects as {@link openOrReplaceFolder} does. */
 export async function openLocalReplica(options: LocalReplicaOptions): Promise<LocalReplica> {
   const { opener, trustFolder = false, hasCopies = false, isAlone = false } = options;
   const folder = await openOrReplaceFolder(opener, { ...options, trustFolder, hasCopies, isAlone });

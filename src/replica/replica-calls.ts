@@ -158,10 +158,7 @@ export class ReplicaCalls implements Peer {
   }
 }
 
-/**
- * Gives answers that are known at once in the next turn, because a call must never be answered
- * before it returns.
- */
+/** Puts answers off until the next turn, because no call may be answered before it returns. */
 export class NextTurn {
   #waiting: (() => void)[] = [];
 

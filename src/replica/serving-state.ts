@@ -78,10 +78,7 @@ export class ServingState {
     return this.#refusal;
   }
 
-  /**
-   * The folder was empty at the start, and it is not known yet whether the node is new or has
-   * lost its data.
-   */
+  /** The folder was empty, and it is not known yet whether the node is new or has lost its data. */
   get isNew(): boolean {
     return this.#stored.state === 'waiting';
   }

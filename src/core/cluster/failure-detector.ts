@@ -9,9 +9,7 @@ const LOST_DEVIATIONS = 5.225;
 export interface DetectorBounds {
   /** The timeout of a probe before any round trip was measured. */
   readonly untriedMs: number;
-  /**
-   * The least standard deviation to assume. Even on a steady link processes pause and disks stall.
-   */
+  /** The least standard deviation to assume: processes and disks stall even on a steady link. */
   readonly leastDeviationMs: number;
   /** The longest timeout of a probe, however slow the link has been. */
   readonly mostMs: number;

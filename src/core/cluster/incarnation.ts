@@ -16,10 +16,7 @@ export function compareIncarnations(a: Uint8Array, b: Uint8Array): number {
   return compareBytesAt(a, 0, b, 0, INCARNATION_BYTES);
 }
 
-/**
- * An incarnation that begins at `wallMs`. If the clock has gone back, it begins just after
- * `earlier`.
- */
+/** An incarnation that begins at `wallMs`, or just after `earlier` if the clock has gone back. */
 export function incarnationAfter(
   earlier: Uint8Array | undefined,
   wallMs: number,

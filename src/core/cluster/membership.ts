@@ -20,12 +20,9 @@ export interface Rumour {
  */
 export type MemberStatus = 'alive' | 'suspect' | 'dead';
 
-/**
- * What a node believes about one member. Ages are measured on
- * the monotonic clock of the node.
- */
+/** What a node believes about one member. */
 export interface MemberBelief extends Rumour {
-  /** How long the node has believed this. */
+  /** How long the node has believed this, by its monotonic clock. */
   readonly forMs: number;
 }
 
@@ -49,20 +46,14 @@ const MAX_GENERATION = 2 ** 52;
 
 const RANK: Readonly<Record<MemberStatus, number>> = { alive: 0, suspect: 1, dead: 2 };
 
-/**
- * A total order. So nodes that have received the same rumours believe the same, in whatever order
- * they arrived.
- */
+/** A total order, so that the order in which rumours arrive does not change what nodes believe. */
 function isNewer(rumour: Rumour, than: Rumour): boolean {
   return rumour.generation === than.generation
     ? RANK[rumour.status] > RANK[than.status]
     : rumour.generation > than.generation;
 }
 
-/**
- * How often a node passes on a new rumour. With this many sends almost surely every member hears
- * it.
- */
+/** How often a node passes on a new rumour, so that almost surely every member hears it. */
 function sendsOf(members: number): number {
   return 3 * Math.ceil(Math.log2(members + 1));
 }
@@ -99,17 +90,12 @@ export class Membership {
   readonly #suspicionRounds: number;
   /** For each suspect, how many rounds it has had to refute the suspicion. */
   readonly #suspects = new Map<string, number>();
-  /**
-   * New rumours by member, and how often each was passed on. The first entry is passed on next.
-   */
+  /** New rumours by member, and how often each was passed on. The first entry is passed on next. */
   readonly #fresh = new Map<string, number>();
   readonly #order: readonly string[];
   #next = 0;
 
-  /**
-   * The node itself is alive in `generation`. Nothing is known about the others yet, so they count
-   * as alive.
-   */
+  /** `generation` is the node's own. The others count as alive until something is known of them. */
   constructor(
     private readonly selfId: string,
     generation: number,

@@ -1,9 +1,6 @@
 import { PARTITIONS, type Placement } from './placement.js';
 
-/**
- * A set of partitions, as it is sent: a bitmap of 32 bytes, the lowest bit of the first byte
- * first.
- */
+/** A set of partitions as it is sent: a bitmap of 32 bytes, each with its lowest bit first. */
 export type PartitionSet = Uint8Array;
 
 export const PARTITION_SET_BYTES = PARTITIONS / 8;

@@ -16,9 +16,7 @@ export interface Member {
 export const PARTITIONS = 256;
 
 export interface Placement {
-  /**
-   * The version of the last member list that moved a partition. Calls to replicas name it.
-   */
+  /** The version of the last member list that moved a partition. Calls to replicas name it. */
   readonly version: number;
   /** By partition: the version of the last member list that moved it. Default: `version`. */
   readonly moved?: readonly number[];
@@ -30,9 +28,7 @@ export interface Placement {
   readonly members: readonly Member[];
   /** The replication factor, or the number of members if that is lower. */
   readonly replicas: number;
-  /**
-   * The preference list of each partition: indexes into `members`, best first, `replicas` long.
-   */
+  /** For each partition, the indexes of its replicas in `members`, best first. */
   readonly preference: readonly (readonly number[])[];
 }
 

@@ -70,10 +70,7 @@ export function recordersNeeded({ others }: ReplicaGroup): number {
   return majority(others.length + 1) - 1;
 }
 
-/**
- * Whether copying from `sources` brings back all that the node may have acknowledged, at any
- * consistency level.
- */
+/** Whether copying from `sources` brings back all that the node has acknowledged, at any level. */
 export function rebuilds(
   { others, zoneOthers }: ReplicaGroup,
   sources: ReadonlySet<string>,

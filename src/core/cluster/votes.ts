@@ -25,9 +25,7 @@ export interface IdentityBallot {
 export const CLUSTER_IDENTITY_BYTES = 16;
 export const IDENTITY_BALLOT_BYTES = 12;
 const ROUND_CHARACTERS = 8;
-/**
- * How many random bytes {@link ballotAbove} needs, so that no two proposers use the same ballot.
- */
+/** The random bytes that {@link ballotAbove} needs, so that no two proposers share a ballot. */
 export const BALLOT_NONCE_BYTES = IDENTITY_BALLOT_BYTES - ROUND_CHARACTERS / 2;
 
 export const NO_VOTES: IdentityVotes = Object.freeze({ promised: '', accepted: '', identity: '' });
@@ -41,9 +39,7 @@ export function voteOn<V extends Votes>(votes: V, ballot: string, value?: Omit<V
   return { ...votes, promised: ballot, ...(value && { accepted: ballot, ...value }) };
 }
 
-/**
- * Whether the member did what the ballot asked for. Votes that it copied from others do not count.
- */
+/** Whether the member did what the ballot asked for. Votes copied from others do not count. */
 export function isGiven(votes: IdentityVotes, { ballot, identity }: IdentityBallot): boolean {
   return votes.promised === ballot && (identity === '' || votes.accepted === ballot);
 }

@@ -9,9 +9,7 @@
 export class AimdWindow {
   #size: number;
   #isNew = true;
-  /**
-   * When the window was last halved. What was sent before says nothing about the present window.
-   */
+  /** When the window was last halved. What was sent before says nothing about its present size. */
   #cutAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(

@@ -8,9 +8,7 @@ export interface CoverPart {
   /** An index into the member list. */
   readonly member: number;
   readonly partitions: PartitionSet;
-  /**
-   * The partitions for which this node returns whole records. For the others it returns headers.
-   */
+  /** The partitions for which the node returns whole records, and not only headers. */
   readonly whole: PartitionSet;
 }
 
@@ -116,10 +114,7 @@ function areMirrors([first, ...others]: readonly CoverPart[]): boolean {
   );
 }
 
-/**
- * Chooses who returns whole records: the coordinator itself if it can, otherwise the others in
- * equal shares.
- */
+/** Chooses who returns whole records: the coordinator if it can, or else the others evenly. */
 function chooseProviders(parts: readonly CoverPart[], assigned: number[][], self: number): void {
   const load = parts.map(() => 0);
   for (const [partition, places] of assigned.entries()) {

@@ -39,10 +39,7 @@ export function digestOfRecords(entries: DigestedPage['entries']): Uint8Array {
   return digest.end();
 }
 
-/**
- * Whether each other page has the digest of `page`, ends at the same key, and has no unreadable
- * record.
- */
+/** Whether each other page has the digest of `page`, the same end, and no unreadable record. */
 export function areDigestsOf(page: DigestedPage, others: readonly DigestedPage[]): boolean {
   if (page.corrupt.length > 0) return false;
   const digest = digestOfRecords(page.entries);

@@ -19,10 +19,7 @@ export interface MergedKey {
   readonly newest: Uint8Array | undefined;
   /** Whether `newest` is the whole record, not only its header. */
   readonly whole: boolean;
-  /**
-   * Whether every node that answers for the key holds `newest`. If not, the key must be read
-   * again, and repaired.
-   */
+  /** Whether all nodes that answer for the key hold `newest`. If not, it needs a read repair. */
   readonly agreed: boolean;
   /** Whether a node holds the key but cannot read it, or sent a record whose checksum fails. */
   readonly corrupt: boolean;

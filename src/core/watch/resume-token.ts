@@ -16,10 +16,7 @@ export interface BufferPosition {
 /** How far a watch has come. What holds for its partitions holds for any part of them. */
 export interface Cursor {
   readonly partitions: PartitionSet;
-  /**
-   * By {@link nodeHashOf}: from where each replica can continue without a gap. Empty until the
-   * first page.
-   */
+  /** Where each replica can continue without a gap, by {@link nodeHashOf}. Empty at first. */
   readonly positions: ReadonlyMap<number, BufferPosition>;
   /** The initial scan, until it is complete. */
   readonly scan?: InitialScan | undefined;

@@ -201,10 +201,7 @@ async function reportErrors(iterator: LevelIterator, end: Uint8Array): Promise<v
   await iterator.nextv(1);
 }
 
-/**
- * Turns the entries into {@link StoreEntry}s, up to the first key that is not UTF-8. Returns their
- * number.
- */
+/** Makes {@link StoreEntry}s up to the first key that is not UTF-8, and returns their number. */
 function finishEntries(entries: GivenEntry[]): number {
   for (const [place, entry] of entries.entries()) {
     const key = entry[0];

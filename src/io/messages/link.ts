@@ -36,10 +36,7 @@ export interface Link {
   close(graceMs: number): Promise<void>;
 }
 
-/**
- * Opens links. The SDK uses the network only through this interface, so that the simulation can
- * replace it.
- */
+/** The SDK's only way to the network, so that the simulation can replace it. */
 export interface Linker {
   /**
    * Connects, and reconnects until the link is closed. `onState` is called after every change.
@@ -52,10 +49,7 @@ export interface Linker {
 
 export type LinkState =
   | { readonly kind: 'open'; readonly welcome: Welcome; readonly roundTripMs: number }
-  /**
-   * `fatal`: there will be no further attempt, because the node belongs to another cluster or has
-   * another protocol.
-   */
+  /** `fatal`: the node has another cluster or protocol, so there is no further attempt. */
   | {
       readonly kind: 'closed';
       readonly code: ErrorCode;
@@ -74,10 +68,7 @@ export const KNOWS: readonly string[] = [
   'transactions',
 ];
 
-/**
- * What a node tells a client that connects. With this the client finds the other nodes, and the
- * replicas of every key.
- */
+/** What a node tells a client that connects: enough to find all nodes and each key's replicas. */
 export interface Welcome extends ClusterFacts {
   readonly nodeId: string;
   readonly placementVersion: number;

@@ -15,10 +15,7 @@ import type { MemberRpcs } from './member-rpcs.js';
  * demands both.
  */
 export interface Rpcs extends MemberRpcs {
-  /**
-   * The first request on every connection. Both nodes say who they are, and what they remember of
-   * each other.
-   */
+  /** The first request on a connection: who both nodes are, and what they recall of each other. */
   readonly introduce: { readonly request: Introduction; readonly reply: IntroductionReply };
   /**
    * Stores on disk that `nodeId` is now in this incarnation. Refused if a later incarnation is
@@ -75,10 +72,7 @@ export interface Rpcs extends MemberRpcs {
     };
     readonly reply: PromisesReply;
   };
-  /**
-   * The first step of anti-entropy: returns the digests of partitions, unless all of them are
-   * equal.
-   */
+  /** The first step of anti-entropy: returns the digests of partitions, unless all are equal. */
   readonly digests: {
     readonly request: Placed & {
       /** The id of the node that asks. */
@@ -100,10 +94,7 @@ export interface Rpcs extends MemberRpcs {
       readonly ready: boolean;
       /** Whether all partitions are equal. `digests` is then empty. */
       readonly equal: boolean;
-      /**
-       * Whether this node is comparing with another one. Then ask nothing else now, and try again
-       * later.
-       */
+      /** Whether the node is comparing with another one. If so, stop and try again later. */
       readonly busy: boolean;
       /** 8 bytes for each partition of the set, in order. */
       readonly digests: Uint8Array;
@@ -111,17 +102,12 @@ export interface Rpcs extends MemberRpcs {
       readonly changes?: BufferPosition;
     };
   };
-  /**
-   * The next levels of the hash tree: the groups of a partition, or the segments of some groups.
-   */
+  /** The next levels of a hash tree: the groups of a partition, or the segments of some groups. */
   readonly segments: {
     readonly request: Placed & {
       readonly from: string;
       readonly partition: number;
-      /**
-       * The groups whose segments are asked for, in order. Empty: the digests of all groups are
-       * asked for, 8 bytes each.
-       */
+      /** The groups whose segments are asked for, in order. Empty: the digests of all groups. */
       readonly groups: Uint8Array;
       /** Whether to return whole segment digests of 8 bytes, instead of their first 4. */
       readonly wide: boolean;
@@ -148,10 +134,7 @@ export interface Rpcs extends MemberRpcs {
     readonly request: { readonly target: string; readonly keys: readonly Uint8Array[] };
     readonly reply: Done;
   };
-  /**
-   * Asks whether this node can reach `target`, because the asking node could not (the indirect
-   * probe of SWIM).
-   */
+  /** Asks whether the node can reach `target`, which the sender cannot (SWIM's indirect probe). */
   readonly probe: {
     readonly request: { readonly target: string };
     readonly reply: { readonly kind: 'reply'; readonly reached: boolean };
@@ -159,10 +142,7 @@ export interface Rpcs extends MemberRpcs {
   /** A ballot on the identity of the cluster. An empty ballot only asks how the node has voted. */
   readonly 'vote-identity': {
     readonly request: IdentityBallot;
-    /**
-     * The votes of the node, as they are on disk. `decided` is the identity if it is known,
-     * otherwise empty.
-     */
+    /** The node's votes as they are on disk. `decided` is the identity, or empty if unknown. */
     readonly reply: IdentityVotes & { readonly kind: 'reply'; readonly decided: string };
   };
   /**
@@ -285,10 +265,7 @@ interface HorizonOutcome extends HorizonRequest {
 /** The horizons of a partition after a promise. `promised` is at or above the requested one. */
 export interface HorizonPromise extends HorizonState {
   readonly kind: 'reply';
-  /**
-   * Changes when a copy at or below the promised horizon is stored, and at every start of the
-   * node.
-   */
+  /** Changes at every start, and when a copy at or below the promised horizon is stored. */
   readonly mark: number;
 }
 
@@ -313,10 +290,7 @@ export interface Introduced extends Progress {
 
 export interface Introduction extends Introduced {
   readonly nodeId: string;
-  /**
-   * Drawn at random when the process started, 16 hexadecimal characters. Absent in earlier
-   * releases.
-   */
+  /** Drawn at random when the process started: 16 hex digits. Absent in earlier releases. */
   readonly start?: string;
   /** Where the sender says that it is. Absent before release 0.5.0, as is `starts`. */
   readonly address?: string;
@@ -328,10 +302,7 @@ export interface Introduction extends Introduced {
 export interface Start {
   /** The last commit in the folder before the start. */
   readonly found: number;
-  /**
-   * The number of the commit that the start itself makes. This folder has none of the commits
-   * between the two.
-   */
+  /** The commit that the start itself makes. The folder has no commit between `found` and this. */
   readonly commitCounter: number;
 }
 
@@ -371,10 +342,7 @@ export interface KeysReply {
   readonly headers: readonly Uint8Array[];
   /** Keys whose record cannot be read. */
   readonly corrupt: readonly Uint8Array[];
-  /**
-   * How many of the requested segments are listed completely, in order; at least one. Ask again
-   * for the rest.
-   */
+  /** How many of the first segments are listed in full; at least one. Ask again for the rest. */
   readonly listed: number;
   readonly committed: Uint8Array;
 }

@@ -1,16 +1,8 @@
-/**
- * The clocks of one machine. The simulation gives each node its own, with skew, drift and jumps.
- */
+/** The clocks of one machine. Each simulated node has its own, with skew, drift and jumps. */
 export interface Clock {
-  /**
-   * Whole milliseconds since 1970. May jump in either direction, so use it only for versions and
-   * expiry.
-   */
+  /** Whole milliseconds since 1970. May jump either way, so it is only for versions and expiry. */
   wallMs(): number;
-  /**
-   * Milliseconds since some fixed moment, with fractions. Never goes back. Use it for deadlines
-   * and latencies.
-   */
+  /** Milliseconds with fractions, from any origin. Never goes back: for deadlines and latencies. */
   monotonicMs(): number;
   /**
    * All nodes and clients read this very clock, as in a test store. They measure no offsets then: a

@@ -3,14 +3,9 @@ export interface Store {
   get(key: Uint8Array): Promise<Uint8Array | undefined>;
   /** The values at the moment of the call, in the order of `keys`; undefined for absent ones. */
   getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]>;
-  /**
-   * An empty batch. Fill it with chained calls, then commit it. All of it is stored, or nothing.
-   */
+  /** An empty batch, to be filled and then committed. All of it is stored, or nothing. */
   batch(): StoreBatch;
-  /**
-   * A cursor over a snapshot of the range. The snapshot is taken before this returns. The caller
-   * must close the cursor.
-   */
+  /** A cursor over the range as it is at this call. The caller must close it. */
   cursor(range: StoreRange): StoreCursor;
   /** The store as it is now. The caller must close the view. It ends with the store. */
   view(): StoreView;
@@ -43,10 +38,7 @@ export interface Space {
   admit(bytes: number, kind: 'new' | 'repair' | 'delete'): boolean;
 }
 
-/**
- * Opens the store of one disk, again after each close. After a failed sync a node must open its
- * store again.
- */
+/** Opens the store of one disk. It can do so again after a close, which a failed sync requires. */
 export interface StoreOpener {
   /**
    * Checks whether all synced data is still there, as far as the disk can tell. The store must be
@@ -77,10 +69,7 @@ export interface StoreOpener {
    * false, and changes nothing, if there is none. Absent if stores that are set aside are not kept.
    */
   takeBack?(): Promise<boolean>;
-  /**
-   * Repairs a closed, damaged store, so that it holds what can still be read. Rejects with a
-   * {@link StoreError}.
-   */
+  /** Makes a closed, damaged store hold what can still be read. Rejects with a StoreError. */
   salvage(): Promise<void>;
   /** Rejects with a {@link StoreError}. */
   open(): Promise<Store>;
@@ -149,10 +138,7 @@ export type StoreEntry = readonly [key: Uint8Array, value: Uint8Array];
 export interface StoreCursor {
   /** The next entries in order, at most `count`. Empty at the end. */
   next(count: number): Promise<readonly StoreEntry[]>;
-  /**
-   * Rejects if entries were skipped because they could not be read. Then the entries returned so
-   * far are incomplete.
-   */
+  /** Rejects if unreadable entries were skipped, so that those returned so far are incomplete. */
   close(): Promise<void>;
 }
 

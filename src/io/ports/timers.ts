@@ -9,10 +9,7 @@ export type CancelTimer = () => void;
 export interface Timers {
   /** Calls `action` once, after at least `delayMs`. */
   after(delayMs: number, action: () => void): CancelTimer;
-  /**
-   * Calls `action` every `intervalMs` until cancelled. This alone does not keep the process
-   * running.
-   */
+  /** Calls `action` every `intervalMs` until cancelled. It does not keep the process running. */
   every(intervalMs: number, action: () => void): CancelTimer;
   /**
    * Calls `action` once everything that is ready in this turn of the event loop has run. Callers
@@ -103,10 +100,7 @@ export function sleep(timers: Timers, delayMs: number, signal?: CallSignal): Pro
   });
 }
 
-/**
- * Resolves once everything that is ready in this turn of the event loop has run: see {@link
- * Timers.turn}.
- */
+/** {@link Timers.turn} as a promise. */
 export function nextTurn(timers: Timers): Promise<void> {
   return new Promise((resolve) => {
     timers.turn(resolve);

@@ -10,10 +10,7 @@ import { Loop, jittered } from '../loop.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
 import type { ChangeBuffer } from '../../replica/commit/change-buffer.js';
 
-/**
- * Maximum length of one comparison. The rest is left for the next one with that peer, which
- * follows soon.
- */
+/** Maximum length of one comparison. If something is left, the next one follows soon. */
 const ROUND_MS = 30_000;
 /**
  * Two nodes that were busy or start together would collide again. So each waits for a random

@@ -14,10 +14,7 @@ import { forEachAtOnce } from '../loop.js';
 
 /** Partitions whose hash trees are compared at the same time. Each takes little work. */
 const LOOKS_AT_ONCE = 32;
-/**
- * Partitions whose keys are compared at the same time. Each needs memory for two lists of up to
- * 256 KiB.
- */
+/** Partitions whose keys are compared at once. Each holds two lists of up to 256 KiB in memory. */
 const PARTITIONS_AT_ONCE = 32;
 /** Fewer while the node serves requests: listing keys reads the disks of both replicas. */
 const BUSY_PARTITIONS_AT_ONCE = 1;
@@ -41,10 +38,7 @@ export interface ComparisonOptions extends ComparisonSettings {
   readonly onPartitions?: (count: number) => void;
   /** Told how some segments of a partition differ. The next segments follow when this resolves. */
   readonly onDifferences: (partition: number, differences: KeyDifferences) => Promise<void>;
-  /**
-   * Part of a partition can't be compared, because a disk can't be read there. `reason` is for
-   * people.
-   */
+  /** A disk can't be read, so part of a partition is not compared. `reason` is for people. */
   readonly onUnreadable: (partition: number, nodeId: string, reason: string) => void;
   /** The partition is finished, as far as it could be compared. */
   readonly onDone?: (partition: number) => void;

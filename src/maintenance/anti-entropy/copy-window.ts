@@ -21,9 +21,7 @@ export interface CopyCounts {
   pulled: number;
   /** Taken by the peer, or it had a newer record by then. */
   pushed: number;
-  /**
-   * Refused, because the receiver has committed a tombstone GC horizon that the sender has not.
-   */
+  /** Refused, because the receiver has committed a tombstone GC horizon that the sender has not. */
   keptOut: number;
   /** Keys that one of the two can't read. A list of keys that can't be read counts once. */
   corrupt: number;
@@ -86,10 +84,7 @@ export class CopyWindow {
     });
   }
 
-  /**
-   * Starts no new copies, and resolves all calls. Copies in flight may still be answered, but no
-   * longer count.
-   */
+  /** Starts no new copies, and resolves all calls. Later answers are ignored. */
   stop(): void {
     this.#isStopped = true;
     this.#flow.stop();

@@ -57,10 +57,7 @@ export interface DialogueOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly pace: Pace;
   readonly deadlineMs: number;
   readonly signal: AbortSignal | undefined;
-  /**
-   * The comparison fails if one request takes longer than this. It can only shorten the usual
-   * timeouts.
-   */
+  /** Shortens the usual timeouts. The comparison fails if one request takes longer. */
   readonly timeoutMs?: number;
 }
 

@@ -8,17 +8,11 @@ import {
 } from './exchange.js';
 
 export interface ExchangeTurnsOptions extends ExchangePorts {
-  /**
-   * Marks this node as busy for others that want to compare with it. The returned function ends
-   * this.
-   */
+  /** Marks this node as busy for other comparisons, until the returned function is called. */
   readonly begin: () => () => void;
 }
 
-/**
- * Runs the comparisons that this node starts one at a time, in the order in which they were asked
- * for.
- */
+/** Runs the comparisons that this node starts one at a time, first come, first served. */
 export class ExchangeTurns {
   #last: Promise<unknown> = Promise.resolve();
   #current: AbortController | undefined;
@@ -38,10 +32,7 @@ export class ExchangeTurns {
     );
   }
 
-  /**
-   * Runs `compare` when its turn comes. The signal that it gets is aborted when `signal` is, or on
-   * {@link stop}.
-   */
+  /** Runs `compare` when its turn comes. Both `signal` and {@link stop} abort it. */
   take<T>(
     compare: (ports: ExchangePorts, signal: AbortSignal) => Promise<T>,
     signal?: AbortSignal,
@@ -51,10 +42,7 @@ export class ExchangeTurns {
     return turn;
   }
 
-  /**
-   * Aborts the current comparison, and each waiting one as soon as it begins. Resolves when all
-   * have ended.
-   */
+  /** Aborts the current comparison and all waiting ones. Resolves when they have ended. */
   async stop(): Promise<void> {
     this.#stopped = true;
     this.#current?.abort();

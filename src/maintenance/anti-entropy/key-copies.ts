@@ -30,10 +30,7 @@ export interface ReadUntil {
   readonly signal: AbortSignal;
 }
 
-/**
- * Reads the headers of keys from all their replicas, several keys at once. Ends early when the
- * signal is aborted.
- */
+/** Reads the headers of keys from all their replicas, several at once, until it is aborted. */
 export async function* readCopies(
   ports: KeyReadPorts,
   keys: readonly Uint8Array[],

@@ -17,10 +17,7 @@ export interface KeyDifference {
   readonly header: Uint8Array;
   /** The header of the other record; undefined if there is none. */
   readonly losing: Uint8Array | undefined;
-  /**
-   * True if the other replica would refuse a copy, because it has committed a horizon that the
-   * holder has not.
-   */
+  /** Whether the other replica would refuse a copy, because it has committed a later horizon. */
   readonly keptOut: boolean;
 }
 

@@ -14,10 +14,7 @@ import type { BufferPosition } from '../../core/watch/resume-token.js';
 
 const NO_DIGEST = new Uint8Array(TREE_DIGEST_BYTES);
 
-/**
- * The partitions whose digests differ, each with the XOR of both digests. Writes in progress
- * change it.
- */
+/** The partitions that differ, each with the XOR of both digests, which any write changes. */
 export type DifferingPartitions = ReadonlyMap<number, Uint8Array>;
 
 /** Undefined if the dialogue has ended. */

@@ -11,10 +11,7 @@ import { Dialogue } from './dialogue.js';
 import type { ExchangeTurns } from './exchange-turns.js';
 import { Pace } from '../pace.js';
 
-/**
- * Differences are checked again after this time. Those caused by writes in progress are gone by
- * then.
- */
+/** Differences are checked again after this time, when writes in progress have ended. */
 const RECHECK_MS = 1_000;
 const BUSY_PAUSE_MS = 250;
 const TIMEOUT_MS = 5_000;
@@ -138,10 +135,7 @@ class Verification {
     };
   }
 
-  /**
-   * Compares the pairs. Returns partitions that need another pair, because the first replica of
-   * theirs stopped answering.
-   */
+  /** Compares the pairs. Returns the partitions whose base went silent: they need new pairs. */
   async #compareAll(pairs: readonly Pair[]): Promise<number[]> {
     const again = new Set<number>();
     for (const [done, pair] of pairs.entries()) {
@@ -202,10 +196,7 @@ class Verification {
     });
   }
 
-  /**
-   * Why the pair could not be compared; undefined if it was. A busy replica is asked again until
-   * the deadline.
-   */
+  /** Why the pair was not compared, if so. A busy replica is asked again until the deadline. */
   async #compare({ base, other, partitions }: Pair): Promise<string | undefined> {
     const { clock, timers, nodeId } = this.ports;
     const deadlineMs = this.#compareUntilMs;
@@ -274,10 +265,7 @@ class Verification {
     return told;
   }
 
-  /**
-   * A replica that could not be read again may still differ, so its comparison counts as
-   * incomplete.
-   */
+  /** A replica that could not be read again may still differ, so it counts as not compared. */
   #noteSilent({ partition, copies }: KeyCopies): void {
     for (const { node, answer } of copies) {
       if (!isReplicaFailure(answer) || answer.code === 'RECORD_CORRUPT') continue;

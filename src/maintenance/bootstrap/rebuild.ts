@@ -64,10 +64,7 @@ const PAGES_AT_ONCE = 3;
 const CALL_TIMEOUT_MS = 10_000;
 /** For comparing with one source, including the copies. */
 const COMPARE_TIMEOUT_MS = 10 * 60_000;
-/**
- * The pause before a source is asked again that was comparing with another node or building its
- * hash trees.
- */
+/** The pause for a source that is comparing with another node, or building its hash trees. */
 const BUSY_PAUSE_MS = 50;
 
 const MALFORMED = 'it sent tombstone GC horizons that cannot be read';
@@ -111,9 +108,7 @@ export class Rebuild {
 
   /** The greatest horizons that any source told, by partition. */
   readonly #horizons: (HorizonState | undefined)[] = [];
-  /**
-   * The ballots that the sources have promised, including those that a lease in a record promises.
-   */
+  /** The ballots that the sources have promised, also by a lease in a record. */
   readonly #promises: { readonly key: Uint8Array; readonly ballot: Uint8Array }[] = [];
   /** How many sources have been copied completely, by partition. */
   readonly #sources = new Uint8Array(PARTITIONS);
@@ -363,10 +358,7 @@ export class Rebuild {
     }
   }
 
-  /**
-   * Copies partitions from the first key to the last. Each page is applied while the next ones
-   * arrive.
-   */
+  /** Copies partitions in the order of keys. Each page is applied while the next ones arrive. */
   async #copyPages(source: Peer, partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
     if (this.#copying === undefined || compareKeys(this.#copying.partitions, partitions) !== 0) {
       this.#copying = { partitions, next: NO_BYTES };

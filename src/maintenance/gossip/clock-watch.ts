@@ -14,10 +14,7 @@ const FORGET_MS = 10_000;
  * clocks drift apart by less than one while readings are kept.
  */
 const SLACK_MS = 2;
-/**
- * If the wall clock changes by more than `maxDriftMs` divided by this, it was set: no clock drifts
- * that fast.
- */
+/** No clock drifts by `maxDriftMs` divided by this. If one changes by more, it was set. */
 const JUMP_PARTS = 10;
 
 export interface ClockWatchOptions extends Pick<SystemPorts, 'clock' | 'log'> {
@@ -26,10 +23,7 @@ export interface ClockWatchOptions extends Pick<SystemPorts, 'clock' | 'log'> {
   readonly maxDriftMs: number;
 }
 
-/**
- * What is known of a peer's clock. `offsetMs` and `roundTripMs` are undefined until it has
- * answered.
- */
+/** What is known of a peer's clock. The two times are undefined until it has answered. */
 export interface WatchedPeer {
   readonly nodeId: string;
   /** The peer's wall clock minus ours. The error is at most half of `roundTripMs`. */
@@ -47,10 +41,7 @@ export type ClockReading = Pick<PingAnswer, 'wallMs' | 'quarantined'>;
  * this node's wall clock is set, all offsets show it at once.
  */
 interface Sample {
-  /**
-   * The peer's wall time minus the own monotonic time. The error is at most half of the round
-   * trip.
-   */
+  /** The peer's wall time minus the own monotonic time, exact to half of the round trip. */
   readonly baseMs: number;
   readonly roundTripMs: number;
   readonly atMs: number;
@@ -139,18 +130,13 @@ export class ClockWatch {
   }
 }
 
-/**
- * The part of the offset that can't be a measuring error. A slow answer alone must not cause a
- * quarantine.
- */
+/** The offset less its measuring error, so that a slow answer alone causes no quarantine. */
 function provenOffsetMs({ baseMs, roundTripMs }: Sample, ownBaseMs: number): number {
   const offsetMs = baseMs - ownBaseMs;
   return Math.sign(offsetMs) * Math.max(0, Math.abs(offsetMs) - roundTripMs / 2);
 }
 
-/**
- * Adds a reading, and drops older ones that contradict it: the peer's clock has been set since.
- */
+/** Adds a reading, and drops older ones that contradict it: the peer's clock was set since. */
 function withSample(samples: readonly Sample[], sample: Sample): Sample[] {
   const agrees = (older: Sample): boolean =>
     Math.abs(older.baseMs - sample.baseMs) <=

@@ -48,10 +48,7 @@ export interface GossipOptions extends SystemPorts {
   readonly onRound?: () => void;
   /** A peer answered a ping. `sentAtMs` is on the monotonic clock. */
   readonly onPong?: (nodeId: string, pong: PingAnswer, sentAtMs: number) => void;
-  /**
-   * The round trip of a ping, or undefined if no answer came. Feeds circuit breakers and
-   * latencies.
-   */
+  /** Gets the round trip, or undefined without an answer. Feeds circuit breakers and latencies. */
   readonly onPing?: (nodeId: string, roundTripMs: number | undefined) => void;
   /** What requests should assume about the member from now on. Initially all are alive. */
   readonly onStatus?: (nodeId: string, believed: MemberStatus) => void;
@@ -150,9 +147,7 @@ export class Gossip implements Part {
     );
   }
 
-  /**
-   * Whether this node can reach `target`: the indirect probe of SWIM, asked by a node that can't.
-   */
+  /** Whether this node can reach `target`, for a node that can't (SWIM's indirect probe). */
   async reaches(target: string, deadlineMs: number): Promise<boolean> {
     if (target === this.options.nodeId) return true;
     return this.#probeOf.get(target)?.ping(deadlineMs) ?? false;

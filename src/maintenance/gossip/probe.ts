@@ -54,9 +54,7 @@ export class Probe {
   /** When a probe last failed, both directly and through others. */
   missedAtMs = -Infinity;
   readonly #detector: FailureDetector;
-  /**
-   * The ping in progress. Further callers wait for the same one, so there is never more than one.
-   */
+  /** The ping in progress. Further callers share it, so there is never more than one. */
   #ping: Promise<boolean> | undefined;
   #probing = false;
 
@@ -77,10 +75,7 @@ export class Probe {
     return this.#ping !== undefined;
   }
 
-  /**
-   * Sends a ping, or joins the one in progress. Resolves with whether any answer came. Never
-   * rejects.
-   */
+  /** Sends a ping, or joins the one in progress. True if it was answered. Never rejects. */
   ping(deadlineMs: number): Promise<boolean> {
     if (this.#ping !== undefined) return this.#ping;
     if (!this.peer.connected || this.ports.waits.stopped) return UNREACHED;

@@ -129,10 +129,7 @@ class HorizonRound {
     return { voted: votes.length, moved: this.#moved, obstacles: [...this.#obstacles] };
   }
 
-  /**
-   * The votes that this node should run: for partitions whose replicas can all be reached, and
-   * whose horizon should move.
-   */
+  /** The votes to run: where the horizon should move, and all replicas can be reached. */
   async #votes(): Promise<readonly HorizonVote[]> {
     const { replica, peerOf, placement, clock } = this.options;
     const { members, preference, version } = placement();

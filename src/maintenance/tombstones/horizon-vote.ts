@@ -24,10 +24,7 @@ export class HorizonVote {
   /** The mark that each replica returned with its promise. */
   #marks: readonly number[] = [];
 
-  /**
-   * `horizon` must never have been used before. Otherwise a late message of an earlier vote could
-   * count for this one.
-   */
+  /** `horizon` must be new, or a late message of an earlier vote could count for this one. */
   constructor(
     readonly partition: number,
     private readonly horizon: Uint8Array,

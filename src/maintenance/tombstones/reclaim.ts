@@ -13,9 +13,7 @@ import { Loop } from '../loop.js';
 const WORTHWHILE_PART = 0.05;
 /** Fewer bytes are worth neither a compaction nor a note on disk, unless the disk is full. */
 const WORTHWHILE_BYTES = 1024 * 1024;
-/**
- * The rest between two steps, as a multiple of the last step's time. Requests need the disk too.
- */
+/** The rest after a step, as a multiple of that step's time. Requests need the disk too. */
 const REST = 3;
 const MAX_REST_MS = 10_000;
 /** On a full disk, clients wait for the space. */

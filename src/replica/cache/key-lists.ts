@@ -25,10 +25,7 @@ export class KeyList {
   /** The end of each key in `#keys`, and its hash. */
   readonly #ends: Uint32Array;
   readonly #hashes: Uint32Array;
-  /**
-   * The place of each record in memory, and the moment at which it was there; {@link NEVER}: it
-   * was not.
-   */
+  /** The place of each record in memory, and the moment at which it was there, or {@link NEVER}. */
   readonly #records: Float64Array;
   readonly #moments: Float64Array;
 
@@ -90,10 +87,7 @@ export class KeyList {
   }
 }
 
-/**
- * The keys of ranges that are read repeatedly. If there is no more room, the least recently used
- * lists are dropped.
- */
+/** The keys of ranges that are read repeatedly. The least recently used lists make room. */
 export class KeyLists {
   /** By the hash of the key where a range begins, in the order of their last use. */
   readonly #lists = new Map<number, KeyList>();

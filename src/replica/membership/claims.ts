@@ -7,10 +7,7 @@ import { refused } from '../failure.js';
 import { hasLost, type PeerMemory } from './peer-memory.js';
 import type { Recognition } from './recognition.js';
 
-/**
- * A process that answers at the address of a member does so within this time. Introductions wait
- * for it.
- */
+/** How long an introduction waits for an answer from the known address of the member. */
 const ANSWER_MS = 1_000;
 /** After a restart of a member, the connection to it is open again within this time. */
 const RECONNECT_MS = 2_500;

@@ -25,14 +25,9 @@ export interface StoredIdentity {
   /** The identity of the cluster; empty while it is not known. */
   readonly identity: string;
   readonly votes: IdentityVotes;
-  /**
-   * The incarnation in which the node has cast these votes. In another one it may have lost other
-   * votes.
-   */
+  /** The incarnation in which the node has cast these votes. Another one may have lost votes. */
   readonly votesOf: string;
-  /**
-   * False if the node may have cast other votes from a folder that it has lost.
-   */
+  /** False if the node may have cast other votes from a folder that it has lost. */
   readonly votesAreAll: boolean;
   /**
    * All incarnations of the folder, as long as the identity is not known. Nodes of one cluster
@@ -47,10 +42,7 @@ export interface StoredIdentity {
  */
 export type FolderPast = 'new' | 'whole' | 'forgot' | 'trusted';
 
-/**
- * The entry for a new start of the node. `before` is the entry on disk, and `found` the
- * incarnation on disk.
- */
+/** The entry for a new start. `before` and `found` are the entry and the incarnation on disk. */
 export function identityAtStart(
   before: StoredIdentity | undefined,
   past: FolderPast,
@@ -111,10 +103,7 @@ export class ClusterIdentity {
     return [...earlier, this.replica.incarnation];
   }
 
-  /**
-   * The members have agreed on this identity. It is on disk soon, at the latest after the next
-   * call of {@link persist}.
-   */
+  /** Notes the agreed identity. It is on disk at the latest after the next {@link persist}. */
   learn(identity: string): void {
     if (this.known !== '') return;
     this.#change({ ...this.#stored, identity, incarnations: [] });

@@ -29,10 +29,7 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 const TIMEOUT_MS = 2_000;
 const PAUSE: Backoff = { baseMs: 50, maxMs: 1_000 };
-/**
- * Pause before a node of another cluster is asked again. An operator may have corrected one of
- * the two.
- */
+/** The pause until a node of another cluster is asked again, in case an operator has mended it. */
 const FOREIGN_PAUSE_MS = 5_000;
 
 /** Whether a refusal lasts until an operator acts. All other failures may be over soon. */
@@ -52,9 +49,7 @@ export interface IntroductionPorts extends Pick<SystemPorts, 'clock' | 'timers'>
   /** Opens the connection to that node. */
   readonly connect: (events: PeerEvents) => Peer;
   readonly memory: PeerMemory;
-  /**
-   * What this node tells the other: its own state, and what it remembers of the other, as of now.
-   */
+  /** What this node tells the other now: its own state, and what it remembers of the other. */
   readonly introduction: () => Introduction;
   readonly classify: (other: PeerIdentity) => Belonging;
   /** Compares the features of the two. Returns a refusal if one is too old for the other. */
@@ -105,10 +100,7 @@ export class IntroducedPeer extends ForwardingPeer {
    * the other finds out that it has lost data.
    */
   #counter: number | undefined;
-  /**
-   * Grows with every connection and every change of incarnation. Earlier attempts to introduce
-   * are then void.
-   */
+  /** Grows with each connection and each new incarnation, which void earlier introductions. */
   #attempts = 0;
   /** Ends the pause before the next attempt at once; undefined while there is no pause. */
   #retryNow: (() => void) | undefined;
@@ -129,10 +121,7 @@ export class IntroducedPeer extends ForwardingPeer {
     });
   }
 
-  /**
-   * The connection without the check of introductions, for requests that do not concern stored
-   * data.
-   */
+  /** The connection without the check of introductions, for requests not about stored data. */
   get raw(): Peer {
     return this.inner;
   }
@@ -141,18 +130,12 @@ export class IntroducedPeer extends ForwardingPeer {
     return this.#incarnation !== undefined && this.inner.connected;
   }
 
-  /**
-   * Whether it is connected and belongs to this cluster. It may not serve yet, but says who it
-   * is.
-   */
+  /** Whether the peer is connected and belongs to this cluster, even if it does not serve yet. */
   get reachable(): boolean {
     return this.#recognized && this.inner.connected;
   }
 
-  /**
-   * Why the two do not work together although they are connected; undefined if no reason is
-   * known.
-   */
+  /** Why the two do not work together although they are connected, if a reason is known. */
   get refusal(): ReplicaFailure | undefined {
     return this.inner.connected ? this.#refusal : undefined;
   }

@@ -22,10 +22,7 @@ export interface IntroducedReplica extends RpcServer {
   readonly writer: string;
 }
 
-/**
- * What nodes tell each other before they work together: who they are, and what they remember of
- * each other.
- */
+/** Before nodes work together, they say who they are, and what they remember of each other. */
 export class Introductions {
   #incarnations: Incarnations | undefined;
 
@@ -37,10 +34,7 @@ export class Introductions {
     replica.answer('record-incarnation', (request) => this.recordIncarnation(request));
   }
 
-  /**
-   * The incarnations that are sent along with every answer. The same object until one of them
-   * changes.
-   */
+  /** The incarnations that go with every answer. The same object until one of them changes. */
   get incarnations(): Incarnations {
     const { incarnation } = this.replica.servingState;
     const { known } = this.replica.memory;

@@ -98,10 +98,7 @@ export class PeerMemory {
   }
 }
 
-/**
- * Whether a node with the progress `own` has lost data, if another node remembers `remembered` of
- * it.
- */
+/** Whether a node is remembered with more progress than it has, and so has lost data. */
 export function isAhead(remembered: Progress, own: Progress): boolean {
   const order = compareIncarnations(remembered.incarnation, own.incarnation);
   return order > 0 || (order === 0 && remembered.commitCounter > own.commitCounter);

@@ -28,10 +28,7 @@ export function saveTrees(batch: StoreBatch, trees: Trees, commitCounter: number
   batch.put(TREES_KEY, seal(TREES_KEY, Buffer.concat([encodeUint48(commitCounter), partitions])));
 }
 
-/**
- * Fills the empty `trees` with those saved at this commit. Returns false if there are none, or
- * they are damaged.
- */
+/** Fills the empty `trees` with those saved at this commit. False if they are absent or damaged. */
 export async function loadTrees(
   store: Store,
   trees: Trees,

@@ -15,9 +15,7 @@ import type { KnownRecords } from '../commit/known-records.js';
 import { segmentOfEntry } from '../store/layout.js';
 import { indexedRecords, readScattered } from '../store/segment-index.js';
 
-/**
- * For this long after each step of a comparison, other nodes that want to compare are told to wait.
- */
+/** For this long after each step of a comparison, other nodes are answered `busy`. */
 const LEASE_MS = 1_000;
 /** The most keys in a reply, and the most bytes of them. A single segment may exceed this. */
 const MAX_KEYS = 4_096;
@@ -138,10 +136,7 @@ export class TreeAnswers {
     return { kind: 'reply', ...found, listed: segmentsListed, committed };
   }
 
-  /**
-   * Reads the headers of these keys. `unread` is the first segment that was left out because the
-   * reply was full.
-   */
+  /** Reads the headers of these keys. `unread` is the first segment for which there was no room. */
   async #headersOf(
     entries: readonly Uint8Array[],
     committed: Uint8Array,

@@ -59,10 +59,7 @@ class Counts implements PartitionCounts {
   }
 }
 
-/**
- * Counts the records of a partition again, segment by segment, while they change: see
- * {@link Trees.recount}.
- */
+/** Counts the records of a partition again, segment by segment, while they change. */
 export class Recount {
   readonly counts = new Counts();
   /** All segments below this one have been counted. From now on the count follows their changes. */
@@ -112,10 +109,7 @@ export class Trees {
     if (this.#recount) this.#recount.isValid = false;
   }
 
-  /**
-   * On disk, the record `after` has replaced `before` (a record or its header). Undefined: there
-   * is none.
-   */
+  /** On disk, `after` has replaced `before`, which may be a header. Undefined means no record. */
   replace(keyHash: number, before: Uint8Array | undefined, after: Uint8Array | undefined): void {
     const partition = partitionOf(keyHash);
     const tree = (this.#trees[partition] ??= new HashTree());
@@ -153,9 +147,7 @@ export class Trees {
     return totals;
   }
 
-  /**
-   * Begins to count the records of a partition again. Ends an earlier count that is not finished.
-   */
+  /** Begins to count the records of a partition again, and voids any unfinished count. */
   recount(partition: number): Recount {
     if (this.#recount) this.#recount.isValid = false;
     return (this.#recount = new Recount(partition));
@@ -182,19 +174,13 @@ export class Trees {
     return combineDigests(partitions, this.digests(partitions));
   }
 
-  /**
-   * The digests of all groups of a partition, in order: 8 bytes each when `wide`, else the first
-   * 4 of them.
-   */
+  /** The digests of all groups of a partition, in order. They are halves unless `wide`. */
   groupDigests(partition: number, wide: boolean): Uint8Array {
     const tree = this.#trees[partition];
     return written(GROUPS, wide, (group, out, at) => tree?.writeGroup(group, out, at));
   }
 
-  /**
-   * The digests of all segments of these groups, in order: 8 bytes each when `wide`, else the
-   * first 4 of them.
-   */
+  /** The digests of all segments of these groups, in order. They are halves unless `wide`. */
   segmentDigests(partition: number, groups: Uint8Array, wide: boolean): Uint8Array {
     const tree = this.#trees[partition];
     return written(groups.length * SEGMENTS_PER_GROUP, wide, (i, out, at) => {
@@ -203,9 +189,7 @@ export class Trees {
     });
   }
 
-  /**
-   * Sets the digest of a segment to that of `disk`, which was computed from the records on disk.
-   */
+  /** Sets the digest of a segment to that of `disk`, a tree of the records on disk. */
   setSegment(partition: number, segment: number, disk: HashTree): void {
     (this.#trees[partition] ??= new HashTree()).copySegment(segment, disk);
   }
@@ -255,10 +239,7 @@ export class Trees {
   }
 }
 
-/**
- * `count` digests in a row. `write` always writes 8 bytes for each; if not `wide`, only the first
- * 4 of them are kept.
- */
+/** `count` digests in a row. `write` writes whole ones; unless `wide`, only halves are kept. */
 function written(
   count: number,
   wide: boolean,

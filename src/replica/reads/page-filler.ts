@@ -11,9 +11,7 @@ import type { StoreRange } from '../../io/ports/store.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
 import { recordRange } from '../store/layout.js';
 
-/**
- * A page looks at `LOOKS_PER_ENTRY * limit + LOOKS_AT_LEAST` entries or fewer.
- */
+/** A page looks at `LOOKS_PER_ENTRY * limit + LOOKS_AT_LEAST` entries or fewer. */
 const LOOKS_PER_ENTRY = 4;
 const LOOKS_AT_LEAST = 1_024;
 

@@ -14,10 +14,7 @@ import { PageFiller } from './page-filler.js';
 import { MAX_RECORD_BYTES } from '../cache/record-ring.js';
 import { ScanQueue } from './scan-queue.js';
 
-/**
- * Entries read from the store at once. Between two such reads the event loop runs, and the
- * deadline is checked.
- */
+/** Entries read at once. Between two reads the event loop runs, and the deadline is checked. */
 const ENTRIES_AT_ONCE = 1_024;
 
 /** How many recent pages are remembered. A power of two. */
@@ -117,10 +114,7 @@ export class RangeScans {
     }
   }
 
-  /**
-   * Reads the rest of the page from the store. If the same page was read before, its keys are
-   * remembered.
-   */
+  /** Reads the rest of the page from the store, and remembers its keys if it is a repeated one. */
   async #read(page: PageFiller, range: KeyRange, start: number, deadlineMs: number): Promise<End> {
     const isRepeated = this.#recent[start % PAGES] === start;
     this.#recent[start % PAGES] = start;
@@ -138,10 +132,7 @@ export class RangeScans {
     return end;
   }
 
-  /**
-   * Continues the page over a snapshot of the store. If `walked` is given, keys and records are
-   * added to it.
-   */
+  /** Continues the page over a snapshot of the store. Adds keys and records to `walked` too. */
   async #walk(page: PageFiller, deadlineMs: number, walked?: Walked): Promise<End> {
     const { moment } = this.known;
     const cursor = this.store.cursor(page.rest);
@@ -172,10 +163,7 @@ export class RangeScans {
     }
   }
 
-  /**
-   * Fills the page from memory, and reads a few missing records. Undefined if a walk must
-   * continue the page.
-   */
+  /** Fills the page from memory, and reads a few missing records. Undefined: a walk must go on. */
   async #recall(page: PageFiller, list: KeyList, start: number): Promise<End | undefined> {
     let read: ReadRecords | undefined;
     for (let place = 0; place < list.length; place++) {

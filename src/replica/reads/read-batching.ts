@@ -84,10 +84,7 @@ export class ReadBatching {
     return this.#underWay === 0 && this.#batching.calls.length === 0;
   }
 
-  /**
-   * Starts a group in the next turn. If all groups are busy, the first one that ends starts the
-   * next.
-   */
+  /** Starts a group in the next turn. If too many run, the first that ends starts it. */
   #askTurn(): void {
     if (this.#turnAsked || this.#underWay >= GROUPS_AT_ONCE) return;
     this.#turnAsked = true;
@@ -147,10 +144,7 @@ export class ReadBatching {
     return found;
   }
 
-  /**
-   * Answers reads that are too late or that memory knows. The rest stay in the group; returns
-   * their store keys.
-   */
+  /** Answers reads that are late or that memory knows. Keeps the rest, and returns their keys. */
   #sift({ calls, slots, parts }: ReadGroup): Buffer[] {
     const nowMs = this.clock.monotonicMs();
     const storeKeys: Buffer[] = [];
@@ -191,10 +185,7 @@ export class ReadBatching {
     return record && Buffer.from(record);
   }
 
-  /**
-   * Checks and answers `record`, which was read from the store. `moment` was taken before the
-   * read.
-   */
+  /** Checks and answers a record from the store. `moment` was taken before it was read. */
   #checked(call: ReadCall, record: Lookup, part: Part, moment: number): ReadAnswer {
     if (record instanceof StoreError) return refused('STORE_FAILED', describeStoreError(record));
     if (!this.known.confirms(call.key, call.keyHash, record, moment)) {

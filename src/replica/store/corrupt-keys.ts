@@ -68,10 +68,7 @@ export class CorruptKeys {
     return this.#keys.size > 0 && this.#keys.has(latin1Of(key)) ? CORRUPT : undefined;
   }
 
-  /**
-   * Moves keys that were found damaged earlier from the entries of the page to its list of
-   * damaged keys.
-   */
+  /** Moves the entries of keys that are known to be damaged to the page's `corrupt`. */
   checkPage(page: ReplicaPage): ReplicaPage {
     if (this.#keys.size === 0) return page;
     const found = page.entries.filter(({ key }) => this.check(key) !== undefined);

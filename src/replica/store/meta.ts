@@ -5,9 +5,7 @@ import { StoreError, type Store } from '../../io/ports/store.js';
 import { metaKey } from './layout.js';
 import { KvError } from '../../core/errors.js';
 
-/**
- * The version of the folder's format, a number. All later formats must keep this entry as it is.
- */
+/** The number of the folder's format. All later formats must keep this entry as it is. */
 export const FORMAT_KEY = metaKey('format');
 /** The finalized features, as JSON (folder-format.ts). Absent in format 4. */
 export const NEEDS_KEY = metaKey('needs');
@@ -20,10 +18,7 @@ export const IDENTITY_KEY = metaKey('identity');
 export const CLUSTER_KEY = metaKey('cluster');
 /** The incarnation of the folder (core/cluster/incarnation.ts). */
 export const INCARNATION_KEY = metaKey('incarnation');
-/**
- * Whether the node may serve from the folder, and why not: JSON of state and reason
- * (serving-state.ts).
- */
+/** Whether the node may serve from the folder, and why not, as JSON (serving-state.ts). */
 export const SERVING_STATE_KEY = metaKey('standing');
 /** The recorded incarnations of other nodes, and their commit counters (peer-memory.ts). */
 export const PEERS_KEY = metaKey('peers');
@@ -41,10 +36,7 @@ export const CLEAN_STOP_KEY = metaKey('clean-stop');
 export const COMMIT_COUNTER_KEY = metaKey('commit-counter');
 /** The commit counters at which the node was started (starts.ts). */
 export const STARTS_KEY = metaKey('starts');
-/**
- * The highest wall time that a version of the node may have, a number; absent: 0
- * (clock-bound.ts).
- */
+/** The highest wall time that a version of the node may have; absent: 0 (clock-bound.ts). */
 export const CLOCK_BOUND_KEY = metaKey('clock-bound');
 /**
  * The hash trees at the last clean stop: the commit counter (6 bytes), and the set of partitions
@@ -84,10 +76,7 @@ export function sealNumber(key: Uint8Array, value: number): Uint8Array {
   return seal(key, encodeUint48(value));
 }
 
-/**
- * The value of `key`; undefined if there is none. Rejects with a StoreError if it fails its
- * checksum.
- */
+/** The value of `key`, if there is one. Rejects with a StoreError if it fails its checksum. */
 export async function readMeta(store: Store, key: Uint8Array): Promise<Buffer | undefined> {
   return checked(key, await store.get(key));
 }

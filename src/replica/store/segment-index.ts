@@ -7,17 +7,12 @@ const ENTRIES_AT_ONCE = 512;
 /** Opening a cursor costs about as much as skipping this many entries. */
 const ENTRIES_FOR_A_CURSOR = 64;
 const RUNS_AT_ONCE = 4;
-/**
- * How many whole records are read at once: the first time, and at most. Fewer if they are large.
- */
+/** How many whole records are read at once, at first and at most. Fewer if they are large. */
 const FIRST_RECORDS = 8;
 const MAX_RECORDS = 32;
 const LARGE_BYTES = 256 * 1024;
 
-/**
- * All entries of the segments from `from` up to `until` (exclusive), in order. Rejects with a
- * StoreError.
- */
+/** All entries of the segments from `from` up to `until`, as {@link readPage} reads them. */
 export async function readSegments(
   store: Store,
   partition: number,
@@ -59,10 +54,7 @@ export async function* readScattered(
   }
 }
 
-/**
- * Splits the segments into runs, each to be read in one go. A run ends before a wide gap, or when
- * it gets too long.
- */
+/** Splits the segments into runs that are read in one go: not too long, and without wide gaps. */
 function runsOf(segments: readonly number[], density: number): readonly (readonly number[])[] {
   const runs: number[][] = [];
   for (const segment of segments) {

@@ -24,10 +24,7 @@ export function beginAfter(found: number, random: Random): Start {
   return { found, commitCounter: found + LEAP + chance };
 }
 
-/**
- * Whether the commit `remembered`, which another node remembers, was lost before one of these
- * starts.
- */
+/** Whether a commit that another node remembers was lost before one of these starts. */
 export function lacksCommit(starts: readonly Start[], remembered: number): boolean {
   return starts.some(
     ({ found, commitCounter }) => found < remembered && remembered < commitCounter,

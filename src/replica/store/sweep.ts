@@ -29,10 +29,7 @@ const STEP_BYTES = 1024 * 1024;
 const KEYS_AT_ONCE = 1_000;
 /** Fewer than keys, because whole records are read. */
 const RECORDS_AT_ONCE = 32;
-/**
- * The longest rest, even after a step on a disk that was slow for a moment: other sweeps are
- * waiting.
- */
+/** The longest rest, even after a slow step, because other sweeps are waiting. */
 const MAX_REST_MS = 500;
 
 export interface SweepOptions {
@@ -83,10 +80,7 @@ export class Sweeper {
     return Math.round((bytes / keys) * (records - tombstones));
   }
 
-  /**
-   * The last walk over all records failed on something that could not be read: see
-   * {@link walkAgain}.
-   */
+  /** Whether the last walk over all records met something unreadable: see {@link walkAgain}. */
   get needsWalk(): boolean {
     return this.known.storedKeys.walkFailed;
   }
@@ -139,10 +133,7 @@ export class Sweeper {
     return result;
   }
 
-  /**
-   * Starts another walk over all records, which fills the index of keys, and the trees if they
-   * are not ready.
-   */
+  /** Starts another walk over all records, which fills the index, and any trees not yet ready. */
   walkAgain(): Promise<void> {
     return this.commit.alone(async () => this.known.walk());
   }

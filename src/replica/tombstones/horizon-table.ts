@@ -86,10 +86,7 @@ export class HorizonTable {
     return this.#marks[partition] as number;
   }
 
-  /**
-   * A record at or below the promised horizon has changed, so an earlier comparison no longer
-   * holds.
-   */
+  /** A record at or below the promised horizon has changed, which voids earlier comparisons. */
   disturb(partition: number): void {
     this.#marks[partition] = this.mark(partition) + 1;
   }
