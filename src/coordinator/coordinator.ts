@@ -197,7 +197,7 @@ export class NodeCoordinator implements Coordinator {
     return new KvError('TIMED_OUT', 'the deadline had passed when the request arrived');
   }
 
-  /** Returns why the operation is refused, if it is. */
+  /** Starts the operation, or returns why it is refused. */
   #start(operation: Operation, nowMs: number): KvError | undefined {
     const { context } = this;
     switch (operation.kind) {

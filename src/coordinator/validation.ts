@@ -33,7 +33,6 @@ export interface Target {
   readonly needed: number;
 }
 
-/** What is wrong with a get; undefined if nothing. */
 export function checkGet(operation: Operation, limits: Limits): KvError | undefined {
   const { minVersion } = operation.options;
   if (minVersion.length !== 0 && minVersion.length !== VERSION_BYTES) {

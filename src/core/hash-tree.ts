@@ -114,7 +114,6 @@ export class HashTree {
     words[word + 1] = (words[word + 1] as number) ^ lo;
   }
 
-  /** Computes the groups if segments have changed. */
   #computeGroups(): void {
     if (!this.#isStale) return;
     this.#isStale = false;

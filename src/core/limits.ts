@@ -49,7 +49,6 @@ export const MAX_SCAN_LIMIT = 10_000;
 /** Ten years of 365 days. Data that must stay longer should have no expiry. */
 export const MAX_TTL_MS = 3_650 * 86_400_000;
 
-/** Returns undefined if the key is within bounds. */
 export function checkKey(key: Uint8Array, limits: Limits): KvError | undefined {
   if (key.length === 0) return invalidArgument('key', 'must not be empty');
   if (key.length > limits.maxKeyBytes) {
@@ -58,7 +57,6 @@ export function checkKey(key: Uint8Array, limits: Limits): KvError | undefined {
   return undefined;
 }
 
-/** Returns undefined if the value is within bounds. */
 export function checkValue(valueBytes: number, limits: Limits): KvError | undefined {
   return valueBytes > limits.maxValueBytes
     ? invalidArgument('value', `${valueBytes} bytes, the limit is ${limits.maxValueBytes}`)

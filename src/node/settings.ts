@@ -13,7 +13,6 @@ import { memoryLimitBytes } from '../io/resources.js';
 import { NODE_ROLE } from '../wire/tls/certificate.js';
 import type { IdentitySource } from '../wire/tls/identity-source.js';
 
-/** The configuration of a node. */
 export type NodeConfig = Readonly<ReturnType<typeof complete>>;
 
 /** `name` is the key in a TOML file. The flag and the environment variable are derived from it. */

@@ -62,7 +62,6 @@ import { PARTITIONS } from '../core/cluster/placement.js';
 export class LocalReplica extends ForwardingPeer {
   readonly nodeId: string;
   readonly servingState: ServingState;
-  /** What is remembered of other nodes. */
   readonly memory: PeerMemory;
   readonly introductions: Introductions;
   readonly clusterIdentity: ClusterIdentity;
@@ -81,9 +80,7 @@ export class LocalReplica extends ForwardingPeer {
   readonly hints: Hints;
   /** Walks over the records of a partition, to check, repair or remove them. */
   readonly sweeper: Sweeper;
-  /** The tombstone GC horizons. */
   readonly horizons: Horizons;
-  /** The ballots that this replica has promised. */
   readonly promises: PromisedBallots;
   readonly promiseTransfer: PromiseTransfer;
   /** The keys that have changed, while somebody watches. */

@@ -43,7 +43,6 @@ export interface ServingStateOptions extends Omit<SystemPorts, 'timers'> {
  * maintenance/bootstrap/bootstrap.ts drives these steps.
  */
 export class ServingState {
-  /** Called after every change. */
   onChange: () => void = () => {};
   #state: ReplicaState;
   #reason: string;

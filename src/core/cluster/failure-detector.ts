@@ -33,7 +33,6 @@ export class FailureDetector {
     this.#deviationMs = bounds.untriedMs / LOST_DEVIATIONS;
   }
 
-  /** Records the round trip of an answered probe. */
   observe(roundTripMs: number): void {
     this.#roundTripsMs[this.#observed++ % WINDOW] = roundTripMs;
     const count = this.#roundTripsMs.length;

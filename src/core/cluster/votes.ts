@@ -58,7 +58,6 @@ export function joinVotes<V extends Votes>(own: V, others: readonly V[]): V {
   );
 }
 
-/** Returns a ballot above `promised`. */
 export function ballotAbove(promised: string, nonce: Uint8Array): string {
   const round = Number.parseInt(promised.slice(0, ROUND_CHARACTERS) || '0', 16) + 1;
   return round.toString(16).padStart(ROUND_CHARACTERS, '0') + hexOf(nonce);

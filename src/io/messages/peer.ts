@@ -21,9 +21,7 @@ export interface Peer {
   readonly isTransferring?: boolean | undefined;
   /** The round trip of the last ping, which waits for no disk. */
   readonly roundTripMs?: number | undefined;
-  /** Sends the record to the replica. */
   apply(call: ApplyCall, slot: number): void;
-  /** Asks for the whole record or for its header. */
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void;
   /** Asks for a promise of the ballot. */
   prepare(call: PrepareCall, slot: number): void;

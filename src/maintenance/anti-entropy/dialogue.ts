@@ -34,7 +34,6 @@ type Ending =
 /** The requests that serve to compare two replicas. */
 type ComparingKind = 'digests' | 'segments' | 'keys';
 
-/** The replies of both replicas to one request. */
 export interface Both<K extends RpcKind> {
   readonly own: RpcReply<K>;
   readonly theirs: RpcReply<K>;
@@ -99,7 +98,6 @@ export class Dialogue {
     return this.#end !== undefined;
   }
 
-  /** Resolves at the end of the comparison. */
   whenOver(): Promise<void> {
     return new Promise((resolve) => {
       if (this.over) resolve();

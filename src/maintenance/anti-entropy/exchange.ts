@@ -19,7 +19,6 @@ const RECHECK_MS = 50;
 const NOTHING_COPIED: CopyCounts = { pulled: 0, pushed: 0, keptOut: 0, corrupt: 0 };
 
 export interface ExchangePorts extends Pick<SystemPorts, 'clock' | 'timers'> {
-  /** The node's own replica. */
   readonly self: Peer;
   readonly placementVersion: () => number;
 }

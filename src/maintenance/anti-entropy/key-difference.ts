@@ -7,7 +7,6 @@ import type { KeysReply } from '../../io/messages/peer-rpcs.js';
 /** The keys of some segments on one replica, with the headers of their records. */
 export type ListedKeys = Omit<KeysReply, 'kind' | 'listed'>;
 
-/** A key on which two replicas differ. */
 export interface KeyDifference {
   readonly key: Uint8Array;
   readonly keyHash: number;

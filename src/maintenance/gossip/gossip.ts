@@ -42,9 +42,7 @@ export interface GossipOptions extends SystemPorts {
   readonly members: readonly Member[];
   /** A peer for each other member. */
   readonly peers: readonly Peer[];
-  /** Time between two rounds. */
   readonly intervalMs: number;
-  /** Called when a round begins. */
   readonly onRound?: () => void;
   /** A peer answered a ping. `sentAtMs` is on the monotonic clock. */
   readonly onPong?: (nodeId: string, pong: PingAnswer, sentAtMs: number) => void;
@@ -158,7 +156,6 @@ export class Gossip implements Part {
     return this.#members.all;
   }
 
-  /** The address of a member; undefined if there is no such member. */
   addressOf(nodeId: string): string | undefined {
     return this.#members.of(nodeId)?.address;
   }

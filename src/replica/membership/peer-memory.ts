@@ -45,7 +45,6 @@ export class PeerMemory {
     return this.#changedAt.get(nodeId) ?? 0;
   }
 
-  /** What is remembered of the node; undefined if nothing is. */
   of(nodeId: string): Progress | undefined {
     return this.#nodes.get(nodeId);
   }

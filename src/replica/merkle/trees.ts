@@ -136,7 +136,6 @@ export class Trees {
     return (this.#counts[partition] as Counts).dropTimes;
   }
 
-  /** The sums over all partitions. */
   totals(): PartitionCounts {
     const totals = new Counts();
     for (const counts of this.#counts) {

@@ -23,7 +23,6 @@ const MAX_PAGE_BYTES = 192 * 1024;
 export class PromiseTransfer {
   readonly #promises: PromisedBallots;
 
-  /** Registers the answer to requests for promises. */
   constructor(
     replica: RpcServer & { readonly promises: PromisedBallots },
     private readonly commit: GroupCommit,

@@ -34,7 +34,6 @@ const ENTRY_USER_KEY_AT = 4;
 /** The value of an entry whose key says everything. It is never read, and may be empty on disk. */
 export const PRESENT = Uint8Array.of(0);
 
-/** The range of all keys. */
 export const WHOLE_STORE = { gte: Uint8Array.of(0), lt: Uint8Array.of(0xff, 0xff) };
 
 export const ALL_RECORDS = { gte: Uint8Array.of(RECORD), lt: AFTER_RECORDS };
