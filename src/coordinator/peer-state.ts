@@ -63,7 +63,9 @@ export class PeerState {
   believed: MemberStatus = 'alive';
   /** Whether a call has failed after a long silence. Until it answers, calls to it fail at once. */
   isTripped = false;
-  /** If no ping reaches it until then, calls do. */
+  /**
+   * Until then calls fail at once. Afterwards they are sent again, even if no ping was answered.
+   */
   #trippedUntilMs = -Infinity;
   /** When the first call since its last answer was sent, or the first ping has failed. */
   #unheardSinceMs = Infinity;

@@ -15,7 +15,10 @@ import {
 import type { Pace } from './pace.js';
 
 const MIN_WINDOW = 16;
-/** Sizes are only estimated. So more reads than this start only at a peer, and if the largest record so far would fit. */
+/**
+ * The most reads at once, because sizes are only estimated. A peer is sent more if that many of the
+ * largest record so far would fit in memory.
+ */
 const MAX_READING = 128;
 /** Approximate bounds on the bytes in flight, near and at any distance. One record may be larger. */
 const MAX_BYTES = 2 * 1024 * 1024;

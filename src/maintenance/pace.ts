@@ -11,7 +11,7 @@ const MAX_REST_MS = 500;
  */
 export class Pace {
   #quickestMs: number | undefined;
-  /** Work since the last rest, counted up to the second time. */
+  /** The work since the last rest, counted up to `#countedAtMs`. */
   #workedMs = 0;
   #countedAtMs: number;
   #rest: Promise<void> | undefined;
@@ -43,7 +43,10 @@ export class Pace {
     return wideningAt(this.roundTripMs);
   }
 
-  /** The peer has carried out a call that was sent at this time. With `pingMs`, a slow disk does not pass for distance. */
+  /**
+   * Notes the answer to a call sent at `sentAtMs`. `pingMs` keeps a slow disk from counting as
+   * distance.
+   */
   answered(sentAtMs: number, pingMs = Infinity): void {
     this.pinged(Math.min(this.clock.monotonicMs() - sentAtMs, pingMs));
   }

@@ -62,7 +62,8 @@ export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
     const [newest] = answers
       .filter((answer) => typeof answer !== 'string')
       .filter((welcome) => !isNamed || isOfFlags(welcome, flags))
-      // A refused node names no address. Old seeds of a copied cluster name only the original ones.
+      // A node that others refuse names no address of its own. The seeds of a copied cluster may be
+      // nodes of the original, which know none of this node's addresses.
       .filter((welcome) => addressAmong(welcome.members, welcome.nodeId) !== undefined)
       .filter((welcome) => !isNamed || !areApart(given, welcome.members, node))
       .sort((a, b) => b.placementVersion - a.placementVersion);

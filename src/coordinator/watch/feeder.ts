@@ -270,7 +270,7 @@ export class Feeder {
     }
   }
 
-  /** From where each replica can continue. What the last token said of one stays true. */
+  /** From where each replica can continue. A position in the last token stays valid. */
   #positionsAt({ epoch, groups }: Call, reached: number, last: Cursor): Cursor['positions'] {
     const positions = new Map<number, BufferPosition>();
     for (const { others } of groups) {

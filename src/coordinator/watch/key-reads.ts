@@ -21,14 +21,14 @@ const SHARED_BYTES = 8 * 1024 * 1024;
 export class SharedReads {
   /** By the position of the key's entry; negative for reads at ONE. */
   readonly answers = new Map<number, Promise<KeyRecord | KvError>>();
-  /** By all that decides what a page holds. */
+  /** Pages by a text that has every parameter of their request. */
   readonly pages = new Map<string, Promise<FilledPage>>();
   bytes = 0;
 }
 
 export interface FilledPage {
   readonly entries: readonly KeyRecord[];
-  /** The position of a watch that has these. */
+  /** The position that a watch has reached once it has these entries. */
   readonly reached: number;
 }
 

@@ -12,7 +12,9 @@ import type { Context } from '../context.js';
 
 /** The time that a waiter has to take the lock. It may have died, so the next one is woken then. */
 const TURN_MS = 100;
-/** A waiter that is passed and comes back was only far away. The time then doubles, up to this. */
+/**
+ * A waiter that misses its turn and comes back was only far away. Turns then double, up to this.
+ */
 const MAX_TURN_MS = 1_600;
 /** An empty queue is kept for this long, because it knows the state of the lock. */
 const KEEP_MS = 1_000;
@@ -88,7 +90,9 @@ class LockQueue {
   #hasRecord = false;
   #nextTurnAtMs = -Infinity;
   #turnMs = TURN_MS;
-  /** The ticket whose turn has not changed the lock yet, and the last one that was passed so. */
+  /**
+   * The ticket whose turn has not changed the lock yet, and the last one that let its turn pass.
+   */
   #inTurn: Uint8Array | undefined;
   #passed: Uint8Array | undefined;
   #cancelTimer: CancelTimer | undefined;

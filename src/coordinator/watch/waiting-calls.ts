@@ -15,7 +15,7 @@ const MAX_SLOW_PAUSE_MS = 100;
 
 /** A call may make its page now. */
 export interface Woken {
-  /** The entries before this position do not concern it. */
+  /** No entry before this position has a key that the call watches. */
   readonly from: number;
   readonly shared: SharedReads;
 }

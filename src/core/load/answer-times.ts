@@ -14,7 +14,7 @@ export class AnswerTimes {
   typicalMs = 0;
   /** Only for metrics ("Frugal Streaming for Estimating Quantiles": Ma et al. 2013). */
   p99Ms = 10;
-  /** When it last answered. */
+  /** When the node last answered. */
   answeredMs = -Infinity;
   #waiting = 0;
   /** Since when calls have waited without any answer. */
@@ -32,7 +32,10 @@ export class AnswerTimes {
     if (this.#sinceMs === Infinity) this.#sinceMs = nowMs;
   }
 
-  /** A call was carried out. If it was the last one sent, those that still wait may be lost. */
+  /**
+   * A call was carried out. If no later one was sent, earlier ones that still wait may be lost, and
+   * do not count as silence.
+   */
   answered(sentAtMs: number, nowMs: number): void {
     this.measured(nowMs - sentAtMs, nowMs);
     this.#sinceMs = sentAtMs >= this.#sentMs ? Infinity : nowMs;
@@ -56,7 +59,7 @@ export class AnswerTimes {
     return nowMs - this.#sinceMs >= this.silenceMs(leastMs);
   }
 
-  /** Whether it is silent, and has been asked lately. Older calls may be lost. */
+  /** Whether the node is silent, and has been asked lately. Older calls may be lost. */
   isAvoided(nowMs: number): boolean {
     return this.isSilent(nowMs) && nowMs - this.#sentMs < LONG_SILENCE_MS;
   }

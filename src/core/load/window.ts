@@ -94,7 +94,7 @@ export class KeyWindows<K> {
 export class Permit implements Ticket {
   state: Ticket['state'] = 'outside';
   readonly bytes = 0;
-  /** Called when it starts or is refused. */
+  /** Called when the call starts or is refused. */
   onDecided: (() => void) | undefined;
 
   constructor(

@@ -19,9 +19,9 @@ export interface MemberList extends Roster {
   readonly version: number;
   /** The placement version of each partition: the list since which it has its replicas. */
   readonly moved: readonly number[];
-  /** Declared dead for the change under way. They are not waited for, but quorums count them. */
+  /** Nodes declared dead for this change. They are not waited for, but quorums count them. */
   readonly absent: readonly string[];
-  /** Given up by a rescue, with all that only they had. */
+  /** The nodes that a rescue has given up, with the writes that only they had. */
   readonly lost: readonly string[];
   /** All rescues so far. Lists with different rescues have diverged, and cannot be merged. */
   readonly rescues: readonly { readonly id: string; readonly lost: readonly string[] }[];
@@ -40,7 +40,7 @@ export interface ListVotes extends Votes {
   readonly proposal?: MemberList | undefined;
 }
 
-/** Without a proposal it asks for a promise. */
+/** A ballot without a proposal asks for a promise. */
 export interface ListBallot {
   readonly ballot: string;
   readonly proposal?: MemberList | undefined;

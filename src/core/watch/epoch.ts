@@ -22,7 +22,7 @@ export class Epoch {
   /** Where the last entries begin, counted over all laps of the ring. */
   readonly #starts: Float64Array;
   #end = 0;
-  /** How many entries it has received. */
+  /** How many entries the epoch has received. */
   position = 0;
   /** The position from which it has the entries of a partition that the node has gained. */
   readonly #gainedAt = new Map<number, number>();

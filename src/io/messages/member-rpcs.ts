@@ -17,9 +17,9 @@ export interface MemberReport {
   /** For people: why the next list must wait for this node. Empty if it need not. */
   readonly obstacle: string;
   readonly isQuarantined: boolean;
-  /** Whether it has requests of clients to serve. */
+  /** Whether the node has requests of clients to serve. */
   readonly isBusy: boolean;
-  /** A rescue has given it up, and it still has its folder. */
+  /** A rescue has given the node up, and it still has its folder. */
   readonly isLost?: boolean;
   /** The zone in its identity file. It joins in that one, unless the operator names another. */
   readonly zone?: string | undefined;

@@ -71,7 +71,10 @@ export async function compareReplicas(
 /** The segments that differ, by partition, in order. */
 type DifferingSegments = Map<number, readonly number[]>;
 
-/** Memory bounds the lists in flight. Distance adds to them only as far as they are short. */
+/**
+ * Distance allows more partitions at once, but only if their lists of keys are short enough to fit
+ * in memory.
+ */
 function partitionsAtOnce({ pace }: Dialogue, segments: DifferingSegments): number {
   const longest = Math.max(...[...segments.values()].map(({ length }) => length));
   const fitting = PARTITIONS_AT_ONCE * Math.max(SEGMENTS_AT_ONCE / longest, 1);

@@ -99,7 +99,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     return this.#nameClash !== undefined;
   }
 
-  /** The refusal of an old folder ends with its incarnation, because the node is then rebuilt. */
+  /** A STALE refusal holds only for the incarnation that got it: a new one is rebuilt anyway. */
   get #nameClash(): NameClash | undefined {
     const { replica } = this.options;
     return [...this.#nameClashes.values()].find(

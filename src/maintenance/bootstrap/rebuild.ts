@@ -407,7 +407,8 @@ export class Rebuild {
     limit: number,
   ): Promise<ScanAnswer> {
     const { clock, placementVersion } = this.ports;
-    // One slow ping must not pass for distance until the end.
+    // The pace keeps the quickest ping, so that a slow first one does not count as distance for
+    // good.
     this.#pace.pinged(from.roundTripMs);
     const share = (this.#pace.busy ? BUSY_PAGE_SHARE : 1) * this.#pace.widening;
     const maxBytes = Math.min(PAGE_BYTES * share, MAX_PAGE_BYTES);
@@ -424,7 +425,7 @@ export class Rebuild {
         asDigest: false,
         placementVersion: placementVersion(),
       },
-      // A far link may be a thin one too, on which a larger page takes longer.
+      // A distant link may also have little bandwidth, so a larger page gets more time.
       clock.monotonicMs() + CALL_TIMEOUT_MS * Math.max(maxBytes / PAGE_BYTES, 1),
     );
   }

@@ -49,7 +49,7 @@ export function sleptSince(dueAtMs: number, nowMs: number, intervalMs: number): 
 /** What a node knows first-hand about one other member. */
 export class Probe {
   readonly nodeId: string;
-  /** When it last answered anything; -Infinity if never. */
+  /** When the member last answered anything; -Infinity if never. */
   heardAtMs = -Infinity;
   /** When a probe last failed, both directly and through others. */
   missedAtMs = -Infinity;

@@ -66,7 +66,9 @@ export class AddressBook {
     return this.#entries.get(nodeId)?.isUnconfirmed !== true;
   }
 
-  /** Whether the seed that has told these rumours may belong to the original of this node. */
+  /**
+   * Whether the seed that sent these rumours may be in the cluster of which this node is a copy.
+   */
   distrusts(seed: string, rumours: readonly Rumour[]): boolean {
     const { node } = this.settings;
     if (this.#entries.get(node)?.isApart !== true || this.replaced.includes(seed)) return false;

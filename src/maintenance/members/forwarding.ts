@@ -36,7 +36,7 @@ export class Forwarding {
 
   constructor(private readonly ports: MemberPorts) {}
 
-  /** Call it for every new list. */
+  /** Call this for every new list. */
   follow(layout: Layout): void {
     const { nodeId, changes } = this.ports.replica;
     this.#joining = EVERY_PARTITION.map((partition) => {

@@ -16,7 +16,9 @@ export class LastCopies {
 
   constructor(private readonly replica: LocalReplica) {}
 
-  /** Damaged records are left to their repair. */
+  /**
+   * Reads the partitions in which this replica will be alone. Record repair mends what is found.
+   */
   async check(layout: Layout, signal: AbortSignal): Promise<Blocked | undefined> {
     const { list, sweeper, nodeId } = this.replica;
     const checked = this.#checked.get(signal) ?? new Set();

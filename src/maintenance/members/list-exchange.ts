@@ -12,7 +12,10 @@ import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messa
 import { problemIn, type MemberPorts } from './member-ports.js';
 
 const TIMEOUT_MS = 2_000;
-/** A node that was declared dead must not slow every step down. It gets this beyond its distance. */
+/**
+ * The timeout for a node that was declared dead, beyond its distance. It must not slow every step
+ * down.
+ */
 const ABSENT_MS = 200;
 /** How long the address of a node that waits to be added is remembered. */
 const JOIN_REQUEST_MS = 10_000;

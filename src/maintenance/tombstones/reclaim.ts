@@ -45,7 +45,7 @@ export interface ReclaimOptions extends Omit<SystemPorts, 'random'> {
 export class Reclaim extends Loop<ReclaimOptions> {
   protected readonly name = 'freeing the disk space of deleted keys';
   #lastCheck: Gone = { records: 0, bytes: 0 };
-  /** What the last compaction began with, less the bytes that it has freed. */
+  /** What was gone when the last compaction began. Its bytes are 0 once it has freed them. */
   #lastTry: Gone | undefined;
   /** The bytes as they are noted on disk, for the next start. */
   #noted: number | undefined;

@@ -182,7 +182,7 @@ export class Snapshots {
     return held;
   }
 
-  /** The closed snapshot, if it still counts towards a majority. */
+  /** The snapshot, if it is complete and still counts towards a majority. Restarts its expiry. */
   #use(momentMs: number): HeldMoment | undefined {
     const held = this.#held.get(momentMs);
     if (!held?.moment.isReadable || held.incarnation !== this.replica.incarnation) return undefined;
