@@ -1,9 +1,8 @@
-import type { Peer, ReplicaFailure } from '../../io/messages/peer.js';
+import type { ReplicaFailure } from '../../io/messages/peer.js';
 import { sleep } from '../../io/ports/timers.js';
 import { CopyFlow, type Copy, type CopyEnd, type KeyToCopy } from '../copy-flow.js';
+import type { Dialogue } from './dialogue.js';
 import type { KeyDifference } from './key-difference.js';
-import type { Pace } from '../pace.js';
-import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Maximum number of copies in flight with a near peer. */
 const MAX_WINDOW = 256;
@@ -27,27 +26,7 @@ export interface CopyCounts {
   corrupt: number;
 }
 
-/** Approximate traffic. */
-export interface Traffic {
-  /** Requests other than copies. */
-  asks: number;
-  bytesSent: number;
-  bytesReceived: number;
-  /** Bytes of copied records, in both directions. Included in the above. */
-  recordBytes: number;
-}
-
-export interface CopyWindowOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
-  readonly self: Peer;
-  readonly peer: Peer;
-  readonly placementVersion: number;
-  readonly pace: Pace;
-  readonly traffic: Traffic;
-  /** A copy failed in a way that ends the exchange. */
-  readonly onFailure: (nodeId: string, failure: ReplicaFailure) => void;
-}
-
-/** Copies to each of two replicas what is newer on the other, and counts the results. */
+/** Copies to each replica of a dialogue what is newer on the other, and counts the results. */
 export class CopyWindow {
   readonly #flow: CopyFlow<CopyGroup>;
   readonly #groups = new Set<CopyGroup>();
@@ -55,8 +34,8 @@ export class CopyWindow {
   #waiting: KeyToCopy<CopyGroup>[] = [];
   #isStopped = false;
 
-  constructor(private readonly options: CopyWindowOptions) {
-    const { clock, pace, self, placementVersion } = options;
+  constructor(private readonly dialogue: Dialogue) {
+    const { clock, pace, self, placementVersion } = dialogue.options;
     this.#flow = new CopyFlow({
       clock,
       pace,
@@ -72,7 +51,7 @@ export class CopyWindow {
   /** Resolves when all keys are copied or have failed, or when the window is stopped. */
   copy(keys: readonly KeyDifference[], counts: CopyCounts): Promise<void> {
     if (keys.length === 0 || this.#isStopped) return Promise.resolve();
-    const { self, peer } = this.options;
+    const { self, peer } = this.dialogue;
     return new Promise((resolve) => {
       const of: CopyGroup = { counts, left: keys.length, resolve };
       for (const { key, keyHash, winner } of keys) {
@@ -95,13 +74,13 @@ export class CopyWindow {
 
   #onEnd(copy: Copy<CopyGroup>, end: CopyEnd): void {
     if (this.#isStopped) return;
-    const isPull = copy.from === this.options.peer;
+    const isPull = copy.from === this.dialogue.peer;
     this.#countTraffic(copy, isPull);
     const { counts } = copy.of;
     if (end === 'taken') {
       if (isPull) counts.pulled += 1;
       else counts.pushed += 1;
-      this.options.traffic.recordBytes += copy.record.length;
+      this.dialogue.traffic.recordBytes += copy.record.length;
     } else if (end !== 'absent') {
       if (this.#isRetried(copy, end)) return;
     }
@@ -113,7 +92,7 @@ export class CopyWindow {
   }
 
   #countTraffic({ key, record }: Copy<CopyGroup>, isPull: boolean): void {
-    const { traffic } = this.options;
+    const { traffic } = this.dialogue;
     if (isPull) {
       traffic.bytesSent += key.length + CALL_BYTES;
       traffic.bytesReceived += record.length + ANSWER_BYTES;
@@ -125,17 +104,16 @@ export class CopyWindow {
 
   /** Handles a failed copy. Returns true if the key will be tried again. */
   #isRetried(copy: Copy<CopyGroup>, failure: ReplicaFailure): boolean {
-    const { onFailure, timers } = this.options;
     const { counts } = copy.of;
     const { kind, code } = failure;
     if (kind === 'refused' && code === 'OVERLOADED') {
       this.#waiting.push(copy.again);
-      void this.#flow.pause(sleep(timers, OVERLOAD_PAUSE_MS));
+      void this.#flow.pause(sleep(this.dialogue.options.timers, OVERLOAD_PAUSE_MS));
       return true;
     }
     if (kind === 'refused' && code === 'RECORD_CORRUPT') counts.corrupt += 1;
     else if (kind === 'refused' && code === 'REFUSED') counts.keptOut += 1;
-    else onFailure(copy.answeredBy.nodeId, failure);
+    else this.dialogue.fail(copy.answeredBy.nodeId, failure);
     return false;
   }
 }

@@ -1,7 +1,6 @@
 import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messages/peer.js';
 import type { RpcBody, RpcKind, RpcReply, RpcRequest } from '../../io/messages/peer-rpcs.js';
 import { sleep } from '../../io/ports/timers.js';
-import type { Traffic } from './copy-window.js';
 import type { Pace } from '../pace.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
@@ -45,6 +44,16 @@ export interface Unreadable {
   readonly message: string;
 }
 
+/** Approximate traffic. */
+export interface Traffic {
+  /** Requests other than copies. */
+  asks: number;
+  bytesSent: number;
+  bytesReceived: number;
+  /** Bytes of copied records, in both directions. Included in the above. */
+  recordBytes: number;
+}
+
 export interface DialogueOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   /** The node that asks. */
   readonly from: string;
@@ -80,7 +89,7 @@ export class Dialogue {
   readonly #cancelDeadline: () => void;
   readonly #onAbort = (): void => void this.finish({ end: 'stopped', reason: 'it was stopped' });
 
-  constructor(private readonly options: DialogueOptions) {
+  constructor(readonly options: DialogueOptions) {
     const { clock, timers, deadlineMs, signal } = options;
     this.from = options.from;
     this.takes = options.takes ?? false;

@@ -2,8 +2,8 @@ import { isAtOrBelow, NO_HORIZON } from '../../core/records/horizon.js';
 import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import type { Peer } from '../../io/messages/peer.js';
 import { compareReplicas, type ComparisonSettings } from './comparison.js';
-import { CopyWindow, type CopyCounts, type Traffic } from './copy-window.js';
-import { Dialogue, type DialogueEnd } from './dialogue.js';
+import { CopyWindow, type CopyCounts } from './copy-window.js';
+import { Dialogue, type DialogueEnd, type Traffic } from './dialogue.js';
 import type { KeyDifference } from './key-difference.js';
 import { Pace } from '../pace.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
@@ -94,11 +94,7 @@ export async function exchange(
   const { deadlineMs, signal, onlyPulls: takes = false } = options;
   const shared = { self, peer, clock, timers, pace, placementVersion: ports.placementVersion() };
   const dialogue = new Dialogue({ ...shared, from: self.nodeId, takes, deadlineMs, signal });
-  const copies = new CopyWindow({
-    ...shared,
-    traffic: dialogue.traffic,
-    onFailure: (nodeId, failure) => dialogue.fail(nodeId, failure),
-  });
+  const copies = new CopyWindow(dialogue);
   void dialogue.whenOver().then(() => copies.stop());
   const findings = new Findings(dialogue.traffic, options);
   await compareReplicas(dialogue, partitions, {

@@ -89,8 +89,6 @@ class Verification {
   readonly #placement: Placement;
   /** Keys that seem to differ, with one character for each byte. */
   readonly #suspects = new Set<string>();
-  /** Partitions with a replica that could not be compared. */
-  readonly #incomplete = new Set<number>();
   /** By node: the partitions that could not be compared, and the first reason. */
   readonly #uncompared = new Map<
     string,
@@ -120,8 +118,9 @@ class Verification {
     let partitions = Array.from({ length: PARTITIONS }, (_, partition) => partition);
     while (partitions.length > 0) partitions = await this.#compareAll(this.#pairs(partitions));
     const keys = await this.#readAgain();
+    const incomplete = [...this.#uncompared.values()].flatMap((found) => [...found.partitions]);
     return {
-      partitionsCompared: PARTITIONS - this.#incomplete.size,
+      partitionsCompared: PARTITIONS - new Set(incomplete).size,
       uncompared: [...this.#uncompared]
         .map(([nodeId, found]) => ({
           nodeId,
@@ -278,10 +277,7 @@ class Verification {
   #giveUp(nodeId: string, partitions: readonly number[], reason: string): void {
     const uncompared = this.#uncompared.get(nodeId) ?? { partitions: new Set(), reason };
     this.#uncompared.set(nodeId, uncompared);
-    for (const partition of partitions) {
-      this.#incomplete.add(partition);
-      uncompared.partitions.add(partition);
-    }
+    for (const partition of partitions) uncompared.partitions.add(partition);
   }
 
   #tell(comparisons: number, done: number): void {
