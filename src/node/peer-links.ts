@@ -27,12 +27,7 @@ export function createPeerLinks(shared: Shared, security: NodeSecurity | undefin
       nodeId: member.id,
       address: member.address,
       tls: security?.dialOptions(member.id),
-      onState: onChange(
-        log,
-        member.id,
-        () => link.address,
-        () => events.onConnected(),
-      ),
+      onState: reportChanges(log, member.id, () => link.address, events),
     });
     links.push(link);
     return link;
@@ -65,20 +60,15 @@ export function createPeerLinks(shared: Shared, security: NodeSecurity | undefin
 }
 
 /** Logs once that a peer is lost, and once that it is back, but not each attempt in between. */
-function onChange(
-  log: Log,
-  nodeId: string,
-  address: () => string,
-  onConnected: () => void,
-): (state: PeerLinkState) => void {
+function reportChanges(log: Log, nodeId: string, address: () => string, events: PeerEvents) {
   let last: PeerLinkState['kind'] | undefined;
-  return ({ kind, reason }) => {
+  return ({ kind, reason }: PeerLinkState): void => {
     if (kind === last) return;
     last = kind;
     const fields = { peer: nodeId, address: address() };
     if (kind === 'connected') {
       log.info({ event: 'peer.connected', ...fields }, `connected to ${nodeId}`);
-      onConnected();
+      events.onConnected();
     } else {
       log.warn(
         { event: 'peer.lost', ...fields, reason },

@@ -228,13 +228,8 @@ export const SUCCEEDED: NodeAnswer = Object.freeze({
 export type PageRequest = NodeScan | NodeWatch | NodeSnapshot | NodeLockWait;
 
 /** A call about the keys from `gte`, inclusive, to `lt`, exclusive. An empty `lt` has no end. */
-export interface RangeCall {
-  readonly level: Consistency;
-  /** The zone whose replicas count for the local levels. */
-  readonly zone: string;
+export interface RangeCall extends Pick<CallOptions, 'level' | 'zone' | 'traceparent'> {
   readonly timeoutMs: number;
-  /** The W3C trace parent, 25 bytes. Empty if there is none. */
-  readonly traceparent: Uint8Array;
   readonly gte: Uint8Array;
   readonly lt: Uint8Array;
   readonly reverse: boolean;

@@ -17,6 +17,7 @@ import {
   allPartitions,
   countPartitions,
   emptyPartitionSet,
+  partitionSetOf,
   partitionsIn,
   without,
   type PartitionSet,
@@ -323,12 +324,9 @@ export class Rebuild {
     source: Peer,
     differences: readonly PartitionDifference[],
   ): Promise<Blocked | undefined> {
-    const doubted = emptyPartitionSet();
-    for (const { partition, keptOut } of differences) {
-      if (keptOut > 0) addPartition(doubted, partition);
-    }
-    if (countPartitions(doubted) === 0) return undefined;
-    const failure = await this.#copyPages(source, doubted);
+    const doubted = differences.filter(({ keptOut }) => keptOut > 0).map((one) => one.partition);
+    if (doubted.length === 0) return undefined;
+    const failure = await this.#copyPages(source, partitionSetOf(doubted));
     return failure === undefined ? undefined : blockedBy(source, failure.message);
   }
 
