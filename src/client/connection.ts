@@ -262,7 +262,7 @@ export class Connection {
     return this.#leaving.signal;
   }
 
-  /** Starts an operation. An answer, its deadline or its caller will settle it. */
+  /** Starts an operation. An answer, its deadline or its caller will end it. */
   start(operation: Queued): void {
     this.budget.deposit();
     this.window.add(operation, this.nowMs());
@@ -365,7 +365,7 @@ export class Connection {
   #onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void {
     node.offsets.clear();
     this.#measured(node, welcome.wallMs, roundTripMs);
-    this.#settleClock();
+    this.#updateClock();
     const { maxKeyBytes, maxValueBytes } = welcome;
     this.limits = { ...this.limits, maxKeyBytes, maxValueBytes };
     this.#stopPings ??= this.timers.every(PING_INTERVAL_MS, () => this.#onPingInterval());
@@ -406,8 +406,8 @@ export class Connection {
     node.offsets.add(wallMs, this.#clock.wallMs(), roundTripMs);
   }
 
-  #settleClock(): void {
-    this.#serverClock.settle(this.map.nodes);
+  #updateClock(): void {
+    this.#serverClock.update(this.map.nodes);
     this.#stamps?.correct();
   }
 
@@ -429,7 +429,7 @@ export class Connection {
     node.answeredPingAtMs = sentMs;
     this.#measured(node, answer.wallMs, roundTripMs);
     this.map.heard(node, answer, roundTripMs);
-    this.#settleClock();
+    this.#updateClock();
   }
 }
 

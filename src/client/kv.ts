@@ -231,15 +231,15 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
 }
 
 /** Any type but a promise. */
-type Settled<T> = T extends PromiseLike<unknown> ? never : T;
+type NoPromise<T> = T extends PromiseLike<unknown> ? never : T;
 
 /**
  * A Kv of `jsonCodec`. Its values have type `unknown`, so the compiler would accept a promise where
  * an `await` was forgotten. These methods refuse promises when the code is compiled.
  */
 export interface JsonKv extends Kv<unknown> {
-  put<T>(key: Key, value: T & Settled<T>, options?: PutOptions): Promise<Written>;
-  cas<T>(key: Key, options: CasOptions<unknown>, next: T & Settled<T>): Promise<CasResult<unknown>>;
+  put<T>(key: Key, value: T & NoPromise<T>, options?: PutOptions): Promise<Written>;
+  cas<T>(key: Key, options: CasOptions<unknown>, next: T & NoPromise<T>): Promise<CasResult<unknown>>;
   atomic(
     keys: readonly Key[],
     update: (current: unknown[]) => readonly unknown[],
@@ -247,7 +247,7 @@ export interface JsonKv extends Kv<unknown> {
   ): Promise<UpdatedTogether<unknown>>;
   atomic<T>(
     key: Key,
-    update: (current: unknown) => T & Settled<T>,
+    update: (current: unknown) => T & NoPromise<T>,
     options?: AtomicOptions,
   ): Promise<Updated<unknown>>;
   namespace(prefix: string): JsonKv;

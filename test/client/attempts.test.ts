@@ -404,9 +404,9 @@ describe('under load', () => {
     const kv = await cluster.connect();
     for (const node of cluster.nodes) node.behaviour = HANG;
     const puts = Array.from({ length: 20_000 }, (_, i) => kv.put(`${i}`, 'v', { timeoutMs: 100 }));
-    const settled = Promise.allSettled(puts);
+    const results = Promise.allSettled(puts);
     await cluster.time.advance(200);
-    const errors = (await settled).map((result) => result.status === 'rejected' && result.reason);
+    const errors = (await results).map((result) => result.status === 'rejected' && result.reason);
     const told = errors.map((error: KvError) => `${error.code} ${error.outcome}`);
     expect(new Set(told.slice(0, 2_048))).toEqual(new Set(['TIMED_OUT unknown']));
     expect(new Set(told.slice(2_048))).toEqual(new Set(['TIMED_OUT none']));
@@ -419,9 +419,9 @@ describe('under load', () => {
     for (const node of cluster.nodes) node.behaviour = refuse('OVERLOADED', 'none');
     const count = 3_000;
     const puts = Array.from({ length: count }, (_, i) => kv.put(`key ${i}`, 'v'));
-    const settled = Promise.allSettled(puts);
+    const results = Promise.allSettled(puts);
     await cluster.time.advance(6_000);
-    await settled;
+    await results;
     expect(cluster.sent.length).toBeLessThanOrEqual(count + count * 0.2 + 2_500);
   });
 });

@@ -1,27 +1,24 @@
 import { KvError } from '../../src/core/errors.js';
 import type { FakeCluster } from './fake-cluster.js';
 
-/**
- * Advances virtual time until the promise settles. Returns its value, or the KvError it rejected
- * with.
- */
+/** Advances virtual time until the promise has a value or a KvError, and returns that. */
 export async function outcomeUnderTime<T>(
   cluster: FakeCluster,
   promise: Promise<T>,
   limitMs = 10_000,
 ): Promise<T | KvError> {
-  let isSettled = false;
-  const settled = promise
+  let hasEnded = false;
+  const outcome = promise
     .catch((error: unknown) => {
       if (error instanceof KvError) return error;
       throw error;
     })
     .finally(() => {
-      isSettled = true;
+      hasEnded = true;
     });
-  settled.catch(() => undefined);
-  await cluster.time.until(() => isSettled, limitMs);
-  return settled;
+  outcome.catch(() => undefined);
+  await cluster.time.until(() => hasEnded, limitMs);
+  return outcome;
 }
 
 /** As {@link outcomeUnderTime}, but throws if the promise rejected. */

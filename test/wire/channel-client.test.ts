@@ -18,7 +18,7 @@ class TestCall extends OutgoingCall {
   answer: v1.Answer | undefined;
   failure:
     { readonly code: ErrorCode; readonly message: string; readonly sent: boolean } | undefined;
-  settlements = 0;
+  endings = 0;
 
   constructor(
     readonly key: Uint8Array = text('k'),
@@ -27,8 +27,8 @@ class TestCall extends OutgoingCall {
     super(systemClock.monotonicMs() + timeoutMs, key.length);
   }
 
-  get settled(): boolean {
-    return this.settlements > 0;
+  get hasEnded(): boolean {
+    return this.endings > 0;
   }
 
   message(id: number, timeoutMs: number): v1.Call.$Properties {
@@ -36,12 +36,12 @@ class TestCall extends OutgoingCall {
   }
 
   answered(answer: v1.Answer): void {
-    this.settlements++;
+    this.endings++;
     this.answer = answer;
   }
 
   failed(code: ErrorCode, message: string, sent: boolean): void {
-    this.settlements++;
+    this.endings++;
     this.failure = { code, message, sent };
   }
 }
@@ -96,7 +96,7 @@ function sendAll(channel: ChannelClient, count: number, make = () => new TestCal
   return calls;
 }
 
-const allSettled = (calls: readonly TestCall[]) => () => calls.every((call) => call.settled);
+const allSettled = (calls: readonly TestCall[]) => () => calls.every((call) => call.hasEnded);
 
 describe('calls on a channel', () => {
   test('calls of one turn share a frame', async () => {
@@ -124,7 +124,7 @@ describe('calls on a channel', () => {
     sendAll(channel, 1);
     expect(turnsWaitedFor).toBe(1);
     await until(() => server.calls().length === 2);
-    expect(alone?.settled).toBe(false);
+    expect(alone?.hasEnded).toBe(false);
   });
 
   test('a single call shares its frame with calls from the same callback and its promises', async () => {
@@ -149,12 +149,12 @@ describe('calls on a channel', () => {
     expect(calls.map((call) => call.answer?.message)).toEqual(ids.map((id) => `answer to ${id}`));
   });
 
-  test('no call settles before send returns, and each settles once', async () => {
+  test('no call ends before send returns, and each ends once', async () => {
     const { channel } = await open({ echo: true }, { bounds: { calls: 2, bytes: 1_000 } });
     const calls = sendAll(channel, 3);
-    expect(calls.map((call) => call.settlements)).toEqual([0, 0, 0]);
+    expect(calls.map((call) => call.endings)).toEqual([0, 0, 0]);
     await until(allSettled(calls));
-    expect(calls.map((call) => call.settlements)).toEqual([1, 1, 1]);
+    expect(calls.map((call) => call.endings)).toEqual([1, 1, 1]);
     expect(calls[2]?.failure).toMatchObject({ code: 'OVERLOADED', sent: false });
   });
 
@@ -191,12 +191,12 @@ describe('calls on a channel', () => {
     const patient = new TestCall();
     channel.send(late);
     channel.send(patient);
-    await until(() => late.settled);
+    await until(() => late.hasEnded);
     expect(late.failure).toMatchObject({ code: 'TIMED_OUT', sent: true });
     const [first, second] = server.calls().map((call) => call.id);
     server.answer({ id: first ?? 0 }, { id: second ?? 0 });
-    await until(() => patient.settled);
-    expect(late.settlements).toBe(1);
+    await until(() => patient.hasEnded);
+    expect(late.endings).toBe(1);
     expect(channel.inFlight).toBe(0);
   });
 
@@ -204,7 +204,7 @@ describe('calls on a channel', () => {
     const { channel, server } = await open({ echo: true });
     const call = new TestCall(text('k'), 2_000);
     channel.send(call);
-    await until(() => call.settled);
+    await until(() => call.hasEnded);
     const sentMs = server.calls()[0]?.timeoutMs ?? 0;
     expect(sentMs).toBeLessThanOrEqual(2_000);
     expect(sentMs).toBeGreaterThan(1_000);
@@ -226,7 +226,7 @@ describe('calls on a channel', () => {
     expect(server.frames.flatMap((frame) => frame.cancelled)).toEqual([server.calls()[0]?.id]);
     expect(server.calls().length).toBe(1);
     channel.cancel(sent);
-    expect(sent.settlements).toBe(1);
+    expect(sent.endings).toBe(1);
   });
 });
 
@@ -266,16 +266,16 @@ describe('calls that fail while a stream pushes back', () => {
     server.streams[0]?.pause();
     const large = sendAll(channel, 60, () => new TestCall(new Uint8Array(1_000_000)));
     await until(() => large.some(({ written }) => written));
-    let settled = 0;
+    let ended = 0;
     class Countable extends TestCall {
       override failed(): void {
-        settled++;
+        ended++;
       }
     }
     const waves = 30;
     for (let wave = 1; wave <= waves; wave++) {
       for (let i = 0; i < 500; i++) channel.send(new Countable(text('k'), 1));
-      await until(() => settled === wave * 500);
+      await until(() => ended === wave * 500);
     }
     const kept = queryObjects(Countable, { format: 'count' });
     expect(kept).toBeLessThan(3_000);
@@ -296,7 +296,7 @@ describe('a channel that breaks', () => {
     channel.send(again);
     await until(() => server.calls().length === 6);
     server.answer({ id: server.calls()[5]?.id ?? 0 });
-    await until(() => again.settled);
+    await until(() => again.hasEnded);
     expect(again.answer).toBeDefined();
   });
 
@@ -304,7 +304,7 @@ describe('a channel that breaks', () => {
     const { channel } = connect('127.0.0.1:1');
     const early = new TestCall();
     channel.send(early);
-    await until(() => early.settled);
+    await until(() => early.hasEnded);
     expect(early.failure).toMatchObject({ code: 'UNAVAILABLE', sent: false });
   });
 
@@ -371,7 +371,7 @@ describe('a channel that breaks', () => {
     channel.send(call);
     await until(() => server.calls().length === 1);
     server.streams[0]?.write(Buffer.from([0x12, 0xff, 0xff]));
-    await until(() => call.settled);
+    await until(() => call.hasEnded);
     expect(call.failure).toMatchObject({ code: 'UNAVAILABLE', sent: true });
     expect(states.at(1)).toMatchObject({ kind: 'closed' });
   });
@@ -392,9 +392,9 @@ describe('a channel that breaks', () => {
     const closing = channel.close(5_000);
     const late = new TestCall();
     channel.send(late);
-    await until(() => late.settled);
+    await until(() => late.hasEnded);
     expect(late.failure).toMatchObject({ code: 'UNAVAILABLE', sent: false });
-    expect(call.settled).toBe(false);
+    expect(call.hasEnded).toBe(false);
     server.answer({ id: server.calls()[0]?.id ?? 0 });
     await closing;
     expect(call.answer).toBeDefined();

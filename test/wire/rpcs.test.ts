@@ -45,7 +45,7 @@ const rumours: fc.Arbitrary<Rumour> = fc.record({
 });
 const placementVersion = fc.integer({ min: 1, max: 2_000 });
 const horizonRequests = fc.record({ partition: partitions, placementVersion, horizon: horizons });
-const settlements = fc.record({
+const endsOfPromises = fc.record({
   partition: partitions,
   placementVersion,
   horizon: horizons,
@@ -133,8 +133,8 @@ const ASKS: {
     }),
     replyTo: () => done,
   },
-  'commit-horizon': { request: settlements, replyTo: () => done },
-  'release-horizon': { request: settlements, replyTo: () => done },
+  'commit-horizon': { request: endsOfPromises, replyTo: () => done },
+  'release-horizon': { request: endsOfPromises, replyTo: () => done },
   finalize: {
     request: fc.record({ needs: featureNames, final: featureNames }),
     replyTo: () =>

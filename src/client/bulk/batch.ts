@@ -88,10 +88,7 @@ export class Batch<T, R> implements Outlet<R>, Backlogged {
     return !this.#stopped && this.#begun < this.items.length;
   }
 
-  /**
-   * Starts operations up to the limit. Starting one may settle it at once, which calls this again;
-   * the flag prevents that nesting.
-   */
+  /** Starts operations up to the limit. One that ends at once calls this again, hence the flag. */
   #begin(): void {
     if (this.#beginning) return;
     this.#beginning = true;

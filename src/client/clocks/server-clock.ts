@@ -80,7 +80,7 @@ export class ServerClock {
    * Updates the offset from the healthy nodes that were measured. Keeps the old one if there are
    * none. A quarantined node reports itself that its clock is wrong.
    */
-  settle(nodes: Iterable<MeasuredNode>): void {
+  update(nodes: Iterable<MeasuredNode>): void {
     if (this.clock.isShared === true) return;
     const offsets: number[] = [];
     for (const node of nodes) {

@@ -29,11 +29,8 @@ import { toKvError } from '../messages/status.js';
 const MAX_HEAD_START_MS = 20;
 /** No frame can answer more calls than this, because a channel never has as many in flight. */
 const MAX_ANSWERED_CALLS = 65_536;
-/**
- * Settled calls are removed from the queue when there are more of them than this, and more than
- * unsettled ones.
- */
-const MAX_SETTLED_QUEUED = 1_024;
+/** The queue is cleared of ended calls when they outnumber the open ones by this many. */
+const MAX_ENDED_QUEUED = 1_024;
 
 export interface ChannelClientOptions extends Omit<LinkLifeOptions, 'redials'> {
   /** The gRPC path of the channel. */
@@ -75,7 +72,7 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
   /** When a frame that is still incomplete last moved, in either direction. */
   #movedAtMs = -Infinity;
 
-  /** Calls that are not written yet. Settled ones stay in it with id 0. */
+  /** Calls that are not written yet. One that ends meanwhile stays in it with id 0. */
   #queue: OutgoingCall[] = [];
   #cancelledIds: number[] = [];
   #flushing = false;
@@ -125,7 +122,7 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     if (!this.#admit(call)) return;
     this.#queue.push(call);
     // If the other side reads nothing, timed-out calls pile up in the queue.
-    if (this.#queue.length > 2 * this.#calls.size + MAX_SETTLED_QUEUED) {
+    if (this.#queue.length > 2 * this.#calls.size + MAX_ENDED_QUEUED) {
       this.#queue = this.#queue.filter(({ id }) => id !== 0);
     }
     this.#scheduleFlush();
@@ -139,10 +136,7 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     if (this.#admit(call)) call.written = true;
   }
 
-  /**
-   * Cancels the call and tells the other side. `failed` follows with CANCELLED. Does nothing if the
-   * call has settled.
-   */
+  /** Cancels an open call, and tells the other side. `failed` follows with CANCELLED. */
   cancel(call: OutgoingCall): void {
     if (call.id === 0) return;
     if (call.written) {

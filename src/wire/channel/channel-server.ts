@@ -105,7 +105,7 @@ export class ServerChannel {
   /** Large writes that wait for the budget. No more is read meanwhile. */
   #waitingWrites = 0;
   /** What the calls that were settled since the last flush hold of the budget, and their answers. */
-  #settledBytes = 0;
+  #retiredBytes = 0;
   #batchedBytes = 0;
   /** When the frame came that is being read. */
   #frameAtMs = 0;
@@ -148,7 +148,7 @@ export class ServerChannel {
 
   /** Answers a call that succeeded, without data. Such answers share one message. */
   succeeded(id: number): void {
-    if (this.#settle(id) !== undefined) this.#answers.push(id);
+    if (this.#retire(id) !== undefined) this.#answers.push(id);
   }
 
   /**
@@ -158,7 +158,7 @@ export class ServerChannel {
     const id = answer.id ?? 0;
     const bytes = answerBytes(answer);
     if (bytes > SMALL_BYTES && this.#repeatsLater(id, bytes)) return;
-    if (this.#settle(id) === undefined) return;
+    if (this.#retire(id) === undefined) return;
     this.#answers.push(answer);
     if (bytes <= SMALL_BYTES) return;
     this.#batchedBytes += bytes;
@@ -178,7 +178,7 @@ export class ServerChannel {
   }
 
   /** Removes a call that is about to be answered. Undefined if nobody waits for it. */
-  #settle(id: number): RunningCall | undefined {
+  #retire(id: number): RunningCall | undefined {
     const running = this.#ended ? undefined : this.#running.get(id);
     if (running === undefined) return undefined;
     const incarnations = this.host.sender?.incarnations;
@@ -198,7 +198,7 @@ export class ServerChannel {
   #remove(running: RunningCall): void {
     this.#running.delete(running.id);
     this.#runningBytes -= running.bytes;
-    this.#settledBytes += running.workBytes;
+    this.#retiredBytes += running.workBytes;
   }
 
   /** Logs a refusal of the other side, once. */
@@ -276,7 +276,7 @@ export class ServerChannel {
     for (let i = 0; i < cancelled.length; i++) {
       this.#running.get(cancelled[i] as number)?.started?.cancel();
     }
-    this.#settleFlow();
+    this.#regulate();
   }
 
   #greet(hello: v1.Hello): boolean {
@@ -366,7 +366,7 @@ export class ServerChannel {
       call.timeoutMs = Math.floor((call.timeoutMs || DEFAULT_TIMEOUT_MS) - waitedMs);
       if (call.timeoutMs > 0) this.#begin(running, call, workBytes);
       else refuse('TIMED_OUT', 'the call waited for memory behind others with large values');
-      if (writes > 0) afterCallback(() => this.#settleFlow());
+      if (writes > 0) afterCallback(() => this.#regulate());
     };
     const cancel = (): void => {
       endWait();
@@ -400,13 +400,13 @@ export class ServerChannel {
   readonly #flush = (): void => {
     this.#flushing = false;
     if (this.#ended) return;
-    const [settledBytes, batchedBytes] = [this.#settledBytes, this.#batchedBytes];
-    this.#settledBytes = this.#batchedBytes = 0;
+    const [retiredBytes, batchedBytes] = [this.#retiredBytes, this.#batchedBytes];
+    this.#retiredBytes = this.#batchedBytes = 0;
     this.#send();
     // Their answers count as frames by now. This may start other calls, which may answer at once.
     this.#account.buffer(-batchedBytes);
-    this.#account.take(-settledBytes);
-    this.#settleFlow();
+    this.#account.take(-retiredBytes);
+    this.#regulate();
   };
 
   /** Sends the batched answers, in as many frames as they need. */
@@ -441,12 +441,12 @@ export class ServerChannel {
       this.#unwrittenBytes -= size;
       // That may start calls which wait for memory. Their answers leave in a later flush.
       this.#account.buffer(-size);
-      if (this.#paused) afterCallback(() => this.#settleFlow());
+      if (this.#paused) afterCallback(() => this.#regulate());
     });
   }
 
   /** Pauses or resumes reading by what is unanswered and unwritten. Ends a stream that is done. */
-  #settleFlow(): void {
+  #regulate(): void {
     if (this.#ended) return;
     const calls = this.#running.size;
     if (this.#closing && calls === 0 && this.#answers.length === 0) {
@@ -470,7 +470,7 @@ export class ServerChannel {
 
   #close(): void {
     this.#closing = true;
-    this.#settleFlow();
+    this.#regulate();
   }
 
   /** Ends the stream with an error. */

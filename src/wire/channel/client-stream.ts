@@ -55,15 +55,11 @@ export class ClientStream {
     this.#unwrittenBytes += size;
     this.#frames.write(frame, () => {
       this.#unwrittenBytes -= size;
-      if (this.pushedBack) this.#settleFlow();
+      if (!this.pushedBack || this.#unwrittenBytes > MAX_UNWRITTEN_BYTES / 2) return;
+      this.pushedBack = false;
+      this.listener.onWritable();
     });
     this.pushedBack = this.#unwrittenBytes > MAX_UNWRITTEN_BYTES;
-  }
-
-  #settleFlow(): void {
-    if (this.#unwrittenBytes > MAX_UNWRITTEN_BYTES / 2) return;
-    this.pushedBack = false;
-    this.listener.onWritable();
   }
 
   #onData(bytes: Uint8Array): void {

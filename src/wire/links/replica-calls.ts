@@ -45,7 +45,7 @@ abstract class ReplicaOutgoing extends OutgoingCall {
     super(deadlineMs, payloadBytes);
   }
 
-  protected abstract settle(failure: ReplicaFailure): void;
+  protected abstract deliverFailure(failure: ReplicaFailure): void;
   protected abstract succeeded(answer: v1.Answer): void;
 
   answered(answer: v1.Answer): void {
@@ -53,7 +53,7 @@ abstract class ReplicaOutgoing extends OutgoingCall {
     const code = codeFromWire(answer.code);
     if (code === undefined) this.succeeded(answer);
     else {
-      this.settle({
+      this.deliverFailure({
         kind: answer.outcome === v1.Outcome.NONE ? 'refused' : 'failed',
         code,
         message: answer.message,
@@ -63,12 +63,12 @@ abstract class ReplicaOutgoing extends OutgoingCall {
   }
 
   failed(code: ErrorCode, message: string, sent: boolean): void {
-    this.settle({ kind: sent ? 'failed' : 'unreachable', code, message });
+    this.deliverFailure({ kind: sent ? 'failed' : 'unreachable', code, message });
   }
 
   protected malformed(what: string): void {
     const message = `${this.peer.nodeId} answered ${what}`;
-    this.settle({ kind: 'failed', code: 'INTERNAL', message });
+    this.deliverFailure({ kind: 'failed', code: 'INTERNAL', message });
   }
 }
 
@@ -124,7 +124,7 @@ export class OutgoingApply extends ReplicaOutgoing {
     } else this.malformed(`an apply with a header of ${header.length} bytes`);
   }
 
-  protected settle(failure: ReplicaFailure): void {
+  protected deliverFailure(failure: ReplicaFailure): void {
     this.call.onApplied(this.slot, failure);
   }
 }
@@ -164,7 +164,7 @@ export class OutgoingRead extends ReplicaOutgoing {
     this.call.onRead(this.slot, horizon.length === 0 ? answer : { ...answer, horizon });
   }
 
-  protected settle(failure: ReplicaFailure): void {
+  protected deliverFailure(failure: ReplicaFailure): void {
     this.call.onRead(this.slot, failure);
   }
 }
@@ -205,7 +205,7 @@ export class OutgoingPrepare extends ReplicaOutgoing {
     }
   }
 
-  protected settle(failure: ReplicaFailure): void {
+  protected deliverFailure(failure: ReplicaFailure): void {
     this.call.onPrepared(this.slot, failure);
   }
 }
@@ -240,7 +240,7 @@ export class OutgoingQuestion<T> extends ReplicaOutgoing {
     }
   }
 
-  protected settle(failure: ReplicaFailure): void {
+  protected deliverFailure(failure: ReplicaFailure): void {
     this.resolve(failure);
   }
 }

@@ -20,18 +20,18 @@ export function askSeed(
   // A node closes its links before its gossip stops, so a last round may still ask.
   if (signal.aborted) return Promise.resolve(unreachable('this node is stopping'));
   return new Promise((resolve) => {
-    const settle = (answer: SeedAnswer | ReplicaFailure): void => {
+    const finish = (answer: SeedAnswer | ReplicaFailure): void => {
       cancel();
       signal.removeEventListener('abort', giveUp);
       void link.close(0);
       resolve(answer);
     };
-    const giveUp = (): void => settle(unreachable(link.state.reason));
+    const giveUp = (): void => finish(unreachable(link.state.reason));
     const link = new PeerLink({
       ...options,
       nodeId: ANY_NODE,
       onState({ kind }) {
-        if (kind === 'connected') void askLinkedSeed(link, selfId, deadlineMs).then(settle);
+        if (kind === 'connected') void askLinkedSeed(link, selfId, deadlineMs).then(finish);
       },
     });
     const cancel = timers.after(deadlineMs - clock.monotonicMs(), giveUp);
