@@ -428,7 +428,7 @@ export class Connection {
     const roundTripMs = this.nowMs() - sentMs;
     node.answeredPingAtMs = sentMs;
     this.#measured(node, answer.wallMs, roundTripMs);
-    this.map.heard(node, answer, roundTripMs);
+    this.map.onPong(node, answer, roundTripMs);
     this.#updateClock();
   }
 }

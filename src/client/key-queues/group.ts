@@ -16,11 +16,14 @@ import { SWEEP_MS } from '../tuning.js';
 const OVERLOAD_ADVICE =
   'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.';
 
-/** How calls with tasks of type `T` are carried out together. */
+/** How calls whose tasks have the type `T` are carried out together. */
 export interface BatchStrategy<T, R> {
   /** Whether a group needs a permit from the commit window of its connection. */
   readonly isCommit?: boolean;
-  /** Begins a group with `first`. The result says of each further task whether it fits, and adds it. */
+  /**
+   * Begins a group with `first`. The returned function is asked for each further task, and counts
+   * the task in if it fits.
+   */
   startBatch(first: T): (next: T) => boolean;
   /** Ends calls, or throws. Calls that it leaves open stay in their queues, for the next group. */
   run(group: Group<T, R>): Promise<void>;
@@ -34,7 +37,9 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
   isOver = false;
   /** Whether it needs a group of its own. */
   isAlone = false;
-  /** For how long functions may run in a group that it leads: see {@link Group.lost}. */
+  /**
+   * How long the users' functions may run in a group that this call leads. See {@link Group.lost}.
+   */
   functionsMs = Infinity;
   readonly arrivedMs: number;
   readonly deadlineMs: number;
@@ -117,7 +122,7 @@ export class Group<T = unknown, R = unknown> {
   readonly #cancelled = new LazyAbort();
   /** The last write. It is cancelled directly, so a group that only writes needs no signal. */
   #write: ClientOperation | undefined;
-  /** Those whose changes are being written; undefined while the group reads. */
+  /** The calls whose changes are being written; undefined while the group reads. */
   #writers: readonly Call<T, R>[] | undefined;
   #writtenAtMs = 0;
   #permit: Permit | undefined;
@@ -148,7 +153,7 @@ export class Group<T = unknown, R = unknown> {
     this.retry.conflicts = conflicts;
   }
 
-  /** Those that have not ended, in the order in which they came. */
+  /** The calls that have not ended, in the order in which they came. */
   get calls(): Call<T, R>[] {
     return this.#all.filter(({ isOver }) => !isOver);
   }
@@ -158,7 +163,7 @@ export class Group<T = unknown, R = unknown> {
     this.#cancelled.abort(cause);
   }
 
-  /** Stops a read if all calls have ended, and a write if all have whose changes it carries. */
+  /** Stops a read if all calls have ended, and a write if all its writers have. */
   stopIfUnwanted(): void {
     // From the end, because the oldest calls end first.
     if ((this.#writers ?? this.#all).findLast(({ isOver }) => !isOver) === undefined) this.#stop();
@@ -243,7 +248,8 @@ export class Group<T = unknown, R = unknown> {
   }
 
   /**
-   * Sends one write with the changes of `writers`. If one of them has ended, its change must not be written: then nothing is sent, and the result is undefined.
+   * Sends one write with the changes of `writers`. If one of them has ended, its change must not be
+   * written: then nothing is sent, and the result is undefined.
    */
   async write<A>(
     writers: readonly Call<T, R>[],
@@ -308,7 +314,7 @@ export class Group<T = unknown, R = unknown> {
   }
 }
 
-/** Each caller gets an error with its own stack. */
+/** So that each caller gets an error with its own stack. */
 function copyOf(error: KvError): KvError {
   return Object.assign(new KvError(error.code, error.message, { cause: error.cause }), error);
 }

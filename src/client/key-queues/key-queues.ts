@@ -5,9 +5,11 @@ import type { RetryContext } from './retry-context.js';
 
 const byConnection = new WeakMap<Connection, KeyQueues>();
 
+type TakenGroup = { readonly calls: readonly Call[]; readonly queues: readonly Queue[] };
+
 /**
- * Carries out `task` when no other call of the connection uses one of the names, together with the
- * calls of the same strategy that wait right behind it. A name is usually a key.
+ * Carries out `task` once the earlier calls of this connection for any of `names` have ended. Calls
+ * of the same strategy that wait next to each other run as one group. A name is usually a key.
  */
 export function enqueue<T, R>(
   retry: RetryContext,
@@ -27,7 +29,10 @@ const ALONE: BatchStrategy<() => Promise<unknown>, unknown> = {
   run: async ({ first }) => first.done(await first.task()),
 };
 
-/** Runs `work` while no other call uses the names. It must end by the deadline and the signal of `retry`. */
+/**
+ * Runs `work` while no other call uses the names. `work` must obey the deadline and the signal of
+ * `retry`.
+ */
 export function exclusively<R>(
   retry: RetryContext,
   names: readonly string[],
@@ -37,9 +42,12 @@ export function exclusively<R>(
 }
 
 /**
- * The queues of one connection. Its concurrent changes of a key would only make each other fail, so
- * they are queued, first come, first served. A call enters the queues of all its names at once, so
- * none waits in a circle.
+ * Concurrent changes of a key would only make each other fail. So each name has a queue, first
+ * come, first served, and runs one group of calls at a time. A call enters the queues of all its
+ * names at once, so calls never wait for each other in a circle.
+ *
+ * Say the queue of `x` holds the calls A, B, C, and that of `y` holds D, C. Then A and B run as one
+ * group if their strategy allows it. C does not join them, because D is ahead of it in `y`.
  */
 class KeyQueues {
   readonly #queues = new Map<string, Queue>();
@@ -74,7 +82,7 @@ class KeyQueues {
     return call.result.promise;
   }
 
-  /** Not at once: callers that are about to call, or to call again, shall join the group. */
+  /** Groups begin at the end of this turn of the event loop, so that all its calls can join. */
   #markChanged(queue: Queue): void {
     if (queue.isBusy) return;
     if (this.#changed.size === 0) this.connection.timers.turn(() => this.#beginGroups());
@@ -82,44 +90,47 @@ class KeyQueues {
   }
 
   #beginGroups(): void {
-    // A refusal changes the other queues of its call. A Set also iterates over those.
+    // A refused call also leaves its other queues. That adds them to the Set, and so to this loop.
     for (const queue of this.#changed) if (!queue.isBusy) queue.refuseLate(this.connection.nowMs());
     const changed = [...this.#changed];
     this.#changed.clear();
-    const groups: [Call[], Queue[]][] = [];
+    const groups: TakenGroup[] = [];
     for (const queue of changed) {
       if (queue.isBusy) continue;
       if (queue.size === 0) this.#queues.delete(queue.name);
-      else groups.push(this.#takeFrom(queue));
+      else groups.push(this.#takeGroup(queue));
     }
-    for (const [calls, queues] of groups) if (calls.length > 0) void this.#run(calls, queues);
+    for (const group of groups) if (group.calls.length > 0) void this.#run(group);
   }
 
-  /** Takes calls that fit together and that no other call is ahead of, and makes their queues busy. */
-  #takeFrom(start: Queue): [Call[], Queue[]] {
+  /**
+   * Collects the next group, beginning with the first call of `start`, and makes its queues busy. A
+   * call joins if it is next in all its queues, and fits the calls before it.
+   */
+  #takeGroup(start: Queue): TakenGroup {
     const calls: Call[] = [];
-    const fronts = new Map<Queue, Front>([[start, new Front(start)]]);
+    const cursors = new Map<Queue, Cursor>([[start, new Cursor(start)]]);
     let fits: ((call: Call) => boolean) | undefined;
-    // A Map also iterates over what is added meanwhile.
-    for (const front of fronts.values()) {
-      for (let call; (call = front.call);) {
-        const own = call.names.map((name) => {
+    // A call that joins adds its other queues to the Map, and so to this loop.
+    for (const cursor of cursors.values()) {
+      for (let call; (call = cursor.call);) {
+        const ofCall = call.names.map((name) => {
           const queue = this.#queues.get(name) as Queue;
-          return fronts.get(queue) ?? new Front(queue);
+          return cursors.get(queue) ?? new Cursor(queue);
         });
-        if (own.some((one) => one.queue.isBusy || one.call !== call)) break;
+        if (ofCall.some((one) => one.queue.isBusy || one.call !== call)) break;
         if (fits === undefined) fits = startBatch(call);
         else if (!fits(call)) break;
         calls.push(call);
-        for (const one of own) fronts.set(one.queue, one.next());
+        for (const one of ofCall) cursors.set(one.queue, one.next());
       }
     }
-    const queues = calls.length > 0 ? [...fronts.keys()] : [];
+    const queues = calls.length > 0 ? [...cursors.keys()] : [];
     for (const queue of queues) queue.isBusy = true;
-    return [calls, queues];
+    return { calls, queues };
   }
 
-  async #run(calls: readonly Call[], queues: readonly Queue[]): Promise<void> {
+  async #run({ calls, queues }: TakenGroup): Promise<void> {
     await new Group(calls).run();
     for (const queue of queues) {
       queue.isBusy = false;
@@ -134,8 +145,8 @@ function startBatch(first: Call): (next: Call) => boolean {
     strategy === first.strategy && !isAlone && !first.isAlone && fits(task);
 }
 
-/** The first call of a queue that has not been taken. */
-class Front {
+/** Walks through a queue. `call` is the first one that has not joined the new group. */
+class Cursor {
   call: Call | undefined;
   readonly #rest: Iterator<Call, undefined>;
 
@@ -150,7 +161,7 @@ class Front {
   }
 }
 
-/** The calls for one name, also those of the group that runs. */
+/** The calls for one name. A call stays until it ends, and `isBusy` is set while a group runs. */
 class Queue extends WaitQueue<Call> {
   isBusy = false;
 

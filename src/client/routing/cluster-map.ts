@@ -15,7 +15,7 @@ import { FAR } from '../tuning.js';
 
 /** A node that leaves the cluster gets this long to answer what it has been sent. */
 const LEAVE_MS = 1_000;
-/** Links to one endpoint that may be connecting at once. A balancer may give one to a frozen node. */
+/** At most this many links to one endpoint connect at once. A balancer may pick a frozen node. */
 const MAX_PENDING_LINKS = 2;
 /** Pause before asking again whether unconnected members have moved to other addresses. */
 const READ_LIST_AGAIN = { baseMs: 2_000, maxMs: 30_000 };
@@ -35,14 +35,14 @@ export interface ClusterEvents {
  * Knows the nodes of the cluster: which are connected, which replicate a key, and which to ask.
  *
  * The endpoints that the user named are only a way in: each may be a name for several nodes, a
- * balancer or a tunnel. The first node that answers names the members, and each gets a link to its
- * own address. A link to another endpoint stands in for its node until that one is open.
+ * balancer or a tunnel. The first greeting lists the members, and each member then gets a *direct*
+ * link, to its address in that list. Until that is open, any other link that reached it stands in.
+ *
+ * Only a greeting tells the member list and the identity of the cluster. So to learn of changes,
+ * the map opens one more link to a connected node, reads its greeting, and closes the link.
  */
 export class ClusterMap {
   readonly batching: WriteBatching;
-  readonly #linker: Linker;
-  readonly #timers: Timers;
-  readonly #events: ClusterEvents;
   /** The endpoints that the user named. */
   #endpoints: readonly string[] = [];
   /** Endpoints that are not tried again. */
@@ -50,29 +50,29 @@ export class ClusterMap {
   #nodes: NodeState[] = [];
   /** Links that were dropped, and still wait for answers. */
   readonly #leaving = new Set<Link>();
+  /** The greeting with the newest member list. */
   #welcome: Welcome | undefined;
-  /**
-   * The identity of the cluster that this connection works with, from the first node that reported
-   * one. Nodes of other clusters are refused. Empty until then.
-   */
+  /** Empty until a node tells the identity. From then on, nodes of other clusters are refused. */
   #identity = '';
   #placement: Placement | undefined;
   #coordinators: Placement['preference'] | undefined;
-  /** For each member of the placement its node; undefined if its link has not greeted. */
+  /** The node of each member, by its index in the placement; undefined until it has greeted. */
   #byMember: (NodeState | undefined)[] = [];
   #closed = false;
-  #listLink: Link | undefined;
+  /** A link that is open only to read a greeting. There is at most one. */
+  #greetingLink: Link | undefined;
   #listReads = 0;
-  #readListAgainMs = -Infinity;
-  #tryOwnAgainMs = -Infinity;
-  #cancelAsking: CancelTimer | undefined;
-  #asks = 0;
+  #readListAtMs = -Infinity;
+  #dialDirectAtMs = -Infinity;
+  #cancelIdentityAsk: CancelTimer | undefined;
+  #identityAsks = 0;
 
-  constructor(linker: Linker, timers: Timers, events: ClusterEvents) {
-    this.#linker = linker;
+  constructor(
+    private readonly linker: Linker,
+    private readonly timers: Timers,
+    private readonly events: ClusterEvents,
+  ) {
     this.batching = new WriteBatching(timers);
-    this.#timers = timers;
-    this.#events = events;
   }
 
   /** All nodes that this connection keeps a link to. */
@@ -100,21 +100,26 @@ export class ClusterMap {
 
   open(endpoints: readonly string[]): void {
     this.#endpoints = endpoints;
-    for (const endpoint of endpoints) this.#openLink(endpoint);
+    for (const endpoint of endpoints) this.#ensureLink(endpoint);
   }
 
-  /** The endpoints that may lead to a further member. While none is connected, they are dialled anyway. */
+  /**
+   * The user's endpoints that may lead to a member that is not connected, such as a balancer. Empty
+   * while no node is connected, because all endpoints are then dialled anyway.
+   */
   get waysIn(): readonly string[] {
-    if (this.#closed || this.#isComplete || !this.#nodes.some(({ open }) => open)) return [];
+    if (this.#closed || this.#reachesAllMembers || !this.#nodes.some(({ open }) => open)) return [];
     return this.#endpoints.filter((at) => !this.#isMemberAddress(at) && !this.#isGivenUp(at));
   }
 
-  /** Opens one more link to each of {@link waysIn}. It stays if it reaches a further node. */
+  /**
+   * Opens one more link to each of {@link waysIn}. A link is kept only if it reaches a new node.
+   */
   dialAgain(): void {
     for (const endpoint of this.waysIn) {
       const pending = this.#nodes.filter((node) => node.endpoint === endpoint && !node.open);
       if (pending.length >= MAX_PENDING_LINKS) this.#drop(pending[0] as NodeState);
-      this.#add(endpoint);
+      this.#addLink(endpoint);
     }
   }
 
@@ -126,13 +131,14 @@ export class ClusterMap {
   }
 
   /**
-   * The node to send the request to, other than `except`; undefined if there is none.
+   * The node with the lowest cost (`route-cost.ts`), other than `except`; undefined if there is
+   * none.
    *
-   * A replica of the key is best, because another node would have to pass the request on. Of the
-   * replicas the first healthy one is chosen. Preference lists differ between partitions, so this
-   * spreads the load. Rounds have an order of their own (`coordinators.ts`). If several replicas are
-   * equally good for a batched write, it goes where the other writes of this turn go. A small write
-   * goes there even if that node is no replica, because one more frame would cost more.
+   * A replica of the key is best, because another node would have to pass the request on. Of
+   * equally good replicas the first in the preference list wins, which spreads the load. Rounds
+   * have an order of their own (`coordinators.ts`). A batched write prefers the node that gets the
+   * other writes of this turn. A small one goes there even if that node is no replica, to save a
+   * frame.
    */
   route(request: RouteRequest, nowMs: number, except?: NodeState): NodeState | undefined {
     let best: NodeState | undefined;
@@ -146,12 +152,12 @@ export class ClusterMap {
         if (node?.open !== true || node === except) continue;
         const cost = costOf(node, request, nowMs);
         if (cost === 0 && batchedBytes === 0) return node;
-        const isSooner =
+        const joinsBatch =
           batchedBytes > 0 &&
           cost === bestCost &&
           best !== undefined &&
           this.batching.prefers(node, best);
-        if (cost < bestCost || isSooner) {
+        if (cost < bestCost || joinsBatch) {
           best = node;
           bestCost = cost;
         }
@@ -190,10 +196,9 @@ export class ClusterMap {
     return this.#nodes.every(({ open, link }) => !open || link.welcome?.knows?.includes(name));
   }
 
-  /** Takes the answer to a ping. */
-  heard(node: NodeState, pong: NodePong, roundTripMs: number): void {
+  onPong(node: NodeState, pong: NodePong, roundTripMs: number): void {
     node.quarantined = pong.quarantined;
-    if (pong.placementVersion > (this.#welcome?.placementVersion ?? Infinity)) this.#readList(node);
+    if (pong.placementVersion > (this.#welcome?.placementVersion ?? Infinity)) this.#readGreeting(node);
     node.measured(roundTripMs);
     this.#markSlowNodes();
   }
@@ -229,19 +234,13 @@ export class ClusterMap {
     };
   }
 
-  /**
-   * Looks for members that have moved to another address.
-   *
-   * A node reports the addresses of all members only when a link opens. So while a member is not
-   * connected, this opens a second link to a connected node now and then, reads the list, and
-   * closes the link.
-   */
+  /** A member that is not connected may have moved. So its address is read again now and then. */
   lookForMoved(nowMs: number): void {
-    const isDue = nowMs >= this.#tryOwnAgainMs;
-    if (isDue) this.#tryOwnAgainMs = nowMs + READ_LIST_AGAIN.maxMs;
+    const isDue = nowMs >= this.#dialDirectAtMs;
+    if (isDue) this.#dialDirectAtMs = nowMs + READ_LIST_AGAIN.maxMs;
     this.#linkMembers(isDue);
-    if (nowMs < this.#readListAgainMs || this.#listLink !== undefined) return;
-    if (this.#isComplete) this.#listReads = 0;
+    if (nowMs < this.#readListAtMs || this.#greetingLink !== undefined) return;
+    if (this.#reachesAllMembers) this.#listReads = 0;
     else this.greetAgain(nowMs);
   }
 
@@ -250,34 +249,34 @@ export class ClusterMap {
     const open = this.#nodes.filter((node) => node.open);
     const asked = open[this.#listReads % open.length];
     if (asked === undefined) return;
-    this.#readListAgainMs = nowMs + backoffMs(READ_LIST_AGAIN, this.#listReads++, 1);
-    this.#readList(asked);
+    this.#readListAtMs = nowMs + backoffMs(READ_LIST_AGAIN, this.#listReads++, 1);
+    this.#readGreeting(asked);
   }
 
-  #readList(asked: NodeState): void {
-    if (this.#listLink !== undefined || this.#closed) return;
+  #readGreeting(asked: NodeState): void {
+    if (this.#greetingLink !== undefined || this.#closed) return;
     const onState = (state: LinkState): void => {
-      if (this.#listLink !== link) return;
-      this.#listLink = undefined;
+      if (this.#greetingLink !== link) return;
+      this.#greetingLink = undefined;
       void link.close(0);
       if (this.#closed || state.kind === 'closed') return;
       if (foreignness(state.welcome, this.#welcome, this.#identity) === undefined)
         this.#learnFrom(state.welcome);
     };
-    const link = this.#linker.open(asked.endpoint, onState, () => this.#identity);
-    this.#listLink = link;
+    const link = this.linker.open(asked.endpoint, onState, () => this.#identity);
+    this.#greetingLink = link;
   }
 
   /** Waits for no call: a ping or probe to a frozen node would hold it up. */
   async close(): Promise<void> {
     this.#closed = true;
-    this.#cancelAsking?.();
-    void this.#listLink?.close(0);
+    this.#cancelIdentityAsk?.();
+    void this.#greetingLink?.close(0);
     const links = [...this.#leaving, ...this.#nodes.map(({ link }) => link)];
     await Promise.all(links.map((link) => link.close(0)));
   }
 
-  get #isComplete(): boolean {
+  get #reachesAllMembers(): boolean {
     return this.#byMember.every((node) => node?.open === true);
   }
 
@@ -289,21 +288,23 @@ export class ClusterMap {
     return this.#givenUp.some((refused) => refused.endpoint === endpoint);
   }
 
-  /** `memberId` is the member that is expected at this endpoint. */
-  #openLink(endpoint: string, memberId?: string): void {
+  /** Dials the endpoint unless it has a link. `memberId` is the member that is expected there. */
+  #ensureLink(endpoint: string, memberId?: string): void {
     if (this.#nodes.some((node) => node.endpoint === endpoint)) return;
-    if (endpoint !== NO_ADDRESS && !this.#isGivenUp(endpoint)) this.#add(endpoint, memberId);
+    if (endpoint !== NO_ADDRESS && !this.#isGivenUp(endpoint)) this.#addLink(endpoint, memberId);
   }
 
-  #add(endpoint: string, memberId?: string): void {
+  #addLink(endpoint: string, memberId?: string): void {
     const node = new NodeState(endpoint, memberId);
     this.#nodes.push(node);
     this.#connect(node);
   }
 
-  /** The link names no identity, so that a foreign node greets too, and says whose it is. */
+  /**
+   * The link names no identity, so that a node of another cluster greets too, and names its own.
+   */
   #connect(node: NodeState): void {
-    const link = this.#linker.open(node.endpoint, (state) => {
+    const link = this.linker.open(node.endpoint, (state) => {
       if (node.link === link) this.#onState(node, state);
     });
     node.link = link;
@@ -317,56 +318,56 @@ export class ClusterMap {
       node.closed(state);
       const { endpoint } = node;
       if (state.fatal) this.#givenUp.push({ endpoint, code: state.code, message: state.message });
-      const isSpare = this.#nodes.some(
+      const hasOtherLink = this.#nodes.some(
         (other) =>
           other !== node &&
           (other.endpoint === endpoint || (other.open && other.nodeId === node.memberId)),
       );
-      if (state.fatal || (isSpare && node.isUnreachable)) this.#drop(node);
+      if (state.fatal || (hasOtherLink && node.isUnreachable)) this.#drop(node);
       this.#linkMembers(false);
     }
     if (this.#welcome !== undefined && !this.#nodes.some(({ open }) => open)) {
-      // Endpoints that were dropped as second names of a node may lead elsewhere by now.
+      // An endpoint that was dropped because its node had another link may lead elsewhere by now.
       this.open(this.#endpoints);
       const replacement = replacementAt(this.#endpoints, this.#nodes);
-      if (replacement !== undefined) this.#changeTo(replacement);
+      if (replacement !== undefined) this.#changeCluster(replacement);
     }
     this.#askForIdentity();
-    this.#events.onChange();
+    this.events.onChange();
   }
 
   /** Forgets the cluster, and connects to the one that has taken its place. */
-  #changeTo(welcome: Welcome): void {
+  #changeCluster(welcome: Welcome): void {
     for (const node of this.#nodes) this.#drop(node);
-    void this.#listLink?.close(0);
-    this.#listLink = undefined;
+    void this.#greetingLink?.close(0);
+    this.#greetingLink = undefined;
     this.#givenUp = [];
     this.#identity = welcome.clusterIdentity ?? '';
     this.open(this.#endpoints);
     this.#adopt(welcome);
-    this.#events.onReplaced(welcome);
+    this.events.onReplaced(welcome);
   }
 
   /**
-   * A new cluster greets before it has chosen its identity, and only a greeting names it. So this
-   * asks for new greetings while the identity of this connection or of a refused node is unknown.
+   * A new cluster greets before it has chosen its identity. So greetings are read again and again
+   * while the identity of this connection's cluster, or of a refused node, is unknown.
    */
   #askForIdentity(): void {
-    if (this.#cancelAsking !== undefined || this.#closed) return;
+    if (this.#cancelIdentityAsk !== undefined || this.#closed) return;
     const unidentified = () => this.#nodes.filter((node) => node.isUnidentified);
     const ownToAsk = () =>
       this.#identity === '' ? this.#nodes.find(({ open }) => open) : undefined;
     if (unidentified().length === 0 && ownToAsk() === undefined) return;
-    this.#cancelAsking = this.#timers.after(backoffMs(ASK_IDENTITY_AGAIN, this.#asks++, 1), () => {
-      this.#cancelAsking = undefined;
+    this.#cancelIdentityAsk = this.timers.after(backoffMs(ASK_IDENTITY_AGAIN, this.#identityAsks++, 1), () => {
+      this.#cancelIdentityAsk = undefined;
       const own = ownToAsk();
-      if (own !== undefined) this.#readList(own);
+      if (own !== undefined) this.#readGreeting(own);
       const others = unidentified();
       for (const node of others) {
         void node.link.close(0);
         this.#connect(node);
       }
-      // The state of a new link calls this again.
+      // Otherwise `#onState` of the new links asks again.
       if (others.length === 0) this.#askForIdentity();
     });
   }
@@ -375,7 +376,8 @@ export class ClusterMap {
     const foreign = foreignness(welcome, this.#welcome, this.#identity);
     if (foreign !== undefined) {
       if (node.foreign === undefined) {
-        this.#asks = 0;
+        // The cluster may have been replaced. Only failures from now on show that its nodes are gone.
+        this.#identityAsks = 0;
         for (const other of this.#nodes) other.isUnreachable = false;
       }
       node.refused(welcome, foreign.code, `${node.endpoint} ${foreign.why}`);
@@ -384,18 +386,18 @@ export class ClusterMap {
     const others = this.#nodes.filter(
       (other) => other !== node && (other.nodeId ?? other.memberId) === welcome.nodeId,
     );
-    const twin = others.find(({ open }) => open);
-    // One link to a node is enough, and its own address is the best way to it.
-    if (twin !== undefined && (twin.isDirect || !node.isAddressOf(welcome)))
+    const rival = others.find(({ open }) => open);
+    // One link to a node is enough. The direct one wins, and otherwise the older one.
+    if (rival !== undefined && (rival.isDirect || !node.isAddressOf(welcome)))
       return this.#drop(node);
     node.opened(welcome);
     node.measured(roundTripMs);
     for (const other of others)
-      if (other === twin || !this.#isMemberAddress(other.endpoint))
+      if (other === rival || !this.#isMemberAddress(other.endpoint))
         this.#drop(other, MAX_TIMEOUT_MS);
     this.#learnFrom(welcome);
     this.#markSlowNodes();
-    this.#events.onOpen(node, welcome, roundTripMs);
+    this.events.onOpen(node, welcome, roundTripMs);
   }
 
   #learnFrom(welcome: Welcome): void {
@@ -418,13 +420,13 @@ export class ClusterMap {
   }
 
   /**
-   * Gives each member its own link. An address that needs a stand-in may never be reachable from
-   * here, so it is tried only now and then, with `evenIfReached`.
+   * Dials the address of each member that is not connected. If another link stands in for a member,
+   * its address may never be reachable from here. So that is dialled only with `evenWithStandIn`.
    */
-  #linkMembers(evenIfReached: boolean): void {
+  #linkMembers(evenWithStandIn: boolean): void {
     this.#placement?.members.forEach(({ address, id }, index) => {
       const node = this.#byMember[index];
-      if (node?.open !== true || (evenIfReached && !node.isDirect)) this.#openLink(address, id);
+      if (node?.open !== true || (evenWithStandIn && !node.isDirect)) this.#ensureLink(address, id);
     });
   }
 

@@ -22,11 +22,13 @@ import { codeToWire, toKvError } from '../messages/status.js';
 import { toGrpcStatus } from '../server/grpc-status.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
-/** Above these bounds the server stops reading the channel, until half of it is done. */
+/** At any of these bounds the server stops reading the channel, until all are down to half. */
 const PAUSE_AT_CALLS = 8_192;
 const PAUSE_AT_BYTES = 32 * 1024 * 1024;
 const PAUSE_AT_UNWRITTEN_BYTES = 8 * 1024 * 1024;
-/** A frame that was already read may exceed them. Calls beyond these bounds are refused. */
+/**
+ * Frames that were read before the pause still start their calls. Beyond this, they are refused.
+ */
 const MAX_CALLS = 4 * PAUSE_AT_CALLS;
 
 /** Serves the calls of the SDK's channels, or those of other nodes. */
@@ -67,21 +69,31 @@ export interface ChannelPorts extends Pick<SystemPorts, 'clock' | 'timers' | 'lo
 interface RunningCall {
   readonly id: number;
   readonly bytes: number;
-  /** When its timeout began. */
+  /** When the timeout of the call began. */
   sinceMs: number;
-  /** Only of a call that may be repeated, and has not been yet. */
+  /** The message of a read, which may be started once more. See `#repeatsLater`. */
   repeatable: v1.Call | undefined;
-  /** What it holds of the budget. */
+  /** The bytes of work that the call holds in `#account`. */
   workBytes: number;
   started: CancellableCall | undefined;
 }
 
 export type ChannelStream = ServerDuplexStream<Buffer, Buffer>;
 
-/** The server's side of one channel: takes calls, and batches their answers into frames. */
+/**
+ * The server's side of one channel: takes calls, and batches their answers into frames.
+ *
+ * A call goes from `#onFrame` to `#start`, waits for memory if it must (`#beginLater`), and is
+ * passed to the host (`#begin`). Its answer waits in `#answers` until the next `#flush`.
+ *
+ * The node bounds the memory of all its connections together (`core/byte-budget.ts`). A call is
+ * charged to `#incoming` until it begins, and to `#account` until its answer has left. Besides,
+ * `#regulate` stops reading a channel that has too much unanswered or unwritten.
+ */
 export class ServerChannel {
+  /** The node at the other end; empty for an SDK. */
+  peerNodeId = '';
   readonly #frames: FrameStream;
-  #peerNodeId = '';
   /** The incarnations that the other side was told last. */
   #toldIncarnations: Incarnations | undefined;
   #greeted = false;
@@ -91,23 +103,22 @@ export class ServerChannel {
   readonly #running = new CallsById<RunningCall>();
   #runningBytes = 0;
   #answers: WaitingAnswer[] = [];
-  /** The incarnations at the time of the batched answers. */
-  #batchedUnder: Incarnations | undefined;
+  /** The incarnations in which `#answers` were given. */
+  #answeredIn: Incarnations | undefined;
   #flushing = false;
   #unwrittenBytes = 0;
   #paused = false;
-  /** For the work of its calls, and for their answers until those have left. */
   readonly #account: ByteAccount;
-  /** For what has come in and not started. Work must not wait for it, because only work frees it. */
+  /** Apart from `#account`, because only work frees these bytes, and so must not wait for them. */
   readonly #incoming: ByteAccount;
-  /** What has come of the next frame. */
+  /** The bytes of a frame that has arrived only in part. */
   #partBytes = 0;
-  /** Large writes that wait for the budget. No more is read meanwhile. */
+  /** Large writes that wait for memory. The channel is not read meanwhile. */
   #waitingWrites = 0;
-  /** What the calls that were settled since the last flush hold of the budget, and their answers. */
+  /** The next flush gives both back to `#account`: the work of answered calls, and large answers. */
   #retiredBytes = 0;
-  #batchedBytes = 0;
-  /** When the frame came that is being read. */
+  #answerBytes = 0;
+  /** When the latest frame arrived. */
   #frameAtMs = 0;
   #receivedFrames = 0;
   #isReportDue = false;
@@ -132,11 +143,6 @@ export class ServerChannel {
     stream.on('error', () => this.#abandon());
   }
 
-  /** The node at the other end; empty for an SDK. */
-  get peerNodeId(): string {
-    return this.#peerNodeId;
-  }
-
   get inFlight(): number {
     return this.#running.size;
   }
@@ -152,7 +158,7 @@ export class ServerChannel {
   }
 
   /**
-   * Sends the answer with others of this turn of the event loop. Ignored if nobody waits for it.
+   * Sends the answer with the others of this turn of the event loop, unless nobody waits for it.
    */
   answer(answer: OutgoingAnswer): void {
     const id = answer.id ?? 0;
@@ -161,11 +167,14 @@ export class ServerChannel {
     if (this.#retire(id) === undefined) return;
     this.#answers.push(answer);
     if (bytes <= SMALL_BYTES) return;
-    this.#batchedBytes += bytes;
+    this.#answerBytes += bytes;
     this.#account.buffer(bytes);
   }
 
-  /** The size of a read may show only in its answer. If that has no room, the read waits for it. */
+  /**
+   * The size of a read may show only in its answer. If there is no memory to keep that answer, it
+   * is dropped, and the read starts again when there is. Returns whether that is so.
+   */
   #repeatsLater(id: number, bytes: number): boolean {
     const running = this.#running.get(id);
     const call = running?.repeatable;
@@ -177,18 +186,20 @@ export class ServerChannel {
     return true;
   }
 
-  /** Removes a call that is about to be answered. Undefined if nobody waits for it. */
+  /**
+   * Removes a call that is about to be answered, and schedules a flush. Undefined if it is gone.
+   */
   #retire(id: number): RunningCall | undefined {
     const running = this.#ended ? undefined : this.#running.get(id);
     if (running === undefined) return undefined;
     const incarnations = this.host.sender?.incarnations;
     // A frame names one incarnation for all its answers, so send those of an earlier one first.
-    if (this.#answers.length > 0 && incarnations !== this.#batchedUnder) this.#send();
-    if (this.#answers.length === 0) this.#batchedUnder = incarnations;
+    if (this.#answers.length > 0 && incarnations !== this.#answeredIn) this.#send();
+    if (this.#answers.length === 0) this.#answeredIn = incarnations;
     this.#remove(running);
     if (!this.#flushing) {
       this.#flushing = true;
-      // No other answer can join this frame.
+      // If no other call runs, no other answer can join this frame, so it need not wait.
       if (this.#running.size === 0) afterCallback(this.#flush);
       else this.ports.timers.turn(this.#flush);
     }
@@ -227,8 +238,8 @@ export class ServerChannel {
   }
 
   /**
-   * A sender cannot see its bytes leave the buffers on the way. On a slow link it would take this
-   * node for silent, and send them again. So an empty frame tells it that they arrive.
+   * A sender cannot see whether a large frame is getting through. On a slow link it would take this
+   * node for silent, and send the frame again. So an empty frame tells it that parts arrive.
    */
   #onPart(bytes: number): void {
     this.#holdPart(bytes);
@@ -243,7 +254,7 @@ export class ServerChannel {
     });
   }
 
-  /** Gives the earlier part back first, which tells the budget that the bytes move. */
+  /** Frees the bytes before it charges them anew: only that tells the budget of the progress. */
   #holdPart(bytes: number): void {
     this.#incoming.buffer(-this.#partBytes);
     this.#partBytes = bytes;
@@ -286,7 +297,7 @@ export class ServerChannel {
       return false;
     }
     this.#greeted = true;
-    this.#peerNodeId = hello.nodeId;
+    this.peerNodeId = hello.nodeId;
     this.#write(this.#newFrame(this.host.sender?.incarnations).welcome(welcome));
     return true;
   }
@@ -346,7 +357,7 @@ export class ServerChannel {
       this.#account.take(workBytes);
     }
     const started = this.#startSafely(call);
-    // The call may have been answered already, and wait to be repeated.
+    // If the host has answered at once and the read must be repeated, `started` is already set.
     running.started ??= started;
   }
 
@@ -400,12 +411,13 @@ export class ServerChannel {
   readonly #flush = (): void => {
     this.#flushing = false;
     if (this.#ended) return;
-    const [retiredBytes, batchedBytes] = [this.#retiredBytes, this.#batchedBytes];
-    this.#retiredBytes = this.#batchedBytes = 0;
+    const [ofWork, ofAnswers] = [this.#retiredBytes, this.#answerBytes];
+    this.#retiredBytes = this.#answerBytes = 0;
     this.#send();
-    // Their answers count as frames by now. This may start other calls, which may answer at once.
-    this.#account.buffer(-batchedBytes);
-    this.#account.take(-retiredBytes);
+    // `#write` has charged the frames. Freeing bytes may start other calls, which may answer at
+    // once.
+    this.#account.buffer(-ofAnswers);
+    this.#account.take(-ofWork);
     this.#regulate();
   };
 
@@ -415,7 +427,7 @@ export class ServerChannel {
     if (answers.length === 0) return;
     this.#answers = [];
     for (let next = 0; next < answers.length;) {
-      const frame = this.#newFrame(this.#batchedUnder);
+      const frame = this.#newFrame(this.#answeredIn);
       next = fillFrame(frame, answers, next);
       this.#write(frame);
     }
@@ -439,13 +451,13 @@ export class ServerChannel {
     this.#account.buffer(size);
     this.#frames.write(frame, () => {
       this.#unwrittenBytes -= size;
-      // That may start calls which wait for memory. Their answers leave in a later flush.
+      // Freeing bytes may start calls that wait for memory. Their answers leave in a later flush.
       this.#account.buffer(-size);
       if (this.#paused) afterCallback(() => this.#regulate());
     });
   }
 
-  /** Pauses or resumes reading by what is unanswered and unwritten. Ends a stream that is done. */
+  /** Pauses or resumes reading, by the bounds above. Ends a closing stream once all is answered. */
   #regulate(): void {
     if (this.#ended) return;
     const calls = this.#running.size;
@@ -454,17 +466,17 @@ export class ServerChannel {
       this.stream.end();
       return;
     }
-    const share = Math.max(
+    const fullness = Math.max(
       calls / PAUSE_AT_CALLS,
       this.#runningBytes / PAUSE_AT_BYTES,
       this.#unwrittenBytes / PAUSE_AT_UNWRITTEN_BYTES,
       this.#waitingWrites,
     );
-    if (this.#paused ? share > 0.5 : share < 1) return;
+    if (this.#paused ? fullness > 0.5 : fullness < 1) return;
     this.#paused = !this.#paused;
     if (this.#paused) this.#frames.pause();
     else this.#frames.resume();
-    // A paused stream still receives a window.
+    // The client may still send one HTTP/2 window to a paused stream.
     this.#incoming.buffer(this.#paused ? SERVER_WINDOW_BYTES : -SERVER_WINDOW_BYTES);
   }
 
@@ -486,7 +498,10 @@ export class ServerChannel {
     this.#refuse(invalidArgument(field, problem));
   }
 
-  /** Ends an evicted channel with its connection. A status would only queue behind its frames. */
+  /**
+   * The budget has evicted this channel. A status would wait behind its frames, so the connection
+   * ends.
+   */
   #cut(why: string): void {
     this.logRefusal('OVERLOADED', why);
     streamOf(this.stream).session?.destroy();
