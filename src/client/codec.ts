@@ -121,7 +121,7 @@ export function decodeText(bytes: Uint8Array): string | undefined {
   return text.includes('\uFFFD') && !isUtf8(bytes) ? undefined : text;
 }
 
-/** Whether it is a promise, or another object that `await` treats as one. */
+/** Whether `value` is a promise, or another object that `await` treats as one. */
 export function isThenable(value: unknown): value is PromiseLike<unknown> {
   return (
     typeof value === 'object' &&

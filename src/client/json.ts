@@ -50,7 +50,7 @@ export function json<V>(schema?: StandardSchema<V>): Codec<V> {
 
 function checked<V>(result: SchemaResult<V> | Promise<SchemaResult<V>>): V {
   if (isThenable(result)) {
-    // Its result is not used. Without a handler a rejection would end the process.
+    // Nobody awaits the promise. Without a handler its rejection would end the process.
     result.then(undefined, () => undefined);
     throw invalidArgument(
       'schema',

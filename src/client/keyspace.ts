@@ -113,10 +113,7 @@ export class Keyspace<V> implements Kv<V> {
   readonly #transactor: Transactor<V>;
   readonly #values: Reader<V>;
   readonly #entries: Reader<Entry<V>>;
-  /**
-   * Its requests are parts of a longer call such as `lock`, which may finish while the connection
-   * closes.
-   */
+  /** Whether requests belong to a longer call such as `lock`, which may finish during `close`. */
   readonly #isPart: boolean;
 
   constructor(

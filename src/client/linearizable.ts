@@ -64,14 +64,14 @@ export interface Updated<V> {
 
 /** What became of a LINEARIZABLE request. */
 export type RequestOutcome =
-  /** It took effect, at this version. */
+  /** The request took effect, at this version. */
   | { readonly result: 'applied'; readonly version: Version }
   /**
-   * It was a compare-and-set, and the key held something else: the value with this version, or
+   * The key held something else than the compare-and-set expected: the value with this version, or
    * nothing if `version` is undefined.
    */
   | { readonly result: 'lost'; readonly version: Version | undefined }
-  /** It has not taken effect, and never will. */
+  /** The request has not taken effect, and never will. */
   | { readonly result: 'never' }
   /**
    * The key no longer remembers the request; see {@link Kv.outcome}. It may have taken effect. If

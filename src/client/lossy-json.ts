@@ -23,7 +23,7 @@ export function withLossCheck<V>(codec: Codec<V>, strict: boolean): Codec<V> {
   return {
     name: codec.name,
     encode(value) {
-      // This comes first, because it refuses a value with a cycle.
+      // Encoding comes first, because it refuses a value with a cycle.
       const bytes = codec.encode(value);
       const loss = lossIn(value, '');
       if (loss !== undefined) report(loss, strict);
@@ -84,7 +84,7 @@ function lossInParts(value: object): Loss | undefined {
   return undefined;
 }
 
-/** Whether it is a built-in object whose content is not in its fields, such as a Set. */
+/** Whether `value` is a built-in object whose content is not in its fields, such as a Set. */
 function hidesContent(value: object): boolean {
   const tag = tagOf(value);
   if (tag === 'Object' || tag === 'Number' || tag === 'String' || tag === 'Boolean') return false;

@@ -20,7 +20,7 @@ const taskName = 'bun' in process.versions ? new AsyncLocalStorage<string>() : u
  */
 export class Tasks {
   readonly #running = new Set<string>();
-  /** Those that await `ended`. They must not wait for each other either. */
+  /** The tasks that await `ended`. They must not wait for each other either. */
   readonly #stopping = new Set<string>();
   readonly #over = new AbortController();
 

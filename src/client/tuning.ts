@@ -12,14 +12,14 @@ export const KEY_WINDOW = { calls: MAX_REMEMBERED, bytes: Infinity };
 export const RECENT_WRITES = 1_024;
 /** Waiters of one lock that are in the cluster's queue. Each costs the holder a round. */
 export const LOCK_WINDOW = { calls: 4, bytes: Infinity };
-/** A request that its node has passed gives up its permit after this time: longer than a slow sync. */
+/** A request that others overtake gives up its permit after this time: longer than a slow sync. */
 export const REQUEST_HOLD_MS = 250;
 /** Runs of one saga at once, by default. With fewer, shared commits would not be full. */
 export const SAGA_RUNS = 64;
 /** A step of a saga that takes longer waits outside the cluster. It gives up its permit meanwhile. */
 export const SAGA_HOLD_MS = 20;
 
-/** The functions of `atomic` calls block the event loop for at most this long, and one function. */
+/** No function of an `atomic` call begins once they have blocked the event loop for this long. */
 export const FUNCTIONS_MS = 25;
 /** Deadlines, retries and silences are checked this often, by one timer for all requests. */
 export const SWEEP_MS = 10;
@@ -29,8 +29,8 @@ export const RETRY_BACKOFF = { baseMs: 25, maxMs: LONG_SILENCE_MS };
 export const CONFLICT_BACKOFF = { baseMs: 8, maxMs: ROUND_BACKOFF.maxMs };
 
 /**
- * No shorter silence of a node counts. A coordinator first gets the time to go around a silent replica.
- * Rounds also wait for each other, and a second attempt at a commit may abort the first.
+ * The shortest silence after which a node is probed. A coordinator needs time to go around a silent
+ * replica. Rounds also wait for each other, and a second attempt at a commit may abort the first.
  */
 export const SILENCE_MS = { plain: 30, linear: 100, commit: 300 };
 /** A node that holds calls open is pinged this often. Watches leave it within three times that. */

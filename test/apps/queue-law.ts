@@ -23,7 +23,7 @@ const BACKLOG = 300;
 const LATER_JOBS = 30;
 const WORKERS = 4;
 const RETRIES = 2;
-/** One job in so many always fails. */
+/** One job in this many always fails. */
 const FAILING = 97;
 /** The seconds after healing within which the queue must be empty. */
 const SETTLE_S = 30;

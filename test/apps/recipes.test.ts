@@ -98,7 +98,7 @@ test('a flag reaches the copy in the process', async () => {
   expect(lines).toEqual(['flag dark is now true', expect.stringContaining('flags have ended')]);
 });
 
-test('the rate limiter lets so many through in each minute', async () => {
+test('the rate limiter lets a fixed number through in each minute', async () => {
   const burst = () => Promise.all(upTo(20).map(() => isAllowed(at.kv, 'ada', 5)));
   expect((await burst()).filter(Boolean)).toHaveLength(5);
   await at.store.advance(62_000);

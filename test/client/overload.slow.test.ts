@@ -6,7 +6,7 @@ import { resultUnderTime } from './outcome-under-time.js';
 const PER_SECOND = 1_000;
 const STEP_MS = 20;
 
-/** Its nodes do `PER_SECOND` calls a second, in the order of arrival, also those that are late. */
+/** The nodes do `PER_SECOND` calls a second, in the order of arrival, also those that are late. */
 function slowCluster(): FakeCluster {
   const cluster = new FakeCluster();
   let freeAtMs = 0;

@@ -16,7 +16,7 @@ export interface Stage {
   /** Takes what comes over peers. */
   readonly replica: FakeReplica;
   readonly callerClock: Clock;
-  /** Its monotonic time need not be comparable with the caller's. */
+  /** The node's monotonic time need not be comparable with the caller's. */
   readonly nodeClock: Clock;
   /** Connections made so far, refused ones included. */
   readonly connections: number;

@@ -8,7 +8,7 @@ import { broken } from './laws.js';
 import { PAIRED, type RecordedTransactions } from './recorded-transactions.js';
 
 const LINEAR_KEYS = [PAIRED, 'lin/t1', 'lin/t2'];
-/** These take plain writes too. */
+/** The keys that take plain writes too. */
 const MIXED_KEYS = ['mix/t3', 'mix/t4'];
 export const TRANSFER_KEYS = [...LINEAR_KEYS, ...MIXED_KEYS];
 const SETTLED_WITHIN_MS = 5_000;

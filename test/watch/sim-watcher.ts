@@ -76,7 +76,7 @@ export class SimWatcher implements WatchLog {
     private readonly name: string,
   ) {
     this.#stream = createStream(world.shape.seed, `${name} chooses`);
-    // Its reads repair replicas. Keys that nobody watches show whether nodes do that alone.
+    // A watch's reads repair replicas. Keys that nobody watches show whether nodes do that alone.
     this.prefix = this.#stream.pick(['', '', 'key/', 'key/0', 'lin/', 'mix/']);
   }
 

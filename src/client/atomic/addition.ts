@@ -11,7 +11,7 @@ export interface Addition {
   seen?: number;
 }
 
-/** A counter below this is far from an overflow, also if others add to it meanwhile. */
+/** A counter below this size is far from an overflow, also if others add to it meanwhile. */
 const HALF_OF_SAFE = 2 ** 52;
 
 /**

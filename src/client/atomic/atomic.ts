@@ -44,7 +44,7 @@ export async function updateAtomically<V>(
   checkFlag('keepTtl', keepTtl);
   let value: V | undefined;
   const change = ([held]: Held): (Write | undefined)[] => {
-    // Of a copy: a codec may hand out the bytes themselves, and `update` may change them.
+    // Decodes a copy: a codec may hand out the bytes themselves, and `update` may change them.
     const decode = () => held?.value && decodeValue(codec, Buffer.from(held.value), key);
     const current = decode();
     if (isThenable(current)) {

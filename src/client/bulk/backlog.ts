@@ -13,7 +13,7 @@ export interface Backlogged {
  * first starts the items that have its key.
  */
 export class Backlog {
-  /** The latest batches, whose items are not in `#items`. One that runs alone is never listed. */
+  /** Batches whose items are not in `#items` yet. They are put there only if another call comes. */
   readonly #unlisted = new Set<Backlogged>();
   /** By the hash of their key, in the order of their calls. */
   readonly #items = new Map<number, { readonly batch: Backlogged; readonly index: number }[]>();

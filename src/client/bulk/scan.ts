@@ -123,7 +123,7 @@ function nextSize(
   return Math.min(wanted, given ?? usual);
 }
 
-/** Pages grow with the distance. A page needs a majority, so that of the middle node counts. */
+/** Pages grow with the distance. A page needs a majority, so the median distance counts. */
 export function pageSizeFor({ map }: Connection): number {
   const distances = map.nodes.filter(({ open }) => open).map(({ distanceMs }) => distanceMs);
   const middleMs = distances.sort((a, b) => a - b)[distances.length >> 1] ?? 0;

@@ -25,7 +25,7 @@ export interface GuardedLease {
  */
 export class SleepClock {
   readonly #leases = new Set<GuardedLease>();
-  /** Those that were not confirmed since the last jump. */
+  /** The leases that were not confirmed since the last jump. */
   #inDoubt = new Set<GuardedLease>();
   #wallAheadMs = Infinity;
   #sleptMs = 0;

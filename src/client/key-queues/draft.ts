@@ -14,10 +14,7 @@ export type Held = readonly (Write | undefined)[];
 /** A change of keys by what they hold. */
 export interface Update {
   readonly names: readonly string[];
-  /**
-   * Its caller was promised one version for all keys that it changes. So no later call may replace
-   * only some of them.
-   */
+  /** Whether all changed keys must get one version. Then no later call may replace only some. */
   readonly needsOneVersion?: boolean;
   /** A write for each key; undefined leaves it alone. May run many times, and must not change `held`. */
   change(held: Held): readonly (Write | undefined)[];
@@ -51,10 +48,12 @@ export class Draft<T extends Update> {
   readonly names = new Set<string>();
   readonly #last = new Map<string, Step>();
   readonly #endings: ((version: Version | undefined) => void)[] = [];
-  /** Whether any of the writers does. */
+  /** Whether any of the writers needs one version. */
   #needsOneVersion = false;
 
-  /** Runs `make`, which makes a draft, when that does not block the event loop for too long. */
+  /**
+   * Runs `make`, which calls the users' functions, in a turn of the event loop that has time left.
+   */
   static async inTime<D>(connection: Connection, make: () => D): Promise<D> {
     while (connection.nowMs() > (functionsUntilMs.get(connection) ?? Infinity))
       await nextTurn(connection.timers);

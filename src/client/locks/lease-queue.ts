@@ -9,7 +9,7 @@ import { HUNG_MS, WAIT_MS } from '../watch/next-page.js';
 
 /** One place in the queue that a node keeps for a lease (coordinator/watch/lock-queues.ts). */
 export class QueuePlace {
-  /** The same in all calls, so the place outlasts a lost race and the death of the node. */
+  /** All calls send this ticket, so the place outlasts a lost race and the death of the node. */
   readonly #ticket: Uint8Array;
   readonly #failed = new Set<NodeState>();
 

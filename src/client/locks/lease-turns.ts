@@ -1,27 +1,22 @@
 import type { Turn } from '../../core/watch/lock-ticket.js';
 
-/** Those that wait for a lease learn of its release within this time, also without a queue. */
+/** Waiters learn of the release of a lease within this time, also without a queue. */
 export const LOOK_MS = 200;
-/**
- * A connection that has met no rival takes the lease again for this long without asking the queue.
- */
+/** For this long, a connection without rivals takes the lease again without asking the queue. */
 const ALONE_MS = 20;
 
 /** How a lease was taken. */
 export interface Taking {
   /** When the request was sent that took it. */
   readonly sentAtMs: number;
-  /** That moment by the clock that counts sleep. */
+  /** `sentAtMs`, by the clock that counts sleep. */
   readonly confirmedAtMs: number;
   /** What the queue said, if it gave a turn. */
   readonly turn: Turn | undefined;
 }
 
 interface Given {
-  /**
-   * Since when this connection has held the lease, not counting gaps too short for others to
-   * notice.
-   */
+  /** Since when this connection has held the lease. Gaps that others cannot notice do not count. */
   readonly heldSinceMs: number;
   readonly givenUpAtMs: number;
   /** When it last seemed that nobody else wants the lease. */

@@ -15,12 +15,9 @@ import { FirstOf } from '../requests/signals.js';
 
 /** A lease is only used if its answer came within this share of its `ttlMs`. */
 const FRESH_SHARE = 0.5;
-/**
- * A request to take the lease gets at least this long, so that a short `waitMs` does not miss a
- * free lease.
- */
+/** The least time for a request to take the lease, so that a short `waitMs` misses no free one. */
 const MIN_TAKE_MS = 500;
-/** The same for a look at a lease that others hold. */
+/** The least time for a read of a lease that others hold. */
 const MIN_LOOK_MS = 50;
 /** The replica with the queue may have missed a release. So a waiter looks itself this often. */
 const TRUST_QUEUE_MS = 10_000;
@@ -88,7 +85,7 @@ class Attempt {
     connection.leaseLines.enter(line, permit, this.#startMs);
     try {
       if (permit.state === 'waiting') {
-        // Its ticket is drawn now, so that waiters of other connections do not overtake it.
+        // The ticket is drawn now, so that waiters of other connections do not overtake it.
         this.#place = new QueuePlace(connection, this.kv.storedKey(key));
         await connection.waitFor(permit, permit.deadlineMs, this.leaving);
       }
@@ -192,7 +189,8 @@ class Attempt {
   /** What the compare-and-set must expect to take the lease; undefined if others hold it. */
   #toTake(found: Entry<LeaseRecord> | undefined): Expect<LeaseRecord> | undefined {
     if (found === undefined) return 'absent';
-    // It is the turn of another. Whoever has no time to wait for the queue takes it all the same.
+    // The lease was passed on to another waiter. Whoever has no time to queue takes it all the
+    // same.
     const canQueue = this.#place === undefined && this.#leftMs > MIN_LOOK_MS;
     if (canQueue && found.value.holder === PASSED_ON.holder) return undefined;
     // An earlier request took the lease although it seemed to fail. Take it again, so that the

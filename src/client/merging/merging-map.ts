@@ -28,7 +28,7 @@ export function mergingMapOn<T>({ kv: keys, connection }: PatternContext): Mergi
     async set(field, given) {
       const value = copyOfJson(given, connection.strict);
       const seen = await observe(tagsOf(field));
-      // This comes first, so that a failure between the two leaves the field with a value.
+      // The put comes first, so that a failure before the removal leaves the field with a value.
       await kv.put(tagsOf(field) + connection.randomId(), value);
       await remove(seen);
     },

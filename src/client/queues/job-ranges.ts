@@ -4,8 +4,8 @@ import { MAX_JOBS, type Candidate, type JobView, type NextJob } from './job-view
 import { STEAL_AFTER_MS } from './job-sharding.js';
 
 /**
- * One job in 32, chosen by its hash, may start a range. It does unless another such job is among the
- * next 31. So a range has at least 32 jobs, and about 90.
+ * One job in 32, chosen by its hash, is marked. A marked job starts a range unless another one is
+ * among the next 31 jobs. So a range has at least 32 jobs, and about 90 on average.
  */
 const MARK_JOBS = 32;
 /** A worker that meets no other joins ranges, up to this many jobs. */
@@ -40,7 +40,7 @@ export class JobRanges<T> {
   #probe: string | undefined;
   #sawConflict = false;
   #probedAtMs = 0;
-  /** Set while looks find every range taken. From then on, this worker takes half of one. */
+  /** Set while all ranges are found taken. After this time, the worker takes half of one. */
   #idleUntilMs: number | undefined;
 
   constructor(

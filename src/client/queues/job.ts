@@ -81,14 +81,14 @@ export class Attempt<T> {
     // A handler whose signal has fired may have returned in the middle of its work.
     const { signal } = this.#lost;
     if (thrown === undefined && !signal.aborted) return this.#finish();
-    // It may also have done all of it, and without retries no job may be done twice.
+    // The handler may also have done all its work, and without retries no job may be done twice.
     if (aborting.aborted && (retries > 0 || thrown !== undefined)) return this.giveBack(0);
     if (before === retries) return this.#bury(thrown ?? reasonOf(signal.reason, MAX_ERROR_LENGTH));
     const delayMs = Math.min(backoffMs * 2 ** Math.min(before, 32), MAX_BACKOFF_MS);
     return this.#release(before + 1, delayMs);
   }
 
-  /** It is not the job's fault that its worker has to stop, so this attempt does not count. */
+  /** Puts the job back without counting this attempt: the job is not to blame for a stop. */
   giveBack(delayMs: number): Promise<void> {
     return this.#release(this.found.value.attempts, delayMs);
   }

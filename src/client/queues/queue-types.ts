@@ -54,7 +54,7 @@ export interface AddResult {
 export type JobHandler<T> = (data: T, job: Job) => unknown;
 
 export interface Job {
-  /** The same in all attempts. Use it to make a second run harmless. */
+  /** All attempts at a job have the same id. Use it to make a second run harmless. */
   readonly id: string;
   /** 1 for the first attempt. */
   readonly attempt: number;

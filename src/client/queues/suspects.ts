@@ -20,7 +20,7 @@ const runningOn = new WeakMap<object, Map<Pick<Attempt<unknown>, 'startedAtMs'>,
  * suspect itself.
  */
 export class Suspects<T> {
-  /** The keys of those that wait, oldest first. They are not claimed, so any worker may run them. */
+  /** The suspects that wait, oldest first. They are not claimed, so any worker may run them. */
   readonly #deferred = new Map<string, Uint8Array>();
   readonly #running: Map<Pick<Attempt<T>, 'startedAtMs'>, object>;
 

@@ -6,7 +6,10 @@ import type { CallOptions } from '../../io/messages/link.js';
 import { RECENT_WRITES } from '../tuning.js';
 import type { Stored } from './key-order.js';
 
-/** The numbers in a slot: the hash of the key, whether a majority has the write, and four for its version. */
+/**
+ * A slot has the hash of the key, whether a majority has the write, and the four parts of its
+ * version.
+ */
 const FIELDS = 6;
 
 /**
@@ -86,7 +89,7 @@ export function recordInPlaceOfAnswer(
   const { version, shadowedBy, expiresAtMs = Infinity } = written;
   if (read.receipt || shadowedBy !== undefined || !covers(write.options, read)) return undefined;
   if (expiresAtMs <= wallMs + DEFAULT_MAX_DRIFT_MS) return undefined;
-  // Of a copy: a codec may hand out the bytes themselves, and several reads may return them.
+  // Decodes a copy: a codec may hand out the bytes themselves, and several reads may return them.
   return { ...(decodeRecord(Buffer.from(write.record)) as RecordFields), version };
 }
 

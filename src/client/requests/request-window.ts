@@ -40,7 +40,7 @@ export class RequestWindow {
   #count = 0;
   /** No request has to be woken before this time. */
   #wakeAtMs = Infinity;
-  /** The same for the requests that wait. They may be many, and need no look until their deadlines. */
+  /** `#wakeAtMs` of the requests that wait. They may be many, so a sweep skips them until then. */
   #waitingWakeAtMs = Infinity;
   #sweeping = false;
   #onIdle: (() => void) | undefined;
@@ -95,10 +95,7 @@ export class RequestWindow {
     this.#tellIdle();
   }
 
-  /**
-   * Counts `task` as in flight until it ends. Between its requests there may be none in the
-   * window.
-   */
+  /** Counts `task` as in flight until it ends, also between its requests. */
   async during<T>(task: () => Promise<T>): Promise<T> {
     this.#tasks++;
     try {

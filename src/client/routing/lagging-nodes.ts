@@ -19,7 +19,7 @@ import type { NodeState } from './node-state.js';
 
 const PROBE_OPTIONS = { ...PLAIN, level: 'QUORUM', probe: true } as const;
 
-/** Resolves with whether the node has answered it. */
+/** Resolves with whether the node has answered. */
 type Probe = (node: NodeState) => Promise<boolean>;
 
 const LEFT: NodeFailure = {
@@ -203,7 +203,7 @@ export class LaggingNodes {
   }
 }
 
-/** True as soon as one of them is. */
+/** Resolves with true as soon as one of the promises does. */
 function anyOf(all: readonly Promise<boolean>[]): Promise<boolean> {
   return new Promise((resolve) => {
     for (const one of all) void one.then((isTrue) => isTrue && resolve(true));

@@ -11,7 +11,7 @@ const WRONG_CLOCK = 8;
 const AVOIDED = 16;
 const TRIED = 32;
 
-/** With REFUSED, the key has taken so many other requests that it has forgotten those of that time. */
+/** REFUSED means that newer requests have pushed this one out of the key's deduplication table. */
 const KEY_IS_BUSY: ReadonlySet<ErrorCode> = new Set(['OVERLOADED', 'TIMED_OUT', 'REFUSED']);
 
 /** What routing needs to know of a request. */

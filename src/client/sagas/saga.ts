@@ -146,10 +146,10 @@ async function resumeAll<I, V>(
     for await (const { key, value, version } of leases.scan({ gte: '\0', signal })) {
       const id = Buffer.from(key).toString();
       const { ttlMs = 0, cluster = '' } = leaseIn(value) ?? {};
-      // This only saves asking the replicas about leases that were renewed a moment ago.
-      const isFresh = Math.abs(connection.wallMs() - version.wallMs) < ttlMs / 2;
+      // `isRecent` only saves asking the replicas about leases that were renewed a moment ago.
+      const isRecent = Math.abs(connection.wallMs() - version.wallMs) < ttlMs / 2;
       const isRestored = cluster !== '' && cluster !== identity;
-      if (isFresh || isRestored || working.has(id)) continue;
+      if (isRecent || isRestored || working.has(id)) continue;
       if (working.size === MAX_RESUMED) return;
       const permit = await limiter.take(leaseMs, signal).catch(() => undefined);
       if (permit === undefined) return;

@@ -104,7 +104,7 @@ export async function holdSnapshot(
         const readsAhead = token.length > 0 && options.mayReadAhead?.() !== false;
         if (readsAhead) {
           next = read(token);
-          // It may fail before it is awaited, or after the caller has left.
+          // The read may fail before it is awaited, or after the caller has left.
           next.catch(() => {});
           // The request leaves at the end of this turn, which the caller's work would put off.
           await nextTurn(connection.timers);

@@ -245,7 +245,7 @@ export class EventStream<E, S> implements Stream<E, S> {
       if (compareVersions(now.version, last.version) === 0 && endOf(now) >= from)
         return connection.nowMs();
     } else {
-      // It does no harm if only old events were deleted.
+      // If only old events were deleted, the stream was not set back.
       for await (const first of this.#commits.scan({ limit: 1, keysOnly: true, signal })) {
         if (startOf(first) >= from) return connection.nowMs();
       }

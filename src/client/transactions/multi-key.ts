@@ -38,7 +38,7 @@ export async function readSnapshot(
     before = now;
     if (rereads === 0 || rereads % MAX_REREADS > 0) continue;
     const reads = keys.map((key) => ({ key, expect: NO_BYTES, write: undefined }));
-    // It changes nothing, so its outcome does not matter. A lasting failure ends the next reading.
+    // This commit only reads, so its failure does not matter. A lasting one ends the next reading.
     const read = await commitParts(retry, reads).catch(() => undefined);
     if (read?.found[0] !== undefined) return read.found.map(presentIn);
   }

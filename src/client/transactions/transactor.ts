@@ -88,7 +88,7 @@ export class Transactor<V> {
     return { values, version, versions, changed: version !== undefined };
   }
 
-  /** That of another Kv. Throws unless it belongs to the same connection. */
+  /** The Transactor of another Kv. Throws unless it belongs to the same connection. */
   of<T>(kv: KvOf<T>): Transactor<T> {
     const other = (kv as { [TRANSACTOR]?: Transactor<T> } | undefined)?.[TRANSACTOR];
     if (other?.parts.connection === this.parts.connection) return other;
@@ -102,13 +102,13 @@ export class Transactor<V> {
     return storedKey(this.parts.prefix, key, this.parts.connection.limits);
   }
 
-  /** A copy: the caller may change its bytes before they are sent. */
+  /** Copies the value: the caller may change its bytes before they are sent. */
   writeOf(value: V, lifetime: Lifetime = {}): Write & { readonly value: Uint8Array } {
     const { ttlMs, expiresAtMs } = lifetimeOf(lifetime);
     return { value: Buffer.from(encodeValue(this.parts.codec, value)), ttlMs, expiresAtMs };
   }
 
-  /** Of a copy: a codec may hand out the bytes themselves, and the caller may change them. */
+  /** Decodes a copy: a codec may hand out the bytes themselves, and the caller may change them. */
   valueIn(held: Write | undefined, key: Uint8Array): V | undefined {
     return held?.value && decodeValue(this.parts.codec, Buffer.from(held.value), key);
   }

@@ -40,7 +40,7 @@ export interface Part {
   readonly cursor: Cursor;
   /** The cursor, encoded. */
   readonly token: Uint8Array;
-  /** 0 until the first one. */
+  /** 0 until a node has told a resolved timestamp. */
   readonly resolvedMs: number;
   /** The node that is asked first. */
   readonly feeder?: NodeState | undefined;

@@ -44,7 +44,7 @@ export class Guard {
   checkMethod(call: string, right: Right): KvError | undefined {
     if (right === 'any' || right === 'keys') return undefined;
     if (right === 'node') {
-      // This cannot wait for the access record, which nodes read from each other.
+      // This check cannot wait for the access record, which nodes read from each other.
       const { principal } = this.caller;
       if (principal === undefined || principal.role === 'node') return undefined;
       return this.#forbid(call, `may not call ${call}, which is for nodes`);

@@ -11,11 +11,10 @@ const WRITES_TAG = 10;
 export const MAX_BATCH_CALLS = 4_096;
 const MAX_ID = 0xffff_ffff;
 /**
- * All calls of a batch get the deadline of the first one. Another call's own deadline may be later
- * by at most this much...
+ * All calls of a batch get the deadline of the first one. The deadline of another call may be later
+ * by at most this time, and by at most this share of the time that is left.
  */
 const MAX_SPREAD_MS = 10;
-/** ... and by at most this share of the remaining time. */
 const MAX_SPREAD_SHARE = 1 / 16;
 
 /**

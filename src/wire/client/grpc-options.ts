@@ -5,17 +5,16 @@ import type { Limits } from '../../core/limits.js';
 const MESSAGE_SLACK_BYTES = 64 * 1024;
 /** The most that may be sent before the receiver has read any of it. TCP's buffers hold no more. */
 export const MAX_WINDOW_BYTES = 8 * 1024 * 1024;
-/** The same for each channel to a node. It is less, because a node may stop reading for a while. */
+/**
+ * The window of each channel to a node. It is smaller, because a node may stop reading for a while.
+ */
 export const SERVER_WINDOW_BYTES = 1024 * 1024;
 
 /** A client that hangs without closing its connection is noticed after at most the sum of the two. */
 const KEEPALIVE_EVERY_MS = 5_000;
 const KEEPALIVE_TIMEOUT_MS = 4_000;
 
-/**
- * Memory that HTTP/2 may use for one connection, in MB: several windows of frames in both
- * directions.
- */
+/** What HTTP/2 may use for one connection: several windows of frames in both directions. */
 const SESSION_MEMORY_MB = 64;
 /** Our clients open one channel and a few unary calls on a connection. */
 const MAX_CONCURRENT_STREAMS = 1_024;

@@ -43,13 +43,10 @@ export interface PeerLinkOptions extends Passed, Partial<Omit<PeerEvents, 'onCon
   readonly nodeId: string;
   /** `host:port`. */
   readonly address: string;
-  /** This node. */
+  /** The id of this node. */
   readonly selfId: string;
   readonly facts: ClusterFacts;
-  /**
-   * The present identity of this node's cluster; empty while it is not known. Default: always
-   * empty.
-   */
+  /** The present identity of this node's cluster; empty while it is not known, and by default. */
   readonly clusterIdentity?: () => string;
   readonly faults?: LinkFaults;
   readonly onState?: (state: PeerLinkState) => void;

@@ -85,7 +85,7 @@ export async function startGrpcServer(options: GrpcServerOptions) {
     interceptors: [unaryAccounts(ofClients, ports, options.nodeId)],
     ...(security && { 'grpc.max_connection_idle_ms': security.ports.limits.idleMs }),
   });
-  /** Each with the remote `ADDRESS:PORT` of its connection. */
+  /** The open channels, each with the remote `ADDRESS:PORT` of its connection. */
   const channels = new Map<ServerChannel, string>();
   const listener =
     security &&
@@ -186,9 +186,7 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   };
 }
 
-/**
- * tryShutdown alone would wait for ever for an open stream, such as a watch of the health check.
- */
+/** tryShutdown alone would wait for ever for an open stream, such as a watch of the health. */
 function shutDown(server: Server, timers: Timers, graceMs: number): Promise<void> {
   return new Promise((resolve) => {
     const cancel = timers.after(graceMs, () => {
