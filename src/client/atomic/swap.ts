@@ -1,4 +1,3 @@
-import { encodeExpectation } from '../../core/paxos/expectation.js';
 import type { Version } from '../../core/records/version.js';
 import type { Write } from '../../core/transactions/transaction.js';
 import type { CasResult } from '../linearizable.js';
@@ -6,6 +5,7 @@ import type { Entry } from '../options.js';
 import { entryOf } from '../requests/entry.js';
 import { CompareAndSet, type Reader } from '../requests/requests.js';
 import type { Call, Group } from '../key-queues/group.js';
+import { expectVersion } from '../requests/expect.js';
 
 const BYTES: Reader<Entry<Uint8Array>> = {
   read: (key, fields) => entryOf(key, new Uint8Array(fields.value), fields),
@@ -19,9 +19,8 @@ export async function swap<T, R>(
   version: Version | undefined,
   { value, ttlMs, expiresAtMs }: Write,
 ): Promise<CasResult<Uint8Array> | undefined> {
-  const expect = encodeExpectation(version ? { kind: 'version', version } : { kind: 'absent' });
-  // One that expects a version cannot apply twice, even if the key has forgotten it.
-  const own = { expect, ttlMs, expiresAtMs, inTurn: version !== undefined };
+  // A write that expects a version cannot apply twice, even if the key has forgotten it.
+  const own = { expect: expectVersion(version), ttlMs, expiresAtMs, inTurn: version !== undefined };
   const result = await group.write<CasResult<Uint8Array>>(
     writers,
     (plan, outlet) =>

@@ -1,7 +1,6 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import { MAX_TTL_MS } from '../../core/limits.js';
-import { encodeExpectation } from '../../core/paxos/expectation.js';
 import { formatVersion } from '../../core/records/version.js';
 import type { Part } from '../../core/transactions/transaction.js';
 import { bytesCodec, encodeText, jsonCodec, objectIn, textCodec } from '../codec.js';
@@ -9,7 +8,7 @@ import { encodeJson } from '../requests/entry.js';
 import { checkInteger } from '../requests/request-options.js';
 import { queueCommit } from '../transactions/queued-commit.js';
 import type { Insert } from '../transactions/commit.js';
-import { ABSENT, INSERT, storedKeyIn, transactorOf, partFor } from '../transactions/inserts.js';
+import { INSERT, storedKeyIn, transactorOf, partFor } from '../transactions/inserts.js';
 import type { TransactionOptions } from '../transactions/transaction-types.js';
 import {
   BOOKKEEPING_BYTES,
@@ -32,6 +31,7 @@ import type {
 } from './queue-types.js';
 import { startWorker } from './worker.js';
 import { checkOptions, KNOWN, reportExtra } from '../requests/known-options.js';
+import { expectVersion } from '../requests/expect.js';
 
 const MAX_ID_BYTES = 256;
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
@@ -203,7 +203,7 @@ function insertOf<T>(
       const idKey = storedKeyIn(ids, id);
       if (partFor(idKey, earlier)) return [];
       const last = await ids.getEntry(id, { ...request, ...LINEARIZABLE });
-      const expect = last ? encodeExpectation({ kind: 'version', version: last.version }) : ABSENT;
+      const expect = expectVersion(last?.version);
       const mayExist = last?.value && last.value !== replaced;
       insert.existing = mayExist ? await stateAt(last.value, request) : undefined;
       if (insert.existing !== undefined) return [{ key: idKey, expect, write: undefined }];

@@ -9,7 +9,7 @@ import type { Entry } from '../options.js';
 import { copyOfJson, decodeValue, encodeJson, encodeValue } from '../requests/entry.js';
 import { checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
 import type { Insert } from '../transactions/commit.js';
-import { ABSENT, INSERT, storedKeyIn, partFor, transactorOf } from '../transactions/inserts.js';
+import { INSERT, storedKeyIn, partFor, transactorOf } from '../transactions/inserts.js';
 import type { BatchStrategy } from '../key-queues/group.js';
 import { enqueue } from '../key-queues/key-queues.js';
 import type { Change } from '../watch/change.js';
@@ -23,6 +23,7 @@ import type {
   StreamSnapshot,
 } from './stream-types.js';
 import { checkOptions, KNOWN, reportExtra, reportUnknown } from '../requests/known-options.js';
+import { ABSENT } from '../requests/expect.js';
 
 /** The events of one append, or of several that waited together. Its key is the position of the first. */
 interface Commit<E> {

@@ -1,12 +1,9 @@
 import { invalidArgument } from '../../core/errors.js';
-import { encodeExpectation } from '../../core/paxos/expectation.js';
 import type { Part } from '../../core/transactions/transaction.js';
 import { typeOf } from '../codec.js';
 import type { Kv } from '../kv.js';
 import type { Insert } from './commit.js';
 import { TRANSACTOR, type Transactor } from './transactor.js';
-
-export const ABSENT = encodeExpectation({ kind: 'absent' });
 
 /** The method by which a queue or a stream makes an {@link Insert}. */
 export const INSERT = Symbol.for('quorate.insert');

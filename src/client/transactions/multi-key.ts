@@ -1,5 +1,4 @@
 import { latin1Of, NO_BYTES } from '../../core/bytes.js';
-import { encodeExpectation } from '../../core/paxos/expectation.js';
 import type { RecordFields } from '../../core/records/record.js';
 import { formatVersion } from '../../core/records/version.js';
 import {
@@ -17,6 +16,7 @@ import type { Call, Group, BatchStrategy } from '../key-queues/group.js';
 import type { RetryContext } from '../key-queues/retry-context.js';
 import { exclusively, enqueue } from '../key-queues/key-queues.js';
 import { Commit, commitParts, type Committed, type Insert } from './commit.js';
+import { expectVersion } from '../requests/expect.js';
 
 /** What keys hold, in their order; undefined where one is absent. */
 type Records = readonly (RecordFields | undefined)[];
@@ -100,7 +100,7 @@ const COMMITS: BatchStrategy<KeysUpdate, Applied> = {
     if (draft.writers.length === 0) return;
     const parts = Array.from(draft.names, (name) => ({
       key: keys.get(name) as Uint8Array,
-      expect: expecting(read.get(name)),
+      expect: expectVersion(read.get(name)?.version),
       write: draft.writeOf(name),
     }));
     const committed = await commitWithExtras(group, draft.writers, parts);
@@ -163,8 +163,4 @@ export async function readRecord(
 function stateOf(fields: RecordFields | undefined): string {
   if (fields === undefined) return 'absent';
   return `${formatVersion(fields.changed ?? fields.version)} ${fields.tombstone}`;
-}
-
-function expecting(held: Read | undefined): Uint8Array {
-  return encodeExpectation(held ? { kind: 'version', version: held.version } : { kind: 'absent' });
 }
