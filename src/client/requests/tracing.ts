@@ -17,7 +17,7 @@ export class Tracing {
   #hasWarned = false;
 
   /** Throws INVALID_ARGUMENT if `api` is something else. */
-  constructor(private readonly api: TraceApi) {
+  constructor(readonly api: TraceApi) {
     const methods = ['getActiveSpan', 'getTracer', 'setSpan'] as const;
     if (methods.some((name) => typeof api?.[name] !== 'function')) {
       throw invalidArgument('trace', "must be the export `trace` of '@opentelemetry/api'");
@@ -25,28 +25,26 @@ export class Tracing {
   }
 
   begin(operation: string, level: string): OperationTrace | undefined {
-    try {
-      return this.#begin(operation, level);
-    } catch (error) {
-      this.#warn(error);
-      return undefined;
-    }
+    return this.guarded(() => {
+      const parent = this.api.getActiveSpan();
+      if (parent === undefined || !isSampled(parent)) return undefined;
+      const count = this.#operations.get(parent) ?? 0;
+      if (count === MAX_OPERATIONS_PER_SPAN) return undefined;
+      this.#operations.set(parent, count + 1);
+      return new OperationTrace(this, operation, level);
+    });
   }
 
   /** The tracer is the application's code. If it throws, only a span is lost. */
-  readonly #warn = (error: unknown): void => {
-    if (this.#hasWarned) return;
-    this.#hasWarned = true;
-    process.emitWarning(`The tracer given to Quorate threw: ${messageOf(error)}`);
-  };
-
-  #begin(operation: string, level: string): OperationTrace | undefined {
-    const parent = this.api.getActiveSpan();
-    if (parent === undefined || !isSampled(parent)) return undefined;
-    const count = this.#operations.get(parent) ?? 0;
-    if (count === MAX_OPERATIONS_PER_SPAN) return undefined;
-    this.#operations.set(parent, count + 1);
-    return new OperationTrace(this.api, operation, level, this.#warn);
+  guarded<T>(action: () => T): T | undefined {
+    try {
+      return action();
+    } catch (error) {
+      if (!this.#hasWarned)
+        process.emitWarning(`The tracer given to Quorate threw: ${messageOf(error)}`);
+      this.#hasWarned = true;
+      return undefined;
+    }
   }
 }
 
@@ -56,26 +54,26 @@ export class OperationTrace {
   #attempt: TraceSpan | undefined;
 
   constructor(
-    private readonly api: TraceApi,
+    private readonly tracing: Tracing,
     private readonly operation: string,
     level: string,
-    private readonly warn: (error: unknown) => void,
   ) {
     const attributes = {
       'db.system.name': 'quorate',
       'db.operation.name': operation,
       'quorate.level': level,
     };
-    this.#span = api.getTracer('quorate').startSpan(operation, { kind: CLIENT, attributes });
+    this.#span = tracing.api.getTracer('quorate').startSpan(operation, { kind: CLIENT, attributes });
   }
 
   /** Begins an attempt, and gives up an unanswered one. Returns the request to send. */
   attempt<Request>(link: Link, request: Request): Request {
-    return this.#guarded(() => this.#beginAttempt(link, request)) ?? request;
+    return this.tracing.guarded(() => this.#beginAttempt(link, request)) ?? request;
   }
 
   #beginAttempt<Request>({ endpoint, welcome }: Link, request: Request): Request {
-    const { api, operation } = this;
+    const { operation } = this;
+    const { api } = this.tracing;
     this.answered('TIMED_OUT');
     if (welcome !== undefined) {
       this.#span.updateName(`${operation} ${welcome.clusterName}`);
@@ -102,7 +100,7 @@ export class OperationTrace {
     const attempt = this.#attempt;
     if (attempt === undefined) return;
     this.#attempt = undefined;
-    this.#guarded(() => {
+    this.tracing.guarded(() => {
       attempt.setAttribute('rpc.response.status_code', error ?? 'OK');
       end(attempt, error);
     });
@@ -110,20 +108,12 @@ export class OperationTrace {
 
   end(error?: string): void {
     this.answered(error);
-    this.#guarded(() => {
+    this.tracing.guarded(() => {
       if (error !== undefined) this.#span.setAttribute('db.response.status_code', error);
       end(this.#span, error);
     });
   }
 
-  #guarded<T>(action: () => T): T | undefined {
-    try {
-      return action();
-    } catch (error) {
-      this.warn(error);
-      return undefined;
-    }
-  }
 }
 
 function isSampled(span: TraceSpan): boolean {
