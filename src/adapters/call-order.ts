@@ -30,10 +30,7 @@ const callsOf = new WeakMap<Connection, Calls>();
 
 type Call<T> = () => Promise<T>;
 
-interface Role {
-  readonly kind: 'read' | 'write' | 'change';
-  readonly likeness?: string | undefined;
-}
+type Kind = 'read' | 'write' | 'change';
 
 /**
  * Makes the calls of an adapter take effect in their order, also if nobody awaits them.
@@ -61,19 +58,19 @@ export class CallOrder {
   /** For one get or `getMany`. */
   read<T>(keys: readonly string[], call: Call<T>): Promise<T> {
     this.#clearEarly(keys);
-    return this.#inTurn(keys, call, { kind: 'read' });
+    return this.#inTurn(keys, call, 'read');
   }
 
   /** For one put, delete or batch. */
   write<T>(keys: readonly string[], call: Call<T>): Promise<T> {
     this.#clearEarly(keys);
-    return this.#noted(this.#inTurn(keys, call, { kind: 'write' }));
+    return this.#noted(this.#inTurn(keys, call, 'write'));
   }
 
   /** For a write of several steps. Those of one `likeness` do not wait for each other. */
   change<T>(keys: readonly string[], call: Call<T>, likeness?: string): Promise<T> {
     this.#clearEarly(keys);
-    return this.#noted(this.#inTurn(keys, call, { kind: 'change', likeness }));
+    return this.#noted(this.#inTurn(keys, call, 'change', likeness));
   }
 
   /** Resolves when the writes that began before have ended, so that a scan sees them. */
@@ -109,14 +106,14 @@ export class CallOrder {
       for (const key of keys) {
         const name = this.#prefix + key;
         if (!name.startsWith(prefix) || early.has(name)) continue;
-        const deleting = this.#inTurn([key], () => this.#kv.delete(key), { kind: 'write' });
+        const deleting = this.#inTurn([key], () => this.#kv.delete(key), 'write');
         // A key that cannot be stored fails its own call, and not the clear.
         early.set(name, this.#noted(deleting.catch(unlessInvalid)));
       }
     }
   }
 
-  #inTurn<T>(keys: readonly string[], call: Call<T>, { kind, likeness }: Role): Promise<T> {
+  #inTurn<T>(keys: readonly string[], call: Call<T>, kind: Kind, likeness?: string): Promise<T> {
     const { lines } = this.#calls;
     const names = keys.map((key) => this.#prefix + key);
     const earlier = names.flatMap((name) => turnIn(lines.get(name), likeness) ?? []);

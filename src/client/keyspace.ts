@@ -75,14 +75,7 @@ import type { Stream } from './streams/stream-types.js';
 import { sagaOn } from './sagas/saga.js';
 import type { Saga, SagaOptions, SagaStep } from './sagas/saga-types.js';
 import { TransactionBuilder } from './transactions/builder.js';
-import type {
-  AtomicTogetherOptions,
-  KeyIn,
-  Transaction,
-  TransactionOptions,
-  UpdatedTogether,
-  ValuesOf,
-} from './transactions/transaction-types.js';
+import type { KeyIn, Transaction, TransactionOptions } from './transactions/transaction-types.js';
 import { TRANSACTOR, Transactor } from './transactions/transactor.js';
 import type { Connection } from './connection.js';
 import { cachedOf } from './watch/cached.js';
@@ -97,7 +90,7 @@ import {
 } from './requests/known-options.js';
 
 type UpdateOne<V> = (current: V | undefined) => V | undefined;
-type UpdateAll<V> = (current: (V | undefined)[]) => readonly (V | undefined)[];
+type UpdateAll = (current: unknown[]) => readonly unknown[];
 
 /**
  * The Kv of the public interface: the keys under one prefix, with one codec and one set of
@@ -186,18 +179,12 @@ export class Keyspace<V> implements Kv<V> {
       named(`keys[${index}]`, () => this.storedKey(key)),
     );
     const itemPlan: Plan = { ...plan, signal: undefined };
-    const outcome = await new Batch<Uint8Array, V | undefined>(
-      this.#connection,
-      prepared,
-      plan.signal,
-      {
-        writes: false,
-        untilFailure: true,
-        keyOf: (key) => key,
-        make: (key, outlet, at) =>
-          new Get(this.#connection, key, itemPlan, this.#values, outlet, at),
-      },
-    ).run();
+    const outcome = await new Batch(this.#connection, prepared, plan.signal, {
+      writes: false,
+      untilFailure: true,
+      keyOf: (key) => key,
+      make: (key, outlet, at) => new Get(this.#connection, key, itemPlan, this.#values, outlet, at),
+    }).run();
     throwFirst(outcome, 'keys', false);
     return outcome.results as (V | undefined)[];
   }
@@ -240,10 +227,9 @@ export class Keyspace<V> implements Kv<V> {
     options?: BatchOptions,
   ): Promise<BatchResult<V>[]> {
     checkOptions(this.#connection, 'batch', KNOWN.batch, options);
-    const { signal, ...reading } = this.#plan(this.#profile.read, options);
-    const { signal: _, ...writing } = this.#plan(this.#profile.write, options);
+    const reading = this.#plan(this.#profile.read, options);
     const read: Plan = { ...reading, signal: undefined };
-    const write: Plan = { ...writing, signal: undefined };
+    const write: Plan = { ...this.#plan(this.#profile.write, options), signal: undefined };
     const list = Array.from(iterable('operations', operations));
     list.forEach((operation, index) => checkItem(this.#connection, operation, index));
     const keyOf = (key: Key) => this.storedKey(key);
@@ -251,12 +237,12 @@ export class Keyspace<V> implements Kv<V> {
     const prepared = list.map((operation, index) =>
       prepareItem(operation, `operations[${index}]`, { read, write }, keyOf, encode),
     );
-    const { results, begun } = await new Batch(this.#connection, prepared, signal, {
+    const { results, begun } = await new Batch(this.#connection, prepared, reading.signal, {
       writes: true,
       untilFailure: false,
       keyOf: (item) => (item instanceof KvError ? undefined : item.key),
       make: (item, outlet, index) => {
-        if (item instanceof KvError) return item;
+        if (item instanceof KvError) throw item;
         const { key, value, plan } = item;
         return list[index]?.type === 'get'
           ? new Get(this.#connection, key, plan, this.#entries, outlet, index)
@@ -319,25 +305,16 @@ export class Keyspace<V> implements Kv<V> {
     return result.promise;
   }
 
-  atomic(
-    keys: readonly Key[],
-    update: UpdateAll<V>,
-    options?: AtomicTogetherOptions,
-  ): Promise<UpdatedTogether<V>>;
-  atomic<const Keys extends readonly (Key | KeyIn<unknown>)[]>(
-    keys: Keys,
-    update: (current: ValuesOf<Keys, V>) => Readonly<ValuesOf<Keys, V>>,
-    options?: AtomicTogetherOptions,
-  ): Promise<UpdatedTogether<V, ValuesOf<Keys, V>>>;
-  atomic(key: Key, update: UpdateOne<V>, options?: AtomicOptions): Promise<Updated<V>>;
+  /** The overloads of {@link Kv.atomic} give the type of the result. */
   atomic(
     keys: Key | readonly (Key | KeyIn<unknown>)[],
     update: (current: never) => unknown,
     options: AtomicOptions = {},
-  ): Promise<unknown> {
-    return Array.isArray(keys)
-      ? this.#transactor.atomic(keys, update as UpdateAll<unknown>, options)
+  ): Promise<never> {
+    const updated = Array.isArray(keys)
+      ? this.#transactor.atomic(keys, update as UpdateAll, options)
       : this.#atomicOne(keys as Key, update as UpdateOne<V>, options);
+    return updated as Promise<never>;
   }
 
   get [TRANSACTOR](): Transactor<V> {

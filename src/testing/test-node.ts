@@ -25,15 +25,11 @@ export class TestNode {
   readonly #faults = new InjectedFaults();
   readonly #relay = createServer({ noDelay: true }, (socket) => this.#passOn(socket));
   readonly #sockets = new Set<Socket>();
-  /** Undefined while the node is killed. */
-  #running: Promise<RunningNode> | undefined;
   #stopped: Promise<void> = Promise.resolve();
+  /** Undefined while the node is killed. */
+  running: Promise<RunningNode> | undefined;
 
   constructor(readonly id: string) {}
-
-  get running(): Promise<RunningNode> | undefined {
-    return this.#running;
-  }
 
   /** Takes a free port. */
   async listen(): Promise<Member> {
@@ -59,7 +55,7 @@ export class TestNode {
       unsafeFaults: true,
       replaced: { clock, opener: this.#opener, faults: this.#faults },
     };
-    return (this.#running ??= this.#stopped.then(() => runNode(options, log)));
+    return (this.running ??= this.#stopped.then(() => runNode(options, log)));
   }
 
   /** Drops all messages to and from these nodes, and no others. */
@@ -71,8 +67,8 @@ export class TestNode {
   kill(): Promise<void> {
     for (const socket of this.#sockets) socket.destroy();
     // A failed start was reported by `start`.
-    const stopping = this.#running?.then((node) => node.stop(), ignore);
-    this.#running = undefined;
+    const stopping = this.running?.then((node) => node.stop(), ignore);
+    this.running = undefined;
     return (this.#stopped = stopping ?? this.#stopped);
   }
 
@@ -84,8 +80,8 @@ export class TestNode {
     this.#sockets.add(outer);
     outer.on('error', ignore).on('close', () => this.#sockets.delete(outer));
     const refuse = (): void => void outer.destroy();
-    if (this.#running === undefined) refuse();
-    else this.#running.then(({ endpoint }) => join(outer, endpoint), refuse);
+    if (this.running === undefined) refuse();
+    else this.running.then(({ endpoint }) => join(outer, endpoint), refuse);
   }
 }
 

@@ -19,11 +19,8 @@ interface ItemKind<T, R> {
   readonly untilFailure: boolean;
   /** Undefined for an item that sends nothing. */
   keyOf(item: T): Uint8Array | undefined;
-  /**
-   * Creates the operation of an item, which reports to `outlet`. Returns or throws an error if there
-   * is nothing to send.
-   */
-  make(item: T, outlet: Outlet<R>, index: number): ClientOperation | KvError;
+  /** Creates the operation, which reports to `outlet`. A KvError that it throws fails the item. */
+  make(item: T, outlet: Outlet<R>, index: number): ClientOperation;
 }
 
 export interface BatchOutcome<R> {
@@ -112,19 +109,15 @@ export class Batch<T, R> implements Outlet<R>, Backlogged {
 
   #start(index: number): void {
     this.#underWay++;
-    const item = this.#make(index);
-    if (item instanceof KvError) return this.failed(index, item);
-    this.#results[index] = item;
-    this.connection.start(item);
-  }
-
-  #make(index: number): ClientOperation | KvError {
+    let operation: ClientOperation;
     try {
-      return this.kind.make(this.items[index] as T, this, index);
+      operation = this.kind.make(this.items[index] as T, this, index);
     } catch (error) {
-      if (error instanceof KvError) return error;
+      if (error instanceof KvError) return this.failed(index, error);
       throw error;
     }
+    this.#results[index] = operation;
+    this.connection.start(operation);
   }
 
   done(index: number, result: R): void {

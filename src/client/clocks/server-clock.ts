@@ -80,13 +80,10 @@ export class ServerClock {
    * Updates the offset from the healthy nodes that were measured. Keeps the old one if there are
    * none. A quarantined node reports itself that its clock is wrong.
    */
-  update(nodes: Iterable<MeasuredNode>): void {
+  update(nodes: readonly MeasuredNode[]): void {
     if (this.clock.isShared === true) return;
-    const offsets: number[] = [];
-    for (const node of nodes) {
-      const offsetMs = node.quarantined ? undefined : node.offsets.best();
-      if (offsetMs !== undefined) offsets.push(offsetMs);
-    }
+    const healthy = nodes.filter(({ quarantined }) => !quarantined);
+    const offsets = healthy.flatMap((node) => node.offsets.best() ?? []);
     if (offsets.length > 0) this.offsetMs = medianOffset(offsets);
   }
 

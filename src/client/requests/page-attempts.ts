@@ -114,12 +114,10 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
   protected lastFailure(story = ''): KvError {
     const { connection } = this;
     const last = this.tried.at(-1);
-    return last?.code === undefined
-      ? new KvError(
-          connection.unreachableCode(),
-          `No node is connected: ${connection.unreachable()}`,
-        )
-      : new KvError(last.code, last.message + story, { node: last.node.name });
+    if (last?.code !== undefined)
+      return new KvError(last.code, last.message + story, { node: last.node.name });
+    const message = `No node is connected: ${connection.unreachable()}`;
+    return new KvError(connection.unreachableCode(), message);
   }
 
   #guarded(step: () => void): void {

@@ -185,10 +185,7 @@ export class ClusterMap {
 
   /** Whether another healthy node is connected. */
   hasOther(node: NodeState, nowMs: number): boolean {
-    for (const other of this.#nodes) {
-      if (other !== node && other.open && !other.isAvoided(nowMs)) return true;
-    }
-    return false;
+    return this.#nodes.some((other) => other !== node && other.open && !other.isAvoided(nowMs));
   }
 
   /** Whether all connected nodes support the feature `name`. */
@@ -409,11 +406,8 @@ export class ClusterMap {
 
   #adopt(welcome: Welcome): void {
     this.#welcome = welcome;
-    this.#placement = createPlacement(
-      welcome.members,
-      welcome.replicationFactor,
-      welcome.placementVersion,
-    );
+    const { members, replicationFactor, placementVersion } = welcome;
+    this.#placement = createPlacement(members, replicationFactor, placementVersion);
     this.#coordinators = coordinatorsOf(this.#placement);
     this.#dropStale();
     this.#linkMembers(true);
@@ -470,13 +464,10 @@ export class ClusterMap {
    * LINEARIZABLE round of a key. So the shortest of the last few round trips counts.
    */
   #markSlowNodes(): void {
-    let nearestMs = Infinity;
-    for (const node of this.#nodes) {
-      if (node.open && node.distanceMs < nearestMs) nearestMs = node.distanceMs;
-    }
-    for (const node of this.#nodes) {
-      node.slow = node.distanceMs > FAR.factor * nearestMs + FAR.marginMs;
-    }
+    const connected = this.#nodes.filter(({ open }) => open);
+    const nearestMs = Math.min(...connected.map(({ distanceMs }) => distanceMs));
+    const farMs = FAR.factor * nearestMs + FAR.marginMs;
+    for (const node of this.#nodes) node.slow = node.distanceMs > farMs;
   }
 }
 

@@ -130,10 +130,8 @@ export class Feed {
   }
 
   #joinTokens(): string {
-    let text = '';
-    for (const { token } of this.#parts.keys())
-      text += `${text && '.'}${Buffer.from(token).toString('base64url')}`;
-    return text;
+    const parts = [...this.#parts.keys()];
+    return parts.map(({ token }) => Buffer.from(token).toString('base64url')).join('.');
   }
 
   /** The parts must have each partition once: a token that was cut short would lose keys. */

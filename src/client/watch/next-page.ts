@@ -210,19 +210,14 @@ class Search {
   /** Throws if nodes have refused the identity for `timeoutMs`. A revoked name would wait for ever. */
   checkIdentity(timeoutMs: number): void {
     const { connection } = this;
-    if (
-      connection.map.nodes.some(({ open }) => open) ||
-      connection.unreachableCode() === 'UNAVAILABLE'
-    ) {
+    const code = connection.unreachableCode();
+    if (code === 'UNAVAILABLE' || connection.map.nodes.some(({ open }) => open)) {
       this.#refusedSinceMs = undefined;
       return;
     }
     this.#refusedSinceMs ??= connection.nowMs();
     if (connection.nowMs() - this.#refusedSinceMs < timeoutMs) return;
-    throw new KvError(
-      connection.unreachableCode(),
-      `no node is connected: ${connection.unreachable()}`,
-    );
+    throw new KvError(code, `no node is connected: ${connection.unreachable()}`);
   }
 
   /** Chance decides between equally good nodes, which spreads watches over the cluster. */
