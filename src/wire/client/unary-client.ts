@@ -49,19 +49,9 @@ import {
 import type { IdentitySource } from '../tls/identity-source.js';
 import type { GivenUpRecord } from '../../io/observations.js';
 import { plainMessage } from '../messages/plain-message.js';
-import {
-  call,
-  Caller,
-  eachMessage,
-  HEALTH_CHECK,
-  type HealthAnswer,
-  type Method,
-} from './unary-calls.js';
+import { call, Caller, eachMessage, HEALTH_CHECK, type Method } from './unary-calls.js';
 
-/**
- * The unary gRPC services of one node, for operators' tools and tests. Every method rejects with
- * KvError.
- */
+/** The unary gRPC services of one node, for tools and tests. Every method rejects with KvError. */
 export type UnaryClient = ReturnType<typeof openUnaryClient>;
 
 export interface VerifyWatch {
@@ -77,9 +67,7 @@ export interface RepairWatch {
 }
 
 export interface UnaryClientOptions extends Partial<Pick<SystemPorts, 'clock' | 'timers'>> {
-  /**
-   * How long a call may take. For a call with a stream of answers: how long each of them may take.
-   */
+  /** How long a call may take, or each answer of a call that has a stream of them. */
   readonly timeoutMs: number;
   /** Without an identity, the connection has no TLS. */
   readonly identity?: IdentitySource | undefined;
@@ -95,13 +83,8 @@ export interface UnaryClientOptions extends Partial<Pick<SystemPorts, 'clock' | 
 export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const { timeoutMs, identity, traceparent, clock, timers } = { ...systemPorts, ...options };
   const [address = '', member] = endpoint.split('/');
-  const target = {
-    ...systemPorts,
-    clock,
-    timers,
-    endpoint: address,
-    tls: identity && { identity },
-  };
+  const tls = identity && { identity };
+  const target = { ...systemPorts, clock, timers, endpoint: address, tls };
   const caller = new Caller(target, timeoutMs, traceparent, member);
   return {
     endpoint,
@@ -109,7 +92,7 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
     ...maintenanceCalls(caller, endpoint, timeoutMs),
     ...keyCalls(caller),
     /** The standard gRPC health check. */
-    health: (service: HealthService): Promise<HealthAnswer> => call(caller, HEALTH_CHECK, service),
+    health: (service: HealthService) => call(caller, HEALTH_CHECK, service),
     close: (): void => caller.close(),
   };
 }
@@ -182,9 +165,7 @@ function maintenanceCalls(caller: Caller, endpoint: string, timeoutMs: number) {
     followChange: (onProgress: (progress: ChangeProgress) => void, once = false) =>
       each(followChange, { once }, onProgress),
     getFaults: () => plain<FaultSettings>(call(caller, ADMIN_SERVICE.getFaults, {})),
-    /**
-     * Replaces all injected faults and resolves with the new ones. REFUSED unless the node allows it.
-     */
+    /** Replaces all injected faults, and resolves with them. REFUSED unless the node allows it. */
     setFaults: (faults: FaultSettings) =>
       plain<FaultSettings>(call(caller, ADMIN_SERVICE.setFaults, faults, 'unknown')),
   };

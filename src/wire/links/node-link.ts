@@ -1,7 +1,7 @@
 import type { CallSignal } from '../../core/cancellation.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
 import { SERIAL, isAnsweredCode } from '../../core/paxos/dedup-table.js';
-import { DEFAULT_LIMITS, type Limits } from '../../core/limits.js';
+import { DEFAULT_LIMITS } from '../../core/limits.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import { VERSION_BYTES } from '../../core/records/version.js';
 import {
@@ -31,18 +31,14 @@ import { decodeNodePage, encodePageRequest, PAGE_CALLS } from '../messages/range
 import { KV_SERVICE } from '../messages/services.js';
 import { codeFromWire, outcomeFromWire } from '../messages/status.js';
 
-export interface GrpcLinkerOptions extends Pick<
-  ChannelClientOptions,
-  'clock' | 'timers' | 'random' | 'tls' | 'bounds'
-> {
-  readonly limits?: Limits;
-}
+type LinkerOptions = Pick<ChannelClientOptions, 'clock' | 'timers' | 'random' | 'tls' | 'bounds'>;
 
 /** Connects the SDK to nodes over gRPC, with a channel to each. */
-export function createGrpcLinker(options: GrpcLinkerOptions): Linker {
-  const { clock, limits = DEFAULT_LIMITS } = options;
+export function createGrpcLinker(options: LinkerOptions): Linker {
+  const { clock } = options;
   const timers = deadlineTimers(options.timers, clock);
-  const shared = { ...options, timers, limits, path: KV_SERVICE.channel.path, retryRefused: false };
+  const { path } = KV_SERVICE.channel;
+  const shared = { ...options, timers, limits: DEFAULT_LIMITS, path, retryRefused: false };
   return {
     open(endpoint, onState, clusterIdentity) {
       const hello = helloOfClient(clusterIdentity);
@@ -179,7 +175,6 @@ class OutgoingOperation extends OutgoingCall {
   }
 }
 
-/** Whether this is a put without special options. */
 function isOrdinaryPut({ kind, options }: NodeCall): boolean {
   return kind === 'put' && isPlainPut(options);
 }

@@ -19,16 +19,12 @@ export function scanEntryToWire(
   keysOnly: boolean,
 ): v1.ScanEntry.$Properties {
   if (!keysOnly) return { key, ...valueFields(fieldsOf(record)) };
-  const version = versionToWire(changedOf(record));
-  const expiresAtMs = expiryOf(record);
-  return expiresAtMs === undefined ? { key, version } : { key, version, expiresAtMs };
+  return { key, version: versionToWire(changedOf(record)), expiresAtMs: expiryOf(record) ?? null };
 }
 
 /** The version is the one at which the value last changed. */
-function valueFields(fields: RecordFields) {
-  const { value, expiresAtMs } = fields;
-  const version = versionToWire(fields.changed ?? fields.version);
-  return expiresAtMs === undefined ? { value, version } : { value, version, expiresAtMs };
+function valueFields({ value, changed, version, expiresAtMs }: RecordFields) {
+  return { value, version: versionToWire(changed ?? version), expiresAtMs: expiresAtMs ?? null };
 }
 
 function fieldsOf(record: Uint8Array): RecordFields {

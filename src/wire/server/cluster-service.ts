@@ -1,7 +1,7 @@
 import type { UntypedServiceImplementation } from '@grpc/grpc-js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
-import { checkKey, type Limits } from '../../core/limits.js';
+import { checkKey, DEFAULT_TIMEOUT_MS, type Limits } from '../../core/limits.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import type { Welcome } from '../../io/messages/link.js';
 import type { ReplicaCopy } from '../../io/messages/peer.js';
@@ -36,16 +36,12 @@ import { ADMIN_SERVICE, CLUSTER_SERVICE } from '../messages/services.js';
 import { handlersOf, type Answers } from './handlers.js';
 import { memberCalls, type MemberChanges } from './member-calls.js';
 
-/**
- * The longest injected delay. It exceeds every deadline; to cut the network, use `drop_to` and
- * `drop_from`.
- */
+/** This delay exceeds every deadline. To cut the network, use `drop_to` and `drop_from`. */
 const MAX_DELAY_MS = 60_000;
 const PROGRESS_EVERY_MS = 250;
 /** How many differing keys a verification lists. */
 const DEFAULT_LISTED = 100;
 const MAX_LISTED = 10_000;
-const DEFAULT_VERIFY_TIMEOUT_MS = 5_000;
 /** A day, either way. */
 const MAX_SKEW_MS = 86_400_000;
 
@@ -70,10 +66,7 @@ export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'time
   readonly finalize: (dead: readonly string[], deadlineMs: number) => Promise<string[]>;
 }
 
-/**
- * Comparing and repairing replicas. Both run until they are done or `signal` fires, and throw
- * KvError.
- */
+/** Compares and repairs replicas. Each run goes on until it is done or `signal` fires. */
 export interface NodeRepairs {
   verify(run: {
     /** The maximum number of differing keys to report. */
@@ -136,8 +129,8 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
       const tell = (progress: VerifyProgressReport) => send({ progress });
       await withProgress(timers, nothing, tell, async (onProgress) => {
         const summary = await repairs.verify({
-          limit: request.limit === 0 ? DEFAULT_LISTED : request.limit,
-          timeoutMs: request.timeoutMs === 0 ? DEFAULT_VERIFY_TIMEOUT_MS : request.timeoutMs,
+          limit: request.limit || DEFAULT_LISTED,
+          timeoutMs: request.timeoutMs || DEFAULT_TIMEOUT_MS,
           signal,
           onProgress,
           onDifference: (one) => send({ difference: { ...one, replicas: replicasToWire(one) } }),
@@ -201,17 +194,12 @@ export function createAdminService(options: ClusterServiceOptions): UntypedServi
 
 function checkFaults(faults: v1.Faults, nodeId: string, members: Welcome['members']): void {
   const others = members.map(({ id }) => id).filter((id) => id !== nodeId);
-  for (const [field, nodes] of [
-    ['drop_to', faults.dropTo],
-    ['drop_from', faults.dropFrom],
-  ] as const) {
+  const dropped = { drop_to: faults.dropTo, drop_from: faults.dropFrom };
+  for (const [field, nodes] of Object.entries(dropped)) {
     const stranger = nodes.find((node) => !others.includes(node));
-    if (stranger !== undefined) {
-      throw invalidArgument(
-        field,
-        `"${stranger}" is not one of the other nodes (${others.join(', ')})`,
-      );
-    }
+    if (stranger === undefined) continue;
+    const problem = `"${stranger}" is not one of the other nodes (${others.join(', ')})`;
+    throw invalidArgument(field, problem);
   }
   requireAtMost(faults.delayMs, MAX_DELAY_MS, 'delay_ms');
   if (Math.abs(faults.skewMs) > MAX_SKEW_MS) {

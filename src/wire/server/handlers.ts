@@ -74,11 +74,8 @@ export function handlersOf<Service extends ServiceDefinition>(
   const handlers: UntypedServiceImplementation = {};
   for (const [name, answer] of Object.entries(answers)) {
     const rpc = service[name] as Rpc;
-    handlers[name] = (rpc.responseStream ? streamHandler : unaryHandler)(
-      ports,
-      rpc,
-      answer as never,
-    );
+    const handlerOf = rpc.responseStream ? streamHandler : unaryHandler;
+    handlers[name] = handlerOf(ports, rpc, answer as never);
   }
   return handlers;
 }
@@ -89,8 +86,9 @@ function unaryHandler(ports: HandlerPorts, { request, response }: Rpc, handle: U
     callback: sendUnaryData<Buffer>,
   ) => {
     const abort = new AbortController();
+    const { signal } = abort;
     // A batch adds a listener for each item in flight, and Node.js would warn of a leak.
-    setMaxListeners(0, abort.signal);
+    setMaxListeners(0, signal);
     const onCancelled = (): void => abort.abort();
     call.on('cancelled', onCancelled);
     const account = accountOf(call);
@@ -99,12 +97,7 @@ function unaryHandler(ports: HandlerPorts, { request, response }: Rpc, handle: U
       const message = decodeBody(() => request.decode(call.request), request.name);
       const deadlineMs = ports.clock.monotonicMs() + remainingMs(call);
       const traceparent = parseTraceParent(String(call.metadata.get('traceparent')[0] ?? ''));
-      const result = await handle(message, {
-        deadlineMs,
-        signal: abort.signal,
-        traceparent,
-        account,
-      });
+      const result = await handle(message, { deadlineMs, signal, traceparent, account });
       bytes = bufferOf(response.encode(result).finish());
     } catch (error) {
       return callback(toGrpcStatus(error, ports.nodeId));
@@ -146,8 +139,7 @@ function streamHandler(ports: HandlerPorts, { request, response }: Rpc, handle: 
  * our own timeout error, which says more, arrives before gRPC's.
  */
 function remainingMs(call: ServerUnaryCall<Buffer, Buffer>): number {
-  const deadline = call.getDeadline();
-  const atMs = deadline instanceof Date ? deadline.getTime() : deadline;
+  const atMs = Number(call.getDeadline());
   if (!Number.isFinite(atMs)) return DEFAULT_TIMEOUT_MS;
   const leftMs = atMs - systemClock.wallMs();
   return Math.min(leftMs - Math.min(leftMs * 0.1, MAX_HEAD_START_MS), MAX_TIMEOUT_MS);

@@ -18,13 +18,7 @@ import {
 import { entryToWire } from '../messages/entry-codec.js';
 import { KV_SERVICE } from '../messages/services.js';
 import type { KvBackend, KvOperation } from './kv-backend.js';
-import {
-  expectationFromWire,
-  FORGOTTEN,
-  linearToReply,
-  outcomeToReply,
-  requestIdOf,
-} from '../messages/linear-replies.js';
+import { expectationFromWire, linearToReply, outcomeToReply } from '../messages/linear-replies.js';
 import type { LinkFaults } from '../links/link-faults.js';
 import { v1 } from '../messages/messages.js';
 import { toKvError, codeToWire, outcomeToWire } from '../messages/status.js';
@@ -34,14 +28,12 @@ import { answerCommit } from './commit-call.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { bytesOfCommit } from '../channel/call-budgets.js';
 import type { RecordSizes } from '../../core/record-sizes.js';
+import { formatRequestId } from '../../core/paxos/request-id.js';
 
 const MAX_BATCH_ITEMS = 10_000;
 /** Operations of one batch in flight at a time. */
 const BATCH_PARALLELISM = 256;
-/**
- * The values in the answer to a batch may fill this share of a message. The rest is for keys,
- * versions and error messages.
- */
+/** The share of a batch's answer for values. The rest is for keys, versions and error messages. */
 const BATCH_VALUE_SHARE = 0.5;
 
 export interface KvServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
@@ -87,10 +79,7 @@ interface Target extends Pick<KvOperation, 'kind' | 'key'> {
   readonly record?: Uint8Array;
   /** The options that the request sets. The others are as in {@link PLAIN}. */
   readonly options: Pick<CallOptions, 'level'> & Partial<CallOptions>;
-  /**
-   * The write came with a version, so it may have been sent before. Its outcome is then unknown,
-   * even if this attempt fails.
-   */
+  /** The write came with a version, so it may have been sent before: any failure is `unknown`. */
   readonly wasSentBefore?: boolean;
 }
 
@@ -127,15 +116,12 @@ class KvService {
     try {
       return outcomeToReply(await this.#execute(target, context));
     } catch (error) {
-      if (error instanceof KvError && error.code === 'REFUSED') return FORGOTTEN;
-      throw error;
+      if (!(error instanceof KvError && error.code === 'REFUSED')) throw error;
+      return { result: v1.OutcomeResponse.Result.FORGOTTEN };
     }
   }
 
-  /**
-   * Carries out the items, at most `BATCH_PARALLELISM` at a time. Each has its own result, in the
-   * order of the items.
-   */
+  /** Each item has its own result, in the order of the items. */
   async batch(
     request: v1.BatchRequest,
     context: UnaryContext,
@@ -153,12 +139,8 @@ class KvService {
       while (next < items.length && !signal.aborted) {
         const index = next++;
         const item = items[index] as v1.BatchItem;
-        let result: v1.BatchResult.$Properties;
-        try {
-          result = await this.#item(item, { consistency, zone }, index === 0 ? context : untraced);
-        } catch (error) {
-          result = failedResult(toKvError(error));
-        }
+        const at = index === 0 ? context : untraced;
+        let result = await this.#item(item, { consistency, zone }, at).catch(failedResult);
         valueBytes += result.value?.length ?? 0;
         if (valueBytes > maxValueBytes && result.value !== undefined) {
           const problem = `the values of this batch exceed ${maxValueBytes} bytes; ask for fewer`;
@@ -229,10 +211,7 @@ class KvService {
     };
   }
 
-  /**
-   * Refuses a `ttl_ms` out of bounds, and one that has already passed, counted from the caller's
-   * version.
-   */
+  /** Also refuses a `ttl_ms` that has already passed, counted from the caller's version. */
   #checkTtl(ttlMs: number, version: Version, isCallersStamp: boolean): void {
     requireAtMost(ttlMs, MAX_TTL_MS, 'ttl_ms');
     const agoMs = this.options.clock.wallMs() - expiryAfter(version, ttlMs);
@@ -282,10 +261,12 @@ class KvService {
     const answer = await this.delayed(answering);
     if (answer.code === undefined) return answer;
     const outcome = wasSentBefore ? 'unknown' : answer.outcome;
+    const hasId = outcome === 'unknown' && record.length > 0 && options.level === 'LINEARIZABLE';
+    const request = hasId && { key, version: versionOf(record), isCommit: kind === 'commit' };
     throw new KvError(answer.code, answer.message, {
       outcome,
       node: this.options.nodeId,
-      ...requestIdOf({ kind, key, record, options }, outcome),
+      ...(request && { requestId: formatRequestId(request) }),
       ...(answer.receipt === undefined ? {} : { receipt: answer.receipt }),
     });
   }
@@ -301,10 +282,7 @@ function callerGone(outcome: Outcome): KvError {
   return new KvError('CANCELLED', 'the caller disconnected', { outcome });
 }
 
-function failedResult(error: KvError): v1.BatchResult.$Properties {
-  return {
-    code: codeToWire(error.code),
-    outcome: outcomeToWire(error.outcome),
-    message: error.message,
-  };
+function failedResult(thrown: unknown): v1.BatchResult.$Properties {
+  const { code, outcome, message } = toKvError(thrown);
+  return { code: codeToWire(code), outcome: outcomeToWire(outcome), message };
 }

@@ -54,9 +54,7 @@ export interface PeerChannelOptions
   readonly release: string;
   /** The features that other nodes must know by now. */
   readonly needs: () => readonly string[];
-  /**
-   * If given, nodes that the list does not name may connect, but only ping and ask for the list.
-   */
+  /** If given, nodes outside the list may connect, but only ping and ask for the list. */
   readonly isListed?: ((nodeId: string) => boolean) | undefined;
   /** What frames tell about this node. */
   readonly sender: FrameSender;
@@ -237,10 +235,7 @@ export class PeerChannelHost extends Replier implements ChannelHost {
   }
 }
 
-/**
- * The common part of calls to the replica. The same object is the replica's call, so a request
- * needs no second one.
- */
+/** A call from another node. It is also the replica's call, so a request needs no second object. */
 abstract class IncomingCall {
   readonly key: Uint8Array;
   readonly keyHash: number;

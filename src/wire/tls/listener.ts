@@ -34,9 +34,7 @@ interface Arrival extends Stranger {
   connection?: Connection;
 }
 
-/**
- * Guards the port of a node that has an identity. gRPC gets only the connections that are accepted here.
- */
+/** Guards the port of a node with an identity. gRPC gets only the connections accepted here. */
 export class Listener {
   readonly #strangers: Strangers;
   /** By remote `ADDRESS:PORT`, which is all that gRPC tells a handler about its connection. */
@@ -83,14 +81,8 @@ export class Listener {
     const sayNoRoom = (): void => {
       if (arrival.inHandshake !== true && tcp.writable) tcp.write(NO_ROOM.alert);
     };
-    const arrival: Arrival = {
-      sayNoRoom,
-      from,
-      tcp,
-      top: tcp,
-      address: addressOf({ from }),
-      close,
-    };
+    const address = addressOf({ from });
+    const arrival: Arrival = { sayNoRoom, from, tcp, top: tcp, address, close };
     this.#arrivals.set(from, arrival);
     tcp.once('close', () => {
       this.#arrivals.delete(from);
