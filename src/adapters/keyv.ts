@@ -31,9 +31,7 @@ interface Keys {
 
 /** A storage adapter for keyv: `new Keyv({ store: new KeyvQuorate(kv) })`. Leaves `kv` open. */
 export class KeyvQuorate {
-  /**
-   * Keyv 5 offers `iterator` only for dialects that it knows. It makes no other use of the name.
-   */
+  /** Keyv 5 offers `iterator` only for dialects that it knows. It has no other use for the name. */
   readonly opts = { dialect: 'etcd', url: '' };
   /** Set by keyv. */
   namespace?: string | undefined;

@@ -94,10 +94,7 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
   };
 }
 
-/**
- * Text becomes UTF-8. Bytes are copied, because the put may have to wait. Anything else becomes
- * JSON, as in `setItem`.
- */
+/** Bytes are copied, because the put may wait. Text becomes UTF-8, and anything else JSON. */
 function bytesOf(value: unknown, strict: boolean): Uint8Array {
   if (typeof value === 'string') return textCodec.encode(value);
   if (tagOf(value) === 'ArrayBuffer') return new Uint8Array(value as ArrayBuffer).slice();

@@ -201,10 +201,7 @@ export class Connection {
     return version;
   }
 
-  /**
-   * Gives later requests another writer id, as if another connection had made them. See SERIAL in
-   * core/paxos/dedup-table.ts.
-   */
+  /** Gives later requests another writer id. See SERIAL in core/paxos/dedup-table.ts. */
   changeWriter(): void {
     this.#stamps?.changeWriter();
   }

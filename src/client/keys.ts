@@ -4,10 +4,7 @@ import { isBytes, sharedByAllCopies } from '../core/realms.js';
 import { encodeText, typeOf } from './codec.js';
 import type { Key } from './options.js';
 
-/**
- * The bytes of a key with the prefix of its namespace. A copy, so the caller may change its own
- * bytes later.
- */
+/** The key with the prefix of its namespace. A copy, so the caller may change its own bytes. */
 export function keyBytes(prefix: Uint8Array, key: Key, field = 'key'): Uint8Array {
   if (typeof key !== 'string' && !isBytes(key)) {
     throw invalidArgument(field, `must be a string or a Uint8Array, got ${typeOf(key)}`);
@@ -20,10 +17,7 @@ export function keyBytes(prefix: Uint8Array, key: Key, field = 'key'): Uint8Arra
   return bytes;
 }
 
-/**
- * As {@link keyBytes}, but throws if the key is too long or empty. In a namespace, too, a key must
- * not be empty.
- */
+/** As {@link keyBytes}, but throws if the key is too long, or empty apart from the prefix. */
 export function storedKey(prefix: Uint8Array, key: Key, limits: Limits): Uint8Array {
   const bytes = keyBytes(prefix, key);
   const problem =

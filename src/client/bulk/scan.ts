@@ -37,10 +37,7 @@ export interface ScanRange {
 
 export interface ScannedRecord {
   readonly key: Uint8Array;
-  /**
-   * The whole record. In a scan of keys only its head: version, flags and expiry
-   * (core/records/record.ts).
-   */
+  /** The whole record, or in a scan of keys only its head: version, flags and expiry. */
   readonly record: Uint8Array;
   /** Undefined in a scan of keys. */
   readonly fields: RecordFields | undefined;

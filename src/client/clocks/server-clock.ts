@@ -3,10 +3,7 @@ import type { Clock } from '../../io/ports/clock.js';
 
 const SAMPLES = 8;
 
-/**
- * If the local wall clock moves this much against the monotonic clock, it was set, and earlier
- * measurements are void.
- */
+/** A wall clock that moves this much against the monotonic clock was set. */
 export const JUMP_MS = 50;
 
 interface Sample {
@@ -53,7 +50,6 @@ export class OffsetSamples {
   }
 }
 
-/** The part of a node that {@link ServerClock} reads. */
 export interface MeasuredNode {
   readonly quarantined: boolean;
   readonly offsets: OffsetSamples;

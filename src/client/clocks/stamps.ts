@@ -11,10 +11,7 @@ export interface StampsOptions {
   /** The wall clock of the servers. It may be corrected at any time, also backwards. */
   readonly wallMs: () => number;
   readonly random: Random;
-  /**
-   * How far a version may be ahead of the wall clock. Versions up to this far ahead can come from
-   * healthy nodes.
-   */
+  /** How far the version of a healthy node may be ahead of the wall clock. */
   readonly maxDriftMs: number;
 }
 
@@ -29,8 +26,7 @@ export interface StampsOptions {
 export class Stamps {
   #clock: HybridClock;
   /**
-   * The highest version that was read or acknowledged. A new clock starts above it. Versions that
-   * were refused do not count.
+   * The highest version that was read or acknowledged, not refused. A new clock starts above it.
    */
   #shown = ZERO_VERSION;
 
@@ -42,10 +38,7 @@ export class Stamps {
     return this.#clock.stamp();
   }
 
-  /**
-   * Makes later versions higher than `version`, unless it is too far ahead for a healthy node to
-   * accept.
-   */
+  /** Makes later versions higher than `version`, unless no healthy node would accept it. */
   observe(version: Version): void {
     if (this.#clock.observe(version) && compareVersions(version, this.#shown) > 0) {
       this.#shown = version;

@@ -16,19 +16,13 @@ export interface LeaseTerms {
   readonly ttlMs: number;
   /** Infinity for no limit. */
   readonly waitMs: number;
-  /**
-   * How long this connection may take the lease again and again before others get a chance
-   * (lease-turns.ts).
-   */
+  /** How long this connection may keep retaking the lease before others get a chance. */
   readonly turnMs: number;
   readonly signal: AbortSignal | undefined;
   readonly value: string | undefined;
 }
 
-/**
- * Shares of the `ttlMs`: the holder renews after a third, and stops relying on the lease after nine
- * tenths.
- */
+/** After these shares of the `ttlMs`, the holder renews the lease, and stops relying on it. */
 const RENEW_SHARE = 1 / 3;
 export const HOLD_SHARE = 0.9;
 const RETRY_MS = 100;
@@ -45,10 +39,7 @@ const WATCH_AFTER_MS = 200;
 /** Nodes feed a limited number of watches. Further holders find out by their next renewal. */
 const MAX_WATCHED = 256;
 
-/**
- * A lease that is held. It is renewed until it is released or lost. Closing the connection releases
- * it.
- */
+/** A lease that is held, and renewed until it is lost or released, as by closing the connection. */
 export class Lease {
   /** The fencing token. */
   readonly token: string;
@@ -100,9 +91,7 @@ export class Lease {
     return !this.#leaving.signal.aborted && ageMs < this.terms.ttlMs * HOLD_SHARE;
   }
 
-  /**
-   * Removes the record if it still belongs to this holder. True if the lease was held until then.
-   */
+  /** Removes the record if it is still this holder's. True if the lease was held until then. */
   release(): Promise<boolean> {
     this.#released ??= this.connection.window.during(() => this.#release());
     return this.#released;

@@ -22,13 +22,11 @@ const READ_BYTES = 2 * 2 ** 20;
 /** The most running or delayed jobs that are remembered. Others are read at each scan. */
 const MAX_POSTPONED = 50_000;
 /**
- * The least time between two scans from the start of the queue. A scan also finds the jobs that
- * become due within this time.
+ * The least time between two sweeps, which are scans from the start of the queue. A scan also finds
+ * the jobs that become due within this time.
  */
 export const SWEEP_MS = 1_000;
-/**
- * A scan from the start passes over the tombstones of finished jobs. It gets a tenth of the time.
- */
+/** A sweep must pass the tombstones of finished jobs, so it gets only this share of the time. */
 const SWEEP_SHARE = 0.1;
 const MAX_SWEEP_MS = 10_000;
 

@@ -2,7 +2,7 @@ import { invalidArgument, KvError } from '../../core/errors.js';
 import type { BatchOutcome } from '../bulk/batch.js';
 import { typeOf } from '../codec.js';
 
-/** Throws INVALID_ARGUMENT if `items` cannot be iterated. */
+/** Returns `items`, or throws INVALID_ARGUMENT if they cannot be iterated. */
 export function iterable<T>(field: string, items: Iterable<T>): Iterable<T> {
   if (typeof (items as Partial<Iterable<T>> | null | undefined)?.[Symbol.iterator] === 'function') {
     return items;

@@ -48,9 +48,7 @@ export function isOrdered({ isOfLock, hasHadItsTurn }: Plan): boolean {
   return !isOfLock && !hasHadItsTurn;
 }
 
-/**
- * The defaults of one Kv, as plans. A request without options uses them without creating an object.
- */
+/** The defaults of one Kv. They are plans, so that a request without options creates none. */
 export interface Profile {
   readonly read: Plan;
   readonly write: Plan;
@@ -72,10 +70,7 @@ const BASE_PLAN: Plan = {
 
 export const BASE_PROFILE: Profile = { read: BASE_PLAN, write: BASE_PLAN };
 
-/**
- * `profile` with `defaults` applied. A LOCAL level without a zone is refused only when a request
- * uses it.
- */
+/** Applies `defaults`. A LOCAL level without a zone is refused only when a request uses it. */
 export function profileWith(profile: Profile, defaults: KvDefaults): Profile {
   checkObject('options', defaults);
   const { consistency, profile: levels, zone, timeoutMs } = defaults;
@@ -138,9 +133,7 @@ export function planRequest(
   return plan;
 }
 
-/**
- * When a put expires. Whether that time has passed can only be checked once the version is known.
- */
+/** When a put expires. Only once its version is known can that time be found to have passed. */
 export function lifetimeOf(
   options: Pick<PutOptions, 'ttlMs' | 'expiresAtMs'>,
 ): Pick<Plan, 'ttlMs' | 'expiresAtMs'> {

@@ -56,9 +56,7 @@ export class PromisedResult<R> implements Outlet<R> {
   }
 }
 
-/**
- * Turns a record into the result of a get. All gets of a Kv share one object. May throw KvError.
- */
+/** Turns a record into the result of a get, or throws KvError. All gets of a Kv share one. */
 export interface Reader<R> {
   read(
     key: Uint8Array,

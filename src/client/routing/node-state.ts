@@ -14,17 +14,11 @@ export interface LinkFailure {
   readonly fatal: boolean;
 }
 
-/**
- * What this connection knows of one node. Routing reads it for every request, so these are plain
- * fields.
- */
+/** What this connection knows of one node. Plain fields, because every request reads them. */
 export class NodeState {
   /** Set right after the constructor. No link reports anything before that. */
   link!: Link;
-  /**
-   * The id of the node, also while its link is down. Until the node has greeted for the first time:
-   * its endpoint.
-   */
+  /** The id of the node, also while its link is down. Until its first greeting: the endpoint. */
   name: string;
   /** The id of the node behind the link; undefined until it has greeted. */
   nodeId: string | undefined;

@@ -57,10 +57,7 @@ export class Run<I, V> {
   readonly #holder: string;
   /** The lease while this process has it. */
   readonly #lease: Uint8Array;
-  /**
-   * When `begin` was called, by the clock that counts sleep. Set if it has created the run, until
-   * `advance` follows.
-   */
+  /** When `begin` created the run, by the clock that counts sleep. `advance` clears it. */
   #createdAtMs: number | undefined;
 
   constructor(

@@ -9,10 +9,7 @@ import { decodeExpectation } from '../../core/paxos/expectation.js';
 import { decodeRecord } from '../../core/records/record.js';
 import type { NodeCall, Welcome } from '../../io/messages/link.js';
 
-/**
- * Checks a put of the access record, and returns what it would change, in words. Throws a KvError
- * if it is refused.
- */
+/** What a put of the access record would change, in words. Throws a KvError if it is refused. */
 export function checkAccessChange(
   { record, options }: Pick<NodeCall, 'record' | 'options'>,
   { wallMs, maxDriftMs }: Pick<Welcome, 'wallMs' | 'maxDriftMs'>,

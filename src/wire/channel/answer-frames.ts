@@ -2,9 +2,7 @@ import { FRAME_CUT_BYTES } from '../../core/limits.js';
 import type { FrameWriter, OutgoingAnswer } from './frame-writer.js';
 import { MAX_BATCH_CALLS } from './batch-frame.js';
 
-/**
- * An answer that waits to be sent. A number is the id of a call that succeeded without any data.
- */
+/** An answer that waits to be sent. A number is the id of a call that succeeded without data. */
 export type WaitingAnswer = OutgoingAnswer | number;
 
 /** Bytes of an answer besides its data: tags, lengths and numbers. */

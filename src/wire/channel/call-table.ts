@@ -39,9 +39,7 @@ export class CallTable {
     return this.#calls.size;
   }
 
-  /**
-   * Accepts the call and gives it an id. False if a limit is reached; the call then fails later.
-   */
+  /** Accepts the call and gives it an id. False at a limit; the call then fails later. */
   admit(call: OutgoingCall): boolean {
     const { bounds, endpoint } = this.options;
     const { size } = this.#calls;
@@ -92,10 +90,7 @@ export class CallTable {
     this.#sweepAt(Infinity);
   }
 
-  /**
-   * Fails a call that is not in the table, after this turn of the event loop: no call may fail
-   * before `send` returns.
-   */
+  /** Fails a call that is not in the table. Not at once: no call may fail before `send` returns. */
   failLater(call: OutgoingCall, code: ErrorCode, message: string): void {
     const { written } = call;
     this.#late.push(() => call.failed(code, message, written));

@@ -45,10 +45,7 @@ export interface ChannelClientOptions extends Omit<LinkLifeOptions, 'redials'> {
    * `incarnations` is undefined if nothing about them has changed.
    */
   readonly onSender?: (incarnations: Incarnations | undefined, commitCounter: number) => void;
-  /**
-   * Whether to try again after a refusal, for example by a node of another cluster. Otherwise a
-   * refusal is final.
-   */
+  /** Whether to dial again after a refusal, for example by a node of another cluster. */
   readonly retryRefused: boolean;
   readonly limits: Limits;
   readonly bounds?: ChannelBounds;
@@ -249,9 +246,7 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     return true;
   }
 
-  /**
-   * The other side is stopping. It still answers the calls that it has, and then ends the stream.
-   */
+  /** The other side is stopping. It still answers the calls that it has, then ends the stream. */
   #onClosing(): void {
     const message = `${this.options.endpoint} is stopping`;
     for (const call of this.#queue) {

@@ -27,14 +27,10 @@ export abstract class OutgoingCall {
     this.frameBytes = payloadBytes + CALL_OVERHEAD_BYTES;
   }
 
-  /**
-   * The message to send. Called at most once, when the call is written. In a batch only the first
-   * call is asked.
-   */
+  /** Called at most once, when the call is written. Of a batch, only the first call is asked. */
   abstract message(id: number, timeoutMs: number): OutgoingMessage;
   /**
-   * The key and record of `next` if the two calls differ in nothing else but id and deadline. They
-   * can then share a message.
+   * The key and record of `next`, if it is otherwise alike, and so can share this call's message.
    */
   batchedWith(_next: OutgoingCall): KeyRecord | undefined {
     return undefined;

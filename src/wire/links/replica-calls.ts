@@ -33,9 +33,7 @@ export interface AnsweringPeer {
   hears(call: OutgoingCall): boolean;
 }
 
-/**
- * A call to a replica. Its failures say whether it was sent, and whether it may have been applied.
- */
+/** A call to a replica. A failure says whether it was sent, and whether it may be applied. */
 abstract class ReplicaOutgoing extends OutgoingCall {
   constructor(
     protected readonly peer: AnsweringPeer,
@@ -101,9 +99,7 @@ export class OutgoingApply extends ReplicaOutgoing {
     return { id, kind, timeoutMs, key, record, fence: horizon, placementVersion, traceparent };
   }
 
-  /**
-   * Only plain writes are batched. Copies and accepts are rare, and some have their own horizon.
-   */
+  /** Only plain writes are batched. Copies and accepts are rare, and some have a horizon. */
   override batchedWith(next: OutgoingCall): ApplyCall | undefined {
     if (!(next instanceof OutgoingApply)) return undefined;
     const { call } = this;

@@ -52,9 +52,7 @@ export function winnerOf(
   };
 }
 
-/**
- * Text that sorts in the order of records: by version, then tombstones after values, then digest.
- */
+/** Text that sorts as records do: by version, then tombstones after values, then by digest. */
 export function orderOf({ version, tombstone, digest }: ExplainedReplica): string {
   return version ? `${formatVersion(version)} ${tombstone ? 1 : 0} ${digest}` : '';
 }

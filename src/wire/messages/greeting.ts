@@ -6,9 +6,7 @@ import { membersFromWire } from './codec.js';
 import { hexToWire, PROTOCOLS, type v1 } from './messages.js';
 import { whyTooOld } from '../../core/cluster/features.js';
 
-/**
- * A node's greeting. The object is reused, so what can change is a getter.
- */
+/** A node's greeting. The object is reused, so what can change is a getter. */
 export function helloOfNode(
   nodeId: string,
   facts: ClusterFacts,
@@ -31,7 +29,6 @@ export function helloOfNode(
   };
 }
 
-/** The greeting of an SDK. */
 export function helloOfClient(clusterIdentity = (): string => ''): v1.Hello.$Properties {
   return {
     ...PROTOCOLS,

@@ -1,9 +1,6 @@
 import protobuf from 'protobufjs-8/minimal.js';
 
-/**
- * The type that protobufjs declares for 64-bit fields. They are numbers here, which it allows only
- * for generated code.
- */
+/** The type that protobufjs declares for 64-bit fields. It has no way to declare them numbers. */
 type Declared = ReturnType<protobuf.Reader['uint64']>;
 
 const MAX_VARINT_BYTES = 10;
@@ -44,10 +41,7 @@ class NumberReader extends protobuf.Reader {
   }
 }
 
-/**
- * The runtime of the generated code (pbjs --dependency): protobufjs, without the state that it
- * shares in the process.
- */
+/** The runtime of the generated code: protobufjs, without the state that a process shares. */
 const runtime = { ...protobuf, Reader: NumberReader, roots: {} };
 runtime.util = Object.create(protobuf.util, { Long: { value: null } }) as never;
 

@@ -144,10 +144,7 @@ export function decodeBody<T>(decode: () => T, message: string): T {
   }
 }
 
-/**
- * Encodes a RangePage by hand, because a page has thousands of fields. The bytes equal those of the
- * generated encoder.
- */
+/** Writes the bytes of the generated encoder, but faster: a RangePage has thousands of fields. */
 class PageBody implements Body {
   readonly length: number;
 

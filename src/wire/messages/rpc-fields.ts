@@ -87,9 +87,7 @@ export function progressFromWire(
   };
 }
 
-/**
- * The incarnations in a frame; undefined if it names none. Copies, because they are kept for long.
- */
+/** The incarnations in a frame, if it names any. Copies, because they are kept for long. */
 export function incarnationsFromWire({
   incarnation,
   known,

@@ -63,10 +63,7 @@ const CODE_OF_NUMBER = new Map(
   (Object.keys(GRPC_STATUS) as ErrorCode[]).map((code) => [codeToWire(code), code]),
 );
 
-/**
- * The code for a gRPC status without our trailers. Such errors come from gRPC itself or from a
- * proxy.
- */
+/** The code for a status without our trailers, which comes from gRPC itself or from a proxy. */
 const CODE_OF_GRPC: Readonly<Partial<Record<number, ErrorCode>>> = {
   [grpc.CANCELLED]: 'CANCELLED',
   [grpc.INVALID_ARGUMENT]: 'INVALID_ARGUMENT',
@@ -109,9 +106,7 @@ export function outcomeFromWire(outcome: v1.Outcome): Outcome {
   return outcome === v1.Outcome.NONE ? 'none' : 'unknown';
 }
 
-/**
- * Turns anything thrown into a KvError. Other errors are bugs, and what they left done is unknown.
- */
+/** Anything thrown, as a KvError. Other errors are bugs, so their outcome is unknown. */
 export function toKvError(thrown: unknown): KvError {
   if (thrown instanceof KvError) return thrown;
   const message = messageOf(thrown);

@@ -101,10 +101,7 @@ export class KvChannelHost extends Replier implements ChannelHost {
   }
 }
 
-/**
- * A get, put or outcome of a channel. The same object is the coordinator's operation, so a request
- * needs no second one.
- */
+/** A call of a channel. It is also the coordinator's operation, so it needs no second object. */
 class ChannelOperation implements KvOperation, CancellableCall {
   readonly kind: CallKind;
   readonly key: Uint8Array;

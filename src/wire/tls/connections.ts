@@ -38,9 +38,7 @@ interface Age {
  */
 export class Connections {
   readonly #open = new Map<Connection, Age>();
-  /**
-   * The certificate that each node has shown last. Its older connections may still have another.
-   */
+  /** The certificate that each node has shown last. Its older connections may have another. */
   readonly #nodes = new Map<string, Holder>();
   readonly #nodeAddresses = new Map<string, string>();
   #knownAddresses = new Set<string>();

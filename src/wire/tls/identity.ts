@@ -64,10 +64,7 @@ export function parsePem(text: string): PemContents {
   };
 }
 
-/**
- * Checks that the parts belong together, in any order, but not their dates. Throws like
- * {@link parsePem}.
- */
+/** As {@link parsePem}, and checks that the parts belong together. Ignores order and dates. */
 export function parseIdentity(text: string): Identity {
   const { keys, certificates, members, founders } = parsePem(text);
   const [key] = keys;
