@@ -2,7 +2,7 @@ import { afterAll, beforeAll, expect, test } from 'vitest';
 import { systemClock } from '../../src/io/ports/clock.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { systemRandom } from '../../src/io/ports/random.js';
-import { call, Caller } from '../../src/wire/client/unary-calls.js';
+import { call, UnaryCaller } from '../../src/wire/client/unary-calls.js';
 import type { v1 } from '../../src/wire/messages/messages.js';
 import { CLUSTER_SERVICE } from '../../src/wire/messages/services.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
@@ -33,7 +33,7 @@ const auditOf = (id: string) =>
 async function forward(pem: string, fields: v1.IForwardRequest): Promise<string> {
   const tls = pem ? { identity: new IdentitySource(pem) } : undefined;
   const ports = { clock: systemClock, timers: systemTimers, random: systemRandom };
-  const caller = new Caller({ endpoint: n1, tls, ...ports }, 20_000);
+  const caller = new UnaryCaller({ endpoint: n1, tls, ...ports }, 20_000);
   const request = { method: CLUSTER_SERVICE.events.path, ...fields };
   const code = await codeOf(call(caller, CLUSTER_SERVICE.forward, request));
   caller.close();

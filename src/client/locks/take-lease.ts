@@ -14,7 +14,7 @@ import { Permit } from '../../core/load/window.js';
 import { FirstOf } from '../requests/signals.js';
 
 /** A lease is only used if its answer came within this share of its `ttlMs`. */
-const FRESH_SHARE = 0.5;
+const IN_TIME_SHARE = 0.5;
 /** The least time for a request to take the lease, so that a short `waitMs` misses no free one. */
 const MIN_TAKE_MS = 500;
 /** The least time for a read of a lease that others hold. */
@@ -172,7 +172,7 @@ class Attempt {
       });
       if (!result.swapped) {
         expect = this.#toTake(result.found);
-      } else if (this.connection.sleepClock.nowMs() - confirmedAtMs < ttlMs * FRESH_SHARE) {
+      } else if (this.connection.sleepClock.nowMs() - confirmedAtMs < ttlMs * IN_TIME_SHARE) {
         const { version } = result;
         const taking = { sentAtMs, confirmedAtMs, turn: this.#turn };
         return new Lease(this.kv, this.connection, this.terms, this.#record, version, taking);

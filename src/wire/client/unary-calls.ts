@@ -36,7 +36,7 @@ interface Request {
   readonly outcome: Outcome;
   /** Whether many messages answer the request. The timeout then applies to each. */
   readonly isStream: boolean;
-  /** In place of the timeout and trace context of the {@link Caller}. */
+  /** In place of the timeout and trace context of the {@link UnaryCaller}. */
   readonly timeoutMs?: number;
   readonly traceparent?: string | undefined;
   readonly signal?: AbortSignal;
@@ -53,7 +53,7 @@ interface RunningCall {
 }
 
 /** Makes the calls to one node. It connects when a call needs that, and keeps no idle process alive. */
-export class Caller implements LinkUser {
+export class UnaryCaller implements LinkUser {
   readonly #life: LinkLife;
   readonly #calls = new Set<RunningCall>();
   #closed: KvError | undefined;
@@ -187,7 +187,7 @@ function asMessage(bytes: Uint8Array): Buffer {
 
 /** `outcome` is assumed for a failure if the node did not report one. */
 export async function call<M extends Method>(
-  caller: Caller,
+  caller: UnaryCaller,
   method: M,
   fields: Fields<M['request']>,
   outcome: Outcome = 'none',
@@ -201,7 +201,7 @@ export async function call<M extends Method>(
 
 /** Resolves when the stream has ended. If `onMessage` throws, the stream is cancelled. */
 export function eachMessage<M extends Method>(
-  caller: Caller,
+  caller: UnaryCaller,
   method: M,
   fields: Fields<M['request']>,
   onMessage: (message: unknown) => void,
@@ -216,7 +216,7 @@ export function eachMessage<M extends Method>(
 }
 
 function decodeAnswer(
-  caller: Caller,
+  caller: UnaryCaller,
   { response }: Method,
   bytes: Uint8Array | undefined,
   outcome: Outcome,

@@ -49,7 +49,7 @@ import {
 import type { IdentitySource } from '../tls/identity-source.js';
 import type { GivenUpRecord } from '../../io/observations.js';
 import { plainMessage } from '../messages/plain-message.js';
-import { call, Caller, eachMessage, HEALTH_CHECK, type Method } from './unary-calls.js';
+import { call, UnaryCaller, eachMessage, HEALTH_CHECK, type Method } from './unary-calls.js';
 
 /** The unary gRPC services of one node, for tools and tests. Every method rejects with KvError. */
 export type UnaryClient = ReturnType<typeof openUnaryClient>;
@@ -85,7 +85,7 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const [address = '', member] = endpoint.split('/');
   const tls = identity && { identity };
   const target = { ...systemPorts, clock, timers, endpoint: address, tls };
-  const caller = new Caller(target, timeoutMs, traceparent, member);
+  const caller = new UnaryCaller(target, timeoutMs, traceparent, member);
   return {
     endpoint,
     ...inspectionCalls(caller, timeoutMs),
@@ -97,7 +97,7 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   };
 }
 
-function inspectionCalls(caller: Caller, timeoutMs: number) {
+function inspectionCalls(caller: UnaryCaller, timeoutMs: number) {
   const { describe, status, explain, trace, slow, events } = CLUSTER_SERVICE;
   return {
     describe: async (): Promise<Welcome> => welcomeFromWire(await call(caller, describe, {})),
@@ -121,7 +121,7 @@ function inspectionCalls(caller: Caller, timeoutMs: number) {
   };
 }
 
-function maintenanceCalls(caller: Caller, endpoint: string, timeoutMs: number) {
+function maintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs: number) {
   const { verify, checkDisk, repair, finalize, changeMembers, followChange } = CLUSTER_SERVICE;
   const each = <M extends Method>(rpc: M, fields: Fields<M['request']>, on: (_: never) => void) =>
     eachMessage(caller, rpc, fields, (message) => on(plainMessage(message) as never));
@@ -171,7 +171,7 @@ function maintenanceCalls(caller: Caller, endpoint: string, timeoutMs: number) {
   };
 }
 
-function keyCalls(caller: Caller) {
+function keyCalls(caller: UnaryCaller) {
   const { get, put, delete: remove, outcome, batch, scan } = KV_SERVICE;
   return {
     get: (key: Uint8Array, read: UnaryReadOptions = {}) =>

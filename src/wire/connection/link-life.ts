@@ -3,7 +3,7 @@ import { backoffMs, type Backoff } from '../../core/load/backoff.js';
 import type { ConnectStep } from '../../io/messages/link.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
-import { NodeConnection, type Target } from './node-connection.js';
+import { NodeConnection, type DialTarget } from './node-connection.js';
 
 /** Each step has a time of its own. A lookup takes 5 s for each name server that is dead. */
 const STEPS = {
@@ -28,7 +28,7 @@ const SILENT_CHECKS_IF_BLOCKED = 12;
 const DEAD_MS = 7_000;
 const KEEPALIVE_MS = 5_000;
 
-export interface LinkLifeOptions extends Target {
+export interface LinkLifeOptions extends DialTarget {
   readonly clock: Clock;
   /** When to dial after a failure. Foreign is a node of another cluster or protocol. */
   readonly redials: 'always' | 'unless-foreign' | 'on-demand';

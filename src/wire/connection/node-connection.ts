@@ -22,7 +22,7 @@ const SOCKET_ERRORS: Readonly<Record<string, string>> = {
   ETIMEDOUT: 'no answer to connecting',
 };
 
-export interface Target extends Pick<SystemPorts, 'timers' | 'random'> {
+export interface DialTarget extends Pick<SystemPorts, 'timers' | 'random'> {
   /** `host:port`. */
   readonly endpoint: string;
   /** Undefined for a connection without TLS. */
@@ -50,7 +50,7 @@ export class NodeConnection {
   #hasReached = false;
 
   constructor(
-    readonly target: Target,
+    readonly target: DialTarget,
     private readonly events: ConnectionEvents,
   ) {
     this.#connect().catch((error: unknown) => this.end(this.#explain(error)));

@@ -6,7 +6,7 @@ import { KvError } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { systemClock } from '../../io/ports/clock.js';
 import { systemPorts } from '../../io/ports/system-ports.js';
-import { Caller as Connection } from '../client/unary-calls.js';
+import { UnaryCaller } from '../client/unary-calls.js';
 import type { PeerLink } from '../links/peer-link.js';
 import { v1 } from '../messages/messages.js';
 import { CLUSTER_SERVICE } from '../messages/services.js';
@@ -37,7 +37,7 @@ export interface ForwarderOptions {
  */
 export class Forwarder {
   /** At most two for a member: with TLS, and without. */
-  readonly #connections = new Map<string, Connection>();
+  readonly #connections = new Map<string, UnaryCaller>();
   /** By the account of the caller's connection. */
   readonly #largeCalls = new WeakMap<ByteAccount, Set<ForwardCall>>();
 
@@ -110,7 +110,7 @@ export class Forwarder {
   }
 
   /** A caller without an identity must not borrow this node's, so its calls travel without TLS. */
-  #connectionTo(member: string, hasIdentity: boolean): Connection {
+  #connectionTo(member: string, hasIdentity: boolean): UnaryCaller {
     const { nodeId, links, mayForwardTo, security } = this.options;
     const link = links?.find((each) => each.nodeId === member);
     if (link?.state.kind !== 'connected' || mayForwardTo?.(member) === false) {
@@ -124,7 +124,7 @@ export class Forwarder {
     const tls =
       hasIdentity && security ? { ...security.dialOptions(member), allowPlain: false } : undefined;
     const target = { ...systemPorts, endpoint: link.address, tls };
-    const made = new Connection(target, DEFAULT_TIMEOUT_MS);
+    const made = new UnaryCaller(target, DEFAULT_TIMEOUT_MS);
     this.#connections.set(name, made);
     return made;
   }

@@ -18,7 +18,7 @@ export interface SecurityPorts extends Omit<SystemPorts, 'clock'> {
 }
 
 /** An open connection of this node, in either direction. */
-export interface Connection extends Caller {
+export interface OpenConnection extends Caller {
   readonly principal: Holder | undefined;
   /** Whether this node has opened it. */
   readonly outgoing: boolean;
@@ -37,7 +37,7 @@ interface Age {
  * connection is retired when that check is out of date, and the other side connects again.
  */
 export class Connections {
-  readonly #open = new Map<Connection, Age>();
+  readonly #open = new Map<OpenConnection, Age>();
   /** The certificate that each node has shown last. Its older connections may have another. */
   readonly #nodes = new Map<string, Holder>();
   readonly #nodeAddresses = new Map<string, string>();
@@ -63,7 +63,7 @@ export class Connections {
     return { kind: 'is full', why: `clients have ${clients.length} connections, the limit` };
   }
 
-  add(connection: Connection): void {
+  add(connection: OpenConnection): void {
     this.#open.set(connection, { sinceMs: this.ports.clock.monotonicMs() });
     const { principal } = connection;
     if (principal?.role !== NODE_ROLE) return;
@@ -72,7 +72,7 @@ export class Connections {
     this.#knownAddresses = new Set(this.#nodeAddresses.values());
   }
 
-  remove(connection: Connection): void {
+  remove(connection: OpenConnection): void {
     this.#open.get(connection)?.cancelRetiring?.();
     this.#open.delete(connection);
   }
@@ -139,7 +139,7 @@ export class Connections {
     return holder.role === NODE_ROLE ? (this.#nodes.get(holder.name) ?? holder) : holder;
   }
 
-  #retire(isDue: (holder: Holder, connection: Connection, age: Age) => boolean): void {
+  #retire(isDue: (holder: Holder, connection: OpenConnection, age: Age) => boolean): void {
     const { timers, random, limits } = this.ports;
     for (const [connection, age] of this.#open) {
       if (connection.principal === undefined || !isDue(connection.principal, connection, age))

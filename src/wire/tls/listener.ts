@@ -8,7 +8,7 @@ import {
 import { ServerCredentials, type Server } from '@grpc/grpc-js';
 import type { Caller } from '../../core/access/caller.js';
 import type { Holder } from './certificate.js';
-import { addressOf, fromOf, type Connection } from './connections.js';
+import { addressOf, fromOf, type OpenConnection } from './connections.js';
 import type { Identity } from './identity.js';
 import type { NodeSecurity } from './node-security.js';
 import { provenHolder } from './proven-holder.js';
@@ -31,7 +31,7 @@ interface Arrival extends Stranger {
   /** Set when the handshake begins. From then on, only TLS may write to the socket. */
   inHandshake?: true;
   /** Set once the connection is accepted. */
-  connection?: Connection;
+  connection?: OpenConnection;
 }
 
 /** Guards the port of a node with an identity. gRPC gets only the connections accepted here. */
@@ -171,7 +171,7 @@ export class Listener {
     // gRPC can drain only all connections of an injector, so each has its own. "Insecure" means
     // that gRPC adds no TLS of its own.
     const injector = this.grpc.createConnectionInjector(ServerCredentials.createInsecure());
-    const connection: Connection = {
+    const connection: OpenConnection = {
       from,
       principal,
       outgoing: false,
