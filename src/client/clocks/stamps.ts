@@ -25,9 +25,7 @@ export interface StampsOptions {
  */
 export class Stamps {
   #clock: HybridClock;
-  /**
-   * The highest version that was read or acknowledged, not refused. A new clock starts above it.
-   */
+  /** The highest version read or acknowledged, but not refused. A new clock starts above it. */
   #shown = ZERO_VERSION;
 
   constructor(private readonly options: StampsOptions) {

@@ -51,9 +51,7 @@ export class Draft<T extends Update> {
   /** Whether any of the writers needs one version. */
   #needsOneVersion = false;
 
-  /**
-   * Runs `make`, which calls the users' functions, in a turn of the event loop that has time left.
-   */
+  /** Runs `make`, which calls the users' functions, in a turn that has time left for them. */
   static async inTime<D>(connection: Connection, make: () => D): Promise<D> {
     while (connection.nowMs() > (functionsUntilMs.get(connection) ?? Infinity))
       await nextTurn(connection.timers);

@@ -37,9 +37,7 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
   isOver = false;
   /** Whether it needs a group of its own. */
   isAlone = false;
-  /**
-   * How long the users' functions may run in a group that this call leads. See {@link Group.lost}.
-   */
+  /** How long users' functions may run in a group that this call leads: see {@link Group.lost}. */
   functionsMs = Infinity;
   readonly arrivedMs: number;
   readonly deadlineMs: number;

@@ -29,10 +29,7 @@ const ALONE: BatchStrategy<() => Promise<unknown>, unknown> = {
   run: async ({ first }) => first.done(await first.task()),
 };
 
-/**
- * Runs `work` while no other call uses the names. `work` must obey the deadline and the signal of
- * `retry`.
- */
+/** Runs `work` while no other call uses the names. `work` must end when `retry` is over. */
 export function exclusively<R>(
   retry: RetryContext,
   names: readonly string[],

@@ -6,10 +6,7 @@ import type { CallOptions } from '../../io/messages/link.js';
 import { RECENT_WRITES } from '../tuning.js';
 import type { Stored } from './key-order.js';
 
-/**
- * A slot has the hash of the key, whether a majority has the write, and the four parts of its
- * version.
- */
+/** A slot has the key's hash, whether a majority has the write, and four numbers of its version. */
 const FIELDS = 6;
 
 /**

@@ -63,7 +63,8 @@ export class OperationTrace {
       'db.operation.name': operation,
       'quorate.level': level,
     };
-    this.#span = tracing.api.getTracer('quorate').startSpan(operation, { kind: CLIENT, attributes });
+    const tracer = tracing.api.getTracer('quorate');
+    this.#span = tracer.startSpan(operation, { kind: CLIENT, attributes });
   }
 
   /** Begins an attempt, and gives up an unanswered one. Returns the request to send. */

@@ -112,9 +112,7 @@ export class ClusterMap {
     return this.#endpoints.filter((at) => !this.#isMemberAddress(at) && !this.#isGivenUp(at));
   }
 
-  /**
-   * Opens one more link to each of {@link waysIn}. A link is kept only if it reaches a new node.
-   */
+  /** Opens one more link to each of {@link waysIn}. Only links that reach a new node are kept. */
   dialAgain(): void {
     for (const endpoint of this.waysIn) {
       const pending = this.#nodes.filter((node) => node.endpoint === endpoint && !node.open);
@@ -195,7 +193,8 @@ export class ClusterMap {
 
   onPong(node: NodeState, pong: NodePong, roundTripMs: number): void {
     node.quarantined = pong.quarantined;
-    if (pong.placementVersion > (this.#welcome?.placementVersion ?? Infinity)) this.#readGreeting(node);
+    const known = this.#welcome?.placementVersion ?? Infinity;
+    if (pong.placementVersion > known) this.#readGreeting(node);
     node.measured(roundTripMs);
     this.#markSlowNodes();
   }
@@ -297,9 +296,7 @@ export class ClusterMap {
     this.#connect(node);
   }
 
-  /**
-   * The link names no identity, so that a node of another cluster greets too, and names its own.
-   */
+  /** The link names no identity, so that a node of another cluster also greets, with its own. */
   #connect(node: NodeState): void {
     const link = this.linker.open(node.endpoint, (state) => {
       if (node.link === link) this.#onState(node, state);

@@ -26,9 +26,7 @@ import { type SystemPorts } from '../../io/ports/system-ports.js';
 const PAUSE_AT_CALLS = 8_192;
 const PAUSE_AT_BYTES = 32 * 1024 * 1024;
 const PAUSE_AT_UNWRITTEN_BYTES = 8 * 1024 * 1024;
-/**
- * Frames that were read before the pause still start their calls. Beyond this, they are refused.
- */
+/** A frame that was read before a pause still starts its calls, up to this many in flight. */
 const MAX_CALLS = 4 * PAUSE_AT_CALLS;
 
 /** Serves the calls of the SDK's channels, or those of other nodes. */
@@ -109,7 +107,7 @@ export class ServerChannel {
   #unwrittenBytes = 0;
   #paused = false;
   readonly #account: ByteAccount;
-  /** Apart from `#account`, because only work frees these bytes, and so must not wait for them. */
+  /** Work must not wait for these bytes, because only work frees them. Hence a second account. */
   readonly #incoming: ByteAccount;
   /** The bytes of a frame that has arrived only in part. */
   #partBytes = 0;
@@ -157,9 +155,7 @@ export class ServerChannel {
     if (this.#retire(id) !== undefined) this.#answers.push(id);
   }
 
-  /**
-   * Sends the answer with the others of this turn of the event loop, unless nobody waits for it.
-   */
+  /** Sends the answer with the others of this turn of the event loop, if anybody waits for it. */
   answer(answer: OutgoingAnswer): void {
     const id = answer.id ?? 0;
     const bytes = answerBytes(answer);
@@ -186,9 +182,7 @@ export class ServerChannel {
     return true;
   }
 
-  /**
-   * Removes a call that is about to be answered, and schedules a flush. Undefined if it is gone.
-   */
+  /** Removes a call before its answer, and schedules a flush. Undefined if nobody waits for it. */
   #retire(id: number): RunningCall | undefined {
     const running = this.#ended ? undefined : this.#running.get(id);
     if (running === undefined) return undefined;
@@ -414,8 +408,7 @@ export class ServerChannel {
     const [ofWork, ofAnswers] = [this.#retiredBytes, this.#answerBytes];
     this.#retiredBytes = this.#answerBytes = 0;
     this.#send();
-    // `#write` has charged the frames. Freeing bytes may start other calls, which may answer at
-    // once.
+    // The frames are charged by now. Freeing bytes may start other calls, which may answer at once.
     this.#account.buffer(-ofAnswers);
     this.#account.take(-ofWork);
     this.#regulate();
@@ -498,10 +491,7 @@ export class ServerChannel {
     this.#refuse(invalidArgument(field, problem));
   }
 
-  /**
-   * The budget has evicted this channel. A status would wait behind its frames, so the connection
-   * ends.
-   */
+  /** Ends the connection of an evicted channel. A status would only wait behind its frames. */
   #cut(why: string): void {
     this.logRefusal('OVERLOADED', why);
     streamOf(this.stream).session?.destroy();

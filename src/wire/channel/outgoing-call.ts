@@ -29,9 +29,7 @@ export abstract class OutgoingCall {
 
   /** Called at most once, when the call is written. Of a batch, only the first call is asked. */
   abstract message(id: number, timeoutMs: number): OutgoingMessage;
-  /**
-   * The key and record of `next`, if it is otherwise alike, and so can share this call's message.
-   */
+  /** The key and record of `next`, if it is otherwise alike, and so can share this message. */
   batchedWith(_next: OutgoingCall): KeyRecord | undefined {
     return undefined;
   }

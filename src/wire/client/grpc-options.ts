@@ -5,9 +5,7 @@ import type { Limits } from '../../core/limits.js';
 const MESSAGE_SLACK_BYTES = 64 * 1024;
 /** The most that may be sent before the receiver has read any of it. TCP's buffers hold no more. */
 export const MAX_WINDOW_BYTES = 8 * 1024 * 1024;
-/**
- * The window of each channel to a node. It is smaller, because a node may stop reading for a while.
- */
+/** The window of each channel to a node. It is smaller, because a node may pause its reading. */
 export const SERVER_WINDOW_BYTES = 1024 * 1024;
 
 /** A client that hangs without closing its connection is noticed after at most the sum of the two. */

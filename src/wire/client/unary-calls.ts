@@ -18,7 +18,7 @@ import {
 import { toKvError } from '../messages/status.js';
 import { maxMessageBytes } from './grpc-options.js';
 
-export type HealthAnswer = 'SERVING' | 'NOT_SERVING' | 'UNKNOWN';
+type HealthAnswer = 'SERVING' | 'NOT_SERVING' | 'UNKNOWN';
 
 /** The header `grpc-timeout` has at most eight digits. */
 const MAX_SENT_TIMEOUT_MS = 99_999_999;

@@ -33,7 +33,7 @@ export interface AnsweringPeer {
   hears(call: OutgoingCall): boolean;
 }
 
-/** A call to a replica. A failure says whether it was sent, and whether it may be applied. */
+/** A call to a replica. A failure says whether it was sent, and so may have been applied. */
 abstract class ReplicaOutgoing extends OutgoingCall {
   constructor(
     protected readonly peer: AnsweringPeer,

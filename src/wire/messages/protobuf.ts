@@ -1,6 +1,9 @@
 import protobuf from 'protobufjs-8/minimal.js';
 
-/** The type that protobufjs declares for 64-bit fields. It has no way to declare them numbers. */
+/**
+ * The type that protobufjs declares for 64-bit fields. They are numbers here, which it allows only
+ * for generated code.
+ */
 type Declared = ReturnType<protobuf.Reader['uint64']>;
 
 const MAX_VARINT_BYTES = 10;
