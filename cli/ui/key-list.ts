@@ -8,18 +8,22 @@ import { versionParts } from './key-copies.js';
 import { keyBytes, keyText } from './key-text.js';
 
 const PAGE_ROWS = 50;
-/** Bounds the work for a page. Each large folder takes one, a long run of deleted keys several. */
+/** Bounds the work for one page. A large folder costs one scan, and many deleted keys several. */
 const MAX_SCANS = 16;
-/** Deleted keys count towards the limit of a scan, so a run of them is crossed in longer steps. */
-const LONG_STEP = 1_000;
-/** A list that is watched rests this many times as long as its scans took, without the way there. */
-const REST_TIMES = 50;
+/** Deleted keys count towards the limit of a scan. A scan that met no others raises it to this. */
+const LIMIT_AMONG_DELETED = 1_000;
+/**
+ * The browser reloads the list whenever keys change. To spare the node, the browser must first rest
+ * this many times as long as the node has worked on the list.
+ */
+const REST_PER_WORK = 50;
 const MAX_REST_MS = 15_000;
 
 /**
- * A page of the keys with a prefix. Keys that are alike up to their next `/` make one row, a
- * folder, and the scan jumps over them. It reads at ONE, because a higher level would repair the
- * differences that the page is there to show.
+ * Lists a page of the keys below a prefix, as a file browser does. Below `user/`, the keys
+ * `user/1`, `user/eu/2` and `user/eu/3` make two rows: the key `user/1` and the folder `user/eu/`.
+ *
+ * Scans read at ONE. A higher level would repair the differences that the console is there to show.
  */
 export async function listKeys(
   watch: ClusterWatch,
@@ -29,39 +33,43 @@ export async function listKeys(
   const look = await watch.recent();
   const { id: via, endpoint, roundTripMs = 0 } = chooseNode(look, input.via);
   const prefix = keyBytes(input.prefix);
-  const lt = prefixEnd(prefix) ?? NO_BYTES;
+  const end = prefixEnd(prefix) ?? NO_BYTES;
   const rows: KeyRow[] = [];
+  // All keys before `from` are dealt with. Each row moves it past its key, or its whole folder.
   let from = higherOf(keyBytes(input.from), prefix);
+  // One key more than the page has rows: the next page begins with that key.
   let limit = PAGE_ROWS + 1;
   let workMs = 0;
   const page = (next?: Uint8Array): KeyPage => {
-    const restMs = Math.min(REST_TIMES * workMs, MAX_REST_MS);
+    const restMs = Math.min(REST_PER_WORK * workMs, MAX_REST_MS);
     return { via, rows, next: next && keyText(next), restMs };
   };
   for (let scans = 0; scans < maxScans; scans++) {
-    const range = { gte: from, lt, reverse: false };
+    const range = { gte: from, lt: end, reverse: false };
     const beganMs = performance.now();
     const { entries, token } = await withNode(endpoint, watch.settings, (node) =>
       node.scan({ ...range, limit, keysOnly: true, consistency: 'ONE' }),
     );
     workMs += Math.max(performance.now() - beganMs - roundTripMs, 1);
     for (const { key, version, expiresAtMs } of entries) {
-      if (compareKeys(key, from) < 0) continue;
+      const isInLastFolder = compareKeys(key, from) < 0;
+      if (isInLastFolder) continue;
       if (rows.length === PAGE_ROWS) return page(key);
       const slash = bufferOf(key).indexOf('/', prefix.length);
-      const shown = slash < 0 ? key : key.subarray(0, slash + 1);
-      rows.push({
-        key: keyText(shown),
-        version: slash < 0 ? versionParts(version) : undefined,
-        expiresAtMs: slash < 0 ? expiresAtMs : undefined,
-      });
-      from = slash < 0 ? keyAfter(key) : (prefixEnd(shown) as Uint8Array);
+      if (slash < 0) {
+        rows.push({ key: keyText(key), version: versionParts(version), expiresAtMs });
+        from = keyAfter(key);
+      } else {
+        const folder = key.subarray(0, slash + 1);
+        rows.push({ key: keyText(folder), version: undefined });
+        from = prefixEnd(folder) as Uint8Array;
+      }
     }
     if (token.length === 0) return page();
-    // Only the token tells how far the scan has come among deleted keys.
+    // The scan may have passed deleted keys after its last entry. Only its token tells how far.
     const scannedTo = decodeScanToken({ ...range, clusterId: look.cluster.clusterId }, token);
     if (scannedTo !== undefined) from = higherOf(from, keyAfter(scannedTo));
-    limit = entries.length === 0 ? LONG_STEP : PAGE_ROWS + 1;
+    limit = entries.length === 0 ? LIMIT_AMONG_DELETED : PAGE_ROWS + 1;
   }
   return page(from);
 }
