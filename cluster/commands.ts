@@ -38,6 +38,8 @@ import { readState, type ClusterState } from './state/state.js';
 import { showStatus, watchStatus } from './status.js';
 import { existingState, SCRIPT, type Workplace } from './state/workplace.js';
 
+type NodesAction = (at: Workplace, ids: readonly string[]) => Promise<void> | void;
+
 const DEFAULT_STATE_FOLDER = '.quorate';
 const EXAMPLES = `
 Without a command: up. Examples:
@@ -72,10 +74,16 @@ export function withDefaultCommand(program: Command, args: readonly string[]): r
   return isHelp || startsWithCommand || args.some((arg) => names.has(arg)) ? args : ['up', ...args];
 }
 
+function define(program: Command, name: string, description: string): Command {
+  return program.command(name).description(description);
+}
+
 function addLifecycle(program: Command): void {
-  program
-    .command('up')
-    .description('start all nodes that are not running, and wait until all are ready')
+  const forNodes = (name: string, description: string, act: NodesAction) =>
+    define(program, name, description)
+      .argument('<nodes...>', 'for example n2')
+      .action((ids: string[]) => change(program, async (at) => act(at, ids)));
+  define(program, 'up', 'start all nodes that are not running, and wait until all are ready')
     .option(
       '--nodes <n>',
       `how many nodes, 1 to ${MAX_NODES} (default: 3)`,
@@ -97,12 +105,10 @@ function addLifecycle(program: Command): void {
       const state = await withStateLock(at.stateFolder, () => up(at, wanted));
       at.say(summary(at, state));
     });
-  program
-    .command('down')
-    .description('stop all nodes; their data stays')
-    .action(() => changeIfThere(workplaceOf(program), down));
-  program
-    .command('restart')
+  define(program, 'down', 'stop all nodes; their data stays').action(() =>
+    changeIfThere(workplaceOf(program), down),
+  );
+  define(program, 'restart', 'stop nodes and start them again')
     .argument('[nodes...]', 'for example n2 (default: all)')
     .option('--rolling', 'one node at a time, so that the cluster keeps serving')
     .option(
@@ -111,31 +117,21 @@ function addLifecycle(program: Command): void {
       (text) => countArgument(0, 3_600)(text.replace(/s$/, '')),
       10,
     )
-    .description('stop nodes and start them again')
     .action(async (ids: string[], options: { rolling?: true; pause: number }) => {
       await change(program, (at) =>
         options.rolling ? restartRolling(at, ids, options.pause * 1_000) : restart(at, ids),
       );
     });
-  program
-    .command('add')
+  define(program, 'add', 'start more nodes, and make them members')
     .argument('[count]', 'how many nodes', countArgument(1, MAX_NODES - 1), 1)
-    .description('start more nodes, and make them members')
     .action((count: number) => change(program, (at) => addNodes(at, count)));
-  addForNodes(
-    program,
-    'remove',
-    'take nodes out of the cluster, and delete their data',
-    removeNodes,
-  );
-  addForNodes(program, 'replace', 'put a new node in the place of each', replaceNodes);
-  addForNodes(program, 'kill', 'end nodes at once, as a crash does (SIGKILL)', kill);
-  addForNodes(program, 'start', 'start nodes that are not running', start);
-  addForNodes(program, 'pause', 'freeze nodes (SIGSTOP)', pause);
-  addForNodes(program, 'resume', 'continue paused nodes (SIGCONT)', resume);
-  program
-    .command('wipe')
-    .description('stop all nodes and delete their data, logs and state')
+  forNodes('remove', 'take nodes out of the cluster, and delete their data', removeNodes);
+  forNodes('replace', 'put a new node in the place of each', replaceNodes);
+  forNodes('kill', 'end nodes at once, as a crash does (SIGKILL)', kill);
+  forNodes('start', 'start nodes that are not running', start);
+  forNodes('pause', 'freeze nodes (SIGSTOP)', pause);
+  forNodes('resume', 'continue paused nodes (SIGCONT)', resume);
+  define(program, 'wipe', 'stop all nodes and delete their data, logs and state')
     .option('-y, --yes', 'do not ask')
     .action(async (options: { yes?: true }) => {
       const at = workplaceOf(program);
@@ -145,9 +141,7 @@ function addLifecycle(program: Command): void {
 }
 
 function addViews(program: Command): void {
-  program
-    .command('status')
-    .description('show every node; exit code 5 unless all of them serve')
+  define(program, 'status', 'show every node; exit code 5 unless all of them serve')
     .option('-w, --watch', 'refresh every second, until interrupted')
     .addOption(new Option('-o, --output <format>').choices(['table', 'json']).default('table'))
     .action(async (options: { watch?: true; output: 'table' | 'json' }) => {
@@ -155,10 +149,8 @@ function addViews(program: Command): void {
       if (options.watch === true) await watchStatus(at);
       if (!(await showStatus(at, options.output))) process.exitCode = 5;
     });
-  program
-    .command('logs')
+  define(program, 'logs', 'show the logs of nodes, merged by time')
     .argument('[nodes...]', 'for example n2 (default: all)')
-    .description('show the logs of nodes, merged by time')
     .option('-f, --follow', 'keep printing new lines, until interrupted')
     .option('-n, --lines <n>', 'how many of the last lines', countArgument(0, 1_000_000), 200)
     .action((ids: string[], options: LogOptions) => showLogs(workplaceOf(program), ids, options));
@@ -168,74 +160,49 @@ function addViews(program: Command): void {
       const { serveLocalConsole } = await import('./ui.js');
       await serveLocalConsole(workplaceOf(program), flags);
     });
-  program
-    .command('demo')
-    .description('cut a node off while keys are written, and watch it catch up again')
+  define(program, 'demo', 'cut a node off while keys are written, and watch it catch up again')
     .option('--growth', 'instead: grow from one node to five and back, under load')
     .action(async ({ growth }: { growth?: true }) => {
       const at = workplaceOf(program);
       await (growth ? growthDemo(at) : withStateLock(at.stateFolder, () => demo(at)));
     });
-  program
-    .command('env')
-    .description(
-      `print shell settings with which kvctl finds this cluster: eval "$(${SCRIPT.replace('run', 'run -s')} env)"`,
-    )
-    .action(async () => {
-      const state = existingState(workplaceOf(program));
-      await writeData(`export KVCTL_ENDPOINTS=${endpointsOf(state).join()}\n`);
-      const quoted = identityFile(state, 'admin')?.replaceAll("'", String.raw`'\''`);
-      if (quoted !== undefined) await writeData(`export QUORATE_IDENTITY='${quoted}'\n`);
-    });
+  const usage = `eval "$(${SCRIPT.replace('run', 'run -s')} env)"`;
+  const about = `print shell settings with which kvctl finds this cluster: ${usage}`;
+  define(program, 'env', about).action(async () => {
+    const state = existingState(workplaceOf(program));
+    await writeData(`export KVCTL_ENDPOINTS=${endpointsOf(state).join()}\n`);
+    const quoted = identityFile(state, 'admin')?.replaceAll("'", String.raw`'\''`);
+    if (quoted !== undefined) await writeData(`export QUORATE_IDENTITY='${quoted}'\n`);
+  });
 }
 
 function addFaults(program: Command): void {
-  program
-    .command('partition')
+  define(program, 'partition', 'cut nodes off from the others; clients still reach them')
     .argument('<nodes...>', 'for example n1')
-    .description('cut nodes off from the others; clients still reach them')
     .option('--from <nodes>', 'cut them off only from these nodes, for example n2,n3', (text) =>
       text.split(','),
     )
     .option('--one-way', 'the nodes can send to the others, but receive nothing')
     .action((ids: string[], options) => change(program, (at) => partition(at, ids, options)));
-  program
-    .command('heal')
-    .description('end all network partitions and delays; clocks stay as they are')
-    .action(() => change(program, (at) => heal(at)));
-  program
-    .command('skew')
+  define(program, 'heal', 'end all network partitions and delays; clocks stay as they are').action(
+    () => change(program, heal),
+  );
+  define(program, 'skew', 'make the clock of a node wrong')
     .argument('<node>', 'for example n2')
     .argument('<by>', 'for example +800ms or -2s; 0ms corrects the clock')
-    .description('make the clock of a node wrong')
     // Otherwise commander would take -2s for an option.
     .allowUnknownOption()
     .action(async (id: string, by: string) => {
       const skewMs = parseSkewMs(by);
       await change(program, (at) => skew(at, id, skewMs));
     });
-  program
-    .command('delay')
+  define(program, 'delay', 'delay all messages of a node')
     .argument('<node>', 'for example n2')
     .argument('<by>', 'for example 50ms; 0ms ends it')
-    .description('delay all messages of a node')
     .action(async (id: string, by: string) => {
       const delayMs = parseDelayMs(by);
       await change(program, (at) => delay(at, id, delayMs));
     });
-}
-
-function addForNodes(
-  program: Command,
-  name: string,
-  description: string,
-  act: (at: Workplace, ids: readonly string[]) => Promise<void> | void,
-): void {
-  program
-    .command(name)
-    .argument('<nodes...>', 'for example n2')
-    .description(description)
-    .action((ids: string[]) => change(program, async (at) => act(at, ids)));
 }
 
 function workplaceOf(command: Command): Workplace {

@@ -21,11 +21,8 @@ const REPLICAS = 3;
  * Starts nodes, and adds them in one change. A cluster that began with fewer gets three replicas.
  */
 export async function addNodes(at: Workplace, count: number): Promise<void> {
-  const { replication } = await withNewNodes(at, count, (nodes) => ({
-    kind: 'add',
-    nodes,
-    absent: [],
-  }));
+  const add = (nodes: Member[]): MemberChange => ({ kind: 'add', nodes, absent: [] });
+  const { replication } = await withNewNodes(at, count, add);
   if (replication < REPLICAS && replication === existingState(at).nodeCount)
     await carryOut(at, { kind: 'replication', replication: REPLICAS, absent: [] });
 }

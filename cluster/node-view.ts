@@ -4,6 +4,7 @@ import { IdentitySource } from '../src/wire/tls/identity-source.js';
 import { endpointsOf, identityFile, placesOf, type NodePlace } from './state/layout.js';
 import { conditionOf, seeProcess } from './state/own-process.js';
 import { recordOf, type ClusterState } from './state/state.js';
+import { withNode } from '../cli/output/node-reports.js';
 
 /** The current state of a node: its process, and its own report. */
 export interface NodeView {
@@ -76,16 +77,11 @@ function identityIn(file: string | undefined): IdentitySource | undefined {
 }
 
 /** Uses a new connection, because an existing one might wait after an earlier failure. */
-export async function withClient<T>(
-  place: NodePlace,
+export function withClient<T>(
+  { endpoint, adminFile }: NodePlace,
   use: (client: UnaryClient) => Promise<T>,
 ): Promise<T> {
-  const client = openClient(place, ANSWER_WITHIN_MS);
-  try {
-    return await use(client);
-  } finally {
-    client.close();
-  }
+  return withNode(endpoint, { timeoutMs: ANSWER_WITHIN_MS, identity: identityIn(adminFile) }, use);
 }
 
 /**

@@ -39,7 +39,7 @@ export interface Demo {
   /** The newest value of each key. */
   readonly expected: Map<string, string>;
   readonly at: Workplace;
-  /** If aborted, the demo stops at its next step. */
+  /** If aborted, the demo throws the reason at its next step. */
   readonly signal: AbortSignal;
 }
 
@@ -166,7 +166,7 @@ const READ_COLUMNS = ['through', 'at', 'answer', ''].map((title, at) => ({
 }));
 
 async function write(demo: Demo, from: number, count: number, value: string): Promise<void> {
-  refuseAborted(demo.signal);
+  demo.signal.throwIfAborted();
   const { client } = demo.nodes[0] as DemoNode;
   const keys = Array.from({ length: count }, (_, at) => keyOf(demo, from + at));
   const results = await client.batch(
@@ -226,17 +226,13 @@ async function hintedTo({ nodes }: Demo, nodeId: string): Promise<number> {
 
 async function until(demo: Demo, what: string, holds: () => Promise<boolean>): Promise<void> {
   const look = () => {
-    refuseAborted(demo.signal);
+    demo.signal.throwIfAborted();
     return holds();
   };
   if (await holdsWithin(STEP_WITHIN_MS, LOOK_EVERY_MS, look)) return;
   throw new Problem(
     `The demo stopped, because this took longer than ${STEP_WITHIN_MS / 1_000} s: ${what}. Everything is restored.`,
   );
-}
-
-function refuseAborted(signal: AbortSignal): void {
-  if (signal.aborted) throw new Problem('Interrupted. Everything is restored.');
 }
 
 function keyOf({ prefix }: Demo, at: number): string {

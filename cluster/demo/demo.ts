@@ -27,7 +27,7 @@ export async function demo(at: Workplace): Promise<void> {
   if (before !== undefined) await refuseUnfit(at, before);
   const asleep = before ? idsOf(placesOf(before)).filter((id) => !isThere(before, id)) : [];
   try {
-    using stopped = interruption('once');
+    using stopped = interruption('once', () => new Problem('Interrupted. Everything is restored.'));
     await playOn(await up(quiet, {}), at, stopped.signal);
   } finally {
     if (before === undefined) {
