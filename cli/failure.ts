@@ -62,6 +62,10 @@ export function refusal(code: string, message: string, advice = ''): CommandFail
   return new CommandFailure(EXIT.error, code, message, advice);
 }
 
+export function notFound(message: string, advice = ''): CommandFailure {
+  return new CommandFailure(EXIT.notFound, 'NOT_FOUND', message, advice);
+}
+
 /** A node that is needed does not answer or does not serve. */
 export function unavailable(message: string, advice: string): CommandFailure {
   return new CommandFailure(EXIT.unavailable, 'UNAVAILABLE', message, advice);

@@ -14,7 +14,7 @@ import type { Kv } from '../../src/index.js';
 import { certifiedMember } from '../cert/certified.js';
 import { certificatesInUse } from '../cert/identity-notes.js';
 import { withKv } from '../connection.js';
-import { CommandFailure, EXIT } from '../failure.js';
+import { CommandFailure, EXIT, refusal } from '../failure.js';
 import { reportNodes, withNode, type NodeReport } from '../output/node-reports.js';
 import { note, printFields } from '../output/output.js';
 import type { Settings } from '../settings.js';
@@ -37,8 +37,7 @@ export function storedAccess(stored: Uint8Array | undefined): AccessRecord {
   try {
     return stored === undefined ? EMPTY_ACCESS : decodeAccess(stored);
   } catch (error) {
-    throw new CommandFailure(
-      EXIT.error,
+    throw refusal(
       'INVALID_ACCESS_RECORD',
       `the stored access record is not valid (${(error as KvError).message})`,
       'Nodes ignore it, and keep their last rules. Replace it: kvctl role load FILE',

@@ -8,11 +8,10 @@ import {
 import { BUILT_IN_ROLES, type RoleRules } from '../../src/core/access/grant.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { withKv } from '../connection.js';
-import { CommandFailure, EXIT, usageError } from '../failure.js';
+import { notFound, usageError } from '../failure.js';
 import { openInput, readWhole } from '../input.js';
 import { isoTime } from '../output/entry-view.js';
 import { isJson, note, printRows, printView, writeData, type Column } from '../output/output.js';
-import { countArgument, settingsOf } from '../settings.js';
 import { changeAccess, storedAccess } from './change-access.js';
 import { KvCommand } from '../kv-command.js';
 
@@ -64,17 +63,15 @@ function listCommand(): KvCommand {
   );
 }
 
+const PER_SECOND_HELP = 'on each node, for all identities of the role together (default: no limit)';
+
 function setCommand(): KvCommand {
   return new KvCommand('set', 'define a role, or replace all its rules')
     .argument('<name>', 'the role, as given to kvctl cert add --role')
     .option('--read <prefix>', "may read keys that begin so; '' for all (repeatable)", collect)
     .option('--write <prefix>', 'may read and write keys that begin so (repeatable)', collect)
-    .option(
-      '--per-second <calls>',
-      'on each node, for all identities of the role together (default: no limit)',
-      countArgument(1, MAX_PER_SECOND),
-    )
-    .action(async (name: string, options: Partial<RoleRules>, command: KvCommand) => {
+    .count('--per-second <calls>', PER_SECOND_HELP, 1, MAX_PER_SECOND)
+    .run(async (settings, name: string, options: Partial<RoleRules>) => {
       const { read = [], write = [], perSecond } = options;
       if (read.length + write.length === 0) {
         throw usageError('give --read or --write', 'This command replaces all rules of the role.');
@@ -83,7 +80,7 @@ function setCommand(): KvCommand {
         note('warning: * is no wildcard here; a prefix covers all keys that begin with it');
       }
       const rules = { read, write, ...(perSecond !== undefined && { perSecond }) };
-      await changeAccess(settingsOf(command), {
+      await changeAccess(settings, {
         edit(stored) {
           const { roles, revoked } = storedAccess(stored);
           return { roles: new Map(roles).set(name, rules), revoked };
@@ -95,14 +92,13 @@ function setCommand(): KvCommand {
 function deleteCommand(): KvCommand {
   return new KvCommand('delete', 'delete a role; its identities can then use no key')
     .argument('<name>', 'a custom role')
-    .action(async (name: string, _options: unknown, command: KvCommand) => {
-      await changeAccess(settingsOf(command), {
+    .run(async (settings, name: string) => {
+      await changeAccess(settings, {
         edit(stored) {
           const before = storedAccess(stored);
           const roles = new Map(before.roles);
           if (roles.delete(name)) return { ...before, roles };
-          const message = `there is no custom role "${name}"`;
-          throw new CommandFailure(EXIT.notFound, 'NOT_FOUND', message, 'See kvctl role.');
+          throw notFound(`there is no custom role "${name}"`, 'See kvctl role.');
         },
       });
     });
@@ -115,11 +111,11 @@ function loadCommand(): KvCommand {
   )
     .argument('<file>', 'what kvctl role -o json has printed; - for standard input')
     .option('--replace-revocations', 'also lift the revocations that the file does not have')
-    .action(async (file: string, options: { replaceRevocations?: true }, command: KvCommand) => {
+    .run(async (settings, file: string, options: { replaceRevocations?: true }) => {
       const loaded = decodeAccess(
         await readWhole(openInput(file, ''), 2 * DEFAULT_LIMITS.maxValueBytes),
       );
-      await changeAccess(settingsOf(command), {
+      await changeAccess(settings, {
         edit(stored) {
           if (stored === undefined || options.replaceRevocations) return loaded;
           // An old file must not let a name in again that was revoked since.

@@ -2,7 +2,7 @@ import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { createInterface } from 'node:readline';
 import type { EchoClient } from '../../src/wire/server/echo.js';
-import { CommandFailure } from '../failure.js';
+import { refusal } from '../failure.js';
 import { Benchmark } from './latencies.js';
 import { runClosedLoop, type Extent } from './load.js';
 import { perSecondOf } from '../output/durations.js';
@@ -29,9 +29,7 @@ export class EchoRun extends Benchmark<'echo'> {
     const exited = once(server, 'exit');
     const lines = createInterface({ input: server.stdout });
     const [endpoint] = (await Promise.race([once(lines, 'line'), exited])) as [unknown];
-    if (typeof endpoint !== 'string') {
-      throw new CommandFailure(1, 'ECHO_FAILED', 'the echo server did not start');
-    }
+    if (typeof endpoint !== 'string') throw refusal('ECHO_FAILED', 'the echo server did not start');
     const { openEchoClient } = await import('../../src/wire/server/echo.js');
     const value = Buffer.alloc(bytes, 1);
     return new EchoRun(server, exited, openEchoClient(endpoint), value, inFlight);

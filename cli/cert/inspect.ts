@@ -2,7 +2,7 @@ import type { X509Certificate } from 'node:crypto';
 import type { CertificateReport } from '../../src/wire/messages/reports.js';
 import { toSecond, validityOf } from '../../src/wire/tls/certificate.js';
 import { requireAllAnswered } from '../commands/cluster.js';
-import { CommandFailure, EXIT, usageError } from '../failure.js';
+import { refusal, usageError } from '../failure.js';
 import { reportNodes } from '../output/node-reports.js';
 import { note, printFields, printRows, type Column, type Field } from '../output/output.js';
 import { durationArgument, openIdentity, outputOf, settingsOf } from '../settings.js';
@@ -58,11 +58,11 @@ export function checkCommand(): KvCommand {
       'what counts as soon: 30d (default: the last fifth of its life)',
       durationArgument,
     )
-    .action(async ({ within }: { readonly within?: number }, command: KvCommand) => {
-      const { nodes } = await reportNodes(settingsOf(command));
+    .run(async (settings, { within }: { readonly within?: number }) => {
+      const { nodes } = await reportNodes(settings);
       const nowMs = Date.now();
       const certificates = certificatesInUse(nodes);
-      await printRows(outputOf(command), COLUMNS, certificates);
+      await printRows(settings.output, COLUMNS, certificates);
       for (const { id, reason } of nodes) if (reason) note(`${id} cannot be reached: ${reason}`);
       const ending = certificates.filter(({ soon, endsAtMs }) =>
         within === undefined ? soon : endsAtMs - nowMs <= within,
@@ -75,7 +75,7 @@ export function checkCommand(): KvCommand {
         ...staleNotes(nodes),
         ...endingNotes(ending, nowMs),
       ];
-      if (found.length > 0) throw new CommandFailure(EXIT.error, 'CERTIFICATES', found.join('; '));
+      if (found.length > 0) throw refusal('CERTIFICATES', found.join('; '));
       requireAllAnswered(nodes);
     });
 }

@@ -2,7 +2,7 @@ import { formatVersion } from '../../src/core/records/version.js';
 import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { withKv } from '../connection.js';
 import { entryView, writtenAt } from '../output/entry-view.js';
-import { CommandFailure, EXIT, receiptView, replicaLine } from '../failure.js';
+import { notFound, receiptView, replicaLine } from '../failure.js';
 import { note, printFields, printView, writeData } from '../output/output.js';
 import { keyArgument, keyHexOption, type KeyFlags } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
@@ -30,7 +30,7 @@ Examples:
       const format = settings.output ?? 'raw';
       if (entry === undefined) {
         await printView(format, { key: bytesToJson(key), found: false }, '');
-        throw new CommandFailure(EXIT.notFound, 'NOT_FOUND', `${bytesToDisplay(key)} is absent`);
+        throw notFound(`${bytesToDisplay(key)} is absent`);
       }
       const replicas = entry.receipt ? receiptView(entry.receipt).replicas.map(replicaLine) : [];
       if (format !== 'raw') {

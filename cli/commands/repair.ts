@@ -6,7 +6,7 @@ import { adviceOnSilent, reportNodes, withNode, type NodeReport } from '../outpu
 import { withoutName } from '../output/repair-view.js';
 import { figure, note, printRows, type Column } from '../output/output.js';
 import { startProgress } from '../output/progress.js';
-import { settingsOf, type Settings } from '../settings.js';
+import type { Settings } from '../settings.js';
 import { acceptLoss } from './accept-loss.js';
 import { KvCommand } from '../kv-command.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
@@ -55,14 +55,13 @@ Examples:
   kvctl repair --node n2 && kvctl verify
   kvctl repair --node n2 --accept-loss`,
     )
-    .action(async ({ node: only, acceptLoss: accepts }: Flags, command: KvCommand) => {
+    .run(async (settings, { node: only, acceptLoss: accepts }: Flags) => {
       if (accepts === true && only === undefined) {
         throw usageError(
           '--accept-loss needs --node',
           '`kvctl cluster status` names the nodes with damaged records.',
         );
       }
-      const settings = settingsOf(command);
       const { nodes } = await reportNodes(settings);
       const named = nodes.find(({ id }) => id === only);
       if (only !== undefined && named === undefined) {

@@ -1,10 +1,8 @@
-import { Option } from 'commander';
 import { logIn, statusOf } from '../../src/client/sagas/run-log.js';
 import type { Kv, SagaStatus } from '../../src/index.js';
 import { withKv } from '../connection.js';
-import { CommandFailure, EXIT } from '../failure.js';
+import { notFound } from '../failure.js';
 import { note, printFields, printRows, type Column } from '../output/output.js';
-import { countArgument } from '../settings.js';
 import { isoTime, writtenAt } from '../output/entry-view.js';
 import { KvCommand } from '../kv-command.js';
 
@@ -37,16 +35,14 @@ States:
   unreadable its log was overwritten. Repair or delete the key that PROBLEM names
   done, undone  it has ended`;
 
-function namespaceOption(): Option {
-  return new Option('--namespace <prefix>', 'the namespace in which the program defines the saga');
-}
+const NAMESPACE_HELP = 'the namespace in which the program defines the saga';
 
 export function sagaCommand(): KvCommand {
   const list = new KvCommand('list', 'list the open runs')
     .argument('[saga]', 'only those of this saga')
     .option('--all', 'also runs that have ended')
-    .option('--limit <n>', 'at most this many runs', countArgument(1, 100_000), 1_000)
-    .addOption(namespaceOption())
+    .count('--limit <n>', 'at most this many runs', 1, 100_000, 1_000)
+    .option('--namespace <prefix>', NAMESPACE_HELP)
     .details(`${STATES}\n\nExample:\n  kvctl saga list buy --all`)
     .run(async (settings, saga: string | undefined, options: ListFlags) => {
       const runs: Row[] = [];
@@ -70,14 +66,13 @@ export function sagaCommand(): KvCommand {
   const show = new KvCommand('show', 'show one run, with its input and the results of its steps')
     .argument('<saga>', 'name of the saga')
     .argument('<id>', 'id of the run')
-    .addOption(namespaceOption())
+    .option('--namespace <prefix>', NAMESPACE_HELP)
     .details(`${STATES}\n\nExample:\n  kvctl saga show buy order-17`)
     .run(async (settings, saga: string, id: string, options: { namespace?: string }) => {
       const run = await withKv(settings, (kv) =>
         readRun(kv.namespace(`${options.namespace ?? ''}saga/`), saga, id),
       );
-      if (run === undefined)
-        throw new CommandFailure(EXIT.notFound, 'NOT_FOUND', `the saga ${saga} has no run ${id}`);
+      if (run === undefined) throw notFound(`the saga ${saga} has no run ${id}`);
       const { view, more } = run;
       const fields = [
         ...COLUMNS.map((column) => [column.title.toLowerCase(), column.cell(run)] as const),

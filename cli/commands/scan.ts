@@ -3,7 +3,7 @@ import { withKv } from '../connection.js';
 import { entryView, isoTime } from '../output/entry-view.js';
 import { usageError } from '../failure.js';
 import { renderTable, writeData, type Column } from '../output/output.js';
-import { countArgument, keyArgument, keyHexOption } from '../settings.js';
+import { keyArgument, keyHexOption } from '../settings.js';
 import type { Entry } from '../../src/index.js';
 import { KvCommand } from '../kv-command.js';
 import { arrayWriter } from '../import/export-writer.js';
@@ -43,11 +43,7 @@ export function rangeCommand(name: string, description: string): KvCommand {
 export function scanCommand(): KvCommand {
   return rangeCommand('scan', 'print keys in order, with their values')
     .option('--reverse', 'from the last key to the first')
-    .option(
-      '--limit <n>',
-      'print at most this many keys',
-      countArgument(1, Number.MAX_SAFE_INTEGER),
-    )
+    .count('--limit <n>', 'print at most this many keys', 1, Number.MAX_SAFE_INTEGER)
     .option('--keys-only', 'print only keys; values are not even sent')
     .addOption(keyHexOption())
     .details(

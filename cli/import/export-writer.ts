@@ -4,7 +4,7 @@ import { formatVersion } from '../../src/core/records/version.js';
 import type { Entry } from '../../src/index.js';
 import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { isoTime } from '../output/entry-view.js';
-import { CommandFailure } from '../failure.js';
+import { refusal, type CommandFailure } from '../failure.js';
 import { compactJson, memberTexts, parseJson } from './json-text.js';
 import type { RecordFormat } from './record-reader.js';
 
@@ -142,5 +142,5 @@ const NEEDS_QUOTES = /[",\r\n]/;
 
 function unsayable(entry: Entry<Uint8Array>, problem: string, advice: string): CommandFailure {
   const message = `the value of ${bytesToDisplay(entry.key)} ${problem}`;
-  return new CommandFailure(1, 'NOT_EXPORTABLE', message, advice);
+  return refusal('NOT_EXPORTABLE', message, advice);
 }

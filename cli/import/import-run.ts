@@ -1,6 +1,6 @@
 import { formatCount } from '../output/durations.js';
 import { BrokenInput } from './broken-input.js';
-import { CommandFailure, EXIT } from '../failure.js';
+import { refusal, type CommandFailure } from '../failure.js';
 import { entryOf, type ImportPlan } from './import-entry.js';
 import type { ImportProgress } from './import-progress.js';
 import { ImportPump, type PumpOptions, type PutTarget } from './import-pump.js';
@@ -168,8 +168,7 @@ async function pumpRecords(
 }
 
 function doesNotFit(records: number): CommandFailure {
-  return new CommandFailure(
-    EXIT.error,
+  return refusal(
     'RESUME_REFUSED',
     `record ${formatCount(records)} does not end where the resume file says`,
     'Run the import again with --restart, which starts from the beginning.',

@@ -1,6 +1,6 @@
 import { renameSync, rmSync, writeFileSync, type Stats } from 'node:fs';
 import * as v from 'valibot';
-import { CommandFailure } from '../failure.js';
+import { refusal, type CommandFailure } from '../failure.js';
 import { readIfThere } from '../system.js';
 
 const count = v.pipe(v.number(), v.integer(), v.minValue(0));
@@ -34,12 +34,12 @@ export function readResumePoint(
   const text = readIfThere(file);
   if (text === undefined) return undefined;
   const { success, output: point } = v.safeParse(v.pipe(v.string(), v.parseJson(), schema), text);
-  if (!success) throw refusal(file, 'is damaged, or not a resume file');
+  if (!success) throw cannotResume(file, 'is damaged, or not a resume file');
   if (point.input.bytes !== input.bytes || point.input.modifiedMs !== input.modifiedMs) {
-    throw refusal(file, `belongs to another file, or ${point.input.path} has changed since`);
+    throw cannotResume(file, `belongs to another file, or ${point.input.path} has changed since`);
   }
   if (point.plan !== plan) {
-    throw refusal(file, `was written with other options (${point.plan}; now ${plan})`);
+    throw cannotResume(file, `was written with other options (${point.plan}; now ${plan})`);
   }
   return point;
 }
@@ -54,11 +54,7 @@ export function removeResumePoint(file: string): void {
   rmSync(file, { force: true });
 }
 
-function refusal(file: string, problem: string): CommandFailure {
-  return new CommandFailure(
-    1,
-    'RESUME_REFUSED',
-    `the resume file ${file} ${problem}`,
-    'Start from the beginning with --restart, or name another file with --resume-file.',
-  );
+function cannotResume(file: string, problem: string): CommandFailure {
+  const advice = 'Start from the beginning with --restart, or name another file with --resume-file.';
+  return refusal('RESUME_REFUSED', `the resume file ${file} ${problem}`, advice);
 }

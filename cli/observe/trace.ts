@@ -4,10 +4,10 @@ import { delCommand } from '../commands/del.js';
 import { getCommand } from '../commands/get.js';
 import { putCommand } from '../commands/put.js';
 import { scanCommand } from '../commands/scan.js';
-import { asKvError, CommandFailure, EXIT, usageError } from '../failure.js';
+import { asKvError, notFound, usageError } from '../failure.js';
 import { reportNodes } from '../output/node-reports.js';
 import { isJson, note, printRows, writeData } from '../output/output.js';
-import { settingsOf, type Settings } from '../settings.js';
+import type { Settings } from '../settings.js';
 import { answersOf, type Look } from './look.js';
 import { traceText } from './trace-view.js';
 import { KvCommand } from '../kv-command.js';
@@ -30,15 +30,12 @@ Example:
   }
   const show = new KvCommand('show', 'draw a trace that the nodes still remember')
     .argument('<id>', 'a trace id, from a log or from your tracing system')
-    .action(async (id: string, _options: unknown, command: KvCommand) => {
+    .run(async (settings, id: string) => {
       if (!/^[\da-f]{32}$/i.test(id)) throw usageError('id: must be 32 hexadecimal digits');
-      const settings = settingsOf(command);
       const { output } = settings;
       const spans = await readSpans(settings, await reportNodes(settings), id.toLowerCase());
-      if (spans.length === 0) {
-        const advice = 'A node keeps its last 8,192 spans, until it stops.';
-        throw new CommandFailure(EXIT.notFound, 'NOT_FOUND', `no node has trace ${id}`, advice);
-      }
+      const advice = 'A node keeps its last 8,192 spans, until it stops.';
+      if (spans.length === 0) throw notFound(`no node has trace ${id}`, advice);
       if (isJson(output)) await printRows(output, [], spans);
       else await writeData(draw(spans));
     });

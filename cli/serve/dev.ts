@@ -6,7 +6,6 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { note } from '../output/output.js';
 import { OrphanGuard } from '../process/orphan-guard.js';
-import { countArgument } from '../settings.js';
 import { loadConfig } from './config.js';
 import { serve } from './serve.js';
 import { KvCommand } from '../kv-command.js';
@@ -24,7 +23,7 @@ export function devCommand(): KvCommand {
     .allowUnknownOption()
     .action(() => runCluster(process.argv.slice(process.argv.indexOf('cluster') + 1)));
   return new KvCommand('dev', 'run one node for development on 127.0.0.1, until Ctrl-C')
-    .option('--port <port>', 'port to listen on', countArgument(1, 65_535), DEFAULT_PORT)
+    .count('--port <port>', 'port to listen on', 1, 65_535, DEFAULT_PORT)
     .option('--data <folder>', 'keep the data there (default: it is deleted at the end)')
     .details(
       `
