@@ -232,8 +232,8 @@ function placementCommand(): KvCommand {
 const SHARE_COLUMNS: readonly Column<ReturnType<typeof sharesOf>[number]>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   { title: 'ZONE', cell: ({ zone }) => zone },
-  { title: 'PARTITIONS', align: 'right', cell: ({ partitions }) => String(partitions) },
-  { title: 'FIRST OF', align: 'right', cell: ({ first }) => String(first) },
+  figure('PARTITIONS', ({ partitions }) => String(partitions)),
+  figure('FIRST OF', ({ first }) => String(first)),
 ];
 
 /** Of how many partitions each member is a replica, and of how many the first. */

@@ -50,10 +50,8 @@ Examples:
           throw usageError('--prefix: must not be empty, because that would delete every key');
         if (keyTexts.length > 0) throw usageError('--prefix does not go with keys');
         if (options.receipt === true) throw usageError('--receipt goes with keys, not --prefix');
-        return (options.dryRun ? previewAll : deleteAll)(
-          settings,
-          keyArgument(options.prefix, isHex),
-        );
+        const prefix = keyArgument(options.prefix, isHex);
+        return (options.dryRun ? previewAll : deleteAll)(settings, prefix);
       }
       if (keyTexts.length === 0) throw usageError("missing required argument 'keys'");
       const keys = keyTexts.map((text) => keyArgument(text, isHex));

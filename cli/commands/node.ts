@@ -32,10 +32,8 @@ export function nodeCommand(): KvCommand {
   )
     .argument('[node]', 'id or HOST:PORT (default: the first endpoint)')
     .run(async (settings, name: string | undefined) => {
-      const { endpoint, address, through, status } = await statusOf(
-        name ?? (settings.endpoints[0] as string),
-        settings,
-      );
+      const asked = name ?? (settings.endpoints[0] as string);
+      const { endpoint, address, through, status } = await statusOf(asked, settings);
       const format = settings.output ?? 'table';
       const { peers, faults } = status;
       const way = [...new Set([address || endpoint, through ?? endpoint])].join(', through ');
@@ -76,12 +74,8 @@ export function nodeCommand(): KvCommand {
         ['memory', formatBytes(status.memoryBytes)],
         ...faults.map((fault) => ['injected fault', printable(fault)] as const),
       ];
-      await printFields(format, fields, {
-        endpoint,
-        through,
-        ...status,
-        hlc: formatVersion(status.hlc),
-      });
+      const view = { endpoint, through, ...status, hlc: formatVersion(status.hlc) };
+      await printFields(format, fields, view);
       if (format === 'table' && peers.length > 0) {
         await writeData(`\n${renderTable(PEER_COLUMNS, peers)}`);
       }

@@ -20,7 +20,7 @@ import { dryRunOption, Preview, type PlannedWrite } from '../output/preview.js';
 import { encodingOption } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
 
-type Line = Record<string, unknown>;
+type Fields = Record<string, unknown>;
 
 interface TransactOptions {
   readonly encoding?: string;
@@ -63,8 +63,9 @@ Example:
       });
       await withKv(settings, async (kv) => {
         const transaction = kv.transaction();
-        for (const record of lines) addLine(transaction, record);
-        const writes = writesIn(lines);
+        const all = lines.flatMap((record) => addLine(transaction, record));
+        // Of several writes of a key, the last one counts.
+        const writes = [...new Map(all.map((write) => [latin1Of(write.key), write])).values()];
         if (!dryRun) return printCommit(settings.output, await transaction.commit(), writes);
         const bytes = writes.reduce((sum, { value }) => sum + (value?.length ?? 0), 0);
         if (bytes > MAX_TRANSACTION_BYTES)
@@ -79,44 +80,34 @@ Example:
     });
 }
 
-/** The last put or delete of each key, which is the one that counts. */
-function writesIn(lines: readonly InputRecord[]): PlannedWrite[] {
-  const writes = new Map<string, PlannedWrite>();
-  for (const record of lines) {
-    const operation = 'problem' in record ? record : parseOperation(record.value);
-    if ('problem' in operation || operation.type === 'get') continue;
-    const key = operation.key as Uint8Array;
-    writes.set(latin1Of(key), { ...operation, key });
-  }
-  return [...writes.values()];
-}
-
 async function readLines(file?: string, encoding?: string): Promise<InputRecord[]> {
   const input = openInput(file, 'name a file, or pipe the transaction in');
   const lines: InputRecord[] = [];
   for await (const records of await readOperations(input, encoding)) {
     for (const record of records) {
-      if ('problem' in record) throw refusal(record, record.problem);
+      if ('problem' in record) throw badLine(record, record.problem);
       if (lines.push(record) > MAX_LINES)
-        throw refusal(record, `the limit is ${MAX_LINES} operations`);
+        throw badLine(record, `the limit is ${MAX_LINES} operations`);
     }
   }
   if (lines.length === 0) throw usageError('the input has no operation; nothing was written');
   return lines;
 }
 
-function addLine(transaction: Transaction<Uint8Array>, record: InputRecord): void {
-  const json = Object('value' in record && record.value) as Line;
+/** Returns the write that the line asks for. A check has none. */
+function addLine(transaction: Transaction<Uint8Array>, record: InputRecord): PlannedWrite[] {
+  const json = Object('value' in record && record.value) as Fields;
   try {
-    const problem = (json['op'] === 'check' ? addCheck : addChange)(transaction, json);
-    if (problem !== undefined) throw refusal(record, problem);
+    const added = (json['op'] === 'check' ? addCheck : addChange)(transaction, json);
+    if (typeof added === 'string') throw badLine(record, added);
+    return added;
   } catch (error) {
-    throw error instanceof KvError ? refusal(record, error.message) : error;
+    throw error instanceof KvError ? badLine(record, error.message) : error;
   }
 }
 
-/** Returns what is wrong with the line. */
-function addChange(transaction: Transaction<Uint8Array>, json: Line): string | undefined {
+/** Returns the write, or what is wrong with the line. */
+function addChange(transaction: Transaction<Uint8Array>, json: Fields): PlannedWrite[] | string {
   if (!['put', 'del', 'delete'].includes(json['op'] as string))
     return 'op: must be "check", "put" or "del"';
   const operation = parseOperation(json);
@@ -124,11 +115,11 @@ function addChange(transaction: Transaction<Uint8Array>, json: Line): string | u
   if (operation.type === 'put')
     transaction.put(operation.key, operation.value, { ttlMs: operation.ttlMs });
   else transaction.delete(operation.key);
-  return undefined;
+  return [operation as PlannedWrite];
 }
 
-/** Returns what is wrong with the line. */
-function addCheck(transaction: Transaction<Uint8Array>, json: Line): string | undefined {
+/** Returns no write, or what is wrong with the line. */
+function addCheck(transaction: Transaction<Uint8Array>, json: Fields): PlannedWrite[] | string {
   const { op: _, key, ...rest } = json;
   const bytes = jsonToBytes(key);
   if (bytes === undefined) return 'key: must be text or {"base64": ...}';
@@ -139,10 +130,10 @@ function addCheck(transaction: Transaction<Uint8Array>, json: Line): string | un
     return 'a check takes exactly one of "value" (text), "version" (from kvctl get --with-version) and "absent":true';
   }
   transaction.check(bytes, expected);
-  return undefined;
+  return [];
 }
 
-function refusal({ line }: InputRecord, problem: string): Error {
+function badLine({ line }: InputRecord, problem: string): Error {
   return usageError(`line ${line}: ${problem}; nothing was written`);
 }
 

@@ -6,7 +6,7 @@ import { idsOf } from '../../src/core/members/member-list.js';
 import type { Welcome } from '../../src/io/messages/link.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
-import { usageError } from '../failure.js';
+import { asKvError, usageError } from '../failure.js';
 import { MemberSearch, noAnswer, type NodeReport } from '../observe/member-search.js';
 import { figure, type Column } from './output.js';
 import type { Settings } from '../settings.js';
@@ -35,39 +35,11 @@ export async function withNode<T>(
 }
 
 /**
- * Asks all endpoints at once and returns the first answer, so that a hung node causes no delay. If
- * none answers, the error names each endpoint with its reason.
- */
-async function askAnyNode<T>(
-  settings: Settings,
-  use: (node: UnaryClient) => Promise<T>,
-): Promise<T> {
-  const asked = settings.endpoints.map((endpoint) => withNode(endpoint, settings, use));
-  try {
-    return await Promise.any(asked);
-  } catch (error) {
-    const failures = (error as AggregateError).errors as unknown[];
-    const refusal = failures.find((each) => !(each instanceof KvError) || !each.retryable);
-    if (refusal !== undefined) throw refusal;
-    const [first] = failures as KvError[];
-    if (failures.length === 1) throw first;
-    const reasons = (failures as KvError[]).map(({ message }, at) => {
-      const who = `${settings.endpoints[at]}: `;
-      return message.startsWith(who) ? message : who + message;
-    });
-    throw new KvError('UNAVAILABLE', `no endpoint answered\n  ${reasons.join('\n  ')}`, {
-      cause: first,
-    });
-  }
-}
-
-/**
  * Asks all endpoints at once, and returns the most complete answer.
  *
  * A node that is cut off from the others may answer first, and knows less than they do. But waiting
  * for all answers would wait for hung nodes too. So an answer that misses nothing is returned at
- * once. After any other, better ones have {@link MORE_WITHIN_MS} to arrive. Throws like {@link
- * askAnyNode}.
+ * once. After any other, better ones have {@link MORE_WITHIN_MS} to arrive.
  */
 export function askForMost<T>(
   settings: Settings,
@@ -75,12 +47,28 @@ export function askForMost<T>(
   missing: (answer: T) => number,
 ): Promise<T> {
   let most: T | undefined;
-  return askAnyNode(settings, async (node) => {
+  const ask = async (node: UnaryClient): Promise<T> => {
     const answer = await use(node);
     if (most === undefined || missing(answer) < missing(most)) most = answer;
     if (missing(answer) > 0) await sleep(Math.min(MORE_WITHIN_MS, settings.timeoutMs / 4));
     return most;
+  };
+  const asked = settings.endpoints.map((endpoint) => withNode(endpoint, settings, ask));
+  return Promise.any(asked).catch(({ errors }: AggregateError) => {
+    throw failureOfAll(settings.endpoints, errors);
   });
+}
+
+/** The first failure that no retry can mend, or else one that names each endpoint's reason. */
+function failureOfAll(endpoints: readonly string[], failures: readonly unknown[]): unknown {
+  const refusal = failures.find((each) => !(each instanceof KvError) || !each.retryable);
+  const [cause] = failures;
+  if (refusal !== undefined || failures.length === 1) return refusal ?? cause;
+  const reasons = (failures as readonly KvError[]).map(({ message }, at) => {
+    const who = `${endpoints[at]}: `;
+    return message.startsWith(who) ? message : who + message;
+  });
+  return new KvError('UNAVAILABLE', `no endpoint answered\n  ${reasons.join('\n  ')}`, { cause });
 }
 
 /**
@@ -128,14 +116,11 @@ export async function withMembers<T>(
     opened.set(endpoint, node);
     return node;
   };
-  const search = new MemberSearch(cluster, settings, (endpoint) =>
-    nodeAt(endpoint)
-      .status()
-      .then(
-        (report) => ({ endpoint, report, roundTripMs: undefined }),
-        (error: unknown) => noAnswer(endpoint, error),
-      ),
-  );
+  const search = new MemberSearch(cluster, settings, async (endpoint) => {
+    const report = await nodeAt(endpoint).status().catch(asKvError);
+    if (report instanceof KvError) return noAnswer(endpoint, report);
+    return { endpoint, report, roundTripMs: undefined };
+  });
   const results = ids.map(async (id) => {
     const found = await search.find(memberNamed(id, cluster.members));
     return use(found, nodeAt(found.endpoint));
@@ -162,25 +147,21 @@ export async function reportNodes(
   between?: Between,
 ): Promise<{ readonly cluster: Welcome; readonly nodes: readonly NodeReport[] }> {
   const cluster = await describeCluster(settings);
-  const nodes = await withMembers(
-    settings,
-    cluster,
-    idsOf(cluster.members),
-    async (found, node) => {
-      const { report: first, endpoint } = found;
-      if (first === undefined) return found;
-      try {
-        await between?.(node, first);
-        // The first call has included the time to connect, so a second one is measured.
-        const askedMs = performance.now();
-        const report = await node.status();
-        const earlier = between && first.writer === report.writer && { before: first };
-        return { ...found, report, ...earlier, roundTripMs: performance.now() - askedMs };
-      } catch (error) {
-        return { ...found, ...noAnswer(endpoint, error) };
-      }
-    },
-  );
+  const ids = idsOf(cluster.members);
+  const nodes = await withMembers(settings, cluster, ids, async (found, node) => {
+    const { report: first, endpoint } = found;
+    if (first === undefined) return found;
+    try {
+      await between?.(node, first);
+      // The first call has included the time to connect, so a second one is measured.
+      const askedMs = performance.now();
+      const report = await node.status();
+      const earlier = between && first.writer === report.writer && { before: first };
+      return { ...found, report, ...earlier, roundTripMs: performance.now() - askedMs };
+    } catch (error) {
+      return { ...found, ...noAnswer(endpoint, error) };
+    }
+  });
   return { cluster, nodes };
 }
 
