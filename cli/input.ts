@@ -57,6 +57,17 @@ export async function readWhole(input: Input, maxBytes: number): Promise<Uint8Ar
   return Buffer.concat(parts);
 }
 
+export async function* withoutFirst(
+  bytes: number,
+  chunks: AsyncIterable<Uint8Array>,
+): AsyncGenerator<Uint8Array> {
+  let left = bytes;
+  for await (const chunk of chunks) {
+    if (left < chunk.length) yield chunk.subarray(left);
+    left = Math.max(left - chunk.length, 0);
+  }
+}
+
 /**
  * Reads a value that was piped in for this command alone, as in `date | kvctl put now`.
  *

@@ -9,7 +9,7 @@ import { formatBytes, formatCount, formatDuration, formatItems } from '../output
 import { isoTime } from '../output/entry-view.js';
 import { describeCluster, withMembers } from '../output/node-reports.js';
 import { note, printView, writeData, type OutputFormat } from '../output/output.js';
-import { startProgress, type Progress } from '../output/progress.js';
+import { Progress } from '../output/progress.js';
 import { durationArgument, keyArgument, keyHexOption, outputOf, settingsOf } from '../settings.js';
 import { backUp, backUpToPipe, type Saved, type Source } from './back-up.js';
 import { removeOldChains } from './chain.js';
@@ -83,7 +83,7 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
     return checkLatest(outputOf(command), folder, options.checkLatest);
   const settings = settingsOf(command);
   return withLongRun(settings, async (run) => {
-    const progress = startProgress({ verb: 'backed up', items: 'keys' });
+    const progress = new Progress({ verb: 'backed up', items: 'keys' });
     const ended = new AbortController();
     let saved: Saved;
     try {

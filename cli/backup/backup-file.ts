@@ -3,6 +3,7 @@ import { refusal } from '../failure.js';
 import { jsonToBytes, type BytesJson } from '../output/byte-text.js';
 import { damaged, FORMAT, NOT_ASCII, type Header, type Line, type Summary } from './file-format.js';
 import { latin1Of } from '../../src/core/bytes.js';
+import { parseJson } from '../import/json-text.js';
 
 /** More than a piece with the largest value, escaped. It bounds memory for any input. */
 const MAX_PIECE_BYTES = 16 * 1024 * 1024;
@@ -98,11 +99,8 @@ export class BackupFile {
 
 /** No fields if the text is not a JSON object. */
 function fieldsOf(text: string): Fields {
-  try {
-    return Object(JSON.parse(text)) as Fields;
-  } catch {
-    return {};
-  }
+  const parsed = parseJson(text);
+  return parsed.ok ? (Object(parsed.value) as Fields) : {};
 }
 
 function headerOf(name: string, firstLine: string): Header {

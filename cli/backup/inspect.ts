@@ -2,7 +2,7 @@ import { refusal } from '../failure.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
 import { figure, printRows, printView, type Column, type OutputFormat } from '../output/output.js';
-import { startProgress } from '../output/progress.js';
+import { Progress } from '../output/progress.js';
 import type { BackupFile } from './backup-file.js';
 import {
   backupNames,
@@ -32,7 +32,7 @@ export async function chainAt(folder: Folder, atMs = Infinity): Promise<Chain> {
 
 /** Reads a chain as a restore does, and returns the number of its keys. */
 export async function checkChain(chain: Chain): Promise<number> {
-  using progress = startProgress({ verb: 'checked', items: 'keys' });
+  using progress = new Progress({ verb: 'checked', items: 'keys' });
   let keys = 0;
   for await (const { length } of readChain(chain)) progress.update((keys += length));
   return keys;
@@ -93,7 +93,7 @@ const COLUMNS: readonly Column<Listed>[] = [
 /** Lists damaged files too, and then throws for the first one. */
 export async function printList(format: OutputFormat, folder: Folder): Promise<void> {
   const names = await backupNames(folder);
-  const progress = startProgress({ verb: 'read', items: 'files', total: names.length });
+  const progress = new Progress({ verb: 'read', items: 'files', total: names.length });
   const rows: Listed[] = [];
   let failure: unknown;
   for (const name of names) {

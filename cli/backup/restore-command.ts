@@ -6,7 +6,7 @@ import { KvCommand } from '../kv-command.js';
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { note, printView, writeData, type OutputFormat } from '../output/output.js';
 import { dryRunOption, formatChanges, Preview } from '../output/preview.js';
-import { startProgress } from '../output/progress.js';
+import { Progress } from '../output/progress.js';
 import { keyArgument, keyHexOption, outputOf, settingsOf } from '../settings.js';
 import type { BackupFile } from './backup-file.js';
 import type { Chain } from './chain.js';
@@ -149,7 +149,7 @@ async function write(
   const { at, cluster } = (selection.chain.at(-1) as BackupFile).header;
   const verb = options.dryRun ? 'would restore' : 'restoring';
   note(`${verb} ${at} of cluster ${cluster} into cluster ${kv.cluster().name}`);
-  let progress = startProgress({ verb: 'checked', items: 'keys' });
+  let progress = new Progress({ verb: 'checked', items: 'keys' });
   const job: RestoreJob = {
     ...selection,
     kv,
@@ -172,7 +172,7 @@ async function write(
     for await (const changes of changesOf(job, tally)) await preview.add(changes);
     await preview.end();
   } else {
-    progress = startProgress({ verb: 'restored', items: 'keys', total: keys });
+    progress = new Progress({ verb: 'restored', items: 'keys', total: keys });
     await restore(job, tally)
       .finally(() => progress.stop())
       .catch((error: unknown) => Promise.reject(asPartlyDone(error, tally)));

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { TextDecoder } from 'node:util';
 import { usageError } from '../failure.js';
-import { openInput } from '../input.js';
+import { openInput, withoutFirst } from '../input.js';
 import { PRIVATE } from '../output/output-file.js';
 import { BackupFile } from './backup-file.js';
 import { ABANDONED } from './file-format.js';
@@ -28,7 +28,7 @@ export async function withSingleFile(
   const text = () =>
     asWritten(buffer[0] === GZIP_START ? unzipped(name, chunksOf(handle)) : chunksOf(handle));
   const start = await abandonedBytes(text());
-  const file = await BackupFile.open(name, () => after(start, text()));
+  const file = await BackupFile.open(name, () => withoutFirst(start, text()));
   if (file.header.kind !== 'full') {
     throw usageError(`${name} is an increment`, `Name its folder, with --at ${file.header.at}`);
   }
@@ -63,14 +63,6 @@ async function abandonedBytes(chunks: AsyncIterable<Buffer>): Promise<number> {
     if (at !== -1) abandoned = read - window.length + at + NEW_START.length;
   }
   return abandoned;
-}
-
-async function* after(bytes: number, chunks: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
-  let left = bytes;
-  for await (const chunk of chunks) {
-    if (left < chunk.length) yield chunk.subarray(left);
-    left = Math.max(left - chunk.length, 0);
-  }
 }
 
 /** A restore reads twice. So a pipe goes into a file, which has no name and ends with the process. */

@@ -5,8 +5,8 @@ import { IdentitySource } from '../../src/wire/tls/identity-source.js';
 import { unlessFails } from '../system.js';
 
 /**
- * The address and zone for which a node was certified. Its own file knows best, if that lies beside
- * the identity of this command. Otherwise the member list of that identity may know.
+ * The address and zone for which a node was certified. They are taken from the node's identity file,
+ * if that lies beside the identity of this command. Otherwise from the member list in our own.
  */
 export function certifiedMember(own: IdentitySource | undefined, id: string): Member | undefined {
   if (own === undefined) return undefined;

@@ -4,7 +4,7 @@ import { bytesToDisplay, bytesToJson } from '../output/byte-text.js';
 import { formatItems } from '../output/durations.js';
 import { withNode } from '../output/node-reports.js';
 import { note, printRows, type Column } from '../output/output.js';
-import { startProgress } from '../output/progress.js';
+import { Progress } from '../output/progress.js';
 import type { Settings } from '../settings.js';
 
 const COLUMNS: readonly Column<GivenUpRecord>[] = [
@@ -16,7 +16,7 @@ const COLUMNS: readonly Column<GivenUpRecord>[] = [
 export function acceptLoss(node: string, endpoint: string, settings: Settings): Promise<void> {
   return withNode(endpoint, settings, async (client) => {
     const rows: GivenUpRecord[] = [];
-    const progress = startProgress({ verb: 'given up', items: 'records' });
+    const progress = new Progress({ verb: 'given up', items: 'records' });
     try {
       await client.acceptLoss((record) => {
         rows.push(record);

@@ -11,7 +11,7 @@ import { withKv } from '../connection.js';
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { usageError } from '../failure.js';
 import { figure, note, printView, renderTable, type Column } from '../output/output.js';
-import { startProgress } from '../output/progress.js';
+import { Progress } from '../output/progress.js';
 import { durationOption, type Settings } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
 
@@ -105,7 +105,7 @@ function extentOf({ operations, seconds, rate }: BenchFlags): Extent {
 }
 
 async function load(run: Pick<BenchRun, 'load'>, records: number): Promise<void> {
-  using progress = startProgress({ verb: 'loaded', items: 'records', total: records });
+  using progress = new Progress({ verb: 'loaded', items: 'records', total: records });
   await run.load((stored) => progress.update(stored));
   progress.note(`loaded ${formatItems(records, 'record')}`);
 }

@@ -7,7 +7,7 @@ import { formatCount, formatItems } from '../output/durations.js';
 import { note, printFields } from '../output/output.js';
 import { dryRunOption, Preview } from '../output/preview.js';
 import { interrupted, interruption } from '../process/interruption.js';
-import { startProgress } from '../output/progress.js';
+import { Progress } from '../output/progress.js';
 import { keyArgument, keyHexOption, type KeyFlags, type Settings } from '../settings.js';
 import { failIfShadowed, printWritten, writtenView } from '../output/written-view.js';
 import { KvCommand } from '../kv-command.js';
@@ -106,7 +106,7 @@ export async function deleteUnder(
   prefix: Uint8Array,
   signal: AbortSignal,
 ): Promise<{ deleted: number; hidden: Written[] }> {
-  using progress = startProgress({ verb: 'deleted', items: 'keys' });
+  using progress = new Progress({ verb: 'deleted', items: 'keys' });
   const hidden: Written[] = [];
   let deleted = 0;
   let mayHaveDeleted = false;

@@ -5,7 +5,7 @@ import { createExportWriter, type ExportWriter } from '../import/export-writer.j
 import { usageError } from '../failure.js';
 import { note, writeData } from '../output/output.js';
 import { OutputFile } from '../output/output-file.js';
-import { startProgress } from '../output/progress.js';
+import { Progress } from '../output/progress.js';
 import { extensionOf, RECORD_FORMATS, type RecordFormat } from '../import/record-reader.js';
 import { keyArgument, keyHexOption } from '../settings.js';
 import { interrupted, interruption } from '../process/interruption.js';
@@ -97,7 +97,7 @@ async function writeAll(
   writer: ExportWriter,
   write: (text: string) => Promise<unknown> | undefined,
 ): Promise<number> {
-  using progress = startProgress({ verb: 'exported', items: 'keys' });
+  using progress = new Progress({ verb: 'exported', items: 'keys' });
   let keys = 0;
   let piece = '';
   for await (const entry of entries) {

@@ -5,7 +5,7 @@ import { asKvError, unavailable, usageError, type CommandFailure } from '../fail
 import { adviceOnSilent, reportNodes, withNode, type NodeReport } from '../output/node-reports.js';
 import { withoutName } from '../output/repair-view.js';
 import { figure, note, printRows, type Column } from '../output/output.js';
-import { startProgress } from '../output/progress.js';
+import { Progress } from '../output/progress.js';
 import type { Settings } from '../settings.js';
 import { acceptLoss } from './accept-loss.js';
 import { KvCommand } from '../kv-command.js';
@@ -84,7 +84,7 @@ Examples:
 
 /** One after the other, because a node refuses a comparison while another one is under way. */
 async function repairAll(nodes: readonly NodeReport[], settings: Settings): Promise<RepairRow[]> {
-  using progress = startProgress({ verb: 'copied', items: 'records' });
+  using progress = new Progress({ verb: 'copied', items: 'records' });
   const rows: RepairRow[] = [];
   let copiedBefore = 0;
   for (const { id: node, endpoint, reason } of nodes) {

@@ -9,7 +9,7 @@ import { formatCount, formatDuration, formatItems } from '../output/durations.js
 import { asKvError, differs, unavailable, type CommandFailure } from '../failure.js';
 import { bestConnected, reportNodes, withNode } from '../output/node-reports.js';
 import { jsonText, note, renderTable, writeData, type Format } from '../output/output.js';
-import { startProgress } from '../output/progress.js';
+import { Progress } from '../output/progress.js';
 import { withoutName } from '../output/repair-view.js';
 import { COPY_COLUMNS, copyRows, copyView } from '../output/replica-copies.js';
 import type { Settings } from '../settings.js';
@@ -67,7 +67,7 @@ Examples:
 async function verify(settings: Settings, limit: number, deep?: true): Promise<Verification> {
   const disks = deep && (await checkDisks(settings));
   const endpoint = await bestConnected(settings);
-  using progress = startProgress({ verb: 'compared', items: 'partitions', total: PARTITIONS });
+  using progress = new Progress({ verb: 'compared', items: 'partitions', total: PARTITIONS });
   const differences: DifferenceReport[] = [];
   const summary = await withNode(endpoint, settings, (node) =>
     node.verify({
@@ -95,18 +95,17 @@ async function checkDisks(settings: Settings): Promise<CheckedDisk[]> {
   const { nodes } = await reportNodes(settings);
   const unread = { records: 0, misread: 0, misreadKeys: [] };
   const disks = nodes.map(({ id }): CheckedDisk => ({ node: id, ...unread }));
-  const progress = startProgress({ verb: 'read', items: 'records' });
+  using progress = new Progress({ verb: 'read', items: 'records' });
   const checks = nodes.map(async ({ id: node, endpoint, reason }, at) => {
     const record = (news: Partial<CheckedDisk>): void => {
       disks[at] = { ...(disks[at] as CheckedDisk), ...news, node };
-      const records = disks.reduce((sum, disk) => sum + disk.records, 0);
-      progress.update(records);
+      progress.update(disks.reduce((sum, disk) => sum + disk.records, 0));
     };
     if (reason !== undefined) return record({ reason });
     const checked = withNode(endpoint, settings, (client) => client.checkDisk(record));
     return checked.catch((error: unknown) => record({ reason: asKvError(error).message }));
   });
-  await Promise.all(checks).finally(() => progress.stop());
+  await Promise.all(checks);
   return disks;
 }
 

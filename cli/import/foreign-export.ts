@@ -4,6 +4,7 @@ import { BrokenInput } from './broken-input.js';
 import type { InputRecord, RecordBatches } from './record-assembler.js';
 import { readArray } from './record-reader.js';
 import type { TextInput } from './text-encoding.js';
+import { withoutFirst } from '../input.js';
 
 export const FOREIGN_STORES = ['etcd', 'etcd-keys', 'consul'] as const;
 /**
@@ -66,7 +67,8 @@ export async function* readForeign(
   // place would lose data. So the import waits for a first value, and is refused if there is none
   // among very many keys.
   let held: InputRecord[] = [];
-  for await (const records of readArray(without(chunks, header.length + before.length), splitter)) {
+  const keys = withoutFirst(header.length + before.length, chunks);
+  for await (const records of readArray(keys, splitter)) {
     hasLease ||= someHave(records, 'lease');
     hasValue ||= someHave(records, 'value');
     held.push(...records.map((record) => asEntry(record, etcdEntry)));
@@ -104,12 +106,4 @@ function etcdEntry({ key, value = '' }: Fields): unknown {
 
 function asEntry(record: InputRecord, entryOf: (fields: Fields) => unknown): InputRecord {
   return 'problem' in record ? record : { ...record, value: entryOf(Object(record.value)) };
-}
-
-async function* without(chunks: TextInput['chunks'], bytes: number): AsyncGenerator<Uint8Array> {
-  let left = bytes;
-  for await (const chunk of chunks) {
-    yield chunk.subarray(Math.min(left, chunk.length));
-    left = Math.max(0, left - chunk.length);
-  }
 }

@@ -1,14 +1,9 @@
-import { closeSync, openSync, writeSync } from 'node:fs';
+import { closeSync, openSync, rmSync, writeSync } from 'node:fs';
 import { hash32 } from '../../src/core/records/hash.js';
 import { AcknowledgedPrefix } from './acknowledged-prefix.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { PRIVATE } from '../output/output-file.js';
-import {
-  readResumePoint,
-  removeResumePoint,
-  writeResumePoint,
-  type InputIdentity,
-} from './resume-point.js';
+import { readResumePoint, writeResumePoint, type InputIdentity } from './resume-point.js';
 
 export interface ImportProgressOptions {
   readonly input: InputIdentity;
@@ -134,7 +129,7 @@ export class ImportProgress {
   /** Removes the resume point, because there is nothing left to continue. */
   finish(): void {
     this.isSaved = false;
-    if (this.options.resumeFile !== undefined) removeResumePoint(this.options.resumeFile);
+    if (this.options.resumeFile !== undefined) rmSync(this.options.resumeFile, { force: true });
   }
 
   close(): void {

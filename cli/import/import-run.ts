@@ -7,7 +7,7 @@ import { ImportPump, type PumpOptions, type PutTarget } from './import-pump.js';
 import { openRecords, type SourceOptions } from './import-source.js';
 import { openInput, type Input } from '../input.js';
 import { note } from '../output/output.js';
-import { startProgress, type Progress } from '../output/progress.js';
+import { Progress } from '../output/progress.js';
 import type { RecordBatches } from './record-assembler.js';
 import { UnusedFields } from './unused-fields.js';
 import { interrupted, interruption } from '../process/interruption.js';
@@ -78,7 +78,7 @@ export async function runImport(
   const showing = setInterval(show, PROGRESS_EVERY_MS);
   try {
     const { batches, hasPlaces } = await openRecords(input, settings.source, tell);
-    progress = startProgress({
+    progress = new Progress({
       verb: 'imported',
       items: 'records',
       total: hasPlaces ? input.stats?.size : undefined,

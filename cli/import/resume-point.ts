@@ -1,4 +1,4 @@
-import { renameSync, rmSync, writeFileSync, type Stats } from 'node:fs';
+import { renameSync, writeFileSync, type Stats } from 'node:fs';
 import * as v from 'valibot';
 import { refusal, type CommandFailure } from '../failure.js';
 import { readIfThere } from '../system.js';
@@ -48,10 +48,6 @@ export function readResumePoint(
 export function writeResumePoint(file: string, point: ResumePoint): void {
   writeFileSync(`${file}.new`, `${JSON.stringify({ format: 1, ...point })}\n`);
   renameSync(`${file}.new`, file);
-}
-
-export function removeResumePoint(file: string): void {
-  rmSync(file, { force: true });
 }
 
 function cannotResume(file: string, problem: string): CommandFailure {

@@ -1,4 +1,4 @@
-import { startProgress, type Progress } from '../output/progress.js';
+import { Progress } from '../output/progress.js';
 import { Option } from 'commander';
 import { PARTITIONS, type Member } from '../../src/core/cluster/placement.js';
 import { KvError } from '../../src/core/errors.js';
@@ -138,9 +138,8 @@ class ChangeView implements ChangeWatcher {
     if (step === 'copying' && total > 0) {
       // The total is an estimate, which grows with the writes.
       this.#shown.total = total;
-      this.#bar ??= startProgress(
-        Object.assign(this.#shown, { startDone: copied, startItems: copied }),
-      );
+      const start = { startDone: copied, startItems: copied };
+      this.#bar ??= new Progress(Object.assign(this.#shown, start));
       this.#bar.update(copied);
     } else this.stop();
     const text = waits.map(waitLine).join('\n');

@@ -95,5 +95,3 @@ export class Progress extends RateMeter {
     process.stderr.write(CLEAR_LINE + (bar + line).slice(0, width));
   }
 }
-
-export const startProgress = (options: ProgressOptions): Progress => new Progress(options);

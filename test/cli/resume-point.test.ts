@@ -2,11 +2,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
-import {
-  readResumePoint,
-  removeResumePoint,
-  writeResumePoint,
-} from '../../cli/import/resume-point.js';
+import { readResumePoint, writeResumePoint } from '../../cli/import/resume-point.js';
 
 const input = { path: 'cities.json', bytes: 1_000, modifiedMs: 5 };
 const point = { input, plan: '--key {a}', records: 7, byte: 70, rejected: 1 };
@@ -22,12 +18,10 @@ describe('a resume point', () => {
 
   afterEach(() => rmSync(folder, { recursive: true }));
 
-  test('can be read until it is removed', () => {
+  test('is read as it was written', () => {
     expect(readResumePoint(file, input, point.plan)).toBeUndefined();
     writeResumePoint(file, point);
     expect(readResumePoint(file, input, point.plan)).toMatchObject(point);
-    removeResumePoint(file);
-    expect(readResumePoint(file, input, point.plan)).toBeUndefined();
   });
 
   test('is refused if the input or the options have changed', () => {

@@ -1,5 +1,7 @@
 // Values as people read and type them.
 
+import { parseJson } from '../../../import/json-text.js';
+
 const HEX_LINE_BYTES = 16;
 /** Deeper levels are not indented further. The text would grow with the square of the depth. */
 const MAX_INDENT = 16;
@@ -44,14 +46,7 @@ export function hexDump(bytes: Uint8Array): string {
   }).join('\n');
 }
 
-export function isJson(text: string): boolean {
-  try {
-    JSON.parse(text);
-    return true;
-  } catch {
-    return false;
-  }
-}
+export const isJson = (text: string): boolean => parseJson(text).ok;
 
 /** Changes only white space. Parsing and printing would round large numbers, and drop double keys. */
 export function indentJson(json: string): string {
