@@ -16,7 +16,7 @@ import {
   identityFile,
   MAX_NODES,
   placesOf,
-  type Layout,
+  type LocalLayout,
 } from './state/layout.js';
 import {
   down,
@@ -97,7 +97,7 @@ function addLifecycle(program: Command): void {
     .option('--secure', 'with TLS, and an identity for each node and for you')
     .action(async (options: { nodes?: number; basePort?: number; secure?: true }) => {
       const at = workplaceOf(program);
-      const wanted: Partial<Layout> = {
+      const wanted: Partial<LocalLayout> = {
         ...(options.nodes !== undefined && { nodeCount: options.nodes }),
         ...(options.basePort !== undefined && { basePort: options.basePort }),
         ...(options.secure && { identities: identitiesFolder(at.stateFolder) }),

@@ -7,7 +7,7 @@ import {
   placesOf,
   selectPlaces,
   memberAt,
-  type Layout,
+  type LocalLayout,
   type NodePlace,
 } from './state/layout.js';
 import {
@@ -38,7 +38,7 @@ import { idsOf } from '../src/core/members/member-list.js';
  * Starts all nodes that are not running, and waits until the cluster is ready. What `wanted` leaves
  * open is taken from the existing cluster, or else from the defaults.
  */
-export async function up(at: Workplace, wanted: Partial<Layout>): Promise<ClusterState> {
+export async function up(at: Workplace, wanted: Partial<LocalLayout>): Promise<ClusterState> {
   const state = readState(at.stateFolder) ?? newState({ ...DEFAULT_LAYOUT, ...wanted });
   refuseOtherLayout(at, state, wanted);
   for (const { id } of placesOf(state)) {
@@ -114,7 +114,7 @@ export function removeFiles({ stateFolder }: Workplace, id: string): void {
     rmSync(path, { recursive: true, force: true });
 }
 
-function refuseOtherLayout(at: Workplace, state: ClusterState, wanted: Partial<Layout>): void {
+function refuseOtherLayout(at: Workplace, state: ClusterState, wanted: Partial<LocalLayout>): void {
   const advice = `Delete it first (\`${at.script} wipe\`), or use another folder (\`--state-dir\`).`;
   if (wanted.identities !== undefined && state.identities === undefined)
     throw new Problem(`The cluster in ${at.shownFolder} was made without --secure. ${advice}`);
@@ -163,7 +163,7 @@ async function startMissing(
 }
 
 /** They are valid for ten years, because nobody renews the certificates of a local cluster. */
-async function issueIdentities(layout: Layout): Promise<void> {
+async function issueIdentities(layout: LocalLayout): Promise<void> {
   if (layout.identities === undefined || existsSync(layout.identities)) return;
   const { CaFolder } = await import('../cli/cert/ca-folder.js');
   const members = placesOf(layout).map(memberAt);

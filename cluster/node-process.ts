@@ -7,7 +7,7 @@ import {
   identityFile,
   logFile,
   serveArguments,
-  type Layout,
+  type LocalLayout,
   type NodePlace,
 } from './state/layout.js';
 import {
@@ -43,7 +43,7 @@ export interface StartedNode {
  * serves.
  */
 export function startNodeProcess(
-  layout: Layout,
+  layout: LocalLayout,
   place: NodePlace,
   stateFolder: string,
   kvctl = KVCTL_PATH,

@@ -4,20 +4,20 @@ import type { Folder } from './folder.js';
 
 // Nothing builds on the last file of a chain. If it were lost, a restore would silently take an
 // older snapshot. So each backup names the one before it, and an empty file names the newest.
-// A folder without that mark is still whole.
+// A folder without that marker is still whole.
 
-const MARK = /^latest-(\d{8}T\d{6}Z-(?:full|changes))$/;
+const MARKER = /^latest-(\d{8}T\d{6}Z-(?:full|changes))$/;
 
-/** The name of the last backup that was made. A copy of the folder may keep older marks too. */
+/** The name of the last backup that was made. A copy of the folder may keep older markers too. */
 export async function markedLatest(folder: Folder): Promise<string | undefined> {
-  return (await marksOf(folder)).at(-1)?.replace(MARK, '$1.jsonl.gz');
+  return (await markersOf(folder)).at(-1)?.replace(MARKER, '$1.jsonl.gz');
 }
 
 export async function markLatest(folder: Folder, name: string): Promise<void> {
-  const mark = `latest-${name.replace('.jsonl.gz', '')}`;
-  const marks = await marksOf(folder);
-  if (!marks.includes(mark)) await folder.write(mark, async () => {});
-  for (const other of marks) if (other !== mark) await folder.remove(other);
+  const marker = `latest-${name.replace('.jsonl.gz', '')}`;
+  const markers = await markersOf(folder);
+  if (!markers.includes(marker)) await folder.write(marker, async () => {});
+  for (const other of markers) if (other !== marker) await folder.remove(other);
 }
 
 /** Throws if a backup that was made after this one, and up to `atMs`, is known to be missing. */
@@ -38,6 +38,6 @@ async function nameBefore(folder: Folder, name: string): Promise<string | undefi
   return typeof header?.previous === 'string' ? header.previous : header?.after;
 }
 
-async function marksOf(folder: Folder): Promise<string[]> {
-  return (await folder.names()).filter((name) => MARK.test(name)).sort();
+async function markersOf(folder: Folder): Promise<string[]> {
+  return (await folder.names()).filter((name) => MARKER.test(name)).sort();
 }

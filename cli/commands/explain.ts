@@ -38,14 +38,14 @@ Example:
     )
     .run(async (settings, keyText: string, options: { readonly keyHex?: true }) => {
       const key = keyArgument(keyText, options.keyHex);
-      const { report, cluster, asides } = await gatherCopies(key, settings);
+      const { report, cluster, states } = await gatherCopies(key, settings);
       const winners = report.winner.split(',').map((id) => id.trim());
       const copies = renderTable(columns(winners), report.replicas);
       const text = [
         `${bytesToDisplay(key)}  partition ${report.partition}, as ${cluster.nodeId} sees it\n`,
         copies,
         `${bytesToDisplay(Buffer.from(report.why))}\n`,
-        renderTable(ASIDE_COLUMNS, asides),
+        renderTable(STATE_COLUMNS, states),
       ].join('\n');
       const view = {
         key: bytesToJson(key),
@@ -54,7 +54,7 @@ Example:
         winners: winners.filter((id) => id !== ''),
         why: report.why,
         replicas: report.replicas.map(copyView),
-        nodes: asides.map(asideView),
+        nodes: states.map(stateView),
       };
       const { output } = settings;
       await printView(output, view, output === 'raw' ? copies.replace(/^.*\n/, '') : text);
@@ -64,14 +64,14 @@ Example:
 }
 
 /** What a replica knows about the key besides its copy. */
-interface Aside {
+interface KeyState {
   readonly node: string;
   readonly local?: LocalKeyReport;
   /** Why the replica did not answer. */
   readonly reason?: string;
 }
 
-/** A frozen node holds up both steps. So the copies get half of the timeout, and the asides then the rest. */
+/** A frozen node holds up both steps. So the copies get half of the timeout, and the states then the rest. */
 export async function gatherCopies(key: Uint8Array, settings: Settings) {
   let endMs = Infinity;
   const [report, cluster] = await askForMost(
@@ -85,21 +85,21 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
   const leftMs = Math.max(Math.floor(endMs - performance.now()), 1);
   const timeoutMs = silentReplicas(report) > 0 ? leftMs : settings.timeoutMs;
   const ids = report.replicas.map(({ node }) => node);
-  const asides = await withMembers(
+  const states = await withMembers(
     { ...settings, timeoutMs },
     cluster,
     ids.filter((id) => cluster.members.some((member) => member.id === id)),
-    async ({ id: node, reason }, client): Promise<Aside> => {
+    async ({ id: node, reason }, client): Promise<KeyState> => {
       if (reason !== undefined) return { node, reason };
       const local = await client.explainLocal(key).catch(asKvError);
       if (local instanceof KvError) return { node, reason: local.message };
       return { node, local };
     },
   );
-  return { report, cluster, asides };
+  return { report, cluster, states };
 }
 
-const ASIDE_COLUMNS: readonly Column<Aside>[] = [
+const STATE_COLUMNS: readonly Column<KeyState>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   {
     title: 'OWES IT TO',
@@ -117,7 +117,7 @@ function horizonText(horizon: Version | undefined): string {
   return horizon === undefined ? '-' : writtenAt(horizon);
 }
 
-function asideView({ node, local, reason }: Aside) {
+function stateView({ node, local, reason }: KeyState) {
   if (local === undefined) return { node, reachable: false, reason };
   const { hintsOwed, promised, committed, rounds } = local;
   return {

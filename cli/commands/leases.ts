@@ -7,7 +7,7 @@ import { KvCommand } from '../kv-command.js';
 import { parseDurationMs } from '../output/durations.js';
 import { printFields, type OutputFormat } from '../output/output.js';
 import { interruption } from '../process/interruption.js';
-import { givenUp, onceHeld, runWhile, type Held } from '../process/run-while.js';
+import { onceHeld, release, runWhile, type HeldLease } from '../process/run-while.js';
 import { durationArgument, durationBetween, graceOption } from '../settings.js';
 
 interface LeaseFlags {
@@ -131,12 +131,12 @@ Examples:
 }
 
 /** Holds the leadership until it is lost, or `stopped` fires. */
-async function lead(held: Held, stopped: AbortSignal): Promise<number> {
+async function lead(held: HeldLease, stopped: AbortSignal): Promise<number> {
   if (!stopped.aborted && !held.signal.aborted)
     await Promise.race([once(stopped, 'abort'), once(held.signal, 'abort')]);
   if (held.signal.aborted)
     throw new CommandFailure(EXIT.lost, 'LOST', (held.signal.reason as Error).message);
-  return (await givenUp(held)) ? EXIT.ok : EXIT.lost;
+  return (await release(held)) ? EXIT.ok : EXIT.lost;
 }
 
 /** Prints the current leader and each new one, until SIGINT or SIGTERM arrives. */

@@ -8,7 +8,7 @@ import type { Entry } from '../../src/index.js';
 import { KvCommand } from '../kv-command.js';
 import { arrayWriter } from '../import/export-writer.js';
 
-export interface ScanOptions {
+export interface ScanFlags {
   readonly prefix?: string;
   readonly from?: string;
   readonly to?: string;
@@ -21,7 +21,7 @@ export interface ScanOptions {
 type Found = Entry<Uint8Array | undefined>;
 
 const KEY: Column<Found> = { title: 'KEY', cell: ({ key }) => bytesToDisplay(key) };
-const VALUE: Column<Found> = { title: 'VALUE', cell: ({ value }) => preview(value) };
+const VALUE: Column<Found> = { title: 'VALUE', cell: ({ value }) => valueStart(value) };
 const VERSION: Column<Found> = { title: 'VERSION', cell: (entry) => entryView(entry).version };
 const EXPIRES_AT: Column<Found> = {
   title: 'EXPIRES AT',
@@ -56,7 +56,7 @@ Examples:
   kvctl scan --from user/1 --to user/2 -o jsonl
   kvctl scan --prefix city/ --keys-only -o raw | wc -l`,
     )
-    .run(async (settings, argument: string | undefined, options: ScanOptions) => {
+    .run(async (settings, argument: string | undefined, options: ScanFlags) => {
       const range = rangeOf(argument, options);
       const { keysOnly = false, reverse, limit } = options;
       const columns = keysOnly ? [KEY, VERSION] : [KEY, VALUE, VERSION];
@@ -84,7 +84,7 @@ export function rawLine({ key, value }: Found): Uint8Array {
   return Buffer.concat([...cells, Buffer.from('\n')]);
 }
 
-export function rangeOf(argument: string | undefined, options: ScanOptions) {
+export function rangeOf(argument: string | undefined, options: ScanFlags) {
   const isHex = options.keyHex;
   if (argument !== undefined && options.prefix !== undefined) {
     throw usageError('the argument and --prefix both give the prefix');
@@ -138,7 +138,7 @@ async function printBlocks(
   if (shown.length === 0 || block.length > 0) await print();
 }
 
-export function preview(value: Uint8Array | undefined): string {
+export function valueStart(value: Uint8Array | undefined): string {
   if (value === undefined) return '';
   // Text that is cut inside a character would be taken for binary. So the bytes are cut between
   // characters, well beyond the preview, and the preview is cut from the decoded text.

@@ -10,11 +10,11 @@ import { OutputFile } from '../output/output-file.js';
 import { dataFlushed, isJson, note, writeData, type OutputFormat } from '../output/output.js';
 import { ChangeCommand } from '../process/change-command.js';
 import { graceOption, keyArgument, keyHexOption } from '../settings.js';
-import { preview, rangeCommand, rangeOf, rawLine, type ScanOptions } from './scan.js';
+import { rangeCommand, rangeOf, rawLine, valueStart, type ScanFlags } from './scan.js';
 import { interruption } from '../process/interruption.js';
 import { readIfThere } from '../system.js';
 
-interface WatchOptions extends ScanOptions {
+interface WatchOptions extends ScanFlags {
   readonly key?: string;
   readonly all?: true;
   readonly resume?: string;
@@ -137,6 +137,6 @@ function lineOf(change: Seen, format: OutputFormat): string | Uint8Array {
   const entry = type === 'put' ? change : Object.assign(change, { value: undefined });
   if (isJson(format)) return `${JSON.stringify({ type, ...entryView(entry) })}\n`;
   if (format === 'raw') return Buffer.concat([Buffer.from(`${type}\t`), rawLine(entry)]);
-  const cells = [type.padEnd('delete'.length), bytesToDisplay(entry.key), preview(entry.value)];
+  const cells = [type.padEnd('delete'.length), bytesToDisplay(entry.key), valueStart(entry.value)];
   return `${cells.join('  ')}  ${formatVersion(entry.version)}\n`;
 }

@@ -1,9 +1,9 @@
 import { BoundedText, MAX_RECORD_BYTES, type TakenText } from './bounded-text.js';
 import { BrokenInput } from './broken-input.js';
-import type { Place } from './record-assembler.js';
+import type { RecordPlace } from './record-assembler.js';
 
 /** The text of one array element. It may be invalid JSON. */
-export type RawRecord = Place & TakenText;
+export type RawRecord = RecordPlace & TakenText;
 
 export interface ArrayOptions {
   /** The input has only the elements, without brackets around them or commas between them. */

@@ -1,6 +1,6 @@
 import { CsvHeaderSearch, type CsvHeader, type CsvOptions } from './csv-header.js';
 import { CsvRow } from './csv-row.js';
-import type { Line } from './line-cutter.js';
+import type { TextLine } from './line-cutter.js';
 import type { RecordForm, Taken } from './record-assembler.js';
 
 /**
@@ -17,7 +17,7 @@ export class CsvRows implements RecordForm {
     this.#search = new CsvHeaderSearch(options);
   }
 
-  take({ number, text, lineBreak }: Line): Taken {
+  take({ number, text, lineBreak }: TextLine): Taken {
     if (this.#header === undefined) {
       const found = this.#search.take(number, text, lineBreak);
       if (found === 'open') return 'open';

@@ -43,7 +43,7 @@ export function entryText({ key, value, version, expiresAtMs }: Entry<Uint8Array
 function valueText(entry: Entry<Uint8Array>): string {
   const text = decodeText(entry.value);
   if (text === undefined || !parseJson(text).ok) {
-    throw unsayable(entry, 'is not JSON', 'Export without --values.');
+    throw notExportable(entry, 'is not JSON', 'Export without --values.');
   }
   return compactJson(text);
 }
@@ -67,7 +67,7 @@ function entryTable({ separator }: ExportPlan): ExportWriter {
     entry(entry) {
       const text = decodeText(entry.value);
       if (text === undefined || !isUtf8(entry.key)) {
-        throw unsayable(entry, 'is not text', 'CSV holds only text; use --format jsonl.');
+        throw notExportable(entry, 'is not text', 'CSV holds only text; use --format jsonl.');
       }
       const header = isFirst ? names : '';
       isFirst = false;
@@ -93,14 +93,14 @@ function recordTable(plan: ExportPlan): ExportWriter {
       const parsed = parseJson(text);
       const record = parsed.ok && parsed.value;
       if (typeof record !== 'object' || record === null || Array.isArray(record)) {
-        throw unsayable(entry, 'is not a JSON object', 'Use --format jsonl.');
+        throw notExportable(entry, 'is not a JSON object', 'Use --format jsonl.');
       }
       const fields = record as Record<string, unknown>;
       columns ??= Object.keys(fields);
       const known = columns;
       const extra = Object.keys(fields).find((name) => !known.includes(name));
       if (extra !== undefined) {
-        throw unsayable(
+        throw notExportable(
           entry,
           `has a field "${extra}", for which there is no column`,
           'Name all columns with --columns, or use --format jsonl.',
@@ -140,7 +140,7 @@ function csvRow(cells: readonly string[], separator: string, quoted = NEEDS_QUOT
 
 const NEEDS_QUOTES = /[",\r\n]/;
 
-function unsayable(entry: Entry<Uint8Array>, problem: string, advice: string): CommandFailure {
+function notExportable(entry: Entry<Uint8Array>, problem: string, advice: string): CommandFailure {
   const message = `the value of ${bytesToDisplay(entry.key)} ${problem}`;
   return refusal('NOT_EXPORTABLE', message, advice);
 }

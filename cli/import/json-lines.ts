@@ -1,5 +1,5 @@
 import { compactJson, JSON_TOKEN, parseJson } from './json-text.js';
-import type { Line } from './line-cutter.js';
+import type { TextLine } from './line-cutter.js';
 import type { RecordForm, Taken } from './record-assembler.js';
 
 /**
@@ -20,7 +20,7 @@ export class JsonLines implements RecordForm {
   #hasValue = false;
   #problem = '';
 
-  take({ text: line }: Line): Taken {
+  take({ text: line }: TextLine): Taken {
     if (this.#depth > 0) return this.#goOn(line);
     const text = line.trim();
     if (text === '') return 'nothing';

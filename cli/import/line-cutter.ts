@@ -1,6 +1,6 @@
 import { BoundedText, MAX_RECORD_BYTES, type TakenText } from './bounded-text.js';
 
-export interface Line extends TakenText {
+export interface TextLine extends TakenText {
   /** Line number, from 1. */
   readonly number: number;
   /** Offset of the next line in the input, in bytes. */
@@ -26,8 +26,8 @@ export class LineCutter {
     this.#line = new BoundedText(maxBytes);
   }
 
-  push(chunk: Uint8Array): Line[] {
-    const lines: Line[] = [];
+  push(chunk: Uint8Array): TextLine[] {
+    const lines: TextLine[] = [];
     if (chunk.length === 0) return lines;
     let from = 0;
     if (this.#endsInCr) {
@@ -60,12 +60,12 @@ export class LineCutter {
   }
 
   /** The last line, if it has no line break. */
-  end(): Line[] {
+  end(): TextLine[] {
     if (this.#endsInCr) return [this.#cut(this.#byte, '\r')];
     return this.#line.isEmpty ? [] : [this.#cut(this.#byte, '')];
   }
 
-  #cut(endByte: number, lineBreak: string): Line {
+  #cut(endByte: number, lineBreak: string): TextLine {
     const number = this.#number++;
     const { text, problem } = this.#line.take();
     const hasMark = number === 1 && text.charCodeAt(0) === BYTE_ORDER_MARK;

@@ -1,7 +1,7 @@
-import type { Line } from './line-cutter.js';
+import type { TextLine } from './line-cutter.js';
 
 /** Where a record is in the input. */
-export interface Place {
+export interface RecordPlace {
   /** Line on which it begins, from 1. */
   readonly line: number;
   /** Offset of its end, in bytes. */
@@ -9,7 +9,7 @@ export interface Place {
 }
 
 /** A record, also as compact JSON with all digits of its numbers; or a text with its problem. */
-export type InputRecord = Place &
+export type InputRecord = RecordPlace &
   (
     | { readonly value: unknown; readonly json: string }
     | { readonly problem: string; readonly text: string }
@@ -37,7 +37,7 @@ const MAX_OPEN_BYTES = 4.5 * 1024 * 1024;
 
 /** A format whose records are made of lines. */
 export interface RecordForm {
-  take(line: Line): Taken;
+  take(line: TextLine): Taken;
   /** Drops the record that has not ended, and returns what is wrong with it. */
   giveUp(): string;
   end?(): void;
@@ -52,16 +52,16 @@ export interface RecordForm {
  */
 export class RecordAssembler {
   /** The lines so far of a record that has not ended. */
-  #open: Line[] = [];
+  #open: TextLine[] = [];
   /** Lines to read again before any other, in reverse order. */
-  readonly #again: Line[] = [];
+  readonly #again: TextLine[] = [];
 
   constructor(
     private readonly form: RecordForm,
     private readonly maxBytes = MAX_OPEN_BYTES,
   ) {}
 
-  push(lines: readonly Line[]): InputRecord[] {
+  push(lines: readonly TextLine[]): InputRecord[] {
     const records: InputRecord[] = [];
     for (const line of lines) {
       this.#take(line, records);
@@ -86,7 +86,7 @@ export class RecordAssembler {
     }
   }
 
-  #take(line: Line, records: InputRecord[]): void {
+  #take(line: TextLine, records: InputRecord[]): void {
     const [first = line] = this.#open;
     if (line.problem !== undefined) {
       const fault = first === line ? line.problem : this.form.giveUp();
@@ -117,7 +117,7 @@ export class RecordAssembler {
   }
 
   #reject(problem: string, records: InputRecord[]): void {
-    const [first, ...others] = this.#open as [Line, ...Line[]];
+    const [first, ...others] = this.#open as [TextLine, ...TextLine[]];
     records.push({ line: first.number, endByte: first.endByte, problem, text: first.text });
     this.#open = [];
     for (const line of others.reverse()) this.#again.push(line);

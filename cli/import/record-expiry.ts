@@ -64,14 +64,14 @@ export function likelyOption(path: readonly string[], value: unknown): string {
 }
 
 /** Empty text counts as absent, because CSV has empty cells. */
-export function isSaid(value: unknown): boolean {
+export function isGiven(value: unknown): boolean {
   return value !== undefined && value !== null && value !== '';
 }
 
 /** The expiry in one field of a record, or as text why it is invalid. Undefined: it has none. */
 export function expiryIn(record: unknown, field: ExpiryField): ImportedExpiry | string | undefined {
   const value = fieldOf(record, field.path);
-  if (!isSaid(value)) return undefined;
+  if (!isGiven(value)) return undefined;
   const number = numberIn(value);
   if (number === -1) return undefined;
   const { kind, path, unit } = field;

@@ -4,7 +4,7 @@ import { CsvRows } from './csv-rows.js';
 import type { CsvOptions } from './csv-header.js';
 import { JsonLines } from './json-lines.js';
 import { compactJson, parseJson } from './json-text.js';
-import { LineCutter, type Line } from './line-cutter.js';
+import { LineCutter, type TextLine } from './line-cutter.js';
 import { RecordAssembler, type InputRecord, type RecordBatches } from './record-assembler.js';
 import type { ArraySplitter, RawRecord } from './array-splitter.js';
 
@@ -80,13 +80,13 @@ export async function checkUtf8(chunks: AsyncIterable<Uint8Array>): Promise<void
   for await (const lines of linesOf(chunks)) refuseOtherEncodings(lines);
 }
 
-async function* linesOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<readonly Line[]> {
+async function* linesOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<readonly TextLine[]> {
   const cutter = new LineCutter();
   for await (const chunk of chunks) yield cutter.push(chunk);
   yield cutter.end();
 }
 
-function refuseOtherEncodings(lines: readonly Line[]): void {
+function refuseOtherEncodings(lines: readonly TextLine[]): void {
   const other = lines.find(({ problem }) => problem === NOT_UTF8);
   if (other === undefined) return;
   throw new BrokenInput(

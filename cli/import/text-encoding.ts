@@ -37,7 +37,7 @@ export async function openText(
 }
 
 /** Decodes a whole file in UTF-8 or UTF-16. Throws {@link BrokenInput} for anything else. */
-export function decodeText(bytes: Uint8Array): string {
+export function decodeFile(bytes: Uint8Array): string {
   const encoding = encodingOf(bytes);
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(bytes);

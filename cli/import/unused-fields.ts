@@ -3,7 +3,7 @@ import { printable } from '../output/byte-text.js';
 import { BrokenInput } from './broken-input.js';
 import { base64Mark, usedFields, type ImportPlan } from './import-entry.js';
 import { fieldOf } from './key-template.js';
-import { isSaid, likelyOption, optionOf, type ExpiryField } from './record-expiry.js';
+import { isGiven, likelyOption, optionOf, type ExpiryField } from './record-expiry.js';
 
 /** Records whose field names are data would otherwise fill the memory and the terminal. */
 const MOST_NAMED = 100;
@@ -16,7 +16,7 @@ type Fields = Readonly<Record<string, unknown>>;
 export class UnusedFields {
   readonly #used: readonly string[];
   /** Fields that are used, or were named already. */
-  readonly #settled: Set<string>;
+  readonly #known: Set<string>;
   /** Fields of which only a part is used. */
   readonly #parents: ReadonlySet<string>;
   /** The fields that options name for the expiry, until a record has them. */
@@ -28,7 +28,7 @@ export class UnusedFields {
 
   constructor(private readonly plan: ImportPlan) {
     this.#used = usedFields(plan);
-    this.#settled = new Set(this.#used);
+    this.#known = new Set(this.#used);
     this.#parents = new Set(
       this.#used.flatMap((name) =>
         [...name.matchAll(/\./g)].map((dot) => name.slice(0, dot.index)),
@@ -47,13 +47,13 @@ export class UnusedFields {
     const dropped: string[] = [];
     for (const name of this.#newFields(record, '')) {
       const value = fieldOf(record, name.split('.'));
-      if (this.#settled.size < MOST_REMEMBERED) this.#settled.add(name);
+      if (this.#known.size < MOST_REMEMBERED) this.#known.add(name);
       if (this.#isAlias(record, name, value) || isOfAnExport(record, name)) continue;
       const isExpiry = isLikeExpiry(name, value);
       this.#hasUnusedExpiry ||= isExpiry;
       if (!isExpiry && this.#isWhole) continue;
       if (++this.#named > MOST_NAMED) break;
-      this.#settled.add(name);
+      this.#known.add(name);
       if (isExpiry) warnings.push(expiryWarning(name, value));
       else dropped.push(name);
     }
@@ -87,7 +87,7 @@ export class UnusedFields {
     const found: string[] = [];
     for (const own in record) {
       const [name, value] = [parent + own, (record as Fields)[own]];
-      if (this.#settled.has(name) || !isSaid(value)) continue;
+      if (this.#known.has(name) || !isGiven(value)) continue;
       if (name === 'base64' && base64Mark(this.plan, record) !== undefined) continue;
       if (this.#parents.has(name)) found.push(...this.#newFields(value, `${name}.`));
       else found.push(name);

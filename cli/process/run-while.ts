@@ -8,7 +8,7 @@ import { interrupted, interruption } from './interruption.js';
 import { whyWaiting } from '../output/lease-view.js';
 
 /** A lock or leadership that this process holds. */
-export interface Held {
+export interface HeldLease {
   /** For messages: `lock jobs`. */
   readonly what: string;
   readonly token: string;
@@ -19,7 +19,7 @@ export interface Held {
   giveUp(): Promise<boolean>;
 }
 
-function heldOf(what: string, lease: Lock | Leadership): Held {
+function heldOf(what: string, lease: Lock | Leadership): HeldLease {
   const giveUp = () => ('resign' in lease ? lease.resign() : lease.release());
   return { what, token: lease.token, signal: lease.signal, isHeld: () => lease.held, giveUp };
 }
@@ -37,7 +37,7 @@ const PASSED_ON: readonly NodeJS.Signals[] = ['SIGINT', 'SIGHUP', 'SIGQUIT', 'SI
  * Resolves with the exit code of the command, or with {@link EXIT.lost} if the lock was lost.
  */
 export async function runWhile(
-  held: Held,
+  held: HeldLease,
   words: readonly string[],
   environment: NodeJS.ProcessEnv,
   graceMs: number,
@@ -67,7 +67,7 @@ export async function runWhile(
     if (problem !== undefined) note(`error: ${problem}`);
     if (await group.endRest(graceMs))
       note(`warning: ended processes that ${words[0]} had left running`);
-    const isKept = await givenUp(held);
+    const isKept = await release(held);
     // Without kvctl, Ctrl-C would have ended the script around the command too. The terminal sent
     // it to the command alone, so it is repeated here for our own process group.
     if (interruptedBy !== undefined) process.kill(0, interruptedBy);
@@ -90,7 +90,7 @@ export async function onceHeld(
   kv: Kv<Uint8Array>,
   { what, key }: { readonly what: string; readonly key: string },
   wait: (signal: AbortSignal) => Promise<Lock | Leadership>,
-  use: (held: Held, signal: AbortSignal) => Promise<number>,
+  use: (held: HeldLease, signal: AbortSignal) => Promise<number>,
 ): Promise<number> {
   let isOver = false;
   const tell = async (): Promise<void> => {
@@ -111,7 +111,7 @@ export async function onceHeld(
     });
   if (held && !signal.aborted) return await use(held, signal);
   // The signal may have come while the lock was being granted.
-  if (held) await givenUp(held);
+  if (held) await release(held);
   throw interrupted('interrupted while waiting; nothing was run');
 }
 
@@ -119,7 +119,7 @@ export async function onceHeld(
  * Releases the lock or leadership. Resolves with false if it was lost before. If the release fails,
  * it expires by itself after --ttl.
  */
-export async function givenUp(held: Held): Promise<boolean> {
+export async function release(held: HeldLease): Promise<boolean> {
   try {
     return (await held.giveUp()) && !held.signal.aborted;
   } catch (error) {

@@ -7,7 +7,7 @@ import {
   type NodeConfig,
   type SettingName,
 } from '../../src/node/settings.js';
-import { decodeText } from '../import/text-encoding.js';
+import { decodeFile } from '../import/text-encoding.js';
 import { dataFolderOf, identityOf, meantPath } from './config-paths.js';
 import { openIdentity } from '../settings.js';
 
@@ -79,7 +79,7 @@ function isUnknown(variable: string): boolean {
 function readFile(path: string): Record<string, unknown> {
   let table: Record<string, unknown>;
   try {
-    table = parseToml(decodeText(readFileSync(path)));
+    table = parseToml(decodeFile(readFileSync(path)));
   } catch (error) {
     const why =
       error instanceof TomlError

@@ -19,11 +19,11 @@ export interface Calls {
     key: KeyText;
     node: string;
     maxBytes?: number | undefined;
-  }) => Seen & { base64: string };
-  get: (input: Target) => Outcome;
+  }) => SeenValue & { base64: string };
+  get: (input: KeyTarget) => RequestResult;
   /** `ttl` is a duration, or `never`. If it is empty, the expiry stays as it was seen. */
-  put: (input: Target & { seen: Seen; base64: string; ttl: string }) => Outcome;
-  delete: (input: Target & { seen: Seen }) => Outcome;
+  put: (input: KeyTarget & { seen: SeenValue; base64: string; ttl: string }) => RequestResult;
+  delete: (input: KeyTarget & { seen: SeenValue }) => RequestResult;
   probe: (input: object) => ProbeState;
   startProbe: (input: { seconds: number }) => ProbeState;
   stopProbe: (input: object) => ProbeState;
@@ -100,7 +100,7 @@ export interface Partition {
   readonly groups: readonly (readonly string[])[];
   readonly silent: readonly string[];
   /** Changes when the data or the reach of a replica does. Until then, no key is read again. */
-  readonly stamp: number;
+  readonly fingerprint: number;
 }
 
 /** The whole cluster at one time. Null: not known. */
@@ -164,13 +164,13 @@ export interface Copy {
 }
 
 /** What the person had before their eyes. A write is refused if a replica holds something newer. */
-export interface Seen {
+export interface SeenValue {
   readonly found: boolean;
   readonly version?: string | undefined;
   readonly expiresAtMs?: number | undefined;
 }
 
-export interface Target {
+export interface KeyTarget {
   key: KeyText;
   level: Consistency;
   /** The node that coordinates. Empty: a replica of the key. The LOCAL levels count its zone. */
@@ -178,7 +178,7 @@ export interface Target {
 }
 
 /** What became of one request of a person. */
-export interface Outcome {
+export interface RequestResult {
   readonly operation: 'get' | 'put' | 'delete';
   readonly level: Consistency;
   readonly via: string;

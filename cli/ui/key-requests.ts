@@ -15,7 +15,7 @@ import type {
 import { errorView, refusal, usageError } from '../failure.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { parseTtlMs, TTL_RULE } from '../settings.js';
-import type { Input, Outcome, ReceiptRows, Seen, Target } from './api.js';
+import type { Input, RequestResult, ReceiptRows, SeenValue, KeyTarget } from './api.js';
 import { chooseNode, type ClusterWatch } from './cluster-watch.js';
 import { askReplicas, versionParts } from './key-copies.js';
 import { keyBytes } from './key-text.js';
@@ -23,13 +23,13 @@ import { replicasOf } from '../observe/look.js';
 
 const PREVIEW_CHARACTERS = 200;
 
-type Result = Pick<Outcome, 'version' | 'preview' | 'isShadowed' | 'failure'> & {
+type Result = Pick<RequestResult, 'version' | 'preview' | 'isShadowed' | 'failure'> & {
   readonly receipt?: Receipt | undefined;
 };
 /** `nowMs` tells the time on the clock of the node. */
 type Send<T> = (node: UnaryClient, options: UnaryWriteOptions, nowMs: () => number) => Promise<T>;
 
-export function getKey(watch: ClusterWatch, target: Target): Promise<Outcome> {
+export function getKey(watch: ClusterWatch, target: KeyTarget): Promise<RequestResult> {
   return request(watch, 'get', target, async (node, options) => {
     const { found, value, version, receipt } = await node.get(keyBytes(target.key), options);
     const preview = found ? bytesToDisplay(value).slice(0, PREVIEW_CHARACTERS) : undefined;
@@ -37,7 +37,7 @@ export function getKey(watch: ClusterWatch, target: Target): Promise<Outcome> {
   });
 }
 
-export async function putKey(watch: ClusterWatch, input: Input<'put'>): Promise<Outcome> {
+export async function putKey(watch: ClusterWatch, input: Input<'put'>): Promise<RequestResult> {
   const ttlMs = ['', 'never'].includes(input.ttl) ? 0 : parseTtlMs(input.ttl);
   if (ttlMs === undefined) throw usageError(`expiry: must be "never", or ${TTL_RULE}`, '');
   const value = Buffer.from(input.base64, 'base64');
@@ -56,7 +56,7 @@ export async function putKey(watch: ClusterWatch, input: Input<'put'>): Promise<
   });
 }
 
-export function deleteKey(watch: ClusterWatch, input: Input<'delete'>): Promise<Outcome> {
+export function deleteKey(watch: ClusterWatch, input: Input<'delete'>): Promise<RequestResult> {
   return write(watch, 'delete', input, (node, how) => node.delete(keyBytes(input.key), how));
 }
 
@@ -68,9 +68,9 @@ export function deleteKey(watch: ClusterWatch, input: Input<'delete'>): Promise<
 async function write(
   watch: ClusterWatch,
   operation: 'put' | 'delete',
-  input: Target & { seen: Seen },
+  input: KeyTarget & { seen: SeenValue },
   send: Send<UnaryWritten>,
-): Promise<Outcome> {
+): Promise<RequestResult> {
   const key = keyBytes(input.key);
   const problem = checkKey(key, DEFAULT_LIMITS);
   if (problem !== undefined) throw problem;
@@ -106,10 +106,10 @@ async function write(
 /** Sends one traced request through one node, without retries. A failure is an outcome too. */
 async function request(
   watch: ClusterWatch,
-  operation: Outcome['operation'],
-  { level, ...target }: Target,
+  operation: RequestResult['operation'],
+  { level, ...target }: KeyTarget,
   send: Send<Result>,
-): Promise<Outcome> {
+): Promise<RequestResult> {
   const key = keyBytes(target.key);
   const look = await watch.recent();
   const { id: via, endpoint, zone } = chooseNode(look, target.via, replicasOf(look, key));

@@ -29,8 +29,8 @@ export function comparePartitions(
         node && [node.report.state, reachedBy(node).size, now(id, partition) ?? node.report.digest]
       );
     });
-    const stamp = hash32(Buffer.from(facts.join()));
-    if (isAllEqual) return { state: 'equal', groups: [ids.toSorted()], silent: [], stamp };
+    const fingerprint = hash32(Buffer.from(facts.join()));
+    if (isAllEqual) return { state: 'equal', groups: [ids.toSorted()], silent: [], fingerprint };
     const byDigest = new Map<string | undefined, string[]>();
     for (const id of ids.toSorted()) {
       const digest = now(id, partition);
@@ -40,11 +40,11 @@ export function comparePartitions(
     byDigest.delete(undefined);
     const groups = [...byDigest.values()];
     if (groups.length < 2)
-      return { state: silent.length > 0 ? 'unknown' : 'equal', groups, silent, stamp };
+      return { state: silent.length > 0 ? 'unknown' : 'equal', groups, silent, fingerprint };
     const lasts =
       (earlier?.partitions[partition]?.groups.length ?? 0) > 1 &&
       groups.flat().some((id) => now(id, partition) === before?.(id, partition));
-    return { state: lasts ? 'differs' : 'changing', groups, silent, stamp };
+    return { state: lasts ? 'differs' : 'changing', groups, silent, fingerprint };
   });
 }
 

@@ -4,7 +4,7 @@ import type { Member } from '../../src/core/cluster/placement.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 
 /** Which nodes a cluster has, and where they listen. */
-export interface Layout {
+export interface LocalLayout {
   /** At its first start. */
   readonly nodeCount: number;
   /** Once nodes have been added or removed: 1 for n1, and so on. */
@@ -25,13 +25,13 @@ export interface NodePlace {
   readonly adminFile: string | undefined;
 }
 
-export const DEFAULT_LAYOUT: Layout = { nodeCount: 3, basePort: 7101 };
+export const DEFAULT_LAYOUT: LocalLayout = { nodeCount: 3, basePort: 7101 };
 export const MAX_NODES = 9;
 export const CLUSTER_NAME = 'local';
 const HOST = '127.0.0.1';
 
 /** n1, n2, ... in zones z1, z2, ... on consecutive ports of this machine. */
-export function placesOf(layout: Layout): readonly NodePlace[] {
+export function placesOf(layout: LocalLayout): readonly NodePlace[] {
   const { nodeCount, basePort } = layout;
   const numbers = layout.numbers ?? Array.from({ length: nodeCount }, (_, index) => index + 1);
   return numbers.map((number) => {
@@ -47,12 +47,12 @@ export function placesOf(layout: Layout): readonly NodePlace[] {
   });
 }
 
-export function endpointsOf(layout: Layout): string[] {
+export function endpointsOf(layout: LocalLayout): string[] {
   return placesOf(layout).map(({ endpoint }) => endpoint);
 }
 
 /** The places of the given nodes, or all places if none are given. Throws for an unknown id. */
-export function selectPlaces(layout: Layout, ids: readonly string[]): readonly NodePlace[] {
+export function selectPlaces(layout: LocalLayout, ids: readonly string[]): readonly NodePlace[] {
   const places = placesOf(layout);
   const unknown = ids.find((id) => !places.some((place) => place.id === id));
   if (unknown !== undefined) {
@@ -69,7 +69,7 @@ export function memberAt({ id, endpoint, zone }: NodePlace): Member {
 /** The arguments of Node.js that start one node. */
 export function serveArguments(
   kvctlPath: string,
-  layout: Layout,
+  layout: LocalLayout,
   place: NodePlace,
   stateFolder: string,
 ): readonly string[] {
@@ -100,7 +100,7 @@ export function identitiesFolder(stateFolder: string): string {
 }
 
 /** Undefined for a cluster without TLS. */
-export function identityFile({ identities }: Layout, name: string): string | undefined {
+export function identityFile({ identities }: LocalLayout, name: string): string | undefined {
   return identities === undefined ? undefined : join(identities, `${name}.pem`);
 }
 

@@ -1,7 +1,7 @@
 import { mkdirSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import * as v from 'valibot';
-import { identitiesFolder, MAX_NODES, type Layout } from './layout.js';
+import { identitiesFolder, MAX_NODES, type LocalLayout } from './layout.js';
 import { Problem } from '../problem.js';
 import { readIfThere } from '../../cli/system.js';
 
@@ -33,7 +33,7 @@ export type NodeRecord = ClusterState['nodes'][string];
 
 export const STATE_FILE = 'cluster.json';
 
-export function newState(layout: Layout): ClusterState {
+export function newState(layout: LocalLayout): ClusterState {
   return { format: 1, ...layout, nodes: {} };
 }
 

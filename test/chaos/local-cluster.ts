@@ -9,7 +9,7 @@ import {
   identitiesFolder,
   identityFile,
   placesOf,
-  type Layout,
+  type LocalLayout,
 } from '../../cluster/state/layout.js';
 import { existingState, type Workplace } from '../../cluster/state/workplace.js';
 import { faultsOf, prepareDisks, type ChaosCluster, type ClusterWish } from './cluster.js';
@@ -87,7 +87,7 @@ export async function startLocalCluster(wish: ClusterWish, kvctl?: string): Prom
   }
 }
 
-async function freeLayout(): Promise<Layout> {
+async function freeLayout(): Promise<LocalLayout> {
   // Concurrent runs begin their search at different ports.
   const first = PORTS.from + (process.pid % 1_000) * NODES;
   for (let basePort = first; basePort < PORTS.to; basePort += NODES) {

@@ -20,7 +20,7 @@ test('behind a frozen replica, the waits of explain add up to no more than its t
     },
   });
   const settings = { endpoints: ['n1:1'], timeoutMs: 40, statusTimeoutMs: 40, kept };
-  const { asides } = await gatherCopies(Buffer.from('k'), settings as unknown as Settings);
-  expect(asides).toMatchObject([{ node: 'n2', reason: 'frozen' }]);
+  const { states } = await gatherCopies(Buffer.from('k'), settings as unknown as Settings);
+  expect(states).toMatchObject([{ node: 'n2', reason: 'frozen' }]);
   expect(nowMs).toBe(40);
 });

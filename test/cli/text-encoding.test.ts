@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { decodeText, encodingName } from '../../cli/import/text-encoding.js';
+import { decodeFile, encodingName } from '../../cli/import/text-encoding.js';
 import { readInput, stored, told } from './read-input.js';
 
 const key = 'u/{id}';
@@ -75,14 +75,14 @@ test('all encodings of TextDecoder work', async () => {
   expect(encodingName('nope')).toBeUndefined();
 });
 
-test('decodeText reads UTF-8 and UTF-16, and otherwise names the wrong line', () => {
+test('decodeFile reads UTF-8 and UTF-16, and otherwise names the wrong line', () => {
   for (const bytes of [
     Buffer.from(CSV),
     Buffer.from(`\ufeff${CSV}`),
     utf16(CSV, 'LE', '\ufeff'),
     utf16(CSV, 'BE', ''),
   ]) {
-    expect(decodeText(bytes)).toBe(CSV);
+    expect(decodeFile(bytes)).toBe(CSV);
   }
-  expect(() => decodeText(Buffer.from('a\nb\xfc\n', 'latin1'))).toThrow(/^line 2 is not utf-8$/);
+  expect(() => decodeFile(Buffer.from('a\nb\xfc\n', 'latin1'))).toThrow(/^line 2 is not utf-8$/);
 });

@@ -2,7 +2,7 @@ import { execFile } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { placesOf, type Layout } from '../../cluster/state/layout.js';
+import { placesOf, type LocalLayout } from '../../cluster/state/layout.js';
 import { findTakenPort } from '../../cluster/node-process.js';
 import { readState } from '../../cluster/state/state.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
@@ -11,7 +11,7 @@ import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 // that imports this has a cluster of its own.
 
 export const folder = mkdtempSync(join(tmpdir(), 'quorate-cluster-'));
-export const layout: Layout = { nodeCount: 3, basePort: await freePorts(3) };
+export const layout: LocalLayout = { nodeCount: 3, basePort: await freePorts(3) };
 
 export async function cleanUp(): Promise<void> {
   await script('wipe', '--yes');

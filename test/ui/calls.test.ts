@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { StalenessProbe } from '../../cli/bench/staleness.js';
 import { readEvents, type KnownEvents } from '../../cli/observe/events.js';
 import { reportNodes, withNode } from '../../cli/output/node-reports.js';
-import type { KeyPage, Seen, Staleness } from '../../cli/ui/api.js';
+import type { KeyPage, SeenValue, Staleness } from '../../cli/ui/api.js';
 import { ClusterWatch } from '../../cli/ui/cluster-watch.js';
 import { listKeys } from '../../cli/ui/key-list.js';
 import { putKey } from '../../cli/ui/key-requests.js';
@@ -35,7 +35,7 @@ afterAll(async () => {
   await stage[Symbol.asyncDispose]();
 });
 
-const put = (key: string, value: string, seen: Seen, level: Consistency, via = '') =>
+const put = (key: string, value: string, seen: SeenValue, level: Consistency, via = '') =>
   ui.call('put', { key, seen, level, via, base64: btoa(value), ttl: '' });
 const list = (prefix: string, from = '') => ui.call('keys', { prefix, from, via: '' });
 

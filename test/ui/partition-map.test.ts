@@ -37,9 +37,9 @@ test.each<[string, Held[], Held[], string]>([
   expect(comparePartitions(lookAt(now), earlier)[0]?.state).toBe(state);
 });
 
-test('a write changes the stamp of its own partition only', () => {
+test('a write changes the fingerprint of its own partition only', () => {
   const [before, now] = [lookAt([1, 1, 1]), lookAt([1, 2, 1])].map((look) =>
     comparePartitions(look),
   );
-  expect(now?.flatMap(({ stamp }, at) => (stamp === before?.[at]?.stamp ? [] : at))).toEqual([0]);
+  expect(now?.flatMap(({ fingerprint }, at) => (fingerprint === before?.[at]?.fingerprint ? [] : at))).toEqual([0]);
 });

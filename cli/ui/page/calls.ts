@@ -68,9 +68,9 @@ export interface Live<N extends Name> {
 }
 
 interface Refresh<N extends Name> {
-  /** When to ask again. Undefined: only after an act, or when `stamp` changes. */
+  /** When to ask again. Undefined: only after an act, or when `fingerprint` changes. */
   readonly everyMs?: (data: Output<N>) => number | undefined;
-  readonly stamp?: string | number | undefined;
+  readonly fingerprint?: string | number | undefined;
 }
 
 /**
@@ -81,7 +81,7 @@ export function useLive<N extends Name>(name: N, input: Input<N>, refresh: Refre
   const asked = JSON.stringify(input);
   const [last, setLast] = useState<Partial<Omit<Live<N>, 'isLoading'>> & { asked?: string }>({});
   const askAgain = useRef(() => {});
-  useEffect(() => askAgain.current(), [refresh.stamp]);
+  useEffect(() => askAgain.current(), [refresh.fingerprint]);
   useEffect(() => {
     let timer: number | undefined;
     let restsUntilMs = 0;

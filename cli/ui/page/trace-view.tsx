@@ -1,5 +1,5 @@
 import { useState } from 'preact/hooks';
-import type { Outcome, SpanRow } from '../api.js';
+import type { RequestResult, SpanRow } from '../api.js';
 import { fromTyped, typedOf } from '../key-text.js';
 import { amend, type ViewProps } from './address.js';
 import { useAct, useLive } from './calls.js';
@@ -32,7 +32,7 @@ export function TraceView({ cluster, params }: ViewProps) {
   const { act, isBusy, failure } = useAct();
   const [operation, setOperation] = useState<Operation>('Get');
   const [key, setKey] = useState('');
-  const [last, setLast] = useState<Outcome>();
+  const [last, setLast] = useState<RequestResult>();
   const send = async () => {
     const route = routeOf(params);
     const answer = await (operation === 'Get'

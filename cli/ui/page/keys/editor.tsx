@@ -1,6 +1,6 @@
 import type { ComponentChildren } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
-import type { Outcome, Seen, Target } from '../../api.js';
+import type { RequestResult, SeenValue, KeyTarget } from '../../api.js';
 import { useAct } from '../calls.js';
 import { FailureNotice, Segments, submitting } from '../parts.js';
 import { fromHex, hexOf, isJson, textOf, toBase64 } from './bytes.js';
@@ -8,16 +8,16 @@ import { promiseOf } from './request.js';
 
 /** A value as it was on the screen. */
 export interface Shown {
-  readonly seen: Seen;
+  readonly seen: SeenValue;
   readonly bytes: Uint8Array;
 }
 
 interface Props {
-  readonly target: Target;
+  readonly target: KeyTarget;
   readonly start: Shown;
   /** What is on the screen now. After a conflict, the person may choose to replace that. */
-  readonly newest?: Seen | undefined;
-  readonly onOutcome: (outcome: Outcome) => void;
+  readonly newest?: SeenValue | undefined;
+  readonly onOutcome: (outcome: RequestResult) => void;
   readonly onCancel: () => void;
   readonly children?: ComponentChildren;
 }
@@ -68,7 +68,7 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
     if (converted.format !== format) refuse('these bytes cannot be edited as text');
     setDraft(converted);
   };
-  const save = async (seen: Seen, isSure = false) => {
+  const save = async (seen: SeenValue, isSure = false) => {
     const bytes = typedBytes();
     if (bytes === undefined || isBusy) return;
     if (!isSure && breaksJson(start.bytes, bytes)) {

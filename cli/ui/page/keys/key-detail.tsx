@@ -1,5 +1,5 @@
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks';
-import type { Copies, Copy, KeyText, Outcome, Seen, Target } from '../../api.js';
+import type { Copies, Copy, KeyText, RequestResult, SeenValue, KeyTarget } from '../../api.js';
 import { keyBytes, typedOf } from '../../key-text.js';
 import { amend, type ViewProps } from '../address.js';
 import { useAct, useLive } from '../calls.js';
@@ -23,19 +23,19 @@ function untilChange({ copies }: Copies): number | undefined {
 
 interface Props extends ViewProps {
   readonly name: KeyText;
-  readonly outcome: Outcome | undefined;
-  readonly onOutcome: (outcome: Outcome | undefined) => void;
+  readonly outcome: RequestResult | undefined;
+  readonly onOutcome: (outcome: RequestResult | undefined) => void;
 }
 
 export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Props) {
   const [partition, setPartition] = useState(-1);
-  const stamp = cluster.partitions[partition]?.stamp;
-  const live = useLive('copies', { key }, { stamp, everyMs: untilChange });
+  const fingerprint = cluster.partitions[partition]?.fingerprint;
+  const live = useLive('copies', { key }, { fingerprint, everyMs: untilChange });
   useEffect(() => setPartition(live.data?.partition ?? -1), [live.data]);
   const { act, isBusy, failure } = useAct();
   const [loaded, setLoaded] = useState<Shown>();
   const [editing, setEditing] = useState<Shown>();
-  const [deleting, setDeleting] = useState<Seen>();
+  const [deleting, setDeleting] = useState<SeenValue>();
   const target = { key, ...routeOf(params) };
   const winner = live.data?.copies.find(({ wins }) => wins);
   const hasValue = winner?.holds === 'value';
@@ -44,7 +44,7 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
     bytes: new Uint8Array(),
   };
   const shown = hasValue ? loaded : live.data && absent;
-  const show = ({ data }: { data?: Outcome | undefined }) => onOutcome(data);
+  const show = ({ data }: { data?: RequestResult | undefined }) => onOutcome(data);
   const edit = (from: Shown) => {
     setEditing(from);
     onOutcome(undefined);
@@ -131,8 +131,8 @@ function noRecordIn(copies: readonly Copy[]): string {
 /** Fetches the value again only when its version changes, because it may be large. */
 function WinningValue(props: { name: KeyText; copy: Copy; onLoaded: (shown?: Shown) => void }) {
   const { name: key, copy, onLoaded } = props;
-  const stamp = copy.version?.text;
-  const { data, failure } = useLive('value', { key, node: copy.node }, { stamp });
+  const fingerprint = copy.version?.text;
+  const { data, failure } = useLive('value', { key, node: copy.node }, { fingerprint });
   const { base64 = '', ...seen } = data ?? { found: false };
   const bytes = useMemo(() => fromBase64(base64), [base64]);
   useEffect(() => {
@@ -143,7 +143,7 @@ function WinningValue(props: { name: KeyText; copy: Copy; onLoaded: (shown?: Sho
   return <Card title="Value">{failure ? <Trouble failure={failure} /> : <Loading />}</Card>;
 }
 
-function ConfirmDelete(props: { target: Target; onAnswer: (isSure: boolean) => void }) {
+function ConfirmDelete(props: { target: KeyTarget; onAnswer: (isSure: boolean) => void }) {
   const { key, level } = props.target;
   const dialog = useRef<HTMLDialogElement>(null);
   useEffect(() => dialog.current?.showModal(), []);

@@ -6,13 +6,13 @@ import { useLive } from '../calls.js';
 import { time } from '../format.js';
 import { Await, Blank, Card, KeyInput, submitting } from '../parts.js';
 
-const FRESH_MS = 2_000;
+const JUST_WRITTEN_MS = 2_000;
 const everyMs = ({ rows }: KeyPage) => untilExpiry(rows);
 
 export function KeyList({ cluster, params }: ViewProps) {
   const { prefix = '', from = '', via = '' } = params;
-  const stamp = cluster.partitions.map((each) => each.stamp).join();
-  const live = useLive('keys', { prefix, from, via }, { stamp, everyMs });
+  const fingerprint = cluster.partitions.map((each) => each.fingerprint).join();
+  const live = useLive('keys', { prefix, from, via }, { fingerprint, everyMs });
   /** The `from` of each page that led here. */
   const [earlier, setEarlier] = useState<readonly KeyText[]>([]);
   useEffect(() => setEarlier([]), [prefix]);
@@ -23,7 +23,7 @@ export function KeyList({ cluster, params }: ViewProps) {
   const row = ({ key, version }: KeyRow) => (
     <li key={`${key} ${key === params.key || version?.text}`}>
       <a
-        class={version && Date.now() - version.wallMs < FRESH_MS ? 'fresh' : ''}
+        class={version && Date.now() - version.wallMs < JUST_WRITTEN_MS ? 'just-written' : ''}
         href={addressWith(version ? { key, new: '', draft: '' } : { prefix: key, from: '' })}
         aria-current={version && key === params.key}
         title={typedOf(key)}

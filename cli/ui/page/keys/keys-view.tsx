@@ -1,5 +1,5 @@
 import { useState } from 'preact/hooks';
-import type { KeyText, Outcome } from '../../api.js';
+import type { KeyText, RequestResult } from '../../api.js';
 import { addressWith, type ViewProps } from '../address.js';
 import { Blank, KeyInput } from '../parts.js';
 import { Editor } from './editor.js';
@@ -8,11 +8,11 @@ import { KeyList } from './key-list.js';
 import { Receipt, RouteChoice, routeOf } from './request.js';
 
 export function KeysView({ cluster, params }: ViewProps) {
-  const [last, setLast] = useState<{ key: KeyText; outcome: Outcome | undefined }>();
+  const [last, setLast] = useState<{ key: KeyText; outcome: RequestResult | undefined }>();
   const { key } = params;
   const detail = () => {
     if (params.new && !cluster.readOnly) {
-      const created = (made: KeyText, outcome: Outcome) => {
+      const created = (made: KeyText, outcome: RequestResult) => {
         setLast({ key: made, outcome });
         location.hash = addressWith({ new: undefined, key: made });
       };
@@ -46,10 +46,10 @@ export function KeysView({ cluster, params }: ViewProps) {
   );
 }
 
-function NewKey(props: ViewProps & { onCreated: (key: KeyText, outcome: Outcome) => void }) {
+function NewKey(props: ViewProps & { onCreated: (key: KeyText, outcome: RequestResult) => void }) {
   const { cluster, params } = props;
   const [key, setKey] = useState(params.prefix ?? '');
-  const [failed, setFailed] = useState<Outcome>();
+  const [failed, setFailed] = useState<RequestResult>();
   return (
     <>
       <section class="card" aria-label="New key">

@@ -75,7 +75,7 @@ function Version({ text, wallMs, counter, writer }: VersionParts) {
 
 function Preview({ name: key, copy: { node, version, bytes } }: { name: KeyText; copy: Copy }) {
   const input = { key, node, maxBytes: PREVIEW_BYTES };
-  const { data, failure } = useLive('value', input, { stamp: version?.text });
+  const { data, failure } = useLive('value', input, { fingerprint: version?.text });
   if (failure || !data?.found) return <>…</>;
   const start = fromBase64(data.base64);
   const isCut = bytes > PREVIEW_BYTES;

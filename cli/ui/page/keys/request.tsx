@@ -4,14 +4,14 @@ import {
   CONSISTENCY_LEVELS as LEVELS,
   DEFAULT_CONSISTENCY,
 } from '../../../../src/core/quorums/consistency.js';
-import type { Outcome, ReceiptRows, Target } from '../../api.js';
+import type { RequestResult, ReceiptRows, KeyTarget } from '../../api.js';
 import { addressOf, amend, type Params, type ViewProps } from '../address.js';
 import { ms, sentence, time } from '../format.js';
 import { Choice, Mark, Status, type Tone } from '../parts.js';
 
 const OPERATIONS = { get: 'Get', put: 'Put', delete: 'Delete' };
 
-export function routeOf({ level, via = '' }: Params): Omit<Target, 'key'> {
+export function routeOf({ level, via = '' }: Params): Omit<KeyTarget, 'key'> {
   return { level: LEVELS.find((known) => known === level) ?? DEFAULT_CONSISTENCY, via };
 }
 
@@ -32,14 +32,14 @@ export function RouteChoice({ cluster, params }: ViewProps) {
 }
 
 /** What the check of the version promises at this level. */
-export function promiseOf(level: Target['level']): string {
+export function promiseOf(level: KeyTarget['level']): string {
   return level === 'LINEARIZABLE'
     ? 'The check of the version and the write are one step, a compare-and-set.'
     : 'The version is checked just before the write. A write that comes in between, or is only on replicas out of reach, can still be lost. LINEARIZABLE does both in one step.';
 }
 
 /** What became of a request: which replicas answered and how fast, or why it failed. */
-export function Receipt({ outcome }: { outcome: Outcome }) {
+export function Receipt({ outcome }: { outcome: RequestResult }) {
   const { operation, level, via, tookMs, failure, receipt, traceId } = outcome;
   const tone = failure ? 'bad' : outcome.isShadowed ? 'warn' : 'good';
   return (
@@ -83,7 +83,7 @@ export function Receipt({ outcome }: { outcome: Outcome }) {
 
 function standingOf(
   { result, reason = '' }: ReceiptRows['replicas'][number],
-  { failure, via }: Outcome,
+  { failure, via }: RequestResult,
 ): readonly [Tone, word: string, more?: string] {
   if (result === 'ok' || result === 'repaired') return ['good', result.replace('ok', 'answered')];
   if (result === 'pending') return failure ? ['bad', 'no answer'] : ['idle', 'not waited for'];
@@ -92,7 +92,7 @@ function standingOf(
   return ['bad', result, result === 'unreachable' ? `from ${via}: ${reason}` : reason];
 }
 
-function resultOf({ operation, failure, version, preview, isShadowed }: Outcome): string {
+function resultOf({ operation, failure, version, preview, isShadowed }: RequestResult): string {
   if (failure) {
     const effect =
       failure.outcome === 'unknown' ? 'It may take effect even so.' : 'It had no effect.';
