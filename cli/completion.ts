@@ -78,9 +78,7 @@ function optionsOf(command: Command): readonly Option[] {
     : [...command.options, ...optionsOf(command.parent)];
 }
 
-/**
- * One line per word: the word, a tab, its description. A last line `:files` asks for file names.
- */
+/** One line per word: the word, a tab, its description. A last line `:files` asks for files. */
 export function completionText({ words, files }: Completion): string {
   const lines = words.map(([word, description]) => `${word}\t${description.split('\n')[0]}\n`);
   return lines.join('') + (files ? ':files\n' : '');

@@ -151,7 +151,8 @@ export function errorLines(view: ErrorView): string[] {
   if (view.outcome === 'unknown') lines.push('  It may have taken effect, or may still do so.');
   if (view.requestId !== undefined)
     lines.push(`  To find out, run: kvctl outcome ${view.requestId}`);
-  // Before a retry, people need to know this. The advice of other errors says it where it matters.
+  // Before a retry, people need to know that nothing happened. Other errors say so in their advice,
+  // where it matters.
   if (view.outcome !== 'unknown' && view.retryable) lines.push('  It had no effect.');
   for (const replica of view.receipt?.replicas ?? []) lines.push(`  ${replicaLine(replica)}`);
   if (view.advice !== '') lines.push(`  ${view.advice}`);

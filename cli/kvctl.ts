@@ -17,7 +17,7 @@ if (process.pid === 1) {
 // Either way runs the command and ends the process. We get an error only if it cannot be loaded.
 try {
   if (process.argv.some((word) => LONG.has(word))) {
-    // This comes first, because loading the other modules causes the first garbage collection.
+    // V8 is tuned first, because loading the other modules causes the first garbage collection.
     (await import('./compiled-code.js')).keepCompiledCode();
     // The next import can use up all file handles, so the code that reports errors is loaded first.
     await import('./failure.js');

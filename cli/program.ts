@@ -144,7 +144,7 @@ function behaveAlike(command: Command, globalOptions: readonly Option[]): void {
       visibleGlobalOptions: ({ parent }) => (parent === null ? [] : [...globalOptions]),
       styleTitle: (text) => stdoutColours.bold(text),
     })
-    // `command-line.ts` prints errors, in the format of --output.
+    // `run-command.ts` prints errors, in the format of --output.
     .configureOutput({ outputError: () => undefined });
   for (const sub of command.commands) {
     const isNarrow = command.parent === null && !WITH_LEVELS.has(sub.name());

@@ -1,4 +1,4 @@
-// An `import` of these would also load all their optional parts, which takes milliseconds.
+// An `import` would also load all optional parts of these modules, which takes milliseconds.
 const fs = process.getBuiltinModule('node:fs');
 const { createRequire } = process.getBuiltinModule('node:module');
 const { Script } = process.getBuiltinModule('node:vm');
@@ -21,7 +21,8 @@ export function runBundle(bundle: URL): void {
   });
   let hasConnected = false;
   if (script.cachedDataRejected !== false) {
-    // V8 compiles a function at its first call. Only a run with a request has all that others need.
+    // V8 compiles a function at its first call. So the cache is saved only after a run that has
+    // made a request: other runs compile too little.
     process.once('exit', (code) => {
       if (code === 0 && hasConnected) ignoringErrors(() => save(cache, script));
     });

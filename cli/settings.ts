@@ -33,7 +33,7 @@ export interface Settings {
   readonly zone: string | undefined;
   /** Set by `kvctl ui`, which asks all the time: returns a connection that stays open. */
   readonly kept?: (endpoint: string, timeoutMs: number) => UnaryClient;
-  /** Is told of each member whose answer is left out. Default: a warning on stderr. */
+  /** Called for each member whose answer is left out. Default: a warning on stderr. */
   readonly onLeftOut?: (id: string, reason: string) => void;
   /** Set by `kvctl trace`. `show` is called when the requests have ended. */
   readonly tracing?:

@@ -1,4 +1,4 @@
-// What kvctl and the cluster script ask of files and processes.
+// Helpers for files and processes, shared by kvctl and the cluster script.
 import { readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 

@@ -73,9 +73,7 @@ export async function kill(at: Workplace, ids: readonly string[]): Promise<void>
   await endEach(at, ids, 'killed');
 }
 
-/**
- * Stops nodes, all at the same time. They may finish requests under way (SIGTERM, later SIGKILL).
- */
+/** Stops nodes, all at once. Requests under way may finish: SIGTERM first, SIGKILL later. */
 export async function down(at: Workplace, ids: readonly string[] = []): Promise<void> {
   await endEach(at, ids, 'stopped');
 }
@@ -86,9 +84,7 @@ export async function restart(at: Workplace, ids: readonly string[]): Promise<vo
   await start(at, ids);
 }
 
-/**
- * Sends SIGSTOP. The node keeps its connections, but answers nothing, as if its machine had hung.
- */
+/** Sends SIGSTOP. The node keeps its connections, but answers nothing, as if its machine hung. */
 export function pause(at: Workplace, ids: readonly string[]): void {
   signalEach(at, ids, 'SIGSTOP', 'paused');
 }
@@ -162,7 +158,7 @@ async function startMissing(
   return state;
 }
 
-/** They are valid for ten years, because nobody renews the certificates of a local cluster. */
+/** The certificates are valid for ten years, because nobody renews those of a local cluster. */
 async function issueIdentities(layout: LocalLayout): Promise<void> {
   if (layout.identities === undefined || existsSync(layout.identities)) return;
   const { CaFolder } = await import('../cli/cert/ca-folder.js');

@@ -6,9 +6,7 @@ import { existingState, type Workplace } from './state/workplace.js';
 import { objectIn } from '../src/client/codec.js';
 
 export interface LogLine {
-  /**
-   * ISO 8601 in UTC. A line without a time, as in a stack trace, has the time of the line before.
-   */
+  /** ISO 8601 in UTC. A line without a time, as in a stack trace, gets that of the line before. */
   readonly time: string;
   readonly text: string;
 }
@@ -37,10 +35,7 @@ export class LogReader {
     this.#skipsLine = earliest > fromByte;
   }
 
-  /**
-   * The complete lines since the last call. A log that has shrunk is new, and is read from its
-   * start.
-   */
+  /** The complete lines since the last call. A log that has shrunk is read again from its start. */
   read(): LogLine[] {
     const size = sizeOf(this.file);
     if (size < this.#offset) {
@@ -66,9 +61,7 @@ export class LogReader {
   }
 }
 
-/**
- * `12:00:01.250Z n1 warn  message field="value"`. Other text than JSON of the log stays as it is.
- */
+/** Formats a line of JSON as `12:00:01.250Z n1 warn  message field="value"`. Other text stays. */
 export function showLogLine(nodeId: string, line: string): LogLine {
   const entry = objectIn<Record<string, unknown>>(Buffer.from(line));
   if (!('time' in entry && 'msg' in entry)) return { time: '', text: `${nodeId} ${line}` };

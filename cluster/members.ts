@@ -17,9 +17,7 @@ import { holdsWithin } from '../cli/system.js';
 const START_MS = 30_000;
 const REPLICAS = 3;
 
-/**
- * Starts nodes, and adds them in one change. A cluster that began with fewer gets three replicas.
- */
+/** Starts nodes, and adds them in one change. A cluster that began smaller gets three replicas. */
 export async function addNodes(at: Workplace, count: number): Promise<void> {
   const add = (nodes: Member[]): MemberChange => ({ kind: 'add', nodes, absent: [] });
   const { replication } = await withNewNodes(at, count, add);

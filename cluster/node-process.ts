@@ -38,10 +38,7 @@ export interface StartedNode {
   readonly logOffset: number;
 }
 
-/**
- * Starts a node that outlives this process. Its output goes to its log. Does not wait until it
- * serves.
- */
+/** Starts a node that outlives this process and writes to its log. Does not wait for it. */
 export function startNodeProcess(
   layout: LocalLayout,
   place: NodePlace,
@@ -79,10 +76,7 @@ export function startNodeProcess(
   }
 }
 
-/**
- * Sends SIGTERM, and later SIGKILL. A paused process is continued, because it cannot handle
- * SIGTERM.
- */
+/** Sends SIGTERM, and later SIGKILL. A paused process is continued, so that it sees SIGTERM. */
 export async function stopProcess(
   identity: ProcessIdentity,
 ): Promise<'stopped' | 'killed' | 'was gone'> {

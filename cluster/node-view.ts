@@ -92,13 +92,13 @@ export function withClient<T>(
 export function unreadyReason(view: NodeView, all: readonly NodeView[]): string | undefined {
   if (view.process !== 'running') return view.process;
   if (view.report === undefined) return 'starting';
-  // Every start waits for a moment. Its reason speaks of lost data, and is shown if the wait lasts.
+  // Every node waits briefly at its start, with a reason that speaks of lost data. That would alarm
+  // people, so the reason is shown only if the wait lasts.
   if (!view.isHealthy && view.report.state === 'waiting') return 'waiting';
   if (!view.isHealthy) return view.report.reason || view.report.state;
   if (all.some(({ report }) => report !== undefined && report.faults.length > 0)) return undefined;
   const { state: own } = view.report;
-  // A rebuild needs the other nodes. If one of them is not running, it may wait forever, so we do
-  // not.
+  // A rebuild needs the other nodes. If one of them does not run, the rebuild may never end.
   const canRebuild = all.every(({ process }) => process === 'running');
   if (canRebuild && (own === 'waiting' || own === 'refilling')) return own;
   const apart = view.report.peers

@@ -29,7 +29,7 @@ export interface AccessChange {
    * `nowMs` is the time of a node, because the clock of this machine may be wrong.
    */
   readonly edit: (stored: Uint8Array | undefined, nowMs: number) => AccessRecord;
-  /** The name that it revokes. That may be a member, or the identity of this command. */
+  /** The name that the change revokes. It may be a member, or the identity of this command. */
   readonly revokes?: string;
 }
 

@@ -47,7 +47,7 @@ export async function backUp(job: BackupJob): Promise<Saved> {
   }
 }
 
-/** What was sent cannot be taken back. So after a lost snapshot it is declared void. */
+/** A pipe cannot take data back. After a lost snapshot, a line declares all before it void. */
 export function backUpToPipe(source: Source, append: Append): Promise<Counts> {
   let hasSent = false;
   return withSnapshots(source, async (snapshot) => {
@@ -76,7 +76,7 @@ async function addFile(job: BackupJob): Promise<Saved> {
   });
 }
 
-/** Holds one snapshot after another, as long as `use` loses it or returns nothing. */
+/** Runs `use` on a snapshot, and again on a new one if that is lost or `use` returns undefined. */
 async function withSnapshots<T>(
   job: Source,
   use: (snapshot: Snapshot) => Promise<T | undefined>,
@@ -101,7 +101,10 @@ async function withSnapshots<T>(
   }
 }
 
-/** False within the same second. Throws before it: restores would not find the newest backup. */
+/**
+ * Whether a backup of this moment gets a name that sorts after `newest`. Names have whole seconds.
+ * Throws for an earlier moment, because restores would not find the newest backup.
+ */
 function sortsAfter(newest: string, momentMs: number): boolean {
   if (momentMs >= secondOf(newest)) return momentMs >= secondOf(newest) + 1_000;
   throw refusal(

@@ -144,7 +144,7 @@ function sourceOf(
 }
 
 async function toPipe(source: Source): Promise<void> {
-  // For other commands a closed pipe is a success.
+  // Other commands take a closed pipe for a success. A backup would be cut off.
   process.stdout.prependListener('error', ({ message }: Error) => {
     note(`error: the backup is not complete: ${message}`);
     process.exit(EXIT.error);

@@ -7,7 +7,7 @@ import { overlay, type Sorted } from './key-merge.js';
 /** A full backup, and the increments that follow it. */
 export type Chain = readonly BackupFile[];
 
-/** What a backup is of. All files of a folder agree on it. */
+/** The cluster and the prefix that a backup holds. All files of a folder have the same. */
 export type Origin = Pick<Header, 'cluster' | 'identity' | 'prefix'>;
 
 const FILE_NAME = /^(\d{4})(\d\d)(\d\dT\d\d)(\d\d)(\d\dZ)-(?:full|changes)\.jsonl\.gz$/;
@@ -17,7 +17,7 @@ export async function backupNames(folder: Folder): Promise<string[]> {
   return (await folder.names()).filter((name) => FILE_NAME.test(name)).sort();
 }
 
-/** The start of the second of a file's moment. */
+/** The time in a file's name, which is its moment rounded down to a second. */
 export function secondOf(name: string): number {
   return Date.parse(name.replace(FILE_NAME, '$1-$2-$3:$4:$5'));
 }
@@ -44,10 +44,7 @@ export async function openChain(folder: Folder, last: string): Promise<Chain> {
   }
 }
 
-/**
- * The keys of the last snapshot of a chain. After the last of them it throws if they are not those
- * that the snapshot had.
- */
+/** The keys of the last snapshot of a chain. Throws at the end unless they match its hash. */
 export async function* readChain(chain: Chain): AsyncGenerator<Line[]> {
   const last = chain.at(-1);
   if (last === undefined) return;
@@ -77,7 +74,7 @@ export function isSameOrigin(a: Origin, b: Origin): boolean {
   );
 }
 
-/** For a catch of what may be damaged without harm. */
+/** For `catch`, where a damaged file can be skipped. Other errors are thrown on. */
 export function unlessDamaged(error: unknown): undefined {
   if (!(error instanceof CommandFailure)) throw error;
 }

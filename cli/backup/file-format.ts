@@ -6,7 +6,7 @@ import { keyOf, type Keyed } from './key-merge.js';
 export const FORMAT = 1;
 const PIECE_CHARACTERS = 64 * 1024;
 
-/** In a pipe: all before this line is void, and the backup begins again. */
+/** In a pipe: everything before this line is void, and the backup begins again. */
 export const ABANDONED = '{"abandoned":true}\n';
 
 /** The first line of a file. README.md describes the fields. */

@@ -1,6 +1,6 @@
 import { bytesToDisplay } from '../output/byte-text.js';
 
-/** Has a key, as latin1 text: such texts sort as their bytes do. */
+/** `name` is the key as latin1 text, because such texts sort as their bytes do. */
 export interface Keyed {
   readonly name: string;
 }

@@ -2,9 +2,9 @@ import type { Connection } from '../../src/client/connection.js';
 import type { LoadStatus } from '../../src/wire/messages/reports.js';
 
 const ASK_EVERY_MS = 1_000;
-/** Requests of one node between two answers. Renewals of leases stay below this. */
+/** A node is idle with fewer requests between two of its answers. Renewals of leases are fewer. */
 const FEW_REQUESTS = 20;
-/** Timers cannot rest for less, and a long wait for a node is no work. */
+/** Timers cannot wait for less. A longer time of work was mostly spent waiting for a node. */
 const REST_MS = { least: 4, most: 1_000 };
 
 export interface AskedNode {
@@ -16,7 +16,7 @@ export class BackupPace {
   readonly #idle = new Set<AskedNode>();
   #workingSinceMs: number | undefined;
 
-  /** Without nodes, it never rests. */
+  /** With a `nodeCount` of 0, the backup never rests. */
   constructor(
     private readonly nodeCount: number,
     private readonly time: Pick<Connection, 'nowMs' | 'pause'>,

@@ -12,7 +12,7 @@ import { keyOf, mergeKeys, shown, type Keyed, type Pair } from './key-merge.js';
 import { OtherData, SomeKeys } from './other-data.js';
 import { selectedLines, targetOf, type Selection } from './selection.js';
 
-/** Keys of the cluster that are compared at once, and their most bytes. */
+/** The most keys, and bytes, of the cluster that are compared at once. */
 const BATCH_KEYS = 256;
 const BATCH_BYTES = 1024 * 1024;
 /** Batches of writes under way. */
@@ -35,7 +35,7 @@ type Result = 'written' | 'deleted' | 'unchanged' | 'kept' | 'expired';
 /** What a restore has done so far. It is exact also after a failure. */
 export class Tally {
   readonly counts = { written: 0, deleted: 0, unchanged: 0, kept: 0, expired: 0 };
-  /** Those of the kept keys that the backup has too. */
+  /** Keys that were kept, although the backup has another value for them. */
   readonly notRestored = new SomeKeys();
 }
 
@@ -202,7 +202,7 @@ async function* backedUp(selection: Selection): AsyncGenerator<Stored[]> {
   }
 }
 
-/** What the cluster has of the selection. It is always read ahead of the writes. */
+/** The selected keys that the cluster has. Each is read before the restore writes it. */
 async function* present(job: RestoreJob): AsyncGenerator<Stored[]> {
   if (job.keys === undefined) return yield* presentIn(job, keyOf(job.to), prefixEnd(keyOf(job.to)));
   for (const name of job.keys) {

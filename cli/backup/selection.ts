@@ -14,7 +14,7 @@ export interface Selection {
   readonly to: string;
   /** Only these keys, in their order. Undefined: all that begin with `from`. */
   readonly keys?: ReadonlySet<string>;
-  /** No option has narrowed it, so it is all that was backed up. */
+  /** No option has narrowed the selection, so it is all that was backed up. */
   readonly isWhole: boolean;
   /** Where other snapshots lie. Undefined for a single file. */
   readonly folder?: Folder | undefined;

@@ -65,7 +65,7 @@ async function abandonedBytes(chunks: AsyncIterable<Buffer>): Promise<number> {
   return abandoned;
 }
 
-/** A restore reads twice. So a pipe goes into a file, which has no name and ends with the process. */
+/** A restore reads twice. So a pipe is copied to a file, which is unlinked and so cannot remain. */
 async function spool(path: string): Promise<FileHandle> {
   const { chunks } = openInput(path === '-' ? undefined : path, 'pipe a backup into this command');
   const place = join(tmpdir(), `kvctl-restore-${randomUUID()}`);

@@ -31,7 +31,10 @@ export interface Counts {
   readonly deleted: number;
 }
 
-/** A key in the chain and the part (left), and in the snapshot (right), perhaps without its value. */
+/**
+ * One key in three places: `left.left` in the chain, `left.right` in the interrupted file, and
+ * `right` in the snapshot, where it may lack its value.
+ */
 type Compared = Pair<Pair<Line, Line>, Line>;
 
 export function headerOf({ origin, snapshot, chain, previous }: Writing): Header {

@@ -75,7 +75,7 @@ export abstract class Benchmark<Kind extends string> {
   /** Runs the operations for `extent`, and adds to the result. */
   abstract measure(extent: Extent): Promise<void>;
 
-  /** Runs them without measuring, so that caches and compiled code are ready. */
+  /** Runs the operations without measuring, so that caches and compiled code are ready. */
   async warmUp(durationMs: number): Promise<void> {
     await this.measure({ operations: Infinity, durationMs });
     this.tally = new Tally();

@@ -1,5 +1,5 @@
 /** Runs one operation, whose latency counts from `beganMs`. In an open loop it must not reject. */
-export type RunOperation = (beganMs: number) => Promise<void>;
+export type Operate = (beganMs: number) => Promise<void>;
 
 /** When to stop: at the first of both limits. */
 export interface Extent {
@@ -15,7 +15,7 @@ export function oneRoundOf({ operations, durationMs }: Extent): Extent {
 }
 
 /** Closed loop: keeps `inFlight` operations under way. Resolves with the duration in ms. */
-export async function runClosedLoop(run: RunOperation, inFlight: number, extent: Extent): Promise<number> {
+export async function runClosedLoop(run: Operate, inFlight: number, extent: Extent): Promise<number> {
   const startedMs = performance.now();
   const endMs = startedMs + extent.durationMs;
   let begun = 0;
@@ -45,7 +45,7 @@ const TICK_MS = 1;
  * Operations that are due within the same millisecond start together.
  */
 export function runOpenLoop(
-  run: RunOperation,
+  run: Operate,
   perSecond: number,
   inFlight: number,
   extent: Extent,

@@ -17,7 +17,7 @@ const AFTER_ERROR_MS = 50;
 /** If the probe is killed, its keys go by themselves. */
 const TTL_MS = 60_000;
 const VALUE = Buffer.from('probe');
-/** No second try can mend these. */
+/** Errors that no retry can mend. */
 const FATAL = new Set(['FORBIDDEN', 'UNAUTHENTICATED', 'INVALID_ARGUMENT']);
 
 interface Pair extends Pick<LevelPair, 'write' | 'read' | 'overlaps' | 'after'> {
@@ -113,7 +113,7 @@ export class StalenessProbe {
     }
   }
 
-  /** Trials at the same time would measure how long they wait for each other. */
+  /** Trials take turns. At the same time, they would measure how long they wait for each other. */
   async #takeTurn(): Promise<() => void> {
     const before = this.#turn;
     let end!: () => void;

@@ -35,7 +35,7 @@ export interface Issued {
 export interface Renewal {
   readonly lifeMs?: number | undefined;
   readonly members?: readonly Member[] | undefined;
-  /** When which name was revoked. It gets the identities that may ask the cluster, admins first. */
+  /** Asks when each name was revoked. `askers` are the identities to ask with, admins first. */
   readonly revoked?:
     ((askers: IdentitySource[]) => Promise<ReadonlyMap<string, number>>) | undefined;
   readonly onSkip?: (name: string, why: string) => void;
@@ -185,14 +185,15 @@ export class CaFolder {
       ...founder,
       address: members.find(({ id }) => id === founder.id)?.address ?? founder.address,
     }));
-    // A founder may have moved to the address of one that has left. Then the seeds must do.
+    // A founder may have moved to the address of one that has left. No list may have an address
+    // twice, so the old addresses stay, and nodes find each other through their seeds.
     const isValid = new Set(moved.map(({ address }) => address)).size === moved.length;
     const founders = listOf(isValid ? moved : first);
     const hasChanged = this.state.founders !== undefined || founders !== listOf(members);
     this.state = { ...this.state, members, founders: hasChanged ? founders : undefined };
   }
 
-  /** Leaves out those whom a new certificate would let in again. */
+  /** Leaves out revoked names and former members, whom a new certificate would let in again. */
   async #admitted(
     wanted: readonly IdentitySource[],
     all: readonly IdentitySource[],

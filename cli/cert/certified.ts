@@ -5,8 +5,8 @@ import { IdentitySource } from '../../src/wire/tls/identity-source.js';
 import { unlessFails } from '../system.js';
 
 /**
- * The address and zone for which a node was certified. They are taken from the node's identity file,
- * if that lies beside the identity of this command. Otherwise from the member list in our own.
+ * The address and zone for which a node was certified: from the node's identity file if that lies
+ * beside `own`, or else from the member list in `own`.
  */
 export function certifiedMember(own: IdentitySource | undefined, id: string): Member | undefined {
   if (own === undefined) return undefined;

@@ -1,5 +1,4 @@
-// The library needs this to be loaded before it.
-// oxlint-disable-next-line import/no-unassigned-import
+// @peculiar/x509 needs reflect-metadata to be loaded first.
 import 'reflect-metadata';
 import {
   createPublicKey,

@@ -44,7 +44,7 @@ async function runBatch(settings: Settings, input: Input, options: BatchOptions)
   await withKv(settings, async (kv) => {
     using stopped = interruption('once', (name) => interrupted(`${name}: stopped`));
     const { signal } = stopped;
-    // The loop may be waiting for more input. This ends it.
+    // The loop may be waiting for more input, so the input is closed.
     signal.addEventListener('abort', () => input.chunks.destroy());
     try {
       for await (const records of await readOperations(input, options.encoding)) {

@@ -236,7 +236,7 @@ const SHARE_COLUMNS: readonly Column<ReturnType<typeof sharesOf>[number]>[] = [
   figure('FIRST OF', ({ first }) => String(first)),
 ];
 
-/** Of how many partitions each member is a replica, and of how many the first. */
+/** For each member: how many partitions it stores, and in how many it is the first replica. */
 export function sharesOf({ members, preference }: Placement) {
   return members.map(({ id, zone }, at) => ({
     node: id,

@@ -71,7 +71,10 @@ interface KeyState {
   readonly reason?: string;
 }
 
-/** A frozen node holds up both steps. So the copies get half of the timeout, and the states then the rest. */
+/**
+ * Asks one node for all copies, and then each replica for its own state. A frozen node holds up
+ * both steps, so the first gets half of the timeout, and the second what is left.
+ */
 export async function gatherCopies(key: Uint8Array, settings: Settings) {
   let endMs = Infinity;
   const [report, cluster] = await askForMost(

@@ -69,8 +69,7 @@ Examples:
       });
       const prefix = options.prefix ? keyArgument(options.prefix, options.keyHex) : undefined;
       await withKv(settings, async (kv) => {
-        // The file is opened only once connected, so that a wrong endpoint leaves the disk
-        // untouched.
+        // Connecting comes first, so that a wrong endpoint leaves the disk untouched.
         const output = file === undefined || file === '-' ? undefined : await OutputFile.open(file);
         using stopped = interruption('once');
         const { signal } = stopped;

@@ -30,7 +30,7 @@ function leaseCommand(name: string, description: string, holder: string): KvComm
     )
     .option(
       '--wait <duration>',
-      'give up waiting after so long; 0: do not wait (default: never)',
+      'give up waiting after this long; 0: do not wait (default: never)',
       (text) => (parseDurationMs(text) === 0 || text === '0' ? 0 : durationArgument(text)),
     )
     .addOption(graceOption());

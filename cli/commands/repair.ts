@@ -120,10 +120,7 @@ export function summaryOf(rows: readonly RepairRow[]): string {
     : `Partly repaired: ${what}. Not all nodes could be compared.`;
 }
 
-/**
- * Undefined if every pair of nodes was compared. Both nodes of a pair try it, and one success is
- * enough.
- */
+/** Undefined if every pair of nodes was compared. Both nodes try it, and one success is enough. */
 export function failureOf(
   rows: readonly RepairRow[],
   nodes: readonly NodeReport[] = [],

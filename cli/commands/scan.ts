@@ -61,7 +61,8 @@ Examples:
       const { keysOnly = false, reverse, limit } = options;
       const columns = keysOnly ? [KEY, VERSION] : [KEY, VALUE, VERSION];
       await withKv(settings, async (kv) => {
-        // Named here too, because a scan at a default of LINEARIZABLE would silently read at QUORUM.
+        // The level is passed again: with LINEARIZABLE as the default of the connection, a scan
+        // would silently read at QUORUM.
         const { consistency } = settings;
         const entries = kv.scan({ ...range, consistency, keysOnly, reverse, limit });
         switch (settings.output ?? 'table') {

@@ -81,7 +81,7 @@ async function verify(settings: Settings, limit: number, deep?: true): Promise<V
   return { summary, differences, disks, damaged };
 }
 
-/** A replica without others differs from nothing, whatever has happened to its records. */
+/** The only replica of a key differs from no other, so damage must be asked for separately. */
 async function damagedNodes(settings: Settings, deep?: true) {
   const { cluster, nodes } = await reportNodes(settings);
   if (!deep && Math.min(cluster.replicationFactor, nodes.length) === 1)

@@ -26,10 +26,7 @@ const HEADER_WITHIN = 100;
 /** The header may contain this many line breaks, inside quotes. */
 const MOST_BREAKS = 10;
 
-/**
- * Finds the header: the first line that has all required fields. Titles and notes may stand above
- * it.
- */
+/** Finds the header: the first line with all required fields. Titles may stand above it. */
 export class CsvHeaderSearch {
   #separators: readonly string[];
   /** Whether a line with text was skipped, which people are then told. */

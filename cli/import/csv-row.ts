@@ -3,9 +3,7 @@ const QUOTE = '"';
 /** Parses one row. A quoted cell may span lines, so lines are added until the row ends. */
 export class CsvRow {
   readonly cells: string[] = [];
-  /**
-   * Whether there was white space around cells, outside quotes. Set only with `isPadded`.
-   */
+  /** Whether there was white space around cells, outside quotes. Set only with `isPadded`. */
   hadPadding = false;
   /** The text so far of a quoted cell that has not ended. */
   #quoted: string | undefined;

@@ -9,9 +9,7 @@ import { compactJson, memberTexts, parseJson } from './json-text.js';
 import type { RecordFormat } from './record-reader.js';
 
 export interface ExportWriter {
-  /**
-   * Throws if the format cannot represent the entry: an export is complete, or it fails.
-   */
+  /** Throws if the format cannot represent the entry: an export is complete, or it fails. */
   entry(entry: Entry<Uint8Array>): string;
   /** The text after the last entry. */
   end(): string;
@@ -79,10 +77,7 @@ function entryTable({ separator }: ExportPlan): ExportWriter {
   };
 }
 
-/**
- * Writes records as CSV rows. Refuses a record with a field that has no column, which would be
- * lost.
- */
+/** Writes records as CSV rows. A field without a column would be lost, so it is refused. */
 function recordTable(plan: ExportPlan): ExportWriter {
   const { separator } = plan;
   let { columns } = plan;

@@ -71,7 +71,7 @@ export function entryOf(plan: ImportPlan, record: InputRecord): ImportEntry {
   return typeof expiry === 'string' ? reject(expiry) : { ok: true, key, value, expiry };
 }
 
-// Each of the following returns a part of an entry, or as text why the record is rejected.
+// The functions below return a part of an entry, or as a string why the record is rejected.
 
 type Parsed = Extract<InputRecord, { json: string }>;
 

@@ -24,7 +24,7 @@ export interface PendingRecord {
 }
 
 interface Rejection {
-  /** Of the record in the input, from 0. */
+  /** The number of the record in the input, from 0. */
   readonly index: number;
   readonly line: number;
   readonly reason: string;

@@ -51,7 +51,7 @@ export async function runImport(
     onFailure: (_error, index) => {
       if (!signal.aborted)
         tell(`Stopping, because record ${formatCount(index + 1)} could not be stored.`);
-      // The loop that reads the input may be waiting for more. This ends it.
+      // The loop that reads the input may be waiting for more, so the input is closed.
       input.chunks.destroy();
     },
   });

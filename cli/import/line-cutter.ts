@@ -12,9 +12,7 @@ export interface TextLine extends TakenText {
 const LF = 0x0a;
 const CR = 0x0d;
 
-/**
- * Cuts a stream of bytes into lines. A line may span chunks. Keeps at most one line in memory.
- */
+/** Cuts a stream of bytes into lines, which may span chunks. Keeps at most one line in memory. */
 export class LineCutter {
   readonly #line: BoundedText;
   #number = 1;

@@ -2,7 +2,7 @@ import type { TextLine } from './line-cutter.js';
 
 /** Where a record is in the input. */
 export interface RecordPlace {
-  /** Line on which it begins, from 1. */
+  /** The line on which the record begins, from 1. */
   readonly line: number;
   /** Offset of its end, in bytes. */
   readonly endByte: number;

@@ -15,7 +15,7 @@ export interface ExpiryField {
   /** `ttl`: a duration. `expires`: a time. Each is named as its option is. */
   readonly kind: 'ttl' | 'expires';
   readonly path: readonly string[];
-  /** Of numbers. Without it, the field must be text: `30s`, or a time in ISO 8601. */
+  /** The unit of numbers. Without one, the field must be text: `30s`, or a time in ISO 8601. */
   readonly unit: Unit | undefined;
 }
 
@@ -120,10 +120,7 @@ function numberIn(value: unknown): number | undefined {
 
 const ISO_TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(?::\d\d(?:\.\d{1,9})?)?(?:Z|[+-]\d\d:\d\d)$/;
 
-/**
- * Undefined for an invalid time. Date.parse alone would turn the 30th of February into the 2nd of
- * March.
- */
+/** Undefined for an invalid time. Date.parse alone would take 30 February for 2 March. */
 function parseIsoTime(text: string): number | undefined {
   const day = ISO_TIME.exec(text)?.[1];
   const timeMs = day === undefined ? Number.NaN : Date.parse(text);

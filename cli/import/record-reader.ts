@@ -73,9 +73,7 @@ export async function* readCsv(
   yield records.end();
 }
 
-/**
- * Reads the whole text. Throws {@link BrokenInput} at the first line that is not UTF-8.
- */
+/** Reads the whole text. Throws {@link BrokenInput} at the first line that is not UTF-8. */
 export async function checkUtf8(chunks: AsyncIterable<Uint8Array>): Promise<void> {
   for await (const lines of linesOf(chunks)) refuseOtherEncodings(lines);
 }

@@ -51,6 +51,7 @@ export function writeResumePoint(file: string, point: ResumePoint): void {
 }
 
 function cannotResume(file: string, problem: string): CommandFailure {
-  const advice = 'Start from the beginning with --restart, or name another file with --resume-file.';
+  const advice =
+    'Start from the beginning with --restart, or name another file with --resume-file.';
   return refusal('RESUME_REFUSED', `the resume file ${file} ${problem}`, advice);
 }

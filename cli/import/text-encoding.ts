@@ -8,9 +8,7 @@ export interface TextInput {
   readonly chunks: AsyncIterable<Uint8Array>;
   /** The beginning of `chunks`, which contain it too. Empty only if the input is. */
   readonly start: Uint8Array;
-  /**
-   * Whether the input was converted, so that offsets in `chunks` differ from those in the input.
-   */
+  /** Whether the input was converted. Offsets in `chunks` then differ from those in the input. */
   readonly isDecoded: boolean;
 }
 
@@ -90,9 +88,7 @@ function refuseArchive(start: Uint8Array): void {
   }
 }
 
-/**
- * Refuses a file with a NUL in its first line. On later lines, an exported value may contain one.
- */
+/** Refuses a NUL in the first line. On later lines, an exported value may contain one. */
 function refuseBinary(start: Uint8Array): void {
   if (!start.includes(0)) return;
   const lineFeed = start.indexOf(LF);

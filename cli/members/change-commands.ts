@@ -193,7 +193,7 @@ function membersLine({ members, replication }: ChangeProgress): string {
   return `Members: ${idsOf(members).join(', ')}; replication factor ${replication}.`;
 }
 
-/** Where a change is valid, but probably does not do what the operator expects. */
+/** Warnings about a change that is valid, but probably not what the operator expects. */
 function* warningsBefore(
   change: MemberChange,
   members: readonly Member[],

@@ -46,7 +46,7 @@ export class ChangeClient {
     }
   }
 
-  /** The last report of one member: its first one if `once`, else that of the end. */
+  /** With `once`, a member's current report. Otherwise follows the change, and returns the last. */
   async progress(once: boolean, watcher: ChangeWatcher = {}): Promise<ChangeProgress> {
     let last: ChangeProgress | undefined;
     await this.#ask((node) =>
@@ -107,7 +107,7 @@ export class ChangeClient {
   }
 }
 
-/** That a change may have begun matters most, and that some node is down least. */
+/** Ranks failures for the report: an unknown outcome first, then no quorum, then all others. */
 function weightOf({ outcome, code }: KvError): number {
   return outcome === 'unknown' ? 2 : Number(code === 'NO_QUORUM');
 }

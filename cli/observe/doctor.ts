@@ -105,9 +105,7 @@ function failedProbes(probed: Map<string, KvError | undefined>): Finding[] {
   });
 }
 
-/**
- * Another probe may replace the key meanwhile, so the read asks for this version or a later one.
- */
+/** Another probe may replace the key meanwhile, so the read accepts any later version too. */
 async function probe(client: UnaryClient, nodeId: string): Promise<undefined> {
   const key = reservedKey(`probe/${nodeId}`);
   const { version } = await client.put(key, Buffer.from('probe'), { ttlMs: 60_000 });

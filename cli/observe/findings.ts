@@ -32,7 +32,7 @@ export function findingsOf(look: Look): Finding[] {
     ...settingFindings(look),
     ...loadFindings(look),
   ];
-  // All who see a certificate, and both of two replicas, report the same.
+  // Several nodes report the same certificate, and both of two replicas the same difference.
   const unique = [...new Map(all.map((each) => [each.sentence, each])).values()];
   const causes = unique.filter(({ because }) => because === undefined);
   const ordered = causes

@@ -67,7 +67,7 @@ export function* linkFindings(look: Look): Iterable<Finding> {
   yield* cutFindings(cuts, look);
 }
 
-/** Each cut is told once, at the end that has more of them. So a node that is alone is one finding. */
+/** Reports a cut once, at the node with more cuts. So an isolated node makes one finding. */
 function* cutFindings(cuts: Cuts, look: Look): Iterable<Finding> {
   for (const [node, others] of [...cuts].sort(([, a], [, b]) => b.size - a.size)) {
     for (const other of others) cuts.get(other)?.delete(node);

@@ -154,9 +154,7 @@ function* memorySetting(node: Running, { resources: has }: LoadStatus): Iterable
   };
 }
 
-/**
- * Shares are those of the whole cluster: SDKs send a key to one node, where its share is higher.
- */
+/** Shares are of the whole cluster. SDKs send a key to one node, where its share is higher. */
 export function* hotKeys({ nodes }: Look): Iterable<Finding> {
   const sampled = sum(nodes.map(({ slow }) => slow?.sampled ?? 0));
   const entries = nodes

@@ -16,10 +16,10 @@ import { hash32 } from '../../src/core/records/hash.js';
 import { partitionOf } from '../../src/core/cluster/placement.js';
 import { idsOf, replicasBy } from '../../src/core/members/member-list.js';
 
-/** A member now, and a moment earlier. */
+/** A member's status now, and a moment earlier. */
 export interface Seen extends NodeReport {
   readonly slow?: SlowResponse | undefined;
-  /** What it tells clients, with its limits. */
+  /** What the node tells clients, with its limits. */
   readonly welcome?: Welcome | undefined;
 }
 
@@ -121,7 +121,7 @@ export function replicasOf(look: Look, key: Uint8Array): Seen[] {
   return ids.flatMap((id) => look.nodes.find((node) => node.id === id) ?? []);
 }
 
-/** Those of the nodes that serve. If none does, all: their errors then say why. */
+/** The nodes that serve. If none does, all nodes, so that their errors can say why. */
 export function servingAmong(nodes: readonly Seen[]): readonly Seen[] {
   const serving = nodes.filter(({ report }) => report?.state === 'serving');
   return serving.length > 0 ? serving : nodes;

@@ -25,7 +25,7 @@ export interface StatusAnswer {
 }
 
 export interface NodeReport extends Member, StatusAnswer {
-  /** The cluster reaches it, but this machine does not, and the nodes are too old to forward. */
+  /** Other nodes reach the member, but this machine does not, and they are too old to forward. */
   readonly isOutOfReach?: true;
 }
 
@@ -73,7 +73,8 @@ export class MemberSearch {
       if (await Promise.race([direct, this.#headStart])) return direct;
       const mapped = firstFound(this.settings.endpoints.map((each) => this.#ask(each, id)));
       await Promise.race([mapped, this.#headStart]);
-      // Even its own endpoint is told whom the call is for: a balancer may lead elsewhere next time.
+      // The call names the member even at the member's own endpoint, because a balancer may lead to
+      // another node next time.
       const entry = this.#heardFrom(id) ?? this.#witnessOf(id) ?? this.#heard[0];
       if (isOver || entry === undefined) return mapped;
       return (await this.#ask(`${entry.endpoint}/${id}`, id)) ?? mapped;

@@ -14,7 +14,7 @@ export function heardAgoMs({ report }: Running, peerId: string): number | undefi
   return report.load?.peers.find(({ nodeId }) => nodeId === peerId)?.heardAgoMs;
 }
 
-/** Each of 100 nodes is asked about each other one, so a status is searched only once. */
+/** Caches `reachedBy`, which is asked for every pair of up to 100 nodes. */
 const reached = new WeakMap<object, ReadonlySet<string>>();
 
 /** A node takes seconds to notice a cut. One that was injected is known at once. */

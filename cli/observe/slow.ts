@@ -19,15 +19,15 @@ interface SlowOptions {
   readonly failed?: true;
   readonly node?: string;
   readonly limit: number;
-  /** The log is most of what the nodes send. */
+  /** Does not fetch the log, which is most of what the nodes would send. */
   readonly withoutLog?: true;
 }
 
 interface Row extends LoggedRequest {
   readonly through: string;
-  /** The group commit that it waited for, if that was among the slowest. */
+  /** The group commit that the request waited for, if that was among the slowest. */
   readonly commit: LoggedCommit | undefined;
-  /** What its nodes warned of at that time. */
+  /** What the nodes of the request warned of at that time. */
   readonly events: NodeEvent[];
 }
 

@@ -7,7 +7,7 @@ const PARENT = Symbol('parent');
 /** As much of OpenTelemetry as the SDK needs. Everything is sampled, and is part of one trace. */
 export class TraceRecorder implements TraceApi {
   readonly traceId = randomBytes(16).toString('hex');
-  /** Those that have ended. */
+  /** The spans that have ended. */
   readonly spans: Span[] = [];
   readonly #root = this.#start('', '', {});
 

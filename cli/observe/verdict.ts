@@ -4,7 +4,7 @@ import { majority } from '../../src/core/quorums/consistency.js';
 import { replicaSets, running, type Look, type Running, type Seen } from './look.js';
 import { hears, reaches } from './peers.js';
 
-/** By then, writes with the default timeout have failed. */
+/** A commit hangs after this time, by which writes with the default timeout have failed. */
 const HUNG_MS = 5_000;
 
 export interface Finding {

@@ -1,9 +1,6 @@
 const UNIT_MS: Record<string, number> = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
-/**
- * Parses `500ms`, `5s`, `1.5m`, `2h` or `7d`. Undefined for anything else, as a number without
- * unit.
- */
+/** Parses `500ms`, `5s`, `1.5m`, `2h` or `7d`. Undefined for anything else, even a bare number. */
 export function parseDurationMs(text: string): number | undefined {
   const match = /^(\d{1,9}(?:\.\d{1,3})?)(ms|s|m|h|d)$/.exec(text.trim());
   if (match === null) return undefined;

@@ -22,7 +22,7 @@ export function waitingText(
 ): string {
   if (entry === undefined) return `waiting for ${what}`;
   const { value, ttlMs, token } = leaseOf(entry.value);
-  // It was released, and is being passed on to the next in its queue.
+  // The lock was released, and is being passed on to the next in its queue.
   if (ttlMs === 0) return `waiting for ${what}`;
   const by = value === undefined ? '' : ` by ${value}`;
   const since = writtenAt(token ?? entry.version);

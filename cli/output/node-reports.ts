@@ -71,9 +71,7 @@ function failureOfAll(endpoints: readonly string[], failures: readonly unknown[]
   return new KvError('UNAVAILABLE', `no endpoint answered\n  ${reasons.join('\n  ')}`, { cause });
 }
 
-/**
- * The endpoint of the node with most live connections, for work that a single node does for all.
- */
+/** The endpoint of the node with most live connections, for work that one node does for all. */
 export async function bestConnected(settings: Settings): Promise<string> {
   const { endpoint } = await askForMost(
     settings,
@@ -188,7 +186,7 @@ export async function statusOf(name: string, settings: Settings) {
 const OUT_OF_REACH_ADVICE =
   'The cluster works with such a node. Add a way to it to --endpoints, run kvctl beside the nodes, or upgrade them.';
 
-/** `advice`, unless all nodes without a status are only out of reach from here. */
+/** `advice`, unless the silent nodes are healthy, and only this machine cannot reach them. */
 export function adviceOnSilent(nodes: readonly NodeReport[], advice: string): string {
   const silent = nodes.filter(({ report }) => report === undefined);
   const isHealthy = silent.length > 0 && silent.every(({ isOutOfReach }) => isOutOfReach);

@@ -39,8 +39,8 @@ export class Preview {
   }
 
   /**
-   * Lists what a write would do to its key as the cluster has it now, or rejects as the write would.
-   * Tries may overlap, and are listed in the order of the calls.
+   * Lists what a write would do to its key as the cluster has it now, or rejects as the write
+   * would. Calls may overlap, and their changes are listed in the order of the calls.
    */
   async try(kv: Kv<Uint8Array>, { type, key, value }: PlannedWrite): Promise<void> {
     const { maxValueBytes } = kv.cluster().limits;

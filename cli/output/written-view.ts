@@ -27,7 +27,7 @@ const COLUMNS: readonly Column<WrittenView>[] = [
   { title: 'SHADOWED BY', cell: ({ shadowedBy = '' }) => shadowedBy },
   {
     title: 'REQUEST ID',
-    // It is long and rarely needed, so it is shown only with --receipt.
+    // The id is long and rarely needed, so it is shown only with --receipt.
     cell: ({ receipt, requestId = '' }) => (receipt === undefined ? '' : requestId),
   },
   {

@@ -24,7 +24,7 @@ export interface StartOptions {
   readonly guard: OrphanGuard;
   /** Default: the standard input of kvctl. */
   readonly input?: Uint8Array;
-  /** Ctrl-Z stops the command and kvctl. This is called before the command runs on. */
+  /** Called when the command is about to continue, after Ctrl-Z has stopped it and kvctl. */
   readonly onContinue?: () => void;
 }
 
@@ -43,8 +43,7 @@ const HAS_GROUPS = process.platform !== 'win32';
 
 /**
  * Runs a command in a process group of its own, so that signals reach all processes that it starts,
- * and all of them can be ended. Only processes that leave the group, as daemons do, are not
- * reached.
+ * and all can be ended. Only processes that leave the group, as daemons do, are not reached.
  */
 export class CommandGroup {
   readonly ended: Promise<Ending>;
@@ -79,7 +78,7 @@ export class CommandGroup {
   }
 
   signal(signal: NodeJS.Signals): void {
-    // It fails if no process is left, or if they run as another user.
+    // Sending fails if no process is left, or if they run as another user.
     if (this.#id !== undefined) signalGroup(this.#id, signal);
   }
 
@@ -89,8 +88,8 @@ export class CommandGroup {
   }
 
   /**
-   * Ends processes that the command has left behind. Returns whether there were any, unless all had
-   * been told to end before.
+   * Ends processes that the command has left behind. Returns whether there were any. After an
+   * earlier call of `end` it returns false.
    */
   async endRest(graceMs: number): Promise<boolean> {
     const isLeft = this.#ending === undefined && !(await this.#isGoneWithin(LOOK_MS));
@@ -183,7 +182,7 @@ async function startInTerminal(
     // Keeps Perl from warning about a missing locale.
     env: { ...env, PERL_BADLANG: '0' },
   });
-  // It has no id if it could not be started.
+  // Perl has no process id if it could not be started.
   if (job.on('error', () => {}).pid === undefined) return undefined;
   const exited = once(job, 'exit');
   const channel = job.stdio[3] as Duplex;

@@ -2,8 +2,8 @@ import { spawn } from 'node:child_process';
 import type { Socket } from 'node:net';
 
 /**
- * Each line of its input replaces the one before: the tenths of a second between SIGTERM and
- * SIGKILL, and then the processes to end. The input ends when kvctl does, for whatever reason.
+ * Only the last line of the script's input counts. It has the tenths of a second between SIGTERM
+ * and SIGKILL, and then the processes to end. The input ends when kvctl does, for whatever reason.
  */
 const SCRIPT = `
 while read -r line; do set -- $line; done
@@ -23,7 +23,7 @@ export class OrphanGuard {
   readonly #ids = new Set<number>();
   readonly #input: Socket | undefined;
 
-  /** Make it before the first command starts, so that `add` takes effect at once. */
+  /** Create the guard before the first command starts, so that `add` takes effect at once. */
   constructor(private readonly graceMs: number) {
     const shell = spawn('/bin/sh', ['-c', SCRIPT, 'kvctl-guard'], {
       stdio: ['pipe', 'ignore', 'ignore'],

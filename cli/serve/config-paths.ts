@@ -16,7 +16,7 @@ export interface GivenPath {
 /** Files by which a data folder is known, even if its store is damaged. */
 const SIGNS_OF_DATA = ['CURRENT', 'LOCK', 'MEMBERS.json'];
 
-/** Expands `~`, which no shell does in files and units. A path in a file goes by that file. */
+/** Expands `~`, as a shell would. A relative path in a config file starts at that file's folder. */
 export function meantPath({ path, origin, file }: GivenPath): string {
   refuseUrl(origin, path);
   if (/^~(?:$|[/\\])/.test(path)) return join(homedir(), path.slice(1));

@@ -18,7 +18,10 @@ const PATHS: Partial<Record<SettingName, typeof dataFolderOf>> = {
   identity: identityOf,
 };
 
-/** --config; what kvctl gives its commands; what Kubernetes sets for a Service named quorate. */
+/**
+ * Variables that are no settings: that of --config, those that kvctl gives to commands that it
+ * runs, and those that Kubernetes sets for a Service named quorate.
+ */
 const OTHER_VARIABLES =
   /^QUORATE_(?:CONFIG|LOCK|ELECTION|TOKEN|CHANGE|KEY|KEY_HEX|VERSION|SERVICE_\w+|PORT_\d\w+)$/;
 
@@ -29,7 +32,7 @@ export interface ConfigSources {
   /** Path of a TOML file, from `--config` or QUORATE_CONFIG. */
   readonly file: string | undefined;
   readonly isTerminal: boolean;
-  /** Is told of what is valid, but may not be what the operator meant. */
+  /** Called for settings that are valid, but may not be what the operator meant. */
   readonly warn?: (line: string) => void;
 }
 

@@ -34,7 +34,7 @@ export function serveCommand(): KvCommand {
   return command
     .details(
       `
-A flag wins over the environment, the environment over the file. Paths in the file go by its folder.
+A flag wins over the environment, the environment over the file. Paths in the file start at its folder.
 
 Examples:
   kvctl serve --identity n1.pem --data /var/lib/quorate
@@ -75,7 +75,7 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
   const output = createNodeLog(config);
   const log = new EventLog(output, systemClock);
   ignoreSignals(log);
-  // EventLog would leave out all but five of them.
+  // Warnings bypass EventLog, which would leave out all but five of them.
   for (const line of warnings) output.warn({ event: 'node.settings' }, line);
   logSettings(config, log);
 
@@ -165,9 +165,7 @@ function ignoreSignals(log: Log): void {
   }
 }
 
-/**
- * Starts the metrics server if it is configured. If its port is in use, the node does not start.
- */
+/** Starts the metrics server, if there is to be one. A port in use stops the node's start. */
 async function metricsOf(
   status: StatusSource,
   { metricsPort, metricsHost, data, node }: NodeConfig,

@@ -51,7 +51,7 @@ export interface Failure {
 /** Rows from all nodes. */
 export interface Gathered<Row> {
   readonly rows: readonly Row[];
-  /** Such as members that did not answer. */
+  /** For example, which members did not answer. */
   readonly warnings: readonly string[];
 }
 
@@ -99,7 +99,7 @@ export interface Partition {
   /** The replicas that were compared, in groups that hold the same. */
   readonly groups: readonly (readonly string[])[];
   readonly silent: readonly string[];
-  /** Changes when the data or the reach of a replica does. Until then, no key is read again. */
+  /** Changes when a replica's data or connections do. Until then, the page reads no key again. */
   readonly fingerprint: number;
 }
 
@@ -118,7 +118,7 @@ export type Fault =
   | { kind: 'delay' | 'skew'; node: string; ms: number }
   | { kind: 'heal' | 'up' };
 
-/** What is costly to read is not read again for `restMs`, however fast the keys change. */
+/** For a costly answer: the page waits `restMs` before it asks again, however fast keys change. */
 export interface Paced {
   readonly restMs: number;
 }
@@ -163,7 +163,7 @@ export interface Copy {
   readonly bytes: number;
 }
 
-/** What the person had before their eyes. A write is refused if a replica holds something newer. */
+/** The value that was on the screen. A write is refused if a replica holds a newer one. */
 export interface SeenValue {
   readonly found: boolean;
   readonly version?: string | undefined;
@@ -186,7 +186,7 @@ export interface RequestResult {
   readonly failure?: Failure | undefined;
   /** The version that was written or read. */
   readonly version?: VersionParts | undefined;
-  /** Of a get: the start of the value. Undefined if the key is absent. */
+  /** The start of the value that a get has read. Undefined if the key is absent. */
   readonly preview?: string | undefined;
   /** Whether a newer version hides this write. */
   readonly isShadowed?: boolean | undefined;

@@ -15,7 +15,7 @@ export function clusterState(
 ): Omit<ClusterState, 'readOnly' | 'local'> {
   const { cluster, partitions, history } = watched;
   const look = { cluster, nodes: watched.nodes.map((node) => without(halted, node)) };
-  // What doctor can only guess from outside is known of a local process.
+  // Doctor can only guess why a node is silent. For a local process, the cause is known.
   const stopped = Array.from(halted, ([id, state]) => ({
     fails: true,
     sentence: `${id} ${state === 'died' ? 'has' : state === 'paused' ? 'is' : 'was'} ${state}.`,

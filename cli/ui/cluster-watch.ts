@@ -11,7 +11,7 @@ import { sampleOf } from './cluster-state.js';
 import { comparePartitions } from './partition-map.js';
 import { reachedBy } from '../observe/peers.js';
 
-/** A node that has not answered by then is shown as before, so that it holds up no other. */
+/** A node that takes longer to answer is shown as before, so that it holds up no other. */
 const WAIT_MS = 200;
 /** How often a node is asked for what seldom changes: its limits, and its hot keys. */
 const SELDOM_MS = 10_000;

@@ -20,7 +20,7 @@ import { reaches } from '../observe/peers.js';
  * Nodes before 0.3.0 do not know this limit.
  */
 const ACROSS_CUT_MS = 500;
-/** The nodes read and send whole values to compare them. Watching a key costs them this at most. */
+/** To compare copies, nodes send whole values. An open key may cost them at most this rate. */
 const BYTES_PER_MS = 500;
 
 /**

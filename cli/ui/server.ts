@@ -12,7 +12,7 @@ const HOST = '127.0.0.1';
 /** Above the largest value that a cluster can be set to take, in base64. */
 const MAX_BODY_BYTES = 24 * 1024 * 1024;
 
-/** What the build makes of cli/ui/page. They hold no secret, so they need no token. */
+/** The files that the build makes of cli/ui/page. They hold no secret, so they need no token. */
 const FILES = [
   ['/', 'index.html', 'text/html; charset=utf-8'],
   ['/main.js', 'main.js', 'text/javascript; charset=utf-8'],

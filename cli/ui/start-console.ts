@@ -14,7 +14,7 @@ export interface ConsoleFlags {
   readonly readOnly?: true;
 }
 
-/** Resolves when it listens. Its `address` holds the token. It asks no node before a page asks. */
+/** Resolves when the server listens. `address` holds the token. Nodes are asked only for a page. */
 export async function startConsole(
   given: Settings,
   { port = 0, readOnly }: ConsoleFlags,

@@ -13,9 +13,9 @@ const FOLDER = join(DIST, 'bundle');
 const PAGE = join(DIST, '..', 'cli', 'ui', 'page');
 
 /**
- * What only the long commands of cli/kvctl.ts need. Name only what is loaded
- * late: a static import of something left out would run at every start. grpc-js loads proto-loader
- * only for channelz and load reports, which no command uses.
+ * Modules that only the long commands of cli/kvctl.ts need. Name only what is loaded late: a static
+ * import of a module that is left out would run at every start. grpc-js loads proto-loader only for
+ * channelz and load reports, which no command uses.
  */
 const LEFT_OUT = [/\/(run-node|node-log|ca-folder|start-console)\.js$/, '@grpc/proto-loader'];
 

@@ -4,8 +4,9 @@
 // also runs it as the script `prepare`: after `npm install`, before packing, and to install from a
 // git URL. If nothing has changed it writes nothing, so it does not disturb nodes that run.
 //
-// It runs before anything is installed, so it is plain CommonJS without dependencies. It uses only
-// syntax of Node.js 10, so that an old Node.js prints the message below and not a syntax error.
+// This file runs before anything is installed, so it is plain CommonJS without dependencies. It
+// uses only syntax of Node.js 10, so that an old Node.js prints the message below and not a syntax
+// error.
 
 const [major, minor] = process.versions.node.split('.').map(Number);
 // The range of `engines`. Dependencies need `require` of ES modules, which 21 to 22.11 lack.

@@ -51,9 +51,7 @@ export interface Holding {
   readonly missing: number;
 }
 
-/**
- * Shows a network partition, and how the nodes recover. Throws a Problem if a step takes too long.
- */
+/** Shows a network partition, and how nodes recover. Throws a Problem if a step takes too long. */
 export async function play(demo: Demo): Promise<void> {
   const say = (line: string) => demo.at.say(line);
   const [n1, n2, n3] = demo.nodes as readonly [DemoNode, DemoNode, DemoNode];

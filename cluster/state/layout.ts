@@ -5,9 +5,9 @@ import { idsOf } from '../../src/core/members/member-list.js';
 
 /** Which nodes a cluster has, and where they listen. */
 export interface LocalLayout {
-  /** At its first start. */
+  /** The number of nodes at the first start of the cluster. */
   readonly nodeCount: number;
-  /** Once nodes have been added or removed: 1 for n1, and so on. */
+  /** The numbers of the nodes, 1 for n1 and so on. Set once nodes have been added or removed. */
   readonly numbers?: number[] | undefined;
   /** Port of n1. n2 uses the next port, and so on. */
   readonly basePort: number;

@@ -5,7 +5,7 @@ import { holdSnapshot } from '../../src/client/snapshots/snapshot.js';
 import { NO_BYTES } from '../sim/stage.js';
 import { onQuietCluster } from './quiet-cluster.js';
 
-/** Has answered `more` requests each time it is asked. */
+/** A node that has answered `more` further requests each time it is asked. */
 function serving(operation: string, more: number): AskedNode {
   let count = 5_000;
   return {

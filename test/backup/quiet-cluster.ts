@@ -15,7 +15,7 @@ import { Stage } from '../sim/stage.js';
 interface Wish {
   readonly nodes?: number;
   readonly replication?: number;
-  /** How much later than other runs it begins. */
+  /** How much later than other runs this one begins. */
   readonly laterMs?: number;
   readonly defect?: Defect;
 }

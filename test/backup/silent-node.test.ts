@@ -9,7 +9,7 @@ import { connectTo } from '../watch/sim-watcher.js';
 import { NO_BYTES, type Stage } from '../sim/stage.js';
 import { onQuietCluster } from './quiet-cluster.js';
 
-/** So long that no timeout can be what ends a pause. */
+/** Long enough that no timeout can be what ends a pause. */
 const OPTIONS = { timeoutMs: 30_000, giveUpMs: 60_000, pageSize: 2 };
 const KEYS = ['a', 'b', 'c', 'd', 'e'];
 const MARGIN_MS = momentMarginMs(500);

@@ -53,7 +53,7 @@ describe('an open loop', () => {
     release?.();
     await running;
     expect(due).toHaveLength(20);
-    // They were due one millisecond apart, whenever they started.
+    // The operations were due one millisecond apart, whenever they started.
     for (const [at, dueMs] of due.entries()) expect(dueMs - (due[0] as number)).toBeCloseTo(at, 6);
   });
 

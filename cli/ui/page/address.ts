@@ -33,7 +33,7 @@ export function addressOf(view: string, params: Params = {}): string {
   return `#/${view}${pairs.length > 0 ? '?' : ''}${pairs.join('&')}`;
 }
 
-/** This address with some parameters changed. */
+/** The current address, with some parameters changed. */
 export function addressWith(changes: Params): string {
   const { view, params } = here();
   return addressOf(view, { ...params, ...changes });

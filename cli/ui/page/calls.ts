@@ -11,7 +11,7 @@ type Answer<N extends Name> =
 /** What a person did, and what came of it. */
 export type Act = { [N in Name]: { name: N; input: Input<N> } & Answer<N> }[Name];
 
-/** Are told of each act when it has ended. */
+/** Listeners that are called when an act has ended. */
 export const actListeners = new Set<(act: Act) => void>();
 
 /**

@@ -38,7 +38,7 @@ export function Status({ tone, children }: { tone: Tone } & Children) {
 
 interface CardProps extends Children {
   readonly title: string;
-  /** Its name for screen readers, if the title is long. */
+  /** The name of the card for screen readers, if the title is long. */
   readonly label?: string;
   readonly note?: string | undefined;
   readonly aside?: ComponentChildren;
@@ -96,7 +96,7 @@ export function Loading() {
   );
 }
 
-/** Without advice of its own, that of the failure is shown. */
+/** How failures are shown, by code. An entry without advice shows that of the failure. */
 const TROUBLES: Readonly<Record<string, readonly [Tone, title: string, advice?: string]>> = {
   FORBIDDEN: ['idle', 'Your role does not allow this', 'For more, use another --identity.'],
   UNAUTHENTICATED: ['bad', 'The nodes do not accept this identity'],

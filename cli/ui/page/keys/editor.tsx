@@ -46,7 +46,7 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
   const form = useRef<HTMLFormElement>(null);
   const [draft, setDraft] = useState(() => draftOf(start.bytes));
   const [ttl, setTtl] = useState('');
-  /** What the save would have replaced that was held back for a question. */
+  /** While a save waits for confirmation: the value that it would replace. */
   const [askedFor, setAskedFor] = useState(start.seen);
   useLayoutEffect(() => {
     setDraft(draftOf(start.bytes));
