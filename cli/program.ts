@@ -137,10 +137,8 @@ const FEWER_OPTIONS: Readonly<Record<string, readonly string[]>> = {
 function behaveAlike(command: Command, globalOptions: readonly Option[]): void {
   command
     .exitOverride()
-    .showSuggestionAfterError()
     .configureHelp({
       showGlobalOptions: true,
-      sortOptions: false,
       visibleGlobalOptions: ({ parent }) => (parent === null ? [] : [...globalOptions]),
       styleTitle: (text) => stdoutColours.bold(text),
     })

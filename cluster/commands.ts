@@ -58,7 +58,6 @@ export function clusterProgram(): Command {
     .option('--state-dir <folder>', 'where data, logs and state are kept', DEFAULT_STATE_FOLDER)
     .hook('preAction', refuseUrlsAsPaths)
     .addHelpText('after', EXAMPLES)
-    .showSuggestionAfterError()
     .exitOverride();
   addLifecycle(program);
   addViews(program);
