@@ -138,7 +138,7 @@ export class LocalReplica extends ForwardingPeer {
       serves: (partition) => this.list.serves(partition),
       horizonOf: (partition) => table.of(partition).committed,
       isSound: () => this.connected && this.problem === undefined,
-      settled: () => this.#commit.alone(async () => undefined),
+      whenReported: () => this.#commit.alone(async () => undefined),
     });
     this.#known = new KnownRecords(folder.store, options, memory, trees, corrupt, this.changes);
     this.index = this.#known.index;

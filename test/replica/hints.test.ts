@@ -97,7 +97,7 @@ describe('hints', () => {
     const { hints, time, store } = await holderOver(await memoryStoreOpener().open());
     for (let i = 0; i < 1_000; i++) hints.mark('n2', bytes(`key ${i}`));
     await time.advance(SAVED_MS);
-    for (const mark of takeAll(hints, 'n2')) hints.settle('n2', mark);
+    for (const mark of takeAll(hints, 'n2')) hints.confirm('n2', mark);
     await time.advance(SAVED_MS);
     expect(hints.status()).toEqual({ hinted: [], delivered: 1_000, dropped: 0 });
     expect(await saved(store)).toEqual([]);
@@ -109,11 +109,11 @@ describe('hints', () => {
     await time.advance(SAVED_MS);
     hints.take('n2');
     hints.mark('n2', bytes('a'));
-    hints.settle('n2', 'a');
+    hints.confirm('n2', 'a');
     await time.advance(SAVED_MS);
     expect(await saved(store)).toEqual(['n2 a']);
     expect(hints.take('n2')).toBe('a');
-    hints.settle('n2', 'a');
+    hints.confirm('n2', 'a');
     await time.advance(SAVED_MS);
     expect(await saved(store)).toEqual([]);
     expect(hints.status().delivered).toBe(1);
@@ -216,7 +216,7 @@ describe('hints', () => {
         'mark',
         'durably',
         'take',
-        'settle',
+        'confirm',
         'give back',
         'wait',
         'sick',
@@ -245,8 +245,8 @@ describe('hints', () => {
           } else if (what === 'take') {
             const mark = hints.take(target);
             if (mark !== undefined) sending.set(`${target} ${mark}`, false);
-          } else if (what === 'settle' && sending.has(name)) {
-            hints.settle(target, key);
+          } else if (what === 'confirm' && sending.has(name)) {
+            hints.confirm(target, key);
             if (sending.get(name) === false) hinted.delete(name);
             sending.delete(name);
           } else if (what === 'give back' && sending.has(name)) {

@@ -26,7 +26,7 @@ test.each([
       isSound: () => true,
       serves: () => true,
       horizonOf: () => encodeVersion(at(HORIZON_MS)),
-      settled: () => Promise.resolve(),
+      whenReported: () => Promise.resolve(),
     },
   );
   const epoch = buffer.watch();

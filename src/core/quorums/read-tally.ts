@@ -215,7 +215,7 @@ export class ReadTally {
 
   /** The next step. Call it after every answer, and again after every `ask` and `repair`. */
   next(): ReadStep {
-    if (this.#chosen) return this.#settle();
+    if (this.#chosen) return this.#nextRepair();
     const answered = countSlots(this.#answered);
     const awaited = this.#awaited;
     const expected = awaited & ~this.#overdue;
@@ -242,7 +242,7 @@ export class ReadTally {
     }
     if (this.#record === undefined) return ANSWER;
     this.#choose(this.#record);
-    return this.needsAgreement ? ANSWER : this.#settle();
+    return this.needsAgreement ? ANSWER : this.#nextRepair();
   }
 
   /** Whether enough replicas hold exactly the record that is to be answered. */
@@ -320,7 +320,7 @@ export class ReadTally {
   }
 
   /** Repairs each replica that answered without the chosen record, and another for each failure. */
-  #settle(): ReadStep {
+  #nextRepair(): ReadStep {
     const handled = this.#held | this.#repairing | this.#lost;
     const behind = this.#firstOf(this.#answered & ~handled);
     if (behind !== -1) return this.#repair(behind);

@@ -115,7 +115,7 @@ export function promiseHorizon(state: HorizonState, horizon: Uint8Array): Horizo
 export function sealHorizon(state: HorizonState, horizon: Uint8Array): HorizonState | undefined {
   if (compareHorizons(horizon, state.sealed) === 0) return state;
   // The comparison is valid only for the horizon promised last. An undecided horizon must be
-  // settled first.
+  // committed or released first.
   if (compareHorizons(horizon, state.promised) !== 0 || isUndecided(state)) return undefined;
   return { ...state, sealed: horizon };
 }

@@ -137,7 +137,7 @@ class TargetDelivery {
     const { hints } = this.options.holder;
     const { nodeId } = this.peer;
     if (end === 'taken') {
-      hints.settle(nodeId, copy.of);
+      hints.confirm(nodeId, copy.of);
       if (this.#brought !== undefined) this.#brought += 1;
     } else if (end === 'absent' || this.#isForGood(copy, end)) {
       // The record was deleted or is damaged, or the target would refuse it again.

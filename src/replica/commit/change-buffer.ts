@@ -20,7 +20,7 @@ interface Disk {
   /** The tombstone GC horizon that it has committed. */
   horizonOf(partition: number): Uint8Array;
   /** Resolves when the batch that is being written has been reported. Rejects if the disk fails. */
-  settled(): Promise<void>;
+  whenReported(): Promise<void>;
 }
 
 /** Remembers in memory which keys have changed on this disk, while somebody watches. */
@@ -126,7 +126,7 @@ export class ChangeBuffer {
   ): Promise<void> {
     try {
       // The comparison may have read records from the disk whose entries are still to come.
-      await this.disk.settled();
+      await this.disk.whenReported();
     } catch {
       return;
     }

@@ -114,7 +114,7 @@ export class GroupCommit {
    * when it is synced. Rejects with a KvError, whose outcome is unknown if the sync failed.
    */
   change(fill: (batch: StoreBatch) => void): Promise<void> {
-    return this.#enqueue((settle) => this.#changes.push({ fill, ...settle }));
+    return this.#enqueue((caller) => this.#changes.push({ fill, ...caller }));
   }
 
   /**
@@ -124,7 +124,7 @@ export class GroupCommit {
    * written, and this rejects with that error. Else it rejects with a KvError.
    */
   alone(run: (batch: StoreBatch) => Promise<(() => void) | void>): Promise<void> {
-    return this.#enqueue((settle) => this.#tasks.push({ run, ...settle }));
+    return this.#enqueue((caller) => this.#tasks.push({ run, ...caller }));
   }
 
   /**
@@ -148,7 +148,7 @@ export class GroupCommit {
     return this.#failure === undefined;
   }
 
-  #enqueue(add: (settle: Settle) => void): Promise<void> {
+  #enqueue(add: (caller: Caller) => void): Promise<void> {
     const refusal = this.#refusal();
     if (refusal !== undefined) return Promise.reject(new KvError(refusal.code, refusal.message));
     return new Promise((resolve, reject) => {
@@ -377,23 +377,23 @@ export class GroupCommit {
   }
 }
 
-/** Settles the promise of a caller. */
-interface Settle {
+/** The promise for which a caller waits. */
+interface Caller {
   readonly resolve: () => void;
   readonly reject: (error: unknown) => void;
 }
 
 /** A change that waits for the next batch: see `GroupCommit.change`. */
-interface PendingChange extends Settle {
+interface PendingChange extends Caller {
   readonly fill: (batch: StoreBatch) => void;
 }
 
 /** A task that waits for its turn: see `GroupCommit.alone`. */
-interface PendingTask extends Settle {
+interface PendingTask extends Caller {
   readonly run: (batch: StoreBatch) => Promise<(() => void) | void>;
 }
 
-function rejectAll(waiting: readonly Settle[], { kind, code, message }: ReplicaFailure): void {
+function rejectAll(waiting: readonly Caller[], { kind, code, message }: ReplicaFailure): void {
   const outcome = kind === 'failed' ? 'unknown' : 'none';
   for (const { reject } of waiting) reject(new KvError(code, message, { outcome }));
 }

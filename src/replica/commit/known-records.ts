@@ -256,7 +256,7 @@ export class KnownRecords {
       if (!isKept && isReadByNextRound(key, record)) this.#records.add(record, keys);
       this.#changes.changed(keyHash);
     }
-    this.newKeys.settle();
+    this.newKeys.wrote();
     this.#committing = undefined;
   }
 

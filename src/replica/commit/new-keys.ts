@@ -11,11 +11,12 @@ const KEPT = 1_024;
 export class NewKeys {
   readonly #keys: Uint8Array[] = [];
   #count = 0;
-  #settled = 0;
+  /** How many of the added keys are known to be on disk. */
+  #written = 0;
 
   /** Take this before a walk begins. The walk sees all keys that were added up to it. */
   get moment(): number {
-    return this.#settled;
+    return this.#written;
   }
 
   /** Call this before the batch with the key is written. */
@@ -25,14 +26,14 @@ export class NewKeys {
   }
 
   /** The batch is on disk. */
-  settle(): void {
-    this.#settled = this.#count;
+  wrote(): void {
+    this.#written = this.#count;
   }
 
   /** Forgets the keys: any key may have been added. */
   forget(): void {
     this.#count += KEPT + 1;
-    this.#settled = this.#count;
+    this.#written = this.#count;
   }
 
   /** Whether a key may have been added to the range since then. An empty `lt` has no end. */

@@ -67,7 +67,7 @@ export class HintedKeys {
    * The key has arrived or was given up. Returns false if the target has missed it again
    * meanwhile, so that it stays.
    */
-  settle(mark: Mark): boolean {
+  end(mark: Mark): boolean {
     if (this.#sending.get(mark) === true) {
       this.giveBack(mark);
       return false;

@@ -119,14 +119,14 @@ export class Hints {
 
   /**
    * A key to send to the target now; undefined if there is none. The caller must then call
-   * {@link settle}, {@link drop} or {@link giveBack}.
+   * {@link confirm}, {@link drop} or {@link giveBack}.
    */
   take(nodeId: string): Mark | undefined {
     return this.#isLoaded ? this.#targets.get(nodeId)?.take() : undefined;
   }
 
   /** The target has the key. */
-  settle(nodeId: string, mark: Mark): void {
+  confirm(nodeId: string, mark: Mark): void {
     if (this.#end(nodeId, mark)) this.#delivered++;
   }
 
@@ -196,7 +196,7 @@ export class Hints {
   /** Returns false if the target has missed the key again meanwhile, so that the hint stays. */
   #end(nodeId: string, mark: Mark): boolean {
     const keys = this.#targets.get(nodeId);
-    if (keys?.settle(mark) !== true) return false;
+    if (keys?.end(mark) !== true) return false;
     invariant(this.#isLoaded, 'a hint was removed that the load may bring back');
     if (keys.size === 0) this.#overflowing.delete(nodeId);
     this.#bytes -= bytesOf(mark);
