@@ -58,7 +58,12 @@ export interface Outlet<R> {
  * This class adds a place in the window, the version of a write, and the outcome of a failure. It is
  * also the call of its first attempt, so a request that succeeds at once costs one object.
  *
- * Unlike a page, it ends at its deadline, whatever attempts are open. Those count as `unknown`.
+ * A request can also end in ways that a page cannot. Open attempts then count as `unknown`.
+ *
+ *   phase   event                                             error
+ *   queued  the window, or the line of its key, refuses it    OVERLOADED
+ *   any     its deadline passes                               TIMED_OUT, or the last refusal
+ *   any     the cluster is replaced, and it may have applied  WRONG_CLUSTER
  */
 export abstract class ClientOperation<R = unknown>
   extends AttemptLoop<NodeCall>

@@ -104,15 +104,20 @@ export interface RoundState {
  *   state     latch  event                                     next
  *   queued    no     it gets the latch                         stamping
  *                    the holder's round chooses it too         answered
+ *                    overload, or the key has forgotten it     failed
  *   stamping  yes    the stamp comes, or the disk is silent    voting
- *                    the key is known to have an intent        blocked, or blocking
- *   voting    yes    a majority accepts                        answered
+ *                    as above, but an intent is known          blocked, or blocking
+ *                    the stamp is refused                      failed
+ *   voting    yes    a majority accepts, and the level is met  answered
  *                    a higher ballot preempts the round        pausing
  *                    the prepare finds an intent               blocked, or blocking
  *                    too few replicas answer                   failed
+ *                    overload, or the key has forgotten it     failed
  *   pausing   yes    the backoff is over                       stamping
  *   blocked   no     the intent's transaction is decided       queued
  *   blocking  yes    the intent's transaction is decided       stamping
+ *
+ * A request that is `blocked` or `blocking` fails if that decision cannot be learnt.
  */
 type State = 'queued' | 'stamping' | 'voting' | 'pausing' | 'blocked' | 'blocking';
 

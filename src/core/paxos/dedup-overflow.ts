@@ -42,7 +42,7 @@ const MAX_OVERFLOW_BYTES = 16 * 1024;
  */
 export class Overflow {
   floor: Version;
-  /** The floor of each names its writer. */
+  /** The floor of each table names its writer. */
   readonly tables: Uint8Array[] = [];
 
   /** Without bytes, only `mainFloor` bounds what was dropped. */

@@ -26,7 +26,7 @@ import { compareBytesAt, VERSION_BYTES } from '../records/version.js';
  * record replaces it.
  *
  * A replica can lose its promises with its disk. It could then accept a lower ballot that it had
- * promised to refuse. So a rebuild copies promises along with records. It copies from so many
+ * promised to refuse. So a rebuild copies promises along with records. It copies from enough
  * replicas that at least one of them was counted together with the lost promise
  * (core/cluster/replica-groups.ts shows why). If the rebuilt replica holds only a copy of a record
  * below such a promise, it has not accepted that record, and does not vote with it

@@ -9,10 +9,10 @@ const PRIME_5 = 0x165667b1;
 
 /**
  * xxHash32 of `bytes`, as an unsigned 32-bit number. It decides which partition a key belongs to.
- * It must never change, or existing data folders could not be read.
+ * The hash must never change, or existing data folders could not be read.
  *
- * It is written in JavaScript, because keys are short: passing one to WebAssembly takes longer
- * than hashing it here.
+ * Keys are short, so this function is written in JavaScript: passing a key to WebAssembly takes
+ * longer than hashing it here.
  */
 export function hash32(bytes: Uint8Array, seed = 0, stripes = hashStripes(bytes, seed)): number {
   const { length } = bytes;
@@ -29,7 +29,7 @@ export function hash32(bytes: Uint8Array, seed = 0, stripes = hashStripes(bytes,
   return (hash ^ (hash >>> 16)) >>> 0;
 }
 
-/** The first step of {@link hash32}: all whole stripes of 16 bytes. Keys that share those share it. */
+/** The first step of {@link hash32}: all whole stripes of 16 bytes. Keys with the same stripes share it. */
 export function hashStripes(bytes: Uint8Array, seed = 0): number {
   if (bytes.length < 16) return (seed + PRIME_5) | 0;
   let a = (seed + PRIME_1 + PRIME_2) | 0;

@@ -163,7 +163,7 @@ class TargetDelivery {
 
   #isForGood(copy: Copy<Mark>, { kind, code }: ReplicaFailure): boolean {
     const { holder } = this.options;
-    // One of the two has left. The end of that member change makes the replicas equal.
+    // Holder or target has left the partition. The end of the member change makes replicas equal.
     if (this.options.shares?.(this.peer.nodeId, partitionOf(copy.keyHash)) === false) return true;
     if (copy.answeredBy !== holder) return kind === 'refused' && !PASSING.has(code);
     // A failed read need not mean a failed disk: only one block may be damaged.

@@ -8,7 +8,7 @@ import type { Parts } from '../node-parts.js';
 
 /** Keys wait this long, so that several for the same holder and target can be sent together. */
 const BATCH_MS = 10;
-/** One request is under way at a time, so it takes all that has come within a round trip, up to this. */
+/** The most bytes of keys in a request. Only one is under way, so it takes a round trip's worth. */
 const BYTES_AT_ONCE = 1024 * 1024;
 const TIMEOUT_MS = 5_000;
 /** Bound on all keys that are waiting or being sent. */

@@ -40,9 +40,9 @@ export interface CommittingKeys {
  * What memory knows of the records on disk: their headers, some of the records themselves, the hash
  * trees, and which records are damaged.
  *
- * All of it must match the disk exactly, because writes are decided by it. That holds because the
- * group commit, the only writer of the store, reports each batch here after its sync. What a read
- * has found is remembered only if no batch has changed the key since the read began.
+ * This knowledge must match the disk exactly, because writes are decided by it. That holds because
+ * the group commit, the only writer of the store, reports each batch here after its sync. What a
+ * read has found is remembered only if no batch has changed the key since the read began.
  * ../README.md has the whole argument.
  */
 export class KnownRecords {
@@ -53,7 +53,7 @@ export class KnownRecords {
   isRemoving = false;
   /**
    * By about how many bytes records have shrunk or gone, less what they have grown since. The store
-   * frees that space only when it compacts. Whoever has it do so takes the bytes off.
+   * frees that space only when it compacts. Whoever starts a compaction subtracts the bytes.
    */
   releasedBytes = 0;
 

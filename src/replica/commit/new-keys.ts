@@ -36,7 +36,7 @@ export class NewKeys {
     this.#written = this.#count;
   }
 
-  /** Whether a key may have been added to the range since then. An empty `lt` has no end. */
+  /** Whether a key may have been added to the range after `since`. An empty `lt` has no end. */
   mayBeWithin(gte: Uint8Array, lt: Uint8Array, since: number): boolean {
     if (this.#count - since > KEPT) return true;
     for (let count = since; count < this.#count; count++) {
