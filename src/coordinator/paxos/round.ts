@@ -264,7 +264,7 @@ export class Round implements PrepareCall, ApplyCall {
    */
   #giveUpIfStalled(): void {
     const { preemptedBy } = this.#phase === 'prepare' ? this.prepared : this.accepted;
-    if (preemptedBy === undefined || this.#phase === 'left') return;
+    if (preemptedBy === undefined) return;
     const nowMs = this.context.clock.monotonicMs();
     const isExpected = (peer: PeerState, slot: number): boolean =>
       this.answers[slot] === 'pending' && !hasSlot(this.#overdue, slot) && !peer.isAvoided(nowMs);

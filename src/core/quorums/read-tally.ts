@@ -197,7 +197,6 @@ export class ReadTally {
    */
   discard(slot: number): void {
     this.lost(slot);
-    this.#answered &= ~slotBit(slot);
     this.#held &= ~slotBit(slot);
     this.#repairing &= ~slotBit(slot);
     this.#repaired &= ~slotBit(slot);

@@ -20,11 +20,10 @@ export function isExpired(record: Uint8Array, nowMs: number): boolean {
  * deleted at that stamp. Only clients get this. Replicas store and repair the original record.
  */
 export function expiredAnswer(key: Uint8Array, record: Uint8Array): Uint8Array {
-  const changed = decodeRecord(record)?.changed;
   return encodeRecord(key, {
     version: versionOf(record),
     tombstone: true,
-    ...(changed === undefined ? {} : { changed }),
+    changed: decodeRecord(record)?.changed,
     value: NO_BYTES,
   });
 }
