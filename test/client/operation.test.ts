@@ -2,6 +2,7 @@ import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../src/client/kv.js';
 import type { ConnectOptions, TraceApi, TraceSpan } from '../../src/client/options.js';
 import type { ClientOperation } from '../../src/client/requests/operation.js';
+import { KEY_WINDOW } from '../../src/client/tuning.js';
 import { ERROR_CODES, type ErrorCode, type KvError, type Outcome } from '../../src/core/errors.js';
 import { formatRequestId } from '../../src/core/paxos/request-id.js';
 import { versionOf } from '../../src/core/records/record.js';
@@ -269,6 +270,39 @@ describe('the error of an operation', () => {
     });
     expect(errors.get('new')?.message).toMatch(/^not sent after a wait of [4-9]\d\d ms/);
     expect(ended).toContain('put OVERLOADED');
+  });
+});
+
+describe('a write that waits 80 ms for room among those of its key', () => {
+  const absent = { expect: 'absent' } as const;
+
+  async function crowded(last: Behaviour) {
+    const slow = Array<Behaviour>(KEY_WINDOW.calls).fill({ kind: 'serve', delayMs: 80 });
+    const world = await connected([...slow, last]);
+    for (let i = 0; i < KEY_WINDOW.calls; i++) void world.kv.cas('k', absent, 'v');
+    return world;
+  }
+
+  test.each([
+    [{}, 80],
+    [{ version: OWN_VERSION }, -20],
+  ])('is stamped when it leaves, unless its caller gave a version: %j', async (options, atMs) => {
+    const { cluster, kv, versions, end } = await crowded(refuse('FORBIDDEN'));
+    const sinceMs = cluster.time.clock.wallMs();
+    const error = await end(kv.cas('k', { ...absent, ...options }, 'v'));
+    expect((versions().at(-1) as Version).wallMs - sinceMs).toBeCloseTo(atMs, -0.5);
+    expect(error).toMatchObject({ message: 'as told', node: 'n1' });
+  });
+
+  test.each([
+    [50, /^not sent within 50 ms/, undefined],
+    [150, /^waited 80 of its 150 ms/, undefined],
+    [160, /^waited 80 of its 160 ms/, 'n1'],
+  ])('of %i blames a node only if that had half of the time', async (timeoutMs, message, node) => {
+    const { kv, end } = await crowded(HANG);
+    const error = (await end(kv.cas('k', { ...absent, timeoutMs }, 'v'))) as KvError;
+    expect(error.message).toMatch(message);
+    expect([error.node, error.advice === ERROR_CODES.TIMED_OUT.advice]).toEqual([node, !!node]);
   });
 });
 

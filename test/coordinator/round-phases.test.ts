@@ -1,6 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { NO_ROOM } from '../../src/coordinator/in-flight.js';
-import { ANSWERED } from '../../src/core/paxos/dedup-table.js';
+import { ANSWERED, encodeDedupTable } from '../../src/core/paxos/dedup-table.js';
+import { encodeExpectation } from '../../src/core/paxos/expectation.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { headerOf, versionOf } from '../../src/core/records/record.js';
 import { encodeVersion } from '../../src/core/records/version.js';
@@ -199,6 +200,63 @@ describe('a round', () => {
     expect(await cluster.calls()).toBe('prepare n1 n2');
     const version = encodeVersion(versionAt(-1, 10));
     expect(put.answers).toMatchObject([{ code: 'REFUSED', outcome: 'none', version }]);
+  });
+});
+
+test('a compare-and-set that loses is told what it found, and is not shadowed', async () => {
+  const cluster = await ScriptedCluster.start({ replicas: 1 });
+  cluster.held = OLD;
+  const put = cluster.put('v', { receipt: true, expect: encodeExpectation({ kind: 'absent' }) });
+  await cluster.serve();
+  const [{ result, record, receipt } = SUCCEEDED] = put.answers;
+  expect([result, valueOf(record), receipt?.shadowedBy]).toEqual([ANSWERED.lost, 'old', undefined]);
+});
+
+test('a coordinator that keeps writing skips the prepare, until a replica loses data', async () => {
+  const cluster = await ScriptedCluster.start({ replicas: 1 });
+  const prepared = [];
+  for (const value of ['a', 'b', 'c', 'd']) {
+    if (value === 'd') cluster.forget('n1');
+    cluster.put(value);
+    await cluster.serve();
+    if ((await cluster.calls()) !== 'accept n1') prepared.push(value);
+  }
+  expect(prepared).toEqual(['a', 'b', 'd']);
+});
+
+describe('under a floor that a wrong clock has set ahead', () => {
+  const later = { id: versionAt(-50), result: ANSWERED.applied, version: versionAt(-50) };
+  const dedupTable = encodeDedupTable(versionAt(5_000), [later]);
+  const ahead = recordAt('k', 'ahead', 5_000, { dedupTable });
+
+  test.each([
+    ['is let in if it is fresh', true, [], undefined],
+    ['is refused if it is not', false, [], 'REFUSED'],
+    ['is let in again after it was preempted there', true, [ahead], undefined],
+    ['is refused if it was proposed before that floor', true, [OLD], 'REFUSED'],
+  ])('a put %s', async (_, fresh, foundBefore, code) => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    const put = cluster.put('v', { fresh });
+    for (const record of foundBefore) {
+      await cluster.answer({ kind: 'promised', record }, 'n1');
+      await cluster.answer(preempted(5_001), 'n1');
+      await cluster.nextCalls();
+    }
+    cluster.held = ahead;
+    await cluster.serve();
+    expect(put.answers).toMatchObject([{ code }]);
+  });
+
+  test.each([
+    ['is applied if no replica can have it', ['n1'], 'v'],
+    ['loses to a later change if one may', ['n1', 'n2'], 'ahead'],
+  ])('a plain write %s', async (_, refusing, value) => {
+    const cluster = await ScriptedCluster.start({ replicas: 2 * refusing.length - 1 });
+    cluster.held = ahead;
+    cluster.write(recordAt('k', 'v', -100), { fresh: true });
+    await cluster.answer(preempted(5_000), ...refusing);
+    await cluster.serve();
+    expect(valueOf(cluster.held)).toBe(value);
   });
 });
 

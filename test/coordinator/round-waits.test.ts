@@ -1,11 +1,16 @@
 import { describe, expect, test } from 'vitest';
 import { KvError } from '../../src/core/errors.js';
 import { ANSWERED } from '../../src/core/paxos/dedup-table.js';
-import { compareVersions, encodeVersion, readVersion } from '../../src/core/records/version.js';
-import type { Version } from '../../src/core/records/version.js';
+import {
+  compareVersions,
+  encodeVersion,
+  readVersion,
+  type Version,
+} from '../../src/core/records/version.js';
 import { recordAt, versionAt } from './fixture.js';
 import { valueOf } from './rounds-cluster.js';
 import {
+  ABSENT,
   APPLIED,
   BUSY,
   kept,
@@ -97,6 +102,17 @@ describe('a silent replica', () => {
     // n2 took 30 ms, so it is silent after 120. A hedged prepare does not lengthen the pause.
     expect(await cluster.nextCalls()).toBe('122 ms: prepare n1 n3');
   });
+});
+
+test.each(['get', 'round'] as const)('each %s earns a share of a hedge', async (begin) => {
+  const cluster = await ScriptedCluster.start({ replicas: 1 });
+  const { budget } = cluster.context.hedging;
+  while (budget.withdraw(UPTIME_MS));
+  for (let i = 0; i < 6; i++) {
+    cluster[begin]();
+    await (begin === 'get' ? cluster.answer(ABSENT, 'n1') : cluster.serve());
+  }
+  expect([budget.withdraw(UPTIME_MS), budget.withdraw(UPTIME_MS)]).toEqual([true, false]);
 });
 
 test('a round measures how long each replica takes in each phase', async () => {
@@ -308,6 +324,18 @@ describe('a request that waits for another one of its key', () => {
     expect(adds[index]?.answers).toMatchObject([{ code: 'CANCELLED', outcome: 'unknown' }]);
     expect(adds[1 - index]?.answers).toMatchObject([{ result: ANSWERED.added }]);
     expect([valueOf(cluster.held), cluster.context.counters.rounds]).toEqual(['11', 2 - index]);
+  });
+
+  test.each([
+    ['refused', versionAt(-200), 'prepare n1'],
+    ['answered', versionAt(-2), 'prepare n1, accept n1'],
+  ])('may cancel the first one when it is %s', async (_, id, calls) => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    cluster.held = recordAt('k', '0', -100);
+    const first = cluster.put('', { add: 1 });
+    cluster.put('', { add: 1 }, id).onAnswer = () => cluster.cancel(first);
+    await cluster.serve();
+    expect([first.answers, await cluster.calls()]).toMatchObject([[{ code: 'CANCELLED' }], calls]);
   });
 
   test('is refused once the queue has kept growing and it has waited long', async () => {

@@ -275,6 +275,13 @@ describe('when the disk may have changed', () => {
     expect(again.lockAgeMs).toBe(ageMs);
   });
 
+  test('a repaired record is looked at again when a horizon may drop it', async () => {
+    const { known } = await withRecord();
+    const note = vi.spyOn(known.trees.dropTimes(partitionOf(KEY_HASH)), 'note');
+    for (const record of [undefined, NEW]) known.repaired(KEY, KEY_HASH, record);
+    expect(note.mock.calls.map(([, record]) => record)).toEqual([NEW]);
+  });
+
   test('snapshots and watches are told, and damage is looked for anew', async () => {
     const { known, buffer } = await withRecord();
     const letGoAll = vi.fn();
