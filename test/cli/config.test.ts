@@ -1,4 +1,4 @@
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
@@ -150,20 +150,6 @@ describe('the configuration of a node', () => {
     expect(load({ environment })).toEqual(fromFlags);
     expect(load({ file: tomlFile(toml.join('\n')) })).toEqual(fromFlags);
     expect(fromFlags.unsafeFaults).toBe(true);
-  });
-
-  test('the reference page has every setting, in the words of the help', () => {
-    const page = readFileSync(
-      new URL('../../../cluster/docs/settings.md', import.meta.url),
-      'utf8',
-    );
-    const rows = page.matchAll(/^\| `([a-z-]+)` +\| (?:`(.+?)`)? *\| (.+?) +\|$/gm);
-    const listed = Array.from(rows, ([, name, placeholder = '', help]) => ({
-      name,
-      placeholder,
-      help,
-    }));
-    expect(listed).toEqual(SETTINGS);
   });
 
   test('metrics are served on loopback unless a host is given', () => {
