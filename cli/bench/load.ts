@@ -15,7 +15,11 @@ export function oneRoundOf({ operations, durationMs }: Extent): Extent {
 }
 
 /** Closed loop: keeps `inFlight` operations under way. Resolves with the duration in ms. */
-export async function runClosedLoop(run: Operate, inFlight: number, extent: Extent): Promise<number> {
+export async function runClosedLoop(
+  run: Operate,
+  inFlight: number,
+  extent: Extent,
+): Promise<number> {
   const startedMs = performance.now();
   const endMs = startedMs + extent.durationMs;
   let begun = 0;

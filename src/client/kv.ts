@@ -239,7 +239,11 @@ type NoPromise<T> = T extends PromiseLike<unknown> ? never : T;
  */
 export interface JsonKv extends Kv<unknown> {
   put<T>(key: Key, value: T & NoPromise<T>, options?: PutOptions): Promise<Written>;
-  cas<T>(key: Key, options: CasOptions<unknown>, next: T & NoPromise<T>): Promise<CasResult<unknown>>;
+  cas<T>(
+    key: Key,
+    options: CasOptions<unknown>,
+    next: T & NoPromise<T>,
+  ): Promise<CasResult<unknown>>;
   atomic(
     keys: readonly Key[],
     update: (current: unknown[]) => readonly unknown[],

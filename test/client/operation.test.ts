@@ -21,7 +21,11 @@ function refuse(code: ErrorCode, outcome: Outcome = 'none'): Behaviour {
 }
 
 /** A connection whose attempts are noted as they leave. The nodes follow `script` at first. */
-async function connected(script: Behaviour[], nodes = 1, options?: Partial<ConnectOptions<string>>) {
+async function connected(
+  script: Behaviour[],
+  nodes = 1,
+  options?: Partial<ConnectOptions<string>>,
+) {
   const cluster = new FakeCluster(nodes, nodes);
   const kv = await cluster.connect(options);
   cluster.script = script;
@@ -206,23 +210,26 @@ describe('the error of an operation', () => {
     ['QUORUM', 'unknown', true, false],
     ['LINEARIZABLE', 'none', false, false],
     ['LINEARIZABLE', 'unknown', true, true],
-  ] as const)('at %s, %s, has what a repeat needs', async (consistency, outcome, hasVersion, hasId) => {
-    const { cluster, kv, versions, end } = await connected([HANG]);
-    const put = kv.put('k', 'v', { consistency });
-    const receipt = { coordinator: 'n1', needed: 1, answered: 0, replicas: [] };
-    cluster.openLinks[0]?.answerPending({ ...refusal('FORBIDDEN', outcome, 'no'), receipt });
-    const version = versions()[0] as Version;
-    expect(await end(put)).toMatchObject({
-      code: 'FORBIDDEN',
-      message: 'no',
-      outcome,
-      node: 'n1',
-      receipt,
-      advice: ERROR_CODES.FORBIDDEN.advice,
-      version: hasVersion ? version : undefined,
-      requestId: hasId ? formatRequestId({ key: Buffer.from('k'), version }) : undefined,
-    });
-  });
+  ] as const)(
+    'at %s, %s, has what a repeat needs',
+    async (consistency, outcome, hasVersion, hasId) => {
+      const { cluster, kv, versions, end } = await connected([HANG]);
+      const put = kv.put('k', 'v', { consistency });
+      const receipt = { coordinator: 'n1', needed: 1, answered: 0, replicas: [] };
+      cluster.openLinks[0]?.answerPending({ ...refusal('FORBIDDEN', outcome, 'no'), receipt });
+      const version = versions()[0] as Version;
+      expect(await end(put)).toMatchObject({
+        code: 'FORBIDDEN',
+        message: 'no',
+        outcome,
+        node: 'n1',
+        receipt,
+        advice: ERROR_CODES.FORBIDDEN.advice,
+        version: hasVersion ? version : undefined,
+        requestId: hasId ? formatRequestId({ key: Buffer.from('k'), version }) : undefined,
+      });
+    },
+  );
 
   test.each<[string, Behaviour[], Behaviour, ErrorCode]>([
     ['refusals', [], refuse('UNAVAILABLE'), 'UNAVAILABLE'],

@@ -113,7 +113,10 @@ describe('a read', () => {
 
   test.each([
     [ABSENT, 'no value was found, but minVersion is'],
-    [found(RECORD), `the newest version found is ${formatVersion(versionAt(-100))}, below minVersion`],
+    [
+      found(RECORD),
+      `the newest version found is ${formatVersion(versionAt(-100))}, below minVersion`,
+    ],
   ])('below its minVersion says what it found (%#)', async (answer, said) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const get = cluster.get({ minVersion });

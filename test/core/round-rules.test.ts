@@ -73,11 +73,14 @@ describe('a write', () => {
   test.each([
     [undefined, BALLOT, undefined],
     [at(-1, 7), at(-1, 7), at(-1, 7)],
-  ])('changes the key at the version that it is given, or the ballot', (writeAt, version, changed) => {
-    const listed = [{ id: ID, result: applied, version }];
-    const result = { code: applied, version, changed, value: 'new', isChange: true, listed };
-    expect(decided(WRITE, undefined, {}, { writeAt })).toMatchObject(result);
-  });
+  ])(
+    'changes the key at the version that it is given, or the ballot',
+    (writeAt, version, changed) => {
+      const listed = [{ id: ID, result: applied, version }];
+      const result = { code: applied, version, changed, value: 'new', isChange: true, listed };
+      expect(decided(WRITE, undefined, {}, { writeAt })).toMatchObject(result);
+    },
+  );
 
   test('is listed as serial if it is, after the plain write that it found', () => {
     expect(decided(WRITE, plain(at(-20)), { isSerial: true })).toMatchObject({

@@ -86,17 +86,20 @@ describe('the change buffer', () => {
     expect(buffer.epoch).toBeUndefined();
   });
 
-  test.each([true, false])('notes a comparison after the batch, if that is synced: %s', async (is) => {
-    const { buffer, disk } = bufferOn();
-    const epoch = buffer.keep() as Epoch;
-    const theirs = { epoch: 'ab', position: 7 };
-    disk.reported = is ? Promise.resolve() : Promise.reject(new Error('the disk failed'));
-    const compared = buffer.compared(epoch, 'n2', 0, theirs);
-    buffer.wrote(WRITE);
-    await compared;
-    const positions = [0, 1].map((reached) => epoch.comparisons.positionOf('n2', reached));
-    expect(positions).toEqual([undefined, is ? theirs : undefined]);
-  });
+  test.each([true, false])(
+    'notes a comparison after the batch, if that is synced: %s',
+    async (is) => {
+      const { buffer, disk } = bufferOn();
+      const epoch = buffer.keep() as Epoch;
+      const theirs = { epoch: 'ab', position: 7 };
+      disk.reported = is ? Promise.resolve() : Promise.reject(new Error('the disk failed'));
+      const compared = buffer.compared(epoch, 'n2', 0, theirs);
+      buffer.wrote(WRITE);
+      await compared;
+      const positions = [0, 1].map((reached) => epoch.comparisons.positionOf('n2', reached));
+      expect(positions).toEqual([undefined, is ? theirs : undefined]);
+    },
+  );
 });
 
 describe('under a horizon at 5, a watcher sees', () => {

@@ -184,7 +184,11 @@ describe('a task', () => {
     const open = closeGate(disk);
     const header = headerOf(recordAt(1));
     const task = commit.alone(async (batch) => commit.remove(batch, KEY, KEY_HASH, header));
-    expect([await endOf(task), known.isRemoving, known.mayHave(KEY)]).toEqual(['waits', true, true]);
+    expect([await endOf(task), known.isRemoving, known.mayHave(KEY)]).toEqual([
+      'waits',
+      true,
+      true,
+    ]);
     open();
     expect([await endOf(task), known.isRemoving, known.mayHave(KEY)]).toEqual([
       'done',

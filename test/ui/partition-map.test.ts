@@ -41,5 +41,7 @@ test('a write changes the fingerprint of its own partition only', () => {
   const [before, now] = [lookAt([1, 1, 1]), lookAt([1, 2, 1])].map((look) =>
     comparePartitions(look),
   );
-  expect(now?.flatMap(({ fingerprint }, at) => (fingerprint === before?.[at]?.fingerprint ? [] : at))).toEqual([0]);
+  expect(
+    now?.flatMap(({ fingerprint }, at) => (fingerprint === before?.[at]?.fingerprint ? [] : at)),
+  ).toEqual([0]);
 });

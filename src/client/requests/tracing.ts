@@ -114,7 +114,6 @@ export class OperationTrace {
       end(this.#span, error);
     });
   }
-
 }
 
 function isSampled(span: TraceSpan): boolean {

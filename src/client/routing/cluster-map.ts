@@ -352,18 +352,21 @@ export class ClusterMap {
     const ownToAsk = () =>
       this.#identity === '' ? this.#nodes.find(({ open }) => open) : undefined;
     if (unidentified().length === 0 && ownToAsk() === undefined) return;
-    this.#cancelIdentityAsk = this.timers.after(backoffMs(ASK_IDENTITY_AGAIN, this.#identityAsks++, 1), () => {
-      this.#cancelIdentityAsk = undefined;
-      const own = ownToAsk();
-      if (own !== undefined) this.#readGreeting(own);
-      const others = unidentified();
-      for (const node of others) {
-        void node.link.close(0);
-        this.#connect(node);
-      }
-      // Otherwise `#onState` of the new links asks again.
-      if (others.length === 0) this.#askForIdentity();
-    });
+    this.#cancelIdentityAsk = this.timers.after(
+      backoffMs(ASK_IDENTITY_AGAIN, this.#identityAsks++, 1),
+      () => {
+        this.#cancelIdentityAsk = undefined;
+        const own = ownToAsk();
+        if (own !== undefined) this.#readGreeting(own);
+        const others = unidentified();
+        for (const node of others) {
+          void node.link.close(0);
+          this.#connect(node);
+        }
+        // Otherwise `#onState` of the new links asks again.
+        if (others.length === 0) this.#askForIdentity();
+      },
+    );
   }
 
   #onGreeting(node: NodeState, welcome: Welcome, roundTripMs: number): void {
