@@ -61,18 +61,22 @@ async function started() {
     return refusal ? [refusal] : answers;
   }
 
-  /** Lets all work end, and tells how the promise has ended, such as `STORE_FAILED unknown`. */
-  async function endOf(promise: Promise<unknown>): Promise<string> {
-    let end = 'waits';
-    promise.then(
-      () => (end = 'done'),
-      ({ code, outcome }: KvError) => (end = `${code} ${outcome}`),
-    );
+  /** Lets all work end, and tells how each promise has ended, such as `STORE_FAILED unknown`. */
+  async function endsOf(all: readonly Promise<unknown>[]): Promise<string[]> {
+    const ends = all.map(() => 'waits');
+    for (const [i, promise] of all.entries()) {
+      promise.then(
+        () => (ends[i] = 'done'),
+        ({ code, outcome }: KvError) => (ends[i] = `${code} ${outcome}`),
+      );
+    }
     await time.settle();
-    return end;
+    return ends;
   }
 
-  return { time, disk, store, known, promises, logged, commit, write, prepare, endOf };
+  const endOf = async (promise: Promise<unknown>) => (await endsOf([promise]))[0];
+
+  return { time, disk, store, known, promises, logged, commit, write, prepare, endOf, endsOf };
 }
 
 const putMeta = (batch: StoreBatch): void => void batch.put(META, KEY);
@@ -207,14 +211,14 @@ describe('a task', () => {
   });
 
   test('whose sync fails does not update memory, and the change beside it has no effect', async () => {
-    const { disk, commit, endOf } = await started();
+    const { disk, commit, endsOf } = await started();
     const onDone = vi.fn();
     disk.failNextCommit = 'lost';
     const task = commit.alone(async (batch) => {
       putMeta(batch);
       return onDone;
     });
-    const ends = await Promise.all([task, commit.change(putMeta)].map(endOf));
+    const ends = await endsOf([task, commit.change(putMeta)]);
     expect(ends).toEqual(['STORE_FAILED unknown', 'STORE_FAILED none']);
     expect([onDone.mock.calls, disk.commits]).toEqual([[], 1]);
   });
@@ -222,7 +226,7 @@ describe('a task', () => {
 
 describe('a failed sync', () => {
   test('leaves its own calls unknown, and refuses for good all that wait', async () => {
-    const { time, disk, known, logged, commit, write, prepare, endOf } = await started();
+    const { time, disk, known, logged, commit, write, prepare, endsOf } = await started();
     const open = closeGate(disk);
     disk.failNextCommit = 'written';
     const own = [write(1), prepare(2)];
@@ -232,7 +236,7 @@ describe('a failed sync', () => {
     const never = vi.fn(() => Promise.resolve());
     const others = [commit.change(() => void never()), commit.alone(never)];
     open();
-    const ends = await Promise.all([ownChange, ...others].map(endOf));
+    const ends = await endsOf([ownChange, ...others]);
     expect(ends).toEqual(['STORE_FAILED unknown', 'STORE_FAILED none', 'STORE_FAILED none']);
     const kinds = [...own, ...waiting].flat().map(({ kind }) => kind);
     expect(kinds).toEqual(['failed', 'failed', 'refused', 'refused']);

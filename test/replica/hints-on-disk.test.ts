@@ -116,7 +116,7 @@ describe('hints are saved', () => {
     disk.fails = true;
     mark(1);
     await time.advance(500);
-    mark(256);
+    mark(257);
     await time.advance(1_000);
     disk.fails = false;
     await time.advance(1_500);
