@@ -111,11 +111,14 @@ export async function showLogs(
   );
   const readAll = (): LogLine[] => mergeLogs(readers.map((reader) => reader.read()));
   const past = readAll();
-  const print = (shown: LogLine[]) => writeData(shown.map(({ text }) => `${text}\n`).join(''));
   await print(past.slice(Math.max(0, past.length - lines)));
   if (!follow) return;
   for (;;) {
     await sleep(LOOK_EVERY_MS);
     await print(readAll());
   }
+}
+
+async function print(lines: readonly LogLine[]): Promise<void> {
+  await writeData(lines.map(({ text }) => `${text}\n`).join(''));
 }

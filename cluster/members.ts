@@ -19,8 +19,11 @@ const REPLICAS = 3;
 
 /** Starts nodes, and adds them in one change. A cluster that began smaller gets three replicas. */
 export async function addNodes(at: Workplace, count: number): Promise<void> {
-  const add = (nodes: Member[]): MemberChange => ({ kind: 'add', nodes, absent: [] });
-  const { replication } = await withNewNodes(at, count, add);
+  const { replication } = await withNewNodes(at, count, (nodes) => ({
+    kind: 'add',
+    nodes,
+    absent: [],
+  }));
   if (replication < REPLICAS && replication === existingState(at).nodeCount)
     await carryOut(at, { kind: 'replication', replication: REPLICAS, absent: [] });
 }

@@ -1,4 +1,5 @@
 // @peculiar/x509 needs reflect-metadata to be loaded first.
+// oxlint-disable-next-line import/no-unassigned-import
 import 'reflect-metadata';
 import {
   createPublicKey,

@@ -32,8 +32,10 @@ export function nodeCommand(): KvCommand {
   )
     .argument('[node]', 'id or HOST:PORT (default: the first endpoint)')
     .run(async (settings, name: string | undefined) => {
-      const asked = name ?? (settings.endpoints[0] as string);
-      const { endpoint, address, through, status } = await statusOf(asked, settings);
+      const { endpoint, address, through, status } = await statusOf(
+        name ?? (settings.endpoints[0] as string),
+        settings,
+      );
       const format = settings.output ?? 'table';
       const { peers, faults } = status;
       const way = [...new Set([address || endpoint, through ?? endpoint])].join(', through ');

@@ -21,11 +21,7 @@ function refuse(code: ErrorCode, outcome: Outcome = 'none'): Behaviour {
 }
 
 /** A connection whose attempts are noted as they leave. The nodes follow `script` at first. */
-async function connected(
-  script: Behaviour[],
-  nodes = 1,
-  options?: Partial<ConnectOptions<string>>,
-) {
+async function connected(script: Behaviour[], nodes = 1, options?: Partial<ConnectOptions>) {
   const cluster = new FakeCluster(nodes, nodes);
   const kv = await cluster.connect(options);
   cluster.script = script;
@@ -258,7 +254,7 @@ describe('the error of an operation', () => {
 
   test('that an overloaded queue refuses is unknown only if its caller gave the version', async () => {
     const { trace, ended } = tracing();
-    const slow = Array<Behaviour>(30).fill({ kind: 'serve', delayMs: 250 });
+    const slow = Array.from({ length: 30 }, (): Behaviour => ({ kind: 'serve', delayMs: 250 }));
     const { cluster, kv } = await connected(slow, 1, { trace });
     const errors = new Map<string, KvError>();
     // Writes of different kinds wait for each other.
@@ -284,7 +280,10 @@ describe('a write that waits 80 ms for room among those of its key', () => {
   const absent = { expect: 'absent' } as const;
 
   async function crowded(last: Behaviour) {
-    const slow = Array<Behaviour>(KEY_WINDOW.calls).fill({ kind: 'serve', delayMs: 80 });
+    const slow = Array.from({ length: KEY_WINDOW.calls }, (): Behaviour => ({
+      kind: 'serve',
+      delayMs: 80,
+    }));
     const world = await connected([...slow, last]);
     for (let i = 0; i < KEY_WINDOW.calls; i++) void world.kv.cas('k', absent, 'v');
     return world;

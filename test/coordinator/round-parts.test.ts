@@ -80,30 +80,33 @@ test('a chosen record is taken once, and one that is replaced takes no room', ()
   expect([chosen.take('first'), chosen.take('first')]).toEqual([kept, undefined]);
 });
 
-describe('the writes of one round', () => {
-  const at = (logical: number) => ({ ...versionAt(0), logical });
+const stampAt = (logical: number) => ({ ...versionAt(0), logical });
 
+describe('the writes of one round', () => {
   test("get the stamps of the ballot's millisecond that are below it, in order", () => {
-    const versions = new BatchVersions([at(6), at(7), versionAt(-1), at(5), at(8)], at(7));
+    const versions = new BatchVersions(
+      [stampAt(6), stampAt(7), versionAt(-1), stampAt(5), stampAt(8)],
+      stampAt(7),
+    );
     const given = [1, 2, 3].map(() => {
       const version = versions.next(versionAt(-9));
       versions.use(version);
       return version;
     });
-    expect(given).toEqual([at(5), at(6), undefined]);
+    expect(given).toEqual([stampAt(5), stampAt(6), undefined]);
   });
 
   test('get the ballot once one of them has it', () => {
-    const versions = new BatchVersions([at(5), at(6)], at(7));
-    expect(versions.next(at(5))).toBeUndefined();
+    const versions = new BatchVersions([stampAt(5), stampAt(6)], stampAt(7));
+    expect(versions.next(stampAt(5))).toBeUndefined();
     versions.use(undefined);
-    expect(versions.next(at(0))).toBeUndefined();
+    expect(versions.next(stampAt(0))).toBeUndefined();
   });
 
   test('end when a value at the ballot has been told', () => {
-    const versions = new BatchVersions([at(5)], at(7));
+    const versions = new BatchVersions([stampAt(5)], stampAt(7));
     const mayChange = [];
-    for (const version of [at(5), undefined]) {
+    for (const version of [stampAt(5), undefined]) {
       versions.reveal();
       mayChange.push(versions.mayChange);
       versions.use(version);
@@ -114,23 +117,23 @@ describe('the writes of one round', () => {
   });
 });
 
-describe('the latch of a key', () => {
-  /** All keys have the same hash. A waiter's key is the first letter of its name. */
-  function latchesFor(...names: string[]) {
-    const latches = new KeyLatches<LatchWaiter>(createVirtualTime().clock);
-    const acquired: string[] = [];
-    const waiters = names.map((name) => ({
-      keyHash: 1,
-      keyName: name.charAt(0),
-      arrivedMs: 0,
-      deadlineMs: 1_000,
-      refuse: () => {},
-      onAcquired: () => void acquired.push(name),
-    }));
-    for (const waiter of waiters) latches.acquire(waiter);
-    return { latches, acquired, waiters: waiters as [LatchWaiter, ...LatchWaiter[]] };
-  }
+/** All keys have the same hash. A waiter's key is the first letter of its name. */
+function latchesFor(...names: string[]) {
+  const latches = new KeyLatches<LatchWaiter>(createVirtualTime().clock);
+  const acquired: string[] = [];
+  const waiters = names.map((name) => ({
+    keyHash: 1,
+    keyName: name.charAt(0),
+    arrivedMs: 0,
+    deadlineMs: 1_000,
+    refuse: () => {},
+    onAcquired: () => void acquired.push(name),
+  }));
+  for (const waiter of waiters) latches.acquire(waiter);
+  return { latches, acquired, waiters: waiters as [LatchWaiter, ...LatchWaiter[]] };
+}
 
+describe('the latch of a key', () => {
   test('goes to its waiters in turn, but not to one that has left', () => {
     const { latches, acquired, waiters } = latchesFor('a1', 'b1', 'a2', 'a3', 'a4');
     expect(latches.behind(waiters[0], 2)).toEqual(waiters.slice(2, 4));

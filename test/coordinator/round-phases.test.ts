@@ -319,12 +319,13 @@ describe('an answer at the deadline', () => {
   });
 });
 
+const promiseOf = (size: number): Answer => ({
+  kind: 'promised',
+  record: recordAt('k', 'x'.repeat(size), -100),
+});
+
 describe('the memory of a coordinator', () => {
   const maxBytes = 150_000;
-  const promiseOf = (size: number): Answer => ({
-    kind: 'promised',
-    record: recordAt('k', 'x'.repeat(size), -100),
-  });
 
   test('counts the key and the record of a request', async () => {
     const cluster = await ScriptedCluster.start({ maxBytes });

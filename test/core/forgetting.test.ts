@@ -183,13 +183,13 @@ describe('a table that takes a request', () => {
   });
 });
 
-describe('an overflow', () => {
-  function overflowOf(requests: readonly AnsweredRequest[]): Overflow {
-    const overflow = new Overflow(NO_BYTES, at(-100));
-    for (const one of requests) overflow.update(one.id, 0, one);
-    return overflow;
-  }
+function overflowOf(requests: readonly AnsweredRequest[]): Overflow {
+  const overflow = new Overflow(NO_BYTES, at(-100));
+  for (const one of requests) overflow.update(one.id, 0, one);
+  return overflow;
+}
 
+describe('an overflow', () => {
   test('lists the requests of each writer in order, from a time on', () => {
     const overflow = overflowOf([request(20), request(10), request(30), request(5, applied, 2)]);
     expect(timesIn(overflow.tableOf(at(0)))).toEqual([10, 20, 30]);

@@ -187,10 +187,11 @@ test.each([
   expect(decided({ kind: 'outcome' }, record)).toMatchObject({ code, version, listed });
 });
 
+const counter = (text: string) =>
+  proposal(at(-20), { value: Buffer.from(text), expiresAtMs: NOW_MS + 9 });
+
 describe('an addition', () => {
   const ADD: Change = { kind: 'add', delta: 5 };
-  const counter = (text: string) =>
-    proposal(at(-20), { value: Buffer.from(text), expiresAtMs: NOW_MS + 9 });
 
   test('begins at 0, and keeps the expiry', () => {
     expect(decided(ADD)).toMatchObject({ code: added, version: withSum(BALLOT, 5), value: '5' });
@@ -214,12 +215,13 @@ describe('an addition', () => {
   });
 });
 
+const expiring = (ms: number): Change => ({
+  kind: 'write',
+  next: { ...next, expiresAtMs: NOW_MS + ms },
+});
+
 describe('a lease', () => {
   const own = proposal(at(-20, 7));
-  const expiring = (ms: number): Change => ({
-    kind: 'write',
-    next: { ...next, expiresAtMs: NOW_MS + ms },
-  });
 
   test.each<[string, Change, Uint8Array | undefined, Partial<Prepared>, boolean]>([
     ['after a round of the same writer', WRITE, own, {}, true],

@@ -15,24 +15,24 @@ function recordAt(wallMs: number): Uint8Array {
 
 const [OLD, NEW] = [recordAt(10), recordAt(20)];
 
+function begin(minVersion: Uint8Array = NO_HORIZON, needsAgreement = false): ReadTally {
+  const tally = new ReadTally(2, [0, 1, 2], minVersion, needsAgreement);
+  tally.start();
+  return tally;
+}
+
+function whole(tally: ReadTally, slot: number, record: Uint8Array, horizon?: Uint8Array): void {
+  tally.found(slot, headerOf(record), record, horizon);
+}
+
+/** The steps until it has to wait or ends, such as `repair 1, wait`. */
+function steps(tally: ReadTally): string {
+  const step = tally.next();
+  if (step.kind === 'ask') return `${step.part} ${step.slot}, ${steps(tally)}`;
+  return step.kind === 'repair' ? `repair ${step.slot}, ${steps(tally)}` : step.kind;
+}
+
 describe('a read of three replicas that needs two', () => {
-  function begin(minVersion: Uint8Array = NO_HORIZON, needsAgreement = false): ReadTally {
-    const tally = new ReadTally(2, [0, 1, 2], minVersion, needsAgreement);
-    tally.start();
-    return tally;
-  }
-
-  function whole(tally: ReadTally, slot: number, record: Uint8Array, horizon?: Uint8Array): void {
-    tally.found(slot, headerOf(record), record, horizon);
-  }
-
-  /** The steps until it has to wait or ends, such as `repair 1, wait`. */
-  function steps(tally: ReadTally): string {
-    const step = tally.next();
-    if (step.kind === 'ask') return `${step.part} ${step.slot}, ${steps(tally)}`;
-    return step.kind === 'repair' ? `repair ${step.slot}, ${steps(tally)}` : step.kind;
-  }
-
   /** Slot 0 has sent OLD, and slot 1 the header of NEW, whose record is being fetched. */
   function fetching(horizon?: Uint8Array): ReadTally {
     const tally = begin();
@@ -185,13 +185,13 @@ describe('a write', () => {
   });
 });
 
-describe('a prepare', () => {
-  function asked(): PrepareTally {
-    const tally = new PrepareTally(2);
-    for (const slot of [0, 1, 2]) tally.asked(slot);
-    return tally;
-  }
+function asked(): PrepareTally {
+  const tally = new PrepareTally(2);
+  for (const slot of [0, 1, 2]) tally.asked(slot);
+  return tally;
+}
 
+describe('a prepare', () => {
   test.each([
     ['the newest record', [OLD, NEW], [0, 0], NEW, NO_HORIZON],
     ['the newest record, whoever has it', [NEW, OLD], [5, 4], NEW, at(5)],

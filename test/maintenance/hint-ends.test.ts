@@ -143,22 +143,22 @@ describe('a target', () => {
   });
 });
 
-describe('keys for another hint holder', () => {
-  function asking() {
-    const time = createVirtualTime();
-    /** Such as `10 ms: 2 keys, for 5000 ms`. */
-    const asked: string[] = [];
-    const ask = (_: string, { keys }: { keys: unknown[] }, deadlineMs: number) => {
-      const nowMs = time.clock.monotonicMs();
-      asked.push(`${nowMs} ms: ${keys.length} keys, for ${deadlineMs - nowMs} ms`);
-      return new Promise((resolve) => void time.timers.after(50, () => resolve({ kind: 'done' })));
-    };
-    const peerOf = () => ({ ask }) as unknown as Peer;
-    const holders = new HintHolders({ clock: time.clock, timers: time.timers, peerOf });
-    const keep = (size = 1): void => holders.keepHint('n1', 'n2', new Uint8Array(size));
-    return { time, holders, asked, keep };
-  }
+function asking() {
+  const time = createVirtualTime();
+  /** Such as `10 ms: 2 keys, for 5000 ms`. */
+  const asked: string[] = [];
+  const ask = (_: string, { keys }: { keys: unknown[] }, deadlineMs: number) => {
+    const nowMs = time.clock.monotonicMs();
+    asked.push(`${nowMs} ms: ${keys.length} keys, for ${deadlineMs - nowMs} ms`);
+    return new Promise((resolve) => void time.timers.after(50, () => resolve({ kind: 'done' })));
+  };
+  const peerOf = () => ({ ask }) as unknown as Peer;
+  const holders = new HintHolders({ clock: time.clock, timers: time.timers, peerOf });
+  const keep = (size = 1): void => holders.keepHint('n1', 'n2', new Uint8Array(size));
+  return { time, holders, asked, keep };
+}
 
+describe('keys for another hint holder', () => {
   test('go in one request at a time', async () => {
     const { time, asked, keep } = asking();
     for (const pauseMs of [20, 20, 160, 100]) {

@@ -82,23 +82,23 @@ test('the answer for a lock has its age', () => {
   expect(answerTo({ ...held, lockAgeMs: 5 }, VALUE)).toEqual({ kind: 'applied', lockAgeMs: 5 });
 });
 
-describe('a group', () => {
-  /** Writes of the keys a and b are stored. One of c finds a damaged record, one of d no room. */
-  function decided() {
-    const group = new CommitGroup(1);
-    const calls = ['a', 'b', 'c', 'd', 'a'].map((name) => {
-      const key = bytes(name);
-      return applyCall(key, recordAt(1, { tombstone: name !== 'd' }, key));
-    });
-    const keys = calls.map((call, slot) => group.add(call, slot));
-    keys[2]!.failure = CORRUPT;
-    const space: Space = { isFull: true, reservedBytes: 0, admit: (_, kind) => kind !== 'new' };
-    const winners = group.decide(new HorizonTable(), new PromisedBallots(), space);
-    return { group, calls, keys, winners };
-  }
+/** Writes of the keys a and b are stored. One of c finds a damaged record, one of d no room. */
+function decidedGroup() {
+  const group = new CommitGroup(1);
+  const calls = ['a', 'b', 'c', 'd', 'a'].map((name) => {
+    const key = bytes(name);
+    return applyCall(key, recordAt(1, { tombstone: name !== 'd' }, key));
+  });
+  const keys = calls.map((call, slot) => group.add(call, slot));
+  keys[2]!.failure = CORRUPT;
+  const space: Space = { isFull: true, reservedBytes: 0, admit: (_, kind) => kind !== 'new' };
+  const winners = group.decide(new HorizonTable(), new PromisedBallots(), space);
+  return { group, calls, keys, winners };
+}
 
+describe('a group', () => {
   test('knows its keys and the calls that it has not refused', () => {
-    const { group, calls, keys, winners } = decided();
+    const { group, calls, keys, winners } = decidedGroup();
     expect(winners).toEqual(keys.slice(0, 2));
     expect(group.accepted()).toEqual([calls[0], calls[1], calls[4]]);
     const hashes = [calls[0]!.keyHash, KEY_HASH];
@@ -108,7 +108,7 @@ describe('a group', () => {
   });
 
   test('that fails still tells refused calls that they have no effect', () => {
-    const { group, calls } = decided();
+    const { group, calls } = decidedGroup();
     group.answerFailure(LATE);
     expect(calls.flatMap(({ answers }) => answers)).toEqual([LATE, LATE, CORRUPT, DISK_FULL, LATE]);
   });

@@ -102,9 +102,10 @@ describe('the change buffer', () => {
   );
 });
 
+const round = (changedMs: number, tombstone = false) =>
+  recordAt(9, { ...OF_A_ROUND, changed: at(changedMs), tombstone });
+
 describe('under a horizon at 5, a watcher sees', () => {
-  const round = (changedMs: number, tombstone = false) =>
-    recordAt(9, { ...OF_A_ROUND, changed: at(changedMs), tombstone });
   const repeated = recordAt(8, { ...OF_A_ROUND, changed: at(3) });
 
   test.each([

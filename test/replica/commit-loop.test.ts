@@ -126,7 +126,7 @@ describe('the group commit', () => {
     const told: string[] = [];
     const tell =
       (name: string) =>
-      (value?: unknown): void =>
+      (value?: object | number | boolean): void =>
         void told.push(typeof value === 'object' ? name : `${name}(${String(value ?? '')})`);
     const [queued, began, lookedUp, ended] = ['queued', 'began', 'lookedUp', 'ended'].map(tell);
     store.meter = { queued, began, lookedUp, ended, read: (reading) => reading } as DiskMeter;

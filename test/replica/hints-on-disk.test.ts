@@ -54,6 +54,8 @@ async function opened(readFailures = 0, bounds: HintBounds = { marksPerTarget: 9
   return { time, hints, disk, batches, logged, mark, countOnDisk };
 }
 
+const change = () => Promise.resolve();
+
 describe('hints that cannot be read', () => {
   test('are tried again after a second, and none is delivered or dropped before', async () => {
     const { time, hints, logged, mark } = await opened(1);
@@ -81,7 +83,6 @@ describe('hints that cannot be read', () => {
     const time = createVirtualTime();
     const store = await memoryStoreOpener().open();
     await store.close();
-    const change = () => Promise.resolve();
     await new Hints({ store, change, timers: time.timers, log: silentLog }).stop();
     await time.settle();
     expect(time.waiting).toBe(0);

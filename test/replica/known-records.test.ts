@@ -145,7 +145,7 @@ describe('memory', () => {
   ])('vouches for a record only by its present header: %s', async (_, record, header, isOnDisk) => {
     const { known } = await walked();
     if (record) commit(known, heldOf(undefined, record));
-    expect(known.isOnDisk(KEY, header ?? headerOf(record as Uint8Array))).toBe(isOnDisk);
+    expect(known.isOnDisk(KEY, header ?? headerOf(record))).toBe(isOnDisk);
   });
 
   test('counts the bytes that records have given back', async () => {
