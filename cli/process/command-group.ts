@@ -12,7 +12,7 @@ import { holdsWithin, procStatFields, unlessFails } from '../system.js';
 export interface Ending {
   /** As in shells: 128 plus the signal that ended it; 126 or 127 if it could not run. */
   readonly code: number;
-  /** Why it could not run. */
+  /** Why the command could not run. */
   readonly problem?: string;
   /** The signal of Ctrl-C or Ctrl-\, which the terminal sent to the command alone. */
   readonly interruptedBy?: NodeJS.Signals;

@@ -91,7 +91,7 @@ export class PeerState {
     return this.believed !== 'alive';
   }
 
-  /** Whether it is silent or suspected. Requests then ask it last, and do not count on it. */
+  /** Whether the node is silent or suspected. Requests then ask it last, and do not count on it. */
   isAvoided(nowMs: number): boolean {
     const { reads, writes, scans } = this;
     const isSilent = reads.isAvoided(nowMs) || writes.isAvoided(nowMs) || scans.isAvoided(nowMs);

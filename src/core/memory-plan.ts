@@ -34,7 +34,7 @@ export interface MemoryPlan extends ByteLimits {
   readonly indexBytes: number;
   /** The writes that may wait for one replica. Only a slow one gets there: budgets admit less. */
   readonly backlogBytes: number;
-  /** Whether it collects dead buffers early, which would otherwise fill much of its container. */
+  /** Whether the node collects dead buffers early, which would otherwise fill its container. */
   readonly isTight: boolean;
 }
 

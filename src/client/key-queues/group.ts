@@ -35,7 +35,7 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
   /** The caller's AsyncLocalStorage and active span. */
   readonly scope = new AsyncResource('QuorateCall');
   isOver = false;
-  /** Whether it needs a group of its own. */
+  /** Whether the call needs a group of its own. */
   isAlone = false;
   /** How long users' functions may run in a group that this call leads: see {@link Group.lost}. */
   functionsMs = Infinity;

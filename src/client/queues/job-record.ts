@@ -25,7 +25,7 @@ export interface JobRecord<T> {
   readonly data: T;
   /** From when any worker may claim it: the end of its delay, its backoff or its lease. */
   readonly dueAtMs: number;
-  /** How often it was claimed. */
+  /** How often the job was claimed. */
   readonly attempts: number;
   /** Names the attempt that holds the lease, and its worker (job-sharding.ts). */
   readonly claim?: string | undefined;

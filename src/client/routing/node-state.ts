@@ -35,7 +35,7 @@ export class NodeState {
   answeredProbeAtMs = -Infinity;
   /** When the last ping was sent that it has answered. */
   answeredPingAtMs = 0;
-  /** When it was last pinged because calls wait for it. */
+  /** When the node was last pinged because calls wait for it. */
   pingedAtMs = -Infinity;
   /** When its link was last seen to move a large frame. */
   transferredAtMs = -Infinity;
@@ -109,7 +109,7 @@ export class NodeState {
     this.foreign = welcome;
   }
 
-  /** Whether it was refused, and has not named the identity of its cluster. */
+  /** Whether the node was refused, and has not named the identity of its cluster. */
   get isUnidentified(): boolean {
     return this.foreign !== undefined && !this.foreign.clusterIdentity;
   }

@@ -21,7 +21,7 @@ export interface RouteRequest {
   readonly keyHash: number;
   /** Size of a write that may go wherever other writes go, in bytes; else 0. */
   readonly batchedBytes: number;
-  /** Whether it goes to the preferred coordinator of its replicas (`coordinators.ts`). */
+  /** Whether the request goes to the preferred coordinator of its replicas (`coordinators.ts`). */
   readonly sharesCoordinator: boolean;
   /** The nodes of earlier attempts, one entry for each attempt. */
   readonly tried: readonly PastAttempt[];

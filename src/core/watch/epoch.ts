@@ -52,7 +52,7 @@ export class Epoch {
     bytes.set(key, at + KEY_AT);
   }
 
-  /** Whether it has all entries from this position on. Only those may be read. */
+  /** Whether the epoch has all entries from this position on. Only those may be read. */
   remembers(position: number): boolean {
     const behind = this.position - position;
     if (behind <= 0) return behind === 0;

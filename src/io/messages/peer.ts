@@ -15,7 +15,7 @@ export interface Peer {
   readonly nodeId: string;
   /** Whether a call can be sent now: a channel is open, or the replica is this node itself. */
   readonly connected: boolean;
-  /** Why it is not `connected`, if more is known than that. */
+  /** Why the peer is not `connected`, if more is known than that. */
   readonly unavailable?: ReplicaFailure | undefined;
   /** Whether a large frame is moving over a slow link, so that answers are late for that reason. */
   readonly isTransferring?: boolean | undefined;

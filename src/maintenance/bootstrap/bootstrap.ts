@@ -25,7 +25,7 @@ const PAUSE_MS = 200;
 
 /** Another member, as far as it matters for whether this node may serve. */
 interface BootstrapPeer extends Peer {
-  /** Whether it can be asked who it is, in any state. `connected` means that it serves too. */
+  /** Whether the peer can be asked who it is, in any state. If `connected`, it serves too. */
   readonly reachable: boolean;
 }
 

@@ -114,7 +114,7 @@ export class ListStore {
     );
   }
 
-  /** Whether it holds all partitions that the list gives it. */
+  /** Whether the node holds all partitions that the list gives it. */
   get isWhole(): boolean {
     return !this.states.some(isUnfilled);
   }

@@ -14,7 +14,7 @@ const CALL_OVERHEAD_BYTES = 128;
 export abstract class OutgoingCall {
   /** The channel's id for the call while it is in flight, otherwise 0. */
   id = 0;
-  /** Whether it was written to the stream, so that the other side may have it. */
+  /** Whether the call was written to the stream, so that the other side may have it. */
   written = false;
   /** An upper bound of its size in a frame. */
   readonly frameBytes: number;

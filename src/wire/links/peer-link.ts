@@ -58,7 +58,7 @@ export interface PeerLinkState {
    * than expected. It is tried again from time to time.
    */
   readonly kind: 'connected' | 'connecting' | 'refused';
-  /** Why it is not connected; empty if it is. */
+  /** Why the link is not connected; empty if it is. */
   readonly reason: string;
 }
 
