@@ -10,7 +10,7 @@ import { keyBytes, keyText } from './key-text.js';
 const PAGE_ROWS = 50;
 /** Bounds the work for one page. A large folder costs one scan, and many deleted keys several. */
 const MAX_SCANS = 16;
-/** Deleted keys count towards the limit of a scan. A scan that met no others raises it to this. */
+/** Deleted keys count towards the limit of a scan. After a scan without a live key, it is this. */
 const LIMIT_AMONG_DELETED = 1_000;
 /**
  * The browser reloads the list whenever keys change. To spare the node, the browser must first rest

@@ -3,7 +3,7 @@ import type { Clock } from '../../io/ports/clock.js';
 
 const SAMPLES = 8;
 
-/** A wall clock that moves this much against the monotonic clock was set. */
+/** A wall clock that moves this much against the monotonic one was set, which voids its samples. */
 export const JUMP_MS = 50;
 
 interface Sample {

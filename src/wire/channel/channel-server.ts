@@ -26,7 +26,7 @@ import { type SystemPorts } from '../../io/ports/system-ports.js';
 const PAUSE_AT_CALLS = 8_192;
 const PAUSE_AT_BYTES = 32 * 1024 * 1024;
 const PAUSE_AT_UNWRITTEN_BYTES = 8 * 1024 * 1024;
-/** A frame that was read before a pause still starts its calls, up to this many in flight. */
+/** A frame that was read before a pause still starts its calls. Those beyond this are refused. */
 const MAX_CALLS = 4 * PAUSE_AT_CALLS;
 
 /** Serves the calls of the SDK's channels, or those of other nodes. */

@@ -44,7 +44,10 @@ class NumberReader extends protobuf.Reader {
   }
 }
 
-/** The runtime of the generated code: protobufjs, without the state that a process shares. */
+/**
+ * The runtime of the generated code (pbjs --dependency): protobufjs, without the state that it
+ * shares in the process.
+ */
 const runtime = { ...protobuf, Reader: NumberReader, roots: {} };
 runtime.util = Object.create(protobuf.util, { Long: { value: null } }) as never;
 
