@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	attemptTimeout = 2 * time.Second  // A node that is silent for so long is left for the next one.
+	attemptTimeout = 2 * time.Second  // A node that is silent for this long is left for the next one.
 	giveUpAfter    = 10 * time.Second // Must stay below a minute: nodes refuse an older version.
 	maxDriftMs     = 500              // The --max-drift-ms of the nodes.
 )

@@ -9,7 +9,7 @@ import grpc
 import quorate_pb2 as pb
 import quorate_pb2_grpc
 
-ATTEMPT_S = 2  # A node that is silent for so long is left for the next one.
+ATTEMPT_S = 2  # A node that is silent for this long is left for the next one.
 GIVE_UP_S = 10  # Must stay below 60: nodes refuse an older version.
 MAX_DRIFT_MS = 500  # The --max-drift-ms of the nodes.
 

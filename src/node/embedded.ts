@@ -65,7 +65,7 @@ export interface EmbeddedNodeStatus {
   readonly release: string;
   /** `serving`, or another state of `kvctl node status`. */
   readonly state: string;
-  /** Why it is not serving; else empty. */
+  /** Why the node is not serving; else empty. */
   readonly reason: string;
   readonly uptimeMs: number;
   readonly storeBytes: number;

@@ -57,7 +57,7 @@ const LOOK_MS = 25;
 const TELL_MS = 5_000;
 /** A node that has lost data waits for a minute before it is rebuilt. */
 const RECOVER_WITHIN_MS = 150_000;
-/** Load goes on for so long when everything is healed. */
+/** Load goes on for this long when everything is healed. */
 const CALM_MS = 1_000;
 /** After a clock is corrected, pages in flight may carry its wrong times for this long. */
 const SKEW_LINGERS_MS = 6_000;

@@ -72,7 +72,7 @@ export type CommitResult<V> =
       readonly key: Uint8Array;
       /** The key for people to read. Bytes that are not UTF-8 become U+FFFD. */
       readonly keyText: string;
-      /** What it holds; undefined if it is absent, and for an append. */
+      /** What the key holds; undefined if it is absent, and for an append. */
       readonly found: Entry<V> | undefined;
       readonly requestId: string;
     };
