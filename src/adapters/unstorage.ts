@@ -49,7 +49,7 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
     hasItem: async (key: string) => (await get(key)) !== null,
     // As in the drivers for files and Redis, bytes that are not UTF-8 become U+FFFD.
     getItem: async (key: string) => (await get(key))?.toString() ?? null,
-    getItemRaw: get,
+    getItemRaw: (key: string): Promise<Uint8Array | null> => get(key),
     setItem: set,
     setItemRaw: set,
     async removeItem(key: string) {
