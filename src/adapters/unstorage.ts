@@ -18,6 +18,11 @@ export interface DriverOptions extends Expiry {
   readonly prefix?: string | undefined;
 }
 
+/** `Buffer`, named so that the declarations also compile without the types of Node.js. */
+type NodeBuffer = typeof globalThis extends { Buffer: { isBuffer(it: unknown): it is infer B } }
+  ? B
+  : Uint8Array;
+
 /** A driver for unstorage: `createStorage({ driver: quorateDriver(kv) })`. Leaves `kv` open. */
 export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: DriverOptions = {}) {
   checkKv(kv);
@@ -26,7 +31,7 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
   const order = new CallOrder(bytes);
   const strict = 'strict' in kv && kv.strict === true;
   const watches = new Set<AbortController>();
-  const get = async (key: string): Promise<Buffer | null> => {
+  const get = async (key: string): Promise<NodeBuffer | null> => {
     const value = await order.read([key], () => bytes.get(key));
     return value === undefined ? null : Buffer.from(value.buffer, value.byteOffset, value.length);
   };
@@ -49,7 +54,7 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
     hasItem: async (key: string) => (await get(key)) !== null,
     // As in the drivers for files and Redis, bytes that are not UTF-8 become U+FFFD.
     getItem: async (key: string) => (await get(key))?.toString() ?? null,
-    getItemRaw: (key: string): Promise<Uint8Array | null> => get(key),
+    getItemRaw: get,
     setItem: set,
     setItemRaw: set,
     async removeItem(key: string) {
