@@ -1,9 +1,11 @@
+import { createRequire } from 'node:module';
 import { resolve as resolvePath } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isatty } from 'node:tty';
 import { Option } from 'commander';
 import { KvError } from '../../src/core/errors.js';
 import type { Log } from '../../src/io/ports/log.js';
+import type * as NodeModule from '../../src/node/run-node.js';
 import type { NodeOptions, RunningNode } from '../../src/node/run-node.js';
 import {
   camelCase,
@@ -101,7 +103,9 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
 }
 
 async function start(options: NodeOptions, log: Log): Promise<RunningNode> {
-  const { runNode } = await import('../../src/node/run-node.js');
+  // `import` would open over a hundred modules at once, more than a low limit of handles allows.
+  const load = createRequire(import.meta.url);
+  const { runNode } = load('../../src/node/run-node.js') as typeof NodeModule;
   if (options.memory?.isTight === true) collectBuffersEarly();
   const node = await runNode({ ...options, environment: process.env }, log).catch(cannotListen);
   const { endpoint, clusterName: cluster, clusterId } = node;

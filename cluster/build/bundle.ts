@@ -17,7 +17,7 @@ const PAGE = join(DIST, '..', 'cli', 'ui', 'page');
  * import of a module that is left out would run at every start. grpc-js loads proto-loader only for
  * channelz and load reports, which no command uses.
  */
-const LEFT_OUT = [/\/(run-node|node-log|ca-folder|start-console)\.js$/, '@grpc/proto-loader'];
+const LEFT_OUT = [/\/(node-log|ca-folder|start-console)\.js$/, '@grpc/proto-loader'];
 
 /** Lets each module find its files as if it still stood in its own folder. */
 const ownUrls: Plugin = {
