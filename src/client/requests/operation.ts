@@ -76,7 +76,7 @@ export abstract class ClientOperation<R = unknown>
   /** The record of a put. It may be replaced only if every attempt so far was answered `none`. */
   record: Uint8Array = NO_BYTES;
   /** The version of a put. For an outcome request, the version of the put that it asks about. */
-  version: Version = ZERO_VERSION;
+  version: Version;
   timeoutMs: number;
   /** An error has shown this version to a caller, so the write must never get a new stamp. */
   isPinned = false;
@@ -110,6 +110,9 @@ export abstract class ClientOperation<R = unknown>
     this.callClass = classOf(kind, plan.level);
     this.sharesCoordinator = plan.level === 'LINEARIZABLE' && !plan.isOfLock;
     this.options = plan;
+    // An initializer would make V8 tie the field to the layout of versions, which the first stamp
+    // changes. If a program then only writes, V8 fails again and again to compile this constructor.
+    this.version = ZERO_VERSION;
     this.timeoutMs = plan.timeoutMs;
     this.arrivedMs = nowMs;
     this.wakeAtMs = this.deadlineMs;
