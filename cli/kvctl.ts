@@ -18,7 +18,7 @@ if (process.pid === 1) {
 try {
   if (process.argv.some((word) => LONG.has(word))) {
     // V8 is tuned first, because loading the other modules causes the first garbage collection.
-    (await import('./compiled-code.js')).keepCompiledCode();
+    (await import('./tune-v8.js')).tuneV8();
     // The next import can use up all file handles, so the code that reports errors is loaded first.
     await import('./failure.js');
     await import('./command-line.js');
