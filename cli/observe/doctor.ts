@@ -8,7 +8,7 @@ import { reportNodes } from '../output/node-reports.js';
 import { isJson, note, printView } from '../output/output.js';
 import type { Settings } from '../settings.js';
 import { findingsOf } from './findings.js';
-import { running, type Seen } from './look.js';
+import { running, type SeenMember } from './look.js';
 import { isLocalCluster } from './setting-findings.js';
 import { verdictOf, type Finding } from './verdict.js';
 import { asKvError, EXIT } from '../failure.js';
@@ -54,7 +54,7 @@ export function doctorCommand(): KvCommand {
 /** Looks at all members twice, a second apart. Rejects with UNAVAILABLE if no endpoint answers. */
 export async function diagnose(given: Settings, probes = false): Promise<Diagnosis> {
   const settings = { ...given, timeoutMs: Math.max(given.timeoutMs, given.statusTimeoutMs) };
-  const told = new Map<string, Pick<Seen, 'welcome' | 'slow'>>();
+  const told = new Map<string, Pick<SeenMember, 'welcome' | 'slow'>>();
   const slowErrors: KvError[] = [];
   const keepError = (error: unknown) => void slowErrors.push(asKvError(error));
   const probed = new Map<string, KvError | undefined>();

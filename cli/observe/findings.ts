@@ -4,7 +4,7 @@ import { formatCount, formatDuration, formatItems, formatNames } from '../output
 import { linkFindings } from './link-findings.js';
 import { loadFindings } from './load-findings.js';
 import { settingFindings } from './setting-findings.js';
-import { replicaSets, running, type Look, type Running, type Seen } from './look.js';
+import { replicaSets, running, type Look, type Running, type SeenMember } from './look.js';
 import { witnessesOf, type Finding } from './verdict.js';
 import { copyFindings, isCopy, orRescue, splitReason } from './next-step.js';
 import { reaches } from './peers.js';
@@ -42,11 +42,14 @@ export function findingsOf(look: Look): Finding[] {
 }
 
 /** A node that only this machine cannot reach is no trouble of the cluster. */
-function isSilent({ id, report, isOutOfReach }: Seen, look: Look): boolean {
+function isSilent({ id, report, isOutOfReach }: SeenMember, look: Look): boolean {
   return !report && !(isOutOfReach && witnessesOf(look, id).length > 0);
 }
 
-function silence({ id, address, reason = '', failure, isOutOfReach }: Seen, look: Look): Finding {
+function silence(
+  { id, address, reason = '', failure, isOutOfReach }: SeenMember,
+  look: Look,
+): Finding {
   const found = (trouble: string, sentence: string, advice: string): Finding => ({
     trouble,
     node: id,

@@ -17,17 +17,17 @@ import { partitionOf } from '../../src/core/cluster/placement.js';
 import { idsOf, replicasBy } from '../../src/core/members/member-list.js';
 
 /** A member's status now, and a moment earlier. */
-export interface Seen extends NodeReport {
+export interface SeenMember extends NodeReport {
   readonly slow?: SlowResponse | undefined;
   /** What the node tells clients, with its limits. */
   readonly welcome?: Welcome | undefined;
 }
 
-export type Running = Seen & { readonly report: NodeStatusReport };
+export type Running = SeenMember & { readonly report: NodeStatusReport };
 
 export interface Look {
   readonly cluster: Welcome;
-  readonly nodes: readonly Seen[];
+  readonly nodes: readonly SeenMember[];
 }
 
 export function running({ nodes }: Look): Running[] {
@@ -53,7 +53,7 @@ export async function lookAgain(settings: Settings, earlier: Look): Promise<Look
 
 /** How fast a counter grew between the two looks. Undefined if that is not known. */
 export function perSecond(
-  { before, report }: Seen,
+  { before, report }: SeenMember,
   count: (load: LoadStatus) => number,
 ): number | undefined {
   if (!before?.load || !report?.load) return undefined;
@@ -63,7 +63,7 @@ export function perSecond(
 
 /** What some histograms gained between the two looks. */
 export function lately(
-  { before, report }: Seen,
+  { before, report }: SeenMember,
   pick: (load: LoadStatus) => Durations[],
 ): Durations {
   return before?.load && report?.load
@@ -78,7 +78,7 @@ export async function askEach<T>(
   ask: (client: UnaryClient, id: string) => Promise<T>,
 ) {
   const found = { answers: new Map<string, T>(), failures: new Map<string, KvError>() };
-  const askOne = async ({ id, endpoint, report, reason }: Seen): Promise<void> => {
+  const askOne = async ({ id, endpoint, report, reason }: SeenMember): Promise<void> => {
     try {
       if (report === undefined) throw new KvError('UNAVAILABLE', reason ?? 'no answer');
       if (!report.load) throw new KvError('NOT_SUPPORTED', `release ${report.release} cannot tell`);
@@ -116,13 +116,13 @@ export function replicaSets({ cluster: { members, replicationFactor } }: Look): 
 }
 
 /** The replicas of a key, in the order in which they are asked. */
-export function replicasOf(look: Look, key: Uint8Array): Seen[] {
+export function replicasOf(look: Look, key: Uint8Array): SeenMember[] {
   const ids = replicaSets(look)[partitionOf(hash32(key))] ?? [];
   return ids.flatMap((id) => look.nodes.find((node) => node.id === id) ?? []);
 }
 
 /** The nodes that serve. If none does, all nodes, so that their errors can say why. */
-export function servingAmong(nodes: readonly Seen[]): readonly Seen[] {
+export function servingAmong(nodes: readonly SeenMember[]): readonly SeenMember[] {
   const serving = nodes.filter(({ report }) => report?.state === 'serving');
   return serving.length > 0 ? serving : nodes;
 }

@@ -5,7 +5,7 @@ import { idsOf } from '../../src/core/members/member-list.js';
 import { majority } from '../../src/core/quorums/consistency.js';
 import { REFUSED_COPY } from '../../src/io/observations.js';
 import { formatNames } from '../output/durations.js';
-import { addressIn, replicaSets, running, type Look, type Seen } from './look.js';
+import { addressIn, replicaSets, running, type Look, type SeenMember } from './look.js';
 import { witnessesOf, type Finding } from './verdict.js';
 
 /** A node's reason says first what has happened. Further sentences say what to do. */
@@ -31,12 +31,12 @@ export function orRescue(advice: string, look: Look): string {
 }
 
 /** Whether a refused copy has answered in place of the member. */
-export function isCopy({ report }: Seen): boolean {
+export function isCopy({ report }: SeenMember): boolean {
   return report?.reason.endsWith(REFUSED_COPY) === true;
 }
 
 /** The address of the process that a report is about. That of a copy is not the member's. */
-export function reportedAt(node: Seen): string {
+export function reportedAt(node: SeenMember): string {
   // No member forwards to a copy that it refuses, so the endpoint is the copy's own.
   return isCopy(node) ? addressIn(node.endpoint) : node.address;
 }

@@ -8,7 +8,7 @@ import { figure, printRows, renderTable, writeData, type Column } from '../outpu
 import type { Settings } from '../settings.js';
 import { diagnose, diagnosisText } from './doctor.js';
 import { eventLine, readEvents } from './events.js';
-import { lately, lookAgain, perSecond, type Look, type Seen } from './look.js';
+import { lately, lookAgain, perSecond, type Look, type SeenMember } from './look.js';
 import { readSlow, slowText } from './slow.js';
 import { verdictOf } from './verdict.js';
 import { KvCommand } from '../kv-command.js';
@@ -103,7 +103,7 @@ const timesOf = (name: string) => (status: LoadStatus) =>
   status.durations.filter(({ operation }) => operation === name).map(({ took }) => took);
 
 /** The figures of a node between two looks. */
-export function rowOf(node: Seen) {
+export function rowOf(node: SeenMember) {
   const { id, report } = node;
   const p99Of = (pick: (of: LoadStatus) => Durations[]) => quantileMs(lately(node, pick), 0.99);
   const rateOf = (counts: (code: string) => boolean) =>

@@ -1,7 +1,7 @@
 import { FULL_DISK } from '../../src/io/observations.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 import { majority } from '../../src/core/quorums/consistency.js';
-import { replicaSets, running, type Look, type Running, type Seen } from './look.js';
+import { replicaSets, running, type Look, type Running, type SeenMember } from './look.js';
 import { hears, reaches } from './peers.js';
 
 /** A commit hangs after this time, by which writes with the default timeout have failed. */
@@ -31,7 +31,7 @@ export function witnessesOf(look: Look, id: string): string[] {
 
 /** Whether requests work for the partition that is worst off, and would after one more failure. */
 export function verdictOf(look: Look): string {
-  const serves = ({ id, report }: Seen): boolean =>
+  const serves = ({ id, report }: SeenMember): boolean =>
     report
       ? ['serving', 'quarantined'].includes(report.state) && !diskHangs(report)
       : witnessesOf(look, id).length > 0;

@@ -1,12 +1,12 @@
 import { BUCKETS_MS, sum } from '../../src/observe/histogram.js';
 import type { Durations, LoadStatus } from '../../src/wire/messages/reports.js';
-import { metric, type Metric, type Sample } from './prometheus-text.js';
+import { metric, type Metric, type MetricSample } from './prometheus-text.js';
 
 /** The metrics of requests, the disk, the event loop and the process. */
 export function loadMetrics(load: LoadStatus): Metric[] {
   const { disk, loop, peers, resources: used } = load;
   const phases = ['wait', 'lookup', 'sync'] as const;
-  const byPeer = (field: 'readP99Ms' | 'repairedAgoMs'): Sample[] =>
+  const byPeer = (field: 'readP99Ms' | 'repairedAgoMs'): MetricSample[] =>
     peers.map((peer) => ({ labels: { peer: peer.nodeId }, value: peer[field] / 1_000 }));
   const ours = [
     metric(
@@ -66,13 +66,16 @@ export function loadMetrics(load: LoadStatus): Metric[] {
   ];
 }
 
-function histogram(name: string, help: string, samples: Sample[]): Metric {
+function histogram(name: string, help: string, samples: MetricSample[]): Metric {
   return { name, help, type: 'histogram', samples };
 }
 
 const BOUNDS = [...BUCKETS_MS.map((ms) => String(ms / 1_000)), '+Inf'];
 
-function buckets({ counts, sumMs }: Durations, labels: Record<string, string> = {}): Sample[] {
+function buckets(
+  { counts, sumMs }: Durations,
+  labels: Record<string, string> = {},
+): MetricSample[] {
   return [
     ...BOUNDS.map((le, at) => ({
       suffix: '_bucket',

@@ -8,7 +8,7 @@ import {
   PROMETHEUS_TEXT,
   prometheusText,
   type Metric,
-  type Sample,
+  type MetricSample,
 } from './prometheus-text.js';
 import { loadMetrics } from './load-metrics.js';
 import { reachesMajority } from '../observe/peers.js';
@@ -178,7 +178,7 @@ function statusMetrics(report: NodeStatusReport): Metric[] {
   ];
 }
 
-function sample(labels: Record<string, string>, value: number | boolean): Sample {
+function sample(labels: Record<string, string>, value: number | boolean): MetricSample {
   return { labels, value: Number(value) };
 }
 

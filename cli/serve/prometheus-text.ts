@@ -1,7 +1,7 @@
 /** Content type of the text format of Prometheus, version 0.0.4. */
 export const PROMETHEUS_TEXT = 'text/plain; version=0.0.4; charset=utf-8';
 
-export interface Sample {
+export interface MetricSample {
   readonly labels?: Readonly<Record<string, string>>;
   /** Any number. The format accepts `Infinity` and `NaN` as JavaScript prints them. */
   readonly value: number;
@@ -13,11 +13,11 @@ export interface Metric {
   readonly name: string;
   readonly help: string;
   readonly type: 'counter' | 'gauge' | 'histogram';
-  readonly samples: readonly Sample[];
+  readonly samples: readonly MetricSample[];
 }
 
 /** A counter if the name ends with `_total`, otherwise a gauge. */
-export function metric(name: string, help: string, value: number | Sample[]): Metric {
+export function metric(name: string, help: string, value: number | MetricSample[]): Metric {
   const type = name.endsWith('_total') ? 'counter' : 'gauge';
   return { name, help, type, samples: typeof value === 'number' ? [{ value }] : value };
 }

@@ -9,7 +9,7 @@ import type { Consistency } from '../../src/core/quorums/consistency.js';
 export const EVERY_MS = 800;
 
 export interface Calls {
-  cluster: (input: object) => ClusterState;
+  cluster: (input: object) => ClusterOverview;
   fault: (input: { fault: Fault }) => void;
   load: (input: { on: boolean }) => void;
   keys: (input: { prefix: KeyText; from: KeyText; via: string }) => KeyPage;
@@ -33,8 +33,8 @@ export interface Calls {
 }
 
 export type Name = keyof Calls;
-export type Input<N extends Name> = Parameters<Calls[N]>[0];
-export type Output<N extends Name> = ReturnType<Calls[N]>;
+export type CallInput<N extends Name> = Parameters<Calls[N]>[0];
+export type CallOutput<N extends Name> = ReturnType<Calls[N]>;
 
 /** The bytes of a key or prefix, percent-encoded: see key-text.ts. */
 export type KeyText = string;
@@ -55,7 +55,7 @@ export interface Gathered<Row> {
   readonly warnings: readonly string[];
 }
 
-export interface ClusterState {
+export interface ClusterOverview {
   readonly name: string;
   readonly replication: number;
   readonly readOnly: boolean;
@@ -150,10 +150,10 @@ export interface Copies extends Paced {
   readonly partition: number;
   readonly why: string;
   readonly differ: boolean;
-  readonly copies: readonly Copy[];
+  readonly copies: readonly HeldCopy[];
 }
 
-export interface Copy {
+export interface HeldCopy {
   readonly node: string;
   readonly holds: 'value' | 'expired' | 'tombstone' | 'nothing' | 'unknown';
   readonly reason: string;

@@ -3,7 +3,7 @@ import { CONSISTENCY_LEVELS } from '../../src/core/quorums/consistency.js';
 import { parseVersion } from '../../src/core/records/version.js';
 import { refusal, usageError } from '../failure.js';
 import type { KnownEvents } from '../observe/events.js';
-import type { Fault, Input, Name, Output } from './api.js';
+import type { Fault, CallInput, Name, CallOutput } from './api.js';
 import { clusterState } from './cluster-state.js';
 import type { ClusterWatch } from './cluster-watch.js';
 import { copiesOf, valueOn } from './key-copies.js';
@@ -32,8 +32,8 @@ interface Parts {
 
 type Handler<N extends Name> = readonly [
   effect: 'reads' | 'changes',
-  fields: { [F in keyof Input<N>]-?: v.GenericSchema<unknown, Input<N>[F]> },
-  answer: (input: Input<N>) => Output<N> | Promise<Output<N>>,
+  fields: { [F in keyof CallInput<N>]-?: v.GenericSchema<unknown, CallInput<N>[F]> },
+  answer: (input: CallInput<N>) => CallOutput<N> | Promise<CallOutput<N>>,
 ];
 
 const text = v.pipe(v.string(), v.maxLength(256));

@@ -1,18 +1,18 @@
 import { deltaOf, quantileMs, sum } from '../../src/observe/histogram.js';
 import { findingsOf } from '../observe/findings.js';
-import { lately, running, type Look, type Seen } from '../observe/look.js';
+import { lately, running, type Look, type SeenMember } from '../observe/look.js';
 import { rowOf } from '../observe/top.js';
 import { verdictOf } from '../observe/verdict.js';
 import { formatItems, formatNames } from '../output/durations.js';
 import { upgradeLines } from '../output/upgrade-view.js';
-import type { ClusterState, NodeRow, Partition, Sample } from './api.js';
+import type { ClusterOverview, NodeRow, Partition, Sample } from './api.js';
 import { reaches } from '../observe/peers.js';
 
 /** What `doctor`, `top` and `cluster status` say about this look. */
 export function clusterState(
-  watched: Look & Pick<ClusterState, 'partitions' | 'history'>,
+  watched: Look & Pick<ClusterOverview, 'partitions' | 'history'>,
   halted: ReadonlyMap<string, string>,
-): Omit<ClusterState, 'readOnly' | 'local'> {
+): Omit<ClusterOverview, 'readOnly' | 'local'> {
   const { cluster, partitions, history } = watched;
   const look = { cluster, nodes: watched.nodes.map((node) => without(halted, node)) };
   // Doctor can only guess why a node is silent. For a local process, the cause is known.
@@ -34,14 +34,14 @@ export function clusterState(
 }
 
 /** The node as it will be seen once everybody has noticed that these processes are halted. */
-function without(halted: ReadonlyMap<string, string>, node: Seen): Seen {
+function without(halted: ReadonlyMap<string, string>, node: SeenMember): SeenMember {
   if (halted.size === 0) return node;
   if (node.report === undefined || halted.has(node.id)) return { ...node, report: undefined };
   const peers = node.report.peers.filter(({ nodeId }) => !halted.has(nodeId));
   return { ...node, report: { ...node.report, peers } };
 }
 
-function nodeRow(node: Seen, halted: string | undefined): NodeRow {
+function nodeRow(node: SeenMember, halted: string | undefined): NodeRow {
   const { zone, address, report } = node;
   const reached = report?.peers.filter(({ nodeId }) => reaches(node, nodeId)) ?? [];
   return {
@@ -59,7 +59,7 @@ function nodeRow(node: Seen, halted: string | undefined): NodeRow {
   };
 }
 
-function faultsOf({ report }: Seen): readonly string[] {
+function faultsOf({ report }: SeenMember): readonly string[] {
   if (report?.conditions === undefined) return report?.faults ?? [];
   const { dropTo, dropFrom, delayMs, skewMs } = report.conditions.injected;
   const cut = [...new Set([...dropTo, ...dropFrom])].sort();

@@ -2,7 +2,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../src/core/errors.js';
 import type { Welcome } from '../../src/io/messages/link.js';
 import { usageError } from '../failure.js';
-import { running, servingAmong, type Look, type Seen } from '../observe/look.js';
+import { running, servingAmong, type Look, type SeenMember } from '../observe/look.js';
 import { MemberSearch, noAnswer, type StatusAnswer } from '../observe/member-search.js';
 import { describeCluster, withNode } from '../output/node-reports.js';
 import type { Settings } from '../settings.js';
@@ -25,7 +25,8 @@ interface Watched extends Look {
   readonly history: readonly Sample[];
 }
 
-type Heard = StatusAnswer & Pick<Seen, 'welcome' | 'slow'> & { readonly describedAtMs?: number };
+type Heard = StatusAnswer &
+  Pick<SeenMember, 'welcome' | 'slow'> & { readonly describedAtMs?: number };
 
 /** Looks at all members when a page asks. However many pages ask, they share the looks. */
 export class ClusterWatch {
@@ -155,7 +156,7 @@ export class ClusterWatch {
  * The member with this id. Without an id: the first of `among` that serves and reaches most others.
  * The page names nodes only by id, so it cannot make the console connect anywhere else.
  */
-export function chooseNode({ nodes }: Look, id: string, among = nodes): Seen {
+export function chooseNode({ nodes }: Look, id: string, among = nodes): SeenMember {
   const fitting = id === '' ? servingAmong(among) : nodes.filter((each) => each.id === id);
   const [node] = fitting.toSorted((a, b) => reachedBy(b).size - reachedBy(a).size);
   if (node === undefined) throw usageError(`there is no node "${id}"`, 'Choose another one.');

@@ -6,10 +6,10 @@ import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { winnerOf } from '../../src/wire/messages/explanation.js';
 import type { ExplainedReplica } from '../../src/wire/messages/reports.js';
 import { isKnown, verdictOnCopies } from '../commands/explain.js';
-import { replicasOf, type Seen } from '../observe/look.js';
+import { replicasOf, type SeenMember } from '../observe/look.js';
 import { withNode } from '../output/node-reports.js';
 import type { Settings } from '../settings.js';
-import type { Copies, Copy, Input, VersionParts } from './api.js';
+import type { Copies, HeldCopy, CallInput, VersionParts } from './api.js';
 import { chooseNode, type ClusterWatch } from './cluster-watch.js';
 import { keyBytes } from './key-text.js';
 import { reaches } from '../observe/peers.js';
@@ -27,7 +27,7 @@ const BYTES_PER_MS = 500;
  * What each replica holds. In a network partition no node sees all copies, but the console may
  * reach both sides. So copies that one node cannot get are asked for where they are.
  */
-export async function copiesOf(watch: ClusterWatch, input: Input<'copies'>): Promise<Copies> {
+export async function copiesOf(watch: ClusterWatch, input: CallInput<'copies'>): Promise<Copies> {
   const key = keyBytes(input.key);
   const look = await watch.recent();
   const replicas = replicasOf(look, key);
@@ -64,7 +64,7 @@ export async function copiesOf(watch: ClusterWatch, input: Input<'copies'>): Pro
 }
 
 /** A node that is a replica answers a get at ONE from its own copy, unless that is slow or damaged. */
-export async function valueOn(watch: ClusterWatch, input: Input<'value'>) {
+export async function valueOn(watch: ClusterWatch, input: CallInput<'value'>) {
   const { id, endpoint } = chooseNode(await watch.recent(), input.node);
   const { found, value, version, expiresAtMs, receipt } = await withNode(
     endpoint,
@@ -85,7 +85,7 @@ export async function valueOn(watch: ClusterWatch, input: Input<'value'>) {
 /** The answers of those replicas that give one. Throws if none does. */
 export async function askReplicas<T>(
   settings: Settings,
-  replicas: readonly Seen[],
+  replicas: readonly SeenMember[],
   ask: (node: UnaryClient) => Promise<T>,
 ): Promise<T[]> {
   const asked = replicas
@@ -103,7 +103,7 @@ export function versionParts(version: Version): VersionParts {
   return { text, wallMs: version.wallMs, counter: version.logical, writer: text.slice(-16) };
 }
 
-function holdsOf({ result, tombstone, expired }: ExplainedReplica): Copy['holds'] {
+function holdsOf({ result, tombstone, expired }: ExplainedReplica): HeldCopy['holds'] {
   if (result !== 'found') return result === 'absent' ? 'nothing' : 'unknown';
   return tombstone ? 'tombstone' : expired ? 'expired' : 'value';
 }

@@ -2,7 +2,7 @@ import { bufferOf, NO_BYTES } from '../../src/core/bytes.js';
 import { compareKeys, keyAfter, prefixEnd } from '../../src/core/scans/key-range.js';
 import { decodeScanToken } from '../../src/core/scans/scan-token.js';
 import { withNode } from '../output/node-reports.js';
-import type { Input, KeyPage, KeyRow } from './api.js';
+import type { CallInput, KeyPage, KeyRow } from './api.js';
 import { chooseNode, type ClusterWatch } from './cluster-watch.js';
 import { versionParts } from './key-copies.js';
 import { keyBytes, keyText } from './key-text.js';
@@ -27,7 +27,7 @@ const MAX_REST_MS = 15_000;
  */
 export async function listKeys(
   watch: ClusterWatch,
-  input: Input<'keys'>,
+  input: CallInput<'keys'>,
   maxScans = MAX_SCANS,
 ): Promise<KeyPage> {
   const look = await watch.recent();

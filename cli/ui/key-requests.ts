@@ -15,7 +15,7 @@ import type {
 import { errorView, refusal, usageError } from '../failure.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { parseTtlMs, TTL_RULE } from '../settings.js';
-import type { Input, RequestResult, ReceiptRows, SeenValue, KeyTarget } from './api.js';
+import type { CallInput, RequestResult, ReceiptRows, SeenValue, KeyTarget } from './api.js';
 import { chooseNode, type ClusterWatch } from './cluster-watch.js';
 import { askReplicas, versionParts } from './key-copies.js';
 import { keyBytes } from './key-text.js';
@@ -37,7 +37,7 @@ export function getKey(watch: ClusterWatch, target: KeyTarget): Promise<RequestR
   });
 }
 
-export async function putKey(watch: ClusterWatch, input: Input<'put'>): Promise<RequestResult> {
+export async function putKey(watch: ClusterWatch, input: CallInput<'put'>): Promise<RequestResult> {
   const ttlMs = ['', 'never'].includes(input.ttl) ? 0 : parseTtlMs(input.ttl);
   if (ttlMs === undefined) throw usageError(`expiry: must be "never", or ${TTL_RULE}`, '');
   const value = Buffer.from(input.base64, 'base64');
@@ -56,7 +56,7 @@ export async function putKey(watch: ClusterWatch, input: Input<'put'>): Promise<
   });
 }
 
-export function deleteKey(watch: ClusterWatch, input: Input<'delete'>): Promise<RequestResult> {
+export function deleteKey(watch: ClusterWatch, input: CallInput<'delete'>): Promise<RequestResult> {
   return write(watch, 'delete', input, (node, how) => node.delete(keyBytes(input.key), how));
 }
 

@@ -8,7 +8,7 @@ import { readSpans } from '../observe/trace.js';
 import { printable } from '../output/byte-text.js';
 import { formatNames } from '../output/durations.js';
 import type { Settings } from '../settings.js';
-import type { Input } from './api.js';
+import type { CallInput } from './api.js';
 import type { ClusterWatch } from './cluster-watch.js';
 import { keyText } from './key-text.js';
 
@@ -16,7 +16,7 @@ const MAX_REQUESTS = 50;
 const MAX_LINES = 200;
 const MAX_SPANS = 500;
 
-export function requestRows(watch: ClusterWatch, { failed }: Input<'requests'>) {
+export function requestRows(watch: ClusterWatch, { failed }: CallInput<'requests'>) {
   return gather(watch, async (settings, look) => {
     const options = { limit: MAX_REQUESTS, withoutLog: true, ...(failed && { failed }) } as const;
     const { rows, notes } = await readSlow(settings, look, options);
@@ -30,7 +30,7 @@ export function requestRows(watch: ClusterWatch, { failed }: Input<'requests'>) 
 }
 
 /** The newest line comes first. */
-export function logRows(watch: ClusterWatch, filter: Input<'log'>, known: KnownEvents) {
+export function logRows(watch: ClusterWatch, filter: CallInput<'log'>, known: KnownEvents) {
   return gather(watch, async (settings, look) => {
     const text = filter.text.toLowerCase();
     const rows = (await readEvents(settings, look, known))
@@ -44,7 +44,7 @@ export function logRows(watch: ClusterWatch, filter: Input<'log'>, known: KnownE
   });
 }
 
-export function traceRows(watch: ClusterWatch, { id }: Input<'trace'>) {
+export function traceRows(watch: ClusterWatch, { id }: CallInput<'trace'>) {
   return gather(watch, async (settings, look) => {
     const { rows, wholeMs } = placeSpans(await readSpans(settings, look, id.toLowerCase()));
     const shown = rows.slice(0, MAX_SPANS).map(({ span, ...place }) => {

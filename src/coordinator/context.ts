@@ -74,7 +74,7 @@ export interface Scope {
 }
 
 /** A request that cannot go on because of an intent. */
-export interface Waiter {
+export interface IntentWaiter {
   /** When the request first met an intent, on the monotonic clock. */
   readonly sinceMs: number;
   /** Set if the request is itself a transaction. */
@@ -88,7 +88,7 @@ export interface Intents {
   /** Takes over a read whose answer has a record with an intent. */
   answerRead(operation: Operation, answer: NodeAnswer): void;
   /** Waits for the decision, and aborts the transaction if none comes. Rejects with a KvError. */
-  waitFor(intent: Intent, waiter: Waiter, scope: Scope): Promise<Decision>;
+  waitFor(intent: Intent, waiter: IntentWaiter, scope: Scope): Promise<Decision>;
 }
 
 /** Takes over plain requests that a promised ballot has blocked, and runs them as Paxos rounds. */

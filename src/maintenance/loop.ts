@@ -4,7 +4,7 @@ import { Signal } from './signal.js';
 import type { Random } from '../io/ports/random.js';
 
 /** A part of a node that works in the background. It does nothing before it is started. */
-export interface Part {
+export interface BackgroundPart {
   start(): void;
   /** Gives up whatever the part waits for. Resolves when the part no longer uses the replica. */
   stop(): Promise<void>;
@@ -13,7 +13,7 @@ export interface Part {
 type Ports = Pick<SystemPorts, 'timers' | 'log'>;
 
 /** Does some work again and again, with pauses: never twice at once, and again after a failure. */
-export abstract class Loop<Options extends Ports> implements Part {
+export abstract class Loop<Options extends Ports> implements BackgroundPart {
   /** The work, as the subject of a sentence in the log: `the scrub` failed. */
   protected abstract readonly name: string;
   readonly #abort = new AbortController();
@@ -73,7 +73,7 @@ export abstract class Loop<Options extends Ports> implements Part {
 }
 
 /** Work that runs from the start of the node until it is done, and waits for news in between. */
-export abstract class Task<Options extends Ports> implements Part {
+export abstract class Task<Options extends Ports> implements BackgroundPart {
   readonly #abort = new AbortController();
   /** Aborted when the task stops. */
   protected readonly signal: AbortSignal = this.#abort.signal;
@@ -140,6 +140,6 @@ export function jittered(intervalMs: number, random: Random): number {
 }
 
 /** Why a step could not be completed, for people. A step that succeeds returns undefined. */
-export interface Blocked {
+export interface Obstacle {
   readonly blocked: string;
 }

@@ -7,7 +7,7 @@ import { watchForeground } from './foreground.js';
 import { HintDelivery } from './hints/hint-delivery.js';
 import type { AllParts } from './node-parts.js';
 import { HorizonRounds } from './tombstones/horizon-round.js';
-import type { Part } from './loop.js';
+import type { BackgroundPart } from './loop.js';
 import { Reclaim } from './tombstones/reclaim.js';
 import { RecordRepair, type RecordRepairOptions } from './record-repair.js';
 import { Scrub } from './scrub.js';
@@ -23,7 +23,7 @@ export interface MaintenanceOptions extends AllParts<'busy'> {
 }
 
 /** All background work that keeps replicas equal and the disk in order. */
-export class Maintenance implements Part {
+export class Maintenance implements BackgroundPart {
   readonly antiEntropy: AntiEntropy;
   readonly recordRepair: RecordRepair;
   /** Whether the node has client requests to serve. */
@@ -31,7 +31,7 @@ export class Maintenance implements Part {
   readonly #catchUp: CatchUp;
   readonly #turns: ExchangeTurns;
   readonly #hints: HintDelivery;
-  readonly #parts: readonly Part[];
+  readonly #parts: readonly BackgroundPart[];
 
   constructor(private readonly options: MaintenanceOptions) {
     const { replica, others, sharedWith, placement, requests, tempo, clock, timers } = options;

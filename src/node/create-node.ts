@@ -24,7 +24,7 @@ import { ClockWatch } from '../maintenance/gossip/clock-watch.js';
 import { Gossip } from '../maintenance/gossip/gossip.js';
 import { answerHintRequests, HintHolders } from '../maintenance/hints/hint-holders.js';
 import { IdentityAgreement } from '../maintenance/bootstrap/identity-agreement.js';
-import type { Part } from '../maintenance/loop.js';
+import type { BackgroundPart } from '../maintenance/loop.js';
 import { Maintenance } from '../maintenance/maintenance.js';
 import { Rebuild, rebuiltParts } from '../maintenance/bootstrap/rebuild.js';
 import { openLocalReplica, type LocalReplica } from '../replica/local-replica.js';
@@ -229,7 +229,7 @@ export class Node {
 
   readonly #introduced = (id: string) => this.connections.introduced.get(id);
 
-  get #parts(): Part[] {
+  get #parts(): BackgroundPart[] {
     const { connections, finalizer, maintenance, reconfiguration, access } = this;
     const starting = [connections, this.#bootstrap, this.#agreement, finalizer];
     return [...starting, maintenance, reconfiguration, ...(access ? [access] : [])];

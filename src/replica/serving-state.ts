@@ -4,7 +4,7 @@ import {
   INCARNATION_CHANCE_BYTES,
 } from '../core/cluster/incarnation.js';
 import type { ReplicaFailure } from '../io/messages/peer.js';
-import type { Progress, ReplicaState, Start } from '../io/messages/peer-rpcs.js';
+import type { CommitProgress, ReplicaState, Start } from '../io/messages/peer-rpcs.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import { SERVING, type StoredServingState } from './store/data-folder.js';
 import { refused } from './failure.js';
@@ -91,7 +91,7 @@ export class ServingState {
     return this.#incarnation;
   }
 
-  get progress(): Progress {
+  get progress(): CommitProgress {
     const { commitCounter } = this.options.commit;
     return { incarnation: this.#incarnation, commitCounter };
   }
@@ -109,7 +109,7 @@ export class ServingState {
    * The node `from` remembers this progress of the own node; undefined: none. If the own folder
    * is behind it, the node has lost data.
    */
-  heard(from: string, remembered: Progress | undefined): void {
+  heard(from: string, remembered: CommitProgress | undefined): void {
     if (remembered === undefined) return;
     const own = this.progress;
     const order = compareIncarnations(remembered.incarnation, own.incarnation);

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { decide, type Change, type Proposal } from '../../src/core/paxos/linear-decision.js';
+import { decide, type LinearChange, type Proposal } from '../../src/core/paxos/linear-decision.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { ZERO_VERSION } from '../../src/core/records/version.js';
 import { collect } from '../support/set-access.js';
@@ -8,11 +8,11 @@ import { holdOn, onQuietCluster } from './quiet-cluster.js';
 
 const key = Buffer.from('k');
 const ALL = ['n1', 'n2', 'n3'];
-const PUT: Change = { kind: 'write', next: { value: Buffer.from('1') } };
-const ADD: Change = { kind: 'add', delta: 1 };
+const PUT: LinearChange = { kind: 'write', next: { value: Buffer.from('1') } };
+const ADD: LinearChange = { kind: 'add', delta: 1 };
 
 /** A round that has found `found`, and whose proposal reaches these replicas. */
-async function round(stage: Stage, on: string[], change: Change, found?: Uint8Array) {
+async function round(stage: Stage, on: string[], change: LinearChange, found?: Uint8Array) {
   const nowMs = stage.wallMs;
   const id = { wallMs: nowMs, logical: 0, writerHi: 0, writerLo: on.length };
   const prepared = { record: found, horizon: ZERO_VERSION, nowMs, reachMs: nowMs + 500 };

@@ -3,7 +3,7 @@
 // Takes the picture of README.md: a cluster of its own, at a moment when it heals after a cut.
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { ClusterState } from '../../cli/ui/api.js';
+import type { ClusterOverview } from '../../cli/ui/api.js';
 import { cleanUp, folder, layout, succeed } from '../integration/cluster-script.js';
 import { launchBrowser, openPage, press, runConsole, shows } from './browser.js';
 
@@ -11,7 +11,7 @@ const FILE = 'cli/ui/console.png';
 const TRIES = 5;
 
 /** All links are back, and hints have begun to arrive, but some partitions still differ. */
-function isHealing({ nodes, findings, history }: ClusterState): boolean {
+function isHealing({ nodes, findings, history }: ClusterOverview): boolean {
   const [before = 0, now = 0] = history.slice(-2).map(({ differing }) => differing ?? 0);
   const isLinked = nodes.every(({ links }) => Object.keys(links).length === nodes.length - 1);
   return isLinked && !findings.some(({ fails }) => fails) && now > 10 && now < before;
@@ -31,7 +31,7 @@ try {
   await page.route('**/api/cluster', async (route) => {
     if (isCaught) return;
     const response = await route.fetch();
-    isCaught = isHealing((await response.json()) as ClusterState);
+    isCaught = isHealing((await response.json()) as ClusterOverview);
     await route.fulfill({ response });
   });
   for (let tries = 0; ; tries++) {

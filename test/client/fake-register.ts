@@ -3,7 +3,11 @@ import { decodeExpectation } from '../../src/core/paxos/expectation.js';
 import { expiredAnswer, isExpired } from '../../src/core/records/expiry.js';
 import { HybridClock } from '../../src/core/clocks/hlc.js';
 import { ANSWERED, floorOf } from '../../src/core/paxos/dedup-table.js';
-import { decide, type Change, type Expectation } from '../../src/core/paxos/linear-decision.js';
+import {
+  decide,
+  type LinearChange,
+  type Expectation,
+} from '../../src/core/paxos/linear-decision.js';
 import { decodeRecord, versionOf, type RecordFields } from '../../src/core/records/record.js';
 import {
   encodeVersion,
@@ -86,7 +90,7 @@ export function readAt(records: Records, key: Uint8Array, nowMs: number): Uint8A
   return record !== undefined && isExpired(record, nowMs) ? expiredAnswer(key, record) : record;
 }
 
-function changeOf({ kind, record, options: { expect, add } }: Asked): Change {
+function changeOf({ kind, record, options: { expect, add } }: Asked): LinearChange {
   if (kind === 'get') return { kind: 'read' };
   if (kind === 'outcome') return { kind: 'outcome' };
   if (add !== 0) return { kind: 'add', delta: add };

@@ -1,4 +1,4 @@
-import type { Context, Scope, Waiter } from '../../src/coordinator/context.js';
+import type { Context, Scope, IntentWaiter } from '../../src/coordinator/context.js';
 import { HedgePolicy } from '../../src/coordinator/hedge-policy.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from '../../src/coordinator/in-flight.js';
 import type { StepOptions } from '../../src/coordinator/paxos/linear-operation.js';
@@ -83,7 +83,7 @@ interface Sent {
 
 /** A round's wait for the transaction whose intent is in its way. */
 interface Wait {
-  readonly waiter: Waiter;
+  readonly waiter: IntentWaiter;
   readonly scope: Scope;
   readonly decide: (decision: Decision) => void;
   readonly fail: (error: KvError) => void;

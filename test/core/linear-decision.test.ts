@@ -2,7 +2,11 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { decodeExpectation, encodeExpectation } from '../../src/core/paxos/expectation.js';
 import { ANSWERED, floorOf, MAX_REMEMBERED } from '../../src/core/paxos/dedup-table.js';
-import { decide, type Change, type Expectation } from '../../src/core/paxos/linear-decision.js';
+import {
+  decide,
+  type LinearChange,
+  type Expectation,
+} from '../../src/core/paxos/linear-decision.js';
 import { MAX_RETRY_AGE_MS } from '../../src/core/limits.js';
 import { lastOfLease, LEASE_MS } from '../../src/core/paxos/ballot-lease.js';
 import { isHidden } from '../../src/core/records/horizon.js';
@@ -23,7 +27,10 @@ class Register {
   record: Uint8Array | undefined;
   nowMs = 1_000;
 
-  run(id: Version, change: Change): { code: number | 'forgotten'; version: Version | undefined } {
+  run(
+    id: Version,
+    change: LinearChange,
+  ): { code: number | 'forgotten'; version: Version | undefined } {
     // A ballot must be above the id of its request.
     this.nowMs = Math.max(this.nowMs, id.wallMs) + 1;
     const { record, nowMs } = this;
@@ -58,7 +65,7 @@ class Register {
   }
 }
 
-function write(value: string | undefined, expected?: Expectation): Change {
+function write(value: string | undefined, expected?: Expectation): LinearChange {
   const next = value === undefined ? {} : { value: Buffer.from(value) };
   return { kind: 'write', next, ...(expected === undefined ? {} : { expect: expected }) };
 }

@@ -11,7 +11,7 @@ import { ANSWERED, encodeDedupTable, NOT_KNOWN, SERIAL } from '../../src/core/pa
 import { decodeExpectation } from '../../src/core/paxos/expectation.js';
 import {
   decide,
-  type Change,
+  type LinearChange,
   type Expectation,
   type LinearRequest,
   type Prepared,
@@ -34,7 +34,7 @@ function at(ms: number, writerLo = 1, writerHi = 0): Version {
 const ID = at(-10, 9);
 const BALLOT = at(0, 7);
 const next = { value: Buffer.from('new') };
-const WRITE: Change = { kind: 'write', next };
+const WRITE: LinearChange = { kind: 'write', next };
 
 function plain(version: Version, fields: Partial<RecordFields> = {}): Uint8Array {
   return encodeRecord(KEY, { version, tombstone: false, value: Buffer.from('old'), ...fields });
@@ -52,7 +52,7 @@ function listing(id: Version, result: number, version: Version, changed = versio
 
 /** The decision, with the fields of the proposed record beside its result. */
 function decided(
-  change: Change,
+  change: LinearChange,
   record?: Uint8Array,
   request: Partial<LinearRequest> = {},
   prepared: Partial<Prepared> = {},
@@ -147,7 +147,7 @@ describe('a write below a floor that is ahead', () => {
 });
 
 describe('a plain write in a round', () => {
-  const PLAIN: Change = { kind: 'plain', next };
+  const PLAIN: LinearChange = { kind: 'plain', next };
   const ahead = at(501);
   const forgetting = (listed: Version[]) => {
     const answered = listed.map((id) => ({ id, result: applied, version: id }));
@@ -191,7 +191,7 @@ const counter = (text: string) =>
   proposal(at(-20), { value: Buffer.from(text), expiresAtMs: NOW_MS + 9 });
 
 describe('an addition', () => {
-  const ADD: Change = { kind: 'add', delta: 5 };
+  const ADD: LinearChange = { kind: 'add', delta: 5 };
 
   test('begins at 0, and keeps the expiry', () => {
     expect(decided(ADD)).toMatchObject({ code: added, version: withSum(BALLOT, 5), value: '5' });
@@ -215,7 +215,7 @@ describe('an addition', () => {
   });
 });
 
-const expiring = (ms: number): Change => ({
+const expiring = (ms: number): LinearChange => ({
   kind: 'write',
   next: { ...next, expiresAtMs: NOW_MS + ms },
 });
@@ -223,7 +223,7 @@ const expiring = (ms: number): Change => ({
 describe('a lease', () => {
   const own = proposal(at(-20, 7));
 
-  test.each<[string, Change, Uint8Array | undefined, Partial<Prepared>, boolean]>([
+  test.each<[string, LinearChange, Uint8Array | undefined, Partial<Prepared>, boolean]>([
     ['after a round of the same writer', WRITE, own, {}, true],
     ['for a new key', WRITE, undefined, {}, false],
     ['after a plain write', WRITE, plain(at(-20, 7)), {}, false],

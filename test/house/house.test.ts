@@ -4,7 +4,7 @@ import { determinismViolations } from './determinism.js';
 import { layerViolations } from './layers.js';
 import { fileNameViolations, linkViolations } from './pages.js';
 import { listFiles, parseSource, readPages, readSources, type SourceFile } from './source-tree.js';
-import { sharedClassNames } from './class-names.js';
+import { sharedTypeNames } from './type-names.js';
 
 const src = readSources('src');
 const cli = readSources('cli');
@@ -152,13 +152,13 @@ describe('imports', () => {
   });
 });
 
-test('no two exported classes share a name', () => {
-  expect(sharedClassNames([...src, ...cli, ...cluster])).toEqual([]);
+test('no two exported classes or types share a name', () => {
+  expect(sharedTypeNames([...src, ...cli, ...cluster])).toEqual([]);
   const twins = [
     parseSource('src/a.ts', 'export class A {} export class B {}'),
-    parseSource('src/b.ts', 'export abstract class A {} class B {}'),
+    parseSource('src/b.ts', 'export interface A {} class B {}'),
   ];
-  expect(sharedClassNames(twins)).toEqual(['A: src/a.ts, src/b.ts']);
+  expect(sharedTypeNames(twins)).toEqual(['A: src/a.ts, src/b.ts']);
 });
 
 const files = ['src', 'cli', 'cluster', 'test', 'proto'].flatMap(listFiles);

@@ -1,6 +1,6 @@
 import { beforeAll, expect, test } from 'vitest';
 import { findingsOf } from '../../cli/observe/findings.js';
-import type { Look, Running, Seen } from '../../cli/observe/look.js';
+import type { Look, Running, SeenMember } from '../../cli/observe/look.js';
 import { reportedAt } from '../../cli/observe/next-step.js';
 import { verdictOf } from '../../cli/observe/verdict.js';
 import { reportNodes } from '../../cli/output/node-reports.js';
@@ -21,7 +21,7 @@ function saying(node: Running, change: Partial<Running['report']>): Running {
   return { ...node, report: { ...node.report, ...change } };
 }
 
-function down(node: Running): Seen {
+function down(node: Running): SeenMember {
   return { ...node, report: undefined, reason: 'connection refused' };
 }
 
@@ -31,7 +31,7 @@ function copyOf(node: Running): Running {
   return { ...saying(node, { state: 'waiting', reason, peers }), endpoint: `old:1/${node.id}` };
 }
 
-function failuresOf(...nodes: Seen[]) {
+function failuresOf(...nodes: SeenMember[]) {
   return findingsOf({ ...real, nodes }).filter(({ fails }) => fails);
 }
 

@@ -1,7 +1,7 @@
 import { once } from 'node:events';
 import { createServer, type AddressInfo } from 'node:net';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
-import type { ClusterState } from '../../cli/ui/api.js';
+import type { ClusterOverview } from '../../cli/ui/api.js';
 import { KvError } from '../../src/core/errors.js';
 import { connect } from '../../src/index.js';
 import { memoryStoreOpener } from '../../src/io/memory-store.js';
@@ -35,12 +35,12 @@ async function troubles(run: Run, flags = ''): Promise<string[]> {
     .map(({ trouble, node }) => `${trouble} ${node}`);
 }
 
-async function consoleState(command: readonly string[]): Promise<ClusterState> {
+async function consoleState(command: readonly string[]): Promise<ClusterOverview> {
   await using served = await runConsole(...command, 'ui');
   const { origin, hash } = new URL(served.address);
   const headers = { authorization: `Bearer ${hash.split('token=')[1]}` };
   const answer = await fetch(`${origin}/api/cluster`, { method: 'POST', headers, body: '{}' });
-  return (await answer.json()) as ClusterState;
+  return (await answer.json()) as ClusterOverview;
 }
 
 describe('a healthy cluster', () => {

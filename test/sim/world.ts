@@ -11,7 +11,7 @@ import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS } from '../../src/core/limits.js';
 import { PARTITION_SET_BYTES } from '../../src/core/cluster/partition-set.js';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { Trees } from '../../src/replica/merkle/trees.js';
-import type { Progress } from '../../src/io/messages/peer-rpcs.js';
+import type { CommitProgress } from '../../src/io/messages/peer-rpcs.js';
 import {
   CLUSTER_KEY,
   COMMIT_COUNTER_KEY,
@@ -559,7 +559,7 @@ function metaOn(disk: SortedEntries, key: Uint8Array): Uint8Array | undefined {
 }
 
 /** The incarnation and the progress that a disk records. Undefined if it is empty. */
-function progressOn(disk: SortedEntries): Progress | undefined {
+function progressOn(disk: SortedEntries): CommitProgress | undefined {
   const incarnation = metaOn(disk, INCARNATION_KEY);
   if (incarnation === undefined) return undefined;
   const counter = metaOn(disk, COMMIT_COUNTER_KEY);

@@ -11,7 +11,7 @@ import {
   type RpcKind,
   type RpcReply,
   type RpcRequest,
-  type Progress,
+  type CommitProgress,
 } from '../../src/io/messages/peer-rpcs.js';
 import {
   decodeRpc,
@@ -33,7 +33,7 @@ const horizons = bytes(16);
 const someHorizons = fc.oneof(fc.constant(new Uint8Array(0)), horizons);
 const partitionSets = bytes(32);
 const keyLists = fc.array(fc.uint8Array({ minLength: 1, maxLength: 30 }), { maxLength: 8 });
-const progress: fc.Arbitrary<Progress> = fc.record({
+const progress: fc.Arbitrary<CommitProgress> = fc.record({
   incarnation: incarnations,
   commitCounter: counts,
 });

@@ -1,7 +1,7 @@
 // The part of the address after `#` says what is shown: `#/keys?prefix=user/&key=user/1`.
 
 import { useEffect, useState } from 'preact/hooks';
-import type { ClusterState, KeyText } from '../api.js';
+import type { ClusterOverview, KeyText } from '../api.js';
 import { keyBytes, keyText } from '../key-text.js';
 
 /** Values stay percent-encoded, because keys need not be UTF-8. An empty one counts as absent. */
@@ -13,7 +13,7 @@ export type Params = Partial<
 >;
 
 export interface ViewProps {
-  readonly cluster: ClusterState;
+  readonly cluster: ClusterOverview;
   readonly params: Params;
 }
 

@@ -1,15 +1,15 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
-import type { Failure, Input, Name, Output, Paced } from '../api.js';
+import type { Failure, CallInput, Name, CallOutput, Paced } from '../api.js';
 import { amend, here } from './address.js';
 
 const RETRY_MS = 1_000;
 
 type Answer<N extends Name> =
-  | { readonly data: Output<N>; readonly failure?: undefined }
+  | { readonly data: CallOutput<N>; readonly failure?: undefined }
   | { readonly data?: undefined; readonly failure: Failure };
 
 /** What a person did, and what came of it. */
-export type Act = { [N in Name]: { name: N; input: Input<N> } & Answer<N> }[Name];
+export type Act = { [N in Name]: { name: N; input: CallInput<N> } & Answer<N> }[Name];
 
 /** Listeners that are called when an act has ended. */
 export const actListeners = new Set<(act: Act) => void>();
@@ -27,7 +27,7 @@ export async function keepToken(): Promise<void> {
 
 async function call<N extends Name>(
   name: N,
-  input: Input<N>,
+  input: CallInput<N>,
   token = localStorage.getItem('token'),
 ): Promise<Answer<N>> {
   try {
@@ -37,7 +37,7 @@ async function call<N extends Name>(
       body: JSON.stringify(input),
     });
     const body: unknown = await response.json();
-    return response.ok ? { data: body as Output<N> } : { failure: body as Failure };
+    return response.ok ? { data: body as CallOutput<N> } : { failure: body as Failure };
   } catch {
     const message = 'the command that serves this page does not answer';
     const advice = 'If it has ended, start it again, and open the address that it prints.';
@@ -49,7 +49,7 @@ async function call<N extends Name>(
 export function useAct() {
   const [isBusy, setBusy] = useState(false);
   const [failure, setFailure] = useState<Failure>();
-  const act = async <N extends Name>(name: N, input: Input<N>): Promise<Answer<N>> => {
+  const act = async <N extends Name>(name: N, input: CallInput<N>): Promise<Answer<N>> => {
     setBusy(true);
     const answer = await call(name, input);
     setBusy(false);
@@ -62,14 +62,14 @@ export function useAct() {
 
 export interface Live<N extends Name> {
   /** The last success. After a change of the input it is the old one, while `isLoading` is set. */
-  readonly data: Output<N> | undefined;
+  readonly data: CallOutput<N> | undefined;
   readonly failure: Failure | undefined;
   readonly isLoading: boolean;
 }
 
 interface Refresh<N extends Name> {
   /** When to ask again. Undefined: only after an act, or when `fingerprint` changes. */
-  readonly everyMs?: (data: Output<N>) => number | undefined;
+  readonly everyMs?: (data: CallOutput<N>) => number | undefined;
   readonly fingerprint?: string | number | undefined;
 }
 
@@ -77,7 +77,11 @@ interface Refresh<N extends Name> {
  * Keeps the answer to a call up to date, also through failures. One call is under way at a time,
  * and none while the page is hidden.
  */
-export function useLive<N extends Name>(name: N, input: Input<N>, refresh: Refresh<N>): Live<N> {
+export function useLive<N extends Name>(
+  name: N,
+  input: CallInput<N>,
+  refresh: Refresh<N>,
+): Live<N> {
   const asked = JSON.stringify(input);
   const [last, setLast] = useState<Partial<Omit<Live<N>, 'isLoading'>> & { asked?: string }>({});
   const askAgain = useRef(() => {});

@@ -13,14 +13,14 @@ import {
   Status,
   Rows,
   Trouble,
-  type Column,
+  type TableColumn,
 } from './parts.js';
 
 const DURATIONS = ['5 s', '10 s', '30 s', '60 s'];
 const NO_NODE = { code: 'UNAVAILABLE', message: 'the probe needs a node', advice: '' };
 const DELAYS = ['Stale at once', 'after 1 ms', '10 ms', '100 ms'];
 
-const COLUMNS: readonly Column<LevelPair>[] = [
+const COLUMNS: readonly TableColumn<LevelPair>[] = [
   ['Write', ({ write, read }) => <strong class={read === 'ONE' ? '' : 'ditto'}>{write}</strong>],
   ['Read', ({ read }) => read],
   [
@@ -31,7 +31,7 @@ const COLUMNS: readonly Column<LevelPair>[] = [
   ],
   ['Write p50 / p99', ({ writeLatency }) => <Took {...writeLatency} />, 'figure'],
   ['Read p50 / p99', ({ readLatency }) => <Took {...readLatency} />, 'figure'],
-  ...DELAYS.map((title, at): Column<LevelPair> => [
+  ...DELAYS.map((title, at): TableColumn<LevelPair> => [
     title,
     ({ after }) => <Share {...after[at]} />,
     'figure',

@@ -2,7 +2,7 @@
 
 import type { ComponentChildren, InputHTMLAttributes } from 'preact';
 import { useState } from 'preact/hooks';
-import type { Failure, Gathered, KeyText, Name, Output } from '../api.js';
+import type { Failure, Gathered, KeyText, Name, CallOutput } from '../api.js';
 import { fromTyped, typedOf } from '../key-text.js';
 import type { Live } from './calls.js';
 import { sentence } from './format.js';
@@ -118,7 +118,7 @@ export function Trouble({ failure }: { failure: Pick<Failure, 'code' | 'message'
 /** The content of a call, or why there is none. */
 export function Await<N extends Name>(props: {
   live: Live<N>;
-  children: (data: Output<N>) => ComponentChildren;
+  children: (data: CallOutput<N>) => ComponentChildren;
 }) {
   const { data, failure } = props.live;
   if (failure) return <Trouble failure={failure} />;
@@ -188,13 +188,13 @@ export function Segments<T extends string>(props: ChoiceProps<T>) {
   );
 }
 
-export type Column<Row> = readonly [
+export type TableColumn<Row> = readonly [
   title: string,
   cell: (row: Row) => ComponentChildren,
   style?: string,
 ];
 
-export function Table<Row>(props: { columns: readonly Column<Row>[]; rows: readonly Row[] }) {
+export function Table<Row>(props: { columns: readonly TableColumn<Row>[]; rows: readonly Row[] }) {
   return (
     <table>
       <thead>
@@ -222,7 +222,9 @@ export function Table<Row>(props: { columns: readonly Column<Row>[]; rows: reado
 }
 
 /** What the nodes have told. `children` are shown if that is nothing. */
-export function Rows<Row>(props: Gathered<Row> & { columns: readonly Column<Row>[] } & Children) {
+export function Rows<Row>(
+  props: Gathered<Row> & { columns: readonly TableColumn<Row>[] } & Children,
+) {
   return (
     <>
       {props.warnings.length > 0 && <Notice tone="warn">{props.warnings.join(' ')}</Notice>}

@@ -4,7 +4,7 @@ import { typedOf } from '../key-text.js';
 import { addressOf, amend, type ViewProps } from './address.js';
 import { useLive } from './calls.js';
 import { ms, NONE, time } from './format.js';
-import { Await, Blank, Card, Choice, Rows, Status, type Column, type Tone } from './parts.js';
+import { Await, Blank, Card, Choice, Rows, Status, type TableColumn, type Tone } from './parts.js';
 import { TraceView } from './trace-view.js';
 
 const TABS = { slow: 'Slowest', failed: 'Failed', log: 'Log', trace: 'Trace' };
@@ -18,7 +18,7 @@ const withTrace = (text: string, id: string) => (
   </>
 );
 
-const REQUEST_COLUMNS: readonly Column<RequestRow>[] = [
+const REQUEST_COLUMNS: readonly TableColumn<RequestRow>[] = [
   ['Time', ({ atMs }) => time(atMs), 'muted'],
   ['Took', ({ tookMs }) => ms(tookMs), 'figure'],
   ['Request', ({ operation }) => operation],
@@ -29,7 +29,7 @@ const REQUEST_COLUMNS: readonly Column<RequestRow>[] = [
   ['Details', ({ details, traceId }) => withTrace(details, traceId), 'long'],
 ];
 
-const LOG_COLUMNS: readonly Column<LogRow>[] = [
+const LOG_COLUMNS: readonly TableColumn<LogRow>[] = [
   ['Time', ({ atMs }) => time(atMs), 'muted'],
   ['Node', ({ node }) => <strong>{node}</strong>],
   ['Level', ({ level }) => <Status tone={LEVEL_TONES[level] ?? 'idle'}>{level}</Status>],

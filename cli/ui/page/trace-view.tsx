@@ -15,7 +15,7 @@ import {
   Status,
   submitting,
   Rows,
-  type Column,
+  type TableColumn,
 } from './parts.js';
 
 type Operation = 'Get' | 'Put';
@@ -107,7 +107,7 @@ function Waterfall({ id }: { id: string }) {
   );
 }
 
-function columnsOf(wholeMs: number): Column<SpanRow>[] {
+function columnsOf(wholeMs: number): TableColumn<SpanRow>[] {
   const share = (partMs: number) => `${(100 * partMs) / wholeMs}%`;
   return [
     [

@@ -2,7 +2,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { latin1Of } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { checkValue } from '../../core/limits.js';
-import type { Write } from '../../core/transactions/transaction.js';
+import type { PartWrite } from '../../core/transactions/transaction.js';
 import { checkSynchronous, isThenable, type Codec } from '../codec.js';
 import type { AtomicOptions, Updated } from '../linearizable.js';
 import type { KeyspaceParts } from '../sessions/session-kv.js';
@@ -43,7 +43,7 @@ export async function updateAtomically<V>(
   checkFunction('update', update);
   checkFlag('keepTtl', keepTtl);
   let value: V | undefined;
-  const change = ([held]: Held): (Write | undefined)[] => {
+  const change = ([held]: Held): (PartWrite | undefined)[] => {
     // Decodes a copy: a codec may hand out the bytes themselves, and `update` may change them.
     const decode = () => held?.value && decodeValue(codec, Buffer.from(held.value), key);
     const current = decode();
@@ -126,6 +126,6 @@ function isAsRead<V>(codec: Codec<V>, value: V, readAgain: () => V): boolean {
   }
 }
 
-function hasExpired(held: Write | undefined, connection: Connection): boolean {
+function hasExpired(held: PartWrite | undefined, connection: Connection): boolean {
   return held?.expiresAtMs !== undefined && held.expiresAtMs <= connection.stamp().wallMs;
 }

@@ -1,5 +1,5 @@
 import type { Version } from '../../core/records/version.js';
-import type { Write } from '../../core/transactions/transaction.js';
+import type { PartWrite } from '../../core/transactions/transaction.js';
 import type { CasResult } from '../linearizable.js';
 import type { Entry } from '../options.js';
 import { entryOf } from '../requests/entry.js';
@@ -17,7 +17,7 @@ export async function swap<T, R>(
   writers: readonly Call<T, R>[],
   key: Uint8Array,
   version: Version | undefined,
-  { value, ttlMs, expiresAtMs }: Write,
+  { value, ttlMs, expiresAtMs }: PartWrite,
 ): Promise<CasResult<Uint8Array> | undefined> {
   // A write that expects a version cannot apply twice, even if the key has forgotten it.
   const own = { expect: expectVersion(version), ttlMs, expiresAtMs, inTurn: version !== undefined };

@@ -1,5 +1,5 @@
 import { compareVersions, versionBelow, type Version } from '../../core/records/version.js';
-import type { Write } from '../../core/transactions/transaction.js';
+import type { PartWrite } from '../../core/transactions/transaction.js';
 import { nextTurn } from '../../io/ports/timers.js';
 import type { Connection } from '../connection.js';
 import { FUNCTIONS_MS } from '../tuning.js';
@@ -9,7 +9,7 @@ import type { Call, Group } from './group.js';
 const functionsUntilMs = new WeakMap<Connection, number>();
 
 /** What keys hold, in their order; undefined where one is absent. */
-export type Held = readonly (Write | undefined)[];
+export type Held = readonly (PartWrite | undefined)[];
 
 /** A change of keys by what they hold. */
 export interface Update {
@@ -17,7 +17,7 @@ export interface Update {
   /** Whether all changed keys must get one version. Then no later call may replace only some. */
   readonly needsOneVersion?: boolean;
   /** A write for each key; undefined leaves it alone. May run many times, and must not change `held`. */
-  change(held: Held): readonly (Write | undefined)[];
+  change(held: Held): readonly (PartWrite | undefined)[];
 }
 
 export interface Applied {
@@ -28,11 +28,11 @@ export interface Applied {
 }
 
 /** What a key held when it was read. */
-export type Read = Write & { readonly version: Version };
+export type Read = PartWrite & { readonly version: Version };
 
 /** A change of a key, by the writer at this index. */
 interface Step {
-  readonly write: Write;
+  readonly write: PartWrite;
   readonly writer: number;
 }
 
@@ -82,7 +82,7 @@ export class Draft<T extends Update> {
     }
   }
 
-  writeOf(name: string): Write | undefined {
+  writeOf(name: string): PartWrite | undefined {
     return this.#last.get(name)?.write;
   }
 
@@ -95,7 +95,7 @@ export class Draft<T extends Update> {
     const { task, scope } = call;
     const { names } = task;
     const held = names.map((name) => this.writeOf(name) ?? this.read.get(name));
-    let writes: readonly (Write | undefined)[];
+    let writes: readonly (PartWrite | undefined)[];
     try {
       writes = scope.runInAsyncScope(() => task.change(held.map((one) => one?.value && one)));
     } catch (error) {
@@ -141,7 +141,7 @@ export class Draft<T extends Update> {
     return versionBelow(stored, this.writers.length - 1 - step.writer);
   }
 
-  #bytesWith(names: readonly string[], writes: readonly (Write | undefined)[]): number {
+  #bytesWith(names: readonly string[], writes: readonly (PartWrite | undefined)[]): number {
     let bytes = writes.reduce((sum, write) => sum + (write?.value?.length ?? 0), 0);
     for (const [name, { write }] of this.#last)
       if (writes[names.indexOf(name)] === undefined) bytes += write.value?.length ?? 0;
@@ -151,16 +151,16 @@ export class Draft<T extends Update> {
 
 /** When a value expires that replaces `held`. */
 export function lifetimeAfter(
-  held: Write | undefined,
+  held: PartWrite | undefined,
   ttlMs: number | undefined,
   keepTtl: boolean,
-): Omit<Write, 'value'> {
+): Omit<PartWrite, 'value'> {
   if (!keepTtl || !expires(held)) return { ttlMs };
   return held?.expiresAtMs === undefined
     ? { ttlMs: held?.ttlMs }
     : { expiresAtMs: held.expiresAtMs };
 }
 
-export function expires(write: Write | undefined): boolean {
+export function expires(write: PartWrite | undefined): boolean {
   return (write?.expiresAtMs ?? write?.ttlMs) !== undefined;
 }

@@ -1,5 +1,5 @@
 import { invalidArgument } from '../../core/errors.js';
-import type { Write } from '../../core/transactions/transaction.js';
+import type { PartWrite } from '../../core/transactions/transaction.js';
 import { checkSynchronous } from '../codec.js';
 import type { Key } from '../options.js';
 import type { AddOptions, Queue } from '../queues/queue-types.js';
@@ -13,7 +13,7 @@ import type { SagaChanges } from './saga-types.js';
 import { checkOptions, KNOWN, reportExtra } from '../requests/known-options.js';
 import { latin1Of } from '../../core/bytes.js';
 
-type Change = (held: Write | undefined) => Write;
+type Change = (held: PartWrite | undefined) => PartWrite;
 
 interface Draft {
   readonly changes: Map<string, { readonly key: Uint8Array; readonly change: Change }>;
@@ -77,7 +77,7 @@ export class StepChanges<V> implements SagaChanges<V> {
     return { keys: Array.from(changes.values(), ({ key }) => key), inserts };
   }
 
-  writesOn(held: Held): Write[] {
+  writesOn(held: Held): PartWrite[] {
     return Array.from(this.#draft.changes.values(), ({ change }, at) => change(held[at]));
   }
 

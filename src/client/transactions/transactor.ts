@@ -1,6 +1,6 @@
 import { invalidArgument } from '../../core/errors.js';
 import type { RecordFields } from '../../core/records/record.js';
-import { checkKeyCount, type Write } from '../../core/transactions/transaction.js';
+import { checkKeyCount, type PartWrite } from '../../core/transactions/transaction.js';
 import { checkSynchronous, typeOf } from '../codec.js';
 import { ownKey, storedKey } from '../keys.js';
 import type { Entry, Key } from '../options.js';
@@ -103,13 +103,13 @@ export class Transactor<V> {
   }
 
   /** Copies the value: the caller may change its bytes before they are sent. */
-  writeOf(value: V, lifetime: Lifetime = {}): Write & { readonly value: Uint8Array } {
+  writeOf(value: V, lifetime: Lifetime = {}): PartWrite & { readonly value: Uint8Array } {
     const { ttlMs, expiresAtMs } = lifetimeOf(lifetime);
     return { value: Buffer.from(encodeValue(this.parts.codec, value)), ttlMs, expiresAtMs };
   }
 
   /** Decodes a copy: a codec may hand out the bytes themselves, and the caller may change them. */
-  valueIn(held: Write | undefined, key: Uint8Array): V | undefined {
+  valueIn(held: PartWrite | undefined, key: Uint8Array): V | undefined {
     return held?.value && decodeValue(this.parts.codec, Buffer.from(held.value), key);
   }
 

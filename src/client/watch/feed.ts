@@ -4,7 +4,7 @@ import { invalidArgument } from '../../core/errors.js';
 import { decodeResumeToken, encodeResumeToken } from '../../core/watch/resume-token.js';
 import type { ScannedRecord } from '../bulk/scan.js';
 import type { Connection } from '../connection.js';
-import { nextPage, type Part, type Step, type WatchPlan } from './next-page.js';
+import { nextPage, type WatchPart, type WatchStep, type WatchPlan } from './next-page.js';
 
 export interface FeedPage {
   readonly reset: boolean;
@@ -22,9 +22,9 @@ export interface FeedPage {
  * consumer makes no queue grow.
  */
 export class Feed {
-  #ready: { readonly part: Part; readonly step: Promise<Step> }[] = [];
+  #ready: { readonly part: WatchPart; readonly step: Promise<WatchStep> }[] = [];
   #onReady: (() => void) | undefined;
-  readonly #parts = new Map<Part, Cancellation>();
+  readonly #parts = new Map<WatchPart, Cancellation>();
   #fromNow: boolean;
   /** A `reset` waits for the first page, so that no cache is emptied while the cluster is away. */
   #needsReset = false;
@@ -84,7 +84,7 @@ export class Feed {
     this.#onReady?.();
   }
 
-  #take(part: Part, step: Step): FeedPage | undefined {
+  #take(part: WatchPart, step: WatchStep): FeedPage | undefined {
     const calls = this.#parts.get(part);
     if (calls === undefined) return undefined;
     this.#parts.delete(part);
@@ -114,7 +114,7 @@ export class Feed {
     this.#ask({ cursor, token: encodeResumeToken(this.plan, cursor), resolvedMs: 0 });
   }
 
-  #ask(part: Part, calls = new Cancellation()): void {
+  #ask(part: WatchPart, calls = new Cancellation()): void {
     this.#parts.set(part, calls);
     const step = nextPage(this.connection, this.plan, part, this.#fromNow, calls);
     const onStep = (): void => {
@@ -124,7 +124,7 @@ export class Feed {
     step.then(onStep, onStep);
   }
 
-  #narrowed(part: Part, partitions: PartitionSet): Part {
+  #narrowed(part: WatchPart, partitions: PartitionSet): WatchPart {
     const cursor = { ...part.cursor, partitions };
     return { cursor, token: encodeResumeToken(this.plan, cursor), resolvedMs: part.resolvedMs };
   }
@@ -135,7 +135,7 @@ export class Feed {
   }
 
   /** The parts must have each partition once: a token that was cut short would lose keys. */
-  #parse(text: string): Part[] {
+  #parse(text: string): WatchPart[] {
     let left = this.plan.partitions;
     const parts = text.split('.').map((piece) => {
       const token = Buffer.from(piece, 'base64url');

@@ -36,7 +36,7 @@ export interface WatchPlan extends WatchScope, Pick<NodeScan, 'level' | 'keysOnl
 }
 
 /** Some partitions of a watch, which one node feeds at a time. */
-export interface Part {
+export interface WatchPart {
   readonly cursor: Cursor;
   /** The cursor, encoded. */
   readonly token: Uint8Array;
@@ -48,11 +48,11 @@ export interface Part {
   readonly failures?: ReadonlyMap<string, number>;
 }
 
-export type Step =
-  | { readonly kind: 'page'; readonly records: readonly ScannedRecord[]; readonly next: Part }
+export type WatchStep =
+  | { readonly kind: 'page'; readonly records: readonly ScannedRecord[]; readonly next: WatchPart }
   /** The best node has only these of the partitions. */
   | ({ readonly kind: 'split'; readonly partitions: PartitionSet } & Required<
-      Pick<Part, 'feeder' | 'failures'>
+      Pick<WatchPart, 'feeder' | 'failures'>
     >)
   /** No node can continue. */
   | { readonly kind: 'forgotten' };
@@ -61,10 +61,10 @@ export type Step =
 export function nextPage(
   connection: Connection,
   plan: WatchPlan,
-  part: Part,
+  part: WatchPart,
   fromNow: boolean,
   signal: Cancellation,
-): Promise<Step> {
+): Promise<WatchStep> {
   const page = new WatchPage(connection, plan, part, fromNow);
   const leave = (): void => page.fail(signal.reason);
   signal.addEventListener('abort', leave);
@@ -77,7 +77,7 @@ const ENDLESS = { zone: '', timeoutMs: Infinity };
  * Only some nodes can continue a watch, so a {@link Search} chooses them and takes their refusals.
  * These cost no retry budget: all watches of a node fail at once, and would leave none for requests.
  */
-class WatchPage extends PageAttempts<Step> {
+class WatchPage extends PageAttempts<WatchStep> {
   /** Not needed while the feeder answers. */
   #search: Search | undefined;
   #hasFailed = false;
@@ -85,7 +85,7 @@ class WatchPage extends PageAttempts<Step> {
   constructor(
     connection: Connection,
     private readonly plan: WatchPlan,
-    private readonly part: Part,
+    private readonly part: WatchPart,
     private readonly fromNow: boolean,
   ) {
     super(connection, { plan: ENDLESS, key: plan.gte, keyHash: 0, isHeld: true });
@@ -186,7 +186,7 @@ class Search {
 
   constructor(
     private readonly connection: Connection,
-    private readonly part: Part,
+    private readonly part: WatchPart,
   ) {
     this.#failures = new Map(part.failures);
     this.welcome = connection.map.welcome as Welcome;
@@ -197,7 +197,7 @@ class Search {
   }
 
   /** Undefined if `feeder` has all partitions of the part. */
-  splitFor(feeder: NodeState): Step | undefined {
+  splitFor(feeder: NodeState): WatchStep | undefined {
     const partitions = this.#heldBy(feeder);
     if (isSubset(this.part.cursor.partitions, partitions)) return undefined;
     return { kind: 'split', partitions, feeder, failures: this.#failures };

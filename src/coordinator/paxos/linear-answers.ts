@@ -1,5 +1,5 @@
 import { ANSWERED } from '../../core/paxos/dedup-table.js';
-import type { Change, LinearResult } from '../../core/paxos/linear-decision.js';
+import type { LinearChange, LinearResult } from '../../core/paxos/linear-decision.js';
 import { headerOf, isTombstone, VERSION_AT } from '../../core/records/record.js';
 import {
   compareVersions,
@@ -16,7 +16,7 @@ const NEVER = 'it has not taken effect and never will: its outcome was asked for
 
 /** The answer to request `id`, once a majority has accepted `record`. */
 export function answerOfChosen(
-  kind: Change['kind'],
+  kind: LinearChange['kind'],
   record: Uint8Array,
   { code, version }: LinearResult,
   id: Version,

@@ -8,7 +8,7 @@ import { ANSWERED, MAX_REMEMBERED } from '../../core/paxos/dedup-table.js';
 import { WriteTally } from '../../core/quorums/write-tally.js';
 import { compareHorizons, horizonVersion } from '../../core/records/horizon.js';
 import type {
-  Change,
+  LinearChange,
   LinearRequest,
   Prepared,
   Proposal,
@@ -62,7 +62,7 @@ export interface LinearTask {
   /** A plain request must meet its own level as well as a majority. */
   readonly target: Target;
   readonly id: Version;
-  readonly change: Change;
+  readonly change: LinearChange;
   /** Whether an earlier attempt at the request may have taken effect. Default: `none`. */
   readonly outcome?: Outcome;
   /** Replicas refuse ballots at or below this version, 16 bytes. */

@@ -1,6 +1,6 @@
 import type { Outcome } from '../../core/errors.js';
 import { decodeExpectation } from '../../core/paxos/expectation.js';
-import type { Change, NextValue } from '../../core/paxos/linear-decision.js';
+import type { LinearChange, NextValue } from '../../core/paxos/linear-decision.js';
 import { AnswerTimes } from '../../core/load/answer-times.js';
 import { decodeRecord, versionOf, type RecordFields } from '../../core/records/record.js';
 import { encodeVersion, ZERO_VERSION, type Version } from '../../core/records/version.js';
@@ -57,7 +57,7 @@ export class LinearRounds implements Rounds {
   }
 }
 
-function changeOf({ record, options }: Operation): Change {
+function changeOf({ record, options }: Operation): LinearChange {
   const { add, expect: expected } = options;
   if (add !== 0) return { kind: 'add', delta: add };
   const next = nextOf(record);

@@ -30,7 +30,7 @@ import {
   MAX_TRANSACTION_BYTES,
   type Found,
   type Part,
-  type Transaction,
+  type TransactionBody,
 } from '../../core/transactions/transaction.js';
 import { DELETE_DECISIONS_MS, LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
@@ -66,7 +66,7 @@ export class Commits {
     this.#deletes = new SharedDelay(context, DELETE_DECISIONS_MS);
   }
 
-  async commit(request: StepwiseRequest, { parts, sinceMs }: Transaction): Promise<NodeAnswer> {
+  async commit(request: StepwiseRequest, { parts, sinceMs }: TransactionBody): Promise<NodeAnswer> {
     const { clock, maxDriftMs, random, horizonOf } = this.context;
     const { key, record, fresh } = request.operation;
     const writer = random.bytes(8);

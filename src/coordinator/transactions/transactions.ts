@@ -16,7 +16,7 @@ import { checkParts, decodeTransaction, type Part } from '../../core/transaction
 import { INTENT_WAIT_MS } from '../../core/load/tuning.js';
 import { SUCCEEDED, type NodeAnswer, type PageAnswer } from '../../io/messages/link.js';
 import { refusal } from '../answers.js';
-import { type Context, type Intents, type Scope, type Waiter } from '../context.js';
+import { type Context, type Intents, type Scope, type IntentWaiter } from '../context.js';
 import { checkRoom } from '../full-disks.js';
 import type { Operation } from '../request.js';
 import { checkLag, checkOutcome, checkStamp, targetOf } from '../validation.js';
@@ -131,7 +131,7 @@ export class Transactions implements Intents {
    * aborts the other at once (wound-wait, Rosenkrantz et al. 1978). A hedge waits for the first
    * attempt of its own transaction.
    */
-  waitFor(intent: Intent, waiter: Waiter, scope: Scope): Promise<Decision> {
+  waitFor(intent: Intent, waiter: IntentWaiter, scope: Scope): Promise<Decision> {
     const { own, sinceMs, commitMs = INTENT_WAIT_MS } = waiter;
     const nowMs = this.context.clock.monotonicMs();
     const waitMs = Math.max(INTENT_WAIT_MS, commitMs);

@@ -29,7 +29,7 @@ import { changedKeys } from './changed-keys.js';
 import { cursorOf } from './changes-request.js';
 import { KeyReads } from './key-reads.js';
 import { LockQueues } from './lock-queues.js';
-import { PAGE_MS, PageReads, type Call } from './page-reads.js';
+import { PAGE_MS, PageReads, type WatchCall } from './page-reads.js';
 import { StallCheck } from './stall-check.js';
 import { WaitingCalls, type Woken } from './waiting-calls.js';
 import { NO_SIZES } from '../../core/record-sizes.js';
@@ -182,7 +182,7 @@ export class Feeder {
     { partitions }: Cursor,
     deadlineMs: number,
     signal: CallSignal | undefined,
-  ): Call {
+  ): WatchCall {
     const groups = this.#layout.groups.filter((group) => overlap(group.partitions, partitions));
     const { changes } = this.context;
     const epoch = changes?.watch();
@@ -236,7 +236,7 @@ export class Feeder {
   }
 
   /** Adds a page of the initial scan. Returns the token of the next one. */
-  async #scan(call: Call, token: Uint8Array): Promise<Uint8Array> {
+  async #scan(call: WatchCall, token: Uint8Array): Promise<Uint8Array> {
     const { request, deadlineMs } = call;
     const { table } = this.#layout;
     const plans = new ScanPlans(table, call.partitions);
@@ -254,7 +254,7 @@ export class Feeder {
     return page.token;
   }
 
-  async #wait(call: Call, position: number, waitMs: number): Promise<Woken> {
+  async #wait(call: WatchCall, position: number, waitMs: number): Promise<Woken> {
     const { clock, timers } = this.context;
     const { epoch } = call;
     const untilMs = Math.min(clock.monotonicMs() + waitMs, call.deadlineMs - PAGE_MS);
@@ -271,7 +271,7 @@ export class Feeder {
   }
 
   /** From where each replica can continue. A position in the last token stays valid. */
-  #positionsAt({ epoch, groups }: Call, reached: number, last: Cursor): Cursor['positions'] {
+  #positionsAt({ epoch, groups }: WatchCall, reached: number, last: Cursor): Cursor['positions'] {
     const positions = new Map<number, BufferPosition>();
     for (const { others } of groups) {
       for (const nodeId of others) {

@@ -19,7 +19,7 @@ const MOST_READS = 512;
 export const PAGE_MS = 1_000;
 
 /** One call, and the page that is being made for it. */
-export interface Call extends Watched {
+export interface WatchCall extends Watched {
   readonly request: RangeCall;
   readonly deadlineMs: number;
   readonly signal: CallSignal | undefined;
@@ -37,7 +37,7 @@ export class PageReads {
   ) {}
 
   /** Calls that were woken together and ask the same get one page. They have no entries of a scan. */
-  fill(call: Call, from: number, shared = new SharedReads()): Promise<FilledPage> {
+  fill(call: WatchCall, from: number, shared = new SharedReads()): Promise<FilledPage> {
     const { epoch, entries, gte, lt } = call;
     const { level, keysOnly, limit } = call.request;
     const partitions = Buffer.from(call.partitions).toString('latin1');
@@ -55,7 +55,7 @@ export class PageReads {
    * Adds the newest records of the keys, and returns the position that the page has reached. It
    * ends before a key that does not fit or can't be read, so that none is skipped.
    */
-  async #read(call: Call, { keys, end }: ChangedKeys, shared: SharedReads): Promise<number> {
+  async #read(call: WatchCall, { keys, end }: ChangedKeys, shared: SharedReads): Promise<number> {
     const { request, entries } = call;
     let bytes = entries.reduce((sum, { key, record }) => sum + key.length + record.length, 0);
     let largest = 0;

@@ -23,7 +23,7 @@ import { decodeRecord, encodeRecord, type RecordFields } from '../records/record
 import { compareVersions, type Version } from '../records/version.js';
 
 /** What a LINEARIZABLE request does with the value of its key. */
-export type Change =
+export type LinearChange =
   | { readonly kind: 'read' }
   | { readonly kind: 'write'; readonly next: NextValue; readonly expect?: Expectation }
   /**
@@ -55,7 +55,7 @@ export interface LinearRequest {
   readonly key: Uint8Array;
   /** The stamp of the request, the same in all its attempts. Its ballots are above it. */
   readonly id: Version;
-  readonly change: Change;
+  readonly change: LinearChange;
   /** Whether the client has no other such request on this key under way: see {@link SERIAL}. */
   readonly isSerial?: boolean;
   /** How much older than `id` the oldest open request of its writer on this key is. Default: 0. */

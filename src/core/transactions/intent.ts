@@ -17,7 +17,7 @@ import {
 } from '../records/version.js';
 import { joinList, splitList } from './byte-lists.js';
 import { idIn, type Decision } from './decision.js';
-import { decodeWrite, encodeWrite, type Write } from './transaction.js';
+import { decodeWrite, encodeWrite, type PartWrite } from './transaction.js';
 
 /** What a transaction wants to do with a key. It is stored in the record, beside the present value. */
 export interface Intent {
@@ -29,7 +29,7 @@ export interface Intent {
   /** When the client first tried the transaction. In a conflict, the older one wins. */
   readonly sinceMs: number;
   /** Undefined if the key is only checked or read. */
-  readonly write: Write | undefined;
+  readonly write: PartWrite | undefined;
 }
 
 /** By attempt: the version at which it has committed, or undefined if it never will. */

@@ -14,7 +14,7 @@ export const MAX_TRANSACTION_KEYS = 32;
 export const MAX_TRANSACTION_BYTES = 1_048_576;
 
 /** A put or delete. `ttlMs` counts from the id of the transaction. */
-export interface Write extends NextValue {
+export interface PartWrite extends NextValue {
   readonly ttlMs?: number | undefined;
 }
 
@@ -23,10 +23,10 @@ export interface Part {
   readonly key: Uint8Array;
   /** As in core/paxos/expectation.ts. Empty: the key is not checked. */
   readonly expect: Uint8Array;
-  readonly write: Write | undefined;
+  readonly write: PartWrite | undefined;
 }
 
-export interface Transaction {
+export interface TransactionBody {
   /** When its client first tried it, under any id. In a conflict, the older one wins. */
   readonly sinceMs: number;
   readonly parts: readonly Part[];
@@ -35,7 +35,7 @@ export interface Transaction {
 const [DELETE, PUT, PUT_FOR, PUT_UNTIL] = [0, 1, 2, 3];
 
 /** One byte for the kind, six for the time, and the value. No write has no bytes. */
-export function encodeWrite(write: Write | undefined): Uint8Array {
+export function encodeWrite(write: PartWrite | undefined): Uint8Array {
   if (write === undefined) return NO_BYTES;
   const { value, ttlMs, expiresAtMs } = write;
   const put = ttlMs !== undefined ? PUT_FOR : expiresAtMs !== undefined ? PUT_UNTIL : PUT;
@@ -47,7 +47,7 @@ export function encodeWrite(write: Write | undefined): Uint8Array {
 }
 
 /** Undefined if the bytes are no write. */
-export function decodeWrite(bytes: Uint8Array): Write | undefined {
+export function decodeWrite(bytes: Uint8Array): PartWrite | undefined {
   if (bytes.length <= TIME_BYTES) return undefined;
   const [kind, ms, value] = [bytes[0], readWallMs(bytes, 1), bytes.subarray(1 + TIME_BYTES)];
   if (kind === PUT_FOR) return { value, ttlMs: ms };
@@ -60,7 +60,7 @@ export function decodeWrite(bytes: Uint8Array): Write | undefined {
  * A transaction travels as a record of its first key, whose version is its id. The value is a list:
  * `sinceMs`, and then key, expectation and write of each part.
  */
-export function encodeTransaction(id: Version, { sinceMs, parts }: Transaction): Uint8Array {
+export function encodeTransaction(id: Version, { sinceMs, parts }: TransactionBody): Uint8Array {
   const items: Uint8Array[] = [encodeUint48(sinceMs)];
   for (const { key, expect, write } of parts) items.push(key, expect, encodeWrite(write));
   const value = joinList(items);
@@ -68,7 +68,10 @@ export function encodeTransaction(id: Version, { sinceMs, parts }: Transaction):
 }
 
 /** Undefined unless the record is an undamaged transaction with this first key. */
-export function decodeTransaction(first: Uint8Array, record: Uint8Array): Transaction | undefined {
+export function decodeTransaction(
+  first: Uint8Array,
+  record: Uint8Array,
+): TransactionBody | undefined {
   const value = isIntact(hash32(first), record) ? decodeRecord(record)?.value : undefined;
   const [since, ...items] = splitList(value ?? NO_BYTES, 1 + 3 * MAX_TRANSACTION_KEYS);
   if (since?.length !== TIME_BYTES || Buffer.compare(first, items[0] ?? NO_BYTES) !== 0)

@@ -270,15 +270,15 @@ export interface HorizonPromise extends HorizonState {
 }
 
 /** How far a node has come: its incarnation, and how many group commits it has made. */
-export interface Progress {
+export interface CommitProgress {
   readonly incarnation: Uint8Array;
   readonly commitCounter: number;
 }
 
 /** How a node identifies itself. */
-export interface Introduced extends Progress {
+export interface Introduced extends CommitProgress {
   /** What this node remembers of the other one. Absent: nothing. */
-  readonly remembers?: Progress;
+  readonly remembers?: CommitProgress;
   /**
    * The identity of the cluster. Empty or absent if the node does not know it yet, or if its
    * release is too old to have one.

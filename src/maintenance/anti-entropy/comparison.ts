@@ -4,7 +4,7 @@ import { compareKeys } from '../../core/scans/key-range.js';
 import { partitionSetOf, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import type { KeysReply } from '../../io/messages/peer-rpcs.js';
-import type { Dialogue, Unreadable } from './dialogue.js';
+import type { Dialogue, UnreadableReplica } from './dialogue.js';
 import { keyDifferences, type KeyDifferences, type ListedKeys } from './key-difference.js';
 import { differingPartitions, differingSegments, type DifferingPartitions } from './tree-walk.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
@@ -154,7 +154,7 @@ async function compareSegments(
   }
 }
 
-function describeUnreadable(partition: number, { nodeId, message }: Unreadable): string {
+function describeUnreadable(partition: number, { nodeId, message }: UnreadableReplica): string {
   return (
     `${nodeId}: its keys of partition ${partition} cannot be read (${message}); ` +
     `if this continues, stop ${nodeId}, empty its data folder and start it again: the other replicas rebuild it`

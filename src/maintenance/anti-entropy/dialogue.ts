@@ -39,7 +39,7 @@ export interface Both<K extends RpcKind> {
 }
 
 /** The replica that can't read its disk, and why. */
-export interface Unreadable {
+export interface UnreadableReplica {
   readonly nodeId: string;
   readonly message: string;
 }
@@ -165,7 +165,7 @@ export class Dialogue {
    * Lists the keys of some segments on both replicas. If one can't read its disk there, the
    * comparison goes on, as other parts may be readable. Undefined if the comparison has ended.
    */
-  async listBoth(request: RpcBody<'keys'>): Promise<Both<'keys'> | Unreadable | undefined> {
+  async listBoth(request: RpcBody<'keys'>): Promise<Both<'keys'> | UnreadableReplica | undefined> {
     const [own, theirs] = await Promise.all([
       this.#request(this.self, 'keys', request),
       this.#requestPeer('keys', request),

@@ -10,7 +10,7 @@ import type { IntroductionReply, ReplicaState } from '../../io/messages/peer-rpc
 import { REFUSED_COPY } from '../../io/observations.js';
 import { blockingCount } from '../../core/members/member-list.js';
 import { isNameClash } from '../../replica/membership/introduced-peer.js';
-import { untilAborted, Task, Loop, type Blocked } from '../loop.js';
+import { untilAborted, Task, Loop, type Obstacle } from '../loop.js';
 import type { AllParts } from '../node-parts.js';
 import { obstacleOf } from './obstacle.js';
 import type { Rebuild } from './rebuild.js';
@@ -41,7 +41,7 @@ export interface BootstrapOptions extends AllParts<'peerOf' | 'busy'> {
   readonly peerOf: (nodeId: string) => BootstrapPeer | undefined;
   readonly newRebuild: (signal: AbortSignal) => Pick<Rebuild, 'ahead' | 'from' | 'finish'>;
   /** Takes the place of a rebuild once members have changed: `Reconfiguration.rejoin`. */
-  readonly rejoin: (signal: AbortSignal) => Promise<Blocked | undefined>;
+  readonly rejoin: (signal: AbortSignal) => Promise<Obstacle | undefined>;
 }
 
 /**

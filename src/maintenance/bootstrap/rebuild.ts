@@ -38,7 +38,7 @@ import type { RpcRequest } from '../../io/messages/peer-rpcs.js';
 import { StoreError } from '../../io/ports/store.js';
 import { nextTurn, sleep } from '../../io/ports/timers.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
-import type { Blocked } from '../loop.js';
+import type { Obstacle } from '../loop.js';
 import { Pace } from '../pace.js';
 import { exchange, type PartitionDifference } from '../anti-entropy/exchange.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
@@ -135,7 +135,7 @@ export class Rebuild {
    * After success, everything that `source` held in these partitions when the call began is on
    * disk here, or something newer is.
    */
-  async from(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
+  async from(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
     this.#pace.forgetDistance();
     const problem =
       // Promises must be read before records. A promise that ends in between is followed by a
@@ -154,7 +154,7 @@ export class Rebuild {
   }
 
   /** Copies only records, which shortens a later rebuild. Nothing may rely on them. */
-  ahead(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
+  ahead(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
     this.#pace.forgetDistance();
     return this.#copyRecords(source, partitions);
   }
@@ -166,7 +166,7 @@ export class Rebuild {
    * its tombstone is gone. It must not come back, so it is deleted here too. Then this replica
    * adopts the horizons and promises of its sources.
    */
-  async finish(partitions = allPartitions()): Promise<Blocked | undefined> {
+  async finish(partitions = allPartitions()): Promise<Obstacle | undefined> {
     const heard = partitionsIn(partitions).map((partition) => ({
       partition,
       horizons: this.#horizons[partition] ?? NO_HORIZONS,
@@ -205,7 +205,7 @@ export class Rebuild {
     }
   }
 
-  async #copyRecords(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
+  async #copyRecords(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
     const begun = (this.#begun ??= await this.#partitionsWithData());
     if (begun === undefined) return { blocked: 'the data folder of this node cannot be read' };
     const untouched = without(partitions, begun);
@@ -218,7 +218,7 @@ export class Rebuild {
     return this.#compare(source, partitions, this.ports.clock.monotonicMs() - beganMs);
   }
 
-  async #readHorizons(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
+  async #readHorizons(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
     const deadlineMs = this.ports.clock.monotonicMs() + CALL_TIMEOUT_MS;
     const request = { partitions, placementVersion: this.ports.placementVersion() };
     const reply = await source.ask('horizons', request, deadlineMs);
@@ -233,7 +233,7 @@ export class Rebuild {
     return undefined;
   }
 
-  async #readPromises(source: Peer, partitions: PartitionSet): Promise<Blocked | undefined> {
+  async #readPromises(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
     let after: Uint8Array | undefined = NO_BYTES;
     while (after !== undefined) {
       const sentAtMs = this.ports.clock.monotonicMs();
@@ -282,7 +282,7 @@ export class Rebuild {
     source: Peer,
     partitions: PartitionSet,
     pacedMs: number,
-  ): Promise<Blocked | undefined> {
+  ): Promise<Obstacle | undefined> {
     const { clock, timers, part } = this.ports;
     const pace = part?.pace;
     const pacedUntilMs = clock.monotonicMs() + (pace ? pacedMs : 0);
@@ -323,7 +323,7 @@ export class Rebuild {
   async #copyDoubted(
     source: Peer,
     differences: readonly PartitionDifference[],
-  ): Promise<Blocked | undefined> {
+  ): Promise<Obstacle | undefined> {
     const doubted = differences.filter(({ keptOut }) => keptOut > 0).map((one) => one.partition);
     if (doubted.length === 0) return undefined;
     const failure = await this.#copyPages(source, partitionSetOf(doubted));
@@ -448,7 +448,7 @@ export class Rebuild {
   }
 }
 
-function blockedBy({ nodeId }: Peer, reason: string): Blocked {
+function blockedBy({ nodeId }: Peer, reason: string): Obstacle {
   return { blocked: `${nodeId}: ${reason}` };
 }
 

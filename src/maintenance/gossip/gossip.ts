@@ -16,7 +16,7 @@ import {
 import type { RpcReply } from '../../io/messages/peer-rpcs.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
-import type { Part } from '../loop.js';
+import type { BackgroundPart } from '../loop.js';
 import { Probe, sleptSince, type ProbePorts } from './probe.js';
 import { Waits } from '../waits.js';
 
@@ -79,7 +79,7 @@ export type AskSeed = (
  * A clock that jumps or a process that was paused must not declare others dead. So time is counted
  * in rounds during which this node was awake.
  */
-export class Gossip implements Part {
+export class Gossip implements BackgroundPart {
   readonly #members: Membership;
   readonly #probes: readonly Probe[];
   readonly #probeOf: ReadonlyMap<string, Probe>;

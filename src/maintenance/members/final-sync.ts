@@ -8,7 +8,7 @@ import { isAtOrBelow } from '../../core/records/horizon.js';
 import { compareRecords, versionOf } from '../../core/records/record.js';
 import { encodeVersion } from '../../core/records/version.js';
 import { readFrom, type Peer } from '../../io/messages/peer.js';
-import { forEachAtOnce, untilAborted, type Blocked } from '../loop.js';
+import { forEachAtOnce, untilAborted, type Obstacle } from '../loop.js';
 import { exchange } from '../anti-entropy/exchange.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
 import type { ListExchange } from './list-exchange.js';
@@ -39,7 +39,7 @@ export class FinalSync {
   }
 
   /** Call this until it is no longer blocked. With a new signal, it starts from the beginning. */
-  async run(layout: Layout, signal: AbortSignal): Promise<Blocked | undefined> {
+  async run(layout: Layout, signal: AbortSignal): Promise<Obstacle | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
     if (signal !== this.#signal) this.#copied.clear();

@@ -2,9 +2,9 @@ import type { Layout } from '../../core/members/layout.js';
 import { idsOf } from '../../core/members/member-list.js';
 import { StoreError } from '../../io/ports/store.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
-import type { Blocked } from '../loop.js';
+import type { Obstacle } from '../loop.js';
 
-export const NO_TREES: Blocked = { blocked: 'it is building its hash trees' };
+export const NO_TREES: Obstacle = { blocked: 'it is building its hash trees' };
 
 /**
  * Hash trees do not show what a disk has damaged or lost since it was stored. So a replica that will
@@ -19,7 +19,7 @@ export class LastCopies {
   /**
    * Reads the partitions in which this replica will be alone. Record repair mends what is found.
    */
-  async check(layout: Layout, signal: AbortSignal): Promise<Blocked | undefined> {
+  async check(layout: Layout, signal: AbortSignal): Promise<Obstacle | undefined> {
     const { list, sweeper, nodeId } = this.replica;
     const checked = this.#checked.get(signal) ?? new Set();
     this.#checked.set(signal, checked);

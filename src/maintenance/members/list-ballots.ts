@@ -9,7 +9,7 @@ import {
   type MemberList,
 } from '../../core/members/member-list.js';
 import { majority } from '../../core/quorums/consistency.js';
-import type { Blocked } from '../loop.js';
+import type { Obstacle } from '../loop.js';
 import type { ListExchange } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
 
@@ -53,7 +53,7 @@ export class ListBallots {
    * It may have voted on lists that it no longer knows. So one of every majority must record its
    * new incarnation, and then tell its votes. If none has accepted a next list, none was chosen.
    */
-  async findNewest(): Promise<Blocked | undefined> {
+  async findNewest(): Promise<Obstacle | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId, incarnation } = replica;
     const { layout } = replica.list;

@@ -6,7 +6,7 @@ import type { Layout } from '../../core/members/layout.js';
 import { idsOf } from '../../core/members/member-list.js';
 import { isSource, isUnfilled } from '../../core/members/partition-states.js';
 import type { Peer } from '../../io/messages/peer.js';
-import { forEachAtOnce, untilAborted, type Blocked } from '../loop.js';
+import { forEachAtOnce, untilAborted, type Obstacle } from '../loop.js';
 import { obstacleOf } from '../bootstrap/obstacle.js';
 import { Rebuild, rebuiltParts } from '../bootstrap/rebuild.js';
 import { Pace } from '../pace.js';
@@ -37,7 +37,7 @@ export class PartitionTransfer {
   }
 
   /** Fills the partitions that have enough sources, and serves them. */
-  async fill(layout: Layout, signal: AbortSignal): Promise<Blocked | undefined> {
+  async fill(layout: Layout, signal: AbortSignal): Promise<Obstacle | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId, list } = replica;
     const open = list.partitions(isUnfilled);
@@ -62,7 +62,7 @@ export class PartitionTransfer {
       );
     const possible = filledBy(asked);
     const away = all.filter((id) => !open.some((partition) => has(id, partition)));
-    let problem: Blocked = {
+    let problem: Obstacle = {
       blocked: `it needs ${away.join(', ') || 'more replicas'} to fill its partitions`,
     };
     if (possible.length === 0) {
@@ -106,7 +106,7 @@ export class PartitionTransfer {
     layout: Layout,
     signal: AbortSignal,
     isFirstPass: boolean,
-  ): Promise<Blocked | undefined> {
+  ): Promise<Obstacle | undefined> {
     const { replica, peerOf, clock, timers } = this.ports;
     const { list, nodeId } = replica;
     const fresh = list.partitions(
@@ -133,7 +133,7 @@ export class PartitionTransfer {
       ...[...bySource.keys()].map((id) => peerOf(id)?.roundTripMs ?? 0),
     );
     const atOnce = Math.min(bySource.size, wideningAt(distanceMs), layout.list.replication);
-    let problem: Blocked | undefined;
+    let problem: Obstacle | undefined;
     const copying = forEachAtOnce([...bySource], atOnce, async ([id, partitions]) => {
       if (problem !== undefined) return;
       const isBusy = this.#watchLoad(layout, id, reports);

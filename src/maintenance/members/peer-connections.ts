@@ -18,7 +18,7 @@ import { Claims, type RefusedCopy } from '../../replica/membership/claims.js';
 import { IntroducedPeer } from '../../replica/membership/introduced-peer.js';
 import { Recognition } from '../../replica/membership/recognition.js';
 import type { Gossip } from '../gossip/gossip.js';
-import type { Part } from '../loop.js';
+import type { BackgroundPart } from '../loop.js';
 import type { NodeSettings, NodePorts } from '../node-ports.js';
 import { Signal } from '../signal.js';
 import type { AddressBook } from './address-book.js';
@@ -37,7 +37,7 @@ export interface ConnectionOptions {
 }
 
 /** Opens and closes the connections to other nodes as member lists come, and gossips with them. */
-export class PeerConnections implements Part {
+export class PeerConnections implements BackgroundPart {
   /** `others`, `ids` and `groups` are new arrays for each list. */
   others: readonly IntroducedPeer[] = [];
   ids: readonly string[] = [];

@@ -4,7 +4,7 @@ import { describeChange } from '../../core/members/member-change.js';
 import { idsOf, stepAfter, type ListVotes } from '../../core/members/member-list.js';
 import { isUnfilled } from '../../core/members/partition-states.js';
 import type { MemberReport } from '../../io/messages/member-rpcs.js';
-import { untilAborted, type Blocked, type Part } from '../loop.js';
+import { untilAborted, type Obstacle, type BackgroundPart } from '../loop.js';
 import { IF_DAMAGE_STAYS } from '../record-repair.js';
 import { Signal } from '../signal.js';
 import { PartitionTransfer } from './partition-transfer.js';
@@ -24,14 +24,14 @@ const POLL_MS = 1_000;
 const IDLE_MS = 3_600_000;
 /** Requests may wait at the switch for about as long as the last pass of copying ahead took. */
 const SHORT_PASS_MS = 500;
-const DAMAGED: Blocked = { blocked: `it has damaged records; ${IF_DAMAGE_STAYS}` };
-const WORKING: Blocked = { blocked: 'it is copying records' };
+const DAMAGED: Obstacle = { blocked: `it has damaged records; ${IF_DAMAGE_STAYS}` };
+const WORKING: Obstacle = { blocked: 'it is copying records' };
 
 /**
  * Carries out member changes. No tasks are stored: the list says what each node has to do. The
  * connected voter with the lowest id proposes the next list, once all nodes are ready for it.
  */
-export class Reconfiguration implements Part {
+export class Reconfiguration implements BackgroundPart {
   readonly exchange: ListExchange;
   readonly ballots: ListBallots;
   readonly transfer: PartitionTransfer;
@@ -45,7 +45,7 @@ export class Reconfiguration implements Part {
   /** Aborted when the list or the serving state changes. The work then begins anew. */
   #step = new AbortController();
   /** Undefined once this node has done its part for the present list. */
-  #obstacle: Blocked | undefined = WORKING;
+  #obstacle: Obstacle | undefined = WORKING;
   #lastPassMs = Infinity;
   #undecided: { readonly votes: ListVotes; readonly sinceMs: number } | undefined;
   #isStopped = false;
@@ -136,7 +136,7 @@ export class Reconfiguration implements Part {
   }
 
   /** One attempt of a node without data to take part. */
-  async rejoin(signal: AbortSignal): Promise<Blocked | undefined> {
+  async rejoin(signal: AbortSignal): Promise<Obstacle | undefined> {
     const { replica } = this.ports;
     const noMember = this.whyNoMember();
     if (noMember !== undefined) return { blocked: noMember };
@@ -189,7 +189,7 @@ export class Reconfiguration implements Part {
   }
 
   /** After the switch requests may wait for this node, so it must be healthy before. */
-  #notReadyReason(): Blocked | undefined {
+  #notReadyReason(): Obstacle | undefined {
     const { replica, quarantined } = this.ports;
     if (!replica.connected) return { blocked: replica.servingState.reason };
     // A change that is held up may wait for the repair of damaged records, so these are named.
@@ -246,7 +246,7 @@ export class Reconfiguration implements Part {
     return obstacle === undefined ? POLL_MS : this.#pauseMs;
   }
 
-  async #prepareNext(layout: Layout, signal: AbortSignal): Promise<Blocked | undefined> {
+  async #prepareNext(layout: Layout, signal: AbortSignal): Promise<Obstacle | undefined> {
     const { clock, replica } = this.ports;
     signal.throwIfAborted();
     if (layout.list.before !== undefined) return this.finalSync.run(layout, signal);

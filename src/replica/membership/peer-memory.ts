@@ -1,7 +1,7 @@
 import { hexOf } from '../../core/bytes.js';
 import { compareIncarnations, INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import type { Incarnations } from '../../io/messages/peer.js';
-import type { Progress, Start } from '../../io/messages/peer-rpcs.js';
+import type { CommitProgress, Start } from '../../io/messages/peer-rpcs.js';
 import { lacksCommit } from '../store/starts.js';
 
 const NO_ONE: Incarnations['known'] = Object.freeze([]);
@@ -14,7 +14,7 @@ const NO_ONE: Incarnations['known'] = Object.freeze([]);
 export class PeerMemory {
   /** Called after a later incarnation of a node has been learnt. */
   onLaterIncarnation: (nodeId: string) => void = () => {};
-  readonly #nodes = new Map<string, Progress>();
+  readonly #nodes = new Map<string, CommitProgress>();
   readonly #changedAt = new Map<string, number>();
   /** Grows each time a later incarnation of a node is learnt. */
   version = 0;
@@ -45,7 +45,7 @@ export class PeerMemory {
     return this.#changedAt.get(nodeId) ?? 0;
   }
 
-  of(nodeId: string): Progress | undefined {
+  of(nodeId: string): CommitProgress | undefined {
     return this.#nodes.get(nodeId);
   }
 
@@ -98,13 +98,17 @@ export class PeerMemory {
 }
 
 /** Whether a node is remembered with more progress than it has, and so has lost data. */
-export function isAhead(remembered: Progress, own: Progress): boolean {
+export function isAhead(remembered: CommitProgress, own: CommitProgress): boolean {
   const order = compareIncarnations(remembered.incarnation, own.incarnation);
   return order > 0 || (order === 0 && remembered.commitCounter > own.commitCounter);
 }
 
 /** As {@link isAhead}, but it also finds commits that were lost before one of the node's starts. */
-export function hasLost(remembered: Progress, own: Progress, starts: readonly Start[]): boolean {
+export function hasLost(
+  remembered: CommitProgress,
+  own: CommitProgress,
+  starts: readonly Start[],
+): boolean {
   const isSame = compareIncarnations(remembered.incarnation, own.incarnation) === 0;
   return isAhead(remembered, own) || (isSame && lacksCommit(starts, remembered.commitCounter));
 }

@@ -6,7 +6,7 @@ import { PARTITION_SET_BYTES, type PartitionSet } from '../../core/cluster/parti
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { HORIZON_BYTES } from '../../core/records/horizon.js';
 import type { Incarnations } from '../../io/messages/peer.js';
-import type { Progress } from '../../io/messages/peer-rpcs.js';
+import type { CommitProgress } from '../../io/messages/peer-rpcs.js';
 import type { v1 } from './messages.js';
 import type { Features } from '../../core/cluster/features.js';
 import { requireAtMost } from './codec.js';
@@ -76,7 +76,7 @@ export function requireName(name: string, field: string): string {
 export function progressFromWire(
   progress: v1.NodeProgress.$Properties | null | undefined,
   field: string,
-): Progress {
+): CommitProgress {
   return {
     incarnation: requireSmall(
       progress?.incarnation ?? NO_BYTES,

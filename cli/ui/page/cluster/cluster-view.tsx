@@ -1,8 +1,8 @@
 import { formatBytes, formatItems } from '../../../output/durations.js';
-import type { ClusterState, NodeRow } from '../../api.js';
+import type { ClusterOverview, NodeRow } from '../../api.js';
 import type { ViewProps } from '../address.js';
 import { count, ms, NONE, offset } from '../format.js';
-import { Card, Mark, Notice, Status, Table, type Column } from '../parts.js';
+import { Card, Mark, Notice, Status, Table, type TableColumn } from '../parts.js';
 import { Charts } from './charts.js';
 import { ClusterFaults, NodeFaults } from './faults.js';
 import { countOf, healthOf, nodeHealth } from './health.js';
@@ -62,7 +62,7 @@ export function ClusterView({ cluster, params }: ViewProps) {
   );
 }
 
-function summaryOf(cluster: ClusterState): string {
+function summaryOf(cluster: ClusterOverview): string {
   const [first, second] = cluster.findings;
   if (first) return `${first.sentence}${second?.fails ? ' More fails: see Findings.' : ''}`;
   const differing = countOf(cluster, 'differs');
@@ -79,7 +79,7 @@ function About({ node: { id, address, release, reason, faults } }: { node: NodeR
   );
 }
 
-function columnsOf(nodes: readonly NodeRow[]): Column<NodeRow>[] {
+function columnsOf(nodes: readonly NodeRow[]): TableColumn<NodeRow>[] {
   const state = (node: NodeRow) => {
     const { tone, word } = nodeHealth(node, nodes);
     return <Status tone={tone}>{word}</Status>;

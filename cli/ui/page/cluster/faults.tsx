@@ -1,4 +1,4 @@
-import type { ClusterState, Fault, NodeRow } from '../../api.js';
+import type { ClusterOverview, Fault, NodeRow } from '../../api.js';
 import { useAct } from '../calls.js';
 import { FailureNotice } from '../parts.js';
 
@@ -25,7 +25,7 @@ function useFaults() {
   return { act, inject, button, problem };
 }
 
-export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterState }) {
+export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterOverview }) {
   const { act, button, problem } = useFaults();
   const isLoaded = local?.isLoaded === true;
   return (

@@ -1,4 +1,4 @@
-import type { ClusterState, NodeRow, Partition } from '../../api.js';
+import type { ClusterOverview, NodeRow, Partition } from '../../api.js';
 import type { Tone } from '../parts.js';
 
 interface Health {
@@ -6,11 +6,11 @@ interface Health {
   readonly word: string;
 }
 
-export function countOf({ partitions }: ClusterState, state: Partition['state']): number {
+export function countOf({ partitions }: ClusterOverview, state: Partition['state']): number {
   return partitions.filter((partition) => partition.state === state).length;
 }
 
-export function healthOf(cluster: ClusterState): Health {
+export function healthOf(cluster: ClusterOverview): Health {
   const { nodes, findings } = cluster;
   if (!nodes.some(({ answers }) => answers)) return { tone: 'bad', word: 'Unreachable' };
   if (findings.some(({ fails }) => fails)) return { tone: 'bad', word: 'Degraded' };

@@ -1,6 +1,6 @@
 import { useState } from 'preact/hooks';
 import { formatNames } from '../../../output/durations.js';
-import type { ClusterState, Partition } from '../../api.js';
+import type { ClusterOverview, Partition } from '../../api.js';
 import { Card } from '../parts.js';
 import { countOf } from './health.js';
 
@@ -18,7 +18,7 @@ const LEGEND = [
   ['unknown', 'unknown'],
 ] as const;
 
-export function PartitionMap({ cluster }: { cluster: ClusterState }) {
+export function PartitionMap({ cluster }: { cluster: ClusterOverview }) {
   const { partitions } = cluster;
   const [pointed, setPointed] = useState<number>();
   const partition = partitions[pointed ?? -1];

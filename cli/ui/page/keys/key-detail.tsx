@@ -1,5 +1,5 @@
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks';
-import type { Copies, Copy, KeyText, RequestResult, SeenValue, KeyTarget } from '../../api.js';
+import type { Copies, HeldCopy, KeyText, RequestResult, SeenValue, KeyTarget } from '../../api.js';
 import { keyBytes, typedOf } from '../../key-text.js';
 import { amend, type ViewProps } from '../address.js';
 import { useAct, useLive } from '../calls.js';
@@ -14,7 +14,7 @@ import { Value } from './value.js';
 /** Nothing tells the page when a late replica answers again. So it asks this often meanwhile. */
 const UNKNOWN_AGAIN_MS = 1_000;
 
-const isUnknown = ({ holds }: Copy) => holds === 'unknown';
+const isUnknown = ({ holds }: HeldCopy) => holds === 'unknown';
 
 function untilChange({ copies }: Copies): number | undefined {
   if (copies.some(isUnknown)) return UNKNOWN_AGAIN_MS;
@@ -121,7 +121,7 @@ const ABSENCES: Readonly<Record<string, string>> = {
   expired: 'This value has expired',
 };
 
-function noRecordIn(copies: readonly Copy[]): string {
+function noRecordIn(copies: readonly HeldCopy[]): string {
   if (copies.every(isUnknown)) return 'No replica has answered';
   return copies.some(isUnknown)
     ? 'No replica that answered has this key'
@@ -129,7 +129,7 @@ function noRecordIn(copies: readonly Copy[]): string {
 }
 
 /** Fetches the value again only when its version changes, because it may be large. */
-function WinningValue(props: { name: KeyText; copy: Copy; onLoaded: (shown?: Shown) => void }) {
+function WinningValue(props: { name: KeyText; copy: HeldCopy; onLoaded: (shown?: Shown) => void }) {
   const { name: key, copy, onLoaded } = props;
   const fingerprint = copy.version?.text;
   const { data, failure } = useLive('value', { key, node: copy.node }, { fingerprint });

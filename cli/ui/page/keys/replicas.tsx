@@ -1,4 +1,4 @@
-import type { Copies, Copy, KeyText, VersionParts } from '../../api.js';
+import type { Copies, HeldCopy, KeyText, VersionParts } from '../../api.js';
 import { useLive } from '../calls.js';
 import { count, time } from '../format.js';
 import { Status, type Tone } from '../parts.js';
@@ -6,7 +6,7 @@ import { fromBase64, hexOf, textOf } from './bytes.js';
 
 const PREVIEW_BYTES = 120;
 
-const INSTEAD: Readonly<Record<Copy['holds'], string>> = {
+const INSTEAD: Readonly<Record<HeldCopy['holds'], string>> = {
   value: '',
   expired: 'an expired value',
   tombstone: 'a tombstone',
@@ -15,7 +15,7 @@ const INSTEAD: Readonly<Record<Copy['holds'], string>> = {
 };
 
 export function Replicas({ name, copies, why, differ }: Copies & { name: KeyText }) {
-  const standing = ({ holds, wins }: Copy): readonly [Tone, string] => {
+  const standing = ({ holds, wins }: HeldCopy): readonly [Tone, string] => {
     if (holds === 'unknown') return ['bad', 'unreachable'];
     if (!differ) return ['good', 'in sync'];
     return wins ? ['good', 'wins'] : ['warn', 'behind'];
@@ -48,7 +48,7 @@ export function Replicas({ name, copies, why, differ }: Copies & { name: KeyText
 }
 
 /** Which part of the version decides against the runner-up. */
-function margin(winning: VersionParts, copies: readonly Copy[]): string {
+function margin(winning: VersionParts, copies: readonly HeldCopy[]): string {
   const second = copies
     .flatMap(({ version }) => (version && version.text < winning.text ? version : []))
     .sort((a, b) => (a.text < b.text ? 1 : -1))[0];
@@ -73,7 +73,7 @@ function Version({ text, wallMs, counter, writer }: VersionParts) {
   );
 }
 
-function Preview({ name: key, copy: { node, version, bytes } }: { name: KeyText; copy: Copy }) {
+function Preview({ name: key, copy: { node, version, bytes } }: { name: KeyText; copy: HeldCopy }) {
   const input = { key, node, maxBytes: PREVIEW_BYTES };
   const { data, failure } = useLive('value', input, { fingerprint: version?.text });
   if (failure || !data?.found) return <>…</>;

@@ -1,6 +1,6 @@
 import { useMemo, useState } from 'preact/hooks';
 import { formatBytes, formatDuration } from '../../../output/durations.js';
-import type { Copy } from '../../api.js';
+import type { HeldCopy } from '../../api.js';
 import { time } from '../format.js';
 import { Card, Segments } from '../parts.js';
 import { hexDump, indentJson, isJson, textOf } from './bytes.js';
@@ -10,7 +10,7 @@ const FIRST_PART = 16_384;
 
 type Format = 'JSON' | 'Text' | 'Bytes';
 
-export function Value({ bytes, copy }: { bytes: Uint8Array; copy: Copy }) {
+export function Value({ bytes, copy }: { bytes: Uint8Array; copy: HeldCopy }) {
   const [wanted, setWanted] = useState<Format>();
   const [isWhole, setWhole] = useState(false);
   const text = useMemo(() => textOf(bytes), [bytes]);
