@@ -84,11 +84,11 @@ test('a node that starts with a wrong clock is quarantined as soon as its peers 
     async (kind) => (kind === 'introduce' ? introduced : NOT_READY),
     600_000,
   );
-  await time.settle();
+  await time.runReady();
   expect(node.watch.quarantined()).toBe(false);
   connect();
   // No time passes: the next round of pings is far off.
-  await time.settle();
+  await time.runReady();
   expect(node.watch.quarantined()).toBe(true);
   await expect(node.coordinator.stamp()).rejects.toMatchObject({ code: 'QUARANTINED' });
   const stopped = node.stop(0);

@@ -15,7 +15,7 @@ import { diskFolder } from '../../cli/backup/folder.js';
 import { formatVersion, ZERO_VERSION } from '../../src/core/records/version.js';
 import { resultOf, startKvctl } from '../backup/kvctl.js';
 import { percentiles } from './percentiles.js';
-import { cpuOf, PeakMemory, settle } from './speed/measured.js';
+import { cpuOf, PeakMemory, untilQuiet } from './speed/measured.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
 import { anonBytesOf } from './speed/kernel-counts.js';
@@ -55,7 +55,7 @@ print(`the restore has ${(plainMs / restoreMs).toFixed(2)} of the rate of plain 
 if (options.parts.includes('again')) await measure('restore again', 'restore', processes.folder);
 if (options.parts.includes('backups')) {
   await measure('full, at once', ...backup);
-  await timed('until the nodes are idle', async () => void (await settle(cluster.pids)));
+  await timed('until the nodes are idle', async () => void (await untilQuiet(cluster.pids)));
   await measure('full', ...backup, '--full');
   await putAll(KEYS / 100, (turn) => 100 * turn);
   await measure('1 % changed', ...backup);

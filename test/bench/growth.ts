@@ -15,7 +15,7 @@ import { HEADER_BYTES } from '../../src/core/records/record.js';
 import { connect, type Kv } from '../../src/index.js';
 import { measureTraffic } from '../growth/traffic.js';
 import { bytesSentAmong } from './speed/kernel-counts.js';
-import { settle } from './speed/measured.js';
+import { untilQuiet } from './speed/measured.js';
 
 // What clients notice while a cluster of real processes grows. With `--idle`: how fast records are
 // copied without clients. With `--full`: the same while clients overwrite as fast as they can.
@@ -137,7 +137,7 @@ async function addToIdle(at: Workplace): Promise<void> {
   const pids = placesOf(state).flatMap(({ id }) => recordOf(state, id).process?.pid ?? []);
   const sent = async (): Promise<number> =>
     [...((await bytesSentAmong(pids))?.values() ?? [])].reduce((sum, bytes) => sum + bytes, 0);
-  await settle(pids);
+  await untilQuiet(pids);
   const before = await sent();
   const ms = await timed(() =>
     changeClientOf(at).carryOut({ kind: 'add', nodes: [node], absent: [] }),

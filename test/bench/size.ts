@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { formatCount } from '../../cli/output/durations.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
 import { machineText } from './speed/machine.js';
-import { PeakMemory, settle } from './speed/measured.js';
+import { PeakMemory, untilQuiet } from './speed/measured.js';
 import { Processes } from './speed/processes.js';
 import { quorateStore } from './speed/quorate-store.js';
 import { QuorateCluster } from './speed/quorate.js';
@@ -45,7 +45,7 @@ async function measure(): Promise<void> {
   const memory = new PeakMemory(cluster.pids);
   const large = entrant('Quorate', cluster, flags.keys);
   // Nodes that have started on their old data first fill their indexes.
-  await settle(cluster.pids);
+  await untilQuiet(cluster.pids);
   await fill(large, present, (keys) => writeFileSync(countFile, `${keys}`));
   if (flags.fillOnly) return memory.stop();
   const few = await QuorateCluster.start(processes, 'small', { size: 3 });
@@ -65,7 +65,7 @@ async function measure(): Promise<void> {
       // Puts leave a log that the start must replay. Each node is restarted in its turn.
       await large.store.run(PUT, large.data, pace.turnMs);
       seconds.push(((await cluster.restart(round % 3, signal)) / 1_000).toFixed(2));
-      await settle(cluster.pids);
+      await untilQuiet(cluster.pids);
     }
     console.log(`From a start until it serves, after ${signal}: ${seconds.join(', ')} s`);
   }

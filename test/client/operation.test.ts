@@ -131,7 +131,7 @@ describe('an operation', () => {
     call.catch((thrown: KvError) => (error = thrown));
     await cluster.time.advance(1);
     first().clusterReplaced();
-    await cluster.time.settle();
+    await cluster.time.runReady();
     expect(error?.code).toBe(code);
   });
 });

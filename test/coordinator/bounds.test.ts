@@ -163,7 +163,7 @@ test('drain waits for requests in flight, and new ones are refused', async () =>
     return undefined;
   });
   expect(stage.run(put()).answers).toMatchObject([{ code: 'UNAVAILABLE', outcome: 'none' }]);
-  await stage.time.settle();
+  await stage.time.runReady();
   expect(isDrained).toBe(false);
   stage.peers[0].answer({ kind: 'applied' });
   stage.peers[2].answer({ kind: 'applied' });
@@ -418,7 +418,7 @@ test.each([
   for (const peer of far) peer.prepare = () => {};
   const codesOf = async (...keys: string[]) => {
     const operations = keys.map((key) => stage.run(make(key)));
-    await stage.time.settle();
+    await stage.time.runReady();
     const codes = operations.map(({ answers }) => answers[0]?.code);
     for (const operation of operations) stage.coordinator.cancel(operation);
     return codes;

@@ -190,7 +190,7 @@ describe('a key that was written while all clocks were ahead', () => {
     ];
     for (const [node, state] of states.entries()) {
       const adopted = cluster.replicas[node]?.horizons.adopt(partitionOf(hash32(KEY)), state);
-      await cluster.time.settle();
+      await cluster.time.runReady();
       await adopted;
     }
     for (const [node, value] of ['a', 'b', 'c'].entries()) {

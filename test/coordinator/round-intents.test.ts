@@ -118,7 +118,7 @@ describe('a write that finds an intent', () => {
     const put = cluster.put('v');
     await cluster.serve();
     cluster.waits[0]?.fail(new KvError('NO_QUORUM', 'no decision'));
-    await cluster.time.settle();
+    await cluster.time.runReady();
     expect(put.answers).toMatchObject([
       { code: 'NO_QUORUM', outcome: 'none', message: 'no decision', receipt: { answered: 0 } },
     ]);
@@ -131,7 +131,7 @@ describe('a write that finds an intent', () => {
     cluster.cancel(put);
     if (end === 'decide') cluster.waits[0]?.decide(ABORTED);
     else cluster.waits[0]?.fail(new KvError('NO_QUORUM', 'no decision'));
-    await cluster.time.settle();
+    await cluster.time.runReady();
     const get = cluster.round();
     await cluster.serve();
     expect([put.answers, get.answers]).toMatchObject([
@@ -157,7 +157,7 @@ test.each([
   await cluster.serve();
   expect([await cluster.calls(), cluster.waits.length]).toEqual([calls, 1]);
   cluster.waits[0]?.fail(new KvError('NO_QUORUM', 'no decision'));
-  await cluster.time.settle();
+  await cluster.time.runReady();
   expect(put.answers).toMatchObject([{ code: 'NO_QUORUM' }]);
 });
 

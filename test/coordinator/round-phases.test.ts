@@ -108,7 +108,7 @@ describe('a round', () => {
     const cluster = await ScriptedCluster.start();
     cluster.down.add('n2').add('n3');
     const put = cluster.put('v');
-    await cluster.time.settle();
+    await cluster.time.runReady();
     expect(put.answers).toMatchObject([{ code: 'NO_QUORUM', outcome: 'none' }]);
     expect(put.answers[0]?.message).toMatch(/0 answered: n1 no answer yet, n2 unreachable, n3 un/);
   });

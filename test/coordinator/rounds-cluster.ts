@@ -147,7 +147,7 @@ export class Cluster {
         onPrepared: (_: number, answer: PrepareAnswer): void => resolve(answer),
       };
       this.replicas[node]?.prepare(call, 0);
-      void this.time.settle();
+      void this.time.runReady();
     });
   }
 

@@ -403,7 +403,7 @@ describe('plain requests', () => {
     };
     // A round that writes b reaches only one replica.
     accept(first, 'b');
-    await cluster.time.settle();
+    await cluster.time.runReady();
     // Before a read copies b, a later round chooses a again on the two others.
     cluster.beforeApply = () => {
       for (const replica of others) accept(replica, 'a', changed);
@@ -433,7 +433,7 @@ describe('plain requests', () => {
       const wallMs = cluster.time.clock.wallMs() + 100;
       const ballot = encodeVersion({ ...cluster.id(), wallMs });
       void cluster.replicas[0]?.promiseTransfer.adopt([{ key: KEY, ballot }]);
-      await cluster.time.settle();
+      await cluster.time.runReady();
       if (level !== 'ALL') cluster.cut.add('n3');
       const read = await cluster.run(1, getOf('k', { level }));
       expect([read.message, valueOf(read.record)]).toEqual(['', 'a']);

@@ -219,9 +219,9 @@ export class ScriptedCluster {
 
   /** Each of the nodes answers its oldest call. */
   async answer(answer: Answer, ...nodes: string[]): Promise<void> {
-    await this.time.settle();
+    await this.time.runReady();
     for (const node of nodes) this.#reply(this.#unansweredBy(node)[0], answer);
-    await this.time.settle();
+    await this.time.runReady();
   }
 
   /** The node answers its newest call, and leaves older ones waiting. */
@@ -231,8 +231,8 @@ export class ScriptedCluster {
 
   /** All replicas promise and accept, until no call is left. */
   async serve(): Promise<void> {
-    await this.time.settle();
-    for (let sent; (sent = this.#unanswered[0]); await this.time.settle()) {
+    await this.time.runReady();
+    for (let sent; (sent = this.#unanswered[0]); await this.time.runReady()) {
       const promise = { kind: 'promised', record: this.held } as const;
       this.#reply(sent, sent.kind === 'prepare' ? promise : APPLIED);
     }
@@ -240,7 +240,7 @@ export class ScriptedCluster {
 
   /** The calls since the last look, such as `prepare n1 n2, accept n1 n2 n3`. */
   async calls(): Promise<string> {
-    await this.time.settle();
+    await this.time.runReady();
     const words = this.#unseen.splice(0).map(({ kind, node }, i, all) => {
       if (i === 0) return `${kind} ${node}`;
       return kind === all[i - 1]?.kind ? ` ${node}` : `, ${kind} ${node}`;

@@ -102,7 +102,7 @@ function connect({ target, delivery }: World): void {
 
 async function hintsOn({ time, replica }: World, opener: StoreOpener): Promise<number> {
   const closed = replica.close();
-  await time.settle();
+  await time.runReady();
   await closed;
   const store = await opener.open();
   const cursor = store.cursor(ALL_HINTS);

@@ -52,7 +52,7 @@ async function delivering(shares = true) {
     log: { ...silentLog, info: (_: object, said: string) => void told.push(said) },
   });
   delivery.start();
-  await time.settle();
+  await time.runReady();
 
   function miss(count: number): void {
     for (let i = 0; i < count; i++) {

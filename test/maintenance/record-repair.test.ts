@@ -221,7 +221,7 @@ describe('a damaged record', () => {
       if (kind === 'write') await applyOne(node, KEY, recordOf(KEY, 3), { deadlineMs });
       else if (kind === 'read') await readOne(node, KEY, 'header', { deadlineMs });
       else void node.replica.scan(scanOf(), deadlineMs);
-      await time.settle();
+      await time.runReady();
       await spoil(recordOf(KEY, 3));
       await readOne(node, KEY, 'record', { deadlineMs: soonMs });
       await time.advance(4_900);
@@ -258,7 +258,7 @@ describe('a damaged record', () => {
     const corrupt = { code: 'RECORD_CORRUPT' };
     expect(await applyOne(node, KEY, recordOf(KEY, 3))).toMatchObject(corrupt);
     const scan = node.replica.scan(scanOf(), Infinity);
-    await time.settle();
+    await time.runReady();
     expect(await scan).toMatchObject({ entries: [], corrupt: [Uint8Array.from(KEY)] });
     await time.advance(61_300);
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
@@ -280,7 +280,7 @@ describe('a damaged record', () => {
     expect(await readOne(node, KEY)).toMatchObject(IN_DOUBT);
     expect(await applyOne(node, KEY, recordOf(KEY, 2))).toMatchObject(IN_DOUBT);
     const scan = node.replica.scan({ ...scanOf(), asDigest: true }, Infinity);
-    await time.settle();
+    await time.runReady();
     expect(await scan).toMatchObject({ entries: { length: 1 }, corrupt: { length: 1 } });
     expect(await prepareOne(node, KEY, ballotAt(4))).toMatchObject({ code: 'REFUSED' });
     expect(await prepareOne(node, KEY, ballotAt(6))).toMatchObject({ kind: 'promised' });
@@ -335,7 +335,7 @@ describe('a damaged record', () => {
         record: 'rules',
       };
       void node.replica.saveMeta(SAVED_ACCESS_KEY, bytes(JSON.stringify(saved)));
-      await time.settle();
+      await time.runReady();
       expect(await accept()).toEqual([true]);
       expect(Buffer.from((await disk.store.get(recordKey(ACCESS_KEY))) ?? []).toString()).toContain(
         'rules',
@@ -404,7 +404,7 @@ test('records that cannot be repaired yet do not hold up others', async () => {
     replica.apply(applyCall(key, recordOf(key, 1)), 0);
     batch.put(recordKey(key), Buffer.alloc(40));
   }
-  await time.settle();
+  await time.runReady();
   await batch.commit({ sync: true });
   const node = { replica, time };
   for (const key of [...ofSecond, ofThird]) {

@@ -32,11 +32,11 @@ test('the scrub repeats a walk over all records that had failed', async () => {
   const first = await openTestReplica(disk);
   await applyOne(first, KEY, recordOf(KEY, 1));
   const closed = first.replica.close();
-  await first.time.settle();
+  await first.time.runReady();
   await closed;
   disk.walkGate = Promise.reject(new StoreError('failed', 'Input/output error'));
   const node = await openTestReplica(disk);
-  await node.time.settle();
+  await node.time.runReady();
   expect(await node.replica.status()).toMatchObject({ treesReady: true, filterComplete: false });
   disk.walkGate = undefined;
   const { timers } = node.time;

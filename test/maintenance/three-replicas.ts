@@ -85,7 +85,7 @@ export class ThreeReplicas {
     for (const one of held) {
       this.of(node).apply(applyCall(bytes(one.key), recordFor(one), { source: 'copy' }), 0);
     }
-    await this.time.settle();
+    await this.time.runReady();
   }
 
   async contents(node: number): Promise<Contents> {
@@ -93,7 +93,7 @@ export class ThreeReplicas {
       scanOf({ limit: 10_000, maxBytes: 1e9 }),
       Number.POSITIVE_INFINITY,
     );
-    await this.time.settle();
+    await this.time.runReady();
     const page = await scan;
     if (page.kind !== 'page') throw new Error(page.message);
     return new Map(

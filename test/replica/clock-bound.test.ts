@@ -12,7 +12,7 @@ import { createVirtualTime } from '../support/virtual-time.js';
 
 async function stampOf({ replica, time }: TestReplica) {
   const stamping = replica.stamp();
-  await time.settle();
+  await time.runReady();
   return stamping;
 }
 
@@ -106,7 +106,7 @@ test('no stamp is issued beyond the limit while the disk fails, and stamps go on
   disk.openFailures = 1;
   const failed = node.replica.stamp();
   const outcome = expect(failed).rejects.toMatchObject({ code: 'STORE_FAILED', outcome: 'none' });
-  await node.time.settle();
+  await node.time.runReady();
   await outcome;
   await expect(stampOf(node)).rejects.toMatchObject({ code: 'STORE_FAILED', outcome: 'none' });
   await node.time.advance(5_000);

@@ -44,7 +44,7 @@ async function started() {
     bounds: { ...DEFAULT_QUEUE_BOUNDS, queueCalls: 2 },
     commitCounter: 0,
   });
-  await time.settle();
+  await time.runReady();
 
   /** The answers to a write of KEY, now or later. */
   function write(wallMs: number, choices?: ApplyChoices) {
@@ -70,7 +70,7 @@ async function started() {
         ({ code, outcome }: KvError) => (ends[i] = `${code} ${outcome}`),
       );
     }
-    await time.settle();
+    await time.runReady();
     return ends;
   }
 
@@ -87,12 +87,12 @@ describe('the group commit', () => {
     for (const wallMs of [2, 1, 1]) {
       write(wallMs);
       expect(commit.waiting).toBe(1);
-      await time.settle();
+      await time.runReady();
     }
     await disk.store.batch().put(recordKey(KEY), META).commit({ sync: true });
     known.forget(KEY, KEY_HASH);
     const answers = write(3);
-    await time.settle();
+    await time.runReady();
     expect(answers).toEqual([CORRUPT]);
     expect(commit).toMatchObject({ applied: 1, kept: 2, corrupt: 1, commitCounter: 1 });
   });
@@ -103,21 +103,21 @@ describe('the group commit', () => {
   ])('checks a call again when its turn comes: %j', async (choices, refusal) => {
     const { time, disk, write } = await started();
     const answers = write(1, choices);
-    await time.settle();
+    await time.runReady();
     expect([answers, disk.commits]).toEqual([[refusal], 0]);
   });
 
   test('syncs a promise once, answers it, and ends it with a record above it', async () => {
     const { time, disk, promises, write, prepare } = await started();
     const answers = [prepare(5), prepare(6), prepare(7)];
-    await time.settle();
+    await time.runReady();
     const promised = { kind: 'promised' };
     expect(answers.flat()).toMatchObject([promised, promised, { code: 'OVERLOADED' }]);
     const below = write(4);
-    await time.settle();
+    await time.runReady();
     expect([below, disk.commits]).toMatchObject([[{ kind: 'refused' }], 1]);
     write(6);
-    await time.settle();
+    await time.runReady();
     expect(promises.size).toBe(0);
   });
 
@@ -136,10 +136,10 @@ describe('the group commit', () => {
     await time.advance(30);
     expect(commit.times.isSilent(30)).toBe(true);
     open();
-    await time.settle();
+    await time.runReady();
     expect([commit.times.isSilent(1_000), commit.times.typicalMs]).toEqual([false, 30]);
     write(1);
-    await time.settle();
+    await time.runReady();
     const phases = 'queued() began(1) lookedUp() snapshots';
     expect(told.join(' ')).toBe(`${phases} ended(true) ${phases} ended(false)`);
   });
@@ -182,7 +182,7 @@ describe('a task', () => {
   test('removes a record with its index entry, and tells memory after the sync', async () => {
     const { time, disk, store, known, commit, write, endOf } = await started();
     write(1);
-    await time.settle();
+    await time.runReady();
     const stored = () => store.getMany([recordKey(KEY), segmentEntryKey(KEY_HASH, KEY)]);
     expect(await stored()).not.toContain(undefined);
     const open = closeGate(disk);
@@ -231,7 +231,7 @@ describe('a failed sync', () => {
     disk.failNextCommit = 'written';
     const own = [write(1), prepare(2)];
     const ownChange = commit.change(putMeta);
-    await time.settle();
+    await time.runReady();
     const waiting = [write(3), prepare(4)];
     const never = vi.fn(() => Promise.resolve());
     const others = [commit.change(() => void never()), commit.alone(never)];

@@ -147,7 +147,7 @@ export async function openTestReplica(
     trustFolder: true,
     ...choices,
   });
-  await time.settle();
+  await time.runReady();
   return { time, replica };
 }
 
@@ -160,7 +160,7 @@ export async function applyOne(
 ): Promise<ApplyAnswer | undefined> {
   const call = applyCall(key, record, choices);
   replica.apply(call, 0);
-  await time.settle();
+  await time.runReady();
   return call.answers[0];
 }
 
@@ -173,7 +173,7 @@ export async function readOne(
 ): Promise<ReadAnswer | undefined> {
   const call = readCall(key, choices);
   replica.read(call, 0, part);
-  await time.settle();
+  await time.runReady();
   return call.answers[0];
 }
 
@@ -200,13 +200,13 @@ export async function prepareOne(
     },
   };
   replica.prepare(call, 0);
-  await time.settle();
+  await time.runReady();
   return given;
 }
 
 /** Closes the replica without advancing virtual time. */
 export async function closeReplica({ replica, time }: TestReplica): Promise<void> {
   const closed = replica.close();
-  await time.settle();
+  await time.runReady();
   await closed;
 }

@@ -47,10 +47,10 @@ describe('the group commit', () => {
     const call = applyCall(KEY, recordOf(KEY, 1));
     node.replica.apply(call, 0);
     expect(call.answers).toEqual([]);
-    await node.time.settle();
+    await node.time.runReady();
     expect(call.answers).toEqual([]);
     open();
-    await node.time.settle();
+    await node.time.runReady();
     expect(said([call])).toEqual(['applied']);
   });
 
@@ -60,13 +60,13 @@ describe('the group commit', () => {
     const before = disk.commits;
     const open = closeGate(disk);
     send(node, [applyCall(KEY, recordOf(KEY, 1))]);
-    await node.time.settle();
+    await node.time.runReady();
     const calls = ['a', 'b', 'c'].map((key) => applyCall(bytes(key), recordOf(bytes(key), 1)));
     send(node, calls);
-    await node.time.settle();
+    await node.time.runReady();
     expect(disk.commits).toBe(before + 1);
     open();
-    await node.time.settle();
+    await node.time.runReady();
     expect(said(calls)).toEqual(['applied', 'applied', 'applied']);
     expect(disk.commits).toBe(before + 2);
   });
@@ -81,7 +81,7 @@ describe('the group commit', () => {
       applyCall(KEY, recordOf(KEY, 5)),
     ];
     send(node, calls);
-    await node.time.settle();
+    await node.time.runReady();
     expect(said(calls)).toEqual(['kept 5', 'applied', 'kept 5', 'kept 5']);
     expect(say(await applyOne(node, KEY, recordOf(KEY, 4)))).toBe('kept 5');
     expect(say(await applyOne(node, KEY, recordOf(KEY, 6)))).toBe('applied');
@@ -139,7 +139,7 @@ describe('the group commit', () => {
     expect((await node.replica.status()).filterComplete).toBe(false);
 
     openWalk();
-    await node.time.settle();
+    await node.time.runReady();
     expect((await node.replica.status()).filterComplete).toBe(true);
     expect(say(await applyOne(node, long, recordOf(long, 3)))).toBe('kept 5');
     expect(disk.keysRead).toBe(opened + 2);
@@ -152,13 +152,13 @@ describe('the group commit', () => {
     const node = await openTestReplica(disk);
     const open = closeGate(disk);
     send(node, [applyCall(bytes('first'), recordOf(bytes('first'), 1))]);
-    await node.time.settle();
+    await node.time.runReady();
     const late = applyCall(KEY, recordOf(KEY, 1), { deadlineMs: 50 });
     const inTime = applyCall(KEY, recordOf(KEY, 2), { deadlineMs: 51 });
     send(node, [late, inTime]);
     await node.time.advance(50);
     open();
-    await node.time.settle();
+    await node.time.runReady();
     expect(said([late, inTime])).toEqual(['refused TIMED_OUT', 'applied']);
   });
 
@@ -170,7 +170,7 @@ describe('the group commit', () => {
     const calls = [1, 2, 3].map((at) => applyCall(KEY, recordOf(KEY, at)));
     send(node, calls);
     expect(calls.flatMap((call) => call.answers)).toEqual([]);
-    await node.time.settle();
+    await node.time.runReady();
     expect(said(calls)).toEqual(['kept 2', 'applied', 'refused OVERLOADED']);
   });
 
@@ -209,7 +209,7 @@ describe('a stored record that fails its checksum', () => {
       applyCall(KEY, recordOf(KEY, 3), { source: 'copy' }),
     ];
     send(node, calls);
-    await node.time.settle();
+    await node.time.runReady();
     expect(said(calls)).toEqual(['refused RECORD_CORRUPT', 'applied', 'refused RECORD_CORRUPT']);
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'refused', code: 'RECORD_CORRUPT' });
     expect((await node.replica.status()).corruptKeys).toBe(1);
@@ -246,7 +246,7 @@ describe('a stored record that fails its checksum', () => {
     disk.damagedKey = recordKey(bytes('b'));
     const calls = ['a', 'b', 'c'].map((key) => applyCall(bytes(key), recordOf(bytes(key), 2)));
     send(node, calls);
-    await node.time.settle();
+    await node.time.runReady();
     expect(said(calls)).toEqual(['applied', 'refused STORE_FAILED', 'applied']);
     expect(await readOne(node, bytes('b'))).toMatchObject({ code: 'STORE_FAILED' });
     expect(await readOne(node, bytes('c'))).toMatchObject({ kind: 'found' });
@@ -265,7 +265,7 @@ describe('a commit that fails', () => {
       disk.openFailures = 2;
       const group = [applyCall(KEY, recordOf(KEY, 2)), applyCall(KEY, recordOf(KEY, 0))];
       send(node, group);
-      await node.time.settle();
+      await node.time.runReady();
       expect(said(group)).toEqual(['failed STORE_FAILED', 'failed STORE_FAILED']);
 
       // The store is closed, and has not been reopened yet.
@@ -297,12 +297,12 @@ describe('a commit that fails', () => {
     const open = closeGate(disk);
     const first = applyCall(KEY, recordOf(KEY, 1));
     send(node, [first]);
-    await node.time.settle();
+    await node.time.runReady();
     disk.failNextCommit = 'lost';
     const waiting = applyCall(bytes('b'), recordOf(bytes('b'), 1));
     send(node, [waiting]);
     open();
-    await node.time.settle();
+    await node.time.runReady();
     expect(said([first, waiting])).toEqual(['failed STORE_FAILED', 'refused STORE_FAILED']);
     expect(await readOne(node, bytes('b'))).toEqual({ kind: 'absent' });
   });
@@ -390,7 +390,7 @@ test('after any calls, failed commits and restarts, the newest accepted record i
           const call = applyCall(key, recordOf(key, what.at));
           calls.push(call);
           node.replica.apply(call, 0);
-          if (what.wait) await node.time.settle();
+          if (what.wait) await node.time.runReady();
         }
       }
       disk.failNextCommit = undefined;

@@ -38,7 +38,7 @@ async function opened(readFailures = 0, bounds: HintBounds = { marksPerTarget: 9
   const log = { ...silentLog, warn: ({ event }: LogFields) => void logged.push(event) };
   const { timers } = time;
   const hints = new Hints({ store: { cursor } as Store, change, timers, log, bounds });
-  await time.settle();
+  await time.runReady();
 
   function mark(count: number, target = 'n3', first = 0): void {
     for (let i = first; i < first + count; i++) hints.mark(target, bytes(`${i}`));
@@ -84,7 +84,7 @@ describe('hints that cannot be read', () => {
     const store = await memoryStoreOpener().open();
     await store.close();
     await new Hints({ store, change, timers: time.timers, log: silentLog }).stop();
-    await time.settle();
+    await time.runReady();
     expect(time.waiting).toBe(0);
   });
 });

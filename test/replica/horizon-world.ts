@@ -224,7 +224,7 @@ export class HorizonWorld {
     for (let i = 0; i < steps && this.complaints.length === 0; i++) {
       this.#nowMs += 1;
       this.#step();
-      await settled();
+      await runPromises();
     }
   }
 
@@ -308,7 +308,7 @@ export class HorizonWorld {
     do {
       this.#underWay.push(...this.#delayed.splice(0));
       this.#underWay.shift()?.happen();
-      await settled();
+      await runPromises();
       if (this.#underWay.length === 0) await new Promise(setImmediate);
     } while (this.#underWay.length + this.#delayed.length > 0);
   }
@@ -534,7 +534,7 @@ function nameOf(version: Uint8Array): string {
 }
 
 /** Lets all pending promises continue until they wait for another step. */
-async function settled(): Promise<void> {
+async function runPromises(): Promise<void> {
   for (let i = 0; i < 25; i++) await Promise.resolve();
 }
 

@@ -55,7 +55,7 @@ async function ask<K extends RpcKind>(
   request: RpcBody<K>,
 ): Promise<RpcReply<K> | ReplicaFailure> {
   const answer = replica.ask(kind, { ...request, placementVersion: 1 } as RpcRequest<K>, Infinity);
-  await time.settle();
+  await time.runReady();
   return answer;
 }
 
@@ -319,7 +319,7 @@ describe('a committed horizon', () => {
     }
     const page = await node.replica.scan(scanOf(), Infinity);
     expect(page.kind === 'page' && page.entries).toHaveLength(3);
-    await node.time.settle();
+    await node.time.runReady();
     for (const key of [DELETED, EXPIRED]) expect(await isStored(disk, key)).toBe(false);
     for (const key of [EXPIRING, YOUNG, LIVE]) expect(await isStored(disk, key)).toBe(true);
     expect(node.replica.horizons.hidden.dropped).toBe(2);
@@ -338,7 +338,7 @@ describe('a committed horizon', () => {
     for (const key of MANY) {
       node.replica.apply(applyCall(key, recordFor({ key, atMs: 500, kind: 'expire' })), 0);
     }
-    await node.time.settle();
+    await node.time.runReady();
     const { keysRead } = disk;
     await commitAt(node, horizonAt(30));
     expect(node.replica.horizons.hidden.dropped).toBe(2);
@@ -363,7 +363,7 @@ describe('a committed horizon', () => {
       if (!isIndexed) node.replica.index.leaveOut(DELETED);
       expect(node.replica.horizons.hidden.dropped).toBe(0);
       endRead();
-      await node.time.settle();
+      await node.time.runReady();
       expect([await isStored(disk, DELETED), await isStored(disk, EXPIRED)]).toEqual([true, false]);
       await commitAt(node, horizonAt(200));
       expect(await isStored(disk, DELETED)).toBe(kind === 'put');
@@ -376,13 +376,13 @@ describe('a committed horizon', () => {
     const { node, endRead } = await duringRemoval(disk);
     const rebuilt = node.replica.sweeper.rebuild();
     const endWalk = closeGate(disk, 'walkGate');
-    await node.time.settle();
+    await node.time.runReady();
     await rebuilt;
     endRead();
-    await node.time.settle();
+    await node.time.runReady();
     expect(node.replica.horizons.hidden.dropped).toBe(2);
     endWalk();
-    await node.time.settle();
+    await node.time.runReady();
     expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
   });
 
@@ -393,7 +393,7 @@ describe('a committed horizon', () => {
     const disk = createFaultyDisk();
     const { node, endRead } = await duringRemoval(disk);
     const swept = node.replica.sweeper.sweep(PARTITION, { drop: () => isDropped });
-    await node.time.settle();
+    await node.time.runReady();
     await swept;
     endRead();
     await commitAt(node, horizonAt(40));
@@ -438,7 +438,7 @@ describe('a committed horizon', () => {
     const disk = createFaultyDisk();
     const node = await filled(disk);
     await commitAt(node, horizonAt(30));
-    await node.time.settle();
+    await node.time.runReady();
     const tombstone = recordFor({ key: DELETED, atMs: 1, kind: 'delete' });
     for (const horizon of [undefined, horizonAt(30)]) {
       const choices = { source: 'copy', ...(horizon === undefined ? {} : { horizon }) } as const;
@@ -465,7 +465,7 @@ describe('a committed horizon', () => {
     const again = await open(disk);
     expect(await readOne(again, DELETED)).toEqual({ kind: 'absent', horizon });
     const dropped = again.replica.horizons.hidden.dropAll();
-    await again.time.settle();
+    await again.time.runReady();
     await dropped;
     for (const key of [DELETED, EXPIRED]) expect(await isStored(disk, key)).toBe(false);
     expect(said(again.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
@@ -494,7 +494,7 @@ describe('a committed horizon', () => {
     // Otherwise it would not be read.
     node.replica.index.leaveOut(damaged);
     const dropped = node.replica.horizons.hidden.dropAll();
-    await node.time.settle();
+    await node.time.runReady();
     await dropped;
     disk.damagedKey = undefined;
     for (const key of byPartition.values()) {
@@ -544,7 +544,7 @@ test('of own and adopted horizons the higher ones count, and are durable', async
     node.replica.horizons.adopt(PARTITION, state),
     node.replica.horizons.adopt(PARTITION, { promised: none, sealed: none, committed: none }),
   ]);
-  await node.time.settle();
+  await node.time.runReady();
   await adopted;
   await crash(disk);
   expect(await horizonsOf(await open(disk))).toEqual([9, 5, 4]);

@@ -33,7 +33,7 @@ async function walked() {
   const buffer = { wrote: vi.fn(), repaired: vi.fn(), end: vi.fn() };
   const known = knownOver(store, time, buffer as unknown as ChangeBuffer);
   known.walk();
-  await time.settle();
+  await time.runReady();
   return { known, time, buffer, checkFiles };
 }
 

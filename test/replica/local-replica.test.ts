@@ -59,7 +59,7 @@ async function pageOf({ replica }: TestReplica, choices: Partial<ReplicaScan> = 
 async function filled(keys: readonly string[]): Promise<TestReplica> {
   const node = await openTestReplica(memoryStoreOpener());
   for (const key of keys) node.replica.apply(applyCall(bytes(key), recordOf(bytes(key), 1)), 0);
-  await node.time.settle();
+  await node.time.runReady();
   return node;
 }
 
@@ -105,7 +105,7 @@ describe('the request validation of a replica', () => {
     const node = await openTestReplica(memoryStoreOpener());
     await applyOne(node, KEY, recordOf(KEY, MAX_DRIFT_MS));
     const stamping = node.replica.stamp();
-    await node.time.settle();
+    await node.time.runReady();
     expect((await stamping).wallMs).toBeGreaterThanOrEqual(START_WALL_MS + MAX_DRIFT_MS);
   });
 
@@ -119,7 +119,7 @@ describe('the request validation of a replica', () => {
     node.replica.apply(apply, 0);
     node.replica.read(read, 0, 'record');
     expect([...apply.answers, ...read.answers]).toEqual([]);
-    await node.time.settle();
+    await node.time.runReady();
     const refusal = { kind: 'refused', code: 'PLACEMENT_CHANGED' };
     expect(apply.answers).toMatchObject([refusal]);
     expect(read.answers).toMatchObject([refusal]);
@@ -155,7 +155,7 @@ describe('reads of a replica', () => {
     await node.time.advance(10);
     const calls = [readCall(KEY), readCall(KEY, { deadlineMs: 10 }), readCall(bytes('none'))];
     for (const call of calls) node.replica.read(call, 0, 'record');
-    await node.time.settle();
+    await node.time.runReady();
     expect(calls.map((call) => call.answers.map((answer) => answer.kind))).toEqual([
       ['found'],
       ['refused'],
@@ -186,13 +186,13 @@ describe('reads of a replica', () => {
     const tell = closeGate(disk, 'lateWord');
     const write = applyCall(KEY, recordOf(KEY, 2));
     node.replica.apply(write, 0);
-    await node.time.settle();
+    await node.time.runReady();
     expect(write.answers).toEqual([]);
     const newer = Uint8Array.from(headerOf(recordOf(KEY, 2)));
     expect(await readOne(node, KEY)).toMatchObject({ header: newer });
     expect(await readOne(node, KEY, 'header')).toMatchObject({ header: newer });
     tell();
-    await node.time.settle();
+    await node.time.runReady();
     expect(write.answers).toEqual([{ kind: 'applied' }]);
   });
 
@@ -201,7 +201,7 @@ describe('reads of a replica', () => {
     await applyOne(node, KEY, recordOf(KEY, 1));
     const calls = Array.from({ length: 5_000 }, () => readCall(KEY));
     for (const call of calls) node.replica.read(call, 0, 'header');
-    await node.time.settle();
+    await node.time.runReady();
     expect(calls.every((call) => call.answers.length === 1)).toBe(true);
     expect(calls.every((call) => call.answers[0]?.kind === 'found')).toBe(true);
   });
@@ -371,7 +371,7 @@ describe('a replica', () => {
     expect(node.replica.close()).toBe(closed);
     const late = applyCall(KEY, recordOf(KEY, 2));
     node.replica.apply(late, 0);
-    await node.time.settle();
+    await node.time.runReady();
     await closed;
     expect(apply.answers).toEqual([{ kind: 'applied' }]);
     expect(read.answers).toEqual([{ kind: 'absent' }]);

@@ -110,7 +110,7 @@ test('no reader of a replica sees older data than a reader that was answered bef
       } else if (what < 0.87) {
         pending.push(replica.sweeper.sweep(partitionOf(hash32(key))).catch(() => undefined));
       } else if (what < 0.88) await time.advance(1_100);
-      if (random.fraction() < 0.6) await time.settle();
+      if (random.fraction() < 0.6) await time.runReady();
     }
     for (const gate of GATES) open(gate);
     await time.advance(5_000);

@@ -89,7 +89,7 @@ async function commitHorizon(node: TestReplica, key: Uint8Array, atMs: number): 
       await replica.horizons.commit({ ...request, promised: request.horizon });
     }
   })();
-  await time.settle();
+  await time.runReady();
   await done;
 }
 
@@ -103,7 +103,7 @@ async function forget(node: TestReplica, key: Uint8Array, atMs: number): Promise
   promiseTransfer.setAside();
   await applyOne(node, key, recordOf(key, atMs - 1), { source: 'copy' });
   const adopted = promiseTransfer.adopt([{ key, ballot: ballotAt(atMs) }]).catch(() => {});
-  await time.settle();
+  await time.runReady();
   await adopted;
 }
 
@@ -193,7 +193,7 @@ class Run {
         replica.prepare(call, 0);
       } else replica.apply(applyCall(key, recordOf(key, ms), { source: 'accept' }), 0);
     }
-    await time.settle();
+    await time.runReady();
     for (const [at, ms, { answers }] of prepares) {
       if (answers[0]?.kind !== 'promised') continue;
       this.answered[at] = Math.max(this.answered[at] as number, ms);
@@ -303,11 +303,11 @@ describe('promises on disk', () => {
     const [key] = KEYS as [Buffer];
     const first = prepareCall(key, 10);
     node.replica.prepare(first, 0);
-    await node.time.settle();
+    await node.time.runReady();
     closeGate(disk);
     const second = prepareCall(key, 20);
     node.replica.prepare(second, 0);
-    await node.time.settle();
+    await node.time.runReady();
     await crash(disk);
     disk.gate = undefined;
     const after = await open(disk);

@@ -178,7 +178,7 @@ describe('a replica that has lost its data', () => {
     const adopted = promiseTransfer.adopt(
       told.keys.map((key, i) => ({ key, ballot: told.ballots[i] as Uint8Array })),
     );
-    await forgot.time.settle();
+    await forgot.time.runReady();
     await adopted;
     await closeReplica(forgot);
     const after = await openTestReplica(disk);

@@ -45,7 +45,7 @@ const horizonAt = (atMs: number) =>
 
 async function pageOf(node: TestReplica, choices: Partial<ReplicaScan> = {}): Promise<unknown> {
   const page = node.replica.scan(scanOf(choices), Infinity);
-  await node.time.settle();
+  await node.time.runReady();
   return say(await page);
 }
 
@@ -118,7 +118,7 @@ test('the record of a round is not read from the disk for the next round', async
 test('a key that was never written is absent without a read of the disk', async () => {
   const disk = createFaultyDisk();
   const node = await openTestReplica(disk);
-  await node.time.settle();
+  await node.time.runReady();
   const before = disk.keysRead;
   expect(await readOne(node, KEY)).toEqual({ kind: 'absent' });
   expect(disk.keysRead).toBe(before);
@@ -164,11 +164,11 @@ describe('a record that has been read', () => {
     const read = readCall(KEY);
     if (how === 'read') node.replica.read(read, 0, 'record');
     const scan = how === 'scan' ? node.replica.scan(scanOf(), Infinity) : undefined;
-    await node.time.settle();
+    await node.time.runReady();
     disk.lateRead = undefined;
     expect(await applyOne(node, KEY, recordOf(KEY, 3))).toEqual({ kind: 'applied' });
     arrive();
-    await node.time.settle();
+    await node.time.runReady();
     await scan;
     expect(await applyOne(node, KEY, recordOf(KEY, 2))).toMatchObject({ kind: 'kept' });
     expect(await readOne(node, KEY)).toMatchObject({
@@ -206,15 +206,15 @@ describe('a page that is read repeatedly', () => {
     const begin = closeGate(disk);
     const tell = closeGate(disk, 'lateWord');
     node.replica.apply(applyCall(next, recordOf(next, 1)), 0);
-    await node.time.settle();
+    await node.time.runReady();
     // This page is read while the batch is being written. It must not be cached.
     for (let i = 0; i < 5; i++) await pageOf(node);
     begin();
-    await node.time.settle();
+    await node.time.runReady();
     expect(await readOne(node, next)).toMatchObject({ kind: 'found' });
     expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
     tell();
-    await node.time.settle();
+    await node.time.runReady();
     expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
   });
 });
@@ -226,14 +226,14 @@ test('a page is never older than what another reader has seen of a batch that is
   for (let i = 0; i < 5; i++) await pageOf(node);
   const tell = closeGate(disk, 'lateWord');
   node.replica.apply(applyCall(KEY, recordOf(KEY, 2)), 0);
-  await node.time.settle();
+  await node.time.runReady();
   const newer = [hexOf(headerOf(recordOf(KEY, 2))), hexOf(recordOf(KEY, 2))];
   expect(await recordRead(node, KEY)).toEqual(newer);
   for (let i = 0; i < 3; i++) {
     expect(await pageOf(node)).toMatchObject({ entries: [[hexOf(KEY), newer[1]]] });
   }
   tell();
-  await node.time.settle();
+  await node.time.runReady();
   expect(await pageOf(node)).toMatchObject({ entries: [[hexOf(KEY), newer[1]]] });
 });
 
@@ -248,7 +248,7 @@ test('a page leaves out hidden records as soon as the horizon is committed', asy
   const adopted = node.replica.horizons.adopt(partitionOf(hash32(KEY)), state);
   expect(await pageOf(node)).toMatchObject({ entries: [] });
   pass();
-  await node.time.settle();
+  await node.time.runReady();
   await adopted;
 });
 
@@ -284,11 +284,11 @@ test('a horizon hides the header of an expired record, too', async () => {
   const horizon = horizonAt(1e9);
   const state = { promised: horizon, sealed: horizon, committed: horizon };
   const adopted = node.replica.horizons.adopt(partitionOf(hash32(KEY)), state);
-  await node.time.settle();
+  await node.time.runReady();
   expect(await readOne(node, KEY, 'record')).toMatchObject({ kind: 'absent' });
   expect(await readOne(node, KEY, 'header')).toMatchObject({ kind: 'absent' });
   pass();
-  await node.time.settle();
+  await node.time.runReady();
   await adopted;
 });
 

@@ -22,7 +22,7 @@ async function stopped(): Promise<FaultyDisk> {
   const disk = createFaultyDisk();
   const node = await openTestReplica(disk);
   fill(node, 1);
-  await node.time.settle();
+  await node.time.runReady();
   await closeReplica(node);
   return disk;
 }
@@ -64,7 +64,7 @@ describe('the trees after a restart', () => {
     for (let atMs = 2; atMs < 5; atMs++) {
       const node = await openTestReplica(disk);
       fill(node, atMs);
-      await node.time.settle();
+      await node.time.runReady();
       expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
       await closeReplica(node);
     }
@@ -87,7 +87,7 @@ describe('the trees after a restart', () => {
     const disk = await stopped();
     const crashed = await openTestReplica(disk);
     fill(crashed, 9);
-    await crashed.time.settle();
+    await crashed.time.runReady();
     await crash(disk);
     expect((await openUnwalked(disk)).replica.trees.ready).toBe(false);
     await crash(disk);
@@ -106,7 +106,7 @@ describe('the trees after a restart', () => {
     const closed = unready.replica.close();
     pass?.();
     disk.walkGate = undefined;
-    await unready.time.settle();
+    await unready.time.runReady();
     await closed;
     const node = await openUnwalked(disk);
     expect((await node.replica.status()).stoppedCleanly).toBe(true);

@@ -35,9 +35,9 @@ function createDesk() {
     },
     endOne: async () => {
       ends.shift()?.();
-      await time.settle();
+      await time.runReady();
     },
-    settle: () => time.settle(),
+    runReady: () => time.runReady(),
     time,
   };
 }
@@ -47,7 +47,7 @@ describe('scans of a replica', () => {
     const desk = createDesk();
     const names = Array.from({ length: 20 }, (_, i) => `s${i + 1}`);
     desk.askMany(names.length);
-    await desk.settle();
+    await desk.runReady();
     expect(desk.begun).toEqual(names.slice(0, AT_ONCE));
     for (let ended = 1; ended <= names.length; ended++) {
       await desk.endOne();
@@ -59,26 +59,26 @@ describe('scans of a replica', () => {
   test('may wait by the hundreds, and are refused with OVERLOADED beyond that', async () => {
     const desk = createDesk();
     desk.askMany(AT_ONCE + 400);
-    await desk.settle();
+    await desk.runReady();
     expect(desk.answers).toEqual([]);
     desk.ask('one more');
-    await desk.settle();
+    await desk.runReady();
     expect(desk.answers).toEqual(['one more OVERLOADED']);
     expect(desk.begun).toHaveLength(AT_ONCE);
     await desk.endOne();
     desk.ask('another');
-    await desk.settle();
+    await desk.runReady();
     expect(desk.answers).toEqual(['one more OVERLOADED', 's1 page']);
   });
 
   test('count by their limit, so that large pages fill the queue sooner', async () => {
     const desk = createDesk();
     desk.askMany(AT_ONCE + 38, 1, 1_000);
-    await desk.settle();
+    await desk.runReady();
     expect(desk.answers).toEqual([]);
     desk.ask('large', 1_000);
     desk.ask('small', 20);
-    await desk.settle();
+    await desk.runReady();
     expect(desk.answers).toEqual(['large OVERLOADED']);
   });
 
@@ -98,7 +98,7 @@ describe('scans of a replica', () => {
     desk.askMany(AT_ONCE + 2);
     let isStopped = false;
     void desk.queue.stop().then(() => (isStopped = true));
-    await desk.settle();
+    await desk.runReady();
     expect(desk.answers).toEqual(['s9 UNAVAILABLE', 's10 UNAVAILABLE']);
     desk.ask('too late');
     for (let i = 1; i < AT_ONCE; i++) await desk.endOne();

@@ -36,13 +36,13 @@ async function filled(
   keys.forEach((key, i) => {
     node.replica.apply(applyCall(key, recordFor({ key, atMs: i + 1, kind: kindOf(i) })), 0);
   });
-  await node.time.settle();
+  await node.time.runReady();
   return { disk, node };
 }
 
 async function sweep(node: TestReplica, options?: SweepOptions): Promise<SweepResult | undefined> {
   const swept = node.replica.sweeper.sweep(PARTITION, options);
-  await node.time.settle();
+  await node.time.runReady();
   return swept;
 }
 
@@ -85,7 +85,7 @@ async function expectAllAgree(disk: FaultyDisk, node: TestReplica): Promise<void
 
 async function mend(node: TestReplica, record: Uint8Array | undefined): Promise<boolean> {
   const mended = node.replica.sweeper.repair(KEY, hash32(KEY), record);
-  await node.time.settle();
+  await node.time.runReady();
   return (await mended) !== undefined;
 }
 
@@ -137,7 +137,7 @@ describe('a sweep', () => {
     const { disk, node } = await filled(KEYS);
     const abort = new AbortController();
     const swept = node.replica.sweeper.sweep(PARTITION, { rests: true, signal: abort.signal });
-    await node.time.settle();
+    await node.time.runReady();
     abort.abort(new Error('the node stops'));
     await expect(swept).rejects.toThrow('the node stops');
     expect(await sweep(node)).toMatchObject({ records: 700, differing: 0 });
@@ -174,7 +174,7 @@ describe('a sweep', () => {
     const found = await sweep(node);
     expect(found?.differing).toBe(3);
     const rebuilt = node.replica.sweeper.rebuild();
-    await node.time.settle();
+    await node.time.runReady();
     await rebuilt;
     expect(node.replica.trees.ready).toBe(true);
     await expectAllAgree(disk, node);
@@ -191,7 +191,7 @@ describe('a sweep', () => {
       const record = recordFor({ key, atMs: i + 1, kind: kindOf(i) });
       expect(await applyOne(node, key, record)).toMatchObject({ code: 'RECORD_CORRUPT' });
       const repaired = node.replica.sweeper.repair(key, hash32(key), record);
-      await node.time.settle();
+      await node.time.runReady();
       expect(await repaired).toBe('replaced');
       expect(await readOne(node, key)).toMatchObject({ kind: 'found', record });
     }
@@ -230,7 +230,7 @@ describe('a sweep', () => {
     await node.time.advance(60_000);
     disk.gate = undefined;
     slow.emit('over');
-    await node.time.settle();
+    await node.time.runReady();
     expect(isSwept).toBe(false);
     expect(await mend(node, recordFor({ key: KEY, atMs: 50, kind: 'put' }))).toBe(true);
     expect(isSwept).toBe(false);
@@ -292,11 +292,11 @@ describe('a damaged record', () => {
     await damage(disk, KEY);
     const openWalk = closeGate(disk, 'walkGate');
     void node.replica.sweeper.walkAgain();
-    await node.time.settle();
+    await node.time.runReady();
     await readOne(node, KEY);
     expect(await mend(node, record)).toBe(true);
     openWalk();
-    await node.time.settle();
+    await node.time.runReady();
     expect(await node.replica.status()).toMatchObject({ filterComplete: true, corruptKeys: 0 });
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
   });
@@ -316,7 +316,7 @@ describe('a damaged record', () => {
 
 async function checkDisk(node: TestReplica) {
   const checked = node.replica.checkDisk(new AbortController().signal, () => {});
-  await node.time.settle();
+  await node.time.runReady();
   return checked;
 }
 

@@ -34,13 +34,13 @@ async function ask<K extends RpcKind>(
     { ...request, placementVersion: 1 } as RpcRequest<K>,
     Number.POSITIVE_INFINITY,
   );
-  await time.settle();
+  await time.runReady();
   return answer;
 }
 
 async function fill({ replica, time }: TestReplica, keys: readonly Buffer[]): Promise<void> {
   for (const key of keys) replica.apply(applyCall(key, recordOf(key, 1)), 0);
-  await time.settle();
+  await time.runReady();
 }
 
 /** Begins a comparison, so that other nodes have to wait. */
@@ -176,7 +176,7 @@ describe('the keys of segments', () => {
     const keys = KEYS.slice(0, 40);
     for (const key of keys) {
       node.replica.apply(applyCall(key, recordOf(key, 1, value)), 0);
-      await node.time.settle();
+      await node.time.runReady();
     }
     const listed = new Set<string>();
     let asked = Array.from({ length: SEGMENTS }, (_, i) => i);

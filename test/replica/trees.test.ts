@@ -44,7 +44,7 @@ describe('the trees of a replica', () => {
               for (const each of 'writes' in one ? one.writes : []) {
                 node.replica.apply(applyCall(each.key, recordFor(each)), 0);
               }
-              await node.time.settle();
+              await node.time.runReady();
               break;
             case 'lost':
             case 'written':
@@ -53,7 +53,7 @@ describe('the trees of a replica', () => {
             case 'walk':
               pass?.();
               disk.walkGate = undefined;
-              await node.time.settle();
+              await node.time.runReady();
               break;
             case 'crash':
               await node.time.advance(5_000);
@@ -83,7 +83,7 @@ describe('the trees of a replica', () => {
           const disk = createFaultyDisk();
           const node = await openTestReplica(disk);
           for (const each of writes) node.replica.apply(applyCall(each.key, recordFor(each)), 0);
-          await node.time.settle();
+          await node.time.runReady();
           const cursor = disk.store.cursor(ALL_RECORDS);
           return { trees: node.replica.trees, records: await cursor.next(1_000) };
         };

@@ -122,11 +122,11 @@ export function createSimPeer(
     message: PeerMessage,
     bytes: number,
     deadlineMs: number,
-    settle: (answer: object) => void,
+    deliver: (answer: object) => void,
   ) => {
     channel.call(message, bytes, leftMs(deadlineMs), (reply, none) => {
       if (none !== undefined) {
-        settle(failureOf(none));
+        deliver(failureOf(none));
         return;
       }
       const { answer, ...sender } = reply as Answered;
@@ -134,11 +134,11 @@ export function createSimPeer(
       // news of a later incarnation.
       if (isOlderIncarnation(sender.incarnations, heard)) {
         const why = 'it was answered in an earlier incarnation';
-        settle(failureOf({ code: 'UNAVAILABLE', message: why, sent: true }));
+        deliver(failureOf({ code: 'UNAVAILABLE', message: why, sent: true }));
         return;
       }
       hear(sender);
-      settle(answer);
+      deliver(answer);
     });
   };
   return {

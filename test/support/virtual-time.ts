@@ -17,7 +17,7 @@ export interface VirtualTime {
   /** Advances by `durationMs`. Fires due timers in order, and lets promises settle in between. */
   advance(durationMs: number): Promise<void>;
   /** Lets no time pass: runs what waits for this turn, and promises, until nothing is ready. */
-  settle(): Promise<void>;
+  runReady(): Promise<void>;
   /** Advances from timer to timer until `holds`; throws when it does not within `limitMs`. */
   until(holds: () => boolean, limitMs: number): Promise<void>;
   /** Timers not yet fired or cancelled, those of `every` included. */
@@ -84,7 +84,7 @@ export function createVirtualTime(startWallMs = 1_700_000_000_000): VirtualTime 
     return first;
   };
 
-  const settle = async (): Promise<void> => {
+  const runReady = async (): Promise<void> => {
     await drainPromises();
     for (let turn = 0; turns.length > 0; turn++) {
       if (turn === MAX_TURNS) throw new Error('turn after turn, and time never passes');
@@ -102,17 +102,17 @@ export function createVirtualTime(startWallMs = 1_700_000_000_000): VirtualTime 
     if (timer.intervalMs === undefined) waiting.delete(timer);
     else timer.dueMs = nowMs + timer.intervalMs;
     timer.action();
-    await settle();
+    await runReady();
   };
 
   return {
     clock: clockWithSkew(0),
     timers,
     clockWithSkew,
-    settle,
+    runReady,
     async advance(durationMs) {
       const endMs = nowMs + durationMs;
-      await settle();
+      await runReady();
       for (let timer = next(); timer !== undefined && timer.dueMs <= endMs; timer = next()) {
         await fire(timer);
       }
@@ -120,7 +120,7 @@ export function createVirtualTime(startWallMs = 1_700_000_000_000): VirtualTime 
     },
     async until(holds, limitMs) {
       const endMs = nowMs + limitMs;
-      await settle();
+      await runReady();
       while (!holds()) {
         const timer = next();
         if (timer === undefined || timer.dueMs > endMs) {

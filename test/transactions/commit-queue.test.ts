@@ -65,7 +65,7 @@ test('a cancelled commit gives up its place, or its wait for one', async () => {
   await time.advance(100);
   expect(last.answers).toEqual([]);
   for (const { request } of stuck.toReversed()) request.cancel();
-  await time.settle();
+  await time.runReady();
   expect(last.answers).toEqual([SUCCEEDED]);
 });
 
@@ -112,7 +112,7 @@ test('a node runs fewer commits again when they run out of time', async () => {
     begun = 0;
     for (let n = 0; n < 100; n++)
       offer(`${name}${n}`, () => (begun++, sleep(time.timers, takesMs)));
-    await time.settle();
+    await time.runReady();
     const atOnce = begun;
     await time.advance(2_000);
     return atOnce;

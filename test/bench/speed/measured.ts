@@ -8,7 +8,7 @@ const SAMPLE_MS = 200;
 export const QUIET_CORES = 0.15;
 /** One quiet sample may be a compaction that waits for the disk. */
 const QUIET_SAMPLES = 2;
-const SETTLE_WITHIN_MS = 300_000;
+const QUIET_WITHIN_MS = 300_000;
 
 /** Seconds of CPU that some processes have used so far. */
 export async function cpuOf(pids: readonly number[]): Promise<number> {
@@ -20,8 +20,8 @@ export async function cpuOf(pids: readonly number[]): Promise<number> {
  * Waits until some servers have ended their background work, such as compaction. Resolves with the
  * seconds of CPU that it took.
  */
-export async function settle(pids: readonly number[]): Promise<number> {
-  const untilMs = performance.now() + SETTLE_WITHIN_MS;
+export async function untilQuiet(pids: readonly number[]): Promise<number> {
+  const untilMs = performance.now() + QUIET_WITHIN_MS;
   let [backlog, quiet, before] = [0, 0, await cpuOf(pids)];
   while (quiet < QUIET_SAMPLES) {
     if (performance.now() > untilMs) throw new Error('the servers are still busy after 5 minutes');

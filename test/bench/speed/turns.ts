@@ -2,7 +2,7 @@ import { availableParallelism } from 'node:os';
 import { formatCount } from '../../../cli/output/durations.js';
 import { percentile } from '../percentiles.js';
 import { busySeconds } from './kernel-counts.js';
-import { cpuOf, QUIET_CORES, settle, sum } from './measured.js';
+import { cpuOf, QUIET_CORES, untilQuiet, sum } from './measured.js';
 import type { Row } from './rows.js';
 import type { Data, Seen, Store } from './task.js';
 
@@ -75,7 +75,7 @@ export async function fill(
     onStored(keys);
     tell(`${store.name}: ${formatCount(keys)} of ${formatCount(data.keys)} keys are stored`);
   }
-  await settle(store.pids);
+  await untilQuiet(store.pids);
 }
 
 /** The stores take turns, so that a machine that is slow for a while slows all alike. */
@@ -90,7 +90,7 @@ export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Pr
         turns.push(turn);
       } else {
         tell(`another store was busy, so ${entrant.store.name} takes its turn again`);
-        await Promise.all(all.map(({ store }) => settle(store.pids)));
+        await Promise.all(all.map(({ store }) => untilQuiet(store.pids)));
         turns.push(await take());
       }
     }
@@ -112,7 +112,7 @@ async function warmUp(row: Row, { store, data }: Entrant, stepMs: number): Promi
     if (operations / durationMs < best * 1.05) break;
     best = operations / durationMs;
   }
-  await settle(store.pids);
+  await untilQuiet(store.pids);
   if (row.operation === 'get' && store.hasLevelDb === true)
     await readUntilMerged(row, { store, data }, stepMs);
 }
@@ -126,7 +126,7 @@ async function readUntilMerged(row: Row, { store, data }: Entrant, stepMs: numbe
   let [quiet, operations, readMs] = [0, 0, 0];
   while (quiet < QUIET_STEPS && performance.now() - beganMs < MOST_MERGING_MS) {
     const seen = await store.run(row, data, stepMs);
-    if ((await settle(store.pids)) === 0) {
+    if ((await untilQuiet(store.pids)) === 0) {
       quiet++;
       continue;
     }
@@ -162,7 +162,7 @@ async function takeTurn(
   const used = (await read()).map((now, at) => now - (before[at] ?? 0));
   const [busy = 0, servers = 0, rivals = 0, clients = 0] = used;
   const seconds = (performance.now() - startMs) / 1_000;
-  const backlog = await settle(store.pids);
+  const backlog = await untilQuiet(store.pids);
   const backlogMs = (backlog * 1_000) / availableParallelism();
   return {
     ...seen,
