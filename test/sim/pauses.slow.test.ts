@@ -38,8 +38,11 @@ describe.each(Object.keys(SILENCES) as Fault[])('while one node is %s', (fault) 
 describe.each(Object.keys(SLOWDOWNS) as Fault[])('a second after one node is %s', (fault) => {
   const kinds: Kind[] = ['put', 'get', 'scan page', 'LINEARIZABLE put', 'transaction'];
   test.each(kinds)('the p99 of a %s is at most twice the healthy one', async (kind) => {
-    // Known limit: in rare runs, such as that of seed 1, two later transactions are slow as well.
-    const timed = await timeRequests({ kind, fault, node: 0, faultMs: 4_000, seed: 2 });
+    // A coordinator may first read from the slow node after that second, which delays a request or
+    // three. One run has too few requests for a p99 that allows for those.
+    const timed = [];
+    for (const seed of [1, 2, 3])
+      timed.push(...(await timeRequests({ kind, fault, node: 0, faultMs: 4_000, seed })));
     const { healthyMs, faultyMs } = p99sOf(timed);
     expect(faultyMs).toBeLessThanOrEqual(2 * healthyMs);
   });
