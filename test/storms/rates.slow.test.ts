@@ -46,10 +46,11 @@ test.each([
     );
     expect(before).toBeGreaterThan(0);
     await afar(connections, async (kvs, stage) => {
-      const storming = storm(stage, kvs, perSecond, 4, CALLS[kind]);
-      await stage.sleep(4_000 + 3_000);
-      // Known limit: one of several connections may refuse too few runs, and then works them off.
-      if (kind === 'sagas' && connections > 1) await storming;
+      // Sagas of several connections take turns, so the runs of one may end only once a second. Its
+      // queue then needs over 4 s to tell overload from a burst, and a whole timeout to drain.
+      const [seconds, recoveryMs] = kind === 'sagas' && connections > 1 ? [8, 5_000] : [4, 3_000];
+      const storming = storm(stage, kvs, perSecond, seconds, CALLS[kind]);
+      await stage.sleep(seconds * 1_000 + recoveryMs);
       const after = await storm(stage, kvs, 5, 1, (kv, n) => CALLS[kind](kv, 1e6 + n));
       expect(
         after.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 1_000),
