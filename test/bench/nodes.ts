@@ -64,7 +64,7 @@ const flags = benchCommand('nodes', 'Measures larger clusters by turns with one 
   .option('--sizes <numbers...>', 'of the larger clusters', ['6', '9', '12'])
   .addOption(new Option('--rows <names...>', 'only these').choices(Object.keys(WORKS)))
   .option('--share <percent>', 'of a core, for each node', wholeFrom(1), 12)
-  .option('--rounds <n>', 'turns of each cluster in each row', wholeFrom(1), 2)
+  .option('--rounds <n>', 'turns of each cluster in each row', wholeFrom(1), 4)
   .option('--seconds <n>', 'of a turn', positive, 2)
   .option('--warm-up <seconds>', 'for each node and row', positive, 1.1)
   .option('--page', 'put the table into test/bench/README.md')
