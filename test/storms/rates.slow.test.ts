@@ -56,7 +56,7 @@ test.each([
         after.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 1_000),
       ).toEqual([]);
       const ends = await storming;
-      expect(successesPerSecond(ends, 1_000, 4_000)).toBeGreaterThan(0.7 * before);
+      expect(successesPerSecond(ends, 1_000, seconds * 1_000)).toBeGreaterThan(0.7 * before);
       const failed = ends.filter(({ error }) => error);
       expect(failed.filter(({ error }) => error?.outcome !== 'none')).toEqual([]);
       const refused = failed.filter(({ error }) => error?.code === 'OVERLOADED');
