@@ -1,7 +1,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join, posix } from 'node:path';
 
-const RELATIVE_IMPORT = /(?:from |import\(|import )['"](\.[^'"]*\.c?js)['"]/g;
+const RELATIVE_IMPORT = /(?:from |import\(|import |load\()['"](\.[^'"]*\.c?js)['"]/g;
 
 /**
  * Writes the .npmignore of `dist`. Of the compiled files, the package gets only the modules that a
