@@ -103,9 +103,7 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
 }
 
 async function start(options: NodeOptions, log: Log): Promise<RunningNode> {
-  // `import` would open over a hundred modules at once, more than a low limit of handles allows.
-  const load = createRequire(import.meta.url);
-  const { runNode } = load('../../src/node/run-node.js') as typeof NodeModule;
+  const { runNode } = loadNode();
   if (options.memory?.isTight === true) collectBuffersEarly();
   const node = await runNode({ ...options, environment: process.env }, log).catch(cannotListen);
   const { endpoint, clusterName: cluster, clusterId } = node;
@@ -114,6 +112,21 @@ async function start(options: NodeOptions, log: Log): Promise<RunningNode> {
     `node ${options.node} serves cluster ${cluster} at ${endpoint}`,
   );
   return node;
+}
+
+/** `import` would open over a hundred modules at once, more than a low limit of handles allows. */
+function loadNode(): typeof NodeModule {
+  const load = createRequire(import.meta.url);
+  // Node.js 22.12 warns that `require` is experimental here, in lines that would break a JSON log.
+  const emitWarning = process.emitWarning.bind(process);
+  process.emitWarning = (...args: unknown[]) => {
+    if (args[1] !== 'ExperimentalWarning') Reflect.apply(emitWarning, process, args);
+  };
+  try {
+    return load('../../src/node/run-node.js') as typeof NodeModule;
+  } finally {
+    process.emitWarning = emitWarning;
+  }
 }
 
 function logSettings(config: NodeConfig, log: Log): void {
