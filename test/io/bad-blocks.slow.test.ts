@@ -177,12 +177,12 @@ test('three nodes with a bad block each serve every key at once, and repair them
     nodes = await Promise.all(
       ids.map((node) => startNode({ node, members, data: join(root, node) })),
     );
-    for (const node of nodes) {
-      await node.ready();
-      // A node is ready with a majority. This waits until it has met both others.
-      await using kv = await node.connect(PATIENT);
-      await kv.get('absent', { consistency: 'ALL' });
-    }
+    // A node is ready with a majority, but a key that is damaged on one replica needs both others.
+    for (const node of nodes)
+      await eventually(`${node.endpoint} serves and has met both others`, async () => {
+        const { state, peers } = await node.status();
+        return state === 'serving' && peers.every((peer) => peer.state === 'connected');
+      });
   };
   const truth: Truth = new Map();
   for (const round of [0, 1]) {
