@@ -1,6 +1,6 @@
 import { invariant } from '../core/invariant.js';
 import { NO_BYTES } from '../core/bytes.js';
-import { KvError } from '../core/errors.js';
+import { KvError, type ErrorCode } from '../core/errors.js';
 import { expiredAnswer, isExpired } from '../core/records/expiry.js';
 import { ReadTally, type ReadStep } from '../core/quorums/read-tally.js';
 import type { Receipt } from '../core/quorums/receipt.js';
@@ -74,12 +74,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
 
   start(): void {
     const { order } = this.#tally;
-    if (order.length < this.target.needed) {
-      for (let slot = 0; slot < this.peers.length; slot++) {
-        this.answers[slot] = this.peers[slot]?.obstacle(this.startedMs) ?? 'not-asked';
-      }
-      return this.fail('NO_QUORUM');
-    }
+    if (order.length < this.target.needed) return this.fail('NO_QUORUM');
     this.context.inFlight.add(this);
     this.context.hedging.budget.deposit();
     this.#tally.start();
@@ -261,6 +256,15 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.context.inFlight.remove(this);
     const { minVersion } = this.operation.options;
     this.operation.onAnswer(staleAnswer(this.#tally.newest, minVersion, this.receipt()));
+  }
+
+  /** The error also says why a replica could not be asked. */
+  protected override fail(code: ErrorCode): void {
+    for (const [slot, peer] of this.peers.entries()) {
+      if (this.answers[slot] === 'not-asked')
+        this.answers[slot] = peer.obstacle(this.startedMs) ?? 'not-asked';
+    }
+    super.fail(code);
   }
 
   protected receipt(): Receipt {

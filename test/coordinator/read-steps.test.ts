@@ -76,6 +76,15 @@ describe('a read', () => {
     expect([await cluster.calls(), cluster.context.inFlight.count]).toEqual(['', 0]);
   });
 
+  test('that fails says why it did not turn to the replica that is left', async () => {
+    const cluster = await ScriptedCluster.start();
+    cluster.down.add('n3');
+    const get = cluster.get();
+    await cluster.answer(found(RECORD), 'n1');
+    await cluster.answer(BUSY, 'n2');
+    expect(get.answers[0]?.message).toMatch(/n1 ok, n2 refused \(busy\), n3 unreachable$/);
+  });
+
   test('whose last replica refuses at the deadline has timed out', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const get = cluster.get();
