@@ -142,6 +142,20 @@ test('a key is made by keyboard, never overwritten unseen, and deleted only afte
   expect(await stored('note')).toBe('(absent)');
 });
 
+test('the question before a delete is on the screen only while it can be answered', async () => {
+  await store('asked', 'kept');
+  await tab.go('keys?prefix=asked');
+  await link('asked').click();
+  await page.evaluate(`window.wasShownClosed = false;
+    new MutationObserver(() => {
+      wasShownClosed ||= !!document.querySelector('dialog:not([open])')?.checkVisibility();
+    }).observe(document.body, { subtree: true, childList: true, attributes: true });`);
+  await press(page, 'Delete');
+  await press(page, 'Cancel');
+  await page.locator('dialog').waitFor({ state: 'detached' });
+  expect(await page.evaluate('wasShownClosed')).toBe(false);
+});
+
 test('a request is traced over all nodes, the log is filtered, and the probe reports', async () => {
   await tab.go('requests?tab=trace&level=ALL');
   await press(page, 'Put');
