@@ -23,6 +23,7 @@ import { repairCommand } from './commands/repair.js';
 import { sagaCommand } from './commands/saga.js';
 import { transactCommand } from './commands/transact.js';
 import { scanCommand } from './commands/scan.js';
+import { countCommand, duCommand, lsCommand } from './listing/listing-commands.js';
 import { verifyCommand } from './commands/verify.js';
 import { devCommand } from './serve/dev.js';
 import { watchCommand } from './commands/watch.js';
@@ -47,7 +48,17 @@ import {
 
 /** The commands, under their titles in the help. */
 const GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
-  'Keys:': [getCommand, putCommand, delCommand, scanCommand, watchCommand, batchCommand],
+  'Keys:': [
+    getCommand,
+    putCommand,
+    delCommand,
+    scanCommand,
+    lsCommand,
+    countCommand,
+    duCommand,
+    watchCommand,
+    batchCommand,
+  ],
   'Coordination (LINEARIZABLE):': [
     casCommand,
     transactCommand,
@@ -56,7 +67,7 @@ const GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
     electCommand,
     outcomeCommand,
   ],
-  'Bulk data and measuring:': [
+  'Bulk data and benchmarks:': [
     importCommand,
     exportCommand,
     backupCommand,
@@ -76,7 +87,7 @@ const GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
     roleCommand,
     revokeCommand,
   ],
-  'Finding trouble:': [
+  'Troubleshooting:': [
     doctorCommand,
     uiCommand,
     topCommand,
@@ -89,16 +100,18 @@ const GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
 /** Defines all commands, and runs none. Parsing a wrong command line throws a CommanderError. */
 export function createProgram(): Command {
   const program = addGlobalOptions(new Command('kvctl'))
-    .description('Reads, writes, imports, measures and checks a Quorate cluster.')
+    .description('Command-line client and administration tool for Quorate.')
     .hook('preAction', refuseUrlsAsPaths)
     .on('option:version', () => refuseLateVersion(program, process.argv.slice(2)))
-    .version(RELEASE, '-V, --version', 'print the release')
+    .version(RELEASE, '-V, --version', 'print the version')
     .addHelpText(
       'after',
       `
-Data goes to stdout, everything else to stderr. Exit codes: 0 ok, 1 error, 2 usage, 3 not found,
-4 conflict, 5 no quorum or unavailable, 6 timed out, 7 wrong cluster or incompatible release,
-8 replicas differ, 9 a lock or leadership was lost.
+Data goes to stdout, and all other output to stderr.
+
+Exit codes: 0 success, 1 error, 2 invalid usage, 3 not found, 4 conflict, 5 no quorum or
+unavailable, 6 timeout, 7 access denied, wrong cluster or incompatible release, 8 replicas differ,
+9 lock or leadership lost, 130 interrupted.
 
 Examples:
   kvctl put greeting hello
@@ -110,7 +123,7 @@ Examples:
     program.commandsGroup(title);
     for (const create of commands) program.addCommand(create());
   }
-  program.commandsGroup('kvctl itself:').helpCommand('help [command]', 'explain a command');
+  program.commandsGroup('Other:').helpCommand('help [command]', 'show help for a command');
   program.addCommand(completionCommand()).addCommand(versionCommand());
   program.addCommand(completeCommand(program), { hidden: true });
   program.addCommand(echoServerCommand(), { hidden: true });

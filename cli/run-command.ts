@@ -5,9 +5,6 @@ import { isJson, note } from './output/output.js';
 import { createProgram, stderrColours } from './program.js';
 import { AFTER_DASHES, commandInstead, refuseInvalidUtf8 } from './typed-words.js';
 
-/** Errors that commander reports when a key or value begins with "-". */
-const MAY_BE_TEXT = new Set(['commander.unknownOption', 'commander.optionMissingArgument']);
-
 /** Runs one command line. Reports an error on stderr and in `process.exitCode`. */
 export async function runCommand(argv: readonly string[]): Promise<void> {
   const program = createProgram();
@@ -18,12 +15,16 @@ export async function runCommand(argv: readonly string[]): Promise<void> {
   } catch (error) {
     const { output } = program.opts<{ output?: string }>();
     process.exitCode =
-      error instanceof CommanderError ? endOfUsage(error, output) : report(error, output);
+      error instanceof CommanderError ? endOfUsage(error, argv, output) : report(error, output);
   }
 }
 
 /** Commander prints help and the release itself. Its other errors are reported as ours are. */
-function endOfUsage({ code, message }: CommanderError, format: string | undefined): number {
+function endOfUsage(
+  { code, message }: CommanderError,
+  argv: readonly string[],
+  format: string | undefined,
+): number {
   if (code === 'commander.helpDisplayed' || code === 'commander.version') return EXIT.ok;
   if (code === 'commander.help') return EXIT.usage;
   const problem = message.replace(/^error: /, '').replaceAll('\n', ' ');
@@ -33,7 +34,9 @@ function endOfUsage({ code, message }: CommanderError, format: string | undefine
   if (here !== undefined)
     return report(usageError(`${unknown?.[0]}`, `The command is: kvctl ${here}`), format);
   const option = /^(?:unknown option|option) '(-[^', ]*)/.exec(problem)?.[1];
-  const isText = option !== undefined && MAY_BE_TEXT.has(code);
+  // A value such as -o can match a short option by accident. A long option was meant as one.
+  const isShort = code === 'commander.optionMissingArgument' && !argv.at(-1)?.startsWith('--');
+  const isText = option !== undefined && (code === 'commander.unknownOption' || isShort);
   return report(usageError(problem, isText ? `${AFTER_DASHES} -- ${option}` : undefined), format);
 }
 

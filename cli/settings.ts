@@ -45,7 +45,7 @@ export function addGlobalOptions(program: Command): Command {
     .addOption(
       new Option(
         '--endpoints <list>',
-        'nodes to connect to first, HOST:PORT,...; the others are found',
+        'initial nodes to connect to, as HOST:PORT,...; the others are discovered',
       )
         .env('KVCTL_ENDPOINTS')
         .default(DEFAULT_ENDPOINTS),
@@ -53,21 +53,24 @@ export function addGlobalOptions(program: Command): Command {
     .addOption(
       new Option(
         '--identity <file>',
-        'who you are, and where the cluster is: a file, or NAME for ~/.quorate/NAME.pem',
+        'TLS identity, which also lists the nodes: a file, or NAME for ~/.quorate/NAME.pem',
       ).env('QUORATE_IDENTITY'),
     )
     .addOption(
-      new Option('--consistency <level>', 'how many replicas must answer (default: QUORUM)')
+      new Option('--consistency <level>', 'consistency level (default: QUORUM)')
         .choices(CONSISTENCY_LEVELS)
         .argParser(levelArgument),
     )
     .addOption(
-      new Option('--timeout <duration>', 'for each request, retries included: 500ms, 5s, 1m')
+      new Option(
+        '--timeout <duration>',
+        'timeout per request, including retries, such as 500ms, 5s or 1m',
+      )
         .default(DEFAULT_TIMEOUT_MS, '5s')
         .argParser(timeoutArgument),
     )
-    .option('--zone <zone>', 'zone whose replicas the LOCAL levels count')
-    .addOption(new Option('-o, --output <format>', 'how data is printed').choices(OUTPUT_FORMATS));
+    .option('--zone <zone>', 'local zone for LOCAL_ONE and LOCAL_QUORUM')
+    .addOption(new Option('-o, --output <format>', 'output format').choices(OUTPUT_FORMATS));
 }
 
 export function settingsOf(command: Command): Settings {
@@ -136,7 +139,7 @@ export function keyArgument(key: string, isHex = false): Uint8Array {
 export const encodingOption = (): Option =>
   new Option(
     '--encoding <name>',
-    'of the text: windows-1252, utf-16le, shift_jis, ... (default: UTF-8, or UTF-16 if detected)',
+    'input encoding, such as windows-1252, utf-16le or shift_jis (default: UTF-8, or UTF-16 if detected)',
   ).argParser((text) => {
     const name = encodingName(text);
     if (name !== undefined) return name;
@@ -144,7 +147,7 @@ export const encodingOption = (): Option =>
   });
 
 export const keyHexOption = (): Option =>
-  new Option('--key-hex', 'keys are hexadecimal digits instead of text');
+  new Option('--key-hex', 'interpret keys as hexadecimal instead of text');
 
 /** For `argParser`. `rule` completes the sentence "It must be". */
 export function durationBetween(minMs: number, maxMs: number, rule: string) {
@@ -161,6 +164,11 @@ export const durationArgument = durationBetween(
   'a positive duration with a unit: 500ms, 5s, 1m',
 );
 
+/** For `argParser`: how long to wait, where 0 means not at all. */
+export function waitArgument(text: string): number {
+  return parseDurationMs(text) === 0 || text === '0' ? 0 : durationArgument(text);
+}
+
 /** Parses the lifetime of a value, as in `30s`, `12h` or `7d`. Undefined if invalid or too long. */
 export function parseTtlMs(text: string): number | undefined {
   const ttlMs = parseDurationMs(text);
@@ -172,7 +180,11 @@ export const TTL_RULE = `a duration of 1ms to ${MAX_TTL_MS / 86_400_000}d with i
 export const ttlArgument = durationBetween(1, MAX_TTL_MS, TTL_RULE);
 
 export const graceOption = (): Option =>
-  durationOption('--grace', 'time for the command to end after SIGTERM, before SIGKILL', '5s');
+  durationOption(
+    '--grace',
+    'how long the command has to exit after SIGTERM before it gets SIGKILL',
+    '5s',
+  );
 
 export function durationOption(name: string, description: string, byDefault: string): Option {
   return new Option(`${name} <duration>`, description)

@@ -16,7 +16,6 @@ const OTHER_NAMES: Readonly<Record<string, string>> = {
   delete: 'del KEY',
   remove: 'del KEY',
   keys: 'scan --keys-only',
-  ls: 'scan --keys-only',
   list: 'scan',
   status: 'cluster status',
   health: 'cluster status',

@@ -16,6 +16,7 @@ import {
   identityFile,
   MAX_NODES,
   placesOf,
+  REGIONS,
   type LocalLayout,
 } from './state/layout.js';
 import {
@@ -40,6 +41,13 @@ import { existingState, SCRIPT, type Workplace } from './state/workplace.js';
 
 type NodesAction = (at: Workplace, ids: readonly string[]) => Promise<void> | void;
 
+interface UpOptions {
+  readonly nodes?: number;
+  readonly regions?: number;
+  readonly basePort?: number;
+  readonly secure?: true;
+}
+
 const DEFAULT_STATE_FOLDER = '.quorate';
 const EXAMPLES = `
 Without a command: up. Examples:
@@ -48,14 +56,16 @@ Without a command: up. Examples:
   ${SCRIPT} demo                     see what happens in a network partition
   ${SCRIPT} kill n2                  end n2 as a crash would
   ${SCRIPT} partition n1 --one-way   n1 receives nothing from the others
+  ${SCRIPT} up --regions 2           three nodes in the east, and three in the west
+  ${SCRIPT} partition west           cut that region off
   ${SCRIPT} logs -f n2
   ${SCRIPT} wipe`;
 
 /** Defines the command line. Actions throw `Problem` or `KvError`, or set the exit code. */
 export function clusterProgram(): Command {
   const program = new Command(SCRIPT)
-    .description('run a cluster on this machine, and make its nodes fail')
-    .option('--state-dir <folder>', 'where data, logs and state are kept', DEFAULT_STATE_FOLDER)
+    .description('run a local cluster, with fault injection')
+    .option('--state-dir <folder>', 'folder for data, logs and state', DEFAULT_STATE_FOLDER)
     .hook('preAction', refuseUrlsAsPaths)
     .addHelpText('after', EXAMPLES)
     .exitOverride();
@@ -80,39 +90,48 @@ function define(program: Command, name: string, description: string): Command {
 function addLifecycle(program: Command): void {
   const forNodes = (name: string, description: string, act: NodesAction) =>
     define(program, name, description)
-      .argument('<nodes...>', 'for example n2')
+      .argument('<nodes...>', 'node ids such as n2, or a region such as west')
       .action((ids: string[]) => change(program, async (at) => act(at, ids)));
   define(program, 'up', 'start all nodes that are not running, and wait until all are ready')
     .option(
       '--nodes <n>',
-      `how many nodes, 1 to ${MAX_NODES} (default: 3)`,
+      `number of nodes, 1 to ${MAX_NODES} (default: 3)`,
       countArgument(1, MAX_NODES),
+    )
+    .addOption(
+      new Option(
+        '--regions <n>',
+        `2 or 3 regions (${REGIONS.join(', ')}), each with three nodes and three replicas`,
+      )
+        .argParser(countArgument(2, REGIONS.length))
+        .conflicts('nodes'),
     )
     .option(
       '--base-port <port>',
       `port of n1; n2 uses the next port, and so on (default: ${DEFAULT_LAYOUT.basePort})`,
       countArgument(1_024, 65_536 - MAX_NODES),
     )
-    .option('--secure', 'with TLS, and an identity for each node and for you')
-    .action(async (options: { nodes?: number; basePort?: number; secure?: true }) => {
+    .option('--secure', 'enable TLS, and create node and admin identities')
+    .action(async (options: UpOptions) => {
       const at = workplaceOf(program);
       const wanted: Partial<LocalLayout> = {
         ...(options.nodes !== undefined && { nodeCount: options.nodes }),
+        ...(options.regions !== undefined && { regions: options.regions }),
         ...(options.basePort !== undefined && { basePort: options.basePort }),
         ...(options.secure && { identities: identitiesFolder(at.stateFolder) }),
       };
       const state = await withStateLock(at.stateFolder, () => up(at, wanted));
       at.say(summary(at, state));
     });
-  define(program, 'down', 'stop all nodes; their data stays').action(() =>
+  define(program, 'down', 'stop all nodes and keep their data').action(() =>
     changeIfThere(workplaceOf(program), down),
   );
   define(program, 'restart', 'stop nodes and start them again')
-    .argument('[nodes...]', 'for example n2 (default: all)')
-    .option('--rolling', 'one node at a time, so that the cluster keeps serving')
+    .argument('[nodes...]', 'node ids, such as n2 (default: all)')
+    .option('--rolling', 'restart one node at a time, so that the cluster stays available')
     .option(
       '--pause <seconds>',
-      'with --rolling: how long to wait between two nodes',
+      'with --rolling: time to wait between nodes',
       (text) => countArgument(0, 3_600)(text.replace(/s$/, '')),
       10,
     )
@@ -121,17 +140,17 @@ function addLifecycle(program: Command): void {
         options.rolling ? restartRolling(at, ids, options.pause * 1_000) : restart(at, ids),
       );
     });
-  define(program, 'add', 'start more nodes, and make them members')
-    .argument('[count]', 'how many nodes', countArgument(1, MAX_NODES - 1), 1)
+  define(program, 'add', 'start new nodes and add them to the cluster')
+    .argument('[count]', 'number of nodes to add', countArgument(1, MAX_NODES - 1), 1)
     .action((count: number) => change(program, (at) => addNodes(at, count)));
-  forNodes('remove', 'take nodes out of the cluster, and delete their data', removeNodes);
-  forNodes('replace', 'put a new node in the place of each', replaceNodes);
-  forNodes('kill', 'end nodes at once, as a crash does (SIGKILL)', kill);
+  forNodes('remove', 'remove nodes from the cluster and delete their data', removeNodes);
+  forNodes('replace', 'replace each node with a new one', replaceNodes);
+  forNodes('kill', 'crash nodes (SIGKILL)', kill);
   forNodes('start', 'start nodes that are not running', start);
   forNodes('pause', 'freeze nodes (SIGSTOP)', pause);
-  forNodes('resume', 'continue paused nodes (SIGCONT)', resume);
+  forNodes('resume', 'resume paused nodes (SIGCONT)', resume);
   define(program, 'wipe', 'stop all nodes and delete their data, logs and state')
-    .option('-y, --yes', 'do not ask')
+    .option('-y, --yes', 'skip the confirmation prompt')
     .action(async (options: { yes?: true }) => {
       const at = workplaceOf(program);
       if (options.yes !== true && readState(at.stateFolder) !== undefined) await confirmWipe(at);
@@ -140,33 +159,37 @@ function addLifecycle(program: Command): void {
 }
 
 function addViews(program: Command): void {
-  define(program, 'status', 'show every node; exit code 5 unless all of them serve')
+  define(program, 'status', 'show node status; exit with 5 unless all are serving')
     .option('-w, --watch', 'refresh every second, until interrupted')
-    .addOption(new Option('-o, --output <format>').choices(['table', 'json']).default('table'))
+    .addOption(
+      new Option('-o, --output <format>', 'output format')
+        .choices(['table', 'json'])
+        .default('table'),
+    )
     .action(async (options: { watch?: true; output: 'table' | 'json' }) => {
       const at = workplaceOf(program);
       if (options.watch === true) await watchStatus(at);
       if (!(await showStatus(at, options.output))) process.exitCode = 5;
     });
-  define(program, 'logs', 'show the logs of nodes, merged by time')
-    .argument('[nodes...]', 'for example n2 (default: all)')
+  define(program, 'logs', 'show node logs, merged in time order')
+    .argument('[nodes...]', 'node ids, such as n2 (default: all)')
     .option('-f, --follow', 'keep printing new lines, until interrupted')
-    .option('-n, --lines <n>', 'how many of the last lines', countArgument(0, 1_000_000), 200)
+    .option('-n, --lines <n>', 'number of recent lines to show', countArgument(0, 1_000_000), 200)
     .action((ids: string[], options: LogOptions) => showLogs(workplaceOf(program), ids, options));
   withConsoleOptions(program.command('ui'))
-    .description('serve a console for the browser: watch the cluster, and make it fail')
+    .description('serve the web console, with fault injection')
     .action(async (flags: ConsoleFlags) => {
       const { serveLocalConsole } = await import('./ui.js');
       await serveLocalConsole(workplaceOf(program), flags);
     });
-  define(program, 'demo', 'cut a node off while keys are written, and watch it catch up again')
-    .option('--growth', 'instead: grow from one node to five and back, under load')
+  define(program, 'demo', 'isolate a node during writes, then watch it catch up')
+    .option('--growth', 'instead, grow from one node to five and shrink back, under load')
     .action(async ({ growth }: { growth?: true }) => {
       const at = workplaceOf(program);
       await (growth ? growthDemo(at) : withStateLock(at.stateFolder, () => demo(at)));
     });
   const usage = `eval "$(${SCRIPT.replace('run', 'run -s')} env)"`;
-  const about = `print shell settings with which kvctl finds this cluster: ${usage}`;
+  const about = `print the variables that point kvctl at this cluster: ${usage}`;
   define(program, 'env', about).action(async () => {
     const state = existingState(workplaceOf(program));
     await writeData(`export KVCTL_ENDPOINTS=${endpointsOf(state).join()}\n`);
@@ -176,28 +199,28 @@ function addViews(program: Command): void {
 }
 
 function addFaults(program: Command): void {
-  define(program, 'partition', 'cut nodes off from the others; clients still reach them')
-    .argument('<nodes...>', 'for example n1')
-    .option('--from <nodes>', 'cut them off only from these nodes, for example n2,n3', (text) =>
+  define(program, 'partition', 'isolate nodes from the others; clients can still reach them')
+    .argument('<nodes...>', 'node ids such as n1, or a region such as west')
+    .option('--from <nodes>', 'disconnect them only from these nodes, for example n2,n3', (text) =>
       text.split(','),
     )
-    .option('--one-way', 'the nodes can send to the others, but receive nothing')
+    .option('--one-way', 'block only the traffic to these nodes; they can still send')
     .action((ids: string[], options) => change(program, (at) => partition(at, ids, options)));
-  define(program, 'heal', 'end all network partitions and delays; clocks stay as they are').action(
+  define(program, 'heal', 'remove all network partitions and delays, but not clock skew').action(
     () => change(program, heal),
   );
-  define(program, 'skew', 'make the clock of a node wrong')
-    .argument('<node>', 'for example n2')
-    .argument('<by>', 'for example +800ms or -2s; 0ms corrects the clock')
+  define(program, 'skew', "offset a node's clock")
+    .argument('<node>', 'node id, such as n2')
+    .argument('<by>', 'clock offset, such as +800ms or -2s; 0ms removes it')
     // Otherwise commander would take -2s for an option.
     .allowUnknownOption()
     .action(async (id: string, by: string) => {
       const skewMs = parseSkewMs(by);
       await change(program, (at) => skew(at, id, skewMs));
     });
-  define(program, 'delay', 'delay all messages of a node')
-    .argument('<node>', 'for example n2')
-    .argument('<by>', 'for example 50ms; 0ms ends it')
+  define(program, 'delay', 'add network latency to a node')
+    .argument('<node>', 'node id, such as n2')
+    .argument('<by>', 'added latency, such as 50ms; 0ms removes it')
     .action(async (id: string, by: string) => {
       const delayMs = parseDelayMs(by);
       await change(program, (at) => delay(at, id, delayMs));
@@ -250,16 +273,21 @@ function summary({ shownFolder, script }: Workplace, state: ClusterState): strin
     state.identities === undefined &&
     endpointsOf(state).join() === endpointsOf(DEFAULT_LAYOUT).join();
   const find = `eval "$(${script.replace(/^npm run/, '$& --silent')} env)"`;
+  const hasRegions = state.regions !== undefined;
+  const level = hasRegions ? ' --consistency LOCAL_QUORUM --zone east' : '';
+  const nodeFault = state.nodeCount > 2 ? 'kill n2' : 'restart';
   return [
     '',
-    ...placesOf(state).map(({ id, endpoint }) => `  ${id}  ${endpoint}`),
+    ...placesOf(state).map(
+      ({ id, endpoint, zone }) => `  ${id}  ${endpoint}${hasRegions ? `  ${zone}` : ''}`,
+    ),
     `  data and logs in ${shownFolder}`,
     '',
     'Try:',
     ...(isDefaultLayout ? [] : [`  ${find}`]),
-    '  npx kvctl put greeting hello',
-    `  ${script} ${state.nodeCount > 2 ? 'kill n2' : 'restart'}`,
-    '  npx kvctl get greeting',
+    `  npx kvctl put greeting hello${level}`,
+    `  ${script} ${hasRegions ? 'partition west' : nodeFault}`,
+    `  npx kvctl get greeting${level}`,
     '',
     `To watch it in a browser: ${script} ui`,
   ].join('\n');

@@ -4,6 +4,7 @@ import {
   dataFolder,
   DEFAULT_LAYOUT,
   logFile,
+  NODES_PER_REGION,
   placesOf,
   selectPlaces,
   memberAt,
@@ -39,7 +40,8 @@ import { idsOf } from '../src/core/members/member-list.js';
  * open is taken from the existing cluster, or else from the defaults.
  */
 export async function up(at: Workplace, wanted: Partial<LocalLayout>): Promise<ClusterState> {
-  const state = readState(at.stateFolder) ?? newState({ ...DEFAULT_LAYOUT, ...wanted });
+  const nodeCount = NODES_PER_REGION * (wanted.regions ?? 1);
+  const state = readState(at.stateFolder) ?? newState({ ...DEFAULT_LAYOUT, nodeCount, ...wanted });
   refuseOtherLayout(at, state, wanted);
   for (const { id } of placesOf(state)) {
     if (processOf(state, id) === 'paused') {
@@ -73,7 +75,7 @@ export async function kill(at: Workplace, ids: readonly string[]): Promise<void>
   await endEach(at, ids, 'killed');
 }
 
-/** Stops nodes, all at once. Requests under way may finish: SIGTERM first, SIGKILL later. */
+/** Stops nodes, all at once. Requests in flight may finish: SIGTERM first, SIGKILL later. */
 export async function down(at: Workplace, ids: readonly string[] = []): Promise<void> {
   await endEach(at, ids, 'stopped');
 }
@@ -114,11 +116,15 @@ function refuseOtherLayout(at: Workplace, state: ClusterState, wanted: Partial<L
   const advice = `Delete it first (\`${at.script} wipe\`), or use another folder (\`--state-dir\`).`;
   if (wanted.identities !== undefined && state.identities === undefined)
     throw new Problem(`The cluster in ${at.shownFolder} was made without --secure. ${advice}`);
+  if (wanted.regions !== undefined && wanted.regions !== state.regions)
+    throw new Problem(
+      `The cluster in ${at.shownFolder} was not made with --regions ${wanted.regions}. ${advice}`,
+    );
   const present = placesOf(state).length;
   const { nodeCount = present, basePort = state.basePort } = wanted;
   if (nodeCount === present && basePort === state.basePort) return;
   throw new Problem(
-    `The cluster in ${at.shownFolder} has ${present} node(s) from port ${state.basePort}. \`add\` and \`remove\` change its nodes; for other ports it must be made anew. ${advice}`,
+    `The cluster in ${at.shownFolder} has ${present} node(s) from port ${state.basePort}. \`add\` and \`remove\` change its nodes; for other ports it must be re-created. ${advice}`,
   );
 }
 

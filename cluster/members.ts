@@ -87,7 +87,7 @@ async function withNewNodes(
   count: number,
   changeFor: (nodes: Member[]) => MemberChange,
 ): Promise<ChangeProgress> {
-  // Nothing is started unless the cluster answers, and has no other change under way.
+  // Nothing is started unless the cluster answers, and has no other change in progress.
   await changeClientOf(at).untilOver((await changeClientOf(at).progress(true)).listVersion);
   const nodes = await startSpares(at, count);
   try {
@@ -109,6 +109,8 @@ async function carryOut(at: Workplace, change: MemberChange): Promise<ChangeProg
     },
   });
   const over = await changing.finally(() => progress[Symbol.dispose]());
+  const zones = Object.fromEntries(over.members.map(({ id, zone }) => [id, zone]));
+  writeState(at.stateFolder, { ...existingState(at), zones });
   at.say('The change is over.');
   return over;
 }

@@ -58,7 +58,7 @@ export async function heal(at: Workplace): Promise<void> {
 
 /** Makes the clock of a node differ from the machine's by `skewMs`. */
 export async function skew(at: Workplace, nodeId: string, skewMs: number): Promise<void> {
-  await changeFaults(at, new Map([[nodeId, (faults) => ({ ...faults, skewMs })]]));
+  await setFaults(at, nodeId, { skewMs });
   at.say(
     skewMs === 0
       ? `The clock of ${nodeId} is right again.`
@@ -68,12 +68,23 @@ export async function skew(at: Workplace, nodeId: string, skewMs: number): Promi
 
 /** Makes a node wait before every answer, and before every call to another node. */
 export async function delay(at: Workplace, nodeId: string, delayMs: number): Promise<void> {
-  await changeFaults(at, new Map([[nodeId, (faults) => ({ ...faults, delayMs })]]));
+  await setFaults(at, nodeId, { delayMs });
   at.say(
     delayMs === 0
       ? `${nodeId} is no longer delayed.`
       : `All messages of ${nodeId} are delayed by ${delayMs} ms, until \`${at.script} heal\` or its next start.`,
   );
+}
+
+/** Sets faults on a node, or on all nodes of a region. */
+async function setFaults(
+  at: Workplace,
+  name: string,
+  wanted: Partial<FaultSettings>,
+): Promise<void> {
+  const change: Change = (faults) => ({ ...faults, ...wanted });
+  const places = selectPlaces(existingState(at), [name]);
+  await changeFaults(at, new Map(places.map(({ id }) => [id, change])));
 }
 
 /**

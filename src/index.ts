@@ -55,6 +55,8 @@ export type {
   CachedOptions,
   Change,
   DeleteChange,
+  ExpireChange,
+  ExpiryWatchOptions,
   PutChange,
   ResetChange,
   ResolvedChange,

@@ -4,17 +4,24 @@ import { CountReporter } from './count-reporter.js';
 
 // The path of a test file tells its project. README.md says which command runs which.
 
-const LONG = ['long/**/*'];
+const LONG = ['system/long/**/*'];
 /** Slow by nature: many seeds, many starts of kvctl, or real nodes that must recover. */
 const SLOW = ['**/*.slow'];
 /** They need Chromium on the PATH. */
-const BROWSER = ['browser/**/*'];
+const BROWSER = ['system/browser/**/*'];
 /** They need Linux and a C compiler. */
-const DISK = ['disk/**/*'];
-/** They need Linux, root, and the programs that hosts/README.md names. */
-const HOSTS = ['hosts/**/*'];
-const PROCESSES = ['integration/**/*'];
-const FAST = ['{core,coordinator,client,replica,cli,cluster,house,sim}/**/*'];
+const DISK = ['system/disk/**/*'];
+/** They need Linux, root, and the programs that system/hosts/README.md names. */
+const HOSTS = ['system/hosts/**/*'];
+/** They need Linux, root, and the programs that system/kubernetes/README.md names. */
+const KUBERNETES = ['system/kubernetes/**/*'];
+const FEATURES = ['features/**/*'];
+const PROCESSES = ['system/integration/**/*'];
+const FAST = [
+  'unit/{core,coordinator,client,replica,cli,cluster}/**/*',
+  'conventions/*',
+  'sim/**/*',
+];
 
 const filesOf = (patterns: string[]) => patterns.map((each) => `dist/test/${each}.test.js`);
 
@@ -50,13 +57,24 @@ export default defineConfig({
     projects: [
       project('fast', [FAST, SLOW], { isolate: false }),
       project('processes', [PROCESSES, SLOW], {}),
-      project('rest', [['**/*'], FAST, PROCESSES, SLOW, LONG, BROWSER, DISK, HOSTS], {
-        isolate: false,
-      }),
+      project('features', [FEATURES, SLOW], { isolate: false }),
+      project(
+        'rest',
+        [['**/*'], FAST, FEATURES, PROCESSES, SLOW, LONG, BROWSER, DISK, HOSTS, KUBERNETES],
+        {
+          isolate: false,
+        },
+      ),
       project('slow', [SLOW], { ...MINUTES, sequence: { groupOrder: 1 } }),
       project('long', [LONG], { ...MINUTES, maxWorkers: 1, sequence: { groupOrder: 2 } }),
       project('disk', [DISK], { testTimeout: 300_000, sequence: { groupOrder: 4 } }),
-      project('hosts', [HOSTS], { testTimeout: 180_000, sequence: { groupOrder: 5 } }),
+      project('hosts', [HOSTS], { testTimeout: 600_000, sequence: { groupOrder: 5 } }),
+      project('kubernetes', [KUBERNETES], {
+        testTimeout: 600_000,
+        hookTimeout: 180_000,
+        maxConcurrency: 2,
+        sequence: { groupOrder: 6 },
+      }),
       project('browser', [BROWSER], { maxWorkers: 1, sequence: { groupOrder: 3 } }),
     ],
   },

@@ -45,8 +45,20 @@ export function storedAccess(stored: Uint8Array | undefined): AccessRecord {
   }
 }
 
-/** Stores the change, waits until every node follows it, and prints what happened. */
-export async function changeAccess(settings: Settings, change: AccessChange): Promise<void> {
+/** Combines two sets of revocations. For a name in both, the later time wins. */
+export function mergeRevocations(
+  first: AccessRecord['revoked'],
+  second: AccessRecord['revoked'],
+): AccessRecord['revoked'] {
+  const merged = new Map(first);
+  for (const [name, atMs] of second) merged.set(name, Math.max(atMs, merged.get(name) ?? atMs));
+  return merged;
+}
+
+/** Returns the status of each node and the cluster's time. Throws if a node would ignore roles. */
+export async function reportNodesWithRoles(
+  settings: Settings,
+): Promise<{ nodes: readonly NodeReport[]; wallMs: number }> {
   const { cluster, nodes } = await reportNodes(settings);
   // Nodes check this too, but one of an earlier release would store the record like any value.
   const older = nodes.filter(
@@ -59,9 +71,15 @@ export async function changeAccess(settings: Settings, change: AccessChange): Pr
     });
   }
   const { wallMs } = nodes.find(({ report }) => report?.state === 'serving')?.report ?? cluster;
-  const { version, changes } = await withKv(settings, (kv) => store(kv, change, wallMs));
+  return { nodes, wallMs };
+}
+
+/** Stores the change, waits until every node follows it, and prints what happened. */
+export async function changeAccess(settings: Settings, change: AccessChange): Promise<void> {
+  const { nodes, wallMs } = await reportNodesWithRoles(settings);
+  const { version, changes } = await withKv(settings, (kv) => storeAccess(kv, change, wallMs));
   const isForPeople = (settings.output ?? 'table') === 'table';
-  if (isForPeople) note('Stored. Waiting until every node follows it ...');
+  if (isForPeople) note('Stored. Waiting for all nodes to apply it ...');
   // The others cut a revoked member off, so it may never learn of the change.
   const asked = nodes.filter(({ id }) => id !== change.revokes);
   const reasons = await Promise.all(
@@ -108,7 +126,12 @@ function warnOfNoEffect(
   }
 }
 
-async function store(kv: Kv<Uint8Array>, { edit }: AccessChange, nowMs: number) {
+/** Edits the access record by compare-and-set. */
+export async function storeAccess(
+  kv: Kv<Uint8Array>,
+  { edit }: AccessChange,
+  nowMs: number,
+): Promise<{ version: string; changes: string[] }> {
   let stored = await kv.get(ACCESS_KEY, { consistency: 'LINEARIZABLE' });
   for (;;) {
     const after = edit(stored, nowMs);
@@ -123,7 +146,7 @@ async function store(kv: Kv<Uint8Array>, { edit }: AccessChange, nowMs: number) 
 }
 
 /** Resolves with undefined once the node follows this version or a later one, or with why not. */
-function untilInForce(
+export function untilInForce(
   member: NodeReport,
   version: string,
   settings: Settings,

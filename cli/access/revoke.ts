@@ -6,14 +6,15 @@ import { KvCommand } from '../kv-command.js';
 const NEXT_SECOND_MS = 1_000;
 
 export function revokeCommand(): KvCommand {
-  return new KvCommand('revoke', 'shut out all certificates that a name has had until now')
-    .argument('<name>', 'name of a program, a person or a node, as kvctl cert show prints it')
+  return new KvCommand('revoke', 'revoke all certificates issued to a name so far')
+    .argument('<name>', 'name of an application, user or node, as shown by kvctl cert show')
     .details(
       `
-Needs the role admin, and a quorum. Nodes close the open connections of the name, whatever its
-role. A certificate that is issued after this command has ended works at once.
+Requires the admin role and a quorum. Nodes close all open connections that use the name,
+regardless of role. Certificates issued after this command finishes are valid immediately.
 
-Waits up to 10 s for all nodes. Exit code 5 names those that do not follow yet.
+Waits up to 10 seconds for all nodes to apply the revocation. If some have not, it lists them and
+exits with 5.
 
 Example:
   kvctl revoke shop --identity prod/admin.pem`,

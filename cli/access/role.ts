@@ -3,6 +3,7 @@ import {
   accessToJson,
   decodeAccess,
   decodeAccessIfValid,
+  EMPTY_ACCESS,
   MAX_PER_SECOND,
 } from '../../src/core/access/access-record.js';
 import { BUILT_IN_ROLES, type RoleRules } from '../../src/core/access/grant.js';
@@ -12,7 +13,7 @@ import { notFound, usageError } from '../failure.js';
 import { openInput, readWhole } from '../input.js';
 import { isoTime } from '../output/entry-view.js';
 import { isJson, note, printRows, printView, writeData, type Column } from '../output/output.js';
-import { changeAccess, storedAccess } from './change-access.js';
+import { changeAccess, mergeRevocations, storedAccess } from './change-access.js';
 import { KvCommand } from '../kv-command.js';
 
 const ROLE_COLUMNS: readonly Column<readonly [string, RoleRules]>[] = [
@@ -31,8 +32,8 @@ export function roleCommand(): KvCommand {
   return new KvCommand('role', 'show or change which keys each role may read and write')
     .details(
       `
-Needs the role admin, and a quorum. The roles reader, writer, admin and node are built in.
-A change holds for open connections too. Each change waits up to 10 s for all nodes.
+Changes need the role admin and a quorum. The roles reader, writer, admin and node are built in.
+Changes also apply to open connections. The command waits up to 10 s for all nodes to apply them.
 
 Examples:
   kvctl role set orders --write orders/ --write lock/orders/ --read config/
@@ -46,7 +47,7 @@ Examples:
 }
 
 function listCommand(): KvCommand {
-  return new KvCommand('list', 'show custom roles and revocations (the default)').run(
+  return new KvCommand('list', 'list custom roles and revocations (the default)').run(
     async (settings) => {
       const { output = 'table' } = settings;
       const record = storedAccess(
@@ -63,13 +64,21 @@ function listCommand(): KvCommand {
   );
 }
 
-const PER_SECOND_HELP = 'on each node, for all identities of the role together (default: no limit)';
+const PER_SECOND_HELP = 'per node, shared by all identities with the role (default: no limit)';
 
 function setCommand(): KvCommand {
-  return new KvCommand('set', 'define a role, or replace all its rules')
-    .argument('<name>', 'the role, as given to kvctl cert add --role')
-    .option('--read <prefix>', "may read keys that begin so; '' for all (repeatable)", collect)
-    .option('--write <prefix>', 'may read and write keys that begin so (repeatable)', collect)
+  return new KvCommand('set', 'create a role, or replace all its rules')
+    .argument('<name>', 'role name, as used in kvctl cert add --role')
+    .option(
+      '--read <prefix>',
+      "allow reading keys with this prefix; '' for all keys (repeatable)",
+      collect,
+    )
+    .option(
+      '--write <prefix>',
+      'allow reading and writing keys with this prefix (repeatable)',
+      collect,
+    )
     .count('--per-second <calls>', PER_SECOND_HELP, 1, MAX_PER_SECOND)
     .run(async (settings, name: string, options: Partial<RoleRules>) => {
       const { read = [], write = [], perSecond } = options;
@@ -90,8 +99,8 @@ function setCommand(): KvCommand {
 }
 
 function deleteCommand(): KvCommand {
-  return new KvCommand('delete', 'delete a role; its identities can then use no key')
-    .argument('<name>', 'a custom role')
+  return new KvCommand('delete', 'delete a role; its identities lose access to all keys')
+    .argument('<name>', 'name of a custom role')
     .run(async (settings, name: string) => {
       await changeAccess(settings, {
         edit(stored) {
@@ -107,10 +116,10 @@ function deleteCommand(): KvCommand {
 function loadCommand(): KvCommand {
   return new KvCommand(
     'load',
-    'replace all custom roles by those of a file, and add its revocations',
+    'replace all custom roles with those in a file, and add its revocations',
   )
-    .argument('<file>', 'what kvctl role -o json has printed; - for standard input')
-    .option('--replace-revocations', 'also lift the revocations that the file does not have')
+    .argument('<file>', 'output of kvctl role -o json, or - for standard input')
+    .option('--replace-revocations', 'also remove revocations that are not in the file')
     .run(async (settings, file: string, options: { replaceRevocations?: true }) => {
       const loaded = decodeAccess(
         await readWhole(openInput(file, ''), 2 * DEFAULT_LIMITS.maxValueBytes),
@@ -119,11 +128,8 @@ function loadCommand(): KvCommand {
         edit(stored) {
           if (stored === undefined || options.replaceRevocations) return loaded;
           // An old file must not let a name in again that was revoked since.
-          const revoked = new Map(loaded.revoked);
-          for (const [name, atMs] of decodeAccessIfValid(stored)?.revoked ?? []) {
-            revoked.set(name, Math.max(atMs, revoked.get(name) ?? atMs));
-          }
-          return { ...loaded, revoked };
+          const { revoked } = decodeAccessIfValid(stored) ?? EMPTY_ACCESS;
+          return { ...loaded, revoked: mergeRevocations(loaded.revoked, revoked) };
         },
       });
     });

@@ -20,7 +20,10 @@ import { headerOf, writeSnapshot, type Counts, type Writing } from './write-snap
 const MAX_LOST = 20;
 const PART_NAME = /^\d{8}T\d{6}Z-(?:full|changes)\.jsonl\.gz\.\d+\.part$/;
 
-export interface BackupJob extends Pick<Writing, 'origin' | 'onKeys' | 'pieceCharacters'> {
+export interface BackupJob extends Pick<
+  Writing,
+  'origin' | 'onKeys' | 'fetchAccess' | 'pieceCharacters'
+> {
   readonly folder: Folder;
   /** The most files of a chain. */
   readonly fullEvery: number;
@@ -83,9 +86,13 @@ async function withSnapshots<T>(
 ): Promise<T> {
   for (let lost = 0; ;) {
     const snapshot = await job.hold();
+    let isBackedUp = false;
     try {
       const result = await use(snapshot);
-      if (result !== undefined) return result;
+      if (result === undefined) continue;
+      // A backup of one prefix must not hide that those of the whole cluster fail.
+      isBackedUp = job.origin.prefix === '';
+      return result;
     } catch (error) {
       if (!(error instanceof KvError && error.code === 'STALE')) throw error;
       if (++lost > MAX_LOST) {
@@ -94,9 +101,9 @@ async function withSnapshots<T>(
             'See `kvctl cluster status` for nodes that restart or have damaged records. Then run the command again.',
         });
       }
-      job.note(`${error.message}; going on with a new snapshot`);
+      job.note(`${error.message}; continuing with a new snapshot`);
     } finally {
-      await snapshot.letGo();
+      await snapshot.letGo({ isBackedUp });
     }
   }
 }

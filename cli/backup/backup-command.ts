@@ -10,13 +10,22 @@ import { isoTime } from '../output/entry-view.js';
 import { describeCluster, withMembers } from '../output/node-reports.js';
 import { note, printView, writeData, type OutputFormat } from '../output/output.js';
 import { Progress } from '../output/progress.js';
-import { durationArgument, keyArgument, keyHexOption, outputOf, settingsOf } from '../settings.js';
+import {
+  durationArgument,
+  keyArgument,
+  keyHexOption,
+  outputOf,
+  settingsOf,
+  type Settings,
+} from '../settings.js';
 import { backUp, backUpToPipe, type Saved, type Source } from './back-up.js';
 import { removeOldChains } from './chain.js';
 import { diskFolder } from './folder.js';
 import { checkLatest } from './inspect.js';
 import { giveUpOption, withLongRun, type LongRun } from './long-run.js';
 import { BackupPace } from './pace.js';
+import { retry } from './retry.js';
+import { fetchAccess, formatAccessCounts } from './saved-access.js';
 
 interface BackupOptions {
   readonly prefix?: string;
@@ -34,37 +43,43 @@ const DEFAULT_FULL_EVERY = 30;
 const MAX_FULL_EVERY = 200;
 
 export function backupCommand(): Command {
-  return new KvCommand('backup', 'save one moment of the whole cluster, while it goes on serving')
-    .argument('<folder>', 'where the backups lie; -: a full backup to standard output')
-    .option('--prefix <prefix>', 'only keys that start with this')
+  return new KvCommand('backup', 'take a consistent backup of a running cluster')
+    .argument('<folder>', 'backup folder, or - to write a full backup to standard output')
+    .option('--prefix <prefix>', 'back up only keys with this prefix')
     .addOption(keyHexOption())
-    .option('--full', 'save all keys, and begin a new chain')
+    .option('--full', 'take a full backup, starting a new chain')
     .count(
       '--full-every <count>',
-      `make one in this many backups a full one (default: ${DEFAULT_FULL_EVERY})`,
+      `make every Nth backup a full backup (default: ${DEFAULT_FULL_EVERY})`,
       1,
       MAX_FULL_EVERY,
     )
     .count(
       '--keep <count>',
-      'keep this many intact full backups with their increments, remove older ones',
+      'keep this many intact full backups and their incremental backups; delete older ones',
       1,
       100_000,
     )
-    .option('--fast', 'do not rest half of the time while the cluster has other requests')
+    .option(
+      '--fast',
+      'run at full speed, instead of pausing half of the time while the cluster is busy',
+    )
     .addOption(giveUpOption())
     .addOption(
       new Option(
         '--check-latest <age>',
-        'save nothing; exit with 1 if the newest backup is older, or damaged',
+        'only check the latest backup; exit with 1 if it is older than this or damaged',
       )
         .argParser(durationArgument)
         .conflicts(['prefix', 'full', 'fullEvery', 'keep', 'fast']),
     )
     .details(
       `
-The first backup in a folder is full. Later ones have only what has changed. A file is complete,
-or its name ends in .part. After an interruption, the same command resumes.
+The first backup in a folder is a full backup, and later ones are incremental. An unfinished file
+has the suffix .part. To resume an interrupted backup, run the same command again.
+
+With TLS, a backup requires the reader role. It includes roles and revocations unless you pass
+--prefix.
 
 Examples:
   kvctl backup /backups --full-every 7 --keep 4
@@ -93,7 +108,7 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
         withMembers(settings, await describeCluster(settings), ids, (_, node) => pace.follow(node));
       // If the nodes cannot be asked, the backup rests.
       if (!options.fast) followLoad().catch(() => {});
-      const source = sourceOf(run, options, settings.timeoutMs, progress, pace);
+      const source = sourceOf(run, options, settings, progress, pace);
       if (path === '-') return await toPipe(source);
       await mkdir(path, { recursive: true, mode: 0o700 });
       const fullEvery = options.full ? 1 : (options.fullEvery ?? DEFAULT_FULL_EVERY);
@@ -110,9 +125,9 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
 }
 
 function sourceOf(
-  { kv, connection, signal }: LongRun,
+  { kv, connection, signal, time }: LongRun,
   options: BackupOptions,
-  timeoutMs: number,
+  settings: Settings,
   progress: Progress,
   pace: BackupPace,
 ): Source {
@@ -121,10 +136,19 @@ function sourceOf(
   return {
     origin: { cluster, identity, prefix },
     note: (line) => progress.note(line),
+    async fetchAccess() {
+      if (settings.identity === undefined || prefix !== '') return undefined;
+      const access = await retry({ time, giveUpMs: options.giveUp }, () =>
+        fetchAccess(kv, (line) => progress.note(line)),
+      );
+      if (access !== undefined)
+        progress.note(`saving ${formatAccessCounts(access.roles.size, access.revoked.size)}`);
+      return access;
+    },
     async hold() {
       const { holdSnapshot } = await import('../../src/client/snapshots/snapshot.js');
       const snapshot = await holdSnapshot(connection, {
-        timeoutMs,
+        timeoutMs: settings.timeoutMs,
         giveUpMs: options.giveUp,
         signal,
         mayReadAhead: () => pace.isClusterIdle,
@@ -132,7 +156,9 @@ function sourceOf(
       });
       const { holders, momentMs } = snapshot;
       const who = holders.join(', ').replace(/, (?=[^,]*$)/, ' and ');
-      progress.note(`${who} ${holders.length === 1 ? 'holds' : 'hold'} ${isoTime(momentMs)}`);
+      progress.note(
+        `${who} ${holders.length === 1 ? 'holds' : 'hold'} a snapshot taken at ${isoTime(momentMs)}`,
+      );
       return snapshot;
     },
     async onKeys(keys) {
@@ -169,6 +195,7 @@ async function printSaved(
       ? `${formatItems(keys, 'key')},`
       : `${formatItems(changed, 'key')} changed, ${formatCount(deleted)} deleted, of ${formatCount(keys)};`;
   const text = `${file}  ${what} ${formatBytes(bytes)} in ${formatDuration(durationMs)}`;
-  const view = { file, kind, at, keys, changed, deleted, bytes, durationMs, removed };
+  const hasAccess = saved.access !== undefined;
+  const view = { file, kind, at, keys, changed, deleted, bytes, durationMs, removed, hasAccess };
   await printView(format, view, `${text}\n`);
 }

@@ -1,4 +1,5 @@
 import { createHash } from 'node:crypto';
+import { decodeAccessIfValid, type AccessRecord } from '../../src/core/access/access-record.js';
 import { refusal } from '../failure.js';
 import { jsonToBytes, type BytesJson } from '../output/byte-text.js';
 import { damaged, FORMAT, NOT_ASCII, type Header, type Line, type Summary } from './file-format.js';
@@ -19,6 +20,8 @@ type Fields = Record<string, unknown>;
 export class BackupFile {
   /** Known once the file has been read to its end. */
   summary: Summary | undefined;
+  /** The roles and revocations, if the file has them. Known at the same time as `summary`. */
+  access: AccessRecord | undefined;
 
   private constructor(
     readonly name: string,
@@ -55,7 +58,8 @@ export class BackupFile {
       count += lines.length;
       yield lines;
     }
-    if (count !== this.summary?.lines) throw damaged(this.name, 'has not as many keys as it says');
+    if (count !== this.summary?.lines)
+      throw damaged(this.name, 'has a different number of keys than it declares');
   }
 
   /** Checks the hashes only. */
@@ -70,6 +74,7 @@ export class BackupFile {
     // Always begins with a line break, so that a seal at its start is found too.
     let rest = Buffer.of(LF);
     let seal: Fields | undefined;
+    let access: unknown;
     for await (const chunk of this.chunks()) {
       rest = Buffer.concat([rest, chunk]);
       for (;;) {
@@ -78,6 +83,8 @@ export class BackupFile {
         if (to === -1) break;
         const piece = rest.subarray(1, from);
         const headerBytes = seal === undefined ? piece.indexOf(LF) + 1 : 0;
+        // A checksum line is covered only by the next one.
+        access ??= seal?.['access'];
         seal = fieldsOf(rest.toString('utf8', from, to));
         if (seal['sha256'] !== hash.update(piece).copy().digest('hex'))
           throw damaged(this.name, 'fails its checksum');
@@ -88,7 +95,11 @@ export class BackupFile {
       if (rest.length > MAX_PIECE_BYTES) throw damaged(this.name, 'lacks its checksums');
     }
     if (seal?.['end'] !== true) throw damaged(this.name, 'is cut off');
-    if (rest.length > 1) throw damaged(this.name, 'goes on after its end');
+    if (rest.length > 1) throw damaged(this.name, 'has extra data after its end');
+    if (access !== undefined) {
+      this.access = decodeAccessIfValid(Buffer.from(JSON.stringify(access)));
+      if (this.access === undefined) throw damaged(this.name, 'has invalid roles or revocations');
+    }
     this.summary = {
       lines: Number(seal['lines']),
       keys: Number(seal['keys']),

@@ -1,4 +1,5 @@
 import { createHash } from 'node:crypto';
+import { accessToJson, type AccessRecord } from '../../src/core/access/access-record.js';
 import { CommandFailure, refusal } from '../failure.js';
 import { bytesToJson, type BytesJson } from '../output/byte-text.js';
 import { keyOf, type Keyed } from './key-merge.js';
@@ -99,6 +100,11 @@ export class FileWriter {
       if (this.#piece.length >= this.pieceCharacters) sealed.push(...this.#seal({}));
     }
     if (sealed.length > 0) await this.write(Buffer.concat(sealed));
+  }
+
+  /** Writes the access record into a checksum line, where earlier releases ignore it. */
+  async addAccess(access: AccessRecord): Promise<void> {
+    await this.write(Buffer.concat(this.#seal({ access: accessToJson(access) })));
   }
 
   async end(state: StateHash): Promise<void> {

@@ -10,10 +10,16 @@ export interface LongRun {
   readonly connection: Connection;
   /** Fires at the first SIGINT or SIGTERM. A second one ends the process. */
   readonly signal: AbortSignal;
+  /** The clocks of the connection. A pause rejects when the signal fires. */
+  readonly time: { nowMs(): number; wallMs(): number; pause(ms: number): Promise<void> };
 }
 
 export const giveUpOption = () =>
-  durationOption('--give-up', 'stop if the cluster keeps failing for this long', '2m');
+  durationOption(
+    '--give-up',
+    'stop retrying after the cluster has been failing for this long',
+    '2m',
+  );
 
 /** Connects, and runs a backup or a restore. */
 export async function withLongRun(
@@ -28,6 +34,13 @@ export async function withLongRun(
     using stopped = interruption('once', (name) =>
       interrupted(`${name}: stopped`, 'Run the same command again to finish.'),
     );
-    await use({ kv, connection: connectionOf(kv), signal: stopped.signal });
+    const { signal } = stopped;
+    const connection = connectionOf(kv);
+    const time: LongRun['time'] = {
+      nowMs: () => connection.nowMs(),
+      wallMs: () => connection.wallMs(),
+      pause: (ms) => connection.pause(ms, signal).then(() => signal.throwIfAborted()),
+    };
+    await use({ kv, connection, signal, time });
   });
 }

@@ -6,7 +6,7 @@ import { shown } from './key-merge.js';
 const CAUSES = {
   otherPlace: 'The place that --to names is not empty.',
   otherCluster:
-    'This is not the cluster that was backed up. If it was set up anew, programs have written to it while their data was absent.',
+    'This is not the cluster that was backed up. If it was re-created, applications have written to it before their data was restored.',
   later: 'These keys were written after the backup.',
 };
 
@@ -50,7 +50,7 @@ export class OtherData {
         : 'loses nothing, but also brings back keys that were deleted on purpose';
     const advice = [
       `Nothing was written. ${CAUSES[cause]}`,
-      'Stop the programs that write them, and choose. With --dry-run, a choice only lists its changes.',
+      'Stop the applications that write them, and choose an option. Add --dry-run to preview its changes.',
       `  --replace    ${replaces.join(', and ')}. What they hold now is lost, unless kvctl export saves it first.`,
       `  --missing    keeps what is there, and ${keeps}.`,
       '  --to PREFIX  puts the backup beside them, to compare and merge by hand.',

@@ -1,13 +1,14 @@
 import { stat } from 'node:fs/promises';
 import { InvalidArgumentError, Option, type Command } from 'commander';
+import { accessToJson } from '../../src/core/access/access-record.js';
 import { KvError } from '../../src/core/errors.js';
-import { usageError } from '../failure.js';
+import { notFound, usageError } from '../failure.js';
 import { KvCommand } from '../kv-command.js';
 import { formatCount, formatDuration, formatItems } from '../output/durations.js';
 import { note, printView, writeData, type OutputFormat } from '../output/output.js';
 import { dryRunOption, formatChanges, Preview } from '../output/preview.js';
 import { Progress } from '../output/progress.js';
-import { keyArgument, keyHexOption, outputOf, settingsOf } from '../settings.js';
+import { keyArgument, keyHexOption, outputOf, settingsOf, type Settings } from '../settings.js';
 import type { BackupFile } from './backup-file.js';
 import type { Chain } from './chain.js';
 import { lineText } from './file-format.js';
@@ -15,6 +16,8 @@ import { diskFolder, type Folder } from './folder.js';
 import { allChains, chainAt, checkChain, printCheck, printList } from './inspect.js';
 import { giveUpOption, withLongRun, type LongRun } from './long-run.js';
 import { changesOf, checkRestore, restore, Tally, type RestoreJob } from './restore.js';
+import { mayRestoreAccess, restoreAccess, type AccessResult } from './restore-access.js';
+import { findSavedAccess } from './saved-access.js';
 import { select, selectedLines, selectKeys, type Selection } from './selection.js';
 import { withSingleFile } from './single-file.js';
 import { latin1Of } from '../../src/core/bytes.js';
@@ -31,6 +34,8 @@ interface RestoreOptions {
   readonly list?: true;
   readonly check?: true;
   readonly print?: true;
+  readonly printRoles?: true;
+  readonly roles: boolean;
   readonly giveUp: number;
 }
 
@@ -44,34 +49,57 @@ const mode = (name: string, description: string, ...without: string[]): Option =
   ]);
 
 export function restoreCommand(): Command {
-  return new KvCommand('restore', 'put a backup into a cluster of any size, or look into it')
-    .argument(
-      '<folder>',
-      'where the backups lie; or one full backup: a file, or - for standard input',
+  return new KvCommand('restore', 'restore a backup to a cluster of any size, or inspect a backup')
+    .argument('<folder>', 'backup folder, a single full backup file, or - for standard input')
+    .option(
+      '--at <time>',
+      'use the latest snapshot at or before this time (default: the newest)',
+      timeArgument,
     )
-    .option('--at <time>', 'the last snapshot up to this time (default: the newest)', timeArgument)
-    .option('--prefix <prefix>', 'only keys that start with this')
+    .option('--prefix <prefix>', 'select only keys with this prefix')
     .addOption(
-      new Option('--key <key>', 'only this key; may be repeated')
+      new Option('--key <key>', 'select only this key (repeatable)')
         .argParser((key, earlier?: string[]) => [...(earlier ?? []), key])
         .conflicts('prefix'),
     )
-    .option('--to <prefix>', 'put this in place of the prefix, or of the one key')
+    .option('--to <prefix>', 'restore under this prefix or key instead of the original one')
     .addOption(keyHexOption())
-    .addOption(mode('replace', 'overwrite what differs, and delete what the backup lacks'))
-    .addOption(mode('missing', 'put only keys that are absent, by compare-and-set'))
+    .addOption(
+      mode('replace', 'overwrite keys that differ, and delete keys that are not in the backup'),
+    )
+    .addOption(mode('missing', 'restore only keys that do not exist, using compare-and-set'))
     .addOption(dryRunOption().conflicts(['list', 'check', 'print']))
     .addOption(mode('list', 'list the snapshots', 'at', 'prefix', 'key', 'to'))
     .addOption(mode('check', 'read and verify the files', 'prefix', 'key', 'to'))
-    .addOption(mode('print', 'print the keys as export does'))
+    .addOption(mode('print', 'print the keys in export format'))
+    .addOption(
+      mode(
+        'print-roles',
+        'print the roles and revocations, for kvctl role load',
+        'prefix',
+        'key',
+        'to',
+        'dryRun',
+        'roles',
+      ),
+    )
+    .option('--no-roles', 'restore only keys, without roles and revocations')
     .addOption(giveUpOption())
     .details(
       `
-Stop the programs that write these keys first. The files are verified before anything is written.
-If the snapshot has none of the keys, or lacks a --key, it exits with 2 and names the newest one that
-has them. If the range holds other data, it exits with 4, unless --replace or --missing is given.
-Keys get new versions. Run again, it writes only what is still lacking. --list, --check and --print
-need no cluster.
+Before you restore, stop the applications that write these keys. The backup files are verified
+before anything is written, and restored keys get new versions. If you run the command again, it
+writes only what has not been restored yet.
+
+Exits with 2 if the snapshot contains none of the selected keys or lacks a --key, and reports the
+newest snapshot that has them. Exits with 4 if the key range already holds other data, unless you
+pass --replace or --missing.
+
+A full restore to another cluster first adds the saved roles and revocations, which requires the
+admin role. It never changes an existing role or removes a revocation. With the writer role, only
+the keys are restored.
+
+--list, --check, --print and --print-roles work without a cluster.
 
 Examples:
   kvctl restore /backups
@@ -128,25 +156,36 @@ async function useChain(
   const selection = { ...(keys ? selectKeys(chain, keys, to) : select(chain, prefix, to)), folder };
   if (options.check) {
     await printCheck(outputOf(command), [chain]);
+  } else if (options.printRoles) {
+    await checkChain(chain);
+    const access = await findSavedAccess(chain, folder, note);
+    if (access === undefined) {
+      throw notFound(
+        'this backup has no roles and revocations',
+        'They are saved since 0.6.0, by a backup with an identity and without --prefix.',
+      );
+    }
+    await writeData(`${JSON.stringify(accessToJson(access))}\n`);
   } else if (options.print) {
     await checkChain(chain);
     for await (const lines of selectedLines(selection))
       await writeData(lines.map(lineText).join(''));
   } else {
     const settings = settingsOf(command);
-    await withLongRun(settings, (run) => write(run, selection, options, outputOf(command)));
-    if (settings.identity !== undefined && !prefix && !keys)
-      note('Roles and revocations are in no backup. In a new cluster, run: kvctl role load FILE');
+    await withLongRun(settings, (run) =>
+      write(run, selection, options, settings, outputOf(command)),
+    );
   }
 }
 
 async function write(
-  { kv, connection, signal }: LongRun,
+  { kv, time, signal }: LongRun,
   selection: Selection,
   options: RestoreOptions,
+  settings: Settings,
   format: OutputFormat,
 ): Promise<void> {
-  const { at, cluster } = (selection.chain.at(-1) as BackupFile).header;
+  const { at, cluster, prefix } = (selection.chain.at(-1) as BackupFile).header;
   const verb = options.dryRun ? 'would restore' : 'restoring';
   note(`${verb} ${at} of cluster ${cluster} into cluster ${kv.cluster().name}`);
   let progress = new Progress({ verb: 'checked', items: 'keys' });
@@ -154,11 +193,7 @@ async function write(
     ...selection,
     kv,
     others: options.replace ? 'replace' : options.missing ? 'keep' : 'refuse',
-    time: {
-      nowMs: () => connection.nowMs(),
-      wallMs: () => connection.wallMs(),
-      pause: (ms) => connection.pause(ms, signal).then(() => signal.throwIfAborted()),
-    },
+    time,
     giveUpMs: options.giveUp,
     onKeys(keys) {
       signal.throwIfAborted();
@@ -166,7 +201,13 @@ async function write(
     },
   };
   const keys = await checkRestore(job).finally(() => progress.stop());
+  const isWholeCluster = prefix === '' && !options.prefix && !options.key && !options.to;
+  const includesAccess = isWholeCluster && options.roles;
+  const access = includesAccess
+    ? await restoreAccess(job, settings, options.dryRun === true)
+    : 'skipped';
   const tally = new Tally();
+  tally.hasUncountedWrites = includesAccess && mayRestoreAccess(settings);
   if (options.dryRun) {
     const preview = new Preview(format);
     for await (const changes of changesOf(job, tally)) await preview.add(changes);
@@ -176,19 +217,25 @@ async function write(
     await restore(job, tally)
       .finally(() => progress.stop())
       .catch((error: unknown) => Promise.reject(asPartlyDone(error, tally)));
-    await printCounts(format, at, keys, tally);
+    await printCounts(format, at, keys, tally, access);
   }
   if (keys === 0) note('warning: the backup has no key. Is it the right one?');
   else if (options.missing) tellWhatIsLeft(tally, options);
 }
 
-function printCounts(format: OutputFormat, at: string, keys: number, { counts }: Tally) {
+function printCounts(
+  format: OutputFormat,
+  at: string,
+  keys: number,
+  { counts }: Tally,
+  access: AccessResult,
+) {
   const durationMs = Math.round(performance.now());
   const each = Object.entries(counts)
     .filter(([result, count]) => count > 0 || result === 'written' || result === 'deleted')
     .map(([result, count]) => `${formatCount(count)} ${result}`);
   const text = `${formatItems(keys, 'key')} in ${formatDuration(durationMs)}: ${each.join(', ')}`;
-  return printView(format, { at, keys, ...counts, durationMs }, `${text}\n`);
+  return printView(format, { at, keys, ...counts, durationMs, access }, `${text}\n`);
 }
 
 /** A restore with --missing that has left keys as they are may not have done what was meant. */
@@ -201,10 +248,12 @@ function tellWhatIsLeft({ counts, notRestored }: Tally, { dryRun }: RestoreOptio
     );
 }
 
-/** The error of one write may say that it had no effect, but earlier writes had. */
-function asPartlyDone(error: unknown, { counts }: Tally): unknown {
+/** The error of one write may say that it had no effect, although other writes had one. */
+export function asPartlyDone(error: unknown, { counts, hasUncountedWrites }: Tally): unknown {
   note(`Before it stopped: ${formatChanges(counts)}.`);
   if (!(error instanceof KvError)) return error;
-  const advice = `${error.advice} The restore is not complete: run the same command again.`;
-  return new KvError(error.code, error.message, { outcome: 'unknown', advice, cause: error });
+  const next = error.retryable ? 'run the same command again' : 'correct the cause, then repeat it';
+  const advice = `${error.advice} The restore is not complete: ${next}.`;
+  const outcome = hasUncountedWrites || counts.written + counts.deleted > 0 ? 'unknown' : 'none';
+  return new KvError(error.code, error.message, { outcome, advice, cause: error });
 }

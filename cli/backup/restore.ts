@@ -10,14 +10,14 @@ import type { BackupFile } from './backup-file.js';
 import { isSameOrigin } from './chain.js';
 import { keyOf, mergeKeys, shown, type Keyed, type Pair } from './key-merge.js';
 import { OtherData, SomeKeys } from './other-data.js';
+import { pauseOrThrow } from './retry.js';
 import { selectedLines, targetOf, type Selection } from './selection.js';
 
 /** The most keys, and bytes, of the cluster that are compared at once. */
 const BATCH_KEYS = 256;
 const BATCH_BYTES = 1024 * 1024;
-/** Batches of writes under way. */
+/** Batches of writes in flight. */
 const BATCHES_AT_ONCE = 6;
-const RETRY_PAUSE_MS = 500;
 
 export interface RestoreJob extends Selection {
   readonly kv: Kv<Uint8Array>;
@@ -37,6 +37,8 @@ export class Tally {
   readonly counts = { written: 0, deleted: 0, unchanged: 0, kept: 0, expired: 0 };
   /** Keys that were kept, although the backup has another value for them. */
   readonly notRestored = new SomeKeys();
+  /** Whether a write that is not in `counts` may have taken effect. */
+  hasUncountedWrites = false;
 }
 
 interface Stored extends Keyed {
@@ -106,7 +108,7 @@ export async function restore(job: RestoreJob, tally: Tally): Promise<void> {
       if (result.status === 'rejected') throw result.reason;
   };
   const write = (pair: Compared) =>
-    writeUntilDone(job, pair).then((result) => tally.counts[result]++);
+    writeUntilDone(job, pair, tally).then((result) => tally.counts[result]++);
   try {
     for await (const pairs of toWrite(job, tally)) {
       const writes = Promise.allSettled(pairs.map(write));
@@ -117,9 +119,9 @@ export async function restore(job: RestoreJob, tally: Tally): Promise<void> {
     await Promise.all(underWay);
   }
   if (job.others !== 'refuse' || tally.notRestored.count === 0) return;
-  const problem = `a program has written ${tally.notRestored.text} during the restore`;
+  const problem = `an application has written ${tally.notRestored.text} during the restore`;
   const advice =
-    'Only those were not restored. Stop the program, and run this again for the choices.';
+    'Only those were not restored. Stop the application, and run this again to see your options.';
   throw new CommandFailure(EXIT.conflict, 'OTHER_DATA', problem, advice);
 }
 
@@ -150,7 +152,11 @@ function valueToPut({ time }: RestoreJob, saved: Stored | undefined): Uint8Array
   return (saved?.expiresAtMs ?? Infinity) > time.wallMs() ? saved?.value : undefined;
 }
 
-async function writeUntilDone(job: RestoreJob, { name, left, right }: Compared): Promise<Result> {
+async function writeUntilDone(
+  job: RestoreJob,
+  { name, left, right }: Compared,
+  tally: Tally,
+): Promise<Result> {
   const { kv, time } = job;
   const key = keyOf(name);
   const beganMs = time.nowMs();
@@ -168,8 +174,11 @@ async function writeUntilDone(job: RestoreJob, { name, left, right }: Compared):
         : kv.put(key, value, { expiresAtMs }));
       if (shadowedBy === undefined) return value === undefined ? 'deleted' : 'written';
       // A delete from a clock that is a little ahead may have won. The next stamp is above it.
-      throw new KvError('UNAVAILABLE', `newer writes keep hiding the key ${shown(name)}`);
+      throw new KvError('UNAVAILABLE', `newer writes keep hiding the key ${shown(name)}`, {
+        outcome: 'unknown',
+      });
     } catch (error) {
+      if (!(error instanceof KvError) || error.outcome !== 'none') tally.hasUncountedWrites = true;
       if (value !== undefined && isJustExpired(job, error, expiresAtMs)) value = undefined;
       else await pauseOrThrow(job, error, beganMs);
     }
@@ -180,16 +189,6 @@ async function writeUntilDone(job: RestoreJob, { name, left, right }: Compared):
 function isJustExpired({ kv, time }: RestoreJob, error: unknown, expiresAtMs = Infinity): boolean {
   const isRefused = error instanceof KvError && error.code === 'INVALID_ARGUMENT';
   return isRefused && expiresAtMs <= time.wallMs() + 3 * kv.cluster().maxDriftMs;
-}
-
-async function pauseOrThrow(
-  { time, giveUpMs }: RestoreJob,
-  error: unknown,
-  sinceMs: number,
-): Promise<void> {
-  if (!(error instanceof KvError && error.retryable) || time.nowMs() - sinceMs >= giveUpMs)
-    throw error;
-  await time.pause(RETRY_PAUSE_MS);
 }
 
 async function* backedUp(selection: Selection): AsyncGenerator<Stored[]> {

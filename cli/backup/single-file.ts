@@ -1,10 +1,11 @@
 import { randomUUID } from 'node:crypto';
-import { open, rm, type FileHandle } from 'node:fs/promises';
+import { access, constants, open, rm, type FileHandle } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { TextDecoder } from 'node:util';
-import { usageError } from '../failure.js';
+import { refusal, usageError } from '../failure.js';
 import { openInput, withoutFirst } from '../input.js';
+import { note } from '../output/output.js';
 import { PRIVATE } from '../output/output-file.js';
 import { BackupFile } from './backup-file.js';
 import { ABANDONED } from './file-format.js';
@@ -68,11 +69,32 @@ async function abandonedBytes(chunks: AsyncIterable<Buffer>): Promise<number> {
 /** A restore reads twice. So a pipe is copied to a file, which is unlinked and so cannot remain. */
 async function spool(path: string): Promise<FileHandle> {
   const { chunks } = openInput(path === '-' ? undefined : path, 'pipe a backup into this command');
-  const place = join(tmpdir(), `kvctl-restore-${randomUUID()}`);
-  const handle = await open(place, 'wx+', PRIVATE);
+  const folder = await chooseSpoolFolder();
+  const explain = ({ code = 'EIO', message }: NodeJS.ErrnoException): never => {
+    throw refusal(
+      code,
+      `cannot keep a temporary copy of the input in ${folder}: ${message}`,
+      'Nothing was restored. Set TMPDIR to a writable folder with room for the backup, or name a file.',
+    );
+  };
+  const place = join(folder, `kvctl-restore-${randomUUID()}`);
+  const handle = await open(place, 'wx+', PRIVATE).catch(explain);
   await rm(place);
-  for await (const chunk of chunks as AsyncIterable<Buffer>) await handle.appendFile(chunk);
+  for await (const chunk of chunks as AsyncIterable<Buffer>)
+    await handle.appendFile(chunk).catch(explain);
   return handle;
+}
+
+/** Prefers the temporary folder. In a node's container, only the data volume may be writable. */
+async function chooseSpoolFolder(): Promise<string> {
+  const data = process.env['QUORATE_DATA'];
+  const isWritable = await access(tmpdir(), constants.W_OK).then(
+    () => true,
+    () => false,
+  );
+  if (isWritable || !data) return tmpdir();
+  note(`${tmpdir()} is not writable; keeping a temporary copy of the input in ${dirname(data)}`);
+  return dirname(data);
 }
 
 async function* chunksOf(handle: FileHandle): AsyncGenerator<Uint8Array> {

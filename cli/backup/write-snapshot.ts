@@ -1,4 +1,5 @@
 import type { Snapshot } from '../../src/client/snapshots/snapshot.js';
+import type { AccessRecord } from '../../src/core/access/access-record.js';
 import { formatVersion } from '../../src/core/records/version.js';
 import { keyAfter, prefixEnd } from '../../src/core/scans/key-range.js';
 import type { Entry } from '../../src/index.js';
@@ -20,6 +21,8 @@ export interface Writing {
   readonly previous?: string | undefined;
   /** What an interrupted backup has written. Its values need not be fetched again. */
   readonly part?: BackupFile | undefined;
+  /** Fetches the roles and revocations, if the backup is to include them. */
+  readonly fetchAccess?: () => Promise<AccessRecord | undefined>;
   readonly pieceCharacters?: number;
   /** Called after each batch with the number of keys so far. It may rest. */
   readonly onKeys: (keys: number) => Promise<void>;
@@ -29,6 +32,7 @@ export interface Counts {
   readonly keys: number;
   readonly changed: number;
   readonly deleted: number;
+  readonly access: AccessRecord | undefined;
 }
 
 /**
@@ -71,8 +75,11 @@ export async function writeSnapshot(writing: Writing, append: Append): Promise<C
     await file.add(changes);
     await writing.onKeys(state.keys);
   }
+  // Read last, to include what was revoked while the backup ran.
+  const access = await writing.fetchAccess?.();
+  if (access !== undefined) await file.addAccess(access);
   await file.end(state);
-  return { keys: state.keys, changed: file.lines - deleted, deleted };
+  return { keys: state.keys, changed: file.lines - deleted, deleted, access };
 }
 
 function compare({ origin, snapshot, chain, part }: Writing): AsyncIterable<Compared[]> {

@@ -17,14 +17,14 @@ const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
  * Compares compare-and-sets without contention and LINEARIZABLE reads with puts and reads at
  * QUORUM.
  *
- * At most one operation per record is under way, so `records` must be at least `inFlight`. Each
+ * At most one operation per record is in flight, so `records` must be at least `inFlight`. Each
  * compare-and-set expects the version that the previous one of its record wrote.
  */
 export class CasRun extends Benchmark<CasOperation> {
   readonly #plain: BenchRecords;
   readonly #compared: BenchRecords;
   readonly #versions: Version[] = [];
-  /** Ring of the records that have no operation under way. */
+  /** Ring of the records that have no operation in flight. */
   readonly #free: number[];
   #taken = 0;
   #returned = 0;

@@ -14,7 +14,7 @@ export function oneRoundOf({ operations, durationMs }: Extent): Extent {
   return { operations: Math.ceil(operations / ROUNDS), durationMs: durationMs / ROUNDS };
 }
 
-/** Closed loop: keeps `inFlight` operations under way. Resolves with the duration in ms. */
+/** Closed loop: keeps `inFlight` operations in flight. Resolves with the duration in ms. */
 export async function runClosedLoop(
   run: Operate,
   inFlight: number,
@@ -44,7 +44,7 @@ const TICK_MS = 1;
  * During a stall, a closed loop sends nothing. So it measures the stall once, although a user's
  * requests would have kept arriving and waited too (coordinated omission; Tene, "How NOT to measure
  * latency"). Here latency counts from the time when an operation was due. At most `inFlight`
- * operations are under way. The others wait, and the wait counts.
+ * operations are in flight. The others wait, and the wait counts.
  *
  * Operations that are due within the same millisecond start together.
  */

@@ -17,7 +17,7 @@ const AFTER_ERROR_MS = 50;
 /** If the probe is killed, its keys go by themselves. */
 const TTL_MS = 60_000;
 const VALUE = Buffer.from('probe');
-/** Errors that no retry can mend. */
+/** Errors that no retry can fix. */
 const FATAL = new Set(['FORBIDDEN', 'UNAUTHENTICATED', 'INVALID_ARGUMENT']);
 
 interface Pair extends Pick<LevelPair, 'write' | 'read' | 'overlaps' | 'after'> {
@@ -34,7 +34,7 @@ interface Pair extends Pick<LevelPair, 'write' | 'read' | 'overlaps' | 'after'> 
  * The SDK would send a read where it has sent the write, and see nothing stale. So each request
  * goes through a replica chosen at random, as if writer and reader were different programs. A read
  * may repair, so each write is read only once. Each pair of levels has one key, and one request
- * under way.
+ * in flight.
  */
 export class StalenessProbe {
   readonly #pairs: readonly Pair[];

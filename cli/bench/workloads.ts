@@ -14,21 +14,21 @@ export interface Workload {
 
 /** The core workloads of YCSB (Cooper et al. 2010), and two that only put or only get. */
 export const WORKLOADS = {
-  A: { about: '50 reads, 50 updates', shares: { read: 50, update: 50 }, distribution: 'zipfian' },
-  B: { about: '95 reads, 5 updates', shares: { read: 95, update: 5 }, distribution: 'zipfian' },
+  A: { about: '50% reads, 50% updates', shares: { read: 50, update: 50 }, distribution: 'zipfian' },
+  B: { about: '95% reads, 5% updates', shares: { read: 95, update: 5 }, distribution: 'zipfian' },
   C: { about: 'reads', shares: { read: 100 }, distribution: 'zipfian' },
   D: {
-    about: '95 reads of the latest, 5 inserts',
+    about: '95% reads of recent records, 5% inserts',
     shares: { read: 95, insert: 5 },
     distribution: 'latest',
   },
   E: {
-    about: '95 short scans, 5 inserts',
+    about: '95% short scans, 5% inserts',
     shares: { scan: 95, insert: 5 },
     distribution: 'zipfian',
   },
   F: {
-    about: '50 reads, 50 read-modify-writes',
+    about: '50% reads, 50% read-modify-writes',
     shares: { read: 50, modify: 50 },
     distribution: 'zipfian',
   },

@@ -1,6 +1,6 @@
 import type { X509Certificate } from 'node:crypto';
 import { existsSync } from 'node:fs';
-import { mkdir, readdir, rename } from 'node:fs/promises';
+import { mkdir, readdir, rename, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { Revocations } from '../../src/core/access/revocations.js';
 import type { Member } from '../../src/core/cluster/placement.js';
@@ -79,6 +79,8 @@ export class CaFolder {
     }
     const authority = await issueAuthority(cluster, fromNow(CA_LIFE_MS));
     await mkdir(folder, { mode: 0o700 });
+    // Keep the private keys out of Git, because the folder is often created inside a repository.
+    await writeFile(join(folder, '.gitignore'), '*\n');
     const ca = new CaFolder(folder, { cluster, members, authorities: [authority], runs: 0 });
     await ca.#save();
     const endsAtMs = validityOf(authority.certificate).notAfterMs;
@@ -101,6 +103,19 @@ export class CaFolder {
 
   get members(): readonly Member[] {
     return this.state.members;
+  }
+
+  /** The names of all identity files in the folder. */
+  async names(): Promise<string[]> {
+    const files = (await readdir(this.folder)).filter((file) =>
+      /^(?!ca\.pem$|\._).+\.pem$/.test(file),
+    );
+    return files.sort().map((file) => file.slice(0, -'.pem'.length));
+  }
+
+  /** The text of an identity file. Throws unless this CA has issued it to `name`. */
+  read(name: string): string {
+    return readPem(this.#identity(name).given);
   }
 
   /** Makes one more identity. `member` is for a node that the member list does not have yet. */
@@ -216,22 +231,21 @@ export class CaFolder {
 
   /** Reads and checks all identities first, so that a bad file leaves the folder unchanged. */
   async #identities(names?: readonly string[]): Promise<IdentitySource[]> {
-    const files = (await readdir(this.folder)).filter((file) =>
-      /^(?!ca\.pem$|\._).+\.pem$/.test(file),
+    return (names ?? (await this.names())).map((name) => this.#identity(name));
+  }
+
+  #identity(name: string): IdentitySource {
+    const source = new IdentitySource(this.#fileOf(name));
+    const { identity, label } = source;
+    // Otherwise whoever can put a file into the folder would have it signed.
+    const isOurs = this.state.authorities.some(({ certificate }) =>
+      isSignedBy(identity.certificate, certificate),
     );
-    return (names ?? files.sort().map((file) => file.slice(0, -'.pem'.length))).map((name) => {
-      const source = new IdentitySource(this.#fileOf(name));
-      const { identity, label } = source;
-      // Otherwise whoever can put a file into the folder would have it signed.
-      const isOurs = this.state.authorities.some(({ certificate }) =>
-        isSignedBy(identity.certificate, certificate),
-      );
-      if (isOurs && identity.holder.name === name) return source;
-      throw usageError(
-        isOurs ? `${label} belongs to ${identity.holder.name}` : `${label} is signed by another CA`,
-        'Nothing was changed. Move that file out of the folder.',
-      );
-    });
+    if (isOurs && identity.holder.name === name) return source;
+    throw usageError(
+      isOurs ? `${label} belongs to ${identity.holder.name}` : `${label} is signed by another CA`,
+      'Nothing was changed. Move that file out of the folder.',
+    );
   }
 
   async #rewrite(

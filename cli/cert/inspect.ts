@@ -17,7 +17,7 @@ const COLUMNS: readonly Column<CertificateReport>[] = [
 ];
 
 export function showCommand(): KvCommand {
-  return new KvCommand('show', 'say whose identity a file is, and until when it is valid')
+  return new KvCommand('show', 'show the holder and expiry time of an identity')
     .argument('[file]', 'an identity file, folder or context (default: --identity)')
     .action(async (file: string | undefined, _options: unknown, command: KvCommand) => {
       const source = file === undefined ? settingsOf(command).identity : openIdentity(file);
@@ -51,11 +51,11 @@ function authorityView(certificate: X509Certificate) {
 export function checkCommand(): KvCommand {
   return new KvCommand(
     'check',
-    'list the certificates in use; exit code 1 if one ends soon, or a node cannot take its file',
+    'list certificates in use; exit with 1 if one expires soon or a node cannot load its file',
   )
     .option(
       '--within <duration>',
-      'what counts as soon: 30d (default: the last fifth of its life)',
+      'report certificates that expire within this time, such as 30d (default: a fifth of their validity period)',
       durationArgument,
     )
     .run(async (settings, { within }: { readonly within?: number }) => {

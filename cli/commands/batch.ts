@@ -12,23 +12,24 @@ import { asKvError, EXIT } from '../failure.js';
 import { KvCommand } from '../kv-command.js';
 
 export function batchCommand(): KvCommand {
-  return new KvCommand('batch', 'run many operations, one JSON object per line')
-    .argument('[file]', 'file of operations (default, and -: standard input)')
-    .count('--at-once <n>', 'operations that run at the same time, 1 to 10000', 1, 10_000, 1_000)
+  return new KvCommand('batch', 'run many operations from a file, one JSON object per line')
+    .argument('[file]', 'input file, or - for standard input (the default)')
+    .count('--at-once <n>', 'number of concurrent operations, 1 to 10000', 1, 10_000, 1_000)
     .addOption(encodingOption())
     .addOption(dryRunOption())
     .details(
       `
-Each line is one of
-  {"op":"put","key":"a","value":"b"}    with "ttl":"30s" the value expires after that time
+Each input line has one of these forms:
+  {"op":"put","key":"a","value":"b"}    add "ttl":"30s" to make the value expire
   {"op":"get","key":"a"}
   {"op":"del","key":"a"}
-Write bytes that are not text as {"base64":"..."}. A JSON array of such objects works too.
+Write binary data as {"base64":"..."}. A JSON array of these objects is also accepted.
 
-Each operation is answered by one line of JSON, in the same order, whatever -o says. How many keys
-were written and deleted is said on stderr.
-A batch is not a transaction: operations run at the same time, and some may fail. With --at-once 1,
-each waits for the one before. Exit code 1: some operations failed.
+Prints one JSON line per operation, in input order, regardless of -o. The numbers of written and
+deleted keys go to stderr.
+
+A batch is not a transaction: operations run concurrently and can fail independently. Use --at-once
+1 to run them sequentially. Exits with 1 if any operation failed.
 
 Example:
   printf '%s\\n' '{"op":"put","key":"a","value":"1"}' '{"op":"get","key":"b"}' | kvctl batch`,

@@ -29,24 +29,29 @@ interface BenchFlags extends BenchOptions {
 const DEFAULT_SECONDS = 10;
 
 export function benchCommand(): KvCommand {
-  return new KvCommand('bench', 'measure throughput and latency with the workloads of YCSB')
-    .choice('--workload <name>', 'see below', [...Object.keys(WORKLOADS), 'cas'], 'A')
-    .count('--records <n>', 'records to work on', 1, 10_000_000, 10_000)
+  return new KvCommand('bench', 'measure throughput and latency with YCSB workloads')
+    .choice(
+      '--workload <name>',
+      'workload to run (see below)',
+      [...Object.keys(WORKLOADS), 'cas'],
+      'A',
+    )
+    .count('--records <n>', 'number of records in the data set', 1, 10_000_000, 10_000)
     .count('--operations <n>', 'stop after this many operations', 1, 1e12)
-    .count('--seconds <n>', `how long to start operations (default: ${DEFAULT_SECONDS})`, 1, 86_400)
+    .count('--seconds <n>', `duration of the run (default: ${DEFAULT_SECONDS})`, 1, 86_400)
     .addOption(durationOption('--warmup', 'run this long before measuring', '1s'))
-    .count('--in-flight <n>', 'operations under way at the same time', 1, 100_000, 256)
-    .count('--rate <n>', 'open loop: operations started each second', 1, 1_000_000)
+    .count('--in-flight <n>', 'maximum number of operations in flight', 1, 100_000, 256)
+    .count('--rate <n>', 'start this many operations per second (open loop)', 1, 1_000_000)
     .count('--value-bytes <n>', 'size of each value', 0, DEFAULT_LIMITS.maxValueBytes, 256)
-    .choice('--distribution <name>', 'which records get most requests', DISTRIBUTIONS)
-    .option('--prefix <prefix>', 'prefix of the keys it writes', 'bench/')
-    .count('--seed <n>', 'seed of the random choices', 0, 0xffff_ffff, 1)
-    .option('--no-load', 'use the records of an earlier run')
-    .option('--echo', 'also measure a bare gRPC echo server, and compare')
+    .choice('--distribution <name>', 'distribution of requests across records', DISTRIBUTIONS)
+    .option('--prefix <prefix>', "prefix for the benchmark's keys", 'bench/')
+    .count('--seed <n>', 'random seed', 0, 0xffff_ffff, 1)
+    .option('--no-load', 'skip loading, and reuse the records from an earlier run')
+    .option('--echo', 'also measure a bare gRPC echo server as a baseline')
     .addOption(
       new Option(
         '--staleness',
-        'instead: how often reads are stale, for each pair of levels',
+        'measure the rate of stale reads for each pair of consistency levels instead',
       ).conflicts([
         'workload',
         'records',
@@ -67,18 +72,19 @@ Workloads:
 ${Object.entries(WORKLOADS)
   .map(([name, { about, distribution }]) => `  ${name.padEnd(4)} ${about} (${distribution})`)
   .join('\n')}
-  cas  compare-and-sets without contention and LINEARIZABLE gets, in turn with puts and gets at
-       QUORUM, each for --seconds
+  cas  uncontended compare-and-sets and LINEARIZABLE gets, alternating with QUORUM puts and gets,
+       each for --seconds
 
-Without --rate, --in-flight operations are always under way (closed loop). With --rate, operations
-start on schedule, however slow the cluster is (open loop). Latency then counts from the time when
-an operation was due. At most --in-flight are under way, and the others wait.
+By default, the benchmark keeps --in-flight operations running (closed loop). With --rate, it
+schedules operations at a fixed rate however slowly the cluster responds (open loop), and measures
+latency from the scheduled start. Operations beyond --in-flight wait in a queue.
 
-It overwrites only keys of its own: --prefix, "user" and eight hexadecimal digits, with "quorum/" or
-"cas/" after the prefix for cas. The records stay in the cluster afterwards.
+Benchmark keys consist of --prefix, "user" and eight hexadecimal digits. The cas workload inserts
+"quorum/" or "cas/" after the prefix. No other keys are written. The records are not deleted
+afterwards.
 
---staleness writes a key through one replica, and reads it through one chosen at random: at once,
-and 1, 10 and 100 ms later. It takes only --seconds and --prefix, and deletes its 16 keys.
+--staleness writes a key through one replica, then reads it through a random replica after 0, 1, 10
+and 100 ms. It accepts only --seconds and --prefix, and deletes its 16 keys when it finishes.
 
 Examples:
   kvctl bench --workload put --seconds 20 --echo

@@ -7,20 +7,28 @@ import { KvCommand } from '../kv-command.js';
 type Flags = KeyFlags & { readonly delete?: true };
 
 export function casCommand(): KvCommand {
-  return new KvCommand('cas', 'replace a value if it is still the expected one (compare-and-set)')
+  return new KvCommand(
+    'cas',
+    'replace a value only if it matches the expected value (compare-and-set)',
+  )
     .argument('<key>', 'key as text')
     .argument('<expected>', 'expected current value, as text')
     .argument('[next]', 'new value, as text')
     .addOption(keyHexOption())
     .option('--delete', 'delete the key instead of storing NEXT')
-    .option('--ttl <duration>', 'NEXT expires after this time: 30s, 12h, 7d', ttlArgument)
-    .option('--receipt', 'show which replicas have stored it')
+    .option(
+      '--ttl <duration>',
+      'expire the new value after this time, such as 30s, 12h or 7d',
+      ttlArgument,
+    )
+    .option('--receipt', 'show which replicas acknowledged the write')
     .details(
       `
-Compares and writes in one atomic step, at level LINEARIZABLE. If the key holds another value,
-nothing is written, the exit code is 4, and the current value is printed.
+Compares and writes atomically at level LINEARIZABLE. If the value does not match, the command
+writes nothing, prints the current value, and exits with 4.
 
-To expect a version or an absent key, use kvctl put with --if-version or --if-absent.
+To compare versions, or to require that the key does not exist, use kvctl put with --if-version or
+--if-absent.
 
 Examples:
   kvctl cas stock/7 3 2

@@ -20,10 +20,10 @@ export function clockCommand(): KvCommand {
   return new KvCommand('clock', "show each node's clock and its offset from the others")
     .details(
       `
-OFFSET     the node's wall clock minus the median of its peers, as the node measures it.
-           Below 0, its clock is slow.
-HLC AHEAD  how far its hybrid logical clock is ahead of its wall clock
-REFUSALS   requests refused with CLOCK_DRIFT since the node started`,
+OFFSET     the node's wall clock minus the median of its peers' clocks, as measured by the node.
+           A negative offset means that its clock is behind.
+HLC AHEAD  how far the node's hybrid logical clock is ahead of its wall clock
+REFUSALS   requests rejected with CLOCK_DRIFT since the node started`,
     )
     .run(async (settings) => {
       const { cluster, nodes } = await reportNodes(settings);

@@ -5,11 +5,9 @@ import {
   PARTITIONS,
   type Placement,
 } from '../../src/core/cluster/placement.js';
-import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { bytesToDisplay, bytesToJson, printable } from '../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatMs } from '../output/durations.js';
 import { isoTime } from '../output/entry-view.js';
-import { warnOfFewReplicas } from '../../src/node/settings.js';
 import { unavailable, type CommandFailure } from '../failure.js';
 import {
   adviceOnSilent,
@@ -37,18 +35,25 @@ import { identityNotes } from '../cert/identity-notes.js';
 import { majority } from '../../src/core/quorums/consistency.js';
 import { changeCommands, seedsWarning } from '../members/change-commands.js';
 import { copyFindings, isCopy, orRescue, reportedAt } from '../observe/next-step.js';
-import { reachesMajority } from '../observe/peers.js';
+import { cutOffNote, reachesMajority } from '../observe/peers.js';
 import { KvCommand } from '../kv-command.js';
 import { idsOf } from '../../src/core/members/member-list.js';
+import { findLayoutMistakes } from '../tolerance/layout-risks.js';
+import { okToStopCommand } from '../tolerance/ok-to-stop.js';
+import { prepareStopCommand } from '../tolerance/prepare-stop.js';
+import { formatTolerance, renderTolerance } from '../tolerance/tolerance-view.js';
+import { reportLiveTolerance } from '../tolerance/unavailable-nodes.js';
 
 export function clusterCommand(): KvCommand {
   const command = new KvCommand(
     'cluster',
-    'look at the cluster, change its members, and finalize an upgrade',
+    'inspect the cluster, change its membership, or finalize an upgrade',
   )
     .addCommand(statusCommand())
     .addCommand(membersCommand())
     .addCommand(placementCommand())
+    .addCommand(okToStopCommand())
+    .addCommand(prepareStopCommand())
     .addCommand(finalizeCommand());
   for (const change of changeCommands()) command.addCommand(change);
   return command;
@@ -88,32 +93,36 @@ const RAW_STATUS_COLUMNS = STATUS_COLUMNS.filter(
 function statusCommand(): KvCommand {
   return new KvCommand(
     'status',
-    'show the state of every node; exit code 5 unless all serve, and a majority is connected',
+    'show the status of every node; exit with 5 unless all are serving and a majority is connected',
   )
     .details(
       `
-RTT        round trip from here to the node, through another one if its address does not work from here
-OFFSET     the node's clock minus the median of its peers
-KEYS       keys it stores, without deleted ones; expired ones count until they are removed
-WRITES, READS, REPAIRS, SHED
-           since the node started: requests it coordinated, outdated copies that its reads repaired,
-           and requests it refused because of overload
-STORE      size on disk. LIVE belongs to keys that are not deleted. DEAD is the rest, and most of it
-           is freed minutes after tombstones are dropped. Both are estimates, and are known some
-           minutes after a start.
-PEERS      how many of its peers it is connected to
+RTT        round-trip time to the node, through another node if it is not directly reachable
+OFFSET     the node's clock minus the median of its peers' clocks
+KEYS       stored keys, excluding deleted ones; expired keys count until they are removed
+WRITES, READS
+           requests that the node has coordinated since it started
+REPAIRS    stale copies fixed by read repair since the node started
+SHED       requests rejected because of overload since the node started
+STORE      size on disk. LIVE is the space used by existing keys. DEAD is the rest, most of which is
+           reclaimed minutes after tombstone garbage collection. Both are estimates, and appear a
+           few minutes after startup.
+PEERS      number of connected peers
 
-The second table shows how replicas repair each other:
+The second table shows hinted handoff and anti-entropy:
 
-HINTS OWED     keys that a node keeps for another node that missed the write
-DIFFERING      partitions that differed when the node last compared them with a peer
-REPAIRED       bytes of records copied by these comparisons since the node started
-LAST COMPARED  result and age of the last comparison with each peer
+HINTS OWED     keys waiting to be delivered to a node that missed a write
+DIFFERING      partitions that differed in the latest comparison with a peer
+REPAIRED       bytes copied by anti-entropy since the node started
+LAST COMPARED  result and age of the latest comparison with each peer
 
-All is well if no hints are owed, nothing differs, and the last comparisons are recent and equal.
-Nodes that share no keys, such as two of one zone, are never compared.
+In a healthy cluster, no hints are owed, no partitions differ, and all comparisons are recent and
+equal. Nodes that share no keys, such as two nodes in one zone, are never compared.
 
-The last lines name the features that all nodes know, and what an upgrade waits for.`,
+The third table shows the percentage of keys available at each consistency level: now, and in the
+worst case after one more node or zone fails. For a LOCAL level, the failed zone is a remote one.
+
+The last lines list the features that all nodes support, and the next step of a pending upgrade.`,
     )
     .run(async (settings) => {
       const { cluster, nodes } = await reportNodes(settings);
@@ -122,6 +131,8 @@ The last lines name the features that all nodes know, and what an upgrade waits 
       await printRows(format, columns, nodes, nodeView);
       if (format === 'table') {
         await writeData(`\n${renderTable(REPAIR_COLUMNS, nodes)}`);
+        const tolerance = formatTolerance(reportLiveTolerance({ cluster, nodes }));
+        await writeData(`\n${renderTolerance(tolerance, 'NOW')}`);
         await writeData(`\n${upgradeLines(nodes).map(printable).join('\n')}\n`);
       }
       const change = nodes.map(({ report }) => report?.memberChange?.change).find(Boolean);
@@ -137,8 +148,8 @@ The last lines name the features that all nodes know, and what an upgrade waits 
         if (report === undefined) note(`${id} cannot be reached: ${reason}`);
       }
       for (const line of identityNotes(nodes, Date.now())) note(line);
-      const fewReplicas = warnOfFewReplicas(cluster.members.length, cluster.replicationFactor);
-      if (fewReplicas !== undefined) note(fewReplicas);
+      for (const { sentence, advice } of findLayoutMistakes({ cluster, nodes }))
+        note(printable(`warning: ${sentence} ${advice}`));
       for (const { sentence, advice } of copyFindings({ cluster, nodes }))
         note(`${sentence} ${advice}`);
       requireAllAnswered(nodes, orRescue(START_SILENT, { cluster, nodes }));
@@ -181,11 +192,6 @@ export function notServingFailure(
   );
 }
 
-function cutOffNote({ nodeId, peers }: NodeStatusReport): string {
-  const tried = peers.map((peer) => `${peer.nodeId} at ${peer.address}`).join(', ');
-  return `${nodeId} reaches no majority of the members; it looks for ${tried}`;
-}
-
 /** Undefined when a majority of the members is connected. */
 function splitFailure(nodes: readonly NodeReport[]): CommandFailure | undefined {
   const able = nodes.filter(({ report }) => report !== undefined && reachesMajority(report));
@@ -208,7 +214,7 @@ function placementCommand(): KvCommand {
     'placement',
     'show how many partitions each node stores, or which nodes store a key',
   )
-    .option('--key <key>', 'show the preference list of this key')
+    .option('--key <key>', 'show the replicas of this key, in order of preference')
     .addOption(keyHexOption())
     .run(async (settings, options: { readonly key?: string; readonly keyHex?: true }) => {
       const format = settings.output;

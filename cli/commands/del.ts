@@ -24,18 +24,18 @@ interface DelOptions extends KeyFlags {
 export function delCommand(): KvCommand {
   return new KvCommand('del', 'delete keys')
     .argument('[keys...]', 'keys as text')
-    .option('--prefix <prefix>', 'delete all keys that start with this')
+    .option('--prefix <prefix>', 'delete all keys with this prefix')
     .addOption(keyHexOption())
-    .option('--receipt', 'show which replicas have stored it')
+    .option('--receipt', 'show which replicas acknowledged the delete')
     .addOption(dryRunOption().conflicts('receipt'))
     .details(
       `
-Prints the version of each delete. Deleting an absent key succeeds. Exit code 4: a key has a newer
-version, so the delete has no effect on it.
+Prints the version of each delete. Deleting a key that does not exist succeeds. Exits with 4 if a
+delete had no effect because the key has a newer version.
 
-Several keys are deleted one after the other. The first failure ends the command, and the keys that
-were deleted before it are printed. With --prefix, the number of deleted keys is printed. Keys
-written while it runs may remain.
+Multiple keys are deleted in order. The command stops at the first failure, and prints the keys
+deleted so far. With --prefix, it prints the number of deleted keys. Keys that are written while it
+runs may not be deleted.
 
 Examples:
   kvctl del user/42

@@ -16,22 +16,22 @@ import { keyArgument, keyHexOption, type Settings } from '../settings.js';
 import { KvCommand } from '../kv-command.js';
 
 export function explainCommand(): KvCommand {
-  return new KvCommand('explain', "show every replica's copy of a key, and why the winner wins")
+  return new KvCommand('explain', "show each replica's copy of a key, and explain which one wins")
     .argument('<key>', 'key as text')
     .addOption(keyHexOption())
     .details(
       `
-Reads the copies and repairs nothing. Exit code 8: the replicas that answered differ. 5: a replica
-did not answer. The first line names the node that has read the copies: of those in --endpoints,
-the one that reached the most replicas.
+Does not trigger read repair. Exits with 8 if the responding replicas differ, or with 5 if a
+replica did not respond. The first line shows which node read the copies: the one in --endpoints
+that reached the most replicas.
 
-The second table shows what each replica knows about the key besides its copy:
+The second table shows each replica's repair state for the key:
 
-OWES IT TO        nodes that missed a write of the key, and get it from this replica (hints)
+OWES IT TO        nodes that missed a write to the key, for which this replica holds a hint
 HORIZON PROMISED, COMMITTED
-                  the tombstone GC horizon of the partition. A node drops tombstones up to the
-                  committed horizon. Some nodes do so later, which does not count as a difference.
-LAST COMPARED     its last comparison with each peer
+                  the partition's tombstone GC horizon. Tombstones up to the committed horizon are
+                  dropped. Some nodes drop them later, which does not count as a difference.
+LAST COMPARED     the latest anti-entropy comparison with each peer
 
 Example:
   kvctl explain user/42`,

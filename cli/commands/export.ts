@@ -26,23 +26,27 @@ const SEPARATORS = [',', ';', '|', 'tab'];
 const PIECE_CHARACTERS = 64 * 1024;
 
 export function exportCommand(): KvCommand {
-  return new KvCommand('export', 'write keys and values to a file that import can read')
-    .argument('[file]', 'file to write (default, and -: standard output)')
-    .option('--prefix <prefix>', 'only keys that start with this')
+  return new KvCommand('export', 'export keys and values to a JSON or CSV file')
+    .argument('[file]', 'output file, or - for standard output (the default)')
+    .option('--prefix <prefix>', 'export only keys with this prefix')
     .addOption(keyHexOption())
-    .option('--values', 'only values, which must be JSON, as imported records are')
-    .choice('--format <format>', 'default: by file name, else jsonl', RECORD_FORMATS)
+    .option('--values', 'export only the values, which must be JSON')
+    .choice(
+      '--format <format>',
+      'output format (default: based on the file name, otherwise jsonl)',
+      RECORD_FORMATS,
+    )
     .option(
       '--columns <names>',
-      'columns of CSV with --values (default: the fields of the first record)',
+      'CSV columns for --values (default: the fields of the first record)',
     )
-    .choice('--separator <character>', 'between the cells of CSV (default: ,)', SEPARATORS)
-    .option('--bom', 'start CSV with a byte order mark, which Excel needs for accents')
+    .choice('--separator <character>', 'CSV field separator (default: ,)', SEPARATORS)
+    .option('--bom', 'start CSV with a byte order mark, which Excel needs for non-ASCII text')
     .details(
       `
-Writes {"key": ..., "value": ..., "version": ...} for each key, in key order, with "expiresAt" if
-the value expires. Reads at QUORUM unless --consistency is given. The file appears only once it is
-complete. With --values, the times of expiry are not written.
+Writes {"key": ..., "value": ..., "version": ...} for each key, in key order, in a form that kvctl
+import can read. Values that expire also have "expiresAt", except with --values. Reads at QUORUM by
+default. The output file appears only when the export is complete.
 
 Examples:
   kvctl export backup.jsonl

@@ -8,17 +8,13 @@ import { asKvError } from '../failure.js';
 export function finalizeCommand(): KvCommand {
   return new KvCommand(
     'finalize',
-    'end an upgrade: afterwards no node can go back to the earlier release',
+    'enable the new data format after an upgrade; releases that cannot read it can no longer run',
   )
-    .option(
-      '--dead <nodes>',
-      'do not wait for these members, which are gone for good, for example n2',
-      listArgument,
-    )
+    .option('--dead <nodes>', 'skip these permanently lost members, for example n2', listArgument)
     .details(
       `
-Every member must serve, with the new release. Requests go on meanwhile. If the command fails, it is
-safe to run it again. A new cluster finalizes by itself.`,
+All members must be serving with the new release. Requests are not interrupted. If the command
+fails, it is safe to run it again. A new cluster finalizes automatically.`,
     )
     .run(async (settings, { dead = [] }: { readonly dead?: string[] }) => {
       const { nodes } = await reportNodes(settings);

@@ -12,12 +12,12 @@ export function getCommand(): KvCommand {
     .argument('<key>', 'key as text')
     .addOption(keyHexOption())
     .option('--with-version', 'print the version and a tab before the value')
-    .option('--receipt', 'show which replicas answered')
+    .option('--receipt', 'show which replicas responded')
     .details(
       `
-Prints only the bytes of the value, followed by a line break on a terminal. If the key is absent
-(never written, deleted or expired), prints nothing and exits with 3. -o table and -o json also show
-when the value was written and when it expires.
+Prints the raw value, adding a newline only on a terminal. If the key does not exist, was deleted
+or has expired, prints nothing and exits with 3. Use -o table or -o json to also see when the value
+was written and when it expires.
 
 Examples:
   kvctl get user/42

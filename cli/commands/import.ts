@@ -40,61 +40,66 @@ interface ImportOptions {
 const warn = (line: string) => note(`warning: ${line}`);
 
 export function importCommand(): KvCommand {
-  return new KvCommand('import', 'store the records of a file: JSON lines, a JSON array or CSV')
-    .argument('[file]', 'file to read (default, and -: standard input)')
-    .option('--key <template>', 'how to make the key from fields of the record (see below)')
+  return new KvCommand('import', 'import records from JSON lines, a JSON array or CSV')
+    .argument('[file]', 'input file, or - for standard input (the default)')
+    .option(
+      '--key <template>',
+      "template that builds each key from the record's fields (see below)",
+    )
     .option('--value <field>', 'store this field instead of the whole record')
-    .choice('--format <format>', 'default: by file name or first character', RECORD_FORMATS)
+    .choice(
+      '--format <format>',
+      'input format (default: based on the file name or first character)',
+      RECORD_FORMATS,
+    )
     .addOption(encodingOption())
     .option(
       '--separator <character>',
-      'between the cells of CSV: , ; | tab (default: as in the header)',
+      'CSV field separator: , ; | or tab (default: detected from the header)',
       separatorArgument,
     )
     .choice(
       '--from <store>',
-      'read output of "etcdctl get -w json" or "consul kv export"; etcd-keys: keys only',
+      'import the output of "etcdctl get -w json" or "consul kv export"; use etcd-keys if it has no values',
       FOREIGN_STORES,
     )
-    .count('--concurrency <n>', 'puts under way at the same time, 1 to 4096', 1, 4_096, 2_048)
-    .addOption(
-      durationOption('--give-up', 'stop if a record could not be stored for this long', '60s'),
-    )
+    .count('--concurrency <n>', 'number of puts in flight, 1 to 4096', 1, 4_096, 2_048)
+    .addOption(durationOption('--give-up', 'stop after retrying a record for this long', '60s'))
     .option(
       '--ttl <duration>',
-      'records expire after this time, unless they have their own: 30s, 12h, 7d',
+      'TTL for records that have no expiry of their own, such as 30s, 12h or 7d',
       ttlArgument,
     )
     .option(
       '--ttl-field <field[:unit]>',
-      'records expire after the duration in this field; numbers need a unit, as in ttl:s',
+      "read each record's TTL from this field; numbers need a unit, as in ttl:s",
       expiryFieldArgument('ttl'),
     )
     .option(
       '--expires-field <field[:unit]>',
-      'records expire at the time in this field: ISO 8601, or with a unit a number since 1970',
+      "read each record's expiry time from this field: ISO 8601, or a Unix timestamp if you add a unit",
       expiryFieldArgument('expires'),
     )
     .addOption(dryRunOption())
     .option('--rejects <file>', 'write rejected records to this file, as JSON lines')
-    .option('--resume-file <file>', 'where the progress is saved (default: FILE.quorate-resume)')
-    .option('--restart', 'start from the beginning, and ignore the resume file')
+    .option('--resume-file <file>', 'checkpoint file (default: FILE.quorate-resume)')
+    .option('--restart', 'ignore the checkpoint and start from the beginning')
     .details(
       `
---key builds the key of each record from its fields: {name}, or {place.name} for a nested field.
-{{ is a literal brace. The value is the whole record as JSON. A record without such a field is
-rejected; an empty one gets a warning. If two records have the same key, the later one wins.
+In --key, {name} inserts a field, {place.name} a nested field, and {{ a literal brace. The value is
+the whole record as JSON. A record is rejected if a key field is missing; an empty field causes a
+warning. If two records have the same key, the later one wins.
 
-Without --key, records are as export writes them: {"key": ..., "value": ...}, with "expiresAt" or
-"ttl": "30s" if the value expires. Records that have already expired are counted and not stored.
-An expiry of -1 means none. A field that is not used gets one warning, which --dry-run shows too.
+Without --key, records must be in export format: {"key": ..., "value": ...}, optionally with
+"expiresAt" or "ttl": "30s". Expired records are counted but not stored, and -1 means no expiry.
+Each unused field causes one warning, even with --dry-run.
 
-Format, separator and encoding are detected from the beginning of the file. If they are unclear,
-nothing is stored, and the error names the option to give. The header of a CSV file is the first
-line that has all fields of --key. Titles may stand above it.
+The format, separator and encoding are detected from the start of the file. If they are ambiguous,
+nothing is stored and the error says which option to pass. The CSV header is the first line that
+contains all fields of --key; any title lines above it are skipped.
 
-To continue an interrupted import, run the same command again. Exit code 1: records were rejected,
-or the import stopped.
+To resume an interrupted import, run the same command again. Exits with 1 if records were rejected
+or the import stopped early.
 
 Examples:
   kvctl import cities.json --key 'city/{country}/{name}/{lat},{lng}'

@@ -8,7 +8,7 @@ import { complete, COMPLETION_SCRIPTS, completionText } from '../completion.js';
 import { KvCommand } from '../kv-command.js';
 
 export function completionCommand(): Command {
-  return new KvCommand('completion', 'print the script that completes kvctl commands in a shell')
+  return new KvCommand('completion', 'print a shell completion script')
     .addArgument(new Argument('<shell>').choices(Object.keys(COMPLETION_SCRIPTS)))
     .details(
       `
@@ -33,7 +33,7 @@ export function completeCommand(program: Command): Command {
 }
 
 export function versionCommand(): KvCommand {
-  return new KvCommand('version', 'print the release of kvctl').run((settings) => {
+  return new KvCommand('version', 'print the kvctl version').run((settings) => {
     const view = { kvctl: RELEASE, node: process.version };
     return printFields(settings.output, Object.entries(view), view);
   });

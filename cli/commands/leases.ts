@@ -4,11 +4,10 @@ import type { Kv, Leader } from '../../src/index.js';
 import { withKv } from '../connection.js';
 import { CommandFailure, EXIT, usageError } from '../failure.js';
 import { KvCommand } from '../kv-command.js';
-import { parseDurationMs } from '../output/durations.js';
 import { printFields, type OutputFormat } from '../output/output.js';
 import { interruption } from '../process/interruption.js';
 import { onceHeld, release, runWhile, type HeldLease } from '../process/run-while.js';
-import { durationArgument, durationBetween, graceOption } from '../settings.js';
+import { waitArgument, durationBetween, graceOption } from '../settings.js';
 
 interface LeaseFlags {
   readonly as?: string;
@@ -25,13 +24,13 @@ function leaseCommand(name: string, description: string, holder: string): KvComm
     .option('--as <text>', `${holder} (default: HOST:PID)`)
     .option(
       '--ttl <duration>',
-      'how long others wait after the holder has died, 100ms to 24h (default: 10s)',
+      'lease duration: how long others wait if the holder dies, 100ms to 24h (default: 10s)',
       durationBetween(100, 86_400_000, 'a duration of 100ms to 24h with its unit: 30s, 5m'),
     )
     .option(
       '--wait <duration>',
-      'give up waiting after this long; 0: do not wait (default: never)',
-      (text) => (parseDurationMs(text) === 0 || text === '0' ? 0 : durationArgument(text)),
+      'maximum time to wait, or 0 to fail immediately (default: no limit)',
+      waitArgument,
     )
     .addOption(graceOption());
 }
@@ -40,28 +39,30 @@ export function lockCommand(): KvCommand {
   return leaseCommand(
     'lock',
     'run a command while holding a lock',
-    'name that waiting processes see for this holder',
+    'holder name shown to waiting processes',
   )
-    .argument('<name>', 'name of the lock; its key is lock/NAME')
+    .argument('<name>', 'lock name; the lock is stored in the key lock/NAME')
     .argument('<command...>', 'the command and its arguments')
     .details(
       `
-Waits for the lock, runs the command, and releases the lock once the command and all processes that
-it started have ended. The lock is renewed while the command runs. If kvctl or its machine dies,
-others get the lock after --ttl. Options of kvctl go before the command.
+Acquires the lock, runs the command, and releases the lock after the command and all its child
+processes have exited. The lease is renewed automatically. If kvctl or its machine dies, the lock
+becomes available after --ttl. Put kvctl options before the command.
 
-Exit codes: that of the command; 128 plus the number of the signal that killed it; 126 or 127 if it
-could not be started; 6 if --wait was over before the lock was free; 9 if the lock was lost, because
-the cluster could not be reached for too long.
+Returns the command's exit code, or:
+  6         the lock was not acquired within --wait
+  9         the lock was lost because the cluster was unreachable for too long
+  126, 127  the command could not be started
+  128 + N   the command was killed by signal N
 
-Ctrl-C, Ctrl-Z and signals reach the command and all processes that it started. They are ended with
-SIGTERM, and after --grace with SIGKILL, if kvctl gets SIGTERM, is killed, or loses the lock.
-Processes that the command leaves behind are ended in the same way.
+Ctrl-C, Ctrl-Z and other signals are forwarded to the command and its children. If kvctl receives
+SIGTERM, is killed or loses the lock, they get SIGTERM, followed by SIGKILL after --grace.
+Processes that the command leaves behind are stopped in the same way.
 
-A lock alone cannot stop a late write: the command may have been paused or cut off while
-another holder got the lock. So the command gets a fencing token in QUORATE_TOKEN. Each
-holder's token sorts after those of earlier holders. Have the system that the command writes to
-refuse every token that is lower than the highest it has seen.
+A lock alone cannot prevent a late write from a command that was paused or disconnected while the
+lock changed hands. To guard against this, use the fencing token in QUORATE_TOKEN. Each holder's
+token sorts after all earlier ones, so the system that you write to can reject any token lower than
+the highest it has seen.
 
 Examples:
   kvctl lock nightly ./backup.sh /data
@@ -84,23 +85,28 @@ Examples:
 export function electCommand(): KvCommand {
   return leaseCommand(
     'elect',
-    'run for leader, or watch who leads',
-    'name that others see for this candidate',
+    'take part in a leader election, or observe one',
+    'candidate name shown to others',
   )
-    .argument('<name>', 'name of the election; its key is election/NAME')
-    .argument('[command...]', 'what to run while leading; without it: lead until SIGINT or SIGTERM')
-    .option('--observe', 'only print the current leader, and each new one')
+    .argument('<name>', 'election name; the election is stored in the key election/NAME')
+    .argument(
+      '[command...]',
+      'command to run as leader (default: hold the leadership until SIGINT or SIGTERM)',
+    )
+    .option('--observe', 'print the current leader and each change, without becoming a candidate')
     .details(
       `
-Waits until this candidate is the leader. Then it runs the command, or prints the leader and waits
-for SIGINT or SIGTERM. At the end it resigns, and the next candidate leads at once. If it dies, the
-next one leads after --ttl.
+Waits to become the leader, then runs the command. Without a command, it prints the leader and
+waits for SIGINT or SIGTERM. On exit it resigns, and the next candidate takes over immediately. If
+it dies instead, the next candidate takes over after --ttl.
 
-A command is run and ended as by kvctl lock, and finds the fencing token of its term in
-QUORATE_TOKEN.
+The command is started and stopped as with kvctl lock. It receives the fencing token for its term
+in QUORATE_TOKEN.
 
-Exit codes: that of the command; without a command 0 after SIGINT or SIGTERM; 6 if it did not lead
-within --wait; 9 if the leadership was lost.
+Returns the command's exit code, or:
+  0  stopped by SIGINT or SIGTERM, when there is no command
+  6  not elected within --wait
+  9  the leadership was lost
 
 Examples:
   kvctl elect scheduler --as "$(hostname)" ./scheduler

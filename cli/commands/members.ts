@@ -10,14 +10,15 @@ const MAX_MATRIX = 9;
 type MemberRow = ReturnType<typeof memberRows>[number];
 
 export function membersCommand(): KvCommand {
-  return new KvCommand('members', 'show the member list, and which nodes believe each other alive')
+  return new KvCommand('members', "list the members, and each node's view of which ones are alive")
     .details(
       `
-Each BY column shows what that node has learned by gossip about the others, and for how long:
-alive, suspect (did not answer, but may be alive) or dead. ? means that the node did not answer.
+Each BY column shows one node's gossip state for the others, and how long that state has lasted:
+alive, suspect (not responding, but possibly alive) or dead. ? means that the reporting node did
+not respond.
 
-Nodes ask replicas first that they believe alive. A belief changes neither the member list nor which
-node stores which key.`,
+Nodes prefer replicas that they consider alive. Gossip never changes the member list or data
+placement.`,
     )
     .run(async (settings) => {
       const { cluster, nodes } = await reportNodes(settings);

@@ -28,9 +28,9 @@ const PEER_COLUMNS: readonly Column<PeerStatusReport>[] = [
 export function nodeCommand(): KvCommand {
   const command = new KvCommand(
     'status',
-    'show the state of one node and its peers; exit code 5 unless it serves',
+    'show the status of one node and its peers; exit with 5 unless it is serving',
   )
-    .argument('[node]', 'id or HOST:PORT (default: the first endpoint)')
+    .argument('[node]', 'node id or HOST:PORT (default: the first endpoint)')
     .run(async (settings, name: string | undefined) => {
       const { endpoint, address, through, status } = await statusOf(
         name ?? (settings.endpoints[0] as string),
@@ -84,7 +84,7 @@ export function nodeCommand(): KvCommand {
       const failure = notServingFailure([{ id: status.nodeId, report: status }]);
       if (failure !== undefined) throw failure;
     });
-  return new KvCommand('node', 'look at one node').addCommand(command);
+  return new KvCommand('node', 'inspect a single node').addCommand(command);
 }
 
 function contentsText(contents: ContentsReport | undefined): string {

@@ -15,17 +15,17 @@ const RESULTS = {
 
 export function outcomeCommand(): KvCommand {
   return new KvCommand('outcome', 'find out whether a LINEARIZABLE write took effect')
-    .argument('<id>', 'request id from the result or error of the write: VERSION@KEY')
+    .argument('<id>', "request id from the write's result or error: VERSION@KEY")
     .details(
       `
-For a write that ended without an answer. Exit codes:
-  0  it took effect
-  4  it was a compare-and-set that found another value, and wrote nothing
-  3  it has not taken effect, and asking has made sure that it never will
-  1  it is too old to know
+Use this after a write fails with an unknown outcome. The exit code gives the result:
+  0  the write took effect
+  4  the write was a compare-and-set whose condition failed, so nothing was written
+  3  the write did not take effect, and is now guaranteed never to
+  1  the write is too old for its outcome to be known
 
-Each key remembers its last 127 LINEARIZABLE requests for about a minute. A write at another level
-that replaces the value erases that memory.
+Each key remembers its last 127 LINEARIZABLE requests for about a minute. Overwriting the value at
+another consistency level clears this history.
 
 Example:
   kvctl outcome 01a204b392e8-0000-0424f10091728777@stock/7`,

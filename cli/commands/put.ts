@@ -12,29 +12,31 @@ type Options = KeyFlags & ExpectFlags & { readonly file?: string };
 export function putCommand(): KvCommand {
   return new KvCommand('put', 'store a value under a key')
     .argument('<key>', 'key as text')
-    .argument('[value]', 'value as text (default, and -: standard input)')
+    .argument('[value]', 'value as text, or - for standard input (the default)')
     .addOption(keyHexOption())
     .option('--file <path>', 'read the value from a file')
-    .option('--ttl <duration>', 'the value expires after this time: 30s, 12h, 7d', ttlArgument)
-    .option('--if-version <version>', 'only if the key still has this version')
-    .option('--if-value <text>', 'only if the key holds this value')
-    .option('--if-absent', 'only if the key is absent')
-    .option('--receipt', 'show which replicas have stored it')
+    .option(
+      '--ttl <duration>',
+      'expire the value after this time, such as 30s, 12h or 7d',
+      ttlArgument,
+    )
+    .option('--if-version <version>', 'write only if the key has this version')
+    .option('--if-value <text>', 'write only if the key has this value')
+    .option('--if-absent', 'write only if the key does not exist')
+    .option('--receipt', 'show which replicas acknowledged the write')
     .details(
       `
-Prints the version of the write. Exit code 4: the key has a newer version, so the write has no
-effect.
+Prints the version of the write. Exits with 4 if the write had no effect because the key has a
+newer version.
 
-With --ttl, the key is absent again after that time, which counts from the time in the version. A
-later put without --ttl does not expire.
+--ttl is measured from the timestamp in the version. A later put without --ttl removes the expiry.
 
-Without VALUE, the value must be piped in for this command alone. Empty input is refused, and so is
-the rest of a list that a shell loop is reading. With -, standard input is read whatever it is. ''
-stores an empty value.
+--if-version, --if-value and --if-absent make the put a LINEARIZABLE compare-and-set. If the
+condition fails, the command writes nothing, prints the current value, and exits with 4.
 
-With --if-version, --if-value or --if-absent, the put is a compare-and-set at level LINEARIZABLE. If
-the key does not hold what you expect, nothing is written, the exit code is 4, and the current value
-is printed.
+If you omit VALUE, it is read from standard input. To catch scripting mistakes, the command rejects
+empty input and input that belongs to a shell loop. Pass - to skip these checks, or '' to store an
+empty value.
 
 Examples:
   kvctl put user/42 '{"name":"Ada"}'

@@ -34,21 +34,26 @@ interface Flags {
 }
 
 export function repairCommand(): KvCommand {
-  return new KvCommand('repair', 'compare all nodes with each other now, and repair what differs')
-    .option('--node <id>', 'only this node, with each of its peers')
-    .option('--accept-loss', 'with --node: give up damaged records that cannot be repaired')
+  return new KvCommand('repair', 'compare all replicas now, and repair any differences')
+    .option('--node <id>', 'compare only this node with its peers')
+    .option(
+      '--accept-loss',
+      'with --node: accept the loss of damaged records that cannot be repaired',
+    )
     .details(
       `
-Nodes also do this by themselves all the time, one peer after another. This command does it at once.
+Anti-entropy already does this in the background, one peer at a time. Use this command when you do
+not want to wait.
 
-KEYS is how many keys differed. PULLED records were copied to NODE, PUSHED ones to its peer. Exit
-code 5: some nodes could not be compared.
+KEYS is the number of keys that differed. PULLED counts records copied to NODE, and PUSHED counts
+records copied to its peer. Exits with 5 if some nodes could not be compared.
 
-A damaged record is repaired from other replicas, usually within a minute. If there are none, or they
-are gone or damaged too, it stays damaged, and holds up rebuilds and member changes. --accept-loss
-replaces each such record by the newest copy that can be read now, or removes it. The last writes of
-the keys that it prints may be lost, so start all nodes that still exist first. Only replicas that
-serve are asked. cluster/docs/recovery.md says what this means for locks and transactions.
+A damaged record is normally repaired from other replicas within a minute. If there are none, or
+they are lost or damaged too, the record blocks rebuilds and membership changes. --accept-loss
+replaces it with the newest intact copy on any serving replica, which may be an older copy on the
+same node. If no copy exists, it removes the key. The printed keys may lose their latest writes, so
+start all surviving nodes first. See cluster/docs/recovery.md for the effect on locks and
+transactions.
 
 Examples:
   kvctl repair
@@ -82,7 +87,7 @@ Examples:
     });
 }
 
-/** One after the other, because a node refuses a comparison while another one is under way. */
+/** One after the other, because a node refuses a comparison while another one is in progress. */
 async function repairAll(nodes: readonly NodeReport[], settings: Settings): Promise<RepairRow[]> {
   using progress = new Progress({ verb: 'copied', items: 'records' });
   const rows: RepairRow[] = [];
@@ -147,7 +152,7 @@ export function failureOf(
 function resultOf(row: RepairRow): string {
   if (row.unreachable) return `unreachable: ${row.reason}`;
   if (!row.complete) return `incomplete: ${withoutName(row.peer, row.reason)}`;
-  return row.differing === 0 ? 'equal' : 'mended';
+  return row.differing === 0 ? 'equal' : 'repaired';
 }
 
 function counted(title: string, cell: (row: PeerRepairReport) => string): Column<RepairRow> {

@@ -1,4 +1,4 @@
-import { logIn, statusOf } from '../../src/client/sagas/run-log.js';
+import { parseRunLog, statusOf } from '../../src/client/sagas/run-log.js';
 import type { Kv, SagaStatus } from '../../src/index.js';
 import { withKv } from '../connection.js';
 import { notFound } from '../failure.js';
@@ -28,20 +28,21 @@ const COLUMNS: readonly Column<Row>[] = [
 
 const STATES = `
 States:
-  running    a process works on its steps
-  undoing    a step has failed for good, and those before it are being undone
-  stuck      an undo has failed. It is tried until it succeeds: remove the cause
-  abandoned  its process is silent. Start one that calls resume() of this saga
-  unreadable its log was overwritten. Repair or delete the key that PROBLEM names
-  done, undone  it has ended`;
+  running     a process is executing the steps
+  undoing     a step failed permanently, and the earlier steps are being undone
+  stuck       an undo failed and is retried until it succeeds; fix the cause
+  abandoned   the process stopped responding; start one that calls the saga's resume()
+  unreadable  the run's log was overwritten; repair or delete the key shown under PROBLEM
+  done        all steps completed
+  undone      the run was rolled back`;
 
-const NAMESPACE_HELP = 'the namespace in which the program defines the saga';
+const NAMESPACE_HELP = 'namespace in which the application defines the saga';
 
 export function sagaCommand(): KvCommand {
-  const list = new KvCommand('list', 'list the open runs')
-    .argument('[saga]', 'only those of this saga')
-    .option('--all', 'also runs that have ended')
-    .count('--limit <n>', 'at most this many runs', 1, 100_000, 1_000)
+  const list = new KvCommand('list', 'list unfinished runs')
+    .argument('[saga]', 'list only runs of this saga')
+    .option('--all', 'include finished runs')
+    .count('--limit <n>', 'maximum number of runs to list', 1, 100_000, 1_000)
     .option('--namespace <prefix>', NAMESPACE_HELP)
     .details(`${STATES}\n\nExample:\n  kvctl saga list buy --all`)
     .run(async (settings, saga: string | undefined, options: ListFlags) => {
@@ -80,7 +81,7 @@ export function sagaCommand(): KvCommand {
       ];
       await printFields(settings.output, fields, { ...view, ...more });
     });
-  return new KvCommand('saga', 'look at the runs of sagas').addCommand(list).addCommand(show);
+  return new KvCommand('saga', 'inspect saga runs').addCommand(list).addCommand(show);
 }
 
 /** Undefined if there is none, or if a program keeps something else under its key. */
@@ -88,7 +89,7 @@ async function readRun(kv: Kv<Uint8Array>, saga: string, id: string): Promise<Ro
   const [stored, lease] = await Promise.all(
     ['run', 'open'].map((kind) => kv.getEntry(`${saga}/${kind}/${id}`)),
   );
-  const log = logIn(stored?.value);
+  const log = parseRunLog(stored?.value);
   if (log === undefined) {
     if (stored === undefined || lease === undefined) return undefined;
     const error = `saga/${saga}/run/${id} does not hold the log of a run`;

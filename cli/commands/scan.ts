@@ -34,27 +34,30 @@ const ROWS_A_BLOCK = 500;
 /** A command that takes a range of keys, which {@link rangeOf} reads. */
 export function rangeCommand(name: string, description: string): KvCommand {
   return new KvCommand(name, description)
-    .argument('[prefix]', 'only keys that start with this; the same as --prefix')
-    .option('--prefix <prefix>', 'only keys that start with this')
-    .option('--from <key>', 'from this key, inclusive')
-    .option('--to <key>', 'to this key, exclusive');
+    .argument('[prefix]', 'include only keys with this prefix (same as --prefix)')
+    .option('--prefix <prefix>', 'include only keys with this prefix')
+    .option('--from <key>', 'start of the key range (inclusive)')
+    .option('--to <key>', 'end of the key range (exclusive)');
 }
 
 export function scanCommand(): KvCommand {
   return rangeCommand('scan', 'print keys in order, with their values')
-    .option('--reverse', 'from the last key to the first')
+    .option('--reverse', 'scan in descending key order')
     .count('--limit <n>', 'print at most this many keys', 1, Number.MAX_SAFE_INTEGER)
-    .option('--keys-only', 'print only keys; values are not even sent')
+    .option('--keys-only', 'omit the values; add -o raw to print only keys')
     .addOption(keyHexOption())
     .details(
       `
-The table shows the beginning of each value, and when it expires. For whole values use -o raw (key,
-tab, value) or -o jsonl (one object per line). Deleted and expired keys are not printed.
+The default table shows truncated values and their expiry times. For complete values, use -o raw
+(key, tab, value) or -o jsonl (one object per line). Deleted and expired keys are skipped.
+
+With --keys-only, the table still includes a header and versions. Add -o raw to print one key per
+line.
 
 Examples:
   kvctl scan city/CH/ --limit 10
   kvctl scan --from user/1 --to user/2 -o jsonl
-  kvctl scan --prefix city/ --keys-only -o raw | wc -l`,
+  kvctl scan --prefix city/ --keys-only -o raw > keys.txt`,
     )
     .run(async (settings, argument: string | undefined, options: ScanFlags) => {
       const range = rangeOf(argument, options);

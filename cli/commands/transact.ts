@@ -31,24 +31,21 @@ interface TransactOptions {
 const MAX_LINES = 2 * MAX_TRANSACTION_KEYS;
 
 export function transactCommand(): KvCommand {
-  return new KvCommand(
-    'transact',
-    'check and change several keys in one step, one JSON object per line',
-  )
-    .argument('[file]', 'file of checks and changes (default, and -: standard input)')
+  return new KvCommand('transact', 'check and update several keys in one atomic transaction')
+    .argument('[file]', 'file of checks and writes, or - for standard input (the default)')
     .addOption(encodingOption())
     .addOption(dryRunOption())
     .details(
       `
-All lines together are one transaction, of up to ${MAX_TRANSACTION_KEYS} keys. Each line is one of
-  {"op":"check","key":"a","value":"5"}  or with "version":"...", or with "absent":true
-  {"op":"put","key":"a","value":"4"}    with "ttl":"30s" the value expires after that time
+The input is one transaction of up to ${MAX_TRANSACTION_KEYS} keys. Each line is one of:
+  {"op":"check","key":"a","value":"5"}  or check "version":"..." or "absent":true
+  {"op":"put","key":"a","value":"4"}    add "ttl":"30s" to make the value expire
   {"op":"del","key":"a"}
-Write bytes that are not text as {"base64":"..."}. A JSON array of such objects works too, and
-is safer in a pipe: lines that end early are still a transaction, but half an array is refused.
+Write binary data as {"base64":"..."}. A JSON array of these objects is also accepted, and is safer
+in a pipe: a truncated array is rejected, whereas a truncated list of lines would be committed.
 
-Checks are about the values before the transaction. If one fails, nothing is written, and the exit
-code is 4. --dry-run does not try them: it lists what changes if they hold.
+Checks apply to the values before the transaction. If a check fails, the command writes nothing and
+exits with 4. --dry-run does not evaluate the checks; it lists what would change if they passed.
 
 Example:
   printf '%s\\n' '{"op":"check","key":"order/1","absent":true}' \\

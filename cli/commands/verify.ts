@@ -17,7 +17,7 @@ import { KvCommand } from '../kv-command.js';
 
 const DEFAULT_LISTED = 100;
 const MAX_LISTED = 10_000;
-const LIMIT_HELP = `show at most this many of the differing keys, up to ${formatCount(MAX_LISTED)}`;
+const LIMIT_HELP = `maximum number of differing keys to list, up to ${formatCount(MAX_LISTED)}`;
 
 export interface Verification {
   readonly summary: VerifySummaryReport;
@@ -38,19 +38,24 @@ interface CheckedDisk extends DiskCheckReport {
 export function verifyCommand(): KvCommand {
   return new KvCommand('verify', 'compare all replicas of all keys, and show where they differ')
     .count('--limit <n>', LIMIT_HELP, 1, MAX_LISTED, DEFAULT_LISTED)
-    .option('--deep', 'first have each node read all its records from disk, by scan and by key')
+    .option(
+      '--deep',
+      'first make each node read all its records from disk, both by scan and by key',
+    )
     .details(
       `
-Repairs nothing. Keys that differ are checked twice, so that writes under way do not count.
+Reports differences without repairing them. Differing keys are checked twice, to rule out writes in
+flight. Connected replicas normally converge within seconds; \`kvctl repair\` repairs them
+immediately.
 
-It compares hash trees, which are in memory. --deep also finds damage that nobody has read yet, and
-keys that a scan and a get read differently. Its time grows with the data.
+By default, the command compares in-memory Merkle trees. --deep also finds undetected disk
+corruption, and keys for which a scan and a get disagree. Its running time grows with the data
+size.
 
-Exit codes: 0 if all replicas of all keys are equal, 8 if some differ or are damaged, 5 if a node
-could not be compared and the others are equal.
-
-Connected replicas repair their differences by themselves within seconds. \`kvctl repair\` does it
-now.
+Exit codes:
+  0  all replicas of all keys match
+  5  a node could not be compared, and the others match
+  8  some replicas differ or are damaged
 
 Examples:
   kvctl verify
@@ -158,7 +163,7 @@ export function verdictOn(found: Verification): CommandFailure | undefined {
   if (misreading.length > 0) {
     return differs(
       `a scan and a get read keys differently on ${namesOf(misreading)}`,
-      'Stop the node, delete the file versions-ordered in its data folder, and start it: it then mends its store. Do one node at a time.',
+      'Stop the node, delete the file versions-ordered in its data folder, and start it: it then repairs its store. Do one node at a time.',
     );
   }
   if (damaged.length > 0) {

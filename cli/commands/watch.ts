@@ -1,7 +1,7 @@
 import type { KvCommand } from '../kv-command.js';
 import { KvError } from '../../src/core/errors.js';
 import { formatVersion } from '../../src/core/records/version.js';
-import type { Change } from '../../src/index.js';
+import type { WatchChange } from '../../src/client/watch/change.js';
 import { withKv } from '../connection.js';
 import { EXIT, usageError } from '../failure.js';
 import { bytesToDisplay } from '../output/byte-text.js';
@@ -17,49 +17,59 @@ import { readIfThere } from '../system.js';
 interface WatchOptions extends ScanFlags {
   readonly key?: string;
   readonly all?: true;
+  readonly expiry?: true;
   readonly resume?: string;
   readonly exec?: string;
   readonly grace: number;
 }
 
-type Seen = Change<Uint8Array | undefined>;
+type Seen = WatchChange<Uint8Array | undefined>;
 
 /** A healthy watch hears from the cluster every few seconds. */
 const SILENT_MS = 15_000;
 
 export function watchCommand(): KvCommand {
-  return rangeCommand('watch', 'print changes of keys as they happen')
-    .option('--key <key>', 'only this key')
-    .option('--all', 'first print the keys that are there')
-    .option('--resume <file>', 'keep the position in this file, and continue from it')
-    .option('--exec <command>', 'run this in a shell for each change, instead of printing it')
+  return rangeCommand('watch', 'print changes to keys as they happen')
+    .option('--key <key>', 'watch only this key')
+    .option('--all', 'print the existing keys first')
+    .option('--expiry', 'print an "expire" event when a previously printed value expires')
+    .option('--resume <file>', 'save the watch position in this file, and resume from it')
+    .option('--exec <command>', 'run this shell command for each change instead of printing it')
     .addOption(graceOption())
-    .option('--keys-only', 'leave out the values')
+    .option('--keys-only', 'omit the values')
     .addOption(keyHexOption())
     .details(
       `
-Runs until Ctrl-C (exit code 130), also while nodes fail. It shows states, not every write: of
-several quick changes of a key only the last may appear. Expiring is no change. "reset" means that
-all keys come anew, and that others are gone; it appears with --all, and when no node remembers the
-position. The table shows the beginning of each value; -o jsonl shows all of it.
+Runs until Ctrl-C (exit code 130), and survives node failures. If a key changes several times in
+quick succession, only the latest value may appear. The table truncates values; -o jsonl prints
+them in full.
 
-The command of --exec gets the value on stdin, and QUORATE_CHANGE (put, delete or reset),
-QUORATE_KEY (empty unless it is text), QUORATE_KEY_HEX and QUORATE_VERSION. One command runs at a
-time. If it fails, kvctl exits with its code. With --resume that change comes again at the next
-start, and up to 2,000 before it may too. So the command must be safe to repeat. It is no job
-queue: each kvctl runs it for each change. When kvctl ends, so do all processes that the command
-has started.
+A "reset" event means that all current keys follow, and that any other key no longer exists. It
+occurs with --all, and when no node can resume from the watch position.
+
+--expiry applies only to keys printed by this run, so add --all to cover existing keys. The
+"expire" event arrives a few seconds after the expiry time, once it is certain that the value was
+not renewed.
+
+The --exec command receives the value on stdin, and the variables QUORATE_CHANGE (put, delete,
+expire or reset), QUORATE_KEY (empty for binary keys), QUORATE_KEY_HEX and QUORATE_VERSION.
+Commands run one at a time. If one fails, kvctl exits with its exit code. With --resume, the next
+run repeats that change and possibly up to 2,000 earlier ones, so the command must be idempotent.
+
+--exec is not a job queue: every watching kvctl runs the command for every change. When kvctl
+exits, it stops all processes that the command started.
 
 Examples:
   kvctl watch user/
   kvctl watch user/ --all --resume users.token -o jsonl
+  kvctl watch online/ --all --expiry
   kvctl watch flags/ --exec 'echo "$QUORATE_CHANGE $QUORATE_KEY: $(cat)"'`,
     )
     .run(async (settings, argument: string | undefined, options: WatchOptions) => {
       const { consistency = 'QUORUM', output = 'table' } = settings;
       if (consistency !== 'QUORUM' && consistency !== 'ONE')
         throw usageError('a watch reads at --consistency QUORUM or ONE');
-      const { exec, resume, keysOnly } = options;
+      const { exec, resume, keysOnly, expiry } = options;
       const range = rangeOf(argument, options);
       const key = options.key === undefined ? undefined : keyArgument(options.key, options.keyHex);
       if (key !== undefined && Object.keys(range).length > 0)
@@ -71,14 +81,14 @@ Examples:
         const handler = exec === undefined ? undefined : new ChangeCommand(exec, options.grace);
         try {
           await follow(
-            kv.watch({ ...range, key, keysOnly, consistency, from, signal }),
+            kv.watch({ ...range, key, keysOnly, expiry, consistency, from, signal }),
             resume,
             (change) => handler?.run(change, signal) ?? writeData(lineOf(change, output)),
           );
         } catch (error) {
           if (error instanceof KvError && error.field === 'from') {
             throw usageError(
-              `${resume} holds no position of a watch of these keys; remove it to begin anew`,
+              `${resume} holds no position of a watch of these keys; remove it to start over`,
             );
           }
           if (!signal.aborted) throw error;

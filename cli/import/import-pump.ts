@@ -25,7 +25,7 @@ export interface PumpOptions {
   onFailure(error: unknown, index: number): void;
 }
 
-/** Bounds the values of all puts under way, and so memory. */
+/** Bounds the values of all puts in flight, and so memory. */
 const MAX_BYTES_UNDER_WAY = 32 * 1024 * 1024;
 const FIRST_PAUSE_MS = 100;
 const LONGEST_PAUSE_MS = 2_000;
@@ -35,7 +35,7 @@ const LONGEST_PAUSE_MS = 2_000;
  *
  * Of two records with the same key, the later one must win. But a retry gets a new version, so a
  * retry of the earlier record could win over the later one. That is why two puts of the same key
- * are never under way together.
+ * are never in flight together.
  */
 export class ImportPump {
   readonly #keys = new Set<string>();
@@ -81,20 +81,20 @@ export class ImportPump {
     return undefined;
   }
 
-  /** Resolves when the next put ends. A put must be under way, and only one caller may wait. */
+  /** Resolves when the next put ends. A put must be in flight, and only one caller may wait. */
   ended(): Promise<void> {
     return new Promise((resolve) => {
       this.#wake = resolve;
     });
   }
 
-  /** Resolves when no put is under way. Throws the error that has stopped the import. */
+  /** Resolves when no put is in flight. Throws the error that has stopped the import. */
   async drain(): Promise<void> {
     while (this.#keys.size > 0) await this.ended();
     if (this.#failure !== undefined) throw this.#failure;
   }
 
-  /** Stops retries and new puts. Puts under way still get their answers. */
+  /** Stops retries and new puts. Puts in flight still get their answers. */
   stop(): void {
     this.#stop.abort();
   }

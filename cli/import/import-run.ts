@@ -26,7 +26,7 @@ const LONGEST_LEAD = 16_384;
 
 /**
  * Stores the records of `input`, from the resume point on. If an error or a signal stops it, it
- * first waits for the puts under way and saves the resume point. Then it throws.
+ * first waits for the puts in flight and saves the resume point. Then it throws.
  */
 export async function runImport(
   kv: PutTarget,
@@ -58,7 +58,7 @@ export async function runImport(
   using stopped = interruption('once');
   const { signal } = stopped;
   signal.addEventListener('abort', () => {
-    tell(`${signal.reason}: waiting for the puts under way`);
+    tell(`${signal.reason}: waiting for the puts in flight`);
     pump.stop();
     input.chunks.destroy();
   });

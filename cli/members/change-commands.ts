@@ -3,16 +3,16 @@ import { Option } from 'commander';
 import { PARTITIONS, type Member } from '../../src/core/cluster/placement.js';
 import { KvError } from '../../src/core/errors.js';
 import type { MemberChange } from '../../src/core/members/member-change.js';
-import { idsOf } from '../../src/core/members/member-list.js';
+import { idsOf, MAX_REPLICATION } from '../../src/core/members/member-list.js';
 import type { ChangeBegun, ChangeProgress } from '../../src/io/messages/member-rpcs.js';
-import { CommandFailure, EXIT, usageError } from '../failure.js';
+import { asKvError, CommandFailure, EXIT, usageError } from '../failure.js';
 import { printable } from '../output/byte-text.js';
 import { formatCount } from '../output/durations.js';
 import { note, printView } from '../output/output.js';
-import { warnOfFewReplicas } from '../../src/node/settings.js';
 import { listArgument, settingsOf, type Settings } from '../settings.js';
 import { ChangeClient, type ChangeWatcher } from './follow-change.js';
 import { KvCommand } from '../kv-command.js';
+import { previewChange, renderPreview, type ChangePreview } from '../tolerance/change-preview.js';
 
 /** Most waits are over within this time, and not worth a line. */
 const QUIET_MS = 2_000;
@@ -26,54 +26,63 @@ interface Flags {
 }
 
 export function changeCommands(): KvCommand[] {
-  const dead = ['--dead', 'the node is down, and no client reaches it'] as const;
+  const dead = ['--dead', 'confirm that the node is down and that no client can reach it'] as const;
   return [
     changing('add', 'add nodes that were started with --seeds')
       .argument(
         '<nodes...>',
-        'ID, or ID=HOST:PORT; each may end in /ZONE (default: --zone, or as certified)',
+        'ID or ID=HOST:PORT, optionally followed by /ZONE (default: --zone, or the zone in its identity)',
       )
       .action((texts: string[], { absent }: Flags, self: KvCommand) => {
         const nodes = texts.map((text) => nodeOf(text, settingsOf(self).zone));
         return run(self, { kind: 'add', nodes, absent });
       }),
-    changing('remove', 'remove a node; the others take over its keys')
-      .argument('<node>')
+    changing('remove', 'remove a node, and move its data to the others')
+      .argument('<node>', 'node id')
       .option(...dead)
       .action((id: string, flags: Flags, self: KvCommand) =>
         run(self, { kind: 'remove', id, absent: absentOf(id, flags) }),
       ),
-    changing('replace', 'remove a node, and give a new one exactly its keys and its zone')
-      .argument('<node>')
-      .requiredOption('--with <node>', 'ID, or ID=HOST:PORT')
+    changing('replace', 'replace a node with a new one that takes over its data and zone')
+      .argument('<node>', 'node id')
+      .requiredOption('--with <node>', 'the new node: ID or ID=HOST:PORT')
       .option(...dead)
       .action((id: string, flags: Flags & { with: string }, self: KvCommand) =>
         run(self, { kind: 'replace', id, by: nodeOf(flags.with), absent: absentOf(id, flags) }),
       ),
-    changing('zone', 'put a node into another zone')
-      .argument('<node>')
-      .argument('<zone>')
+    changing('zone', 'move a node to another zone')
+      .argument('<node>', 'node id')
+      .argument('<zone>', 'name of the new zone')
       .action((id: string, zone: string, { absent }: Flags, self: KvCommand) =>
         run(self, { kind: 'zone', id, zone, absent }),
       ),
-    changing('replication', 'change how many replicas each key has')
-      .argument('<replicas>', '1 to 5; it can be lowered by one at a time')
+    changing('replication', 'change the replication factor')
+      .argument(
+        '<replicas>',
+        `replicas per key, 1 to ${MAX_REPLICATION}; can be lowered only one step at a time`,
+      )
       .action((text: string, { absent }: Flags, self: KvCommand) => {
-        if (!/^[1-5]$/.test(text)) throw usageError('replicas: must be a whole number from 1 to 5');
+        if (!/^[1-9]\d*$/.test(text) || Number(text) > MAX_REPLICATION)
+          throw usageError(`replicas: must be a whole number from 1 to ${MAX_REPLICATION}`);
         return run(self, { kind: 'replication', replication: Number(text), absent });
       }),
-    new KvCommand('changes', 'show the member change under way, and whom it waits for').run(show),
+    new KvCommand(
+      'changes',
+      'show the membership change in progress, and which nodes it is waiting for',
+    ).run(show),
     new KvCommand(
       'abort',
-      'give up the member change, as long as data is only copied ahead',
+      'cancel a membership change before requests switch to the new replicas',
     ).action((_: unknown, self: KvCommand) => run(self, { kind: 'abort', absent: [] })),
     new KvCommand(
       'rescue',
-      'go on without members that are gone for ever; acknowledged writes may be lost',
+      'force the removal of permanently lost members; acknowledged writes may be lost',
     )
-      .requiredOption('--lost <nodes>', 'for example n2,n3', listArgument)
-      .option('--yes', 'do it; without this, only say what may be lost')
-      .details('\nAll other members must run. Never start the lost ones again with their folders.')
+      .requiredOption('--lost <nodes>', 'the lost members, for example n2,n3', listArgument)
+      .option('--yes', 'perform the rescue; without this flag, only report what may be lost')
+      .details(
+        '\nAll other members must be running. Never restart a lost member with its old data folder.',
+      )
       .action(({ lost }: { lost: string[] }, self: KvCommand) =>
         run(self, { kind: 'rescue', lost, absent: [] }),
       ),
@@ -85,14 +94,14 @@ function changing(name: string, description: string): KvCommand {
     .addOption(
       new Option(
         '--absent <nodes>',
-        'do not wait for these members: they are down, and no client reaches them',
+        'proceed without these members, which must be down and unreachable for all clients',
       )
         .argParser(listArgument)
         .default([], 'none'),
     )
-    .option('--dry-run', 'only check the change, and say what it would do')
+    .option('--dry-run', 'validate and preview the change without applying it')
     .details(
-      '\nThe change goes on if this command is interrupted. Type it again to see the progress.',
+      '\nFirst prints the effect on fault tolerance and disk usage. Warnings do not stop the change.\nIt also continues if you interrupt this command. Run the command again to follow its progress.',
     );
 }
 
@@ -100,14 +109,14 @@ async function run(command: KvCommand, change: MemberChange): Promise<void> {
   const settings = settingsOf(command);
   const { dryRun, yes } = command.opts<Flags>();
   const client = new ChangeClient(settings);
-  const view = new ChangeView();
+  const view = new ChangeView(() => checkAndPreview(client, change, settings));
   try {
     const { listVersion, step, members } = await client.progress(true);
     for (const warning of warningsBefore(change, members, settings)) note(`warning: ${warning}`);
     if (dryRun || (change.kind === 'rescue' && !yes)) {
-      const begun = await client.begin(change, true);
+      const begun = await checkAndPreview(client, change, settings);
       await print(settings, begun, linesOf(begun));
-      if (!dryRun) throw usageError('nothing was changed', 'To go on, add --yes.');
+      if (!dryRun) throw usageError('nothing was changed', 'To proceed, add --yes.');
       note('This was a dry run. Nothing was changed.');
       return;
     }
@@ -124,11 +133,36 @@ async function run(command: KvCommand, change: MemberChange): Promise<void> {
   }
 }
 
+/**
+ * Has the cluster check the change, and shows its consequences. They go to stderr, because scripts
+ * read the result from stdout.
+ */
+async function checkAndPreview(
+  client: ChangeClient,
+  change: MemberChange,
+  settings: Settings,
+): Promise<ChangeBegun & Partial<ChangePreview>> {
+  const checked = await client.begin(change, true);
+  if (checked.change === '') return checked;
+  try {
+    // Once data is moving, the sizes of the stores no longer show the state before the change.
+    if (change.kind !== 'rescue' && (await client.progress(true)).step !== 'none') return checked;
+    const preview = await previewChange(settings, change, checked);
+    note(renderPreview(preview));
+    return { ...checked, ...preview };
+  } catch (error) {
+    note(printable(`warning: the change cannot be previewed: ${asKvError(error).message}`));
+    return checked;
+  }
+}
+
 class ChangeView implements ChangeWatcher {
   #bar: Progress | undefined;
   readonly #shown = { verb: 'copied ahead', items: 'records', total: 0 };
   #waits = '';
   #tellAtMs = Infinity;
+
+  constructor(readonly beforeBegin: () => Promise<unknown>) {}
 
   onBegun(begun: ChangeBegun): void {
     if (begun.change !== '') for (const line of linesOf(begun)) note(line);
@@ -163,7 +197,7 @@ async function show(settings: Settings): Promise<void> {
     step === 'copying'
       ? `${formatCount(copied)} of about ${formatCount(total)} records copied ahead`
       : 'requests go by the new list';
-  const idle = [`No change is under way. ${membersLine(progress)}`];
+  const idle = [`No change is in progress. ${membersLine(progress)}`];
   const busy = [`${change}: ${far}`, ...waits.map(waitLine)];
   await print(settings, progress, step === 'none' ? idle : busy);
 }
@@ -201,6 +235,8 @@ function* warningsBefore(
 ): Generator<string> {
   if (change.kind === 'replication' && change.replication > members.length)
     yield `a key has at most as many replicas as there are members, now ${members.length}`;
+  if (change.kind === 'rescue')
+    yield 'a rescue gives up the writes at ONE and at the LOCAL levels that reached only the lost nodes';
   if (change.kind !== 'add') return;
   const zones = [...new Set(members.map(({ zone }) => zone))];
   for (const { id, zone } of change.nodes) {
@@ -219,8 +255,6 @@ function* adviceAfter(
   end: ChangeProgress,
   { identity }: Settings,
 ): Generator<string> {
-  const few = warnOfFewReplicas(end.members.length, end.replication);
-  if (few !== undefined) yield `warning: ${few}`;
   const unzoned = idsOf(end.members.filter(({ zone }) => zone === 'default'));
   if (identity && change.kind === 'add' && unzoned.length < end.members.length)
     for (const id of idsOf(change.nodes).filter((one) => unzoned.includes(one)))

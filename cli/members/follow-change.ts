@@ -16,6 +16,8 @@ const LEAST_TIMEOUT_MS = 10_000;
 type Reach = Pick<Settings, 'endpoints' | 'timeoutMs' | 'identity'>;
 
 export interface ChangeWatcher {
+  /** Awaited before each request to begin the change. */
+  beforeBegin?(): Promise<unknown>;
   onBegun?(begun: ChangeBegun): void;
   onProgress?(progress: ChangeProgress): void;
 }
@@ -35,6 +37,7 @@ export class ChangeClient {
   /** Resolves when the change is over. Rejects with a KvError, also if somebody has aborted it. */
   async carryOut(change: MemberChange, watcher: ChangeWatcher = {}): Promise<ChangeProgress> {
     for (;;) {
+      await watcher.beforeBegin?.();
       const begun = await this.begin(change);
       watcher.onBegun?.(begun);
       const end = await this.untilOver(begun.listVersion, watcher);
@@ -74,7 +77,7 @@ export class ChangeClient {
         if (!error.retryable || performance.now() - heardMs > GIVE_UP_MS) {
           throw new KvError(error.code, error.message, {
             outcome: 'unknown',
-            advice: 'The change goes on without this command. See `kvctl cluster changes`.',
+            advice: 'The change continues without this command. See `kvctl cluster changes`.',
           });
         }
       }

@@ -9,10 +9,13 @@ import { isJson, note, printView } from '../output/output.js';
 import type { Settings } from '../settings.js';
 import { findingsOf } from './findings.js';
 import { running, type SeenMember } from './look.js';
-import { isLocalCluster } from './setting-findings.js';
+import { describeOutdatedSettings, isLocalCluster } from './setting-findings.js';
 import { verdictOf, type Finding } from './verdict.js';
 import { asKvError, EXIT } from '../failure.js';
 import { KvCommand } from '../kv-command.js';
+import type { Tolerance } from '../../src/core/cluster/fault-tolerance.js';
+import { describeTradeOffs, isAboutLayout } from '../tolerance/layout-risks.js';
+import { reportLiveTolerance } from '../tolerance/unavailable-nodes.js';
 
 const BETWEEN_LOOKS_MS = 1_000;
 const ANSWER_WITHIN_MS = 3_000;
@@ -27,27 +30,38 @@ interface Diagnosis {
   readonly findings: readonly Finding[];
   /** What could not be examined, or is harmless here. */
   readonly notes: readonly string[];
+  readonly faultTolerance: readonly Tolerance[];
+}
+
+interface Flags {
+  readonly quiet?: true;
+  readonly probe?: true;
+  readonly acceptLayout?: true;
 }
 
 export function doctorCommand(): KvCommand {
-  return new KvCommand('doctor', 'say what is wrong with the cluster, and what to do')
-    .option('--quiet', 'print nothing if nothing is found, so that cron sends no mail')
+  return new KvCommand('doctor', 'diagnose cluster problems and suggest fixes')
+    .option('--quiet', 'print nothing if there are no findings (useful in cron)')
     .option('--probe', 'also write, read and delete a hidden key through every node')
+    .option('--accept-layout', 'suppress findings about the zone layout and replication factor')
     .details(
-      '\nExit codes: 0 nothing found, 1 something will cause trouble, 5 something fails now.',
+      '\nExit codes: 0 no findings, 1 a problem needs attention, 5 something is failing now.',
     )
-    .run(async (settings, options: { quiet?: true; probe?: true }, command: KvCommand) => {
+    .run(async (settings, options: Flags, command: KvCommand) => {
       const { output, timeoutMs } = settings;
       const isDefault = command.getOptionValueSourceWithGlobals('timeout') === 'default';
       const scaledMs = Math.min(Math.round(START_TIMES * performance.now()), MAX_TIMEOUT_MS);
       const statusTimeoutMs = isDefault ? Math.max(ANSWER_WITHIN_MS, scaledMs) : timeoutMs;
-      const diagnosis = await diagnose({ ...settings, statusTimeoutMs }, options.probe);
-      const { findings, notes } = diagnosis;
+      const found = await diagnose({ ...settings, statusTimeoutMs }, options.probe);
+      const findings = found.findings.filter(
+        (each) => !(options.acceptLayout && isAboutLayout(each)),
+      );
+      const diagnosis = { ...found, findings };
       if (findings.length > 0) {
         process.exitCode = findings.some(({ fails }) => fails) ? EXIT.unavailable : EXIT.error;
       } else if (options.quiet) return;
       await printView(output, diagnosis, diagnosisText(diagnosis));
-      if (!isJson(output)) for (const line of notes) note(line);
+      if (!isJson(output)) for (const line of diagnosis.notes) note(printable(line));
     });
 }
 
@@ -79,14 +93,15 @@ export async function diagnose(given: Settings, probes = false): Promise<Diagnos
   if (slowErrors.some(({ code }) => code === 'FORBIDDEN')) {
     notes.push('Hot keys and the addresses of clients are left out: they need the role admin.');
   }
+  notes.push(...describeTradeOffs(look), ...describeOutdatedSettings(look));
   const findings = [...findingsOf(look), ...failedProbes(probed)].map((each) => ({
     ...each,
     fails: each.fails ?? false,
   }));
-  return { verdict: verdictOf(look), findings, notes };
+  return { verdict: verdictOf(look), findings, notes, faultTolerance: reportLiveTolerance(look) };
 }
 
-export function diagnosisText({ verdict, findings }: Diagnosis): string {
+export function diagnosisText({ verdict, findings }: Omit<Diagnosis, 'faultTolerance'>): string {
   const lines = findings.flatMap(({ sentence, advice, because }) => {
     const indent = because === undefined ? '  ' : '    ';
     return [`${indent}${sentence}`, `${indent}  -> ${advice}`];

@@ -14,7 +14,7 @@ export type NodeEvent = LoggedEvent & { readonly node: string };
 
 export function eventsCommand(): KvCommand {
   return new KvCommand('events', 'show the last 1,000 log lines of every node, ordered by time')
-    .option('-f, --follow', 'go on, and show new lines every second')
+    .option('-f, --follow', 'keep printing new lines, polling once per second')
     .run(async (settings, { follow }: { follow?: true }) => {
       const look = await reportNodes(settings);
       const events = await readEvents(settings, look);

@@ -1,9 +1,11 @@
 import { NO_ADDRESS } from '../../src/core/members/addresses.js';
 import { majority } from '../../src/core/quorums/consistency.js';
 import { formatCount, formatDuration, formatItems, formatNames } from '../output/durations.js';
+import { findLayoutMistakes } from '../tolerance/layout-risks.js';
 import { linkFindings } from './link-findings.js';
 import { loadFindings } from './load-findings.js';
 import { settingFindings } from './setting-findings.js';
+import { tombstoneFindings } from './tombstone-findings.js';
 import { replicaSets, running, type Look, type Running, type SeenMember } from './look.js';
 import { witnessesOf, type Finding } from './verdict.js';
 import { copyFindings, isCopy, orRescue, splitReason } from './next-step.js';
@@ -28,10 +30,12 @@ export function findingsOf(look: Look): Finding[] {
     ...links,
     ...running(look).flatMap((node) => rules.flatMap((rule) => [...rule(node, look, links)])),
     ...releases(look),
+    ...findLayoutMistakes(look),
     ...memberChange(look),
     ...settingFindings(look),
     ...loadFindings(look),
   ];
+  all.push(...tombstoneFindings(look, all));
   // Several nodes report the same certificate, and both of two replicas the same difference.
   const unique = [...new Map(all.map((each) => [each.sentence, each])).values()];
   const causes = unique.filter(({ because }) => because === undefined);
@@ -142,7 +146,8 @@ function* state(node: Running, look: Look): Iterable<Finding> {
       ...failure,
       trouble: 'disk-full',
       sentence: `The disk of ${id} takes no writes: ${reason}.`,
-      advice: 'Delete keys, free space, or check the disk. The node recovers by itself.',
+      advice:
+        'Delete keys, free space, or check the disk. The node recovers by itself, and frees the space of expired values within minutes.',
     };
   } else if (needed === undefined) {
     yield {

@@ -45,7 +45,7 @@ function* shedding({ id, report, before, slow }: Running): Iterable<OfNode> {
   const shed = report.shed - (before ?? report).shed;
   if (shed === 0) return;
   const busiest = slow?.clients[0];
-  const who = busiest?.inFlight ? ` ${busiest.address} has most under way.` : '';
+  const who = busiest?.inFlight ? ` ${busiest.address} has the most requests in flight.` : '';
   yield {
     trouble: 'overloaded',
     fails: true,
@@ -138,7 +138,7 @@ function* memorySetting(node: Running, { resources: has }: LoadStatus): Iterable
       trouble: 'memory-over',
       sentence: `${id} uses ${formatBytes(report.memoryBytes)} of memory, but its setting is ${formatBytes(has.memorySettingBytes)}.`,
       advice:
-        'Raise --memory and its container, or use fewer connections. If the node is embedded, its program counts too.',
+        'Raise --memory and its container, or use fewer connections. If the node is embedded, the memory of its application counts too.',
     };
   }
   const records = (report.contents?.keys ?? 0) + (report.contents?.tombstones ?? 0);

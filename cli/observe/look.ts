@@ -13,7 +13,7 @@ import { note } from '../output/output.js';
 import type { Settings } from '../settings.js';
 import { asKvError } from '../failure.js';
 import { hash32 } from '../../src/core/records/hash.js';
-import { partitionOf } from '../../src/core/cluster/placement.js';
+import { createPlacement, partitionOf, type Placement } from '../../src/core/cluster/placement.js';
 import { idsOf, replicasBy } from '../../src/core/members/member-list.js';
 
 /** A member's status now, and a moment earlier. */
@@ -108,6 +108,10 @@ export async function answersOf<T>(
 /** A time of one node's clock, as the median clock of the cluster has it. */
 export function clusterTime({ nodes }: Look, nodeId: string, atMs: number): number {
   return atMs - (nodes.find(({ id }) => id === nodeId)?.report?.offsetMs ?? 0);
+}
+
+export function placementOf({ cluster }: Look): Placement {
+  return createPlacement(cluster.members, cluster.replicationFactor);
 }
 
 /** The ids of the replicas of each partition. */

@@ -27,7 +27,7 @@ export function orRescue(advice: string, look: Look): string {
   const hasOtherStep = running(look).some(({ report }) => splitReason(report.reason).step);
   if (hasOtherStep || ![idsOf(look.nodes), ...replicaSets(look)].some(lacksMajority)) return advice;
   const are = silent.length === 1 ? 'is' : 'are';
-  return `${advice} If ${formatNames(silent)} ${are} gone for good, \`kvctl cluster rescue --lost ${silent.join(',')}\` shows what going on would lose.`;
+  return `${advice} If ${formatNames(silent)} ${are} gone for good, \`kvctl cluster rescue --lost ${silent.join(',')}\` shows what a rescue would lose.`;
 }
 
 /** Whether a refused copy has answered in place of the member. */

@@ -1,10 +1,12 @@
 // What the status of a node says about its peers.
 
 import { majority } from '../../src/core/quorums/consistency.js';
+import { maxRoundsBetweenPings } from '../../src/maintenance/gossip/gossip.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 
-/** Members ping each other every second. A lost packet adds round trips to that. */
-const HEARD_WITHIN_MS = 1_400;
+/** Members send a round of pings every second. A lost packet adds round trips to that. */
+const ROUND_MS = 1_000;
+const PING_SLACK_MS = 400;
 
 type Running = { readonly report: NodeStatusReport };
 type Seen = { readonly report: NodeStatusReport | undefined };
@@ -39,16 +41,30 @@ export function reaches(node: Seen, peerId: string): boolean {
 export function hears(node: Running, peerId: string): boolean {
   const { roundTripMs = 0 } = node.report.peers.find(({ nodeId }) => nodeId === peerId) ?? {};
   const agoMs = heardAgoMs(node, peerId) ?? 0;
-  return reachedBy(node).has(peerId) && agoMs < HEARD_WITHIN_MS + 2 * roundTripMs;
+  const dueMs = maxRoundsBetweenPings(node.report.peers.length) * ROUND_MS;
+  return reachedBy(node).has(peerId) && agoMs < dueMs + PING_SLACK_MS + 2 * roundTripMs;
 }
 
 /** Whether the node works with a majority of the members, itself included. */
-export function reachesMajority({ peers, members, memberChange }: NodeStatusReport): boolean {
+export function reachesMajority(report: NodeStatusReport): boolean {
+  const { peers, memberChange } = report;
+  return livePeers(report).length + 1 >= majority(memberChange?.members ?? peers.length + 1);
+}
+
+/** Names the peers that a node without a majority cannot reach. */
+export function cutOffNote(report: NodeStatusReport): string {
+  const live = livePeers(report);
+  const missing = report.peers
+    .filter((peer) => !live.includes(peer))
+    .map(({ nodeId, address }) => `${nodeId} at ${address}`);
+  return `${report.nodeId} reaches no majority of the members; it cannot reach ${missing.join(', ')}`;
+}
+
+function livePeers({ peers, members }: NodeStatusReport): NodeStatusReport['peers'] {
   // A connection can stay open although nothing passes. Gossip notices that.
-  const live = peers.filter(
+  return peers.filter(
     ({ nodeId, state }) =>
       (state === 'connected' || state === 'tripped') &&
       !members.some((member) => member.nodeId === nodeId && member.status === 'dead'),
   );
-  return live.length + 1 >= majority(memberChange?.members ?? peers.length + 1);
 }

@@ -1,4 +1,6 @@
-import { formatDuration, formatItems } from '../output/durations.js';
+import { adviseOnIgnored, describeIgnored } from '../../src/node/ignored-settings.js';
+import type { IgnoredSetting } from '../../src/wire/messages/reports.js';
+import { formatDuration, formatItems, formatNames } from '../output/durations.js';
 import { running, type Look, type Running } from './look.js';
 import type { Finding } from './verdict.js';
 
@@ -17,6 +19,7 @@ export function* settingFindings(look: Look): Iterable<Finding> {
     yield* flags(node, look);
     yield* rateLimits(node);
   }
+  yield* ignoredSettings(look, ({ original }) => !original);
   for (const [setting, field, effect] of SHARED) {
     const values = nodes.flatMap(({ id, welcome }) =>
       welcome ? { id, value: welcome[field] } : [],
@@ -31,6 +34,31 @@ export function* settingFindings(look: Look): Iterable<Finding> {
       advice: 'Give all nodes the same value, and restart those that change.',
     };
   }
+}
+
+/** Settings from before a member change. They are no mistake, because the change was deliberate. */
+export function describeOutdatedSettings(look: Look): string[] {
+  const outdated = ignoredSettings(look, ({ original }) => original);
+  return outdated.map(({ sentence, advice }) => `${sentence} ${advice}`);
+}
+
+/** One finding for each setting, however many nodes have it. */
+function ignoredSettings(look: Look, isWanted: (setting: IgnoredSetting) => boolean): Finding[] {
+  const groups = new Map<string, { node: string; others: string[]; advice: string }>();
+  for (const { id, report } of running(look)) {
+    for (const setting of report.conditions?.ignoredSettings.filter(isWanted) ?? []) {
+      const text = describeIgnored(setting);
+      const group = groups.get(text);
+      if (group) group.others.push(id);
+      else groups.set(text, { node: id, others: [], advice: adviseOnIgnored(setting) });
+    }
+  }
+  return Array.from(groups, ([text, { node, others, advice }]) => ({
+    trouble: 'setting-ignored',
+    node,
+    sentence: `On ${formatNames([node, ...others])}, ${text}.`,
+    advice,
+  }));
 }
 
 /** The cluster of `kvctl dev cluster`, which exists to be broken, and always takes faults. */

@@ -47,9 +47,9 @@ export function slowCommand(): KvCommand {
     'slow',
     'list the slowest requests of the last 15 minutes, and what they waited for',
   )
-    .option('--failed', 'list the last failed requests instead')
-    .option('--node <id>', 'only requests that went through this node, or waited for it')
-    .option('--limit <count>', 'how many to list', limitArgument, 20)
+    .option('--failed', 'list recent failed requests instead')
+    .option('--node <id>', 'list only requests that this node coordinated or delayed')
+    .option('--limit <count>', 'maximum number of requests to list', limitArgument, 20)
     .run(async (settings, options: SlowOptions) => {
       const { output = 'table' } = settings;
       const { rows, notes } = await readSlow(settings, await reportNodes(settings), options);

@@ -48,9 +48,9 @@ const VIEWS: Readonly<Record<string, View>> = {
 };
 
 export function topCommand(): KvCommand {
-  return new KvCommand('top', 'show the load and the latency of every node, each second')
+  return new KvCommand('top', 'show live load and latency for every node, updated once per second')
     .details(
-      `\nKeys: ${KEYS}\nWithout a terminal, or with --output, it prints one second and ends.`,
+      `\nKeys: ${KEYS}\nWithout a terminal, or with --output, prints a one-second sample and exits.`,
     )
     .run(async (settings) => {
       const { output = 'table' } = settings;

@@ -15,9 +15,9 @@ import { KvCommand } from '../kv-command.js';
 export function traceCommand(): KvCommand {
   const trace = new KvCommand(
     'trace',
-    'run one request, and draw where its time went on all nodes',
-  ).option('--all-spans', 'also show phases below 5 % of the whole').details(`
-The request prints and exits as it does without trace. The drawing goes to stderr.
+    'run one request, and show its timeline across all nodes',
+  ).option('--all-spans', 'include spans shorter than 5% of the total time').details(`
+The timeline goes to stderr. The request's output and exit code are the same as without trace.
 
 Example:
   kvctl trace put greeting hello --consistency ALL`);
@@ -28,7 +28,7 @@ Example:
     });
     trace.addCommand(request);
   }
-  const show = new KvCommand('show', 'draw a trace that the nodes still remember')
+  const show = new KvCommand('show', 'show a recent trace that the nodes still hold')
     .argument('<id>', 'a trace id, from a log or from your tracing system')
     .run(async (settings, id: string) => {
       if (!/^[\da-f]{32}$/i.test(id)) throw usageError('id: must be 32 hexadecimal digits');

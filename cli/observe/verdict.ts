@@ -10,6 +10,7 @@ const HUNG_MS = 5_000;
 export interface Finding {
   /** A stable name, for scripts. */
   readonly trouble: string;
+  /** Empty if the finding is about the layout of the whole cluster. */
   readonly node: string;
   /** Whether something fails now. Otherwise it will cause trouble. */
   readonly fails?: boolean;

@@ -59,7 +59,7 @@ export function askForMost<T>(
   });
 }
 
-/** The first failure that no retry can mend, or else one that names each endpoint's reason. */
+/** The first failure that no retry can fix, or else one that names each endpoint's reason. */
 function failureOfAll(endpoints: readonly string[], failures: readonly unknown[]): unknown {
   const refusal = failures.find((each) => !(each instanceof KvError) || !each.retryable);
   const [cause] = failures;

@@ -23,7 +23,7 @@ export interface PlannedWrite {
 export const TRIES_AT_ONCE = 64;
 
 export const dryRunOption = (): Option =>
-  new Option('--dry-run', 'change nothing; list the keys that it would change');
+  new Option('--dry-run', 'list the keys that would change, without changing them');
 
 /** The output of `--dry-run`: each change on stdout as it is found, and their sums on stderr. */
 export class Preview {

@@ -63,6 +63,7 @@ export class Progress extends RateMeter {
     () => this.#show(),
     this.#isBar ? BAR_EVERY_MS : LINE_EVERY_MS,
   ).unref();
+  #isShown = false;
 
   constructor(options: ProgressOptions) {
     super(options, performance.now());
@@ -71,14 +72,20 @@ export class Progress extends RateMeter {
 
   /** Prints a line without breaking the bar. */
   note(line: string): void {
-    if (this.#isBar) process.stderr.write(CLEAR_LINE);
+    this.clear();
     note(line);
     if (this.#isBar) this.#show();
   }
 
+  /** Removes the bar until its next update, to make room for other output. */
+  clear(): void {
+    if (this.#isShown) process.stderr.write(CLEAR_LINE);
+    this.#isShown = false;
+  }
+
   stop(): void {
     clearInterval(this.#timer);
-    if (this.#isBar) process.stderr.write(CLEAR_LINE);
+    this.clear();
   }
 
   [Symbol.dispose](): void {
@@ -93,5 +100,6 @@ export class Progress extends RateMeter {
     const width = (process.stderr.columns || DEFAULT_COLUMNS) - 1;
     // The line must not wrap, because only its last part could then be cleared.
     process.stderr.write(CLEAR_LINE + (bar + line).slice(0, width));
+    this.#isShown = true;
   }
 }

@@ -58,7 +58,7 @@ export function roundText({ peer, result, reason, agoMs, keys, bytes }: RoundRep
   const ago = `${formatDuration(agoMs)} ago`;
   if (result === 'equal') return `${peer} equal ${ago}`;
   if (result === 'mended') {
-    return `${peer} mended ${formatItems(keys, 'key')} (${formatBytes(bytes)}) ${ago}`;
+    return `${peer} repaired ${formatItems(keys, 'key')} (${formatBytes(bytes)}) ${ago}`;
   }
   return `${peer} incomplete ${ago}: ${withoutName(peer, reason)}`;
 }

@@ -1,6 +1,6 @@
 import { isUtf8 } from 'node:buffer';
 import { formatVersion } from '../../src/core/records/version.js';
-import type { Change } from '../../src/index.js';
+import type { WatchChange } from '../../src/client/watch/change.js';
 import { CommandFailure } from '../failure.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { CommandGroup } from './command-group.js';
@@ -27,7 +27,7 @@ export class ChangeCommand {
   }
 
   /** Rejects if the command fails. `signal` ends it. */
-  async run(change: Change<Uint8Array | undefined>, signal: AbortSignal): Promise<void> {
+  async run(change: WatchChange<Uint8Array | undefined>, signal: AbortSignal): Promise<void> {
     if (change.type === 'resolved') return;
     signal.throwIfAborted();
     const key = Buffer.from(change.type === 'reset' ? [] : change.key);

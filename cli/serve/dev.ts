@@ -16,15 +16,18 @@ const CLEAN_UP_MS = 30_000;
 export function devCommand(): KvCommand {
   const cluster = new KvCommand(
     'cluster',
-    'run several nodes in the background, and make them fail',
+    'run a local cluster in the background, with fault injection',
   )
     .argument('[command...]', 'see kvctl dev cluster --help')
     .helpOption(false)
     .allowUnknownOption()
     .action(() => runCluster(process.argv.slice(process.argv.indexOf('cluster') + 1)));
-  return new KvCommand('dev', 'run one node for development on 127.0.0.1, until Ctrl-C')
+  return new KvCommand('dev', 'run a single development node on 127.0.0.1 until Ctrl-C')
     .count('--port <port>', 'port to listen on', 1, 65_535, DEFAULT_PORT)
-    .option('--data <folder>', 'keep the data there (default: it is deleted at the end)')
+    .option(
+      '--data <folder>',
+      'keep data in this folder (default: a temporary folder, deleted on exit)',
+    )
     .details(
       `
 Examples:

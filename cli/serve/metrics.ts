@@ -11,7 +11,7 @@ import {
   type MetricSample,
 } from './prometheus-text.js';
 import { loadMetrics } from './load-metrics.js';
-import { reachesMajority } from '../observe/peers.js';
+import { Readiness } from './readiness.js';
 
 /** Serves the status of a node to Prometheus. Each scrape reads the current status. */
 export interface MetricsServer {
@@ -31,9 +31,10 @@ export async function serveMetrics(
   status: StatusSource,
   host = '127.0.0.1',
 ): Promise<MetricsServer> {
+  const readiness = new Readiness();
   const server = createServer((request, response) => {
     const [path] = (request.url ?? '').split('?', 1);
-    answer(path, status, response).catch((error: unknown) => {
+    answer(path, status, readiness, response).catch((error: unknown) => {
       response.writeHead(500).end(`${String(error)}\n`);
     });
   });
@@ -46,10 +47,12 @@ export async function serveMetrics(
   };
 }
 
-/** States in which a node takes no requests, not even reads. */
-const NOT_READY: ReadonlySet<string> = new Set(['waiting', 'removed', 'refilling', 'stopping']);
-
-async function answer(path: string | undefined, status: StatusSource, response: ServerResponse) {
+async function answer(
+  path: string | undefined,
+  status: StatusSource,
+  readiness: Readiness,
+  response: ServerResponse,
+) {
   const notReady = (why: string) => response.writeHead(503).end(`${why}\n`);
   if (path === '/health/live') return response.end('ok\n');
   if (path !== '/health/ready' && path !== '/metrics')
@@ -60,9 +63,8 @@ async function answer(path: string | undefined, status: StatusSource, response: 
     const text = metricsText(report);
     return response.writeHead(200, { 'content-type': PROMETHEUS_TEXT }).end(text);
   }
-  if (NOT_READY.has(report.state)) return notReady(`${report.state}: ${report.reason}`);
-  if (!reachesMajority(report)) return notReady('cut off: it reaches no majority of the members');
-  return response.end(`${report.state}\n`);
+  const why = readiness.whyNotReady(report);
+  return why === undefined ? response.end(`${report.state}\n`) : notReady(why);
 }
 
 /** Units are seconds and bytes, as Prometheus recommends. */
@@ -90,7 +92,7 @@ function statusMetrics(report: NodeStatusReport): Metric[] {
     metric('reads_total', 'Reads coordinated by the node.', report.reads),
     metric('read_repairs_total', 'Outdated copies that reads have repaired.', report.repairs),
     metric('shed_total', 'Requests refused with OVERLOADED.', report.shed),
-    metric('in_flight', 'Requests under way.', report.inFlight),
+    metric('in_flight', 'Requests in flight.', report.inFlight),
     metric('watches', 'Calls of watches that wait or are being answered.', watches?.calls ?? 0),
     metric(
       'watch_resolved_age_seconds',
@@ -106,13 +108,18 @@ function statusMetrics(report: NodeStatusReport): Metric[] {
     ),
     metric('snapshots_held', 'Snapshots that are held for backups.', report.snapshots?.held ?? 0),
     metric(
+      'last_backup_timestamp_seconds',
+      'Unix time of the last successful backup of all keys that the node took part in; 0 if none.',
+      (report.snapshots?.lastBackupMs ?? 0) / 1_000,
+    ),
+    metric(
       'transactions_total',
       'Attempts at transactions that this node has coordinated.',
       (['committed', 'lost', 'aborted'] as const).map((result) =>
         sample({ result }, transactions?.[result] ?? 0),
       ),
     ),
-    metric('intents', 'Keys on which a transaction is under way.', transactions?.intents ?? 0),
+    metric('intents', 'Keys on which a transaction is in progress.', transactions?.intents ?? 0),
     metric('store_bytes', 'Size of the store on disk.', report.storeBytes),
     metric(
       'live_bytes',

@@ -7,12 +7,7 @@ import { KvError } from '../../src/core/errors.js';
 import type { Log } from '../../src/io/ports/log.js';
 import type * as NodeModule from '../../src/node/run-node.js';
 import type { NodeOptions, RunningNode } from '../../src/node/run-node.js';
-import {
-  camelCase,
-  SETTINGS,
-  warnOfFewReplicas,
-  type NodeConfig,
-} from '../../src/node/settings.js';
+import { camelCase, SETTINGS, type NodeConfig } from '../../src/node/settings.js';
 import { environmentName, loadConfig } from './config.js';
 import { CommandFailure, EXIT } from '../failure.js';
 import { formatBytes } from '../output/durations.js';
@@ -27,7 +22,7 @@ import { KvCommand } from '../kv-command.js';
 export function serveCommand(): KvCommand {
   const command = new KvCommand('serve', 'run one node until SIGTERM or SIGINT').option(
     '--config <file>',
-    'TOML file with the settings below as keys [env: QUORATE_CONFIG]',
+    'TOML configuration file, whose keys are the option names below [env: QUORATE_CONFIG]',
   );
   for (const { name, placeholder, help } of SETTINGS) {
     const flag = placeholder === '' ? `--${name}` : `--${name} <${placeholder}>`;
@@ -36,10 +31,15 @@ export function serveCommand(): KvCommand {
   return command
     .details(
       `
-A flag wins over the environment, the environment over the file. Paths in the file start at its folder.
+Flags override environment variables, which override the configuration file. Relative paths in the
+file are resolved against its directory.
 
 Examples:
+  # A single node, reachable only from this machine
+  kvctl serve --node n1 --members n1=127.0.0.1:7101 --data ./data
+  # A cluster member with TLS
   kvctl serve --identity n1.pem --data /var/lib/quorate
+  # A cluster member without TLS
   kvctl serve --node n1 --members n1=10.0.0.1:7101/a,n2=10.0.0.2:7101/b,n3=10.0.0.3:7101/c --data /var/lib/quorate`,
     )
     .action(async (_options: unknown, self: KvCommand) => {
@@ -62,14 +62,15 @@ Examples:
         if (given['output'] === undefined) for (const line of warnings) note(`warning: ${line}`);
         throw error;
       }
-      await serve(config, warnings);
+      const zone = given['zone'] as string | undefined;
+      await serve({ ...config, explicit: { ...config.explicit, zone } }, warnings);
     });
 }
 
 /** A start may wait for seeds without end. So signals and health checks are handled before it. */
 export async function serve(config: NodeConfig, warnings: readonly string[] = []): Promise<void> {
   const signalled = new Promise<NodeJS.Signals>((resolve) => {
-    // A second signal changes nothing: the stop is under way, and takes at most `graceMs`.
+    // A second signal changes nothing: the stop is in progress, and takes at most `graceMs`.
     process.on('SIGTERM', resolve).on('SIGINT', resolve);
   });
   // Loaded late, so that other commands start fast.
@@ -92,7 +93,7 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
   const signal = await Promise.race([signalled, starting.then(() => signalled)]);
   log.info(
     { event: 'node.stopping', signal, graceMs: config.graceMs },
-    `${signal}: stopping; requests under way may take up to ${config.graceMs} ms`,
+    `${signal}: stopping; requests in flight may take up to ${config.graceMs} ms`,
   );
   stopping.abort();
   // Opening a large store cannot be cancelled, but may be cut off: nothing has been acknowledged.
@@ -147,8 +148,6 @@ function logSettings(config: NodeConfig, log: Log): void {
       'started with --trust-folder: if this node has lost acknowledged writes, they may now be lost for good. Remove --trust-folder before the next start',
     );
   }
-  const fewReplicas = warnOfFewReplicas(config.members.length, config.replication);
-  if (fewReplicas !== undefined) log.warn({ event: 'cluster.few-replicas' }, fewReplicas);
   if (config.unsafeFaults) {
     log.warn(
       { event: 'node.takes-faults' },

@@ -55,15 +55,25 @@ export interface Gathered<Row> {
   readonly warnings: readonly string[];
 }
 
+/** A row of the fault-tolerance report, as text. */
+export interface ToleranceRow {
+  readonly level: string;
+  readonly zones: string;
+  readonly now: string;
+  readonly afterNodeLoss: string;
+  readonly afterZoneLoss: string;
+}
+
 export interface ClusterOverview {
   readonly name: string;
   readonly replication: number;
+  readonly tolerance: readonly ToleranceRow[];
   readonly readOnly: boolean;
   /** Set for the local cluster, which can be made to fail. */
   readonly local: { readonly isLoaded: boolean } | undefined;
   readonly verdict: string;
   readonly findings: readonly { fails?: boolean; sentence: string; advice: string }[];
-  /** A member change or an upgrade under way, in sentences. */
+  /** A member change or an upgrade in progress, in sentences. */
   readonly underWay: readonly string[];
   readonly nodes: readonly NodeRow[];
   readonly partitions: readonly Partition[];
@@ -94,7 +104,7 @@ export interface NodeRow {
 }
 
 export interface Partition {
-  /** `changing`: the replicas differ, but writes under way may explain that. */
+  /** `changing`: the replicas differ, but writes in flight may explain that. */
   readonly state: 'equal' | 'changing' | 'differs' | 'unknown';
   /** The replicas that were compared, in groups that hold the same. */
   readonly groups: readonly (readonly string[])[];

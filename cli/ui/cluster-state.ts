@@ -7,6 +7,8 @@ import { formatItems, formatNames } from '../output/durations.js';
 import { upgradeLines } from '../output/upgrade-view.js';
 import type { ClusterOverview, NodeRow, Partition, Sample } from './api.js';
 import { reaches } from '../observe/peers.js';
+import { formatTolerance } from '../tolerance/tolerance-view.js';
+import { reportLiveTolerance } from '../tolerance/unavailable-nodes.js';
 
 /** What `doctor`, `top` and `cluster status` say about this look. */
 export function clusterState(
@@ -25,6 +27,7 @@ export function clusterState(
     name: cluster.clusterName,
     replication: Math.min(cluster.replicationFactor, look.nodes.length),
     verdict: verdictOf(look),
+    tolerance: formatTolerance(reportLiveTolerance(look)),
     findings: [...stopped, ...findingsOf(look).filter(({ node }) => !halted.has(node))],
     underWay: [...memberChangeLines(look), ...upgradeLines(look.nodes).slice(1)],
     nodes: look.nodes.map((node) => nodeRow(node, halted.get(node.id))),

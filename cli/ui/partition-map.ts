@@ -8,7 +8,7 @@ import { reachedBy } from '../observe/peers.js';
 /**
  * Compares the replicas of each partition by the roots of their hash trees.
  *
- * Nodes answer at slightly different times, so a write under way looks like a difference. A
+ * Nodes answer at slightly different times, so a write in flight looks like a difference. A
  * partition therefore `differs` only if it was unequal at the look before too, and one of its
  * replicas has stood still since.
  */

@@ -22,7 +22,7 @@ export class ProbeRunner {
     };
   }
 
-  /** Joins the run under way, if there is one. */
+  /** Joins the run in progress, if there is one. */
   async start(seconds: number): Promise<ProbeState> {
     const look = await this.watch.recent();
     if (this.#running === undefined) {

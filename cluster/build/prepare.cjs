@@ -119,11 +119,15 @@ xxhash-wasm ${version}
 ${read(`${folder}/LICENSE.md`).replace(/\*\//g, '').trim()}
 */
 const module = new WebAssembly.Module(Buffer.from('${wasm}', 'base64'));
-export const { mem, xxh64 } = new WebAssembly.Instance(module).exports;
+export const { mem, xxh64, init64, update64, digest64 } = new WebAssembly.Instance(module).exports;
 `;
-  const types = `export const mem: { readonly buffer: ArrayBuffer; grow(pages: number): number };
+  const types = `export const mem: { readonly buffer: ArrayBuffer };
 /** Hashes \`length\` bytes of the memory from \`at\` on. */
 export function xxh64(at: number, length: number, seed: bigint): bigint;
+/** Begins a hash of several pieces. Its state takes 88 bytes of the memory, which must be zero. */
+export function init64(stateAt: number, seed: bigint): void;
+export function update64(stateAt: number, at: number, length: number): void;
+export function digest64(stateAt: number): bigint;
 `;
   writeModule('src/core/generated/xxhash', code, types);
 }

@@ -5,7 +5,7 @@ const RELATIVE_IMPORT = /(?:from |import\(|import |load\()['"](\.[^'"]*\.c?js)['
 
 /**
  * Writes the .npmignore of `dist`. Of the compiled files, the package gets only the modules that a
- * program can load, and the declarations that a type checker can reach.
+ * program can load, the declarations that a type checker can reach, and the examples.
  */
 export function chooseShippedFiles(dist: string): void {
   const { exports, bin } = JSON.parse(readFileSync(join(dist, '..', 'package.json'), 'utf8')) as {
@@ -20,6 +20,8 @@ export function chooseShippedFiles(dist: string): void {
     for (const [, to = ''] of readFileSync(join(dist, file), 'utf8').matchAll(RELATIVE_IMPORT))
       reached.add(posix.join(file, '..', isDeclaration ? to.replace(/(c?)js$/, 'd.$1ts') : to));
   }
-  const kept = ['proto/*', 'bundle/**', ...reached].map((file) => `!/${file}`);
+  const kept = ['proto/*', 'bundle/**', 'src/client/examples/**/*.js', ...reached].map(
+    (file) => `!/${file}`,
+  );
   writeFileSync(join(dist, '.npmignore'), ['*', '!*/', ...kept, '*.map', '*.cache*'].join('\n'));
 }

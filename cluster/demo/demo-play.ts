@@ -71,7 +71,7 @@ export async function play(demo: Demo): Promise<void> {
     const given = [n1, n2].flatMap((node) => [givesUp(node, n3, demo), givesUp(n3, node, demo)]);
     return (await Promise.all(given)).every(Boolean);
   });
-  say(`2. ${n3.id} is cut off. After ${seconds(cutAtMs)}, the others go on without it.`);
+  say(`2. ${n3.id} is cut off. After ${seconds(cutAtMs)}, the others continue without it.`);
   say(
     `   ${OVERWRITTEN} keys are overwritten, and ${ADDED} are added. ${n3.id} misses all of that:\n`,
   );

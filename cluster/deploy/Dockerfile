@@ -2,7 +2,14 @@
 FROM node:22-bookworm-slim AS build
 WORKDIR /build
 COPY . .
-RUN npm ci && npm pack && npm install --global --ignore-scripts --prefix /opt/quorate ./quorate-*.tgz
+# The package is unpacked and given the lock file, which `npm install --global` would ignore.
+RUN npm ci && npm pack \
+  && mkdir -p /opt/quorate/bin /opt/quorate/lib/node_modules/quorate \
+  && cd /opt/quorate/lib/node_modules/quorate \
+  && tar -xf /build/quorate-*.tgz --strip-components 1 \
+  && cp /build/package-lock.json . \
+  && npm ci --omit=dev --ignore-scripts \
+  && ln -s ../lib/node_modules/quorate/dist/cli/kvctl.js /opt/quorate/bin/kvctl
 
 FROM node:22-bookworm-slim
 COPY --from=build /opt/quorate /opt/quorate

@@ -1,26 +1,43 @@
-# Alert rules for Prometheus. They expect one cluster, in a job called quorate.
-# page: requests fail, or will within a day. ticket: within days.
+# Alert rules for Prometheus. Each cluster is evaluated separately, and is identified by its name
+# and the labels `job` and `namespace`.
+# Severity `page`: requests fail, or will within a day. Severity `ticket`: act within days.
 groups:
   - name: quorate
     rules:
-      # Members are counted by what the nodes know. A scrape target may have been removed.
+      # Always 1. Multiplying a metric by it adds the cluster name, which only quorate_info has.
+      - record: quorate:node_info
+        expr: group by (job, namespace, cluster, instance, node) (quorate_info)
       - record: quorate:member_up
-        expr: max by (node) (quorate_state{state!="removed"}) == 1
-      - record: quorate:member_known
-        expr: count by (peer) (quorate_peer_alive and on (node) quorate:member_up)
-      - alert: QuorateNoMajority
         expr: |
-          count(quorate:member_up) <= (max(count by (node) (quorate_peer_alive) and quorate:member_up) + 1) / 2
-            or absent(quorate:member_up)
+          group by (job, namespace, cluster, node) (quorate:node_info
+            and on (job, namespace, instance, node) quorate_state{state!="removed"} == 1)
+      # Members are counted by what the nodes know, because a scrape target may have been removed.
+      - record: quorate:member_peer
+        expr: |
+          group by (job, namespace, cluster, node, peer) (quorate_peer_alive
+            * on (job, namespace, instance, node) group_left (cluster) quorate:node_info)
+            and ignoring (peer) quorate:member_up
+      - record: quorate:member_known
+        expr: count without (node) (quorate:member_peer)
+      - alert: QuorateNoMajority
+        # A cluster that is completely down exports nothing, so it is remembered for a day, and also
+        # detected by its failed scrapes.
+        expr: |
+          count without (node) (quorate:member_up) <= (max without (node) (count without (peer) (quorate:member_peer)) + 1) / 2
+            or (group without (node) (max_over_time(quorate:member_up[1d])) unless group without (node) (quorate:member_up))
+            or on (job, namespace) max by (job, namespace) (up{job=~".*quorate.*"}) == 0
+            or on () absent_over_time(quorate:member_up[1d])
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: No majority of the nodes answers Prometheus. Requests at QUORUM fail.
+          summary: Prometheus cannot reach a majority of the nodes. If they are down, requests at QUORUM fail.
           run: kvctl doctor
       - alert: QuorateErrors
         expr: |
-          sum by (job) (rate(quorate_requests_total{code!~"OK|INVALID_ARGUMENT|CANCELLED|STALE|REFUSED|FORBIDDEN|UNAUTHENTICATED|PLACEMENT_CHANGED"}[5m]))
-            / sum by (job) (rate(quorate_requests_total[5m])) > 0.01
+          sum by (job, namespace, cluster) (rate(quorate_requests_total{code!~"OK|INVALID_ARGUMENT|CANCELLED|STALE|REFUSED|FORBIDDEN|UNAUTHENTICATED|PLACEMENT_CHANGED"}[5m])
+            * on (job, namespace, instance, node) group_left (cluster) quorate:node_info)
+            / sum by (job, namespace, cluster) (rate(quorate_requests_total[5m])
+            * on (job, namespace, instance, node) group_left (cluster) quorate:node_info) > 0.01
         for: 5m
         labels: { severity: page }
         annotations:
@@ -36,11 +53,22 @@ groups:
           summary: 'The disk of {{ $labels.node }} is nearly full, or will be within a day. Then it takes no new data.'
           run: kvctl doctor
       - alert: QuorateNodeDown
-        expr: quorate:member_known unless on (peer) label_replace(quorate:member_up, "peer", "$1", "node", "(.*)")
+        expr: quorate:member_known unless ignoring (node) label_replace(quorate:member_up, "peer", "$1", "node", "(.*)")
         for: 3m
         labels: { severity: ticket }
         annotations:
           summary: '{{ $labels.peer }} does not answer Prometheus.'
+          run: kvctl doctor
+      # One series per node, even if a restart changes its address and therefore its `instance`.
+      - record: quorate:start_time
+        expr: |
+          max by (job, namespace, cluster, node) (process_start_time_seconds
+            * on (job, namespace, instance, node) group_left (cluster) quorate:node_info)
+      - alert: QuorateRestarting
+        expr: changes(quorate:start_time[30m]) > 3
+        labels: { severity: ticket }
+        annotations:
+          summary: '{{ $labels.node }} has restarted {{ $value }} times in 30 minutes. Check its log, and whether it runs out of memory.'
           run: kvctl doctor
       - alert: QuorateNotServing
         expr: quorate_state{state!~"serving|stopping|removed"} == 1
@@ -56,33 +84,36 @@ groups:
         annotations:
           summary: 'The clock of {{ $labels.node }} is {{ $value | humanizeDuration }} off. From 500 ms on it coordinates no writes.'
           run: kvctl clock
+      - record: quorate:node_serving
+        expr: quorate:node_info and on (job, namespace, instance, node) quorate_state{state="serving"} == 1
       - alert: QuorateLinkDown
         expr: |
-          quorate_peer_connected == 0 and on (node) (quorate_state{state="serving"} == 1)
-            and on (peer) label_replace(quorate_state{state="serving"} == 1, "peer", "$1", "node", "(.*)")
+          quorate_peer_connected * on (job, namespace, instance, node) group_left (cluster) quorate:node_serving == 0
+            and on (job, namespace, cluster, peer) label_replace(quorate:node_serving, "peer", "$1", "node", "(.*)")
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.node }} does not reach {{ $labels.peer }}, which runs.'
+          summary: '{{ $labels.node }} cannot reach {{ $labels.peer }}, although both are running.'
           run: kvctl doctor
       - alert: QuorateSlow
         expr: |
-          histogram_quantile(0.99, sum by (job, operation, le) (rate(quorate_request_duration_seconds_bucket{operation=~"get|put"}[5m]))) > 0.2
+          histogram_quantile(0.99, sum by (job, namespace, cluster, operation, le) (rate(quorate_request_duration_seconds_bucket{operation=~"get|put"}[5m])
+            * on (job, namespace, instance, node) group_left (cluster) quorate:node_info)) > 0.2
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: 'One {{ $labels.operation }} of a hundred takes longer than {{ $value | humanizeDuration }}.'
+          summary: 'The p99 latency of {{ $labels.operation }} requests is {{ $value | humanizeDuration }}.'
           run: kvctl slow
       - alert: QuorateDiskSlow
-        expr: histogram_quantile(0.99, sum by (job, node, le) (rate(quorate_commit_duration_seconds_bucket{phase="sync"}[5m]))) > 0.1
+        expr: histogram_quantile(0.99, rate(quorate_commit_duration_seconds_bucket{phase="sync"}[5m])) > 0.1
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: 'One sync of a hundred takes {{ $labels.node }} longer than {{ $value | humanizeDuration }}.'
+          summary: 'The p99 disk sync latency of {{ $labels.node }} is {{ $value | humanizeDuration }}.'
           run: kvctl doctor
       - alert: QuorateDiskHangs
         # A sync that never ends is in no histogram.
-        expr: quorate_commit_waiting > 0 and on (node) rate(quorate_commit_duration_seconds_count{phase="sync"}[2m]) == 0
+        expr: quorate_commit_waiting > 0 and ignoring (phase) rate(quorate_commit_duration_seconds_count{phase="sync"}[2m]) == 0
         for: 2m
         labels: { severity: ticket }
         annotations:
@@ -93,19 +124,21 @@ groups:
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.node }} has more to do than it can.'
+          summary: '{{ $labels.node }} is overloaded.'
           run: kvctl top
       - alert: QuorateNotRepaired
         # Not quorate_partitions_differing: while keys are written it is above 0 now and then.
-        expr: (quorate_last_repaired_seconds > 1800 or quorate_corrupt_keys > 0) and on (node) quorate:member_up
+        expr: |
+          (quorate_last_repaired_seconds > 1800 or quorate_corrupt_keys > 0)
+            unless on (job, namespace, instance, node) quorate_state{state="removed"} == 1
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: '{{ $labels.node }} has not been made equal to {{ $labels.peer }} for half an hour, or cannot read some records.'
+          summary: '{{ $labels.node }} has not completed anti-entropy with a peer for 30 minutes, or has corrupt records.'
           run: kvctl verify
       - alert: QuorateResources
         expr: |
-          process_open_fds{job="quorate"} / process_max_fds > 0.8
+          (process_open_fds / process_max_fds > 0.8 and on (job, namespace, instance, node) quorate:node_info)
             or quorate_heap_bytes / quorate_heap_limit_bytes > 0.9
             or quorate_memory_bytes / quorate_memory_limit_bytes > 0.9
         for: 10m
@@ -114,9 +147,32 @@ groups:
           summary: '{{ $labels.node }} is near its limit of open files or of memory.'
           run: kvctl doctor
       - alert: QuorateCertificateEnds
-        expr: min by (name) (quorate_certificate_ends_seconds) - time() < 14 * 86400
+        expr: |
+          min by (job, namespace, cluster, name) (quorate_certificate_ends_seconds
+            * on (job, namespace, instance, node) group_left (cluster) quorate:node_info) - time() < 14 * 86400
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: 'The certificate of {{ $labels.name }} ends in {{ $value | humanizeDuration }}.'
+          summary: 'The certificate of {{ $labels.name }} expires in {{ $value | humanizeDuration }}.'
           run: kvctl cert check
+      # A node that was down during a backup, or is new, reports an earlier time or 0. The hour bridges restarts.
+      - record: quorate:reported_backup
+        expr: |
+          max by (job, namespace, cluster) (quorate_last_backup_timestamp_seconds
+            * on (job, namespace, instance, node) group_left (cluster) quorate:node_info)
+      - record: quorate:last_backup
+        expr: max_over_time(quorate:reported_backup[1h])
+      - alert: QuorateBackupOld
+        expr: time() - (quorate:last_backup > 0) > 26 * 3600
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'The last successful backup is {{ $value | humanizeDuration }} old. Check the log of the backup job.'
+          run: kvctl backup FOLDER --check-latest 26h
+      - alert: QuorateBackupMissing
+        expr: quorate:last_backup == 0 and quorate:last_backup offset 26h == 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: The cluster has run for 26 hours, and no backup has succeeded. Check that the backup job is scheduled.
+          run: kvctl backup FOLDER

@@ -7,8 +7,12 @@ import { idsOf } from '../../src/core/members/member-list.js';
 export interface LocalLayout {
   /** The number of nodes at the first start of the cluster. */
   readonly nodeCount: number;
+  /** The number of regions, with three nodes each at first. Default: each node has its own zone. */
+  readonly regions?: number | undefined;
   /** The numbers of the nodes, 1 for n1 and so on. Set once nodes have been added or removed. */
   readonly numbers?: number[] | undefined;
+  /** The zone of each member after the last change. A replacement inherits the old node's zone. */
+  readonly zones?: Record<string, string> | undefined;
   /** Port of n1. n2 uses the next port, and so on. */
   readonly basePort: number;
   /** For a cluster with TLS: the folder of its identity files. */
@@ -28,9 +32,11 @@ export interface NodePlace {
 export const DEFAULT_LAYOUT: LocalLayout = { nodeCount: 3, basePort: 7101 };
 export const MAX_NODES = 9;
 export const CLUSTER_NAME = 'local';
+export const REGIONS = ['east', 'west', 'north'] as const;
+export const NODES_PER_REGION = 3;
 const HOST = '127.0.0.1';
 
-/** n1, n2, ... in zones z1, z2, ... on consecutive ports of this machine. */
+/** n1, n2, ... on consecutive ports of this machine. */
 export function placesOf(layout: LocalLayout): readonly NodePlace[] {
   const { nodeCount, basePort } = layout;
   const numbers = layout.numbers ?? Array.from({ length: nodeCount }, (_, index) => index + 1);
@@ -41,25 +47,38 @@ export function placesOf(layout: LocalLayout): readonly NodePlace[] {
       host: HOST,
       port,
       endpoint: `${HOST}:${port}`,
-      zone: `z${number}`,
+      zone: layout.zones?.[`n${number}`] ?? zoneOf(layout, number),
       adminFile: identityFile(layout, 'admin'),
     };
   });
+}
+
+/** n1 to n3 are in the first region, and so on. Nodes that are added later go to each in turn. */
+function zoneOf({ regions, nodeCount }: LocalLayout, number: number): string {
+  if (regions === undefined) return `z${number}`;
+  const index = number - 1;
+  return REGIONS[
+    index < nodeCount ? Math.floor(index / NODES_PER_REGION) : index % regions
+  ] as string;
 }
 
 export function endpointsOf(layout: LocalLayout): string[] {
   return placesOf(layout).map(({ endpoint }) => endpoint);
 }
 
-/** The places of the given nodes, or all places if none are given. Throws for an unknown id. */
+/** The places of the given nodes and regions, or all if none is given. Throws for other names. */
 export function selectPlaces(layout: LocalLayout, ids: readonly string[]): readonly NodePlace[] {
   const places = placesOf(layout);
-  const unknown = ids.find((id) => !places.some((place) => place.id === id));
+  const regions = layout.regions === undefined ? [] : [...new Set(places.map(({ zone }) => zone))];
+  const unknown = ids.find((id) => !regions.includes(id) && !idsOf(places).includes(id));
   if (unknown !== undefined) {
     const known = idsOf(places).join(', ');
-    throw new Problem(`There is no node "${unknown}": this cluster has ${known}.`, 2);
+    const where = regions.length === 0 ? '' : ` in the regions ${regions.join(', ')}`;
+    throw new Problem(`There is no node "${unknown}": this cluster has ${known}${where}.`, 2);
   }
-  return ids.length === 0 ? places : places.filter(({ id }) => ids.includes(id));
+  return ids.length === 0
+    ? places
+    : places.filter(({ id, zone }) => ids.includes(id) || ids.includes(zone));
 }
 
 export function memberAt({ id, endpoint, zone }: NodePlace): Member {
@@ -73,7 +92,7 @@ export function serveArguments(
   place: NodePlace,
   stateFolder: string,
 ): readonly string[] {
-  const members = placesOf({ ...layout, numbers: undefined }).map(
+  const members = placesOf({ ...layout, numbers: undefined, zones: undefined }).map(
     ({ id, endpoint, zone }) => `${id}=${endpoint}/${zone}`,
   );
   return [
@@ -84,7 +103,7 @@ export function serveArguments(
     `--listen=${place.endpoint}`,
     `--members=${members.join(',')}`,
     `--data=${dataFolder(stateFolder, place.id)}`,
-    `--replication=${Math.min(3, layout.nodeCount)}`,
+    `--replication=${Math.min(NODES_PER_REGION * (layout.regions ?? 1), layout.nodeCount)}`,
     ...(layout.numbers ? [`--seeds=${endpointsOf(layout).join(',')}`] : []),
     '--unsafe-faults',
     '--log-format=json',

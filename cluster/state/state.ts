@@ -1,7 +1,7 @@
 import { mkdirSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import * as v from 'valibot';
-import { identitiesFolder, MAX_NODES, type LocalLayout } from './layout.js';
+import { identitiesFolder, MAX_NODES, REGIONS, type LocalLayout } from './layout.js';
 import { Problem } from '../problem.js';
 import { readIfThere } from '../../cli/system.js';
 
@@ -10,6 +10,8 @@ const upTo = (max: number) => v.pipe(v.number(), v.integer(), v.minValue(1), v.m
 const schema = v.object({
   format: v.literal(1),
   nodeCount: upTo(MAX_NODES),
+  regions: v.optional(upTo(REGIONS.length)),
+  zones: v.optional(v.record(v.string(), v.string())),
   basePort: upTo(65_535),
   identities: v.optional(v.string()),
   numbers: v.optional(v.array(upTo(MAX_NODES))),

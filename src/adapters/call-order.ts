@@ -37,6 +37,8 @@ type Kind = 'read' | 'write' | 'change';
  *
  * The SDK does that for gets, puts and deletes. But a call such as keyv's `delete` takes several
  * steps, and a later call could slip between them. So later calls of its keys wait until it ends.
+ *
+ * `close` waits for every call that began here, so adapters must use a Kv of `forSteps`.
  */
 export class CallOrder {
   readonly #kv: Kv<Uint8Array>;
@@ -57,24 +59,25 @@ export class CallOrder {
 
   /** For one get or `getMany`. */
   read<T>(keys: readonly string[], call: Call<T>): Promise<T> {
-    this.#clearEarly(keys);
-    return this.#inTurn(keys, call, 'read');
+    return this.#begin(keys, call, 'read');
   }
 
   /** For one put, delete or batch. */
   write<T>(keys: readonly string[], call: Call<T>): Promise<T> {
-    this.#clearEarly(keys);
-    return this.#noted(this.#inTurn(keys, call, 'write'));
+    return this.#noted(this.#begin(keys, call, 'write'));
   }
 
   /** For a write of several steps. Those of one `likeness` do not wait for each other. */
   change<T>(keys: readonly string[], call: Call<T>, likeness?: string): Promise<T> {
-    this.#clearEarly(keys);
-    return this.#noted(this.#inTurn(keys, call, 'change', likeness));
+    return this.#noted(this.#begin(keys, call, 'change', likeness));
   }
 
-  /** Resolves when the writes that began before have ended, so that a scan sees them. */
-  async written(): Promise<void> {
+  /** For a scan. It begins when the earlier writes have ended, so that it sees them. */
+  scan<T>(call: Call<T>): Promise<T> {
+    return this.#connection.call(() => this.#written().then(call));
+  }
+
+  async #written(): Promise<void> {
     const overlaps = (other: string) =>
       other.startsWith(this.#prefix) || this.#prefix.startsWith(other);
     const earlier = [...this.#calls.writes].filter(([, prefix]) => overlaps(prefix));
@@ -86,7 +89,7 @@ export class CallOrder {
    * have their own keys deleted first.
    */
   clear(prefix = ''): Promise<number> {
-    return this.#noted(this.#clear(prefix));
+    return this.#noted(this.#connection.call(() => this.#clear(prefix)));
   }
 
   async #clear(prefix: string): Promise<number> {
@@ -94,11 +97,18 @@ export class CallOrder {
     const clearing: Clearing = { prefix: this.#prefix + prefix, early };
     const isSpared = (key: Uint8Array) => early.has(this.#prefix + Buffer.from(key).toString());
     this.#calls.clearings.add(clearing);
-    const count = await this.written()
+    const count = await this.#written()
       .then(() => deletePrefix(this.#kv, prefix, {}, isSpared))
       .finally(() => this.#calls.clearings.delete(clearing));
     await Promise.all(early.values());
     return count;
+  }
+
+  #begin<T>(keys: readonly string[], call: Call<T>, kind: Kind, likeness?: string): Promise<T> {
+    return this.#connection.call(() => {
+      this.#clearEarly(keys);
+      return this.#inTurn(keys, call, kind, likeness);
+    });
   }
 
   #clearEarly(keys: readonly string[]): void {

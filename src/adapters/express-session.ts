@@ -9,15 +9,18 @@ import { invalidArgument } from '../core/errors.js';
 import { MAX_TTL_MS } from '../core/limits.js';
 import { callGuarded } from '../client/reason.js';
 import { systemClock } from '../io/ports/clock.js';
+import { forSteps } from '../client/steps.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { lifetime } from './lifetime.js';
 import { namesOf, reportUnknown } from '../client/requests/known-options.js';
 
 export interface SessionStoreOptions {
-  /** The start of all its keys. Default: `sess/`. */
+  /** The key prefix for sessions. Default: `sess/`. */
   readonly prefix?: string | undefined;
-  /** How long an unused session is kept if its cookie has neither `maxAge` nor `expires`. Default: a day. */
+  /**
+   * How long to keep an idle session whose cookie has no `maxAge` or `expires`. Default: one day.
+   */
   readonly ttlMs?: number | undefined;
 }
 
@@ -38,7 +41,7 @@ const [MARGIN_SHARE, MAX_MARGIN_MS] = [0.02, 60_000];
 
 type Done = (error: unknown, result?: unknown) => void;
 
-/** A store for express-session: `session({ store: quorateStore(session, kv), ... })`. */
+/** Creates a store for express-session: `session({ store: quorateStore(session, kv), ... })`. */
 export function quorateStore<Store extends object>(
   library: { readonly Store: abstract new () => Store },
   kv: Pick<Kv<unknown>, 'withCodec'>,
@@ -52,8 +55,7 @@ export function quorateStore<Store extends object>(
   }
   checkInteger('ttlMs', ttlMs, 1, MAX_TTL_MS);
   // A logout must count for the next request, whatever the defaults of `kv` and the clocks are.
-  const sessions = kv
-    .withCodec(json<SessionData>())
+  const sessions = forSteps(kv.withCodec(json<SessionData>()))
     .namespace(prefix)
     .with({ consistency: 'LINEARIZABLE' });
   const bytes = sessions.withCodec(bytesCodec);
@@ -83,7 +85,6 @@ export function quorateStore<Store extends object>(
     await order.change([id], renew, likeness);
   };
   const all = async (): Promise<Record<string, SessionData>> => {
-    await order.written();
     const entries: [string, SessionData][] = [];
     for await (const { keyText, value } of sessions.scan({ consistency: 'QUORUM' }))
       entries.push([keyText, value]);
@@ -91,13 +92,13 @@ export function quorateStore<Store extends object>(
   };
   const get = (id: string) => order.read([id], () => sessions.get(id));
   const destroy = (id: string) => order.write([id], () => sessions.delete(id));
-  const length = () => order.written().then(() => sessions.count(''));
+  const length = () => order.scan(() => sessions.count(''));
   return Object.assign(new (library.Store as new () => Store)(), {
     get: (id: string, done: Done) => answer(get(id), done),
     set: (id: string, data: SessionData, done?: Done) => answer(set(id, data), done),
     touch: (id: string, data: SessionData, done?: Done) => answer(touch(id, data), done),
     destroy: (id: string, done?: Done) => answer(destroy(id), done),
-    all: (done: Done) => answer(all(), done),
+    all: (done: Done) => answer(order.scan(all), done),
     length: (done: Done) => answer(length(), done),
     clear: (done?: Done) => answer(order.clear(), done),
   });

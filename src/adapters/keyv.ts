@@ -5,13 +5,14 @@ import type { Kv } from '../client/kv.js';
 import type { BatchResult } from '../client/options.js';
 import { encodeJson } from '../client/requests/entry.js';
 import { transactorOf } from '../client/transactions/inserts.js';
+import { forSteps } from '../client/steps.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { lifetime } from './lifetime.js';
 import { namesOf, reportUnknown } from '../client/requests/known-options.js';
 
 export interface KeyvStoreOptions {
-  /** The start of all its keys. Default: `keyv/`. */
+  /** The prefix for all keys that the adapter stores. Default: `keyv/`. */
   readonly prefix?: string | undefined;
 }
 
@@ -29,7 +30,7 @@ interface Keys {
   readonly order: CallOrder;
 }
 
-/** A storage adapter for keyv: `new Keyv({ store: new KeyvQuorate(kv) })`. Leaves `kv` open. */
+/** A storage adapter for keyv: `new Keyv({ store: new KeyvQuorate(kv) })`. It never closes `kv`. */
 export class KeyvQuorate {
   /** Keyv 5 offers `iterator` only for dialects that it knows. It has no other use for the name. */
   readonly opts = { dialect: 'etcd', url: '' };
@@ -39,21 +40,21 @@ export class KeyvQuorate {
   readonly #strict: boolean;
   #keys: Keys | undefined;
   #servesKeyv6 = false;
-  /** For each `clear` of keyv 6 that is under way: the key that it deletes next, and what to do then. */
+  /** For each `clear` of keyv 6 that is in progress: the key that it deletes next, and what to do then. */
   readonly #nextToClear = new Map<string, () => Promise<void>>();
 
   constructor(kv: Pick<Kv<unknown>, 'withCodec'>, options: KeyvStoreOptions = {}) {
     checkKv(kv);
     reportUnknown(kv, 'KeyvQuorate', namesOf<KeyvStoreOptions>()(['prefix']), options);
     const { prefix = 'keyv/' } = options;
-    this.#all = kv.withCodec(bytesCodec).namespace(prefix);
+    this.#all = forSteps(kv.withCodec(bytesCodec)).namespace(prefix);
     this.#strict = transactorOf(this.#all).parts.connection.strict;
   }
 
   /**
-   * Only keyv 6 reads this, when it takes the adapter, which then gains `setMany` and `deleteMany`.
-   * Keyv 5 expects other results of them. With `hasMany` too, keyv 6 would stop putting its namespace
-   * into the keys, and several Keyvs could not share an adapter.
+   * Enables `setMany` and `deleteMany` when read. Only keyv 6 reads this property; keyv 5 expects
+   * different results from those methods. `hasMany` is omitted because keyv 6 would then stop
+   * prefixing keys with its namespace, so Keyv instances could not share an adapter.
    */
   get capabilities(): undefined {
     this.#servesKeyv6 = true;
@@ -85,7 +86,7 @@ export class KeyvQuorate {
     return (await this.get(key)) !== undefined;
   }
 
-  /** Whether the key was there just before. Two concurrent calls may both say so. */
+  /** Deletes a key and returns whether it existed. Two concurrent calls may both return true. */
   async delete(key: string): Promise<boolean> {
     const clearKey = this.#nextToClear.get(key);
     if (clearKey !== undefined) return clearKey().then(() => true);
@@ -108,8 +109,8 @@ export class KeyvQuorate {
     const prefix = this.#servesKeyv6 && namespace !== this.namespace ? namespace : undefined;
     // To clear a namespace, keyv 6 lists its keys without a look at any value.
     let toClear: string[] | undefined = prefix ? [] : undefined;
-    await order.written();
-    for await (const { keyText, value } of values.scan({ prefix })) {
+    const entries = await order.scan(async () => values.scan({ prefix }));
+    for await (const { keyText, value } of entries) {
       if (keyText.startsWith(`${prefix}::`)) toClear?.push(keyText);
       const get = (): unknown => ((toClear = undefined), value);
       const entry = [keyText, value] as [string, Awaited<T>];
@@ -118,7 +119,10 @@ export class KeyvQuorate {
     if (toClear !== undefined) this.#expectDeletes(toClear.toReversed(), []);
   }
 
-  /** Keyv listens for errors. There are no such events: each error rejects its own call. */
+  /**
+   * Does nothing. Keyv subscribes to error events, but this adapter rejects the failed call
+   * instead.
+   */
   on(): this {
     return this;
   }

@@ -3,18 +3,19 @@ import type { Kv } from '../client/kv.js';
 import { callGuarded } from '../client/reason.js';
 import { encodeJson } from '../client/requests/entry.js';
 import { tagOf } from '../core/realms.js';
+import { forSteps } from '../client/steps.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { lifetime } from './lifetime.js';
 import { namesOf, reportUnknown } from '../client/requests/known-options.js';
 
 interface Expiry {
-  /** Seconds until an item expires. Default: it does not. */
+  /** The time to live of an item, in seconds. Default: no expiry. */
   readonly ttl?: number | undefined;
 }
 
 export interface DriverOptions extends Expiry {
-  /** The start of all its keys. Default: `unstorage/`. */
+  /** The prefix for all keys that the driver stores. Default: `unstorage/`. */
   readonly prefix?: string | undefined;
 }
 
@@ -23,11 +24,14 @@ type NodeBuffer = typeof globalThis extends { Buffer: { isBuffer(it: unknown): i
   ? B
   : Uint8Array;
 
-/** A driver for unstorage: `createStorage({ driver: quorateDriver(kv) })`. Leaves `kv` open. */
+/**
+ * Creates a driver for unstorage: `createStorage({ driver: quorateDriver(kv) })`. It never closes
+ * `kv`.
+ */
 export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: DriverOptions = {}) {
   checkKv(kv);
   reportUnknown(kv, 'quorateDriver', namesOf<DriverOptions>()(['prefix', 'ttl']), options);
-  const bytes = kv.withCodec(bytesCodec).namespace(options.prefix ?? 'unstorage/');
+  const bytes = forSteps(kv.withCodec(bytesCodec)).namespace(options.prefix ?? 'unstorage/');
   const order = new CallOrder(bytes);
   const strict = 'strict' in kv && kv.strict === true;
   const watches = new Set<AbortController>();
@@ -65,12 +69,12 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
       if (entry === undefined) return null;
       return { mtime: new Date(entry.version.wallMs), size: entry.value.length };
     },
-    async getKeys(prefix = '') {
-      await order.written();
-      const keys: string[] = [];
-      for await (const { keyText } of bytes.scan({ prefix, keysOnly: true })) keys.push(keyText);
-      return keys;
-    },
+    getKeys: (prefix = '') =>
+      order.scan(async () => {
+        const keys: string[] = [];
+        for await (const { keyText } of bytes.scan({ prefix, keysOnly: true })) keys.push(keyText);
+        return keys;
+      }),
     async clear(prefix = '') {
       await order.clear(prefix);
     },

@@ -4,21 +4,24 @@ import { invalidArgument, KvError } from '../core/errors.js';
 import { isBytes } from '../core/realms.js';
 
 /**
- * Turns values into bytes and back. Both methods may throw. A KvError keeps its code and message;
- * any other error becomes the `cause` of a KvError. An error of `decode` gets the name of the key.
+ * Serializes and deserializes values. If either method throws a KvError, its code and message are
+ * preserved. Any other error is wrapped in a KvError as its `cause`. The SDK adds the key to errors
+ * from `decode`.
  */
 export interface Codec<V> {
   readonly name: string;
   /**
-   * The bytes of a value. They may be memory of the value itself, because they are copied before
-   * the call that writes them returns.
+   * Serializes a value. The result may share memory with the value, because the SDK copies it
+   * before the write call returns.
    */
   encode(value: V): Uint8Array;
-  /** The value of some bytes. They are valid only during this call, so copy what you keep. */
+  /**
+   * Deserializes a value. `bytes` is valid only during this call, so copy any part that you keep.
+   */
   decode(bytes: Uint8Array): V;
 }
 
-/** Values are bytes, stored unchanged. */
+/** Stores byte arrays unchanged. */
 export const bytesCodec: Codec<Uint8Array> = {
   name: 'bytes',
   encode(value) {
@@ -30,7 +33,7 @@ export const bytesCodec: Codec<Uint8Array> = {
   decode: (bytes) => new Uint8Array(bytes),
 };
 
-/** Values are strings, stored as UTF-8. */
+/** Stores strings as UTF-8. This is the default codec. */
 export const textCodec: Codec<string> = {
   name: 'text',
   encode(value) {
@@ -46,17 +49,14 @@ export const textCodec: Codec<string> = {
 };
 
 /**
- * A codec for values of type `unknown`. A Kv with it refuses promises when the code is compiled:
- * see `JsonKv`.
+ * A codec for values of type `unknown`. It produces a {@link JsonKv}, which makes writing a promise
+ * a compile-time error.
  */
 export interface JsonCodec extends Codec<unknown> {
   readonly untyped: true;
 }
 
-/**
- * Values are anything that JSON can represent. For values of one type, with or without a schema,
- * use `json`.
- */
+/** Stores any JSON-serializable value. Use {@link json} for typed or schema-validated values. */
 export const jsonCodec: JsonCodec = {
   name: 'json',
   untyped: true,

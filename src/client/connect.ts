@@ -14,19 +14,21 @@ import type { JsonKv, Kv } from './kv.js';
 import type { ClientOptions, ConnectOptions } from './options.js';
 
 /**
- * Connects to a cluster. Resolves when one of the endpoints has answered. Rejects with
- *
- * - INVALID_ARGUMENT if an option is wrong,
- * - UNAVAILABLE if no endpoint answered in time; the message says why for each,
- * - WRONG_CLUSTER or INCOMPATIBLE if all endpoints refuse the connection,
- * - UNAUTHENTICATED if the nodes refuse the identity or need one, or are not trusted themselves,
- * - UNAUTHENTICATED, FORBIDDEN or NOT_SUPPORTED if a proxy answers HTTP 401, 403 or 404,
- * - CANCELLED if the signal fired.
+ * Connects to a cluster, and resolves as soon as one endpoint responds.
  *
  * ```ts
  * await using kv = await connect('127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103');
  * await kv.put('greeting', 'hello');
  * ```
+ *
+ * Rejects with:
+ *
+ * - INVALID_ARGUMENT if an option is invalid.
+ * - UNAVAILABLE if no endpoint responds in time. The message gives the reason for each one.
+ * - WRONG_CLUSTER or INCOMPATIBLE if every endpoint rejects the connection.
+ * - UNAUTHENTICATED if the identity is missing or rejected, or if the nodes are not trusted.
+ * - UNAUTHENTICATED, FORBIDDEN or NOT_SUPPORTED if a proxy responds with HTTP 401, 403 or 404.
+ * - CANCELLED if the signal is aborted.
  */
 export function connect(
   options?: string | readonly string[] | (ConnectOptions & { codec?: undefined }),
@@ -41,10 +43,12 @@ export async function connect<V>(
 }
 
 /**
- * As {@link connect}, for where nothing can be awaited. It checks the options, and connects at the
- * first call. Until a node answers, each call waits for up to its `timeoutMs`, and then rejects with
- * UNAVAILABLE and the reason for each endpoint. The client goes on trying until it is closed.
- * @throws INVALID_ARGUMENT if an option is wrong.
+ * Creates a client that connects on its first call. Use it where you cannot await {@link connect}.
+ * The options are validated immediately.
+ *
+ * Until a node responds, each call waits up to its `timeoutMs` and then rejects with UNAVAILABLE,
+ * giving the reason for each endpoint. The client keeps trying to connect until it is closed.
+ * @throws INVALID_ARGUMENT if an option is invalid.
  */
 export function createClient(
   options?: string | readonly string[] | (ClientOptions & { codec?: undefined }),

@@ -81,8 +81,6 @@ export class Connection {
   #undialled: readonly string[] | undefined;
   #isGreeted = false;
   readonly #awaitingGreeting = new Set<() => void>();
-  /** Set while a call goes on that has waited for the greeting. */
-  #isResuming = false;
 
   #resyncAgainMs = 0;
   readonly #leaving = new AbortController();
@@ -155,22 +153,13 @@ export class Connection {
     });
   }
 
-  /** For a call that needs what a node tells. It has begun, so `close` lets it make its request. */
-  async whenGreeted<T>(
-    call: () => Promise<T>,
-    timeoutMs: number,
-    signal?: AbortSignal,
-  ): Promise<T> {
-    this.checkOpen();
-    return this.window.during(async () => {
-      await this.greeted(timeoutMs, signal);
-      this.#isResuming = true;
-      try {
-        return call();
-      } finally {
-        this.#isResuming = false;
-      }
-    });
+  /**
+   * Runs a call of the application that takes several steps, unless the connection is closing.
+   * `close` waits for it. Its requests must use a Kv of `forSteps`, or they would be refused as new.
+   */
+  async call<T>(steps: () => Promise<T>, isStep = false): Promise<T> {
+    this.checkOpen(isStep);
+    return this.window.during(steps);
   }
 
   nowMs(): number {
@@ -245,12 +234,12 @@ export class Connection {
   }
 
   /**
-   * Throws UNAVAILABLE if the connection is being closed. With `isPart` the request belongs to a
+   * Throws UNAVAILABLE if the connection is being closed. With `isStep` the request belongs to a
    * call that began earlier, and is refused only once the connection is closed. Every call passes
    * here, so the first one dials.
    */
-  checkOpen(isPart = false): void {
-    if (isPart || this.#isResuming ? this.#isClosed : this.leaving.aborted) throw closedError();
+  checkOpen(isStep = false): void {
+    if (isStep ? this.#isClosed : this.leaving.aborted) throw closedError();
     this.#dial();
   }
 
@@ -313,7 +302,7 @@ export class Connection {
   }
 
   /**
-   * Releases locks, lets requests in flight finish for up to `CLOSE_GRACE_MS`, cancels the rest,
+   * Releases locks, lets earlier calls finish for up to `CLOSE_GRACE_MS`, cancels the rest,
    * and closes the links.
    */
   close(): Promise<void> {
@@ -383,12 +372,12 @@ export class Connection {
     });
   }
 
-  /** Ends what belonged to the old cluster. See "A cluster that is set up anew" in docs/guarantees.md. */
+  /** Ends what belonged to the old cluster. See "Cluster replacement" in docs/guarantees.md. */
   #changeCluster(welcome: Welcome): void {
     process.emitWarning(
       `The endpoints of a Quorate connection now belong to another cluster, "${welcome.clusterName}" ` +
         `(${this.map.identity}). The connection uses it from now on. Its locks are lost, its ` +
-        'watches begin anew, and what it wrote before may be gone.',
+        'watches start over, and what it wrote before may be gone.',
       { code: 'QUORATE_CLUSTER_REPLACED' },
     );
     this.#stamps = this.#stampsFor(welcome.maxDriftMs);

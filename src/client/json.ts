@@ -2,8 +2,8 @@ import { invalidArgument } from '../core/errors.js';
 import { isThenable, jsonCodec, markedAsJson, typeOf, type Codec } from './codec.js';
 
 /**
- * The part of Standard Schema (https://standardschema.dev) that is used here. Schemas of zod,
- * valibot, arktype and others have it.
+ * The subset of Standard Schema (https://standardschema.dev) that the SDK uses. Libraries such as
+ * zod, valibot and arktype implement it.
  */
 export interface StandardSchema<Output> {
   readonly '~standard': {
@@ -24,11 +24,10 @@ interface SchemaIssue {
 const ISSUES_NAMED = 3;
 
 /**
- * A codec for JSON values of one type: `kv.withCodec(json<User>())`.
+ * Creates a codec for typed JSON values: `kv.withCodec(json<User>())`.
  *
- * Without a schema the type is not checked when the program runs. With a schema, a read returns
- * what the schema makes of the stored value. A write is refused if the schema would not accept the
- * value when it is read again.
+ * Without a schema, values are not validated at runtime. With a schema, reads return the schema's
+ * output, and a write is rejected if the value would fail validation when read back.
  */
 export function json<V>(schema?: StandardSchema<V>): Codec<V> {
   if (schema === undefined) return jsonCodec as Codec<V>;

@@ -59,17 +59,18 @@ import {
   type Reader,
 } from './requests/requests.js';
 import { rangeOf } from './bulk/scan-range.js';
-import { scanRecords, type ScannedRecord } from './bulk/scan.js';
+import { scanPages, type ScannedPage } from './bulk/scan.js';
 import { throwIfFired } from './requests/signals.js';
 import { mergingCounterOn } from './merging/merging-counter.js';
 import { mergingMapOn, mergingSetOn } from './merging/merging-map.js';
 import type { MergingCounter, MergingMap, MergingSet } from './merging/merging-types.js';
-import { prefixOf, type PatternContext } from './pattern-context.js';
+import { asCalls, prefixOf, type PatternContext } from './pattern-context.js';
 import type { KvSession, PrefixOptions, SessionOptions, TouchOptions } from './patterns.js';
 import { countPrefix, deletePrefix } from './bulk/prefixes.js';
 import { queueOn } from './queues/queue.js';
 import type { Queue } from './queues/queue-types.js';
 import { SessionKv } from './sessions/session-kv.js';
+import { FOR_STEPS, forSteps } from './steps.js';
 import { EventStream } from './streams/stream.js';
 import type { Stream } from './streams/stream-types.js';
 import { sagaOn } from './sagas/saga.js';
@@ -79,15 +80,16 @@ import type { KeyIn, Transaction, TransactionOptions } from './transactions/tran
 import { TRANSACTOR, Transactor } from './transactions/transactor.js';
 import type { Connection } from './connection.js';
 import { cachedOf } from './watch/cached.js';
-import type { Cached, CachedOptions, Change, WatchOptions } from './watch/change.js';
+import type {
+  Cached,
+  CachedOptions,
+  Change,
+  ExpiryWatchOptions,
+  WatchChange,
+  WatchOptions,
+} from './watch/change.js';
 import { Watch } from './watch/watch.js';
-import {
-  checkDefaults,
-  checkOptions,
-  KNOWN,
-  reportExtra,
-  withoutOptions,
-} from './requests/known-options.js';
+import { checkDefaults, checkOptions, KNOWN, reportExtra } from './requests/known-options.js';
 
 type UpdateOne<V> = (current: V | undefined) => V | undefined;
 type UpdateAll = (current: unknown[]) => readonly unknown[];
@@ -106,23 +108,14 @@ export class Keyspace<V> implements Kv<V> {
   readonly #transactor: Transactor<V>;
   readonly #values: Reader<V>;
   readonly #entries: Reader<Entry<V>>;
-  /** Whether requests belong to a longer call such as `lock`, which may finish during `close`. */
-  readonly #isPart: boolean;
 
-  constructor(
-    connection: Connection,
-    prefix: Uint8Array,
-    given: Codec<V>,
-    profile: Profile,
-    isPart = false,
-  ) {
+  constructor(connection: Connection, prefix: Uint8Array, given: Codec<V>, profile: Profile) {
     const codec = withLossCheck(given, connection.strict);
     this.#transactor = new Transactor({ connection, prefix, codec, profile });
     this.#connection = connection;
     this.#prefix = prefix;
     this.#codec = codec;
     this.#profile = profile;
-    this.#isPart = isPart;
     this.#linear = { ...profile.write, level: 'LINEARIZABLE' };
     this.#values = { read: (key, fields) => decodeValue(codec, fields.value, key) };
     this.#entries = {
@@ -264,7 +257,7 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   /** Checks the options only when the iteration begins. */
-  async *#scan(options: ScanOptions): AsyncGenerator<readonly ScannedRecord[], void, void> {
+  async *#scan(options: ScanOptions, countOnly = false): AsyncGenerator<ScannedPage, void, void> {
     checkOptions(this.#connection, 'scan', KNOWN.scan, options);
     const { read } = this.#profile;
     // No scan is LINEARIZABLE. Only one that asks for that level itself is refused.
@@ -272,10 +265,12 @@ export class Keyspace<V> implements Kv<V> {
       read.level === 'LINEARIZABLE' ? { ...read, level: 'QUORUM' } : read,
       options,
     );
-    yield* scanRecords(this.#connection, rangeOf(this.#prefix, options), plan);
+    yield* scanPages(this.#connection, rangeOf(this.#prefix, options, countOnly), plan);
   }
 
-  watch(options: WatchOptions = {}): AsyncIterable<Change<V>> {
+  watch(options: ExpiryWatchOptions): AsyncIterable<WatchChange<V>>;
+  watch(options?: WatchOptions): AsyncIterable<Change<V>>;
+  watch(options: WatchOptions = {}): AsyncIterable<WatchChange<V>> {
     return new Watch(this.#transactor.parts, copyOptions(options));
   }
 
@@ -319,6 +314,12 @@ export class Keyspace<V> implements Kv<V> {
 
   get [TRANSACTOR](): Transactor<V> {
     return this.#transactor;
+  }
+
+  [FOR_STEPS](): Keyspace<V> {
+    const { read, write } = this.#profile;
+    const profile = { read: { ...read, isStep: true }, write: { ...write, isStep: true } };
+    return new Keyspace(this.#connection, this.#prefix, this.#codec, profile);
   }
 
   transaction(extra?: unknown): Transaction<V> {
@@ -394,7 +395,9 @@ export class Keyspace<V> implements Kv<V> {
 
   async count(prefix: Key, options: PrefixOptions = {}): Promise<number> {
     checkOptions(this.#connection, 'count', KNOWN.prefix, options);
-    return countPrefix(this.withCodec(bytesCodec), prefix, options);
+    return this.#inSteps((kv) =>
+      countPrefix((range) => kv.#scan(range, true), this.#prefix, prefix, options),
+    );
   }
 
   async deletePrefix(prefix: Key, options: PrefixOptions = {}): Promise<number> {
@@ -402,13 +405,13 @@ export class Keyspace<V> implements Kv<V> {
     if (keyBytes(this.#prefix, prefix, 'prefix').length === 0) {
       throw invalidArgument('prefix', 'is empty, which would delete all keys of the cluster');
     }
-    return deletePrefix(this.withCodec(bytesCodec), prefix, options);
+    return this.#inSteps((kv) => deletePrefix(kv.withCodec(bytesCodec), prefix, options));
   }
 
   session(options: string | SessionOptions = {}): KvSession<V> {
     const given = typeof options === 'string' ? { token: options } : options;
     checkOptions(this.#connection, 'session', KNOWN.session, given);
-    return new SessionKv(this.withCodec(bytesCodec), this.#transactor.parts, given);
+    return new SessionKv(forSteps(this.withCodec(bytesCodec)), this.#transactor.parts, given);
   }
 
   queue<T>(name: string, extra?: unknown): Queue<T> {
@@ -423,17 +426,17 @@ export class Keyspace<V> implements Kv<V> {
 
   mergingCounter(name: string, defaults?: KvDefaults): MergingCounter {
     const context = this.#context('counter', name, this.#profileWith('mergingCounter', defaults));
-    return withoutOptions(this.#connection, 'mergingCounter', mergingCounterOn(context));
+    return asCalls(context, 'mergingCounter', mergingCounterOn);
   }
 
   mergingSet(name: string, defaults?: KvDefaults): MergingSet {
     const context = this.#context('set', name, this.#profileWith('mergingSet', defaults));
-    return withoutOptions(this.#connection, 'mergingSet', mergingSetOn(context));
+    return asCalls(context, 'mergingSet', mergingSetOn);
   }
 
   mergingMap<T>(name: string, defaults?: KvDefaults): MergingMap<T> {
     const context = this.#context('map', name, this.#profileWith('mergingMap', defaults));
-    return withoutOptions(this.#connection, 'mergingMap', mergingMapOn<T>(context));
+    return asCalls(context, 'mergingMap', mergingMapOn<T>);
   }
 
   namespace(prefix: string, extra?: unknown): Kv<V> {
@@ -475,6 +478,11 @@ export class Keyspace<V> implements Kv<V> {
     return this.#connection.close();
   }
 
+  /** Runs a call of several requests, which `close` waits for. */
+  #inSteps<T>(steps: (kv: Keyspace<V>) => Promise<T>): Promise<T> {
+    return this.#connection.call(() => steps(this[FOR_STEPS]()), this.#profile.read.isStep);
+  }
+
   #profileWith(method: string, defaults: KvDefaults = {}): Profile {
     checkDefaults(this.#connection, method, KNOWN.defaults, defaults);
     return profileWith(this.#profile, defaults);
@@ -492,8 +500,8 @@ export class Keyspace<V> implements Kv<V> {
   #leases(): Leases {
     const { read, write } = this.#profile;
     const profile = { read: { ...read, isOfLock: true }, write: { ...write, isOfLock: true } };
-    const kv = new Keyspace(this.#connection, this.#prefix, leaseCodec, profile, true);
-    return new Leases(kv, this.#connection);
+    const kv = new Keyspace(this.#connection, this.#prefix, leaseCodec, profile);
+    return new Leases(kv[FOR_STEPS](), this.#connection);
   }
 
   #get<R>(
@@ -522,7 +530,7 @@ export class Keyspace<V> implements Kv<V> {
   ): Plan {
     const plan = planRequest(base, options, expect);
     try {
-      this.#connection.checkOpen(this.#isPart);
+      this.#connection.checkOpen(plan.isStep);
       throwIfFired(plan.signal);
     } catch (error) {
       throw notSent(error as KvError, plan.version);

@@ -26,7 +26,14 @@ import type {
   Updated,
 } from './linearizable.js';
 import type { Patterns } from './patterns.js';
-import type { Cached, CachedOptions, Change, WatchOptions } from './watch/change.js';
+import type {
+  Cached,
+  CachedOptions,
+  Change,
+  ExpireChange,
+  ExpiryWatchOptions,
+  WatchOptions,
+} from './watch/change.js';
 import type { Saga, SagaOptions, SagaStep } from './sagas/saga-types.js';
 import type {
   AtomicTogetherOptions,
@@ -38,65 +45,64 @@ import type {
 } from './transactions/transaction-types.js';
 
 /**
- * A replicated key-value store.
+ * A client for the replicated key-value store.
  *
- * Methods reject only with KvError. Bad arguments are refused before anything is sent.
+ * Failures are reported as KvError. Invalid arguments are rejected before anything is sent.
  *
- * A network failure can hide that a write took effect, so a plain retry could apply it twice. This
- * connection therefore gives each write one version, and every retry sends the same bytes. A write
- * applies once, however many attempts it takes.
+ * Automatic retries are idempotent. The client assigns each write one version and sends the same
+ * data on every attempt, so the write is applied only once even if a response is lost.
  */
 export interface Kv<V> extends Patterns<V>, AsyncDisposable {
   /**
-   * The value. Undefined if the key was never written, was deleted or has expired. Sees the puts and
-   * deletes of the key that this connection began before, also if they were not awaited.
-   * @throws STALE if no replica that answers has `minVersion`.
+   * Returns the value of a key, or undefined if it does not exist or has expired. The read sees
+   * earlier puts and deletes of the key on this connection, even if they were not awaited.
+   * @throws STALE if none of the responding replicas has `minVersion` or a newer version.
    */
   get(key: Key, options?: ReadOptions): Promise<V | undefined>;
-  /** As `get`, but gives the value with its version, its expiry and, if asked for, a receipt. */
+  /** Like `get`, but also returns the version, the expiry and, if requested, a receipt. */
   getEntry(key: Key, options?: ReadOptions): Promise<Entry<V> | undefined>;
   /**
-   * The values, in the order of the keys. Rejects with the first error. {@link Kv.batch} reports a
-   * result for each key.
+   * Returns the values of several keys, in the order given. Rejects on the first error; use
+   * {@link Kv.batch} for per-key results.
    */
   getMany(keys: Iterable<Key>, options?: ReadOptions): Promise<(V | undefined)[]>;
   /**
-   * Stores a value of up to 1 MiB, or the cluster's own limit. It replaces the earlier expiry too.
-   * @throws CLOCK_DRIFT or REFUSED if a `version` that you give is too old.
+   * Stores a value, replacing the key's previous value and expiry. The maximum size is 1 MiB unless
+   * the cluster is configured otherwise.
+   * @throws CLOCK_DRIFT or REFUSED if the `version` option is too old.
    */
   put(key: Key, value: V, options?: PutOptions): Promise<Written>;
   /**
-   * Writes many keys. Not a transaction: after the first error it rejects and starts no more puts,
-   * but other puts may have taken effect. The error's `outcome` is then `unknown`. {@link Kv.batch}
-   * reports a result for each key.
+   * Writes several keys, but not atomically. On the first error, it stops starting new puts and
+   * rejects. If other puts may have taken effect, the error's `outcome` is `unknown`. Use
+   * {@link Kv.batch} for per-key results.
    */
   putMany(
     entries: Iterable<readonly [Key, V]>,
     options?: Omit<PutOptions, 'version'>,
   ): Promise<Written[]>;
-  /** Deletes the key. Succeeds if the key is absent. */
+  /** Deletes a key. Succeeds even if the key does not exist. */
   delete(key: Key, options?: WriteOptions): Promise<Written>;
   /**
-   * Compare-and-set: writes `next` if the key holds what `options.expect` says. If `next` is
-   * undefined, deletes the key. No other LINEARIZABLE operation can come between the comparison and
-   * the write.
+   * Compare-and-set: writes `next` if the key matches `options.expect`, or deletes the key if
+   * `next` is undefined. The comparison and the write are atomic with respect to other LINEARIZABLE
+   * operations.
    *
-   * If the key holds something else, the call resolves with `swapped: false` and what it found.
-   * @throws REFUSED, with the outcome `unknown`, if a retry came after a busy key had forgotten it.
+   * On a mismatch, resolves with `swapped: false` and the current entry.
+   * @throws REFUSED, with the outcome `unknown`, if a retry arrives after a hot key has dropped the
+   * request from its history.
    */
   cas(key: Key, options: CasOptions<V>, next: V | undefined): Promise<CasResult<V>>;
-  /**
-   * Begins to collect checks and changes of several keys, which take effect whole or not at all.
-   */
+  /** Creates a transaction, which checks and changes several keys atomically. */
   transaction(): Transaction<V>;
-  /** What up to 32 keys held at one moment during the call; undefined where one was absent. */
+  /** Reads up to 32 keys at a single point in time during the call. Missing keys are undefined. */
   snapshot(keys: readonly Key[], options?: TransactionOptions): Promise<(Entry<V> | undefined)[]>;
-  /** Defines the saga `name`, whose runs are stored under `saga/NAME/`. Their inputs are JSON. */
+  /** Defines a saga. Its runs are stored under `saga/NAME/`, with their inputs as JSON. */
   saga<I>(name: string, steps: readonly SagaStep<I, V>[], options?: SagaOptions): Saga<I>;
   /**
-   * As `atomic` of one key, for up to 32 keys in one transaction. `update` gets their values of one
-   * moment, and returns a value for each. Keys whose bytes and expiry stay the same are only checked.
-   * `ttlMs` gives **all** keys an expiry.
+   * Updates up to 32 keys in one transaction, with the same rules as single-key `atomic`. `update`
+   * receives a consistent snapshot and returns one value per key. A key whose bytes and expiry are
+   * unchanged is checked but not written. `ttlMs` applies to **all** keys.
    */
   atomic(
     keys: readonly Key[],
@@ -104,7 +110,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
     options?: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<V>>;
   /**
-   * The same for keys of several namespaces and codecs, such as a record and its index:
+   * Updates keys with different namespaces or codecs, such as a record and its index:
    * `kv.atomic([[users, id], [idsByEmail, email]], ([user, owner]) => ...)`.
    */
   atomic<const Keys extends readonly (Key | KeyIn<unknown>)[]>(
@@ -113,17 +119,19 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
     options?: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<V, ValuesOf<Keys, V>>>;
   /**
-   * Replaces the value by what `update` returns for it. Reads the value, calls `update`, and writes
-   * the result with a compare-and-set. If another client changed the key meanwhile, it starts
-   * again.
+   * Performs an atomic read-modify-write. Reads the value, passes it to `update`, and writes the
+   * result with a compare-and-set, retrying if another client changed the key first. Concurrent
+   * calls on one connection are coalesced into one write.
    *
-   * `update` may run many times, so it must have no side effects. It gets undefined if the key is
-   * absent. It may change the value that it gets, but must return it: **returning nothing deletes
-   * the key**. If the bytes stay the same, nothing is written, unless the expiry changes:
-   * `ttlMs` sets a new one, and a new object drops it unless `keepTtl` is set.
+   * `update` may run several times, so it must not have side effects. It receives undefined if the
+   * key does not exist. It can modify its argument, but must return it: **returning nothing deletes
+   * the key**.
    *
-   * Rejects with TIMED_OUT if other clients were faster until the timeout, with OVERLOADED if too
-   * many calls wait for the key, and with whatever `update` throws. Concurrent calls share a write.
+   * Nothing is written if the bytes and the expiry are unchanged. `ttlMs` sets a new expiry, and
+   * returning a new object removes the expiry unless `keepTtl` is set.
+   *
+   * Rejects with TIMED_OUT if conflicts persist until the timeout, with OVERLOADED if too many
+   * calls are queued for the key, or with any error that `update` throws.
    */
   atomic(
     key: Key,
@@ -131,14 +139,14 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
     options?: AtomicOptions,
   ): Promise<Updated<V>>;
   /**
-   * Finds out whether a LINEARIZABLE write or a transaction took effect. `requestId` comes from its
-   * result or its error. A Kv of any namespace may ask.
+   * Determines whether a LINEARIZABLE write or a transaction took effect. Pass the `requestId` from
+   * its result or error, on a Kv of any namespace.
    *
-   * Needs a majority, and rejects with NO_QUORUM or TIMED_OUT without one.
+   * The answer is final: if the write has not taken effect yet, this call prevents it from doing
+   * so. A key remembers its last 127 LINEARIZABLE requests for up to about a minute, so a hot key
+   * forgets them much sooner. A write at another consistency level also clears this history.
    *
-   * If the write has not taken effect by now, it never will: asking rules that out. A key remembers
-   * its last 127 LINEARIZABLE requests for at most about a minute, so a busy key forgets far
-   * sooner. It also forgets them when a write at another level replaces the value.
+   * Rejects with NO_QUORUM or TIMED_OUT if no majority is available.
    */
   outcome(
     requestId: string,
@@ -148,84 +156,99 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
     },
   ): Promise<RequestOutcome>;
   /**
-   * Waits for the lock `name`, and holds it until it is released or lost. The lock is stored under
-   * the key `lock/NAME`.
-   * @throws TIMED_OUT if `waitMs` is over, or more waiters keep coming than the lock can serve.
+   * Acquires a lock, waiting if necessary, and renews it until it is released or lost. The lock is
+   * stored under the key `lock/NAME`.
+   * @throws TIMED_OUT if `waitMs` elapses, or if waiters keep arriving faster than they are served.
    */
   lock(name: string, options?: LockOptions): Promise<Lock>;
 
   /**
-   * Takes the lock `name` if it is free; undefined if another holds it. Rejects if the cluster
-   * cannot tell.
+   * Acquires a lock if it is free, or returns undefined if it is taken. Rejects if the cluster
+   * cannot determine the lock's state.
    */
   tryLock(name: string, options?: Omit<LockOptions, 'waitMs'>): Promise<Lock | undefined>;
-  /** The election `name`, under the key `election/NAME`. `ttlMs` is as in {@link LockOptions}. */
+  /**
+   * Returns the leader election stored under `election/NAME`. See {@link LockOptions} for `ttlMs`.
+   */
   election(name: string, options?: { readonly ttlMs?: number | undefined }): Election;
-  /** A counter stored under `key`. */
+  /** Returns the atomic counter stored under `key`. */
   counter(key: Key): Counter;
   /**
-   * Carries out many operations, up to 512 at a time. Resolves with one result for each, in the
-   * order given.
+   * Runs a list of operations, up to 512 concurrently, and returns their results in the same order.
    *
-   * Not a transaction. Operations on the same key are as calls made in the order of the list: a get
-   * sees the writes before it, and of two writes the later one wins.
+   * A batch is not atomic. Operations on the same key follow the order of the list: a get sees
+   * earlier writes, and the last write wins.
    */
   batch(
     operations: readonly BatchOperation<V>[],
     options?: BatchOptions,
   ): Promise<BatchResult<V>[]>;
   /**
-   * Entries in the order of their keys' bytes. Fetches the next page while you read this one.
-   * Writes made during the scan may or may not be included. A Kv whose default is LINEARIZABLE
-   * scans at QUORUM.
-   * @throws NOT_SUPPORTED at LINEARIZABLE, and WRONG_CLUSTER if the cluster is replaced meanwhile.
+   * Iterates over entries in the byte order of their keys, prefetching the next page while you
+   * read. Concurrent writes may or may not be included. If the Kv defaults to LINEARIZABLE, the
+   * scan uses QUORUM.
+   * @throws NOT_SUPPORTED if you request LINEARIZABLE, or WRONG_CLUSTER if the cluster is replaced
+   * during the scan.
    */
   scan(options?: ScanOptions & { readonly keysOnly?: false | undefined }): AsyncIterable<Entry<V>>;
   scan(options: ScanOptions & { readonly keysOnly: true }): AsyncIterable<Entry<undefined>>;
   scan(options: ScanOptions): AsyncIterable<Entry<V | undefined>>;
 
   /**
-   * The keys that are there, and then their changes, until the loop is left.
+   * Delivers the existing keys and then their changes, until you exit the loop.
    *
-   * Every write acknowledged at QUORUM or above is delivered, or a newer one of the same key.
-   * Versions of a key never go back. There is no order between keys, and expiring is no change.
+   * For every write acknowledged at QUORUM or above, the watch delivers that write or a newer one
+   * for the same key. Changes are ordered per key, but not across keys. Expired values are reported
+   * only with the `expiry` option.
    *
-   * It goes on through failures of nodes and networks. It rejects only for bad options, missing
-   * rights, a fired signal, a closed connection, or nodes of a release without watches.
+   * A watch survives node and network failures. It rejects only if the options are invalid, access
+   * is denied, the signal is aborted, the connection is closed, the nodes' release does not support
+   * watches, or the connection already has 8,192 watches.
    */
+  watch(
+    options: ExpiryWatchOptions & { readonly keysOnly?: false | undefined },
+  ): AsyncIterable<Change<V> | ExpireChange>;
+  watch(options: ExpiryWatchOptions): AsyncIterable<Change<V | undefined> | ExpireChange>;
   watch(
     options?: WatchOptions & { readonly keysOnly?: false | undefined },
   ): AsyncIterable<Change<V>>;
   watch(options: WatchOptions): AsyncIterable<Change<V | undefined>>;
 
-  /** A local copy of some keys that follows the cluster. Resolves when it is complete. */
+  /**
+   * Creates a local copy of a key range that updates automatically. Resolves after the initial
+   * load.
+   */
   cached(options?: CachedOptions<V>): Promise<Cached<V>>;
   /**
-   * A Kv of the keys that start with `prefix`. Its keys are given without the prefix. Shares this
-   * connection.
+   * Returns a view that adds `prefix` to the keys you pass and removes it from the keys it returns.
+   * The view shares this connection.
    */
   namespace(prefix: string): Kv<V>;
-  /** A Kv of the same keys whose values are encoded by `codec`. Shares this connection. */
+  /** Returns a view that encodes and decodes values with `codec`. It shares this connection. */
   withCodec(codec: JsonCodec): JsonKv;
   withCodec<T>(codec: Codec<T>): Kv<T>;
   /**
-   * A Kv with other defaults. Defaults that are left out stay as they are. Shares this connection.
+   * Returns a view that overrides the given defaults and keeps the rest. It shares this connection.
    */
   with(defaults: KvDefaults): Kv<V>;
   /**
-   * The cluster as this connection sees it now. Sends nothing.
-   * @throws UNAVAILABLE if no node has answered a client of `createClient` yet.
+   * Returns this connection's current knowledge of the cluster, without sending a request.
+   * @throws UNAVAILABLE if the client was made by `createClient` and has not connected yet.
    */
   cluster(): ClusterView;
-  /** The ids of the key's replicas, in the order in which they are asked. Empty until connected. */
+  /**
+   * Returns the node IDs of a key's replicas in order of preference, or an empty list if the client
+   * has not connected yet.
+   */
   preferenceOf(key: Key): readonly string[];
   /**
-   * Closes this connection, for every Kv that shares it. New calls are refused at once.
+   * Closes the connection and every view that shares it. New calls are rejected immediately.
    *
-   * - Requests in flight, `atomic` and counters may finish, for up to 5 seconds.
-   * - Locks and leaderships are released, and their signals fire.
-   * - Calls that wait for a lock or a leadership, scans and watches reject with UNAVAILABLE.
-   * - `observe` ends.
+   * - Pending calls have up to 5 seconds to finish, even if they are still queued or need several
+   *   requests. This includes calls on queues, streams and adapters.
+   * - Locks and leaderships are released, and their signals are aborted.
+   * - Scans, watches, and calls waiting for a lock or leadership reject with UNAVAILABLE.
+   * - `observe` ends. Workers and saga runs stop, so other processes can take over their work.
    */
   close(): Promise<void>;
 }
@@ -234,8 +257,8 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
 type NoPromise<T> = T extends PromiseLike<unknown> ? never : T;
 
 /**
- * A Kv of `jsonCodec`. Its values have type `unknown`, so the compiler would accept a promise where
- * an `await` was forgotten. These methods refuse promises when the code is compiled.
+ * A Kv that uses `jsonCodec`. Its methods reject promises at compile time, which catches a missing
+ * `await` that the value type `unknown` would otherwise allow.
  */
 export interface JsonKv extends Kv<unknown> {
   put<T>(key: Key, value: T & NoPromise<T>, options?: PutOptions): Promise<Written>;

@@ -2,20 +2,20 @@ import type { Receipt } from '../core/quorums/receipt.js';
 import type { Version } from '../core/records/version.js';
 import type { Entry, PutOptions } from './options.js';
 
-/** What a compare-and-set expects the key to hold. */
+/** The condition of a compare-and-set. */
 export type Expect<V> =
   /**
-   * The version of the last change, from an entry or a write's result. Prefer it to `value`: it
-   * also notices a value that was changed and changed back.
+   * Matches the version from an entry or a write result. Prefer this to `value`, because it also
+   * detects a value that was changed and then changed back.
    */
   | { readonly version: Version }
-  /** Compared by the bytes that the codec makes of the value. */
+  /** Matches a value by comparing its encoded bytes. */
   | { readonly value: V }
-  /** The key was never written, was deleted or has expired. */
+  /** Matches a key that does not exist or has expired. */
   | 'absent';
 
 export interface CasOptions<V> extends Omit<PutOptions, 'consistency' | 'zone'> {
-  /** What the key must hold for the write to take place. */
+  /** The condition that the key must meet for the write to happen. */
   readonly expect: Expect<V>;
 }
 
@@ -23,7 +23,7 @@ export interface CasOptions<V> extends Omit<PutOptions, 'consistency' | 'zone'> 
 export type CasResult<V> =
   | {
       readonly swapped: true;
-      /** The version of this change. The next compare-and-set may expect it. */
+      /** The new version, which you can pass to the next compare-and-set. */
       readonly version: Version;
       /** Identifies this request for {@link Kv.outcome}. */
       readonly requestId: string;
@@ -33,8 +33,8 @@ export type CasResult<V> =
   | {
       readonly swapped: false;
       /**
-       * What the key holds; undefined if it is absent. After a retry this may be newer than the
-       * value that the compare-and-set lost to. It may even equal what was expected.
+       * The current entry, or undefined if the key does not exist. After a retry, it may be newer
+       * than the value that caused the mismatch, and may even match the condition.
        */
       readonly found: Entry<V> | undefined;
       readonly requestId: string;
@@ -42,33 +42,33 @@ export type CasResult<V> =
     };
 
 /**
- * `timeoutMs` covers all attempts together.
+ * Options for {@link Kv.atomic}. `timeoutMs` is the total time for all attempts.
  *
- * With `ttlMs` the value expires that long after this call wrote it, even if the value stays the
- * same. Without `ttlMs` and `keepTtl` a changed value does not expire.
+ * `ttlMs` restarts the time to live even if the value is unchanged. Without `ttlMs` or `keepTtl`,
+ * changing a value removes its expiry.
  */
 export interface AtomicOptions extends Pick<PutOptions, 'timeoutMs' | 'signal' | 'ttlMs'> {
-  /** Keeps the present expiry; `ttlMs` then counts only if there is none. Default: false. */
+  /** Preserves the current expiry. `ttlMs` then applies only if there is none. Default: false. */
   readonly keepTtl?: boolean | undefined;
 }
 
 /** The result of {@link Kv.atomic}. */
 export interface Updated<V> {
-  /** What the key holds now; undefined if it is absent. */
+  /** The value after the update, or undefined if the key does not exist. */
   readonly value: V | undefined;
-  /** The version of that value; undefined if the key was absent and still is. */
+  /** The version after the update, or undefined if the key existed neither before nor after. */
   readonly version: Version | undefined;
-  /** False if nothing was written: the value and its expiry stayed the same. */
+  /** Whether anything was written. False if both the value and its expiry were unchanged. */
   readonly changed: boolean;
 }
 
-/** What became of a LINEARIZABLE request. */
+/** The outcome of a LINEARIZABLE request. */
 export type RequestOutcome =
   /** The request took effect, at this version. */
   | { readonly result: 'applied'; readonly version: Version }
   /**
-   * The key held something else than the compare-and-set expected: the value with this version, or
-   * nothing if `version` is undefined.
+   * The compare-and-set did not match. `version` is the version that it found, or undefined if the
+   * key did not exist.
    */
   | { readonly result: 'lost'; readonly version: Version | undefined }
   /** The request has not taken effect, and never will. */
@@ -81,83 +81,82 @@ export type RequestOutcome =
 
 export interface LockOptions {
   /**
-   * How long the lock stays taken after its holder stops renewing it, 100 to 86,400,000. The holder
-   * renews it every third of this time. Default: 10,000.
+   * The lease duration, 100 to 86,400,000. The holder renews the lock three times per lease, and
+   * the lock is freed this long after the last renewal. Default: 10,000.
    */
   readonly ttlMs?: number | undefined;
   /**
-   * Describes this holder to others while it holds the lock, for example by its address. `kvctl
-   * lock` shows it to those that wait. Default: no description.
+   * A description of the holder, such as its address, which `kvctl lock` shows to waiting clients.
+   * Default: none.
    */
   readonly as?: string | undefined;
   /**
-   * How long to wait while others hold the lock. 0 takes the lock only if it is free. Default: no
+   * The maximum time to wait for the lock. With 0, it is acquired only if it is free. Default: no
    * limit.
    *
-   * After that time the call rejects with TIMED_OUT, or with the failure that kept the cluster from
-   * answering. A request for the lock always gets at least half a second to be answered, even if
+   * When the time is up, the call rejects with TIMED_OUT, or with the error that prevented the
+   * cluster from responding. The cluster always has at least half a second to respond, even if
    * `waitMs` is shorter.
    */
   readonly waitMs?: number | undefined;
   /**
-   * Stops waiting: the call rejects with CANCELLED. If the lock was taken just before, it is
-   * released. The signal has no effect once the lock is held. Default: none.
+   * Cancels the wait with CANCELLED. A lock acquired at that very moment is released again. Has no
+   * effect once the call has returned the lock. Default: none.
    */
   readonly signal?: AbortSignal | undefined;
 }
 
 /**
- * A lock that is held.
+ * An acquired lock.
  *
- * A process may pause for longer than `ttlMs`. Another process can then take the lock before the
- * first one notices that it was lost. If that could do harm, the protected resource must check
- * {@link Lock.token}.
+ * If your process pauses for longer than `ttlMs`, another process can acquire the lock before yours
+ * notices. Where that would be harmful, the protected resource must check {@link Lock.token}.
  */
 export interface Lock extends AsyncDisposable {
   readonly name: string;
   /**
-   * The fencing token: text that sorts after the tokens of all earlier holders. Send it with every
-   * request to the protected resource. The resource must refuse a token lower than the highest that
-   * it has seen.
+   * The fencing token, a string that sorts after the tokens of all earlier holders. Send it with
+   * every request to the protected resource, which must reject any token lower than the highest it
+   * has seen.
    */
   readonly token: string;
   /**
-   * Fires when the lock is lost: it could not be renewed in time, its record was removed, or the
-   * connection is being closed. Does not fire when the lock is released.
+   * Aborted when the lock is lost because it was not renewed in time, its key was removed, or the
+   * connection is closing. A normal release does not abort it.
    */
   readonly signal: AbortSignal;
   /**
-   * Whether the lock is held now, by both clocks of this machine. After a sleep, or a step of the
-   * wall clock, it may be false until a renewal has confirmed the lock.
+   * Whether the lock is still held according to both the wall clock and the monotonic clock. After
+   * a system sleep or a clock jump, it may be false until the next successful renewal.
    */
   readonly held: boolean;
   /**
-   * Releases the lock, so that others can take it at once. Resolves with false if the lock had been
-   * lost before. Never releases a lock that another holder has taken since.
+   * Releases the lock so that others can acquire it immediately. Returns false if it was already
+   * lost, and never affects a later holder.
    *
-   * Rejects if the cluster cannot release it now. The lock then ends when its `ttlMs` has passed.
-   * Disposing of the lock also releases it, but ignores such a failure.
+   * Rejects if the cluster cannot process the release, in which case the lock expires after
+   * `ttlMs`. Disposing of the lock also releases it, but ignores this error.
    */
   release(): Promise<boolean>;
 }
 
-/** The present leader. */
+/** The current leader of an election. */
 export interface Leader {
-  /** The `value` that the leader gave to {@link Election.campaign}. */
+  /** The `value` that the leader passed to {@link Election.campaign}. */
   readonly value: string;
-  /** The fencing token of this term. Use it as {@link Lock.token}. */
+  /** The fencing token for this term. See {@link Lock.token}. */
   readonly token: string;
 }
 
-/** A leadership that is held, until it is resigned or lost. */
+/** A term as leader, which lasts until you resign or lose the leadership. */
 export interface Leadership extends AsyncDisposable, Leader {
-  /** Fires when the leadership is lost, as {@link Lock.signal} does. */
+  /** Aborted when the leadership is lost. See {@link Lock.signal}. */
   readonly signal: AbortSignal;
-  /** Whether this candidate leads now, as {@link Lock.held} says for a lock. */
+  /** Whether this candidate is still the leader. See {@link Lock.held}. */
   readonly held: boolean;
   /**
-   * Resigns, so that another candidate can lead at once. Resolves and rejects as {@link
-   * Lock.release} does.
+   * Steps down so that another candidate can take over immediately. The result and errors are the
+   * same as for {@link Lock.release}.
    */
   resign(): Promise<boolean>;
 }
@@ -165,16 +164,15 @@ export interface Leadership extends AsyncDisposable, Leader {
 export interface Election {
   readonly name: string;
   /**
-   * Waits until this candidate leads. `value` describes it to the others, for example by its
-   * address. A candidate that has just resigned waits a fifth of a second first, so that others can
-   * win.
+   * Waits until this candidate is elected. `value` identifies it to observers, for example by its
+   * address. A candidate that has just resigned first waits 200 ms to give others a chance.
    */
   campaign(value: string, options?: Omit<LockOptions, 'ttlMs' | 'as'>): Promise<Leadership>;
   /**
-   * The present leader, and then each change of it; undefined while nobody leads.
+   * Yields the current leader and then every change of leader, or undefined when there is none.
    *
-   * A leader that has died is noticed when it has not renewed its record for its `ttlMs`. Goes on
-   * through failures that may pass, until `signal` fires or the connection is closed.
+   * A crashed leader is detected after it has failed to renew for `ttlMs`. Iteration continues
+   * through transient failures until `signal` is aborted or the connection is closed.
    */
   observe(options?: {
     readonly signal?: AbortSignal | undefined;
@@ -182,16 +180,21 @@ export interface Election {
 }
 
 /**
- * A whole number, stored as decimal digits. An absent key counts as 0. The number always stays
- * within what a JavaScript number represents exactly.
+ * An atomic counter, stored as a decimal string. A missing key counts as 0. The value always stays
+ * within JavaScript's safe integer range.
  */
 export interface Counter {
-  /** The number, read at LINEARIZABLE. Rejects with INVALID_ARGUMENT if the key holds none. */
+  /**
+   * Reads the counter at LINEARIZABLE. Rejects with INVALID_ARGUMENT if the value is not an
+   * integer.
+   */
   get(options?: Pick<PutOptions, 'timeoutMs' | 'signal'>): Promise<number>;
   /**
-   * Adds `delta`, which may be negative, and resolves with the sum. Default: 1. Adds it once,
-   * however many retries that takes. Never moves an expiry: `ttlMs` counts only if the counter has
-   * none, as when it is new. So the first addition begins a window, and later ones fall into it.
+   * Adds `delta` (default: 1), which may be negative, and returns the new value. Automatic retries
+   * never add it twice.
+   *
+   * An existing expiry is preserved. `ttlMs` applies only if the counter has none, so the first
+   * increment starts a fixed window.
    */
   add(delta?: number, options?: Omit<AtomicOptions, 'keepTtl'>): Promise<number>;
 }

@@ -5,49 +5,51 @@ import type { Version } from '../core/records/version.js';
 import type { Codec } from './codec.js';
 
 /**
- * 1 to 4,096 bytes, unless the cluster sets another limit. The prefix of the namespace counts too.
- * Text is stored as UTF-8.
+ * A key of 1 to 4,096 bytes including the namespace prefix, unless the cluster has a different
+ * limit. Strings are encoded as UTF-8.
  */
 export type Key = string | Uint8Array;
 
 /** Options of every request. Those left out come from {@link KvDefaults}. */
 interface RequestOptions {
-  /** How many replicas must answer. Default: that of the Kv, or else QUORUM. */
+  /** How many replicas must respond. Default: the Kv's setting, or QUORUM. */
   readonly consistency?: Consistency | undefined;
   /**
-   * The zone whose replicas the LOCAL levels count, 1 to 64 characters. Requests also prefer the
-   * nodes of this zone. Default: that of the Kv, or else none.
+   * The zone for LOCAL_ONE and LOCAL_QUORUM, 1 to 64 characters. Requests also prefer nodes in this
+   * zone. Default: the Kv's setting, or none.
    */
   readonly zone?: string | undefined;
   /**
-   * How long the operation may take with all its retries, 1 to 60,000. In a batch or a scan it
-   * applies to each item or page. Default: that of the Kv, or else 5,000.
+   * The timeout including all retries, 1 to 60,000. It applies per item in a batch and per page in
+   * a scan. Default: the Kv's setting, or 5,000.
    */
   readonly timeoutMs?: number | undefined;
-  /** Makes the call reject with CANCELLED, whose `cause` is the reason. Default: none. */
+  /**
+   * Cancels the call, which rejects with CANCELLED and the abort reason as `cause`. Default: none.
+   */
   readonly signal?: AbortSignal | undefined;
 }
 
 export interface ReadOptions extends RequestOptions {
   /**
-   * Rejects with STALE if no version at least as new is found. Use it to never read older data than
-   * you have seen. Default: any version will do.
+   * The oldest acceptable version. The read rejects with STALE if it finds nothing at least this
+   * new, so you can use it for monotonic reads. Default: any version.
    */
   readonly minVersion?: Version | undefined;
-  /** Asks which replicas answered; see {@link Entry.receipt}. Default: false. */
+  /** Reports which replicas responded, in {@link Entry.receipt}. Default: false. */
   readonly receipt?: boolean | undefined;
 }
 
 export interface WriteOptions extends RequestOptions {
-  /** Asks which replicas acknowledged the write; see {@link Written.receipt}. Default: false. */
+  /** Reports which replicas acknowledged the write, in {@link Written.receipt}. Default: false. */
   readonly receipt?: boolean | undefined;
   /**
-   * Sends a write again whose outcome is unknown. Give the `version` that the error named, within
-   * 60 seconds, and the same value: then the write applies only once. Default: a new version.
+   * Makes it safe to retry a write whose outcome is unknown. Pass the error's `version` and the
+   * same value within 60 seconds, and the write is applied only once. Default: a new version.
    *
-   * If it fails again, the outcome stays `unknown`, since the first try may have taken effect. It
-   * is `none` only if the arguments were refused before anything was sent, or if the store knows
-   * that the write never takes effect.
+   * If the retry fails too, the outcome remains `unknown`, because the first attempt may have
+   * succeeded. It is `none` only if the arguments were rejected before sending, or if the cluster
+   * knows that the write can never take effect.
    */
   readonly version?: Version | undefined;
 }
@@ -55,13 +57,13 @@ export interface WriteOptions extends RequestOptions {
 /** When a value expires. An expired value counts as deleted. */
 interface Lifetime {
   /**
-   * Milliseconds from the write's version until the value expires, 1 to 315,360,000,000 (3,650
-   * days). Default: the value does not expire.
+   * The time to live, measured from the write's timestamp, 1 to 315,360,000,000 (3,650 days).
+   * Default: no expiry.
    */
   readonly ttlMs?: number | undefined;
   /**
-   * When the value expires, in milliseconds since 1970. Use either this or `ttlMs`. Refused if that
-   * time has passed. Default: the value does not expire.
+   * The expiry time in Unix milliseconds. Must be in the future, and cannot be combined with
+   * `ttlMs`. Default: no expiry.
    */
   readonly expiresAtMs?: number | undefined;
 }
@@ -69,78 +71,81 @@ interface Lifetime {
 export interface PutOptions extends WriteOptions, Lifetime {}
 
 export interface ScanOptions extends RequestOptions {
-  /** Only keys that start with this. Cannot be combined with `gte` or `lt`. Default: all keys. */
+  /** Selects keys with this prefix. Cannot be combined with `gte` or `lt`. Default: all keys. */
   readonly prefix?: Key | undefined;
-  /** The lowest key, inclusive. Default: no bound. */
+  /** The inclusive lower bound of the key range. Default: unbounded. */
   readonly gte?: Key | undefined;
-  /** The upper bound of the keys, exclusive. Default: no bound. */
+  /** The exclusive upper bound of the key range. Default: unbounded. */
   readonly lt?: Key | undefined;
   /**
-   * Continues after this key, in the direction of the scan: give the last key of the page before,
-   * and the same other options. The key need not exist. Default, or if empty: from the beginning.
+   * The pagination cursor. Pass the last key of the previous page, with the other options
+   * unchanged, to continue after it in the scan direction. The key does not have to exist. By
+   * default, or if empty, the scan starts at the beginning.
    */
   readonly after?: Key | undefined;
-  /** Scans from the last key to the first. Default: false. */
+  /** Scans in descending key order. Default: false. */
   readonly reverse?: boolean | undefined;
-  /** The most entries over all pages, 1 or more. Default: no limit. */
+  /** The maximum total number of entries to return, at least 1. Default: no limit. */
   readonly limit?: number | undefined;
-  /** Returns entries without values, which are then not sent either. Default: false. */
+  /** Omits values, so they are not transferred over the network. Default: false. */
   readonly keysOnly?: boolean | undefined;
   /**
-   * The most entries that one request fetches, 1 to 10,000. Deleted and expired keys count. Default:
-   * 1,000; up to 4,000 where there are only such keys, and up to 10,000 from a distant cluster.
+   * The maximum number of entries per request, including deleted and expired keys, 1 to 10,000.
+   * Default: 1,000, growing to 4,000 in ranges without live keys and to 10,000 on high-latency
+   * connections.
    */
   readonly pageSize?: number | undefined;
 }
 
 /**
- * Defaults for requests. `consistency` applies to reads and writes; `profile` can set each of them,
- * and has priority.
+ * Default request options. `consistency` applies to both reads and writes, unless `profile`
+ * overrides it.
  */
 export interface KvDefaults {
-  /** Default: QUORUM. */
+  /** The consistency level for reads and writes. Default: QUORUM. */
   readonly consistency?: Consistency | undefined;
-  /** One level for reads and one for writes. Default: `consistency` for both. */
+  /** Separate consistency levels for reads and writes. Default: `consistency` for both. */
   readonly profile?:
     | { readonly read?: Consistency | undefined; readonly write?: Consistency | undefined }
     | undefined;
-  /** The zone for the LOCAL levels, whose nodes are also preferred. Default: none. */
+  /** The zone for LOCAL_ONE and LOCAL_QUORUM. Requests also prefer its nodes. Default: none. */
   readonly zone?: string | undefined;
-  /** How long a request may take with all its retries, 1 to 60,000. Default: 5,000. */
+  /** The request timeout including all retries, 1 to 60,000. Default: 5,000. */
   readonly timeoutMs?: number | undefined;
 }
 
-/** How to reach a cluster, and the defaults for requests. */
+/** Connection settings and default request options. */
 export interface ClientOptions<V = string> extends KvDefaults {
   /**
-   * `host:port` of one or more nodes, as a list or separated by commas. The connection finds the
-   * other nodes through them. Default: the member list in the identity file.
+   * One or more `host:port` addresses, as an array or a comma-separated string. The client
+   * discovers the remaining nodes from them. Default: the members in the identity file.
    */
   readonly endpoints?: string | readonly string[] | undefined;
   /**
-   * The path of an identity file, of a folder with `tls.key`, `tls.crt` and `ca.crt`, or the PEM
-   * text itself. With an identity, every connection uses TLS, and a renewed file needs no restart.
-   * Default: the environment variable `QUORATE_IDENTITY`. An empty text means no identity.
+   * The client's TLS credentials: the path of an identity file, the path of a folder containing
+   * `tls.key`, `tls.crt` and `ca.crt`, or PEM text. Enables TLS for all connections. Renewed files
+   * are picked up without a restart. An empty string means no identity. Default: the
+   * `QUORATE_IDENTITY` environment variable.
    */
   readonly identity?: string | undefined;
-  /** Turns values into bytes and back. Default: `textCodec`, for strings. */
+  /** The codec that serializes values. Default: `textCodec`, for strings. */
   readonly codec?: Codec<V> | undefined;
   /**
-   * The export `trace` of your `@opentelemetry/api`. A request is then traced, through all nodes,
-   * whenever your active span is sampled. Default: no tracing.
+   * The `trace` export of `@opentelemetry/api`. Requests made within a sampled span are then traced
+   * across all nodes. Default: no tracing.
    */
   readonly trace?: TraceApi | undefined;
   /**
-   * Refuses a call that has an unknown option, or a value that JSON would lose, such as a Set or NaN,
-   * with INVALID_ARGUMENT. Default: the call goes on, and the process emits a warning.
+   * Rejects a call with INVALID_ARGUMENT if it has an unknown option, or a value that JSON cannot
+   * represent, such as a Set or NaN. Default: false, which only emits a process warning.
    */
   readonly strict?: boolean | undefined;
 }
 
 export interface ConnectOptions<V = string> extends ClientOptions<V> {
-  /** How long to wait for the first node to answer, 1 to 60,000. Default: 5,000. */
+  /** How long to wait for the first node to respond, 1 to 60,000. Default: 5,000. */
   readonly connectTimeoutMs?: number | undefined;
-  /** Cancels connecting, but no later request: each takes its own signal. Default: none. */
+  /** Cancels the connection attempt. Later requests take their own signals. Default: none. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -171,34 +176,36 @@ export interface TraceContext {
   deleteValue(key: symbol): TraceContext;
 }
 
-/** A key with its value. */
+/** A key with its value and metadata. */
 export interface Entry<V> {
-  /** The key without the prefix of the namespace. */
+  /** The key, without the namespace prefix. */
   readonly key: Uint8Array;
   /**
-   * The key as text. If it is not UTF-8, reading this throws INVALID_ARGUMENT, and a copy of the
-   * entry lacks it.
+   * The key as a string. If the key is not valid UTF-8, reading this property throws
+   * INVALID_ARGUMENT, and copies of the entry omit it.
    */
   readonly keyText: string;
   readonly value: V;
   readonly version: Version;
-  /** When the value expires, in milliseconds since 1970. Absent if it does not expire. */
+  /** The expiry time in Unix milliseconds, if the value has one. */
   readonly expiresAtMs?: number;
-  /** Which replicas answered. Present if the get asked for it. */
+  /** Which replicas responded. Present only with the `receipt` option. */
   readonly receipt?: Receipt;
 }
 
-/** An acknowledged write. */
+/** The result of an acknowledged write. */
 export interface Written {
   /** The version of this write. At LINEARIZABLE this is the version at which it took effect. */
   readonly version: Version;
   /** Identifies a LINEARIZABLE write for {@link Kv.outcome}. */
   readonly requestId?: string;
-  /** The version of a newer write to the key. Reads return that write, not this one. */
+  /**
+   * Set if the key already has a newer version. Reads return that version instead of this write.
+   */
   readonly shadowedBy?: Version;
-  /** When the value expires, in milliseconds since 1970. Absent if it does not expire. */
+  /** The expiry time in Unix milliseconds, if the value has one. */
   readonly expiresAtMs?: number;
-  /** Which replicas acknowledged the write. Present if the write asked for it. */
+  /** Which replicas acknowledged the write. Present only with the `receipt` option. */
   readonly receipt?: Receipt;
 }
 
@@ -213,50 +220,49 @@ export type BatchOperation<V> =
   | { readonly type: 'delete'; readonly key: Key; readonly version?: Version | undefined };
 
 export type BatchResult<V> =
-  /** `entry` is undefined if the key is absent. */
+  /** `entry` is undefined if the key does not exist. */
   | { readonly ok: true; readonly type: 'get'; readonly entry: Entry<V> | undefined }
   | { readonly ok: true; readonly type: 'put' | 'delete'; readonly written: Written }
   | { readonly ok: false; readonly type: 'get' | 'put' | 'delete'; readonly error: KvError };
 
 /**
- * `consistency` applies to all operations of the batch. Without it, gets use the default for reads
- * and writes the default for writes.
+ * Options for {@link Kv.batch}. `consistency` applies to every operation. If it is omitted, reads
+ * and writes use their respective defaults.
  */
 export interface BatchOptions extends RequestOptions {
-  /** Asks for a receipt for each operation. Default: false. */
+  /** Includes a receipt in the result of each operation. Default: false. */
   readonly receipt?: boolean | undefined;
 }
 
-/** The cluster as this connection sees it. */
+/** The state of the cluster as seen by this connection. */
 export interface ClusterView {
   readonly name: string;
   /**
-   * A hash of the cluster's name, member ids and replication factor. Two clusters configured alike
-   * have the same id.
+   * A hash of the cluster name, member IDs and replication factor. Identically configured clusters
+   * have the same ID.
    */
   readonly id: string;
   /**
-   * Drawn at random at the first start of the cluster, so it differs between clusters that are
-   * configured alike. 32 hexadecimal characters. Empty until a node has reported it.
+   * 32 hexadecimal characters, generated randomly when the cluster first starts, which distinguish
+   * identically configured clusters. Empty until a node has reported it.
    */
   readonly identity: string;
   readonly placementVersion: number;
   readonly replicationFactor: number;
-  /** Ordered by id. */
+  /** The cluster's members, sorted by ID. */
   readonly members: readonly MemberView[];
   /**
-   * Endpoints that are not used: they belong to another cluster or use another protocol
-   * version.
+   * Endpoints that are ignored because they belong to another cluster or use an incompatible
+   * protocol version.
    */
   readonly refused: readonly RefusedEndpoint[];
   readonly limits: { readonly maxKeyBytes: number; readonly maxValueBytes: number };
   readonly maxDriftMs: number;
   /**
-   * Milliseconds by which the servers' clock is ahead of this machine's clock. Versions are
-   * corrected by it.
+   * How far the nodes' clocks are ahead of the local clock. The SDK adds this to its timestamps.
    */
   readonly clockOffsetMs: number;
-  /** How often this connection has sent a request to a second node because the first was silent. */
+  /** The number of requests also sent to a second node because the first did not respond. */
   readonly hedgedRequests: number;
 }
 
@@ -265,11 +271,11 @@ export interface MemberView {
   readonly address: string;
   readonly zone: string;
   readonly connected: boolean;
-  /** Whether requests go around it, because it has been silent or slow while others answered. */
+  /** Whether the SDK is avoiding this node because it is unresponsive or slower than the others. */
   readonly lagging: boolean;
-  /** Whether its clock is wrong. Such a node coordinates no writes. */
+  /** Whether the node has stopped coordinating writes because its clock is wrong. */
   readonly quarantined: boolean;
-  /** Absent until it was measured. */
+  /** The round-trip time to the node, once it has been measured. */
   readonly roundTripMs?: number;
 }
 

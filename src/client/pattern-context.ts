@@ -3,6 +3,8 @@ import { encodeText } from './codec.js';
 import { json } from './json.js';
 import type { Kv } from './kv.js';
 import type { Connection } from './connection.js';
+import { reportExtra } from './requests/known-options.js';
+import { forSteps } from './steps.js';
 
 /** What one queue, stream or merging type is built on. */
 export interface PatternContext {
@@ -13,6 +15,33 @@ export interface PatternContext {
   readonly timeoutMs: number;
   /** Used only for time, randomness, taking turns, and to notice that the connection closes. */
   readonly connection: Connection;
+}
+
+/** Returns the context with a Kv of {@link forSteps}. */
+export function contextForSteps(context: PatternContext): PatternContext {
+  return { ...context, kv: forSteps(context.kv) };
+}
+
+/**
+ * Builds async methods that take no options, and makes each a call that `close` waits for. An extra
+ * argument is reported. Parameters must have no defaults, because `length` does not count those.
+ */
+export function asCalls<T extends object>(
+  context: PatternContext,
+  name: string,
+  build: (context: PatternContext) => T,
+): T {
+  const { connection } = context;
+  const calls = Object.entries(build(contextForSteps(context))).map(
+    ([key, method]: [string, (...given: unknown[]) => Promise<unknown>]) => [
+      key,
+      async (...given: unknown[]) => {
+        reportExtra(connection, `${name}.${key}`, given[method.length]);
+        return connection.call(() => method(...given));
+      },
+    ],
+  );
+  return Object.fromEntries(calls) as T;
 }
 
 /** Names may contain `/`. The `#` keeps the keys of `order` apart from those of `order/7`. */

@@ -18,33 +18,48 @@ import type { Stream } from './streams/stream-types.js';
  */
 export interface Patterns<V> {
   /**
-   * Lets the value expire `ttlMs` from now. False if the key is absent. It is LINEARIZABLE, so it
-   * neither brings a deleted value back nor undoes a change. The value gets a new version.
+   * Resets a key's time to live to `ttlMs` and gives it a new version. Returns false if the key
+   * does not exist. The operation is LINEARIZABLE, so it cannot undo a concurrent delete or update.
    */
   touch(key: Key, options: TouchOptions): Promise<boolean>;
   /**
-   * How many keys start with `prefix`. Reads all of them, without values. A key that exists
-   * throughout is counted once. One that is written or deleted meanwhile may or may not be.
+   * Counts the keys that start with `prefix`, which requires the nodes to visit all of them. A key
+   * that exists for the whole call is counted exactly once. Keys written or deleted during the call
+   * may or may not be counted.
    */
   count(prefix: Key, options?: PrefixOptions): Promise<number>;
   /**
-   * Deletes the keys that start with `prefix`, in their order, and resolves with their number. Not
-   * a transaction: what is written meanwhile may or may not stay, and after an error some keys may
-   * be gone. The prefix may be empty only in a namespace. Locks, elections, queues and sagas are
-   * keys too: a lock that is deleted can be taken at once, beside its holder.
+   * Deletes the keys that start with `prefix`, in key order, and returns how many were deleted. An
+   * empty prefix is allowed only in a namespace.
+   *
+   * The operation is not atomic: concurrently written keys may survive, and a failed call may have
+   * deleted some keys. It also deletes matching locks, elections, queues and sagas. A deleted lock
+   * can immediately be acquired by a second holder.
    */
   deletePrefix(prefix: Key, options?: PrefixOptions): Promise<number>;
-  /** A new session, or the continuation of the one that gave the token. */
+  /** Starts a read-your-writes session, or resumes one from its token. */
   session(options?: string | SessionOptions): KvSession<V>;
-  /** A job queue, stored under `queue/NAME/`. */
+  /** Returns the job queue stored under `queue/NAME/`. */
   queue<T = unknown>(name: string): Queue<T>;
-  /** A stream of events `E` with snapshots `S`, stored under `stream/NAME/`. */
+  /**
+   * Returns the event stream stored under `stream/NAME/`, with event type `E` and snapshot type
+   * `S`.
+   */
   stream<E = unknown, S = unknown>(name: string): Stream<E, S>;
-  /** A counter that counts on both sides of a partition at ONE, stored under `counter/NAME/`. */
+  /**
+   * Returns the CRDT counter stored under `counter/NAME/`. At ONE, it accepts updates on both sides
+   * of a network partition.
+   */
   mergingCounter(name: string, defaults?: KvDefaults): MergingCounter;
-  /** A set that changes on both sides of a partition at ONE, stored under `set/NAME/`. */
+  /**
+   * Returns the CRDT set stored under `set/NAME/`. At ONE, it accepts updates on both sides of a
+   * network partition.
+   */
   mergingSet(name: string, defaults?: KvDefaults): MergingSet;
-  /** A map that changes on both sides of a partition at ONE, stored under `map/NAME/`. */
+  /**
+   * Returns the CRDT map stored under `map/NAME/`. At ONE, it accepts updates on both sides of a
+   * network partition.
+   */
   mergingMap<T = unknown>(name: string, defaults?: KvDefaults): MergingMap<T>;
 }
 
@@ -54,36 +69,43 @@ export interface TouchOptions extends Pick<ReadOptions, 'timeoutMs' | 'signal'> 
 }
 
 /**
- * The default `consistency` is QUORUM, whatever that of the Kv. `timeoutMs` is for each request.
+ * Options for `count` and `deletePrefix`. `consistency` defaults to QUORUM regardless of the Kv's
+ * setting, and `timeoutMs` applies per request.
  */
 export interface PrefixOptions extends Pick<
   ScanOptions,
   'consistency' | 'zone' | 'timeoutMs' | 'signal' | 'pageSize'
 > {
-  /** Called after each page. The next page waits for a promise that it returns. Default: none. */
+  /** Called after each page. If it returns a promise, the next page waits for it. Default: none. */
   readonly onProgress?: ((progress: PrefixProgress) => unknown) | undefined;
-  /** Continues after this progress of an earlier call, and its `count`. Default: from the start. */
+  /**
+   * Resumes from the saved position and count of an earlier call. Default: start at the beginning.
+   */
   readonly from?: PrefixProgress | undefined;
 }
 
-/** Can be stored as JSON. */
+/** A JSON-serializable checkpoint of `count` or `deletePrefix`. */
 export interface PrefixProgress {
-  /** The keys so far. */
+  /** The number of keys processed so far. */
   readonly count: number;
-  /** The last of them, in hexadecimal. */
+  /** The last key processed, in hexadecimal. */
   readonly after: string;
 }
 
 interface Staleness {
   /**
-   * Reads also see what anybody wrote at QUORUM or above more than this long before, 0 to 3,650
-   * days. For that, a key is read at QUORUM once in this time. Default: no bound.
+   * The maximum staleness, from 0 to 3,650 days. Reads see every client's writes at QUORUM or above
+   * that are older than this, at the cost of one QUORUM read per key in each interval. Default:
+   * unbounded.
    */
   readonly maxStaleMs?: number | undefined;
 }
 
 export interface SessionOptions extends Staleness {
-  /** From {@link KvSession.token}, for the same cluster and namespace. Default: a new session. */
+  /**
+   * Resumes a session from its {@link KvSession.token}. The cluster and namespace must be the same.
+   * Default: a new session.
+   */
   readonly token?: string | undefined;
 }
 
@@ -91,21 +113,23 @@ export interface SessionReadOptions
   extends Staleness, Pick<ReadOptions, 'zone' | 'timeoutMs' | 'signal' | 'receipt'> {}
 
 /**
- * Reads at ONE, but never an older version of a key than it has written or read. If no replica in
- * reach has such a version, the read rejects with STALE. Writes have the defaults of the Kv.
+ * A session with read-your-writes and monotonic reads. It reads at ONE, but never returns an older
+ * version of a key than it has already written or read. A read rejects with STALE if no reachable
+ * replica is recent enough. Writes use the Kv's defaults.
  */
 export interface KvSession<V> {
-  /** As {@link Kv.put}. Later reads of the session see this value, or a newer one. */
+  /** Like {@link Kv.put}. Later reads in this session see this value or a newer one. */
   put(key: Key, value: V, options?: PutOptions): Promise<Written>;
-  /** As {@link Kv.delete}. Later reads of the session see the delete, or a newer value. */
+  /** Like {@link Kv.delete}. Later reads in this session see the deletion or a newer value. */
   delete(key: Key, options?: WriteOptions): Promise<Written>;
-  /** As {@link Kv.get}. Rejects with STALE if no replica in reach is new enough. */
+  /** Like {@link Kv.get}. Rejects with STALE if no reachable replica is recent enough. */
   get(key: Key, options?: SessionReadOptions): Promise<V | undefined>;
-  /** As `get`, but gives the value with its version and expiry. */
+  /** Like `get`, but also returns the version and expiry. */
   getEntry(key: Key, options?: SessionReadOptions): Promise<Entry<V> | undefined>;
   /**
-   * The session as at most 1,024 characters that are safe in URLs and cookies. They contain keys,
-   * and are neither encrypted nor signed. Keys that do not fit are first read at QUORUM.
+   * Serializes the session to at most 1,024 characters that are safe in URLs and cookies. The token
+   * contains keys, and is neither encrypted nor signed. Keys that do not fit are first read at
+   * QUORUM.
    */
   token(): Promise<string>;
 }

@@ -73,13 +73,13 @@ export interface Scope {
   readonly abandonAtMs?: number;
 }
 
-/** A request that cannot go on because of an intent. */
+/** A request that is blocked by an intent. */
 export interface IntentWaiter {
-  /** When the request first met an intent, on the monotonic clock. */
-  readonly sinceMs: number;
-  /** Set if the request is itself a transaction. */
-  readonly own?: Pick<Intent, 'sinceMs' | 'decisionKey'> | undefined;
-  /** How long a slow transaction takes at present, by the round trips to a majority. */
+  /** When the request was first blocked, on the monotonic clock. */
+  readonly blockedAtMs: number;
+  /** The intent that the request wants to place, if it is itself a transaction. */
+  readonly ownIntent?: Pick<Intent, 'startedWallMs' | 'decisionKey'> | undefined;
+  /** How long a slow commit currently takes, judging by the round trips to a majority. */
   readonly commitMs?: number;
 }
 

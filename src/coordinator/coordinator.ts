@@ -33,7 +33,7 @@ import { failureOf, ScanOperation } from './scan-operation.js';
 import { WriteOperation } from './write-operation.js';
 import { Feeder } from './watch/feeder.js';
 import { KeyCalls } from './transactions/key-calls.js';
-import { pageForClients, Transactions } from './transactions/transactions.js';
+import { stripIntentsFromPage, Transactions } from './transactions/transactions.js';
 
 const QUORUM = { level: 'QUORUM', zone: '', traceparent: NO_BYTES } as const;
 
@@ -94,7 +94,7 @@ export class NodeCoordinator implements Coordinator {
       request.kind === 'snapshot'
         ? answerSnapshotCall(context, request, deadlineMs).catch(failureOf)
         : this.feeder.page(request, deadlineMs, signal);
-    return page.then(pageForClients);
+    return page.then(stripIntentsFromPage);
   }
 
   #scan(request: NodeScan, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer> {
@@ -102,7 +102,7 @@ export class NodeCoordinator implements Coordinator {
     const scan = new ScanOperation(context, plansOf(context.routes()), request, deadlineMs);
     context.counters.scans++;
     scan.start();
-    const page = scan.answer.then(pageForClients);
+    const page = scan.answer.then(stripIntentsFromPage);
     if (signal === undefined) return page;
     const onAbort = (): void => scan.cancel();
     if (signal.aborted) onAbort();

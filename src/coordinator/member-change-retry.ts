@@ -109,7 +109,10 @@ export function retryDuringMemberChange(inner: Coordinator, options: RetryOption
     stamp: () => inner.stamp(),
     execute: (operation) => (isStable() ? inner.execute(operation) : executeWithRetries(operation)),
     page: (request, ...rest) =>
-      isStable() || request.kind === 'watch' || request.kind === 'lock-wait'
+      isStable() ||
+      request.kind === 'watch' ||
+      request.kind === 'group-poll' ||
+      request.kind === 'lock-wait'
         ? inner.page(request, ...rest)
         : pageWithRetries(request, ...rest),
     cancel(operation) {

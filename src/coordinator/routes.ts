@@ -1,6 +1,7 @@
 import { invalidArgument } from '../core/errors.js';
 import { invariant } from '../core/invariant.js';
 import { mapShared, partitionOf, type Placement } from '../core/cluster/placement.js';
+import { majority, neededReplicas, type Consistency } from '../core/quorums/consistency.js';
 import { firstSlots, MAX_SLOTS, NO_SLOTS, slotBit, type Slots } from '../core/quorums/slots.js';
 import { SLICE_MS } from '../core/load/tuning.js';
 import { orderPeers, PeerState, type PeerStateOptions } from './peer-state.js';
@@ -14,6 +15,8 @@ export class Route {
   constructor(
     readonly peers: readonly PeerState[],
     readonly placementVersion: number,
+    /** How many replicas QUORUM and LINEARIZABLE need. */
+    readonly quorum: number = majority(peers.length),
   ) {
     if (peers.length > MAX_SLOTS) {
       throw invalidArgument('replicationFactor', `${peers.length}, the limit is ${MAX_SLOTS}`);
@@ -37,6 +40,13 @@ export class Route {
 
   #isAvoided(slot: number, nowMs: number): boolean {
     return (this.peers[slot] as PeerState).isAvoided(nowMs);
+  }
+
+  /** How many of the `counted` replicas must answer at a level. */
+  neededAt(level: Consistency, counted: number): number {
+    return level === 'QUORUM' || level === 'LINEARIZABLE'
+      ? this.quorum
+      : neededReplicas(level, counted);
   }
 
   inZone(zone: string): Slots {
@@ -67,7 +77,12 @@ function createRouteTable(placement: Placement, members: readonly PeerState[]): 
     return peers;
   });
   const routes = replicas.map(
-    (peers, partition) => new Route(peers, placement.moved?.[partition] ?? placement.version),
+    (peers, partition) =>
+      new Route(
+        peers,
+        placement.moved?.[partition] ?? placement.version,
+        placement.quorumOf?.(partition),
+      ),
   );
   return { placement, members, routes };
 }

@@ -29,6 +29,7 @@ import type {
   NodeAnswer,
   NodeFailure,
   NodePage,
+  NodeScan,
   PageAnswer,
   RangeCall,
 } from '../io/messages/link.js';
@@ -80,7 +81,7 @@ export class ScanOperation extends InFlightRequest {
   constructor(
     private readonly context: Context,
     private readonly plans: ScanPlans,
-    private readonly request: RangeCall,
+    private readonly request: Omit<NodeScan, 'kind'>,
     readonly deadlineMs: number,
     /** Applied to the answer of each key that is read again. */
     private readonly checked = (answer: NodeAnswer) => answer,
@@ -174,7 +175,7 @@ export class ScanOperation extends InFlightRequest {
         } else if (hasLostData(incarnations, incarnationsVersion, peer)) {
           failures.push({ peer, failure: EARLIER_INCARNATION });
         } else {
-          answered.push({ ...page, checked: peer.local });
+          answered.push({ checked: peer.local, ...page });
           if (page.digest === undefined) earlier.push({ part, page });
         }
       }
@@ -240,7 +241,9 @@ export class ScanOperation extends InFlightRequest {
     const page = await race.ask(
       peer,
       {
-        ...range,
+        // Adding fields after a spread is slow in V8: it took 3 % of a short scan.
+        gte: range.gte,
+        lt: range.lt,
         reverse,
         limit: Math.min(limit, Math.ceil(limit * share) + SHARE_EXTRA),
         maxBytes: Math.ceil(PAGE_BYTES * share),
@@ -294,13 +297,16 @@ export class ScanOperation extends InFlightRequest {
 
   /** A page after which the scan resumes at `resumeAfter`; undefined if the range is finished. */
   #pageOf(entries: readonly KeyRecord[], resumeAfter: Uint8Array | undefined): NodePage {
-    let newest: Uint8Array | undefined;
-    for (const { record } of entries) {
-      if (newest === undefined || compareRecords(record, newest) > 0) newest = record;
+    let newest: KeyRecord | undefined;
+    for (const entry of entries) {
+      if (newest === undefined || compareRecords(entry.record, newest.record) > 0) newest = entry;
     }
-    if (newest !== undefined) this.context.observe(versionOf(newest));
+    if (newest !== undefined) this.context.observe(versionOf(newest.record));
     const token = resumeAfter === undefined ? NO_BYTES : encodeScanToken(this.#scope, resumeAfter);
-    return { kind: 'page', entries, token };
+    if (this.request.countOnly !== true) return { kind: 'page', entries, token };
+    // The client's clock must pass the newest version, and its progress names the last key.
+    const kept = entries.filter((entry, at) => entry === newest || at === entries.length - 1);
+    return { kind: 'page', entries: kept, omitted: entries.length - kept.length, token };
   }
 
   /** Where the next batch of keys ends, so that few enough of them must be read again. */

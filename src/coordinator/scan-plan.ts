@@ -1,8 +1,8 @@
-import { isLocal, neededReplicas, type Consistency } from '../core/quorums/consistency.js';
+import { isLocal, type Consistency } from '../core/quorums/consistency.js';
 import { invalidArgument, KvError, type ErrorCode } from '../core/errors.js';
 import { coverPartitions, type ScanCover } from '../core/scans/scan-cover.js';
 import { orderPeers, type PeerState } from './peer-state.js';
-import type { RouteTable } from './routes.js';
+import type { Route, RouteTable } from './routes.js';
 import { tooFewReplicas } from './validation.js';
 import { hasPartition, type PartitionSet } from '../core/cluster/partition-set.js';
 import { LONG_SILENCE_MS } from '../core/load/tuning.js';
@@ -55,7 +55,7 @@ export class ScanPlans {
   }
 
   /** Prefers filled replicas: one that is still copying a partition refuses the whole scan. */
-  #filledOf(replicas: number[], partition: number, needed: number): number[] {
+  #preferFilled(replicas: number[], partition: number, needed: number): number[] {
     const { placement, members } = this.table;
     if (placement.isSwitching !== true) return replicas;
     const filled = replicas.filter((member) => {
@@ -66,12 +66,12 @@ export class ScanPlans {
   }
 
   /** Leaves out silent replicas, if the others suffice. */
-  #promptOf(replicas: number[], needed: number, nowMs: number): number[] {
-    const prompt = replicas.filter((member) => {
+  #preferResponsive(replicas: number[], needed: number, nowMs: number): number[] {
+    const responsive = replicas.filter((member) => {
       const peer = this.table.members[member] as PeerState;
       return (peer.local && this.watched !== undefined) || !peer.isAvoided(nowMs);
     });
-    return prompt.length >= needed ? prompt : replicas;
+    return responsive.length >= needed ? responsive : replicas;
   }
 
   #make(
@@ -81,7 +81,7 @@ export class ScanPlans {
     without: LeftOut,
     nowMs: number,
   ): ScanCover {
-    const { placement, members } = this.table;
+    const { placement, members, routes } = this.table;
     const reachable: number[][] = [];
     const candidates: (readonly number[])[] = [];
     const needed: number[] = [];
@@ -93,12 +93,14 @@ export class ScanPlans {
         const problem = `partition ${partition} has no replica in zone ${JSON.stringify(zone)}`;
         throw invalidArgument('zone', problem);
       }
-      const asked = neededReplicas(level, counted.length);
+      const asked = (routes[partition] as Route).neededAt(level, counted.length);
       if (asked > counted.length) throw tooFewReplicas(level, asked, counted.length);
       needed.push(this.watched === undefined || hasPartition(this.watched, partition) ? asked : 0);
       candidates.push(counted);
       const live = counted.filter((member) => usable[member]);
-      reachable.push(this.#promptOf(this.#filledOf(live, partition, asked), asked, nowMs));
+      reachable.push(
+        this.#preferResponsive(this.#preferFilled(live, partition, asked), asked, nowMs),
+      );
     }
     const self = members.findIndex((peer) => peer.local);
     if (this.watched !== undefined && usable[self] !== true) {

@@ -1,4 +1,4 @@
-import { isLocal, neededReplicas, type Consistency } from '../core/quorums/consistency.js';
+import { isLocal, type Consistency } from '../core/quorums/consistency.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { checkExpiry } from '../core/records/expiry.js';
 import { decodeExpectation } from '../core/paxos/expectation.js';
@@ -120,7 +120,10 @@ export function checkScan(request: RangeCall, limits: Limits): KvError | undefin
     if (length > most) return invalidArgument(field, `${length} bytes, the limit is ${most}`);
   }
   if (request.level === 'LINEARIZABLE') {
-    return new KvError('NOT_SUPPORTED', 'a scan of many keys is not LINEARIZABLE');
+    return new KvError(
+      'NOT_SUPPORTED',
+      'a scan or count cannot be LINEARIZABLE: use QUORUM, or read single keys at LINEARIZABLE',
+    );
   }
   return checkLevel(request);
 }
@@ -165,7 +168,7 @@ export function targetOf(
   if (local && replicas === 0) {
     return invalidArgument('zone', `no replica of the key is in zone ${JSON.stringify(zone)}`);
   }
-  const needed = neededReplicas(level, replicas);
+  const needed = route.neededAt(level, replicas);
   if (needed > replicas) return tooFewReplicas(level, needed, replicas);
   return { operation, keyHash, route, counted, needed };
 }

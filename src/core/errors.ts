@@ -5,8 +5,9 @@ import type { Version } from './records/version.js';
 /**
  * Whether a failed operation may have taken effect.
  *
- * `none`: it has not, and never will. `unknown`: it may have, or may still. Then it is safe to
- * send the same stamped operation again, but a new operation could take effect a second time.
+ * - `none`: it did not take effect and never will.
+ * - `unknown`: it may have taken effect, or may still. Retrying with the same version is safe, but
+ *   a new operation could apply the change twice.
  */
 export type Outcome = 'none' | 'unknown';
 
@@ -17,10 +18,7 @@ interface CodeFacts {
   readonly advice: string;
 }
 
-/**
- * Every way in which an operation can fail. `proto/quorate.proto` has their numbers on the
- * wire and gRPC statuses.
- */
+/** All error codes. See `proto/quorate.proto` for their wire numbers and gRPC status codes. */
 export const ERROR_CODES = {
   INVALID_ARGUMENT: {
     retryable: false,
@@ -34,7 +32,7 @@ export const ERROR_CODES = {
   UNAVAILABLE: {
     retryable: true,
     advice:
-      'The node cannot serve this now; the message says why. If it cannot be reached, check that it runs, and that its address is right.',
+      'The node cannot serve this now; the message says why. If it cannot be reached, check that it is running and that its address is correct.',
   },
   TIMED_OUT: {
     retryable: true,
@@ -46,12 +44,12 @@ export const ERROR_CODES = {
   },
   OVERLOADED: {
     retryable: true,
-    advice: 'The node has too much to do. Send fewer requests at once, or retry after a pause.',
+    advice: 'The node is overloaded. Send fewer concurrent requests, or retry after a pause.',
   },
   CLOCK_DRIFT: {
     retryable: true,
     advice:
-      'The stamp of the write is too far from the clock of the node. Compare the clocks with `kvctl clock`, and check NTP on both machines.',
+      'The timestamp of the write is too far from the clock of the node. Compare the clocks with `kvctl clock`, and check NTP on both machines.',
   },
   QUARANTINED: {
     retryable: true,
@@ -74,7 +72,7 @@ export const ERROR_CODES = {
   },
   PLACEMENT_CHANGED: {
     retryable: true,
-    advice: 'The member list changed while the request was under way. Retry.',
+    advice: 'The member list changed while the request was in flight. Retry.',
   },
   STORE_FAILED: {
     retryable: true,
@@ -84,22 +82,22 @@ export const ERROR_CODES = {
   DISK_FULL: {
     retryable: false,
     advice:
-      'Reads and deletes still work. Delete keys, or give the nodes that the message names more space; they then take writes again by themselves.',
+      'Reads and deletes still work. The space of expired values is reclaimed within minutes. Otherwise delete keys, or give the nodes that the message names more space; they then accept writes again automatically. `kvctl doctor` shows whether an unavailable node is blocking garbage collection.',
   },
   RECORD_CORRUPT: {
     retryable: true,
     advice:
-      'The stored record is damaged: its checksum fails. The replica does not answer for this key until the record is repaired. If that lasts, see --accept-loss in `kvctl repair --help`.',
+      'The stored record is damaged: its checksum fails. The replica does not answer for this key until the record is repaired. If this persists, see --accept-loss in `kvctl repair --help`.',
   },
   LOCKED: {
     retryable: false,
     advice:
-      'Another node is using the data folder. Stop it, or give this node a folder, an id and a port of its own.',
+      'Another node is using the data folder. Stop it, or give this node its own folder, id and port.',
   },
   REFUSED: {
     retryable: false,
     advice:
-      'The node does not allow this. The message says why: a write may be too old, or the node may need a flag at its start.',
+      'The node does not allow this. The message says why: a write may be too old, or the node may need a startup flag.',
   },
   INTERNAL: {
     retryable: false,
@@ -121,49 +119,47 @@ export type ErrorCode = keyof typeof ERROR_CODES;
 
 export interface KvErrorDetails {
   readonly outcome?: Outcome;
-  /** The id or the endpoint of the node that failed or refused. */
+  /** The ID or endpoint of the node that failed or rejected the request. */
   readonly node?: string;
-  /** How far the operation got, if a coordinator reported that. */
+  /** Which replicas responded, if the coordinating node reported it. */
   readonly receipt?: Receipt;
   /**
-   * The stamp of a write whose outcome is unknown. If the same write is sent again with this
-   * stamp, it takes effect once.
+   * The version of a write whose outcome is unknown. Retrying with this version applies the write
+   * only once.
    */
   readonly version?: Version;
-  /**
-   * For a LINEARIZABLE write whose outcome is unknown: the id with which to ask for its outcome.
-   */
+  /** The ID for looking up the result of a LINEARIZABLE write whose outcome is unknown. */
   readonly requestId?: string;
-  /** The system's code, such as ECONNREFUSED, if a connection failed with one. */
+  /** The system error code of a failed connection, such as ECONNREFUSED. */
   readonly socketError?: string | undefined;
   readonly cause?: unknown;
-  /** Replaces the advice of the error code when more is known. */
+  /** More specific advice that replaces the error code's default. */
   readonly advice?: string;
 }
 
 /**
- * The only error type. An absent key and a compare-and-set that lost are not errors but return
- * values.
+ * The error type for all failed operations. A missing key and a compare-and-set mismatch are normal
+ * results, not errors.
  */
 export class KvError extends Error {
   override readonly name = 'KvError';
-  /** What went wrong. Decide by this and not by the message, which may change. */
+  /** The error code. Branch on this rather than on the message, which may change. */
   readonly code: ErrorCode;
-  /** `none`: the operation has had no effect, and never will. `unknown`: it may have. */
+  /** `none` if the operation did not take effect and never will, or `unknown` if it may have. */
   readonly outcome: Outcome;
-  /** Whether the same operation may succeed later. Before repeating a write, look at `outcome`. */
+  /** Whether the same operation could succeed later. Check `outcome` before retrying a write. */
   readonly retryable: boolean;
-  /** The id or the endpoint of the node that failed or refused, if it was a single one. */
+  /** The ID or endpoint of the node responsible for the error, if there was exactly one. */
   readonly node: string | undefined;
-  /** Which replicas answered, if the coordinator has reported that. */
+  /** Which replicas responded, if the coordinating node reported it. */
   readonly receipt: Receipt | undefined;
-  /** For a write whose outcome is unknown: send it again with this `version` to apply it once. */
+  /** Set for a write whose outcome is unknown. Pass it as the `version` option to retry safely. */
   readonly version: Version | undefined;
-  /** For a LINEARIZABLE write whose outcome is unknown: the id to give to `kv.outcome`. */
+  /** Set for a LINEARIZABLE write whose outcome is unknown. Pass it to `kv.outcome`. */
   readonly requestId: string | undefined;
-  /** The system's code, such as ECONNREFUSED, if a connection failed with one. */
+  /** The system error code of a failed connection, such as ECONNREFUSED. */
   readonly socketError: string | undefined;
-  /** What a person can do about it, in one or two sentences. */
+  /** A short, human-readable suggestion for resolving the error. */
   readonly advice: string;
 
   constructor(code: ErrorCode, message: string, details: KvErrorDetails = {}) {
@@ -180,8 +176,8 @@ export class KvError extends Error {
   }
 
   /**
-   * For INVALID_ARGUMENT, the argument or option that was refused. Nodes of all releases send it as
-   * the beginning of the message.
+   * For INVALID_ARGUMENT, the name of the invalid argument or option. It is taken from the start of
+   * the message, where nodes of every release put it.
    */
   get field(): string | undefined {
     return this.code === 'INVALID_ARGUMENT' ? /^([^\s:]+): /.exec(this.message)?.[1] : undefined;

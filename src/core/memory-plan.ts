@@ -8,13 +8,16 @@ const MAX_DEFAULT_BYTES = 1024 * MIB;
 
 /**
  * What a busy node with ten million keys takes besides the parts of the plan: code, heap,
- * connections, hash trees, and LevelDB's indexes of its files.
+ * connections, hash trees, LevelDB's indexes of its files, and the smallest block cache.
  */
 const BASE_BYTES = 136 * MIB;
 /** With less, compactions take most of the time of a large store. */
 const MIN_WRITE_BUFFER_BYTES = 16 * MIB;
 /** A start after a crash replays up to two write buffers, so larger ones would delay it. */
 const MAX_WRITE_BUFFER_BYTES = 64 * MIB;
+const MIN_BLOCK_CACHE_BYTES = 8 * MIB;
+/** LevelDB splits its cache into 16 shards. At this size, each holds a 1 MiB value beside small blocks. */
+const MAX_BLOCK_CACHE_BYTES = 32 * MIB;
 /** Well below the largest typed array. */
 const MAX_RECORD_BYTES = 2048 * MIB;
 /** More would not keep disk and network any busier. */
@@ -28,6 +31,8 @@ export interface MemoryPlan extends ByteLimits {
   readonly totalBytes: number;
   /** LevelDB's write buffer. There are two while a full one is written to a table. */
   readonly writeBufferBytes: number;
+  /** LevelDB's cache of decompressed blocks. */
+  readonly blockCacheBytes: number;
   /** Records that were read lately. */
   readonly recordBytes: number;
   /** The headers of records, by key. */
@@ -45,12 +50,19 @@ export function planMemory(totalBytes: number): MemoryPlan {
     MIN_WRITE_BUFFER_BYTES,
     Math.min(eighth, MAX_WRITE_BUFFER_BYTES),
   );
-  const recordBytes = Math.min(eighth, MAX_RECORD_BYTES);
-  const indexBytes = spare - 2 * writeBufferBytes - recordBytes;
+  const blockCacheBytes = Math.max(
+    MIN_BLOCK_CACHE_BYTES,
+    Math.min(Math.floor(totalBytes / 32), MAX_BLOCK_CACHE_BYTES),
+  );
+  // The two caches share one part, so that a larger block cache takes no keys from the index.
+  const cacheBytes = Math.min(eighth, MAX_RECORD_BYTES);
+  const recordBytes = cacheBytes - (blockCacheBytes - MIN_BLOCK_CACHE_BYTES);
+  const indexBytes = spare - 2 * writeBufferBytes - cacheBytes;
   const callBytes = Math.min(Math.floor(totalBytes / 24), MAX_CALL_BYTES);
   return {
     totalBytes,
     writeBufferBytes,
+    blockCacheBytes,
     recordBytes,
     indexBytes,
     callBytes,

@@ -16,7 +16,7 @@ export interface Tempo {
    */
   readonly scrubMs: number;
   /**
-   * The longest time that a request can be under way. A replica that has forgotten writes waits
+   * The longest time that a request can be in flight. A replica that has forgotten writes waits
    * this long, because coordinators may still count its earlier answers.
    */
   readonly longestRequestMs: number;

@@ -17,7 +17,7 @@ interface Events {
     | 'unreadable'
     | 'gone';
   hints: 'delivered' | 'dropped' | 'unreadable';
-  horizon: 'moved' | 'waiting';
+  horizon: 'moved' | 'waiting' | 'stalled';
   identity: 'exposed' | 'ending';
   log: 'lost';
   members: 'changed' | 'unrecorded' | 'seeking';

@@ -17,17 +17,27 @@ import type { Parts } from './node-parts.js';
 const NEW_CLUSTER_TIMEOUT_MS = 5_000;
 /** A new cluster tries again after this long, or as soon as a member connects. */
 const PAUSE_MS = 250;
-/** How long a new cluster that serves waits for members that have never started. */
+/** How long a new cluster that serves waits for members that have never started, or do not act. */
 const MISSING_MS = 5_000;
 
-const NOTHING_CHANGED: KvErrorDetails = {
-  advice:
+/** The features to finalize, and what the operator is told if that fails. */
+interface Goal {
+  readonly features: readonly string[];
+  readonly adviceIfUnchanged: string;
+  readonly adviceIfPartlyDone: string;
+}
+
+const FOR_UPGRADE = {
+  adviceIfUnchanged:
     'Wait until `kvctl cluster status` shows that all members serve. If one is gone for good, name it with --dead.',
-};
-const PARTLY_DONE: KvErrorDetails = {
-  outcome: 'unknown',
-  advice:
+  adviceIfPartlyDone:
     'Do not go back to the earlier release. Run `kvctl cluster finalize` again when all members serve.',
+};
+const FOR_MEMBER_CHANGE = {
+  adviceIfUnchanged:
+    'Every member must confirm that its release supports this change. Wait until all members serve, or name those that are down with --absent.',
+  adviceIfPartlyDone:
+    'The change has not begun, but some nodes may no longer be able to go back to an earlier release. Repeat the command when all members serve.',
 };
 
 interface FinalizerOptions extends Parts<'replica' | 'placement' | 'clock' | 'timers' | 'log'> {
@@ -50,10 +60,16 @@ interface FinalizerOptions extends Parts<'replica' | 'placement' | 'clock' | 'ti
  * CockroachDB raises its cluster version in a similar way.
  */
 export class Finalizer extends Task<FinalizerOptions> {
-  readonly #features: readonly string[] = formatFeaturesOf(this.options.replica.features.knows);
+  readonly #upgrade: Goal = {
+    features: formatFeaturesOf(this.options.replica.features.knows),
+    ...FOR_UPGRADE,
+  };
+  #hasEnded = false;
+  /** Why the last attempt to finalize a new cluster has failed. */
+  #lastFailure: string | undefined;
 
   protected run(): Promise<void> {
-    return untilAborted(this.#finalizeIfNew(), this.signal);
+    return untilAborted(this.#finalizeIfNew(), this.signal).finally(() => (this.#hasEnded = true));
   }
 
   protected failed(err: unknown): void {
@@ -67,48 +83,99 @@ export class Finalizer extends Task<FinalizerOptions> {
    */
   async finalize(dead: readonly string[], deadlineMs: number): Promise<string[]> {
     if (this.options.replica.list.layout.isChanging)
-      throw refusedChange('a member change is under way', 'See `kvctl cluster changes`.');
+      throw refusedChange('a member change is in progress', 'See `kvctl cluster changes`.');
     const members = this.#membersWithout(dead);
-    const replies = await this.#check(members, deadlineMs);
-    await this.#write(members, deadlineMs);
-    return this.#features.filter((name) =>
+    const replies = await this.#check(this.#upgrade, members, deadlineMs);
+    await this.#write(this.#upgrade, members, deadlineMs);
+    return this.#upgrade.features.filter((name) =>
       replies.some(({ features }) => !features.final.includes(name)),
     );
   }
 
   /**
-   * A new cluster has no release to go back to, so the first of its members that serve finalizes
-   * it. Any other cluster waits for its operator.
+   * Finalizes the features that a member change is about to use, on all members but the `absent`.
+   * `dryRun` only checks that it could. Rejects with a KvError.
+   */
+  async enable(
+    features: readonly string[],
+    absent: readonly string[],
+    deadlineMs: number,
+    dryRun: boolean,
+  ): Promise<void> {
+    const goal = { features, ...FOR_MEMBER_CHANGE };
+    const members = this.#membersWithout(absent);
+    await this.#check(goal, members, deadlineMs);
+    if (!dryRun) await this.#write(goal, members, deadlineMs);
+  }
+
+  /**
+   * Why the node must not report ready yet, if it belongs to a new cluster that is about to finalize
+   * itself. If a member failed before that, transactions would stay unavailable.
+   */
+  whyNotReady(): string | undefined {
+    if (this.#hasEnded || !this.#isNewAndPending()) return undefined;
+    const missing = this.#missingIds();
+    const neverMet = missing.filter((id) => !this.options.replica.features.knownBy(id));
+    // With one replica, nodes serve alone, and the next may be started only when this one is ready.
+    if (!this.#mayLeaveOut(neverMet)) return undefined;
+    const enabling = 'the new cluster is enabling its features';
+    if (missing.length === 0)
+      return this.#lastFailure === undefined ? enabling : `${enabling}, but ${this.#lastFailure}`;
+    const waiting = `${enabling}, and waits for ${missing.join(', ')}`;
+    // Without a majority, kvctl gives the advice for any cluster in that state.
+    if (!mayFinalizeWithout(this.options.placement(), missing)) return waiting;
+    const advised = `${waiting}. If that lasts, start the missing nodes`;
+    // Nodes refuse to finalize until they have agreed on the identity of the cluster.
+    if (this.options.replica.clusterIdentity.known === '') return advised;
+    return `${advised}, or continue without them: \`kvctl cluster finalize --dead ${missing.join()}\``;
+  }
+
+  #isNewAndPending(): boolean {
+    const { features } = this.options.replica;
+    return features.isNew && pendingOf(features.own).length > 0;
+  }
+
+  #missingIds(): string[] {
+    const { replica, others } = this.options;
+    return [replica, ...others()].filter(({ connected }) => !connected).map(({ nodeId }) => nodeId);
+  }
+
+  /** A member that has been met may have an earlier release, or data, so it is never left out. */
+  #mayLeaveOut(missing: readonly string[]): boolean {
+    const { replica, placement } = this.options;
+    return (
+      missing.every((id) => replica.features.knownBy(id) === undefined) &&
+      mayFinalizeWithout(placement(), missing)
+    );
+  }
+
+  /**
+   * Finalizes a new cluster, which has no release to go back to. Any other cluster waits for its
+   * operator. The first member that serves goes ahead, and the others step in if it does not.
    */
   async #finalizeIfNew(): Promise<void> {
     const { replica, others, placement, clock } = this.options;
-    const { features, nodeId, list } = replica;
+    const { nodeId, list } = replica;
     if (list.layout.list.version !== 1 || !list.layout.has(nodeId)) return;
-    const all = [replica, ...others()];
     let waitingSinceMs = clock.monotonicMs();
-    while (!this.signal.aborted && features.isNew && pendingOf(features.own).length > 0) {
+    while (!this.signal.aborted && this.#isNewAndPending()) {
       await this.wake.wait(PAUSE_MS);
-      const members = all.filter(({ connected }) => connected);
-      const missing = all.filter(({ connected }) => !connected).map((member) => member.nodeId);
+      const missing = this.#missingIds();
+      if (!this.#mayLeaveOut(missing)) waitingSinceMs = clock.monotonicMs();
       const isFirst = placement().members.find(({ id }) => !missing.includes(id))?.id === nodeId;
-      if (missing.length === 0 && !isFirst) return;
-      if (missing.length > 0) {
-        // One that has been met may have an earlier release, or data.
-        const mayGoOn =
-          isFirst &&
-          missing.every((id) => features.knownBy(id) === undefined) &&
-          mayFinalizeWithout(placement(), missing);
-        if (!mayGoOn) waitingSinceMs = clock.monotonicMs();
-        if (clock.monotonicMs() - waitingSinceMs < MISSING_MS) continue;
-      }
+      const waitMs = (missing.length > 0 ? MISSING_MS : 0) + (isFirst ? 0 : MISSING_MS);
+      if (clock.monotonicMs() - waitingSinceMs < waitMs) continue;
+      const members = [replica, ...others()].filter(({ connected }) => connected);
       try {
         const deadlineMs = clock.monotonicMs() + NEW_CLUSTER_TIMEOUT_MS;
-        const replies = await this.#check(members, deadlineMs);
-        if (replies.every(({ isNew }) => isNew)) await this.#write(members, deadlineMs);
+        const replies = await this.#check(this.#upgrade, members, deadlineMs);
+        if (replies.every(({ isNew }) => isNew))
+          await this.#write(this.#upgrade, members, deadlineMs);
         return;
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
         if (!error.retryable) return;
+        this.#lastFailure = error.message;
       }
     }
   }
@@ -136,22 +203,29 @@ export class Finalizer extends Task<FinalizerOptions> {
     return [replica, ...others().filter(({ nodeId }) => !dead.includes(nodeId))];
   }
 
-  async #check(members: readonly Peer[], deadlineMs: number): Promise<RpcReply<'finalize'>[]> {
+  async #check(
+    goal: Goal,
+    members: readonly Peer[],
+    deadlineMs: number,
+  ): Promise<RpcReply<'finalize'>[]> {
     const { features } = this.options.replica;
     // Release 0.1.0 cannot answer the request, but its introduction has shown what it knows.
     const connected = members.filter((member) => member.connected);
-    this.#requireKnown(connected, ({ nodeId }) => features.knownBy(nodeId));
-    const replies = await this.#askAll(members, NOT_FINALIZED, deadlineMs, NOTHING_CHANGED);
-    this.#requireKnown(members, (_, at) => replies[at]?.features.knows);
+    this.#requireKnown(goal, connected, ({ nodeId }) => features.knownBy(nodeId));
+    const replies = await this.#askAll(members, NOT_FINALIZED, deadlineMs, {
+      advice: goal.adviceIfUnchanged,
+    });
+    this.#requireKnown(goal, members, (_, at) => replies[at]?.features.knows);
     return replies;
   }
 
   #requireKnown(
+    goal: Goal,
     members: readonly Peer[],
     knownBy: (member: Peer, at: number) => readonly string[] | undefined,
   ): void {
     const old = members
-      .filter((member, at) => missingFrom(knownBy(member, at) ?? [], this.#features).length > 0)
+      .filter((member, at) => missingFrom(knownBy(member, at) ?? [], goal.features).length > 0)
       .map(({ nodeId }) => nodeId);
     if (old.length === 0) return;
     throw new KvError('NOT_SUPPORTED', `an earlier release still runs on ${old.join(', ')}`, {
@@ -159,10 +233,11 @@ export class Finalizer extends Task<FinalizerOptions> {
     });
   }
 
-  async #write(members: readonly Peer[], deadlineMs: number): Promise<void> {
-    const needs = this.#features;
-    await this.#askAll(members, { needs, final: [] }, deadlineMs, PARTLY_DONE);
-    await this.#askAll(members, { needs, final: needs }, deadlineMs, PARTLY_DONE);
+  async #write(goal: Goal, members: readonly Peer[], deadlineMs: number): Promise<void> {
+    const needs = goal.features;
+    const partlyDone: KvErrorDetails = { outcome: 'unknown', advice: goal.adviceIfPartlyDone };
+    await this.#askAll(members, { needs, final: [] }, deadlineMs, partlyDone);
+    await this.#askAll(members, { needs, final: needs }, deadlineMs, partlyDone);
     this.options.log.info(
       { event: 'cluster.finalized', features: needs },
       'the cluster is finalized',

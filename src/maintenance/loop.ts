@@ -1,3 +1,4 @@
+import { allowManyListeners } from '../io/abort-listeners.js';
 import type { CancelTimer } from '../io/ports/timers.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import { Signal } from './signal.js';
@@ -109,10 +110,11 @@ export abstract class Task<Options extends Ports> implements BackgroundPart {
 
 /**
  * Waits for `answer`, but no longer than until the signal is aborted: then it rejects. For answers
- * of other nodes, which may take until their deadline. Wait for many answers by one call: Node.js
- * warns of a leak if a signal has more than ten listeners.
+ * of other nodes, which may take until their deadline.
  */
 export function untilAborted<T>(answer: Promise<T>, signal: AbortSignal): Promise<T> {
+  // A task may wait for many peers at once.
+  allowManyListeners(signal);
   return new Promise((resolve, reject) => {
     const onAbort = (): void => reject(signal.reason as Error);
     if (signal.aborted) onAbort();

@@ -6,18 +6,20 @@ import { ExchangeTurns } from './anti-entropy/exchange-turns.js';
 import { watchForeground } from './foreground.js';
 import { HintDelivery } from './hints/hint-delivery.js';
 import type { AllParts } from './node-parts.js';
+import type { ExpiryPassOptions } from './tombstones/expiry-pass.js';
 import { HorizonRounds } from './tombstones/horizon-round.js';
 import type { BackgroundPart } from './loop.js';
 import { Reclaim } from './tombstones/reclaim.js';
 import { RecordRepair, type RecordRepairOptions } from './record-repair.js';
 import { Scrub } from './scrub.js';
-import { SettleRounds } from './settle-rounds.js';
+import { SettleRounds, type SettleRoundsOptions } from './settle-rounds.js';
 import { verify, type VerifyOptions, type VerifyReport } from './anti-entropy/verify.js';
 
-export interface MaintenanceOptions extends AllParts<'busy'> {
+export interface MaintenanceOptions extends AllParts<'busy'>, ExpiryPassOptions {
   /** A new array for each member list. */
   readonly others: () => readonly Peer[];
   readonly mayRepair: NonNullable<RecordRepairOptions['mayRepair']>;
+  readonly findCommittingKeys: SettleRoundsOptions['findCommittingKeys'];
   /** How many requests this node is coordinating, and how many it has begun so far. */
   readonly requests: { readonly underWay: () => number; readonly begun: () => number };
 }

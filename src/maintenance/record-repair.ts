@@ -3,7 +3,7 @@ import { KvError } from '../core/errors.js';
 import { lastOfLease, leaseRefuses } from '../core/paxos/ballot-lease.js';
 import { hasPartition } from '../core/cluster/partition-set.js';
 import { partitionOf } from '../core/cluster/placement.js';
-import { compareRecords, VERSION_AT } from '../core/records/record.js';
+import { compareRecords, headerOf, VERSION_AT } from '../core/records/record.js';
 import { rebuilds, replicaGroups } from '../core/cluster/replica-groups.js';
 import { sourcesOf } from '../core/members/sources.js';
 import type { Layout } from '../core/members/layout.js';
@@ -49,6 +49,8 @@ type Result = 'copied' | 'removed' | 'intact' | undefined;
  * Repairs records that cannot be read. It asks the other replicas of the key, and stores the
  * newest record that they hold. Until then this replica does not answer for the key. If it is the
  * only replica, or others have lost the key too, that lasts until an operator accepts the loss.
+ * A record that has survived a bad block here (replica/store/lost-record.ts) competes with theirs,
+ * but does not count as an answer, because it may be stale.
  *
  * A damaged record is lost data, so repair must not lose anything that others rely on:
  *
@@ -201,8 +203,14 @@ async function repairOne(
   const givesUp =
     loss === 'accept' && answers.every((one) => one.kind === 'heard' || !TRANSIENT.has(one.code));
   if (isEnough !== true && !givesUp) return undefined;
-  const held = heard.map(({ answer }) => (answer.kind === 'found' ? answer.record : undefined));
-  const newest = withCoveredIntent(key, choose(heard.map(({ answer }) => answer)), held);
+  const copies = heard.map(({ answer }) => answer);
+  const survivor = await replica.sweeper.readSurvivor(key, keyHash);
+  // Up to the horizon all replicas were equal, so any other one knows better what became of the record.
+  const { committed } = replica.horizons.of(partition);
+  if (survivor !== undefined && (heard.length === 0 || !isAtOrBelow(survivor, committed)))
+    copies.push({ kind: 'found', header: headerOf(survivor), record: survivor });
+  const held = copies.map((copy) => (copy.kind === 'found' ? copy.record : undefined));
+  const newest = withCoveredIntent(key, choose(copies), held);
   const record = givesUp ? await orSavedAccess(replica, key, newest) : newest;
   if (replica.list.layout !== layout) return undefined;
   const ballots = [

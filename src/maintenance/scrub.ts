@@ -44,7 +44,7 @@ export class Scrub extends Loop<ScrubOptions> {
       if (signal.aborted) return;
       log.warn(
         { event: 'disk.unreadable', err: error, partition },
-        'a partition could not be checked against the disk; if this goes on and the disk is sound, stop the node and empty its data folder, and start it again: the other replicas rebuild it',
+        'a partition could not be checked against the disk; if this persists and the disk is healthy, stop the node and empty its data folder, and start it again: the other replicas rebuild it',
       );
     }
   }

@@ -131,17 +131,21 @@ export class Node {
     this.coordinator = this.#coordinate();
     const layout = () => replica.list.layout;
     this.requests = retryDuringMemberChange(this.coordinator, { nodeId, layout, clock, timers });
-    replica.snapshots.decisionOf = (intent) => this.coordinator.transactions.decisionOf(intent);
+    replica.snapshots.forceDecision = (intent) =>
+      this.coordinator.transactions.forceDecision(intent);
     this.connections.follow();
 
     this.#bootstrap = this.#newBootstrap();
     this.#agreement = new IdentityAgreement({ ...shared, others: this.connections.others });
     this.finalizer = new Finalizer(shared);
-    const { counters } = this.coordinator;
+    const { counters, transactions } = this.coordinator;
     this.maintenance = new Maintenance({
       ...shared,
       sharedWith: this.connections.sharedWith,
+      confirmedWallMs: () => this.watch.confirmedWallMs(),
+      beliefs: () => this.connections.gossip.beliefs(),
       mayRepair: (...asked) => this.reconfiguration.mayRepair(...asked),
+      findCommittingKeys: (deadlineMs) => transactions.running.collectKeyHashes(deadlineMs),
       requests: { underWay: () => counters.inFlight, begun: () => counters.reads + counters.scans },
     });
     this.reconfiguration = new Reconfiguration({
@@ -154,7 +158,7 @@ export class Node {
       needsSeeds: settings.needsSeeds ?? false,
       certified: settings.certified,
     });
-    this.members = new ChangeRequests(this.reconfiguration);
+    this.members = new ChangeRequests(this.reconfiguration, this.finalizer);
     this.#followChanges();
     this.#answerPeers();
   }
@@ -164,7 +168,7 @@ export class Node {
   }
 
   /**
-   * Answers what is under way, for up to `graceMs`, and closes the data folder. Whoever opened the
+   * Answers what is in flight, for up to `graceMs`, and closes the data folder. Whoever opened the
    * connections to the peers closes them.
    */
   async stop(graceMs: number): Promise<void> {
@@ -298,7 +302,10 @@ export class Node {
       onStatus: (id, status) => this.coordinator.believed(id, status),
       isRecognized: (id) => this.#introduced(id)?.reachable === true,
       // Until the node knows its cluster, one wrong address would lead it to all nodes of another.
-      seeds: () => (clusterIdentity() === '' ? seeds : [...seeds, ...likeSeeds]),
+      seeds: () =>
+        clusterIdentity() === ''
+          ? seeds
+          : [...seeds, ...likeSeeds, ...this.addresses.fallbackSeeds],
       onMoved: (id, address) => {
         this.addresses.moved(id, address);
         onMoved?.(id, address);
@@ -330,6 +337,7 @@ export class Node {
       peerOf: this.#introduced,
       groups: () => this.connections.groups,
       sharedWith: this.connections.sharedWith,
+      whyCutOff: () => this.addresses.whyCutOff(),
       rejoin: (signal) => this.reconfiguration.rejoin(signal),
       newRebuild: (signal) =>
         new Rebuild({ ...rebuiltParts(this.replica), clock, timers, placementVersion }, signal),
@@ -370,6 +378,10 @@ export class Node {
     replica.answer('members', async () => ({
       kind: 'reply',
       members: this.#bootstrap.isRefused ? [] : connections.gossip.rumours,
+    }));
+    replica.answer('running-commits', async () => ({
+      kind: 'reply',
+      keyHashes: this.coordinator.transactions.running.listKeyHashes(),
     }));
     replica.answer('probe', async ({ target }, deadlineMs) => ({
       kind: 'reply',

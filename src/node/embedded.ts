@@ -10,66 +10,69 @@ import { FULL_DISK } from '../io/observations.js';
 import { silentLog, type Log, type LogFields } from '../io/ports/log.js';
 import { sleep, systemTimers } from '../io/ports/timers.js';
 import { runNode, type RunningNode } from './run-node.js';
-import {
-  camelCase,
-  configFrom,
-  SETTINGS,
-  warnOfFewReplicas,
-  type NodeConfig,
-  type SettingName,
-} from './settings.js';
+import { camelCase, configFrom, SETTINGS, type NodeConfig, type SettingName } from './settings.js';
 import { openIdentityFile } from './identity-file.js';
 import { refuseUrl } from './paths.js';
 
-/** The settings of `kvctl serve`, with the same bounds and defaults. No environment is read. */
+/**
+ * Options for an embedded node, with the same ranges and defaults as the `kvctl serve` flags.
+ * Environment variables are ignored.
+ */
 export interface EmbeddedNodeOptions {
   /**
-   * The node's identity file. It gives `cluster`, `node` and `members`. Default: none, and no TLS.
+   * The node's identity file, which enables TLS and supplies `cluster`, `node` and `members`.
+   * Default: none.
    */
   readonly identity?: string | undefined;
-  /** Accepts connections without TLS on purpose. Default: false. */
+  /** Explicitly allows connections without TLS. Default: false. */
   readonly insecure?: boolean | undefined;
-  /** The id of this node in `members`. Default: the name in the identity file. */
+  /** This node's ID in `members`. Default: the name in the identity file. */
   readonly node?: string | undefined;
-  /** All nodes as `ID=HOST:PORT[/ZONE]`, the same on each. Default: those in the identity file. */
+  /**
+   * All cluster members as `ID=HOST:PORT[/ZONE]`. Must be the same on every node. Default: the
+   * members in the identity file.
+   */
   readonly members?: string | readonly string[] | undefined;
-  /** The data folder. It is created if missing, and must outlive the process. */
+  /** The data folder, which must be on persistent storage. It is created if it does not exist. */
   readonly data: string;
-  /** The name of the cluster. Default: quorate. */
+  /** The cluster name. Default: `quorate`. */
   readonly cluster?: string | undefined;
-  /** `HOST:PORT`. Default: this node's address in `members`. */
+  /** The `HOST:PORT` to listen on. Default: this node's address in `members`. */
   readonly listen?: string | undefined;
-  /** Addresses of running nodes, needed if all members have new addresses. Default: none. */
+  /** Addresses of running nodes. Required if every member's address has changed. Default: none. */
   readonly seeds?: string | readonly string[] | undefined;
-  /** Replicas of each key, 1 to 5. Default: 3. */
+  /** The replication factor (replicas per key), 1 to 9. Default: 3. */
   readonly replication?: number | undefined;
   /**
-   * Bytes, or a size such as `256MB`, from 192 MiB to 64 GiB. The program's own memory comes on
-   * top. Default: half of the container or machine, from 192 MiB to 1 GiB.
+   * The node's memory budget, excluding your application, from 192 MiB to 64 GiB. Pass a number of
+   * bytes or a size such as `256MB`. Default: half of the container's or machine's memory, but at
+   * least 192 MiB and at most 1 GiB.
    */
   readonly memory?: number | string | undefined;
-  /** The tolerated clock drift, 10 to 60,000. Default: 500. */
+  /** The maximum tolerated clock drift, 10 to 60,000. Default: 500. */
   readonly maxDriftMs?: number | undefined;
-  /** The largest value, 1 to 2,097,152. Default: 1,048,576. */
+  /** The maximum value size, 1 to 2,097,152. Default: 1,048,576. */
   readonly maxValueBytes?: number | undefined;
-  /** How often the node compares its data with one peer, 100 to 86,400,000. Default: 1,000. */
+  /**
+   * The interval between anti-entropy comparisons with a peer, 100 to 86,400,000. Default: 1,000.
+   */
   readonly antiEntropyMs?: number | undefined;
-  /** How long `stop` waits for requests under way, 0 to 600,000. Default: 10,000. */
+  /** How long `stop` waits for in-flight requests, 0 to 600,000. Default: 10,000. */
   readonly graceMs?: number | undefined;
-  /** A logger such as pino's, or `console`. Default: nothing is logged. */
+  /** A logger, such as a pino instance or `console`. Default: no logging. */
   readonly log?: Log | undefined;
 }
 
 export interface EmbeddedNodeStatus {
   readonly nodeId: string;
   readonly release: string;
-  /** `serving`, or another state of `kvctl node status`. */
+  /** The state as shown by `kvctl node status`, such as `serving`. */
   readonly state: string;
-  /** Why the node is not serving; else empty. */
+  /** Why the node is not serving, or an empty string if it is. */
   readonly reason: string;
   readonly uptimeMs: number;
   readonly storeBytes: number;
-  /** The other members. `reason` says why `state` is not `connected`. */
+  /** The other members. If a peer's `state` is not `connected`, `reason` explains why. */
   readonly peers: readonly {
     readonly nodeId: string;
     readonly address: string;
@@ -79,20 +82,25 @@ export interface EmbeddedNodeStatus {
 }
 
 export interface EmbeddedNode extends AsyncDisposable {
-  /** The `host:port` that it listens on. */
+  /** The `host:port` that the node listens on. */
   readonly endpoint: string;
-  /** The state of this node and of its connections to the others. */
+  /** Returns the state of this node and its peer connections. */
   status(): Promise<EmbeddedNodeStatus>;
   /**
-   * Waits until the node serves. A new node waits for other members, and one that has lost its data
-   * is rebuilt first. Rejects with CANCELLED if `signal` fires, and with UNAVAILABLE at a stop.
+   * Waits until the node is serving. A new node first waits for other members, and a node that lost
+   * its data is rebuilt first. Rejects with CANCELLED if `signal` is aborted, or with UNAVAILABLE
+   * if the node is stopped.
    */
   ready(options?: { readonly signal?: AbortSignal | undefined }): Promise<void>;
   /**
-   * A connection to all members, with the `identity` of a client if TLS is on. `stop` closes it.
+   * Opens a client connection to all members, which `stop` closes. Pass a client `identity` if TLS
+   * is enabled.
    */
   connect(options?: Omit<ConnectOptions, 'endpoints' | 'codec'>): Promise<Kv<string>>;
-  /** Closes the connections, answers the requests under way, and closes port and data folder. */
+  /**
+   * Shuts down gracefully: closes the connections, finishes in-flight requests, and releases the
+   * port and the data folder.
+   */
   stop(): Promise<void>;
 }
 
@@ -107,8 +115,8 @@ const ONLY_FOR_SERVE = new Set<SettingName>([
 const POLL_MS = 50;
 
 /**
- * Runs a node inside this program. Resolves when it listens, without waiting for other members. It
- * handles no signals: call `stop` when the program ends.
+ * Starts a node in this process. Resolves once it is listening, without waiting for other members.
+ * It installs no signal handlers, so call `stop` when your application shuts down.
  */
 export async function startNode(options: EmbeddedNodeOptions): Promise<EmbeddedNode> {
   checkObject('options', options);
@@ -116,8 +124,6 @@ export async function startNode(options: EmbeddedNodeOptions): Promise<EmbeddedN
   const log = guarded(given);
   const config = configOf(settings);
   refuseUrl('data', config.data);
-  const fewReplicas = warnOfFewReplicas(config.members.length, config.replication);
-  if (fewReplicas !== undefined) log.warn({ event: 'cluster.few-replicas' }, fewReplicas);
   return embed(await runNode(config, log), config);
 }
 

@@ -70,7 +70,14 @@ export async function reportWithoutIdentity({
   // If the host is unknown, listening fails with a better message.
   const found = await lookup(listen.host.replace(/^\[|\]$/g, ''), { all: true }).catch(() => []);
   const isOpen = insecure === true || found.some(({ address }) => !LOOPBACK.test(address));
-  return { tls: false, insecure: isOpen, stale: '', certificates: [], plainClients: [] };
+  return {
+    tls: false,
+    issuedAtMs: 0,
+    insecure: isOpen,
+    stale: '',
+    certificates: [],
+    plainClients: [],
+  };
 }
 
 /** Logs what weakens the node. That it is open is repeated every hour, until cancelled. */

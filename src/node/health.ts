@@ -35,7 +35,11 @@ export function reportHealth(
         `${problem}; it stores no writes. Put it back, or restart the node to rebuild it from the others`,
       );
     wasGone = problem !== undefined;
-    const serves = node.replica.connected && memberStateOf(node) === undefined && !lacksRoles(node);
+    const serves =
+      node.replica.connected &&
+      memberStateOf(node) === undefined &&
+      !lacksRoles(node) &&
+      node.finalizer.whyNotReady() === undefined;
     const takesWrites =
       serves &&
       !node.watch.quarantined() &&

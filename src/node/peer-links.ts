@@ -71,7 +71,7 @@ function reportChanges(log: Log, nodeId: string, address: () => string, events: 
       events.onConnected();
     } else {
       log.warn(
-        { event: 'peer.lost', ...fields, reason },
+        { event: 'peer.lost', ...fields, state: kind, reason },
         `no connection to ${nodeId}; trying again`,
       );
     }

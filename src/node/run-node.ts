@@ -11,14 +11,16 @@ import { silentLog, type Log } from '../io/ports/log.js';
 import type { StoreError, StoreOpener } from '../io/ports/store.js';
 import { systemTimers } from '../io/ports/timers.js';
 import { createNode, type Node } from './create-node.js';
+import { expectAbsentPeers } from './first-start-log.js';
 import { RELEASE } from '../release.js';
 import { dueRounds, repairsOf } from './repairs.js';
 import { startServer } from './server.js';
 import { reportStatus } from './status.js';
+import { StopAnnouncement } from './stop-announcement.js';
 import type { GrpcServer } from '../wire/server/grpc-server.js';
 import { InjectedFaults } from '../wire/links/link-faults.js';
 import type { AccessControl } from '../wire/access/guard.js';
-import type { NodeStatusReport, StatusAsked } from '../wire/messages/reports.js';
+import type { IgnoredSetting, NodeStatusReport, StatusAsked } from '../wire/messages/reports.js';
 import { type ClusterFacts, KNOWS } from '../io/messages/link.js';
 import { NO_FEATURES, type Features } from '../core/cluster/features.js';
 import { Revocations } from '../core/access/revocations.js';
@@ -35,12 +37,22 @@ import { CONNECTION_LIMITS, type ConnectionLimits } from '../wire/tls/connection
 import { NodeSecurity } from '../wire/tls/node-security.js';
 import { Observer } from '../observe/observer.js';
 import { findOrigin, rememberOrigin, selfIn, type SeekingOptions } from './origin.js';
+import { checkDependencies } from './dependencies.js';
 import { FolderGuard } from './folder-guard.js';
 import { reportHealth } from './health.js';
 import { otlpSettings, type OtlpSources } from './otlp-settings.js';
 import { createPeerLinks, FLUSH_MS } from './peer-links.js';
+import {
+  adviseOnIgnored,
+  describeIgnored,
+  findIgnoredSettings,
+  type ExplicitSettings,
+} from './ignored-settings.js';
+import { warnOfFewReplicas } from './settings.js';
 
 export interface NodeOptions extends NodeSettings, ExposureOptions, SeekingOptions, OtlpSources {
+  /** Compared with the actual values of the cluster. Default: none. */
+  readonly explicit?: ExplicitSettings;
   /** For tests. Default: {@link CONNECTION_LIMITS}. */
   readonly connectionLimits?: ConnectionLimits;
   /** For the test store: its own clock and store, and the faults that it sets. */
@@ -69,6 +81,7 @@ export interface RunningNode {
 export async function runNode(options: NodeOptions, output: Log = silentLog): Promise<RunningNode> {
   checkExposure(options);
   if (options.replaced) return startOnce(options, output);
+  await checkDependencies();
   const lock = await lockFolder(options.data).catch((error: unknown) => {
     throw storeFailure(error, options.node);
   });
@@ -101,7 +114,8 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
   const { clock: base = systemClock, faults = new InjectedFaults() } = options.replaced ?? {};
   const clock: Clock = { ...base, wallMs: () => base.wallMs() + faults.settings.skewMs };
   const observer = createObserver(options, clock, output);
-  const { log } = observer;
+  let made: Node | undefined;
+  const log = expectAbsentPeers(observer.log, () => made?.replica.servingState.isNew === true);
   const audit = new AuditLog(log, systemTimers);
   const security = createSecurity(options, { revocations, audit, log });
   const withoutIdentity = await reportWithoutIdentity(options);
@@ -126,7 +140,6 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
   const shared = { ...system, selfId: options.node, facts, limits, faults };
   const links = createPeerLinks(shared, security, log);
   const folder = new FolderGuard(options.data);
-  let made: Node | undefined;
   const opener = disk
     ? folder.guard(openerOf(options, disk, log, () => made))
     : options.replaced?.opener;
@@ -154,9 +167,12 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
   );
   made = node;
   features = node.replica.features;
+  warnOfSettings(options, node, log);
+  await node.replica.snapshots.loadLastBackup();
 
   const startedAtMs = clock.monotonicMs();
   let stopping: Promise<void> | undefined;
+  const announcement = new StopAnnouncement(clock);
   const status = (asked: StatusAsked = {}) =>
     reportStatus({
       asked,
@@ -167,6 +183,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       clock,
       startedAtMs,
       isStopping: stopping !== undefined,
+      stopIntent: announcement.intent,
       dataFolder: options.data,
       identity: identityReport(),
       folderProblem: folder.problem,
@@ -174,6 +191,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       // A test store sets faults itself, and nobody has given it the flag.
       unsafeFaults: options.unsafeFaults && options.replaced === undefined,
       limited,
+      ignoredSettings: ignoredSettingsOf(options, node),
     });
   let server: GrpcServer;
   try {
@@ -195,6 +213,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       welcome: () => node.welcome(),
       release: RELEASE,
       status,
+      announceStop: (intent) => announcement.replace(intent),
       repairs: repairsOf(node, clock),
       needs: () => features.needs,
       finalize: (dead, deadlineMs) => node.finalizer.finalize(dead, deadlineMs),
@@ -239,6 +258,23 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
   };
 }
 
+function ignoredSettingsOf(options: NodeOptions, node: Node): IgnoredSetting[] {
+  const { list } = node.replica.list.layout;
+  const { members, replication } = list.next ?? list;
+  const { clusterName, clusterId } = node.welcome();
+  return findIgnoredSettings(options, { clusterName, clusterId, members, replication });
+}
+
+function warnOfSettings(options: NodeOptions, node: Node, log: Log): void {
+  for (const setting of ignoredSettingsOf(options, node)) {
+    const message = `${describeIgnored(setting)}. ${adviseOnIgnored(setting)}`;
+    log.warn({ event: 'node.settings', setting: setting.name }, message);
+  }
+  const { members, replication } = node.replica.list.layout.list;
+  const fewReplicas = warnOfFewReplicas(members.length, replication);
+  if (fewReplicas !== undefined) log.warn({ event: 'cluster.few-replicas' }, fewReplicas);
+}
+
 /** LevelDB. `made` gives the node once it runs; until then, its start deals with damage. */
 function openerOf(
   { data, memory }: NodeOptions,
@@ -255,6 +291,7 @@ function openerOf(
     log,
     lock,
     writeBufferBytes: memory?.writeBufferBytes,
+    blockCacheBytes: memory?.blockCacheBytes,
     onDamage: damaged,
     onFull: () => made()?.announceFullDisk(),
   });

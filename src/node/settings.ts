@@ -1,4 +1,5 @@
 import * as v from 'valibot';
+import { MAX_REPLICATION } from '../core/members/member-list.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { DEFAULT_LIMITS, MAX_VALUE_BYTES, DEFAULT_MAX_DRIFT_MS } from '../core/limits.js';
 import {
@@ -12,6 +13,7 @@ import { DEFAULT_TEMPO } from '../core/tempo.js';
 import { memoryLimitBytes } from '../io/resources.js';
 import { NODE_ROLE } from '../wire/tls/certificate.js';
 import type { IdentitySource } from '../wire/tls/identity-source.js';
+import type { ExplicitSettings } from './ignored-settings.js';
 
 export type NodeConfig = Readonly<ReturnType<typeof complete>>;
 
@@ -25,33 +27,32 @@ export interface Setting {
 /** Each setting with the placeholder of its value, if it takes one, and its help. */
 const HELP = {
   'identity FILE':
-    'identity file of this node, from `kvctl cert init`. Turns TLS on, and gives cluster, node and members',
-  insecure: 'accept connections without TLS: whoever reaches the node can read and write',
+    "this node's identity file, from `kvctl cert init`; enables TLS and supplies cluster, node and members",
+  insecure: 'accept connections without TLS; anyone who can reach the node can read and write',
   'cluster NAME': 'name of the cluster (default: quorate)',
   'node ID': 'id of this node in the member list',
   'listen HOST:PORT': "address to listen on (default: this node's address in the member list)",
   'members LIST':
-    'the first nodes of the cluster, the same list on every node: ID=HOST:PORT/ZONE,... (/ZONE is optional)',
+    'initial member list, identical on every node: ID=HOST:PORT/ZONE,... (/ZONE is optional)',
   'seeds LIST':
-    'addresses of running nodes, by which a new or emptied node finds its cluster: HOST:PORT,...',
-  'replication N': 'replicas of each key, 1 to 5 (default: 3)',
+    'running nodes to contact when joining a cluster or starting with an empty folder: HOST:PORT,...',
+  'replication N': `replication factor of a new cluster, 1 to ${MAX_REPLICATION} (default: 3)`,
   'data FOLDER': 'data folder, created if it does not exist',
   'memory SIZE':
-    'the most memory for the node, such as 256MB or 2GiB; it is taken as keys come (default: half of the container or machine, from 192MiB to 1GiB)',
-  'max-drift-ms MS': `tolerated clock drift, 10 to 60000 (default: ${DEFAULT_MAX_DRIFT_MS})`,
-  'max-value-bytes BYTES': `largest value, 1 to ${MAX_VALUE_BYTES} (default: ${DEFAULT_LIMITS.maxValueBytes})`,
-  'anti-entropy-ms MS': `how often the node compares its data with one of its peers, 100 to 86400000 (default: ${DEFAULT_TEMPO.antiEntropyMs})`,
-  'grace-ms MS': 'at a stop, how long to wait for requests under way, 0 to 600000 (default: 10000)',
+    'memory budget, such as 256MB or 2GiB, allocated as the data grows (default: half of the container or machine memory, between 192MiB and 1GiB)',
+  'max-drift-ms MS': `maximum tolerated clock skew, 10 to 60000 (default: ${DEFAULT_MAX_DRIFT_MS})`,
+  'max-value-bytes BYTES': `maximum value size, 1 to ${MAX_VALUE_BYTES} (default: ${DEFAULT_LIMITS.maxValueBytes})`,
+  'anti-entropy-ms MS': `interval between anti-entropy comparisons, each with one peer, 100 to 86400000 (default: ${DEFAULT_TEMPO.antiEntropyMs})`,
+  'grace-ms MS':
+    'how long to wait for requests in flight at shutdown, 0 to 600000 (default: 10000)',
   'metrics-port [HOST:]PORT':
-    'where /metrics and /health/ready are served, without TLS; HOST is 127.0.0.1 unless given (default: nowhere)',
-  'otlp-endpoint URL':
-    'OpenTelemetry collector for the spans of traced requests, by OTLP over HTTP (default: none)',
+    'serve /metrics and the health checks here, without TLS; HOST defaults to 127.0.0.1 (default: disabled)',
+  'otlp-endpoint URL': 'OpenTelemetry collector that receives spans over OTLP/HTTP (default: none)',
   'trust-folder':
-    'DANGER: serve although the data folder may have lost writes. Use it for one start only, if the peers cannot rebuild the node',
-  'unsafe-faults':
-    'allow anyone who reaches the node to inject faults; only for tests and demonstrations',
+    'DANGER: serve even though the data folder may have lost writes. Use for a single start, and only if peers cannot rebuild the node',
+  'unsafe-faults': 'let anyone who can reach the node inject faults; only for tests and demos',
   'log-level LEVEL': 'debug, info, warn or error (default: info)',
-  'log-format FORMAT': 'json or pretty (default: pretty on a terminal, else json)',
+  'log-format FORMAT': 'json or pretty (default: pretty on a terminal, otherwise json)',
 } satisfies Partial<Record<SettingName | `${SettingName} ${string}`, string>>;
 
 export const SETTINGS = Object.entries(HELP).map(([usage, help]): Setting => {
@@ -110,7 +111,7 @@ const schemas = {
       }
     }),
   ),
-  replication: wholeNumber(1, 5),
+  replication: wholeNumber(1, MAX_REPLICATION),
   data: v.pipe(v.string(), v.minLength(1, 'must not be empty')),
   memory: v.pipe(
     v.union([v.number(), v.string()], MEMORY_RULE),
@@ -211,7 +212,13 @@ function complete(values: Values, source: SettingSource) {
   // Nodes that were added to an identity file are no first members, but can be asked as seeds.
   const hasGrown = values.members === undefined && founders !== undefined;
   const others = hasGrown ? members.filter(({ id }) => id !== node) : [];
+  const explicit: ExplicitSettings = {
+    cluster: values.cluster,
+    replication: values.replication,
+    members: values.members,
+  };
   return {
+    explicit,
     cluster: values.cluster ?? holder?.cluster ?? 'quorate',
     node,
     listen: parseAddress(values.listen ?? self?.address ?? missing('listen')) as Address,

@@ -1,5 +1,6 @@
 import { ACCESS_KEY } from '../core/access/access-record.js';
 import { hexOf } from '../core/bytes.js';
+import { hasRegionalQuorum } from '../core/cluster/fault-tolerance.js';
 import { allPartitions } from '../core/cluster/partition-set.js';
 import { partitionOf } from '../core/cluster/placement.js';
 import { NO_ADDRESS } from '../core/members/addresses.js';
@@ -18,7 +19,9 @@ import type {
   NodeStatusReport,
   PeerStatusReport,
   IdentityReport,
+  IgnoredSetting,
   StatusAsked,
+  StopIntent,
 } from '../wire/messages/reports.js';
 import { pendingOf } from '../core/cluster/features.js';
 import { needsOperator } from '../replica/membership/introduced-peer.js';
@@ -34,11 +37,13 @@ export interface StatusSources {
   /** A time on the monotonic clock. */
   readonly startedAtMs: number;
   readonly isStopping: boolean;
+  readonly stopIntent: StopIntent;
   readonly dataFolder: string;
   readonly identity: IdentityReport;
   readonly folderProblem: string | undefined;
   readonly trustFolder: boolean;
   readonly unsafeFaults: boolean;
+  readonly ignoredSettings: readonly IgnoredSetting[];
   /** By role: how many calls its rate limit has refused, and when the last one. */
   readonly limited: ReadonlyMap<string, { readonly calls: number; readonly atMs: number }>;
 }
@@ -53,6 +58,12 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
   const resources = await readResources(sources.dataFolder);
   const { trees } = node.replica;
   const features = node.replica.features.own;
+  const peerIds = links.map((link) => link.nodeId);
+  const beliefs = beliefReports(node);
+  const unreached = [
+    ...peerIds.filter((id) => !node.coordinator.reaches(id)),
+    ...beliefs.filter(({ status }) => status === 'dead').map((belief) => belief.nodeId),
+  ];
   return {
     nodeId,
     clusterName,
@@ -65,7 +76,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     uptimeMs: Math.round(clock.monotonicMs() - sources.startedAtMs),
     wallMs: clock.wallMs(),
     load: {
-      ...sources.observer.load(links.map((link) => link.nodeId)),
+      ...sources.observer.load(peerIds),
       resources: {
         ...resources,
         diskReservedBytes: node.replica.space?.reservedBytes ?? 0,
@@ -96,12 +107,15 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     shed: counters.shed,
     writer: node.replica.writer,
     incarnation: hexOf(node.replica.incarnation),
-    snapshots: { held: node.replica.snapshots.count },
+    snapshots: {
+      held: node.replica.snapshots.count,
+      lastBackupMs: node.replica.snapshots.lastBackupMs,
+    },
     transactions: node.coordinator.transactions.status(node.replica.open.intents),
     watches: node.coordinator.feeder.status(),
     hints: hintsReport(node),
     repair: { ...repairStatus(node, clock), ...(brief && { rounds: [] }) },
-    members: brief ? [] : beliefReports(node),
+    members: brief ? [] : beliefs,
     setAside: brief ? [] : await listSetAside(sources.dataFolder).catch(() => []),
     identity: sources.identity,
     ...(node.access && { access: { version: node.access.savedVersion } }),
@@ -116,6 +130,10 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       })),
       injected: faults.settings,
       refusedCopies: node.connections.refusedCopies,
+      ignoredSettings: sources.ignoredSettings,
+      stopIntent: sources.stopIntent,
+      unheardPeers: peerIds.filter((id) => !sources.observer.wasPingedBy(id)),
+      hasRegionalQuorum: hasRegionalQuorum(node.replica.list.layout.placement, nodeId, unreached),
     },
     contents: replica.treesReady ? contentsOf(replica, node) : undefined,
   };
@@ -178,6 +196,8 @@ function stateOf({
       reason: `its clock is ${Math.abs(offsetMs)} ms ${offsetMs > 0 ? 'behind' : 'ahead of'} the median; it coordinates no writes`,
     };
   }
+  const unready = node.finalizer.whyNotReady();
+  if (unready !== undefined) return { state: 'waiting', reason: unready };
   return { state: 'serving', reason: '' };
 }
 

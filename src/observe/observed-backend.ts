@@ -11,6 +11,7 @@ import type { Stopwatch } from './stopwatch.js';
 const PAGE_OPERATIONS = {
   scan: 'scan',
   watch: 'changes',
+  'group-poll': 'changes',
   'lock-wait': 'changes',
   snapshot: 'backup',
 };

@@ -44,7 +44,7 @@ interface Verdict {
 
 /**
  * Posts spans to a collector, as OTLP over HTTP. A collector that is slow or away must not harm the
- * node. So one batch is under way at a time, and what fails or finds no room is dropped.
+ * node. So one batch is in flight at a time, and what fails or finds no room is dropped.
  */
 export class OtlpExporter {
   dropped = 0;
@@ -67,7 +67,7 @@ export class OtlpExporter {
     if (this.#queue.length >= maxBatch) void this.flush();
   }
 
-  /** Posts what is queued, unless that is under way. Never rejects. */
+  /** Posts what is queued, unless that is in progress. Never rejects. */
   flush(): Promise<void> {
     return (this.#posting ??= this.#postQueued().finally(() => (this.#posting = undefined)));
   }

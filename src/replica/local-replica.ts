@@ -147,6 +147,7 @@ export class LocalReplica extends ForwardingPeer {
     this.promises = new PromisedBallots(folder.promises, (...ballot) =>
       this.#validator.checkBallot(...ballot),
     );
+    folder.store.expected = (storeKey) => this.#known.expectedHeader(storeKey);
     folder.store.meter = options.meter;
     this.#commit = new GroupCommit({
       recheck: (call) => this.gate.recheck(call),
@@ -172,7 +173,8 @@ export class LocalReplica extends ForwardingPeer {
       commit: this.#commit,
     });
     this.clusterIdentity = new ClusterIdentity(folder.clusterIdentity, this.#commit, this);
-    this.features = new NodeFeatures(this, folder, this.#commit);
+    const replication = options.firstList?.replication ?? 1;
+    this.features = new NodeFeatures(this, folder, this.#commit, replication);
     this.list = new ListStore(this, this.#commit, folder, options);
     this.gate = new PlacementGate(this.list);
     const { nodeId, hlc, gate } = this;

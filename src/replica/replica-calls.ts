@@ -111,7 +111,7 @@ export class ReplicaCalls implements Peer {
     if (refusal !== undefined) return refusal;
     // A digest cannot say for which keys the replica does not answer.
     const answersAll = known.corrupt.size === 0 && !replica.promises.hasDoubts;
-    const scan = { ...request, asDigest: request.asDigest && answersAll };
+    const scan = answersAll ? request : { ...request, asDigest: false };
     const answer = await scans.page(scan, deadlineMs);
     if (answer.kind !== 'page' || request.momentMs !== undefined) return answer;
     for (const key of answer.corrupt) known.foundCorrupt(key, hash32(key));

@@ -23,48 +23,53 @@ import {
 } from '../client/requests/known-options.js';
 
 export interface TestStoreOptions {
-  /** How many nodes, 1 to 9. They are n1, n2, ... in the zones z1, z2, ... Default: 1. */
+  /** The number of nodes, 1 to 9. They are named n1, n2, ... in zones z1, z2, ... Default: 1. */
   readonly nodes?: number | undefined;
-  /** Gets the logs of the nodes. Default: nothing is logged. */
+  /** A logger for the nodes. Default: no logging. */
   readonly log?: Log | undefined;
-  /** The `strict` of {@link ConnectOptions} for its connections, `kv` included. Default: false. */
+  /**
+   * Sets {@link ConnectOptions.strict} for `kv` and the store's other connections. Default: false.
+   */
   readonly strict?: boolean | undefined;
 }
 
 export interface TestConnectOptions extends KvDefaults {
-  /** The only nodes that the connection reaches, as on one side of a partition. Default: all. */
+  /**
+   * Restricts the connection to these nodes, to simulate one side of a network partition. Default:
+   * all nodes.
+   */
   readonly nodes?: readonly string[] | undefined;
-  /** Refuses unknown options, as in `connect`. Default: as the store was started. */
+  /** Rejects unknown options, as in `connect`. Default: the store's setting. */
   readonly strict?: boolean | undefined;
 }
 
-/** A cluster inside this process, with its data in memory. */
+/** An in-memory cluster that runs in this process. */
 export interface TestStore extends AsyncDisposable {
   /** A connection to all nodes. */
   readonly kv: Kv<string>;
-  /** The addresses of the nodes, separated by commas, for `connect` and `kvctl`. */
+  /** The comma-separated node addresses, for use with `connect` and `kvctl`. */
   readonly endpoints: string;
-  /** Another connection, as a second process would have. It is closed with the store. */
+  /** Opens an independent connection, to simulate a second process. It is closed with the store. */
   connect(options?: TestConnectOptions): Promise<Kv<string>>;
-  /** The time of the store, in milliseconds since 1970. */
+  /** Returns the store's current time in Unix milliseconds. */
   now(): number;
   /**
-   * Sets the clock of all nodes and of the store's connections ahead: values expire, and delayed
-   * jobs become due. Timeouts and locks measure real time, and are not affected.
+   * Advances the clocks of all nodes and of the store's connections, so that values expire and
+   * delayed jobs become due. Timeouts and locks use real time and are not affected.
    */
   advance(ms: number): Promise<void>;
-  /** Ends a node. It answers nothing from the moment of the call. Its data stays. */
+  /** Simulates a crash. The node stops responding immediately, but keeps its data. */
   kill(node: string): Promise<void>;
-  /** Starts a killed node again. Unless other faults remain, waits until it serves. */
+  /** Restarts a killed node, and waits until it is serving unless other faults are still active. */
   restart(node: string): Promise<void>;
   /**
-   * Lets nodes reach only those of their own group. Nodes that are not named are one more group.
-   * Replaces the partition before.
+   * Partitions the network so that nodes can reach only their own group. Unlisted nodes form an
+   * additional group. Replaces any previous partition.
    */
   partition(...groups: readonly (string | readonly string[])[]): void;
-  /** Ends the partition, starts killed nodes, and waits until all nodes work together again. */
+  /** Removes the partition, restarts killed nodes, and waits until the cluster is healthy. */
   heal(): Promise<void>;
-  /** Closes the connections, ends the nodes, and frees their ports. */
+  /** Closes the connections, stops the nodes and frees their ports. */
   close(): Promise<void>;
 }
 
@@ -79,7 +84,7 @@ const MAX_NODES = 9;
 const READY_WITHIN_MS = 30_000;
 
 /**
- * Starts a store for a test, on free ports of 127.0.0.1. It writes no files.
+ * Starts an in-memory cluster for tests on free ports of 127.0.0.1. It writes no files.
  *
  * ```ts
  * await using store = await startTestStore();

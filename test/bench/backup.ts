@@ -13,7 +13,7 @@ import {
 } from '../../cli/backup/file-format.js';
 import { diskFolder } from '../../cli/backup/folder.js';
 import { formatVersion, ZERO_VERSION } from '../../src/core/records/version.js';
-import { resultOf, startKvctl } from '../backup/kvctl.js';
+import { resultOf, startKvctl } from '../features/backup/kvctl.js';
 import { percentiles } from './percentiles.js';
 import { cpuOf, PeakMemory, untilQuiet } from './speed/measured.js';
 import { Processes } from './speed/processes.js';
@@ -46,7 +46,7 @@ const size = Number(options.nodes);
 let cluster = await QuorateCluster.start(processes, 'plain', { size });
 const plainMs = await timed(
   'plain puts of new keys',
-  async () => `${Math.round(await putAll(KEYS, (turn) => turn))} a second`,
+  async () => `${Math.round(await putAll(KEYS, (turn) => turn))} per second`,
 );
 await cluster.stop();
 cluster = await QuorateCluster.start(processes, 'nodes', { size });
@@ -102,7 +102,7 @@ function put(index: number): Promise<unknown> {
   return cluster.kv.put(keyAt(index), anyValue(), { timeoutMs: 60_000 });
 }
 
-/** Returns the puts a second. */
+/** Returns the puts per second. */
 async function putAll(count: number, indexOf: (turn: number) => number): Promise<number> {
   const beganMs = performance.now();
   await Promise.all(

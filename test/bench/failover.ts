@@ -79,19 +79,19 @@ const etcdOf = (fault: Fault) => results.etcd.find((pause) => pause.fault === fa
 const share = (count: number, of: number): string => `${((100 * count) / of).toFixed(2)} %`;
 
 const longest = table(
-  ['longest wait, ms', ...faults],
+  ['Maximum latency (ms)', ...faults],
   [
     ...pauseRows.map((row) => lineOf(row, (fault) => pauseOf(row, fault)?.longestMs)),
     ...(pauseRows.length > 0 ? [lineOf('failed requests', failedOf)] : []),
-    ...(results.etcd.length > 0 ? [lineOf('put of etcd, if its leader', etcdOf)] : []),
+    ...(results.etcd.length > 0 ? [lineOf('etcd put (leader fails)', etcdOf)] : []),
   ],
 );
 const p99 = table(
-  ['p99 after 1 s, ms', ...faults],
+  ['p99 after 1 s (ms)', ...faults],
   pauseRows.map((row) => lineOf(row, (fault) => pauseOf(row, fault)?.p99Ms, 1)),
 );
 const twice = table(
-  ['no fault of one node', 'requests', 'failed', 'sent twice by the SDK', 'by nodes'],
+  ['Scenario', 'Requests', 'Failed', 'Hedged by the SDK', 'Hedged by nodes'],
   results.storms.map(({ row, requests, failed, hedgedBySdk, hedgedByNodes }) => [
     row,
     `${requests}`,

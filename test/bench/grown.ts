@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Latencies } from '../../cli/bench/latencies.js';
 import { formatCount } from '../../cli/output/durations.js';
-import { ControlGroup } from '../hosts/control-group.js';
+import { ControlGroup } from '../system/hosts/control-group.js';
 import { below, mustExist, runCallers, someValue } from './speed/callers.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
 import { machineText } from './speed/machine.js';
@@ -23,7 +23,7 @@ const FILL_STEP = 100_000;
 const KINDS = ['get', 'put', 'scan'] as const;
 const TITLES = [
   'minute',
-  'a second',
+  'ops/s',
   ...KINDS.map((kind) => `${kind} p50 / p99, ms`),
   'CPU, µs',
   'memory, MB',
@@ -38,7 +38,7 @@ const flags = benchCommand('grown', 'Shows whether a node with a grown store lev
   .option('--container <MiB>', 'the limit of the node, with its cache', wholeFrom(384), 2_048)
   .option('--keep <folder>', 'keep the store there; a later run goes on with what it holds')
   .option('--probe <minutes>', 'at full speed; the second half gives the capacity', positive, 6)
-  .option('--rate <n>', 'operations a second, in place of half of the capacity', positive)
+  .option('--rate <n>', 'operations per second, in place of half of the capacity', positive)
   .option('--minutes <n>', 'how long', positive, 60)
   .option('--every <seconds>', 'how often a line is printed', positive, 300)
   .option('--profile <folder>', 'SIGUSR2 to the node then begins and ends a profile')
@@ -149,7 +149,7 @@ async function operate(): Promise<void> {
   }
 }
 
-/** Prints a line about `work`, and returns its operations a second. */
+/** Prints a line about `work`, and returns its operations per second. */
 async function report(label: string, work: () => Promise<unknown>): Promise<number> {
   const [cpu, io, startMs] = [await cpuOf(pids), diskTraffic(), performance.now()];
   const memory = new PeakMemory(pids);

@@ -13,7 +13,7 @@ import { existingState, type Workplace } from '../../cluster/state/workplace.js'
 import type { Member } from '../../src/core/cluster/placement.js';
 import { HEADER_BYTES } from '../../src/core/records/record.js';
 import { connect, type Kv } from '../../src/index.js';
-import { measureTraffic } from '../growth/traffic.js';
+import { measureTraffic } from '../features/membership/traffic.js';
 import { bytesSentAmong } from './speed/kernel-counts.js';
 import { untilQuiet } from './speed/measured.js';
 

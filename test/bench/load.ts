@@ -1,6 +1,6 @@
 // Usage: npm run bench -- load [--help]
 //
-// Successes a second against offered load. Requests arrive at a fixed rate, whether or not earlier
+// Successes per second against offered load. Requests arrive at a fixed rate, whether or not earlier
 // ones have ended, as they do at a web server. A load of 1 is what waiting callers achieve.
 
 import { execFileSync } from 'node:child_process';
@@ -18,7 +18,7 @@ import { QuorateCluster } from './speed/quorate.js';
 type Work = (kv: Kv<number>, run: string) => (n: number) => Promise<unknown>;
 
 interface Storm {
-  /** Calls and successes a second. */
+  /** Calls and successes per second. */
   readonly offered: number;
   readonly successes: number;
   /** Failures by their outcome. */
@@ -62,7 +62,7 @@ const CAPACITY_MS = 1_500;
 /** The warm-up ends when so many runs in a row have not raised the rate by a tenth. */
 const LEVEL_RUNS = 3;
 
-const options = benchCommand('load', 'Successes a second against offered load.')
+const options = benchCommand('load', 'Successes per second against offered load.')
   .addOption(
     new Option('--works <names...>').choices(Object.keys(WORKS)).default(Object.keys(WORKS)),
   )
@@ -133,13 +133,13 @@ for (const name of options.works) {
   series.push({ label: name, points });
 }
 const titles = [
-  'work',
-  ...options.loads.map((load) => `at ${load}`),
-  'kept',
-  'most offered',
-  'client CPU, %',
-  'unknown',
-  'backlog, s',
+  'Workload',
+  ...options.loads.map((load) => `${load}× load`),
+  'Retained',
+  'Peak offered (ops/s)',
+  'Client CPU (%)',
+  'Unknown outcomes',
+  'Backlog (s)',
 ];
 const table = markdownTable(titles, lines);
 console.log(table);

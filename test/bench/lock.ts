@@ -36,7 +36,7 @@ process.stdout.write(
   )}\n`,
 );
 process.stdout.write(`alone: ${await compete([cluster.kv], durationMs)}\n`);
-process.stdout.write(`QUORUM puts, one after the other: ${await lonePuts()} a second\n`);
+process.stdout.write(`QUORUM puts, one after the other: ${await lonePuts()} per second\n`);
 process.stdout.write(`from released to taken: ${await handOver(rivals[0] as Kv<string>)}\n`);
 await Promise.all(rivals.map((kv) => kv.close()));
 await cluster.stop();
@@ -60,7 +60,7 @@ async function compete(kvs: readonly Pick<Kv<unknown>, 'lock'>[], forMs: number)
   const rate = (waits.flat().length * 1_000) / (performance.now() - startMs);
   const turns = waits.map(({ length }) => length);
   return (
-    `${rate.toFixed(0)} a second; turns of a rival: fewest ${percentile(turns, 0)}, ` +
+    `${rate.toFixed(0)} per second; turns of a rival: fewest ${percentile(turns, 0)}, ` +
     `median ${percentile(turns, 0.5)}; waits: ${percentiles(waits.flat())}`
   );
 }

@@ -58,5 +58,5 @@ async function turn(name: string): Promise<void> {
     },
   );
   const rate = formatCount((operations * 1_000) / durationMs);
-  console.log(`${name}: ${rate} a second, p99 ${p99Ms} ms, ${errors} failed ${firstError ?? ''}`);
+  console.log(`${name}: ${rate} per second, p99 ${p99Ms} ms, ${errors} failed ${firstError ?? ''}`);
 }

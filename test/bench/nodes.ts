@@ -45,22 +45,25 @@ const WORKS: Readonly<Record<string, Work>> = {
   connections: { ...MIX, title: 'get and put, 8 connections for each node', connections: 8 },
 };
 const TITLES = [
-  'work',
-  'nodes',
-  'a second',
-  'times three nodes',
-  'CPU of nodes, µs',
-  'messages',
-  'CPU of client, µs',
-  'shares used',
-  'cores busy',
-  'failed',
+  'Workload',
+  'Nodes',
+  'Throughput (ops/s)',
+  'Relative to 3 nodes',
+  'Node CPU (µs/op)',
+  'Messages per op',
+  'Client CPU (µs/op)',
+  'CPU quota used',
+  'Busy cores',
+  'Failed',
 ];
 const KEYS_PER_NODE = 3_000;
 /** Connections are opened, and their first requests made, before the turns. */
 const LEAD_IN_MS = 300;
 
-const flags = benchCommand('nodes', 'Measures larger clusters by turns with one of three nodes.')
+const flags = benchCommand(
+  'nodes',
+  'Measures larger clusters in alternating runs with one of three nodes.',
+)
   .option('--sizes <numbers...>', 'of the larger clusters', ['6', '9', '12'])
   .addOption(new Option('--rows <names...>', 'only these').choices(Object.keys(WORKS)))
   .option('--share <percent>', 'of a core, for each node', wholeFrom(1), 12)

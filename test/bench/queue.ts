@@ -1,4 +1,4 @@
-// Jobs a second through a queue with 8 workers, and the time from adding a job to its start.
+// Jobs per second through a queue with 8 workers, and the time from adding a job to its start.
 //
 //     npm run bench -- queue [--jobs 2000] [--bullmq FOLDER] [--redis PROGRAM]
 //

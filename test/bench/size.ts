@@ -1,4 +1,4 @@
-// What many keys cost: puts and gets by turns with a cluster of 10,000 keys, the memory of a node,
+// What many keys cost: puts and gets in alternating runs with a cluster of 10,000 keys, the memory of a node,
 // and how soon a node serves again.
 
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
@@ -14,7 +14,7 @@ import { resultsText } from './speed/report.js';
 import { FEW_KEYS, GET, PUT, VALUE_BYTES } from './speed/rows.js';
 import { byTurns, fill } from './speed/turns.js';
 
-const command = benchCommand('size', 'Measures a large store by turns with a small one.')
+const command = benchCommand('size', 'Measures a large store in alternating runs with a small one.')
   .option('--keys <n>', 'of the large store', wholeFrom(1_000), 10_000_000)
   .option('--keep <folder>', 'keep the large store there; a later run goes on with what it holds')
   .option('--fill-only', 'measure nothing, so the machine need not be idle')

@@ -16,7 +16,7 @@ import { fill, tell } from './speed/turns.js';
 const TTL_MS = 10_000;
 /** A key is deleted this many operations after it was put. */
 const LIFE = 80_000;
-const TITLES = ['minute', 'a second', 'p99, ms', 'CPU, µs', 'memory, MB', 'disk, MB', 'failed'];
+const TITLES = ['minute', 'ops/s', 'p99, ms', 'CPU, µs', 'memory, MB', 'disk, MB', 'failed'];
 
 const flags = benchCommand('soak', 'Shows whether rate, memory and disk use level off.')
   .option('--minutes <n>', 'how long', positive, 30)

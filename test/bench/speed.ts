@@ -1,4 +1,4 @@
-// Three nodes by turns with three of etcd, and with Redis. README.md has the method.
+// Three nodes in alternating runs with three of etcd, and with Redis. README.md has the method.
 // Progress goes to standard error, the table to standard output.
 
 import { writeFileSync } from 'node:fs';
@@ -17,6 +17,7 @@ import { resultsChart, resultsText } from './speed/report.js';
 import { stagesOf, type Stage } from './speed/rows.js';
 import type { Store } from './speed/task.js';
 import { byTurns, fill, tell, type Result } from './speed/turns.js';
+import { compareWorkloads } from './workloads/compare.js';
 
 interface Flags {
   readonly folder: string;
@@ -24,6 +25,7 @@ interface Flags {
   readonly keys: number;
   readonly rounds: number;
   readonly seconds: number;
+  readonly quick?: true;
   readonly alone?: true;
   readonly secure?: true;
   readonly beside?: string;
@@ -35,14 +37,20 @@ interface Flags {
 const ROW_NAMES = stagesOf(1).flatMap(({ rows }) => rows.map(({ name }) => name));
 const QUICK = { keys: 10_000, rounds: 1, seconds: 0.3 };
 
-const command = benchCommand('speed', 'Measures three nodes by turns with etcd and Redis.')
+const command = benchCommand(
+  'speed',
+  'Measures three nodes in alternating runs with etcd and Redis.',
+)
   .option('--rows <names>', `only some of ${ROW_NAMES.join(', ')}, with commas between them`)
   .option('--keys <n>', 'how many the stores hold', wholeFrom(1_000), 1_000_000)
   .option('--rounds <n>', 'turns of each store in each row', wholeFrom(1), 3)
   .option('--seconds <n>', 'of a turn; those of puts are up to 9 times as long', positive, 1.5)
   .addOption(new Option('--quick', 'shows whether it works, not how fast it is').implies(QUICK))
   .option('--alone', 'without etcd and Redis')
-  .option('--beside <commit>', 'what a change costs: that commit in place of etcd and Redis')
+  .option(
+    '--beside <commit>',
+    'what a change costs: that commit in place of etcd and Redis, then the benchmark "workloads"',
+  )
   .addOption(new Option('--secure', 'what TLS costs: with it, beside without').conflicts('beside'))
   .option('--profile <folder>', 'write CPU profiles of the client and of a node')
   .option('--json <file>', 'write the figures there after each row')
@@ -81,6 +89,10 @@ if (results.length > 0) {
   const text = `${machine} \`--rounds ${flags.rounds} --seconds ${flags.seconds}\`.\n\n${resultsText(results)}`;
   console.log(text);
   if (flags.page) await putInPage('speed', text, resultsChart(results, 'etcd'));
+}
+if (flags.beside !== undefined && flags.rows === undefined && !flags.quick && !process.exitCode) {
+  const table = compareWorkloads(processes, { beside: [flags.beside] });
+  console.log(`\n${await Promise.race([table, processes.broken, interrupted()])}`);
 }
 process.exit();
 

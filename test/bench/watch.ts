@@ -238,7 +238,7 @@ async function crowd(to: 'new keys' | 'one key'): Promise<void> {
   // The first puts share the nodes with the cancelling of the watches.
   await paced(500, (i) => put('after/', i));
   const alone = await paced(durationMs / 2, (i) => put('alone/', i));
-  say(`1,000 watchers, 100 changes a second to ${to}: ${percentiles(tookMs.slice(first))}`);
+  say(`1,000 watchers, 100 changes per second to ${to}: ${percentiles(tookMs.slice(first))}`);
   say(`  ${cores}; without watchers: ${alone}; ${more.join(', ')} MB more`);
 }
 
@@ -246,7 +246,7 @@ function nodesMs(): number {
   return usage().reduce((sum, node) => sum + node.cpuMs, 0);
 }
 
-/** Does 100 puts a second, however long they take. Resolves with the cores used, in words. */
+/** Does 100 puts per second, however long they take. Resolves with the cores used, in words. */
 async function paced(forMs: number, put: (i: number) => Promise<unknown>): Promise<string> {
   const [startMs, startNodesMs, startOwn] = [performance.now(), nodesMs(), process.cpuUsage()];
   const puts = [];

@@ -1,8 +1,12 @@
 import { expect, test } from 'vitest';
-import { decisionIn, decisionKey, type Decision } from '../../src/core/transactions/decision.js';
 import {
-  commitVersionOf,
-  intentIn,
+  decodeDecision,
+  decisionKey,
+  type Decision,
+} from '../../src/core/transactions/decision.js';
+import {
+  deriveOutcome,
+  decodeIntent,
   resolveIntent,
   type Intent,
 } from '../../src/core/transactions/intent.js';
@@ -27,20 +31,20 @@ function hex(...lines: string[]): Buffer {
 const at = (wallMs: number) => ({ wallMs, logical: 0, writerHi: 1, writerLo: 2 });
 
 test('a transaction that was left open in format 5 is found by its id, and can be finished', () => {
-  const intent = intentIn(WITH_INTENT) as Intent;
+  const intent = decodeIntent(WITH_INTENT) as Intent;
   expect(intent).toMatchObject({
     placedAt: at(20),
-    sinceMs: 9,
+    startedWallMs: 9,
     decisionKey: Buffer.from(decisionKey(Buffer.from('a'), at(10))),
   });
-  const decision = decisionIn(intent.decisionKey, DECISION) as Decision;
+  const decision = decodeDecision(intent.decisionKey, DECISION) as Decision;
   expect(decision).toEqual({ kind: 'applied', version: at(30), keys: [Buffer.from('a')] });
-  expect(resolveIntent(WITH_INTENT, commitVersionOf(intent.attempt, decision))).toMatchObject({
+  expect(resolveIntent(WITH_INTENT, deriveOutcome(intent.attempt, decision))).toMatchObject({
     value: Buffer.from('new'),
     changed: at(30),
     expiresAtMs: 1_010,
   });
-  expect(resolveIntent(WITH_INTENT, undefined)).toMatchObject({
+  expect(resolveIntent(WITH_INTENT, { kind: 'aborted' })).toMatchObject({
     value: Buffer.from('old'),
     changed: at(5),
   });

@@ -10,7 +10,7 @@ import { startServer } from '../../src/node/server.js';
 import type { FrameSender } from '../../src/wire/channel/channel-server.js';
 import { PeerLink } from '../../src/wire/links/peer-link.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
-import { idleObserver } from '../observe/idle-observer.js';
+import { idleObserver } from '../features/observability/idle-observer.js';
 
 const system = { clock: systemClock, timers: systemTimers, random: systemRandom };
 /** A node that calls another. */

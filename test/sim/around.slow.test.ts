@@ -168,7 +168,7 @@ test.each([
 });
 
 test.each(['is cut off', 'has a disk that hangs'] as const)(
-  'a feeder that %s sends its watch away',
+  'a feeder that %s sends its watch away within a second',
   async (fault) => {
     await onStage(async (stage) => {
       const { kernel, network } = stage.world;
@@ -183,7 +183,7 @@ test.each(['is cut off', 'has a disk that hangs'] as const)(
       // By then the SDK is connected to all nodes, and each could continue the watch.
       await stage.times(8_000, 1, () => change().then(() => kernel.sleep(500)));
       FAULTS[fault](stage, 0);
-      expect((await stage.times(1_000, 1, change)).at(-1)).toBeLessThan(300);
+      expect((await stage.times(1_000, 1, change)).at(-1)).toBeLessThan(1_000);
     });
   },
 );

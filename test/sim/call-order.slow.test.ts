@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { KeyOrder } from '../../src/client/requests/key-order.js';
-import { around } from '../transactions/interference.js';
+import { around } from '../features/transactions/interference.js';
 import { lawsOf, type Law } from './check/laws.js';
 import type { FaultName } from './faults.js';
 import { run } from './run.js';

@@ -13,7 +13,7 @@ import { optionsOf, RecordedClient, tokenOf, type Ask } from './recorded-client.
 import type { Draft, Ended } from './recorder.js';
 import type { Stream } from './seed.js';
 import type { World } from './world.js';
-import { transfer, TRANSFER_KEYS } from '../transactions/transfers.js';
+import { transfer, TRANSFER_KEYS } from '../features/transactions/transfers.js';
 
 const BURST_MS = 30;
 

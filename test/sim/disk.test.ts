@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { StoreError, type Store } from '../../src/io/ports/store.js';
-import { describeStore } from '../contract/store-contract.js';
+import { describeStore } from '../unit/contract/store-contract.js';
 import { SimDisk, type DiskUser } from './disk.js';
 import { createStream } from './seed.js';
 

@@ -1,6 +1,7 @@
 import { ALL_RECORDS } from '../../src/replica/store/layout.js';
 import { compareKeys } from '../../src/core/scans/key-range.js';
 import type { SimNode } from './node.js';
+import { hostsIn } from './regions.js';
 import type { Stream } from './seed.js';
 import { SortedEntries } from './sorted-entries.js';
 import type { World } from './world.js';
@@ -86,6 +87,19 @@ export const FAULTS = {
     const hosts = stream.shuffled(world.hosts());
     const half = hosts.splice(0, hosts.length >> 1);
     return cutWays(world, crossing(half, hosts));
+  },
+  /** One region and its clients lose their links to all other regions. */
+  'region-cut': (world, stream) => cutRegion(world, stream.pick(world.shape.members).zone),
+  /** All nodes of one region lose power at once. */
+  'region-outage': (world, stream) => {
+    const hosts = hostsIn(world, stream.pick(world.shape.members).zone);
+    const nodes = world.nodes.filter(
+      ({ host, process }) => hosts.includes(host) && process !== undefined,
+    );
+    for (const node of nodes) node.crash(true);
+    return () => {
+      for (const node of nodes) node.start();
+    };
   },
   /** Each node hears only its two neighbours. */
   ring(world) {
@@ -233,11 +247,18 @@ export const COPYING: ReadonlySet<FaultName> = new Set([
   'former-machine',
 ]);
 
+export const REGION_FAULTS: readonly FaultName[] = ['region-cut', 'region-outage'];
+
 /**
  * These are left out by default. Targeted forms of other faults would occur too often, and those of
- * `copies.ts` have runs of their own.
+ * `copies.ts` and `regions.ts` have runs of their own.
  */
-const AIMED: ReadonlySet<FaultName> = new Set(['quick-crash', 'late-volumes', ...COPYING]);
+const AIMED: ReadonlySet<FaultName> = new Set([
+  'quick-crash',
+  'late-volumes',
+  ...COPYING,
+  ...REGION_FAULTS,
+]);
 
 /** A second cluster takes as long to simulate as the first. */
 const COSTLY: ReadonlySet<FaultName> = new Set(['other-cluster']);
@@ -258,7 +279,7 @@ const EMPTY = new SortedEntries();
 
 type Way = readonly [from: number | undefined, to: number | undefined];
 
-function cutWays(world: World, ways: readonly Way[]): (() => void) | undefined {
+function cutWays(world: World, ways: readonly Way[]): () => void {
   const real = ways.filter(
     (way): way is readonly [number, number] => way[0] !== undefined && way[1] !== undefined,
   );
@@ -266,6 +287,12 @@ function cutWays(world: World, ways: readonly Way[]): (() => void) | undefined {
   return () => {
     for (const [from, to] of real) world.network.uncut(from, to);
   };
+}
+
+export function cutRegion(world: World, region: string): () => void {
+  const inside = hostsIn(world, region);
+  const outside = world.hosts().filter((host) => !inside.includes(host));
+  return cutWays(world, crossing(inside, outside));
 }
 
 function crossing(one: readonly number[], other: readonly number[]): Way[] {

@@ -3,7 +3,7 @@ import type { Kv, KvError } from '../../src/index.js';
 import { BatchVersions } from '../../src/coordinator/paxos/batch-versions.js';
 import { DEFAULT_TIMEOUT_MS } from '../../src/core/limits.js';
 import { Overflow } from '../../src/core/paxos/dedup-overflow.js';
-import { around } from '../transactions/interference.js';
+import { around } from '../features/transactions/interference.js';
 import { lawsOf, type Law } from './check/laws.js';
 import type { FaultName } from './faults.js';
 import { run } from './run.js';

@@ -228,7 +228,7 @@ async function answerScan(
   process: SimProcess,
 ): Promise<void> {
   const page = await node.coordinator.page(request, deadlineMs, signal);
-  const told = request.kind === 'watch' && {
+  const told = (request.kind === 'watch' || request.kind === 'group-poll') && {
     clockErrorMs: process.clock.wallMs() - START_WALL_MS - process.kernel.nowMs,
   };
   call.reply(page.kind === 'page' ? { ...copyOfPage(page), ...told } : page, CALL_BYTES);

@@ -13,6 +13,7 @@ interface Flags {
   readonly from: number;
   readonly seed?: number;
   readonly nodes?: number;
+  readonly regions?: number;
   readonly minutes?: number;
   readonly faults?: readonly FaultName[];
   readonly defect?: string;
@@ -45,6 +46,11 @@ const program = new Command('sim')
       .conflicts(['seeds', 'from']),
   )
   .option('--nodes <count>', 'how many nodes; default: the seed says', wholeNumber(1, MOST_NODES))
+  .addOption(
+    new Option('--regions <count>', '2 or 3 regions of three nodes; default: in every 13th seed')
+      .argParser(wholeNumber(2, 3))
+      .conflicts(['nodes', 'defect', 'scenario']),
+  )
   .option('--minutes <minutes>', 'virtual minutes of faults in each run; default: 0.25', someTime)
   .option('--faults <list>', `of ${FAULT_NAMES.join(', ')}; or "none"`, faultList)
   .addOption(new Option('--defect <name>', 'a deliberate defect').choices(namesOf(DEFECTS)))
@@ -70,6 +76,7 @@ if (!isOne && (flags.history !== undefined || flags.trace > 0)) {
 }
 const asked: Omit<Job, 'seed'> = {
   ...(flags.nodes === undefined ? {} : { nodes: flags.nodes }),
+  ...(flags.regions === undefined ? {} : { regions: flags.regions }),
   ...(flags.minutes === undefined ? {} : { faultsMs: Math.round(flags.minutes * 60_000) }),
   ...(flags.faults === undefined ? {} : { faults: flags.faults }),
   ...(flags.defect === undefined ? {} : { defect: flags.defect }),

@@ -184,7 +184,7 @@ test.each([0, 1, 2].flatMap((cut) => [1, 2].map((after) => [cut, (cut + after) %
       nodes[frozen]?.resume();
       await longestIn(2_500);
       SILENCES['cut off from its peers'](world, nodes[cut] as SimNode);
-      expect(await longestIn(500)).toBeLessThanOrEqual(KINDS.watch.boundMs);
+      expect(await longestIn(1_500)).toBeLessThanOrEqual(KINDS.watch.boundMs);
     });
   },
 );

@@ -99,7 +99,7 @@ export const KINDS = {
   },
   // The writer has a connection of its own, so that it tells the watcher nothing about the node.
   watch: {
-    boundMs: 300,
+    boundMs: 1_000,
     async caller(kv, scene) {
       const writer = await scene.connect(WRITER);
       const changes = kv.watch({ prefix: 'key/' })[Symbol.asyncIterator]();

@@ -89,10 +89,12 @@ export function describeFailure({ laws }: RunSummary): string {
 }
 
 /** What to type to see the run again, with its trace. */
-export function replayCommand({ seed, nodes, faultsMs, faults, defect, changes }: Job): string {
+export function replayCommand(job: Job): string {
+  const { seed, nodes, regions, faultsMs, faults, defect, changes } = job;
   return [
     `npm run sim -- --seed ${seed}`,
     ...(nodes === undefined ? [] : [`--nodes ${nodes}`]),
+    ...(regions === undefined ? [] : [`--regions ${regions}`]),
     ...(faultsMs === undefined ? [] : [`--minutes ${faultsMs / 60_000}`]),
     ...(faults === undefined
       ? []

@@ -11,7 +11,7 @@ import type {
 } from '../../src/io/messages/peer.js';
 import { ALL_PROMISES } from '../../src/replica/store/layout.js';
 import { PromisedBallots } from '../../src/replica/paxos/promised-ballots.js';
-import { answeredIn } from '../core/answered-in.js';
+import { answeredIn } from '../unit/core/answered-in.js';
 import type { KnownDefect } from './defects.js';
 import type { SimProcess } from './process.js';
 import type { Shape } from './shape.js';

@@ -1,5 +1,5 @@
 import type { Consistency } from '../../src/core/quorums/consistency.js';
-import { operateMembers } from '../growth/member-changes.js';
+import { operateMembers } from '../features/membership/member-changes.js';
 import { droppedWithoutAbsences, withoutAbsences } from './check/absences.js';
 import { checkAcknowledged } from './check/acknowledged.js';
 import { checkChanges } from './check/changes.js';
@@ -15,8 +15,9 @@ import { checkUpkeep } from './check/upkeep.js';
 import { checkVersions } from './check/versions.js';
 import { checkWritable } from './check/writable.js';
 import type { Defect } from './defect.js';
-import { COPYING, defaultFaults, FAULTS, type FaultName } from './faults.js';
+import { COPYING, defaultFaults, FAULTS, REGION_FAULTS, type FaultName } from './faults.js';
 import { isOfRounds, isRoundKey, type History } from './history.js';
+import { separateRegions } from './regions.js';
 import { createStream } from './seed.js';
 import { drawShape, type Shape, type ShapeWish } from './shape.js';
 import { Trace } from './trace.js';
@@ -24,9 +25,9 @@ import { COMMON_WORKLOADS, ORDINARY_WORKLOADS, type WorkloadName } from './workl
 import { World } from './world.js';
 import { mixReleases, operateUpgrade } from './upgrades.js';
 import { checkWatch } from './check/watches.js';
-import { SimWatcher } from '../watch/sim-watcher.js';
-import { SimBackups } from '../backup/sim-backups.js';
-import { untilSettled } from '../transactions/transfers.js';
+import { SimWatcher } from '../features/watch/sim-watcher.js';
+import { SimBackups } from '../features/backup/sim-backups.js';
+import { untilSettled } from '../features/transactions/transfers.js';
 
 export interface RunWish extends ShapeWish {
   readonly faults?: readonly FaultName[];
@@ -87,13 +88,15 @@ export async function run(wish: RunWish): Promise<RunResult> {
     (isOrdinary || names.includes('transfers')) && wish.seed % 4 === 2
       ? new SimBackups(world)
       : undefined;
-  const watchers = (isOrdinary ? ['w1', 'w2'] : []).map((name) => new SimWatcher(world, name));
+  const watchers = (isOrdinary ? ['w1', 'w2', 'w3'] : []).map(
+    (name) => new SimWatcher(world, name),
+  );
   const faults: Record<string, number> = {};
   const onStray = (error: unknown) => world.problem(`nobody caught: ${describe(error)}`);
   process.on('unhandledRejection', onStray);
   try {
     await world.kernel.run(() =>
-      live(world, wish.faults ?? defaultFaults(wish.seed), faults, watchers, backups),
+      live(world, wish.faults ?? faultsFor(shape), faults, watchers, backups),
     );
   } catch (error) {
     world.problem(describe(error));
@@ -143,6 +146,12 @@ export async function run(wish: RunWish): Promise<RunResult> {
   };
 }
 
+/** With regions, about every third fault hits a whole region. */
+function faultsFor({ seed, hasRegions }: Shape): readonly FaultName[] {
+  const regional = hasRegions ? Array.from({ length: 6 }, () => REGION_FAULTS).flat() : [];
+  return [...defaultFaults(seed), ...regional];
+}
+
 function describe(error: unknown): string {
   return error instanceof Error ? (error.stack ?? error.message) : String(error);
 }
@@ -184,6 +193,7 @@ async function live(
   backups: SimBackups | undefined,
 ): Promise<void> {
   const { kernel, shape } = world;
+  if (shape.hasRegions) separateRegions(world);
   if (shape.upgrades) mixReleases(world);
   for (const node of world.nodes) node.start();
   await until(world, 'every node serves', START_WITHIN_MS, () =>
@@ -193,7 +203,7 @@ async function live(
   );
   const clients = Array.from({ length: shape.clients }, (_, i) => world.addClient(shape.nodes + i));
   for (const client of await Promise.all(clients)) world.employ(client);
-  for (const watcher of watchers) await watcher.start();
+  for (const [i, watcher] of watchers.entries()) await watcher.start(watchers[i - 2]);
   world.backUp();
   const backingUp = backups?.run();
   const changing = shape.hasAccess ? world.access.change() : undefined;

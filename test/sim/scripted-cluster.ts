@@ -5,7 +5,7 @@ import { DEFAULT_TEMPO } from '../../src/core/tempo.js';
 import { KNOWS, type NodeAnswer } from '../../src/io/messages/link.js';
 import type { Peer, ReadAnswer } from '../../src/io/messages/peer.js';
 import type { Node } from '../../src/node/create-node.js';
-import { getOf, putOf, recordAt, type TestOperation } from '../coordinator/fixture.js';
+import { getOf, putOf, recordAt, type TestOperation } from '../unit/coordinator/fixture.js';
 import { SimDisk } from './disk.js';
 import { Kernel } from './kernel.js';
 import { Network } from './network.js';

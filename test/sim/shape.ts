@@ -47,6 +47,8 @@ export interface Shape {
   readonly spares: number;
   /** Whether nodes keep addresses on disk and ask a seed, as the faults with copies need it. */
   readonly hasCopies?: boolean;
+  /** Whether the zones are regions, far from each other (regions.ts). */
+  readonly hasRegions?: boolean;
 }
 
 export interface ShapeWish {

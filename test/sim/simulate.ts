@@ -2,6 +2,7 @@ import { availableParallelism } from 'node:os';
 import { Worker } from 'node:worker_threads';
 import { DEFECTS } from './defects.js';
 import type { FaultName } from './faults.js';
+import { defaultRegions, regionalShape } from './regions.js';
 import { summarize, type RunSummary } from './report.js';
 import { run, type RunWish } from './run.js';
 import type { WorkloadName } from './workload.js';
@@ -17,6 +18,8 @@ export interface Job {
   readonly defect?: string;
   /** Members change. Default: in about every fifth seed, unless the job narrows the run. */
   readonly changes?: boolean;
+  /** Regions of three nodes each. Default: in every 13th seed, unless the job narrows the run. */
+  readonly regions?: number;
   /** Reads and writes at ONE, but judges them as QUORUM. The checker must then find violations. */
   readonly oneAsQuorum?: boolean;
 }
@@ -25,7 +28,7 @@ export interface Job {
 const STORY_TRACE_LINES = 200_000;
 
 export function wishOf(job: Job): RunWish {
-  const { defect: name, oneAsQuorum = false, changes = false, ...rest } = job;
+  const { defect: name, oneAsQuorum = false, changes = false, regions, ...rest } = job;
   if (oneAsQuorum) {
     return {
       ...rest,
@@ -33,13 +36,16 @@ export function wishOf(job: Job): RunWish {
       countAs: (level) => (level === 'ONE' ? 'QUORUM' : level),
     };
   }
-  const hasChanges =
-    changes ||
-    (job.seed % 4 === 2 &&
-      job.seed % 7 !== 0 &&
-      (job.faults ?? job.workloads ?? job.nodes) === undefined);
-  if (name === undefined)
-    return hasChanges ? { ...rest, shape: { spares: 2, upgrades: false } } : rest;
+  if (name === undefined) {
+    const isDefault = (job.faults ?? job.workloads ?? job.nodes) === undefined;
+    const hasChanges = changes || (isDefault && job.seed % 4 === 2 && job.seed % 7 !== 0);
+    const regionCount = regions ?? (isDefault ? defaultRegions(job.seed) : 1);
+    const shape = {
+      ...(regionCount > 1 && regionalShape(regionCount)),
+      ...(hasChanges && { spares: 2, upgrades: false }),
+    };
+    return { ...rest, shape };
+  }
   const defect = DEFECTS.find((one) => one.name === name);
   if (defect === undefined) throw new Error(`no defect is called ${name}`);
   const { faults, workloads, nodes, shape } = defect;

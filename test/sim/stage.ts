@@ -10,19 +10,20 @@ import type { SimNode } from './node.js';
 import { drawShape } from './shape.js';
 import { Trace } from './trace.js';
 import { World } from './world.js';
-import { connectTo } from '../watch/sim-watcher.js';
+import { connectTo } from '../features/watch/sim-watcher.js';
 
 export const NO_BYTES = new Uint8Array(0);
 
-/** Plays a scene on simulated nodes with three replicas, right clocks and no faults. */
+/** Plays a scene on simulated nodes with right clocks and no faults. */
 export function onStage<T>(
   nodes: number,
   upkeep: Partial<Tempo>,
   scene: (stage: Stage) => Promise<T>,
+  replication = 3,
 ): Promise<T> {
   const shape = {
     ...drawShape({ seed: 1, nodes, clients: 1 }),
-    replication: 3,
+    replication,
     tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0 },
     disk: { syncMs: 1, readMs: 0.05, walkMs: 0.2, openMs: 20 },
     skewMs: 0,

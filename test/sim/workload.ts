@@ -2,6 +2,7 @@ import type { Consistency } from '../../src/core/quorums/consistency.js';
 import type { SimClient } from './client.js';
 import type { Ask } from './recorded-client.js';
 import { LONGEST_REQUEST_MS, type Shape } from './shape.js';
+import { regionOf } from './regions.js';
 import type { Stream } from './seed.js';
 
 /** What a client does for as long as `going` says so. */
@@ -181,6 +182,21 @@ export const WORKLOADS = {
     return stream.chance(0.5) ? client.put(key, ask) : client.get(key, ask);
   }),
 
+  /** Puts, deletes, gets and scans at the local levels, in the region of the client. */
+  regional: forever((client, shape) => {
+    const { stream } = client;
+    const ask: Ask = {
+      level: stream.chance(0.8) ? 'LOCAL_QUORUM' : 'LOCAL_ONE',
+      zone: regionOf(shape, client.process.host),
+      timeoutMs: somePatience(stream),
+    };
+    const key = stream.pick(shape.keys);
+    const choice = stream.fraction();
+    if (choice < 0.3) return client.put(key, ask);
+    if (choice < 0.4) return client.delete(key, ask);
+    return choice < 0.9 ? client.get(key, ask) : client.scan('key/', 'key0', false, 100, ask);
+  }),
+
   /** What is only in the end the same everywhere. */
   ones: forever((client, { keys }) => {
     const key = client.stream.pick(keys);
@@ -282,7 +298,8 @@ export type WorkloadName = keyof typeof WORKLOADS;
 /** Seeds draw from this list, so adding a workload here would change the run of every seed. */
 export const COMMON_WORKLOADS = (Object.keys(WORKLOADS) as WorkloadName[]).filter(
   (name) =>
-    !['locks', 'counters', 'one-key', 'pipelines'].includes(name) && !name.endsWith('transfers'),
+    !['locks', 'counters', 'one-key', 'pipelines', 'regional'].includes(name) &&
+    !name.endsWith('transfers'),
 );
 
 /** What a run without a defect draws from. Two of ten clients make transactions. */

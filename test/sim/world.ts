@@ -21,8 +21,8 @@ import {
 } from '../../src/replica/store/meta.js';
 import { isAhead, PeerMemory } from '../../src/replica/membership/peer-memory.js';
 import { ALL_HINTS, ALL_RECORDS, recordKey, userKeyOf } from '../../src/replica/store/layout.js';
-import { answeredIn } from '../core/answered-in.js';
-import { MemberWatch } from '../growth/member-watch.js';
+import { answeredIn } from '../unit/core/answered-in.js';
+import { MemberWatch } from '../features/membership/member-watch.js';
 import { AccessLaw } from './access-law.js';
 import { checkEqual } from './check/equal.js';
 import {
@@ -48,14 +48,15 @@ import { SimNode } from './node.js';
 import { MachineClock, START_WALL_MS } from './process.js';
 import { tokenOf } from './recorded-client.js';
 import { Recorder } from './recorder.js';
+import { staysInRegion } from './regions.js';
 import { createStream, type Stream } from './seed.js';
 import type { Shape } from './shape.js';
 import { textOf, type SortedEntries } from './sorted-entries.js';
 import { Strangers } from './strangers.js';
 import type { Trace } from './trace.js';
 import { WORKLOADS, type WorkloadName } from './workload.js';
-import { RecordedTransactions } from '../transactions/recorded-transactions.js';
-import { TRANSFER_KEYS } from '../transactions/transfers.js';
+import { RecordedTransactions } from '../features/transactions/recorded-transactions.js';
+import { TRANSFER_KEYS } from '../features/transactions/transfers.js';
 import type { StoredIdentity } from '../../src/replica/membership/cluster-identity.js';
 
 /** How often a backup of every disk is made, for the fault that puts an old one back. */
@@ -187,7 +188,8 @@ export class World {
 
   /** Gives the client its work. */
   employ(client: SimClient): void {
-    const name = client.stream.pick(this.#workloads);
+    const isLocal = staysInRegion(this.shape, client.process.host);
+    const name = isLocal ? 'regional' : client.stream.pick(this.#workloads);
     client.process.say(`works on ${name}`);
     client.done = WORKLOADS[name](client, this.shape, () => this.#going);
   }
@@ -529,6 +531,17 @@ export class World {
     if (trace.textual) trace.say(nowMs, node, `disk drops ${place} ${version}`);
   }
 
+  /** Law `expiry`: only two clocks that have been ahead can replace a value before it expires. */
+  #checkNotLive({ node, key, tombstone, expiresAtMs }: StoredRecord): void {
+    if (!tombstone || expiresAtMs === undefined) return;
+    const errorsMs = this.nodes.map(({ host }) => this.clockOf(host).worstErrorMs);
+    const [, secondWorstMs = 0] = errorsMs.sort((a, b) => b - a);
+    const earlyMs = expiresAtMs - START_WALL_MS - this.kernel.nowMs;
+    if (earlyMs <= secondWorstMs) return;
+    const problem = `${node} replaced a value ${earlyMs.toFixed(1)} ms before its expiry`;
+    this.broken.push({ law: 'expiry', key, problem, entries: [] });
+  }
+
   #onStored(node: string, storeKey: Uint8Array, value: Uint8Array | undefined): void {
     this.#horizons.onStored(node, storeKey, value);
     this.members.onStored(node, storeKey, value);
@@ -543,6 +556,7 @@ export class World {
     const name = `${record.key}@${record.version}@${record.digest}`;
     if (this.#stored.has(name)) return;
     const { ballot, tombstone, version } = record;
+    this.#checkNotLive(record);
     const isAbsence =
       ballot !== undefined &&
       tombstone &&

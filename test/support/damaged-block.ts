@@ -7,7 +7,7 @@ import { visitBlocks, type Block } from '../../src/io/level/level-table.js';
 import { recordKey } from '../../src/replica/store/layout.js';
 
 /**
- * Changes several bytes in the block that holds the newest record of `key`, in the folder of a stopped
+ * Destroys the block that holds the newest record of `key`, in the folder of a stopped
  * node. The other keys of the block are lost with it: a block ends after 4 KiB. The node deals with one
  * such block by itself, unless it is the first or last of the records in its table.
  */
@@ -15,14 +15,14 @@ export async function damageBlock(folder: string, key: string): Promise<void> {
   // An opening turns the log into a table.
   await (await openLevelStore(folder)).close();
   const { path, block } = await newestBlockOf(folder, recordKey(Buffer.from(key)));
-  spoil(path, block, 8);
+  spoil(path, block, block.length);
 }
 
-/** Changes `count` bytes in the middle of a block. With more than one, its entries cannot be read. */
+/** Changes `count` bytes in the middle of a block. A node can correct only one. */
 export function spoil(path: string, { at, length }: Pick<Block, 'at' | 'length'>, count = 1): void {
   const bytes = readFileSync(path);
-  const middle = at + (length >> 1);
-  for (let i = middle; i < middle + count; i++) bytes.writeUInt8(bytes.readUInt8(i) ^ 0xff, i);
+  const start = at + ((length - count) >> 1);
+  for (let i = start; i < start + count; i++) bytes.writeUInt8(bytes.readUInt8(i) ^ 0xff, i);
   writeFileSync(path, bytes, { flag: 'r+' });
 }
 

@@ -36,7 +36,7 @@ import type {
   ReplicaScan,
 } from '../../src/io/messages/peer.js';
 import type { RpcKind, RpcReply, RpcRequest } from '../../src/io/messages/peer-rpcs.js';
-import { askedBy, FakeRegister } from '../client/fake-register.js';
+import { askedBy, FakeRegister } from '../unit/client/fake-register.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { NO_SIZES, type RecordSizes } from '../../src/core/record-sizes.js';
 import { startServer, type ServerOptions } from '../../src/node/server.js';

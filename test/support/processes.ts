@@ -163,7 +163,7 @@ export class ProcessCluster implements AsyncDisposable {
     return node;
   }
 
-  /** Waits until every node answers and is connected to all others. */
+  /** Waits until every node is connected to all others, and a new cluster has finalized itself. */
   async connected(): Promise<void> {
     await Promise.all(
       this.nodes.map(async (node) => {
@@ -171,8 +171,9 @@ export class ProcessCluster implements AsyncDisposable {
         try {
           await eventually(`${node.id} connected to its peers\n${node.log}`, async () => {
             try {
-              const { peers } = await client.status();
+              const { peers, reason } = await client.status();
               return (
+                !reason.includes('is enabling its features') &&
                 peers.length === this.nodes.length - 1 &&
                 peers.every((p) => p.state === 'connected')
               );

@@ -74,7 +74,7 @@ interface Refresh<N extends Name> {
 }
 
 /**
- * Keeps the answer to a call up to date, also through failures. One call is under way at a time,
+ * Keeps the answer to a call up to date, also through failures. One call is in flight at a time,
  * and none while the page is hidden.
  */
 export function useLive<N extends Name>(

@@ -2,7 +2,11 @@ import { isDeepStrictEqual } from 'node:util';
 import { latin1Of } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { checkValue } from '../../core/limits.js';
-import type { PartWrite } from '../../core/transactions/transaction.js';
+import {
+  asPut,
+  type PartWrite,
+  type ValueWithExpiry,
+} from '../../core/transactions/transaction.js';
 import { checkSynchronous, isThenable, type Codec } from '../codec.js';
 import type { AtomicOptions, Updated } from '../linearizable.js';
 import type { KeyspaceParts } from '../sessions/session-kv.js';
@@ -51,7 +55,7 @@ export async function updateAtomically<V>(
       throw invalidArgument('codec', 'must give the value itself, not a promise of it');
     }
     value = checkSynchronous(update(current));
-    if (value === undefined) return [held && {}];
+    if (value === undefined) return [held && { kind: 'delete' }];
     const isKept = held !== undefined && Object.is(value, current);
     const isUntouched = isKept && isAsRead(codec, value, decode as () => V);
     const bytes = (isUntouched && held.value) || new Uint8Array(encodeValue(codec, value));
@@ -61,7 +65,7 @@ export async function updateAtomically<V>(
     if (held?.value && Buffer.compare(bytes, held.value) === 0 && !changesExpiry) return [];
     const problem = checkValue(bytes.length, connection.limits);
     if (problem !== undefined) throw problem;
-    return [{ value: bytes, ...lifetime }];
+    return [{ kind: 'put', value: bytes, ...lifetime }];
   };
   const names = [latin1Of(key)];
   const task = { key, names, keepTtl, change, addition };
@@ -94,7 +98,7 @@ const SWAPS: BatchStrategy<KeyUpdate, Applied> = {
             error instanceof KvError &&
             error.code === 'INVALID_ARGUMENT' &&
             error.outcome === 'none';
-          if (isRefused && hasExpired(write, connection)) return group.lost();
+          if (isRefused && hasExpired(asPut(write), connection)) return group.lost();
           throw error;
         },
       );
@@ -126,6 +130,6 @@ function isAsRead<V>(codec: Codec<V>, value: V, readAgain: () => V): boolean {
   }
 }
 
-function hasExpired(held: PartWrite | undefined, connection: Connection): boolean {
+function hasExpired(held: ValueWithExpiry | undefined, connection: Connection): boolean {
   return held?.expiresAtMs !== undefined && held.expiresAtMs <= connection.stamp().wallMs;
 }

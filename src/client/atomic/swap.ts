@@ -1,5 +1,5 @@
 import type { Version } from '../../core/records/version.js';
-import type { PartWrite } from '../../core/transactions/transaction.js';
+import { asPut, type PartWrite } from '../../core/transactions/transaction.js';
 import type { CasResult } from '../linearizable.js';
 import type { Entry } from '../options.js';
 import { entryOf } from '../requests/entry.js';
@@ -17,8 +17,9 @@ export async function swap<T, R>(
   writers: readonly Call<T, R>[],
   key: Uint8Array,
   version: Version | undefined,
-  { value, ttlMs, expiresAtMs }: PartWrite,
+  write: PartWrite,
 ): Promise<CasResult<Uint8Array> | undefined> {
+  const { value, ttlMs, expiresAtMs } = asPut(write) ?? {};
   // A write that expects a version cannot apply twice, even if the key has forgotten it.
   const own = { expect: expectVersion(version), ttlMs, expiresAtMs, inTurn: version !== undefined };
   const result = await group.write<CasResult<Uint8Array>>(

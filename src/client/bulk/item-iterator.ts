@@ -16,7 +16,7 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
 
   /** `read` turns an item into the value to return. If it throws, the iteration ends. */
   constructor(
-    private readonly pages: AsyncGenerator<readonly P[], void, void>,
+    private readonly pages: AsyncGenerator<{ readonly records: readonly P[] }, void, void>,
     private readonly read: (item: P) => T,
   ) {}
 
@@ -56,7 +56,7 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
     while (this.#at >= this.#page.length) {
       const { done, value } = await this.pages.next();
       if (done === true || this.#isClosed) return { done: true, value: undefined };
-      this.#page = value;
+      this.#page = value.records;
       this.#at = 0;
     }
     try {

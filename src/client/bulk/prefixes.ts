@@ -1,18 +1,33 @@
 import { hexOf, NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import { keyAfter, prefixEnd } from '../../core/scans/key-range.js';
-import { DEFAULT_PAGE_SIZE } from './scan.js';
+import { DEFAULT_PAGE_SIZE, type ScannedPage } from './scan.js';
 import { keyBytes } from '../keys.js';
 import type { Kv } from '../kv.js';
-import type { BatchOptions, Key } from '../options.js';
+import type { BatchOptions, Key, ScanOptions } from '../options.js';
 import { checkFunction, checkInteger, checkObject } from '../requests/request-options.js';
 import { partlyDone } from '../pattern-context.js';
 import type { PrefixOptions, PrefixProgress } from '../patterns.js';
 
 type BytesKv = Kv<Uint8Array>;
 
-export function countPrefix(kv: BytesKv, prefix: Key, options: PrefixOptions): Promise<number> {
-  return sumOverPages(kv, prefix, options, (keys) => keys.length);
+/** `scan` reads a range of the namespace, and returns keys that begin with `namespace`. */
+export async function countPrefix(
+  scan: (options: ScanOptions) => AsyncIterable<ScannedPage>,
+  namespace: Uint8Array,
+  prefix: Key,
+  options: PrefixOptions,
+): Promise<number> {
+  const { from, onProgress } = options;
+  const pages = scan(planScan(prefix, options));
+  let count = from?.count ?? 0;
+  for await (const page of pages) {
+    const last = page.records.at(-1);
+    if (last === undefined) continue;
+    count += page.count;
+    await onProgress?.({ count, after: hexOf(last.key.subarray(namespace.length)) });
+  }
+  return count;
 }
 
 export async function deletePrefix(
@@ -48,13 +63,12 @@ async function sumOverPages(
   kv: BytesKv,
   prefix: Key,
   options: PrefixOptions,
-  countOf: (keys: Uint8Array[], request: BatchOptions) => number | Promise<number>,
+  countOf: (keys: Uint8Array[], request: BatchOptions) => Promise<number>,
 ): Promise<number> {
-  const { from, onProgress, consistency = 'QUORUM', pageSize, zone, timeoutMs, signal } = options;
-  if (onProgress !== undefined) checkFunction('onProgress', onProgress);
+  const { from, onProgress } = options;
+  const scan = planScan(prefix, options);
+  const { consistency, zone, timeoutMs, signal, pageSize } = scan;
   const request = { consistency, zone, timeoutMs, signal };
-  const first = keyBytes(NO_BYTES, prefix, 'prefix');
-  const range = { gte: from === undefined ? first : resume(from, first), lt: prefixEnd(first) };
   let count = from?.count ?? 0;
   const keys: Uint8Array[] = [];
   const endPage = async (): Promise<void> => {
@@ -63,11 +77,20 @@ async function sumOverPages(
     count += await countOf(keys.splice(0), request);
     await onProgress?.({ count, after: hexOf(last) });
   };
-  for await (const { key } of kv.scan({ ...request, ...range, pageSize, keysOnly: true })) {
+  for await (const { key } of kv.scan(scan)) {
     if (keys.push(key) === (pageSize ?? DEFAULT_PAGE_SIZE)) await endPage();
   }
   await endPage();
   return count;
+}
+
+/** Checks the options, and returns those for a scan of the keys that are left. */
+function planScan(prefix: Key, options: PrefixOptions): ScanOptions {
+  const { from, onProgress, consistency = 'QUORUM', pageSize, zone, timeoutMs, signal } = options;
+  if (onProgress !== undefined) checkFunction('onProgress', onProgress);
+  const first = keyBytes(NO_BYTES, prefix, 'prefix');
+  const range = { gte: from === undefined ? first : resume(from, first), lt: prefixEnd(first) };
+  return { ...range, consistency, zone, timeoutMs, signal, pageSize, keysOnly: true };
 }
 
 /** The first key to go on with. Progress of another prefix would reach keys outside this one. */

@@ -12,7 +12,7 @@ import type { ScanRange } from './scan.js';
  * it would appear as an empty key. Throws INVALID_ARGUMENT if options are out of bounds or
  * contradict each other.
  */
-export function rangeOf(ownPrefix: Uint8Array, options: ScanOptions): ScanRange {
+export function rangeOf(ownPrefix: Uint8Array, options: ScanOptions, countOnly = false): ScanRange {
   const { prefix, gte, lt, after, reverse = false, limit, keysOnly = false, pageSize } = options;
   if (prefix !== undefined && (gte !== undefined || lt !== undefined)) {
     throw invalidArgument('prefix', 'cannot be combined with gte or lt');
@@ -37,6 +37,7 @@ export function rangeOf(ownPrefix: Uint8Array, options: ScanOptions): ScanRange 
     limit:
       limit === undefined ? Infinity : checkInteger('limit', limit, 1, Number.MAX_SAFE_INTEGER),
     keysOnly: checkFlag('keysOnly', keysOnly),
+    countOnly,
     pageSize:
       pageSize === undefined ? undefined : checkInteger('pageSize', pageSize, 1, MAX_SCAN_LIMIT),
   };

@@ -33,6 +33,8 @@ export interface ScanRange {
   /** The most entries that one request may ask for, if the caller has said so. */
   readonly pageSize: number | undefined;
   readonly keysOnly: boolean;
+  /** Nodes may count the keys of a page instead of sending them. They always send the last one. */
+  readonly countOnly?: boolean;
 }
 
 export interface ScannedRecord {
@@ -43,8 +45,13 @@ export interface ScannedRecord {
   readonly fields: RecordFields | undefined;
 }
 
-interface Page {
+export interface ScannedPage {
   readonly records: readonly ScannedRecord[];
+  /** How many keys the page has. With `countOnly`, that may be more than its records. */
+  readonly count: number;
+}
+
+interface Page extends ScannedPage {
   readonly token: Uint8Array;
 }
 
@@ -53,11 +60,11 @@ interface Page {
  * one. Any node can serve it, because the token holds the whole state of the scan. The plan's
  * timeout applies to each page.
  */
-export async function* scanRecords(
+export async function* scanPages(
   connection: Connection,
   range: ScanRange,
   plan: Plan,
-): AsyncGenerator<readonly ScannedRecord[], void, void> {
+): AsyncGenerator<ScannedPage, void, void> {
   const { signal: callers } = plan;
   const own = new AbortController();
   if (callers?.aborted === true) own.abort(callers.reason);
@@ -81,12 +88,14 @@ export async function* scanRecords(
     let next = ask(size, NO_BYTES);
     let identity = '';
     while (more) {
-      const { records, token } = await next.finally(() => checkSameCluster(connection, identity));
+      const { records, count, token } = await next.finally(() =>
+        checkSameCluster(connection, identity),
+      );
       ({ identity } = connection.map);
-      left -= records.length;
+      left -= count;
       more = token.length > 0 && left > 0;
       if (more) {
-        size = nextSize(range.pageSize, pageSizeFor(connection), size, records.length, left);
+        size = nextSize(range.pageSize, pageSizeFor(connection), size, count, left);
         next = ask(size, token);
         // A failure is thrown when this page is awaited. Without a handler it would end the process
         // before that.
@@ -94,7 +103,9 @@ export async function* scanRecords(
         // The request leaves at the end of this turn, which the caller's work would put off.
         await nextTurn(connection.timers);
       }
-      yield left < 0 ? records.slice(0, left) : records;
+      yield left < 0
+        ? { records: records.slice(0, left), count: count + left }
+        : { records, count };
     }
   } finally {
     if (callers !== undefined) releaseFrom(callers, own);
@@ -136,16 +147,28 @@ function checkSameCluster(connection: Connection, identity: string): void {
 
 async function fetchPage(
   connection: Connection,
-  { gte, lt, reverse, keysOnly }: ScanRange,
+  { gte, lt, reverse, keysOnly, countOnly = false }: ScanRange,
   retries: PageRetries & { readonly plan: Plan },
   limit: number,
   token: Uint8Array,
   trace: OperationTrace | undefined,
 ): Promise<Page> {
   const { level, zone } = retries.plan;
-  const scan = { kind: 'scan', gte, lt, reverse, keysOnly, limit, token, level, zone } as const;
   const page = await retryPage<Page>(connection, retries, async ({ link }, timeoutMs, unwanted) => {
-    const request: NodeScan = { ...scan, timeoutMs, traceparent: NO_BYTES };
+    const request: NodeScan = {
+      kind: 'scan',
+      gte,
+      lt,
+      reverse,
+      keysOnly,
+      countOnly,
+      limit,
+      token,
+      level,
+      zone,
+      timeoutMs,
+      traceparent: NO_BYTES,
+    };
     const answer = await link.page(trace?.attempt(link, request) ?? request, unwanted);
     const checked = answer.kind === 'page' ? verifiedPage(answer, keysOnly) : answer;
     if ('code' in checked && !unwanted.aborted) trace?.answered(checked.code);
@@ -167,5 +190,5 @@ export function verifiedPage(page: NodePage, keysOnly: boolean): Page | PageFail
     }
     records.push({ key, record, fields });
   }
-  return { records, token: page.token };
+  return { records, count: records.length + (page.omitted ?? 0), token: page.token };
 }

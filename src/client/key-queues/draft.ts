@@ -1,5 +1,9 @@
 import { compareVersions, versionBelow, type Version } from '../../core/records/version.js';
-import type { PartWrite } from '../../core/transactions/transaction.js';
+import {
+  asPut,
+  type PartWrite,
+  type ValueWithExpiry,
+} from '../../core/transactions/transaction.js';
 import { nextTurn } from '../../io/ports/timers.js';
 import type { Connection } from '../connection.js';
 import { FUNCTIONS_MS } from '../tuning.js';
@@ -9,7 +13,7 @@ import type { Call, Group } from './group.js';
 const functionsUntilMs = new WeakMap<Connection, number>();
 
 /** What keys hold, in their order; undefined where one is absent. */
-export type Held = readonly (PartWrite | undefined)[];
+export type Held = readonly (ValueWithExpiry | undefined)[];
 
 /** A change of keys by what they hold. */
 export interface Update {
@@ -28,7 +32,7 @@ export interface Applied {
 }
 
 /** What a key held when it was read. */
-export type Read = PartWrite & { readonly version: Version };
+export type Read = ValueWithExpiry & { readonly version: Version };
 
 /** A change of a key, by the writer at this index. */
 interface Step {
@@ -94,10 +98,13 @@ export class Draft<T extends Update> {
   #apply(call: Call<T, Applied>, maxBytes: number): boolean {
     const { task, scope } = call;
     const { names } = task;
-    const held = names.map((name) => this.writeOf(name) ?? this.read.get(name));
+    const held = names.map((name) => {
+      const write = this.writeOf(name);
+      return write === undefined ? this.read.get(name) : asPut(write);
+    });
     let writes: readonly (PartWrite | undefined)[];
     try {
-      writes = scope.runInAsyncScope(() => task.change(held.map((one) => one?.value && one)));
+      writes = scope.runInAsyncScope(() => task.change(held));
     } catch (error) {
       this.#endings.push(() => call.fail(error));
       return true;
@@ -123,7 +130,7 @@ export class Draft<T extends Update> {
       const versions = names.map((name, at) => {
         const step = steps[at];
         if (step === undefined) return this.read.get(name)?.version;
-        if (step.write.value === undefined && writes[at] === undefined) return undefined;
+        if (step.write.kind === 'delete' && writes[at] === undefined) return undefined;
         return this.#versionOf(name, step, stored as Version);
       });
       const changed = versions.filter((_, at) => writes[at] !== undefined) as Version[];
@@ -142,25 +149,27 @@ export class Draft<T extends Update> {
   }
 
   #bytesWith(names: readonly string[], writes: readonly (PartWrite | undefined)[]): number {
-    let bytes = writes.reduce((sum, write) => sum + (write?.value?.length ?? 0), 0);
+    let bytes = writes.reduce((sum, write) => sum + (asPut(write)?.value.length ?? 0), 0);
     for (const [name, { write }] of this.#last)
-      if (writes[names.indexOf(name)] === undefined) bytes += write.value?.length ?? 0;
+      if (writes[names.indexOf(name)] === undefined) bytes += asPut(write)?.value.length ?? 0;
     return bytes;
   }
 }
 
+type Expiry = Omit<ValueWithExpiry, 'value'>;
+
 /** When a value expires that replaces `held`. */
 export function lifetimeAfter(
-  held: PartWrite | undefined,
+  held: ValueWithExpiry | undefined,
   ttlMs: number | undefined,
   keepTtl: boolean,
-): Omit<PartWrite, 'value'> {
+): Expiry {
   if (!keepTtl || !expires(held)) return { ttlMs };
   return held?.expiresAtMs === undefined
     ? { ttlMs: held?.ttlMs }
     : { expiresAtMs: held.expiresAtMs };
 }
 
-export function expires(write: PartWrite | undefined): boolean {
-  return (write?.expiresAtMs ?? write?.ttlMs) !== undefined;
+export function expires(expiry: Expiry | undefined): boolean {
+  return (expiry?.expiresAtMs ?? expiry?.ttlMs) !== undefined;
 }

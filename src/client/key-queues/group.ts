@@ -135,7 +135,7 @@ export class Group<T = unknown, R = unknown> {
       call.group = this;
       if (call.retry.deadlineMs > last.deadlineMs) last = call.retry;
     }
-    const { connection, sinceMs, conflicts } = this.first.retry;
+    const { connection, startedWallMs, conflicts } = this.first.retry;
     // No option of one call may change what the shared requests do. A zone only chooses the node.
     const plan: Plan = {
       ...BASE_PROFILE.write,
@@ -147,7 +147,13 @@ export class Group<T = unknown, R = unknown> {
         if (hasNoQuorum) this.#dissolve();
       },
     };
-    this.retry = new RetryContext(connection, plan, sinceMs, last.deadlineMs, this.#cancelled);
+    this.retry = new RetryContext(
+      connection,
+      plan,
+      startedWallMs,
+      last.deadlineMs,
+      this.#cancelled,
+    );
     this.retry.conflicts = conflicts;
   }
 

@@ -34,7 +34,7 @@ export class RetryContext {
   constructor(
     readonly connection: Connection,
     readonly plan: Plan,
-    readonly sinceMs = Math.floor(connection.wallMs()),
+    readonly startedWallMs = Math.floor(connection.wallMs()),
     readonly deadlineMs = connection.nowMs() + plan.timeoutMs,
     /** Takes the place of the plan's signal. */
     private readonly cancellation?: LazyAbort,

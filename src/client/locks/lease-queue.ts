@@ -5,7 +5,7 @@ import { decodeTurn, encodeTicket, type Turn } from '../../core/watch/lock-ticke
 import type { NodeLockWait } from '../../io/messages/link.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Connection } from '../connection.js';
-import { HUNG_MS, WAIT_MS } from '../watch/next-page.js';
+import { HUNG_MS, WAIT_MS } from '../watch/watch-part.js';
 
 /** One place in the queue that a node keeps for a lease (coordinator/watch/lock-queues.ts). */
 export class QueuePlace {

@@ -108,8 +108,17 @@ export class Lease {
     return this.#renewedAtMs + this.terms.ttlMs * HOLD_SHARE - this.connection.nowMs();
   }
 
+  /**
+   * Counts from when the last write was sent, as the lease does. Counting from a slow answer would
+   * leave the next renewal the least time just when it needs the most.
+   */
+  #renewalDueInMs(): number {
+    const dueAtMs = this.#renewedAtMs + this.terms.ttlMs * RENEW_SHARE;
+    return Math.max(Math.ceil(dueAtMs - this.connection.nowMs()), 0);
+  }
+
   async #renew(): Promise<void> {
-    let waitMs = this.terms.ttlMs * RENEW_SHARE;
+    let waitMs = this.#renewalDueInMs();
     for (;;) {
       const signals = [this.#leaving.signal, this.#doubt.signal];
       await this.connection.pause(Math.min(waitMs, this.#leftMs()), ...signals);
@@ -140,7 +149,7 @@ export class Lease {
   async #renewOnce(leftMs: number): Promise<number> {
     const sentAtMs = this.connection.nowMs();
     const confirmedAtMs = this.connection.sleepClock.nowMs();
-    const { key, ttlMs } = this.terms;
+    const { key } = this.terms;
     const options = {
       ...lifetimeOf(this.#record),
       expect: { version: this.version },
@@ -153,7 +162,7 @@ export class Lease {
         this.version = result.version;
         this.#renewedAtMs = sentAtMs;
         this.#confirmedAtMs = confirmedAtMs;
-        return ttlMs * RENEW_SHARE;
+        return this.#renewalDueInMs();
       }
       if (this.#isOwn(result.found)) {
         // An earlier renewal took effect although it seemed to fail. Renew again with the version

@@ -1,36 +1,39 @@
-/** A whole number to which everybody adds without agreement. It cannot enforce a limit. */
+/** A CRDT counter that clients update without coordination. It cannot enforce a limit. */
 export interface MergingCounter {
   /**
-   * Adds `delta`, which may be negative. Default: 1. After an error with the outcome `unknown` it
-   * counts once or not at all.
+   * Adds `delta` (default: 1), which may be negative. If the call fails with the outcome `unknown`,
+   * the increment is applied at most once.
    */
   add(delta?: number): Promise<void>;
-  /** The sum of the additions that the replicas which answer know of. */
+  /** Returns the sum of all increments known to the responding replicas. */
   get(): Promise<number>;
 }
 
-/** A set of strings. A `delete` undoes only the additions that it has seen. */
+/** A CRDT set of strings. `delete` removes only the additions that it has observed. */
 export interface MergingSet {
-  /** Adds the member. This wins over a concurrent `delete`. */
+  /** Adds a member. An `add` wins over a concurrent `delete`. */
   add(member: string): Promise<void>;
-  /** Removes the member. False if it was not seen. */
+  /** Removes a member. Returns false if it was not found. */
   delete(member: string): Promise<boolean>;
-  /** Whether the replicas that answer know the member. */
+  /** Returns whether the member exists on the responding replicas. */
   has(member: string): Promise<boolean>;
-  /** All members that the replicas which answer know of. */
+  /** Returns all members known to the responding replicas. */
   values(): Promise<Set<string>>;
 }
 
-/** A map from strings to JSON. `set` and `delete` remove only the values that they have seen. */
+/**
+ * A CRDT map from strings to JSON values. `set` and `delete` replace only the values that they have
+ * observed.
+ */
 export interface MergingMap<T> {
-  /** Sets the field. This wins over a concurrent `delete`. */
+  /** Sets a field. A `set` wins over a concurrent `delete`. */
   set(field: string, value: T): Promise<void>;
-  /** Removes the field. False if it was not seen. */
+  /** Removes a field. Returns false if it was not found. */
   delete(field: string): Promise<boolean>;
-  /** Of values that were set concurrently, the one with the highest version. */
+  /** Returns the value of a field. Among concurrently set values, the highest version wins. */
   get(field: string): Promise<T | undefined>;
-  /** All values that no write has replaced, the highest version last. */
+  /** Returns all concurrent values of a field, in ascending version order. */
   getAll(field: string): Promise<T[]>;
-  /** All fields, each with the value that `get` would give. */
+  /** Returns all fields, resolving concurrent values in the same way as `get`. */
   entries(): Promise<Map<string, T>>;
 }

@@ -36,7 +36,7 @@ export class JobRanges<T> {
   #range: string[] = [];
   #at = 0;
   #hasWon = false;
-  /** The first claim of the range, while it is under way. The others wait for it. */
+  /** The first claim of the range, while it is in flight. The others wait for it. */
   #probe: string | undefined;
   #sawConflict = false;
   #probedAtMs = 0;

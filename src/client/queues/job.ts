@@ -151,7 +151,7 @@ export class Attempt<T> {
     // The id goes first. After a crash in between, the job comes back, but an id would stay for ever.
     const id = givenIdIn(this.name);
     if (id) await this.#retrying(() => ids.cas(id, { expect: { value: this.name } }, undefined));
-    // A plain delete is cheaper, but could lose to a renewal that is under way.
+    // A plain delete is cheaper, but could lose to a renewal that is in flight.
     const consistency = this.#wasRenewed ? 'LINEARIZABLE' : 'QUORUM';
     await this.#retrying(() => jobs.delete(this.found.key, { consistency }));
   }

@@ -1,52 +1,52 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 /**
- * Jobs that are carried out at least once, roughly in the order in which they become due. A job
- * stays until a handler has succeeded, or until it becomes a dead letter.
+ * A job queue with at-least-once delivery. Jobs start roughly in order of their due time, and stay
+ * in the queue until a handler succeeds or they become dead letters.
  */
 export interface Queue<T> {
   /**
-   * Adds a job, and resolves with its id once a majority has it on disk.
-   * @throws NOT_SUPPORTED with an `id`, until the upgrade of the cluster is final.
+   * Adds a job, and returns its ID once a majority of replicas has stored it on disk.
+   * @throws NOT_SUPPORTED if you pass an `id` before the cluster upgrade is finalized.
    */
   add(data: T, options?: AddOptions): Promise<string>;
-  /** As `add`, but tells whether the job was added, or another one had its `id` already. */
+  /** Like `add`, but also reports whether the job was added or its `id` was already in use. */
   tryAdd(data: T, options: AddOptions): Promise<AddResult>;
-  /** Starts a worker. A job is done if `handler` returns before `job.signal` fires. */
+  /** Starts a worker. A job succeeds if `handler` returns before `job.signal` is aborted. */
   work(handler: JobHandler<T>, options?: WorkOptions): QueueWorker;
-  /** Reads all jobs of the queue. Not a snapshot. */
+  /** Counts jobs by state. This reads the whole queue, and is not a consistent snapshot. */
   stats(): Promise<QueueStats>;
-  /** The jobs that have used up their attempts. They stay until they are retried or removed. */
+  /** Lists the jobs that have run out of attempts. They are kept until you retry or remove them. */
   deadLetters(): AsyncIterable<DeadLetter<T>>;
   /**
-   * Makes a new job of a dead letter. Resolves with its id; undefined if there is no such letter,
-   * or if it has no data.
+   * Requeues a dead letter as a new job and returns the job's ID. Returns undefined if the dead
+   * letter does not exist or has no data.
    */
   retry(id: string): Promise<string | undefined>;
-  /** Removes a job or a dead letter. An attempt that is under way may still finish. */
+  /** Removes a job or a dead letter. An attempt that is already running may still finish. */
   remove(id: string): Promise<void>;
 }
 
 export interface AddOptions {
-  /** How long until the job is due, 0 to 315,360,000,000 (3,650 days). Default: 0. */
+  /** The delay before the job can run, 0 to 315,360,000,000 (3,650 days). Default: 0. */
   readonly delayMs?: number | undefined;
   /**
-   * The id of the job, 1 to 256 bytes. While a job or a dead letter has it, adding again changes
-   * nothing. Default: a new id.
+   * A job ID for deduplication, 1 to 256 bytes. Adding has no effect while a job or dead letter
+   * with this ID exists. Default: a generated ID.
    */
   readonly id?: string | undefined;
 }
 
-/** What a job is doing. {@link QueueStats} explains each state. */
+/** The state of a job. See {@link QueueStats} for the meaning of each state. */
 export type JobState = 'waiting' | 'delayed' | 'running' | 'dead';
 
 export interface AddResult {
   readonly id: string;
-  /** False if a job or a dead letter had the id. It keeps its own data and delay. */
+  /** False if the ID was in use. The existing job or dead letter keeps its data and delay. */
   readonly added: boolean;
   /**
-   * What the job with this id is doing. A `running` one may have missed your last change, so add it
-   * again later.
+   * The state of the job with this ID. A `running` job may have missed your latest change, so add
+   * it again later.
    */
   readonly state: JobState;
 }
@@ -54,70 +54,78 @@ export interface AddResult {
 export type JobHandler<T> = (data: T, job: Job) => unknown;
 
 export interface Job {
-  /** All attempts at a job have the same id. Use it to make a second run harmless. */
+  /** The job ID, which is the same on every attempt. Use it as an idempotency key. */
   readonly id: string;
-  /** 1 for the first attempt. */
+  /** The attempt number, starting at 1. */
   readonly attempt: number;
   /**
-   * Fires when this worker has lost the job, and at the deadline of `stop`. The job is then not
-   * done, even if the handler returns.
+   * Aborted when the worker loses the job or the `stop` timeout elapses. After that, the job does
+   * not count as completed even if the handler returns.
    */
   readonly signal: AbortSignal;
 }
 
 export interface WorkOptions {
-  /** Jobs at a time, 1 to 1,000. Default: 1. */
+  /** The maximum number of jobs to run concurrently, 1 to 1,000. Default: 1. */
   readonly concurrency?: number | undefined;
   /**
-   * Attempts after the first, 0 or more. One whose worker died counts too, so with 0 no job runs
-   * twice, unless its handler throws after the deadline of `stop`. Default: 3.
+   * The maximum number of retries, 0 or more. A worker crash also uses up an attempt. With 0, a job
+   * never runs twice unless its handler throws after the `stop` timeout. Default: 3.
    */
   readonly retries?: number | undefined;
-  /** The pause before the first retry, 0 to 3,600,000. It doubles up to that. Default: 1,000. */
+  /**
+   * The delay before the first retry, 0 to 3,600,000. It doubles with each retry, up to one hour.
+   * Default: 1,000.
+   */
   readonly backoffMs?: number | undefined;
   /**
-   * How long after its worker has died a job comes back, 100 to 86,400,000. A handler may take
-   * longer, because the worker renews the lease. Default: 30,000.
+   * How long a crashed worker's job stays unavailable, 100 to 86,400,000. This does not limit a
+   * handler's running time, because the worker renews the lease. Default: 30,000.
    */
   readonly leaseMs?: number | undefined;
   /**
-   * Called with the job if the handler fails, and without one if a request fails. The worker goes
-   * on. Default: errors that will not pass by themselves become warnings of the process.
+   * Called when a handler fails (with `job`) or a request fails (without it). The worker keeps
+   * running. Default: emit a process warning for errors that are not transient.
    */
   readonly onError?: ((error: unknown, job?: Job) => unknown) | undefined;
 }
 
 export interface QueueWorker extends AsyncDisposable {
   /**
-   * Takes no more jobs, and waits for those under way. Call it before closing the connection.
-   * A handler that awaits it waits only for the handlers that do not.
+   * Stops claiming jobs and waits for running jobs to finish. Call it before closing the
+   * connection. When awaited inside a handler, it waits only for handlers that are not also
+   * awaiting it.
    */
   stop(options?: StopOptions): Promise<void>;
 }
 
 export interface StopOptions {
   /**
-   * After this time, 0 to 86,400,000, `job.signal` fires, and `stop` waits at most one more second.
-   * The jobs under way go back to the queue, and have not used up an attempt. With `retries: 0`
-   * only those go back whose handlers throw, and the others become dead letters. Default: no limit.
+   * The grace period for running jobs, 0 to 86,400,000. When it ends, `job.signal` is aborted and
+   * `stop` waits at most one more second. Unfinished jobs are requeued without using up an attempt.
+   * With `retries: 0`, they are requeued only if their handlers throw, and otherwise become dead
+   * letters. Default: no limit.
    */
   readonly timeoutMs?: number | undefined;
 }
 
 export interface QueueStats {
-  /** Jobs that are due, and that no worker holds. */
+  /** The number of jobs that are due but not claimed by a worker. */
   readonly waiting: number;
-  /** Jobs that are not due yet, retries included. */
+  /** The number of jobs that are not due yet, including scheduled retries. */
   readonly delayed: number;
   readonly running: number;
   readonly dead: number;
-  /** For how long the oldest waiting job has been due; 0 if none waits. */
+  /** How long the oldest waiting job has been due, or 0 if no job is waiting. */
   readonly oldestAgeMs: number;
 }
 
 export interface DeadLetter<T> {
   readonly id: string;
-  /** Missing if the stored job was unreadable. `error` then says where its value is. */
+  /**
+   * The job's data. Missing if the stored job was unreadable, in which case `error` says where to
+   * find the raw value.
+   */
   readonly data: T;
   readonly attempts: number;
   /** Why the last attempt failed. */

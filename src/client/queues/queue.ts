@@ -20,7 +20,13 @@ import {
   type JobRecord,
   type QueueKeys,
 } from './job-record.js';
-import { partlyDone, partOf, sortable, type PatternContext } from '../pattern-context.js';
+import {
+  contextForSteps,
+  partlyDone,
+  partOf,
+  sortable,
+  type PatternContext,
+} from '../pattern-context.js';
 import type {
   AddOptions,
   AddResult,
@@ -42,26 +48,18 @@ const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
  * job is first due: a scan finds old jobs first, and can end before the delayed ones.
  */
 export function queueOn<T>(context: PatternContext): Queue<T> {
-  const transactor = transactorOf(context.kv);
   const { connection } = context;
-  const keys: QueueKeys<T> = {
-    prefix: textOf(transactor.parts.prefix),
-    jobs: partOf(context, 'job/').withCodec(jobCodec<T>()),
-    dead: partOf(context, 'dead/'),
-    ids: partOf(context, 'id/').withCodec({ ...textCodec, decode: textOf }),
-    unreadable: partOf(context, 'unreadable/').withCodec(bytesCodec),
-    connection,
-  };
+  const keys = keysOf<T>(contextForSteps(context));
   const { jobs, dead, ids, unreadable } = keys;
   const letters = dead.withCodec(bytesCodec);
   const commit = (parts: readonly Part[], insert: Insert) =>
-    transactor.call({}, (retry) => queueCommit(retry, parts, [insert]));
+    transactorOf(jobs).call({}, (retry) => queueCommit(retry, parts, [insert]));
   const add = async (data: T, options: AddOptions): Promise<AddResult> => {
     const { id, delayMs, json } = checkJob(keys, data, options);
     if (!connection.isGreeted) {
       // A job is due by the cluster's clock.
-      const again = () => add(jsonCodec.decode(json) as T, { id, delayMs });
-      return connection.whenGreeted(again, context.timeoutMs);
+      await connection.greeted(context.timeoutMs);
+      return add(jsonCodec.decode(json) as T, { id, delayMs });
     }
     const state = delayMs > 0 ? 'delayed' : 'waiting';
     if (id === undefined) {
@@ -73,23 +71,59 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
     await commit([], insert);
     return { id, added: insert.existing === undefined, state: insert.existing ?? state };
   };
+  const revive = async (id: string): Promise<string | undefined> => {
+    const key = (await ids.get(id)) ?? id;
+    const { data } = objectIn<DeadLetter<T>>(await letters.get(key));
+    if (data === undefined) return undefined;
+    const givenId = givenIdIn(key);
+    if (givenId !== undefined) {
+      const deletion: Part = {
+        key: storedKeyIn(dead, key),
+        expect: NO_BYTES,
+        write: { kind: 'delete' },
+      };
+      await commit([deletion], insertOf(keys, data, { id: givenId }, key));
+      return givenId;
+    }
+    const { id: newId } = await add(data, {});
+    await dead.delete(key).catch((error: unknown) => {
+      throw partlyDone(error, `The job was added as ${newId}. Remove the dead letter.`);
+    });
+    return newId;
+  };
+  const remove = async (id: string): Promise<void> => {
+    const key = (await ids.get(id)) ?? id;
+    // First, because only its dead letter tells of such a value.
+    await unreadable.delete(key);
+    try {
+      if (key !== id) {
+        // All at once: after a crash between two deletes, the id would stay for ever.
+        const withId = ids.transaction().check(id, { value: key }).delete(id);
+        if ((await withId.in(jobs).delete(key).in(dead).delete(key).commit()).committed) return;
+      }
+      await jobs.delete(key, LINEARIZABLE);
+      await dead.delete(key, LINEARIZABLE);
+    } catch (error) {
+      throw partlyDone(error, 'Make the same call again.');
+    }
+  };
   const queue: Queue<T> = {
     async add(data, options = {}, extra?: unknown) {
       reportExtra(connection, 'queue.add', extra);
-      return (await add(data, options)).id;
+      return (await connection.call(() => add(data, options))).id;
     },
     async tryAdd(data, options, extra?: unknown) {
       reportExtra(connection, 'queue.tryAdd', extra);
-      return add(data, options ?? {});
+      return connection.call(() => add(data, options ?? {}));
     },
-    work: (handler, options = {}) => startWorker(keys, handler, options),
+    work: (handler, options = {}) => startWorker(keysOf<T>(context), handler, options),
     async stats(extra?: unknown) {
       reportExtra(connection, 'queue.stats', extra);
-      return statsOf(keys);
+      return connection.call(() => statsOf(keys));
     },
     async *deadLetters(extra?: unknown) {
       reportExtra(connection, 'queue.deadLetters', extra);
-      for await (const entry of letters.scan()) {
+      for await (const entry of keysOf(context).dead.withCodec(bytesCodec).scan()) {
         const key = textOf(entry.key);
         const {
           data,
@@ -105,42 +139,28 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
     },
     async retry(id, extra?: unknown) {
       reportExtra(connection, 'queue.retry', extra);
-      const key = (await ids.get(id)) ?? id;
-      const { data } = objectIn<DeadLetter<T>>(await letters.get(key));
-      if (data === undefined) return undefined;
-      const givenId = givenIdIn(key);
-      if (givenId !== undefined) {
-        const deletion = { key: storedKeyIn(dead, key), expect: NO_BYTES, write: {} };
-        await commit([deletion], insertOf(keys, data, { id: givenId }, key));
-        return givenId;
-      }
-      const newId = await queue.add(data);
-      await dead.delete(key).catch((error: unknown) => {
-        throw partlyDone(error, `The job was added as ${newId}. Remove the dead letter.`);
-      });
-      return newId;
+      return connection.call(() => revive(id));
     },
     async remove(id, extra?: unknown) {
       reportExtra(connection, 'queue.remove', extra);
-      const key = (await ids.get(id)) ?? id;
-      // First, because only its dead letter tells of such a value.
-      await unreadable.delete(key);
-      try {
-        if (key !== id) {
-          // All at once: after a crash between two deletes, the id would stay for ever.
-          const withId = ids.transaction().check(id, { value: key }).delete(id);
-          if ((await withId.in(jobs).delete(key).in(dead).delete(key).commit()).committed) return;
-        }
-        await jobs.delete(key, LINEARIZABLE);
-        await dead.delete(key, LINEARIZABLE);
-      } catch (error) {
-        throw partlyDone(error, 'Make the same call again.');
-      }
+      return connection.call(() => remove(id));
     },
   };
   return Object.assign(queue, {
     [INSERT]: (data: T, options: AddOptions) => insertOf(keys, data, options),
   });
+}
+
+function keysOf<T>(context: PatternContext): QueueKeys<T> {
+  const { kv, connection } = context;
+  return {
+    prefix: textOf(transactorOf(kv).parts.prefix),
+    jobs: partOf(context, 'job/').withCodec(jobCodec<T>()),
+    dead: partOf(context, 'dead/'),
+    ids: partOf(context, 'id/').withCodec({ ...textCodec, decode: textOf }),
+    unreadable: partOf(context, 'unreadable/').withCodec(bytesCodec),
+    connection,
+  };
 }
 
 function checkJob<T>({ connection }: QueueKeys<T>, data: T, options: AddOptions) {
@@ -197,7 +217,7 @@ function insertOf<T>(
       if (!connection.isGreeted) await connection.greeted(request.timeoutMs, request.signal);
       const job = newJob(keys, data, delayMs);
       const key = id === undefined ? job.key : `${job.key}#${id}`;
-      const write = { value: jsonCodec.encode(job.record) };
+      const write = { kind: 'put', value: jsonCodec.encode(job.record) } as const;
       const put = { key: storedKeyIn(jobs, key), expect: NO_BYTES, write };
       if (id === undefined) return [put];
       const idKey = storedKeyIn(ids, id);
@@ -207,7 +227,7 @@ function insertOf<T>(
       const mayExist = last?.value && last.value !== replaced;
       insert.existing = mayExist ? await stateAt(last.value, request) : undefined;
       if (insert.existing !== undefined) return [{ key: idKey, expect, write: undefined }];
-      return [put, { key: idKey, expect, write: { value: textCodec.encode(key) } }];
+      return [put, { key: idKey, expect, write: { kind: 'put', value: textCodec.encode(key) } }];
     },
   };
   return insert;

@@ -38,7 +38,7 @@ export function startWorker<T>(
 function warnIfLasting(error: unknown, job?: Job): void {
   if (job !== undefined || (error instanceof KvError && error.retryable)) return;
   process.emitWarning(
-    `A worker of a Quorate queue goes on after an error: ${reasonOf(error, 2_000)}`,
+    `A worker of a Quorate queue continues after an error: ${reasonOf(error, 2_000)}`,
   );
 }
 

@@ -2,7 +2,7 @@ import type { RetryBudget } from '../../core/load/retry-budget.js';
 import { LONG_SILENCE_MS, MIN_SILENCE_MS } from '../../core/load/tuning.js';
 import type { CallClass } from '../routing/call-class.js';
 import type { ClusterMap } from '../routing/cluster-map.js';
-import type { LaggingNodes } from '../routing/lagging-nodes.js';
+import { probeOptionsFor, type LaggingNodes } from '../routing/lagging-nodes.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { RouteRequest } from '../routing/route-cost.js';
 import { REQUEST_HOLD_MS, SILENCE_MS, SWEEP_MS } from '../tuning.js';
@@ -61,7 +61,8 @@ export class Hedging {
     const heardMs = heardAtMs(node, callClass, sentAtMs);
     if (nowMs - heardMs < probeAfterMs(node, callClass)) return undefined;
     // A second coordinator preempts the rounds of the first, so a moment's delay is no reason for one.
-    this.lagging.suspect(node, request.key, isRound(callClass) ? SILENCE_MS.linear : undefined);
+    const leastMs = isRound(callClass) ? SILENCE_MS.linear : MIN_SILENCE_MS;
+    this.lagging.suspect(node, request.key, leastMs, probeOptionsFor(request.options));
     const mayBeLost =
       nowMs - heardMs >= node.times[callClass].silenceMs(LONG_SILENCE_MS) &&
       node.answeredProbeAtMs > sentAtMs &&

@@ -30,7 +30,7 @@ import type {
   Transaction,
   TransactionOptions,
 } from '../transactions/transaction-types.js';
-import type { CachedOptions, WatchOptions } from '../watch/change.js';
+import type { CachedOptions, ExpiryWatchOptions } from '../watch/change.js';
 
 /**
  * Plain JavaScript accepts `put(key, value, { ttl })`, and the value never expires. So every public
@@ -98,7 +98,7 @@ export const KNOWN = {
     ...REQUEST,
   ]),
   prefix: namesOf<PrefixOptions>()([...REQUEST, 'pageSize', 'onProgress', 'from']),
-  watch: namesOf<WatchOptions>()([...WATCH, 'from', 'keysOnly']),
+  watch: namesOf<ExpiryWatchOptions>()([...WATCH, 'from', 'keysOnly', 'expiry']),
   cached: namesOf<CachedOptions>()([...WATCH, 'timeoutMs', 'onChange']),
 
   cas: namesOf<CasOptions<unknown>>()(
@@ -244,23 +244,6 @@ export function checkDefaults(
 /** As {@link reportUnknown}, for an argument after the last one that the method takes. */
 export function reportExtra(owner: Owner, method: string, extra: unknown): void {
   reportUnknown(owner, method, NO_NAMES, extra);
-}
-
-/**
- * Makes async methods that take no options report an argument too many. Their parameters must have
- * no defaults, because `length` does not count those.
- */
-export function withoutOptions<T extends object>(owner: Owner, name: string, methods: T): T {
-  const checked = Object.entries(methods).map(
-    ([key, method]: [string, (...given: unknown[]) => unknown]) => [
-      key,
-      async (...given: unknown[]) => {
-        reportExtra(owner, `${name}.${key}`, given[method.length]);
-        return method(...given);
-      },
-    ],
-  );
-  return Object.fromEntries(checked) as T;
 }
 
 /** False for an array, a Date, an AbortSignal, a promise and the like. */

@@ -215,7 +215,7 @@ export abstract class ClientOperation<R = unknown>
   /** What may have taken effect in the old cluster must not be repeated in the new one. */
   clusterReplaced(): void {
     if (this.kind === 'get' || outcomeOf(this.allAttempts(), false) === 'none') return;
-    this.#interrupt('WRONG_CLUSTER', 'The cluster was replaced while the request was under way.', {
+    this.#interrupt('WRONG_CLUSTER', 'The cluster was replaced while the request was in flight.', {
       advice: 'It was not sent to the new cluster. Read what that holds before you write again.',
     });
   }

@@ -73,7 +73,7 @@ function slotOf(keyHash: number): number {
 
 /**
  * What a read may return in place of an older answer, without asking again. The write took effect
- * while the read was under way, so the read could have found it.
+ * while the read was in flight, so the read could have found it.
  *
  * Undefined if only a node can tell: the write is on fewer replicas than the read promises, a newer
  * one hides it, or it is about to expire.

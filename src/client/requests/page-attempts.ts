@@ -20,7 +20,7 @@ type Ask<T> = (
 
 interface PageOptions {
   /** No retry begins after `timeoutMs`. The first attempt is made in any case, and none is cut off. */
-  readonly plan: Pick<Plan, 'zone' | 'timeoutMs'>;
+  readonly plan: Pick<Plan, 'zone' | 'timeoutMs'> & Partial<Pick<Plan, 'isStep'>>;
   /** The node holds the call open on purpose. So it is not hedged, but left if the node lags. */
   readonly isHeld?: boolean;
   /** Where the range begins. */
@@ -167,7 +167,7 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
   }
 
   protected override route(nowMs: number): NodeState | undefined {
-    this.connection.checkOpen();
+    this.connection.checkOpen(this.retries.plan.isStep);
     if (++this.#tries === 2) this.retries.onFirstRetry?.(this.lastFailure());
     return this.#chosen(super.route(nowMs));
   }

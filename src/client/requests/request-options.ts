@@ -39,6 +39,8 @@ export interface Plan extends CallOptions {
   readonly expiresAtMs: number | undefined;
   /** A request of a lock goes to the first replica of its key, where the waiters of all releases queue. */
   readonly isOfLock: boolean;
+  /** The request is a step of a call that `close` waits for, so it may be sent during the close. */
+  readonly isStep: boolean;
   /** The request is a step of a call that has waited for the earlier writes of its key already. */
   readonly hasHadItsTurn: boolean;
 }
@@ -63,6 +65,7 @@ const BASE_PLAN: Plan = {
   ttlMs: undefined,
   expiresAtMs: undefined,
   isOfLock: false,
+  isStep: false,
   hasHadItsTurn: false,
   wholeTimeoutMs: undefined,
   onStuck: undefined,
@@ -125,6 +128,7 @@ export function planRequest(
     ttlMs,
     expiresAtMs,
     isOfLock: base.isOfLock,
+    isStep: base.isStep,
     hasHadItsTurn: false,
     wholeTimeoutMs: undefined,
     onStuck: undefined,

@@ -115,13 +115,15 @@ export class RequestWindow {
   /** Resolves when nothing is in flight, or after `graceMs`. */
   async idle(graceMs: number): Promise<void> {
     if (this.#isIdle) return;
-    await new Promise<void>((resolve) => {
-      const cancel = this.timers.after(graceMs, resolve);
-      this.#onIdle = () => {
-        cancel();
-        resolve();
-      };
+    let isLate = false;
+    const cancel = this.timers.after(graceMs, () => {
+      isLate = true;
+      this.#onIdle?.();
     });
+    // A request that ends may start another one, so the window can be empty for just an instant.
+    const isOver = () => isLate || this.#isIdle;
+    while (!isOver()) await new Promise<void>((resolve) => (this.#onIdle = resolve));
+    cancel();
   }
 
   /**

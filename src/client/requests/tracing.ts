@@ -96,7 +96,7 @@ export class OperationTrace {
     return { ...request, traceparent: encodeTraceParent(span.spanContext()) };
   }
 
-  /** Ends the attempt under way, if there is one. */
+  /** Ends the attempt in flight, if there is one. */
   answered(error?: string): void {
     const attempt = this.#attempt;
     if (attempt === undefined) return;

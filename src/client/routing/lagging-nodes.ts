@@ -3,8 +3,10 @@ import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import type { Limits } from '../../core/limits.js';
 import { backoffMs } from '../../core/load/backoff.js';
 import { MIN_SILENCE_MS } from '../../core/load/tuning.js';
+import { isLocal } from '../../core/quorums/consistency.js';
+import { isReserved } from '../../core/reserved-keys.js';
 import { keyAfter } from '../../core/scans/key-range.js';
-import { PLAIN, type NodeFailure } from '../../io/messages/link.js';
+import { PLAIN, type CallOptions, type NodeFailure } from '../../io/messages/link.js';
 import type { Timers } from '../../io/ports/timers.js';
 import {
   DIAL_BACKOFF,
@@ -16,8 +18,14 @@ import {
 } from '../tuning.js';
 import type { ClusterMap } from './cluster-map.js';
 import type { NodeState } from './node-state.js';
+import type { RouteRequest } from './route-cost.js';
 
-const PROBE_OPTIONS = { ...PLAIN, level: 'QUORUM', probe: true } as const;
+const PROBE_OPTIONS: CallOptions = { ...PLAIN, level: 'QUORUM', probe: true };
+
+/** The probe for a local request stays in its zone, so that it works while other zones are cut off. */
+export function probeOptionsFor({ level = 'QUORUM', zone }: RouteRequest['options']): CallOptions {
+  return isLocal(level) ? { ...PROBE_OPTIONS, level, zone } : PROBE_OPTIONS;
+}
 
 /** Resolves with whether the node has answered. */
 type Probe = (node: NodeState) => Promise<boolean>;
@@ -57,16 +65,23 @@ export class LaggingNodes {
    * Probes `node`, and avoids it for as long as it lags by `leastMs` or more. `key` is one that the
    * caller may use.
    */
-  suspect(node: NodeState, key: Uint8Array, leastMs = MIN_SILENCE_MS): void {
+  suspect(
+    node: NodeState,
+    key: Uint8Array,
+    leastMs = MIN_SILENCE_MS,
+    options = PROBE_OPTIONS,
+  ): void {
     const { connection } = this;
     const mayProbe = connection.nowMs() - node.probedAtMs >= SILENCE_MS.plain;
     const mayLook = this.#mayLook;
     if (!mayProbe && !mayLook) return;
     // The next key is most likely absent, so cheap to read. But a node refuses too long a key
-    // without asking its peers, and would seem well.
-    const probed = key.length < connection.limits.maxKeyBytes ? keyAfter(key) : key;
-    if (mayProbe) void this.#probeUntilWell(node, probed, leastMs);
-    if (mayLook) void this.#lookUnless(this.#isServed(node, probed));
+    // without asking its peers, and would seem well. The same goes for the key after a reserved one.
+    const mayReadNext = key.length < connection.limits.maxKeyBytes && !isReserved(key);
+    const probed = mayReadNext ? keyAfter(key) : key;
+    const readKey: Probe = (one) => read(one, probed, options);
+    if (mayProbe) void this.#probeUntilWell(node, readKey, leastMs);
+    if (mayLook) void this.#lookUnless(this.#isServed(node, readKey));
   }
 
   /** For a caller that none of the connected nodes can serve. See `ClusterMap.dialAgain`. */
@@ -151,22 +166,20 @@ export class LaggingNodes {
   }
 
   /** Whether any connected node serves a read in the time that is usual for `node`. */
-  async #isServed(node: NodeState, key: Uint8Array): Promise<boolean> {
+  async #isServed(node: NodeState, readKey: Probe): Promise<boolean> {
     const { connection } = this;
-    const reads = connection.map.nodes.filter(({ open }) => open).map((one) => read(one, key));
+    const reads = connection.map.nodes.filter(({ open }) => open).map(readKey);
     const usualMs = node.times.plain.silenceMs(SILENCE_MS.linear + 2 * node.distanceMs);
     const isServed = await this.until(connection.nowMs() + usualMs, anyOf(reads));
     return isServed ?? node.link.isTransferring === true;
   }
 
   /** A read needs the node's peers. A ping tells more if no node finds a majority for the key. */
-  async #probeUntilWell(node: NodeState, key: Uint8Array, leastMs: number): Promise<void> {
+  async #probeUntilWell(node: NodeState, readKey: Probe, leastMs: number): Promise<void> {
     const { connection } = this;
     node.probedAtMs = Infinity;
     for (let probes = 0; node.open; probes++) {
-      const verdicts = [(one: NodeState) => read(one, key), ping].map((probe) =>
-        this.#lags(node, probe, leastMs),
-      );
+      const verdicts = [readKey, ping].map((probe) => this.#lags(node, probe, leastMs));
       if (!(await anyOf(verdicts))) break;
       node.lagging = true;
       for (const leave of this.#held.get(node) ?? []) leave();
@@ -216,13 +229,13 @@ async function ping({ link }: NodeState): Promise<boolean> {
 }
 
 /** A refusal is no answer: a node refuses at once, without asking its peers. */
-function read({ link }: NodeState, key: Uint8Array): Promise<boolean> {
+function read({ link }: NodeState, key: Uint8Array, options: CallOptions): Promise<boolean> {
   return new Promise((resolve) => {
     link.send({
       kind: 'get',
       key,
       record: NO_BYTES,
-      options: PROBE_OPTIONS,
+      options,
       fresh: false,
       timeoutMs: PROBE_BACKOFF.maxMs,
       onAnswer: ({ code }) => resolve(code === undefined),

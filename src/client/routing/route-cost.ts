@@ -17,7 +17,7 @@ const KEY_IS_BUSY: ReadonlySet<ErrorCode> = new Set(['OVERLOADED', 'TIMED_OUT', 
 /** What routing needs to know of a request. */
 export interface RouteRequest {
   readonly kind: CallKind;
-  readonly options: Pick<CallOptions, 'zone'>;
+  readonly options: Pick<CallOptions, 'zone'> & Partial<Pick<CallOptions, 'level'>>;
   readonly keyHash: number;
   /** Size of a write that may go wherever other writes go, in bytes; else 0. */
   readonly batchedBytes: number;

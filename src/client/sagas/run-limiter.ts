@@ -58,7 +58,7 @@ export class RunLimiter {
     if (aborted) return new KvError('CANCELLED', 'The run has not begun.', { cause: reason });
     const { running, waiting } = this.#window;
     return overloaded(
-      `${running} runs of this saga are under way, and ${waiting} more wait; this call has begun none`,
+      `${running} runs of this saga are in progress, and ${waiting} more wait; this call has begun none`,
       'Try again after a pause, or raise the option concurrency of the saga.',
     );
   }

@@ -38,8 +38,8 @@ export function toBytes(record: RunLog | RunLease): Uint8Array {
  */
 export const SET_ASIDE: RunLease = { holder: '', ttlMs: 0, cluster: 'set aside' };
 
-/** Undefined if the bytes are no log. */
-export function logIn(bytes: Uint8Array | undefined): RunLog | undefined {
+/** Parses the log of a run. Returns undefined if the bytes are missing or malformed. */
+export function parseRunLog(bytes: Uint8Array | undefined): RunLog | undefined {
   const log = objectIn<RunLog>(bytes);
   const isLog =
     [log.startedAtMs, log.revision, log.failures].every(Number.isSafeInteger) &&
@@ -49,8 +49,8 @@ export function logIn(bytes: Uint8Array | undefined): RunLog | undefined {
   return isLog ? (log as RunLog) : undefined;
 }
 
-/** Undefined if the bytes are no lease. */
-export function leaseIn(bytes: Uint8Array | undefined): RunLease | undefined {
+/** Parses the lease of a run. Returns undefined if the bytes are missing or malformed. */
+export function parseRunLease(bytes: Uint8Array | undefined): RunLease | undefined {
   const { holder, ttlMs, cluster } = objectIn<RunLease>(bytes);
   const isLease =
     typeof holder === 'string' && typeof ttlMs === 'number' && typeof cluster === 'string';
@@ -77,7 +77,7 @@ export function statusOf<I>(
   const { input, startedAtMs, failed, failures, error } = log;
   const silentMs = wallMs - (lease?.version.wallMs ?? wallMs);
   let state: SagaStatus<I>['state'] = !failed ? 'running' : failures > 0 ? 'stuck' : 'undoing';
-  if (silentMs > (leaseIn(lease?.value)?.ttlMs ?? 0)) state = 'abandoned';
+  if (silentMs > (parseRunLease(lease?.value)?.ttlMs ?? 0)) state = 'abandoned';
   if (log.isOver) state = failed ? 'undone' : 'done';
   const done = log.done.map(({ name }) => name).filter((name) => name !== failed?.step);
   const results = resultsOf(log);

@@ -1,6 +1,10 @@
-import { KvError } from '../../core/errors.js';
+import { invalidArgument, KvError } from '../../core/errors.js';
+import {
+  MAX_TRANSACTION_KEYS,
+  type Part,
+  type PartWrite,
+} from '../../core/transactions/transaction.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
-import type { Part } from '../../core/transactions/transaction.js';
 import type { Kv } from '../kv.js';
 import { lockAgeOf } from '../locks/lease-record.js';
 import { isTransient } from '../pattern-context.js';
@@ -14,8 +18,8 @@ import type { Held } from '../key-queues/draft.js';
 import { exclusively } from '../key-queues/key-queues.js';
 import type { RunPermit } from './run-limiter.js';
 import {
-  leaseIn,
-  logIn,
+  parseRunLease,
+  parseRunLog,
   resultsOf,
   SET_ASIDE,
   toBytes,
@@ -25,6 +29,8 @@ import {
 import { SagaAbort, type SagaStep } from './saga-types.js';
 import { StepChanges } from './step-changes.js';
 
+/** The transaction of a step also changes the log and the lease of its run. */
+const MAX_STEP_KEYS = MAX_TRANSACTION_KEYS - 2;
 /** The pause after a failure doubles from the first to the second. */
 const [FIRST_PAUSE_MS, LONGEST_PAUSE_MS] = [200, 60_000];
 const MAX_ERROR_CHARACTERS = 1_000;
@@ -74,14 +80,19 @@ export class Run<I, V> {
 
   /** Undefined if there is no such run. */
   async readLog(): Promise<RunLog | undefined> {
-    return this.#logIn(await this.saga.logs.get(this.id, { consistency: 'LINEARIZABLE' }));
+    return this.#parseLogOrThrow(
+      await this.saga.logs.get(this.id, { consistency: 'LINEARIZABLE' }),
+    );
   }
 
   /** Creates the run, held by this process, unless it exists. */
   async begin(input: I, signal: AbortSignal): Promise<void> {
     const startedAtMs = Math.floor(this.saga.connection.wallMs());
     const log: RunLog = { input, startedAtMs, revision: 0, done: [], failures: 0, isOver: false };
-    const writes = [{ value: toBytes(log) }, { value: this.#lease }];
+    const writes: PartWrite[] = [
+      { kind: 'put', value: toBytes(log) },
+      { kind: 'put', value: this.#lease },
+    ];
     const beganMs = this.saga.connection.sleepClock.nowMs();
     const { version } = await this.saga.kv.call({ signal }, (retry) =>
       updateKeys(retry, [this.#logKey, this.#leaseKey], ([held]) => (held ? [] : writes)),
@@ -127,7 +138,7 @@ export class Run<I, V> {
     const { leases, report } = this.saga;
     const found = await leases.getEntry(this.id, WITH_AGE);
     if (found === undefined) return this.#takeWithoutLease();
-    const lease = leaseIn(found.value);
+    const lease = parseRunLease(found.value);
     if (lease?.holder === this.#holder) return true;
     if (lease === undefined) {
       const key = Buffer.from(this.#leaseKey).toString();
@@ -140,8 +151,10 @@ export class Run<I, V> {
 
   /** A run without a lease has ended, unless somebody has deleted the lease by hand. */
   async #takeWithoutLease(): Promise<boolean> {
-    const writesOn = ([log, lease]: Held) =>
-      !lease && logIn(log?.value)?.isOver === false ? [undefined, { value: this.#lease }] : [];
+    const writesOn = ([log, lease]: Held): (PartWrite | undefined)[] =>
+      !lease && parseRunLog(log?.value)?.isOver === false
+        ? [undefined, { kind: 'put', value: this.#lease }]
+        : [];
     const keys = [this.#logKey, this.#leaseKey];
     const { version } = await this.saga.kv.call({}, (retry) => updateKeys(retry, keys, writesOn));
     return version !== undefined;
@@ -254,15 +267,20 @@ export class Run<I, V> {
     const lease: Part = {
       key: this.#leaseKey,
       expect: encodeExpectation({ kind: 'value', value: this.#lease }),
-      write: next.isOver ? {} : { value: this.#lease },
+      write: next.isOver ? { kind: 'delete' } : { kind: 'put', value: this.#lease },
     };
     let seen = log;
+    if (keys.length > MAX_STEP_KEYS)
+      throw invalidArgument('tx', `${keys.length} keys in one step, the limit is ${MAX_STEP_KEYS}`);
     let isLost = false;
-    const writesOn = ([stored, ...held]: Held) => {
-      seen = this.#logIn(stored?.value) ?? log;
+    const writesOn = ([stored, ...held]: Held): PartWrite[] => {
+      seen = this.#parseLogOrThrow(stored?.value) ?? log;
       if (isLost || stored === undefined) holding.abort();
       else if (seen.revision === log.revision)
-        return [next.isOver ? { value, ttlMs: keepMs } : { value }, ...tx.writesOn(held)];
+        return [
+          { kind: 'put', value, ttlMs: next.isOver ? keepMs : undefined },
+          ...tx.writesOn(held),
+        ];
       return [];
     };
     const guard = { part: lease, name: this.#holder, onFailed: () => void (isLost = true) };
@@ -271,7 +289,7 @@ export class Run<I, V> {
         const { version } = await kv.call({}, (retry) =>
           updateKeys(retry, [this.#logKey, ...keys], writesOn, { inserts, guard }),
         );
-        return version ? (logIn(value) as RunLog) : seen;
+        return version ? (parseRunLog(value) as RunLog) : seen;
       } catch (error) {
         if (!isTransient(error)) throw error;
         if (holding.signal.aborted) return log;
@@ -281,8 +299,8 @@ export class Run<I, V> {
     }
   }
 
-  #logIn(bytes: Uint8Array | undefined): RunLog | undefined {
-    const log = logIn(bytes);
+  #parseLogOrThrow(bytes: Uint8Array | undefined): RunLog | undefined {
+    const log = parseRunLog(bytes);
     if (bytes !== undefined && log === undefined) throw new UnreadableRun(this.#logKey);
     return log;
   }

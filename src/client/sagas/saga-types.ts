@@ -4,115 +4,145 @@ import type { AddOptions, Queue } from '../queues/queue-types.js';
 import type { Stream } from '../streams/stream-types.js';
 import type { KvOf, Lifetime } from '../transactions/transaction-types.js';
 
-/** A step throws this to give up at once. The steps before it are then undone. */
+/** Throw this from a step to skip its retries and undo the earlier steps. */
 export class SagaAbort extends Error {
   override readonly name = 'SagaAbort';
 }
 
 recognizeInAllCopies(SagaAbort, 'SagaAbort');
 
-/** The changes of one step, to up to 30 keys. They take effect exactly once, after it has returned. */
+/**
+ * Collects a step's changes to up to 30 keys. They are committed exactly once, after the step
+ * returns.
+ */
 export interface SagaChanges<V> {
-  /** The same changes, with the namespace and codec of another Kv of this connection. */
+  /**
+   * Returns a view of these changes that uses the namespace and codec of another Kv on the same
+   * connection.
+   */
   in<T>(kv: KvOf<T>): SagaChanges<T>;
-  /** Stores the value when the step has returned. */
+  /** Stores a value when the step commits. */
   put(key: Key, value: V, options?: Lifetime): void;
-  /** Deletes the key when the step has returned. */
+  /** Deletes a key when the step commits. */
   delete(key: Key): void;
-  /** As `kv.atomic`: `update` may run many times. If it throws, the step has failed. */
+  /**
+   * Updates a key like `kv.atomic`. `update` may run several times. If it throws, the step fails.
+   */
   update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void;
-  /** As `queue.add`. Counts as one key, or as two with an `id`. */
+  /** Adds a job when the step commits. Counts as one key, or two if the job has an `id`. */
   add<T>(queue: Queue<T>, data: T, options?: AddOptions): void;
-  /** Appends at the end of the stream. Counts as one key. */
+  /** Appends events to a stream when the step commits. Counts as one key. */
   append<E>(stream: Stream<E>, events: readonly E[]): void;
 }
 
 export interface SagaContext<I, V> {
   readonly input: I;
-  /** The namespace and `SAGA/RUN/STEP`: the same in all attempts of a step and of its `undo`. */
+  /**
+   * An idempotency key that consists of the namespace and `SAGA/RUN/STEP`. It is the same for every
+   * attempt of a step and of its `undo`.
+   */
   readonly id: string;
-  /** The id that was given to `run`. */
+  /** The ID that was passed to `run`. */
   readonly runId: string;
-  /** True in the `undo` of the step that has failed. Its changes through `tx` were never made. */
+  /** True when undoing the step that failed. That step's `tx` changes were never applied. */
   readonly failed: boolean;
   readonly tx: SagaChanges<V>;
-  /** What the steps that are done have returned, by their names. */
+  /** The return values of the completed steps, by step name. */
   readonly results: Readonly<Record<string, unknown>>;
-  /** Fires when this process no longer works on the run. The step is then not done, even if it returns. */
+  /**
+   * Aborted when this process stops owning the run. After that, the step does not count as
+   * completed even if it returns.
+   */
   readonly signal: AbortSignal;
 }
 
 export interface SagaStep<I, V> {
   readonly name: string;
-  /** Runs at least once. What it returns is stored as JSON. */
+  /** Performs the step, at least once. The return value is stored as JSON. */
   run(context: SagaContext<I, V>): unknown;
-  /** Runs if a later step has failed for good, and again until it succeeds. */
+  /** Compensates for the step after a later step fails permanently. Retried until it succeeds. */
   undo?(context: SagaContext<I, V>): unknown;
   /**
-   * Runs `undo` also if this step itself has failed for good. Set it if the step calls another
-   * system: a payment that timed out may have been made. Default: false.
+   * Also runs `undo` when this step itself fails permanently. Set this for steps that call external
+   * systems, where a request that timed out may still have succeeded. Default: false.
    */
   readonly undoOnFailure?: boolean | undefined;
 }
 
 export interface SagaOptions {
-  /** How often a step that throws is tried again, 0 to 1,000,000. Default: 5. */
+  /** The maximum number of retries for a step that throws, 0 to 1,000,000. Default: 5. */
   readonly retries?: number | undefined;
   /**
-   * How many calls of `run` this object works on at once, 1 to 1,000,000, and how many runs each
-   * `resume` takes over (1,024 at most). Further calls wait, or reject with OVERLOADED if more keep
-   * coming than end. Default: 64, not counting runs that wait for a slow step, a retry or a
-   * process.
+   * The maximum number of concurrent `run` calls on this object, 1 to 1,000,000. Additional calls
+   * wait, or reject with OVERLOADED if they keep arriving faster than runs finish. It also limits
+   * the runs that each `resume` takes over, up to 1,024. Default: 64, excluding runs that are
+   * waiting for a slow step, a retry or another process.
    */
   readonly concurrency?: number | undefined;
   /**
-   * After how much silence of its process a run is taken over, 100 ms to a day. Default: 10,000.
+   * How long a process can be unresponsive before its runs are taken over, from 100 ms to one day.
+   * Default: 10,000.
    */
   readonly leaseMs?: number | undefined;
-  /** How long a run is remembered after its end, a minute to 3,650 days. Default: 7 days. */
+  /** How long to keep a finished run, from one minute to 3,650 days. Default: 7 days. */
   readonly keepMs?: number | undefined;
-  /** Told of each failure after which the saga goes on. Default: unreadable runs become warnings. */
+  /**
+   * Called for every error that does not stop the saga. Default: emit a process warning for
+   * unreadable runs.
+   */
   readonly onError?: ((error: unknown) => void) | undefined;
 }
 
 export type SagaResult =
   | { readonly state: 'done'; readonly results: Readonly<Record<string, unknown>> }
-  /** `step` has failed for good, with this message. All steps before it are undone. */
+  /** `step` failed permanently with the message `error`, and all earlier steps were undone. */
   | { readonly state: 'undone'; readonly step: string; readonly error: string };
 
 export interface SagaStatus<I> {
   /**
-   * `stuck`: an undo has failed, and is being tried again. `abandoned`: the process of the run has
-   * been silent for `leaseMs`. `done` and `undone` are final.
+   * The state of the run. `stuck` means that an undo failed and is being retried. `abandoned` means
+   * that the owning process has been unresponsive for `leaseMs`. `done` and `undone` are final.
    */
   readonly state: 'running' | 'undoing' | 'stuck' | 'abandoned' | 'done' | 'undone';
   readonly input: I;
   readonly startedAtMs: number;
-  /** The steps that are done and not undone, in order. */
+  /** The names of the completed steps that have not been undone, in order. */
   readonly done: readonly string[];
-  /** What they have returned, by their names. */
+  /** The return values of those steps, by step name. */
   readonly results: Readonly<Record<string, unknown>>;
-  /** The step that has failed for good. */
+  /** The step that failed permanently, and its error message. */
   readonly failed: { readonly step: string; readonly error: string } | undefined;
-  /** How often the present step or undo has failed, and its last message. */
+  /** How many times the current step or undo has failed. */
   readonly failures: number;
+  /** The message of its most recent failure. */
   readonly error: string | undefined;
 }
 
-/** Steps that are all done or all undone in the end. Others see the states in between. */
+/**
+ * A workflow whose steps are eventually either all completed or all undone. Other clients can see
+ * its intermediate states.
+ */
 export interface Saga<I> {
   /**
-   * Resolves when the run `id` has ended. If it exists already, this joins it and ignores `input`.
-   * After a rejection the run may still be open: call this again, or leave it to `resume`.
-   * @throws NOT_SUPPORTED until the upgrade of the cluster is final. A failed step is a result.
+   * Starts a run and waits for it to finish. If a run with this `id` exists, waits for that run and
+   * ignores `input`. A failed step is reported in the result, not as an error.
+   *
+   * If the call rejects, the run may be unfinished. Call `run` again, or let `resume` take it over.
+   * @throws NOT_SUPPORTED until the cluster upgrade is finalized.
    */
   run(
     id: string,
     input: I,
     options?: { readonly signal?: AbortSignal | undefined },
   ): Promise<SagaResult>;
-  /** How far the run has come. Undefined if there is none, or `keepMs` has passed since its end. */
+  /**
+   * Returns the progress of a run, or undefined if it does not exist or finished more than `keepMs`
+   * ago.
+   */
   status(id: string): Promise<SagaStatus<I> | undefined>;
-  /** Takes over runs whose process has died, until it is stopped or the connection is closed. */
+  /**
+   * Takes over the runs of crashed processes in the background, until you stop it or close the
+   * connection.
+   */
   resume(): { stop(): Promise<void> } & AsyncDisposable;
 }

@@ -3,13 +3,14 @@ import { MAX_TTL_MS } from '../../core/limits.js';
 import { bytesCodec, encodeText } from '../codec.js';
 import type { Kv } from '../kv.js';
 import { isTransient, partlyDone } from '../pattern-context.js';
+import { forSteps } from '../steps.js';
 import { Tasks } from '../tasks.js';
 import { callGuarded } from '../reason.js';
 import { checkFlag, checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
 import { FirstOf } from '../requests/signals.js';
 import type { Transactor } from '../transactions/transactor.js';
 import { RunLimiter, type RunPermit } from './run-limiter.js';
-import { endOf, leaseIn, statusOf, UnreadableRun } from './run-log.js';
+import { endOf, parseRunLease, statusOf, UnreadableRun } from './run-log.js';
 import { Run, type Definition } from './run.js';
 import type { Saga, SagaOptions, SagaResult, SagaStep } from './saga-types.js';
 import { copyOfJson } from '../requests/entry.js';
@@ -71,9 +72,11 @@ export function sagaOn<I, V>(
     async status(id, extra?: unknown) {
       reportExtra(saga.connection, 'saga.status', extra);
       checkId(id);
-      const lease = await saga.leases.getEntry(id);
-      const log = await new Run(saga, id).readLog();
-      return log && statusOf<I>(log, lease, saga.connection.wallMs());
+      return saga.connection.call(async () => {
+        const lease = await saga.leases.getEntry(id);
+        const log = await new Run({ ...saga, logs: forSteps(saga.logs) }, id).readLog();
+        return log && statusOf<I>(log, lease, saga.connection.wallMs());
+      });
     },
     resume(extra?: unknown) {
       reportExtra(saga.connection, 'saga.resume', extra);
@@ -145,7 +148,7 @@ async function resumeAll<I, V>(
     const { identity } = connection.view();
     for await (const { key, value, version } of leases.scan({ gte: '\0', signal })) {
       const id = Buffer.from(key).toString();
-      const { ttlMs = 0, cluster = '' } = leaseIn(value) ?? {};
+      const { ttlMs = 0, cluster = '' } = parseRunLease(value) ?? {};
       // `isRecent` only saves asking the replicas about leases that were renewed a moment ago.
       const isRecent = Math.abs(connection.wallMs() - version.wallMs) < ttlMs / 2;
       const isRestored = cluster !== '' && cluster !== identity;

@@ -1,5 +1,9 @@
 import { invalidArgument } from '../../core/errors.js';
-import type { PartWrite } from '../../core/transactions/transaction.js';
+import {
+  asPut,
+  type PartWrite,
+  type ValueWithExpiry,
+} from '../../core/transactions/transaction.js';
 import { checkSynchronous } from '../codec.js';
 import type { Key } from '../options.js';
 import type { AddOptions, Queue } from '../queues/queue-types.js';
@@ -13,7 +17,7 @@ import type { SagaChanges } from './saga-types.js';
 import { checkOptions, KNOWN, reportExtra } from '../requests/known-options.js';
 import { latin1Of } from '../../core/bytes.js';
 
-type Change = (held: PartWrite | undefined) => PartWrite;
+type Change = (held: ValueWithExpiry | undefined) => PartWrite;
 
 interface Draft {
   readonly changes: Map<string, { readonly key: Uint8Array; readonly change: Change }>;
@@ -43,13 +47,13 @@ export class StepChanges<V> implements SagaChanges<V> {
 
   put(key: Key, value: V, options?: Lifetime): void {
     checkOptions(this.#kv.parts.connection, 'tx.put', KNOWN.lifetime, options);
-    const write = this.#kv.writeOf(value, options);
+    const write = this.#kv.encodePut(value, options);
     this.#change(key, () => write);
   }
 
   delete(key: Key, extra?: unknown): void {
     reportExtra(this.#kv.parts.connection, 'tx.delete', extra);
-    this.#change(key, () => ({}));
+    this.#change(key, () => ({ kind: 'delete' }));
   }
 
   update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void {
@@ -57,7 +61,7 @@ export class StepChanges<V> implements SagaChanges<V> {
     const stored = this.#kv.storedKey(key);
     this.#change(key, (held) => {
       const next = checkSynchronous(update(this.#kv.valueIn(held, stored)));
-      return next === undefined ? {} : this.#kv.writeOf(next, options);
+      return next === undefined ? { kind: 'delete' } : this.#kv.encodePut(next, options);
     });
   }
 
@@ -85,7 +89,10 @@ export class StepChanges<V> implements SagaChanges<V> {
     const { changes } = this.#open();
     const key = this.#kv.storedKey(own);
     const before = changes.get(latin1Of(key))?.change;
-    changes.set(latin1Of(key), { key, change: before ? (held) => change(before(held)) : change });
+    changes.set(latin1Of(key), {
+      key,
+      change: before ? (held) => change(asPut(before(held))) : change,
+    });
   }
 
   #open(): Draft {

@@ -21,7 +21,7 @@ export interface Seen {
   freshAtMs: number;
   /** The session may have seen a higher version, and forgotten it. */
   needsQuorum: boolean;
-  /** Requests under way. Their keys are not forgotten. */
+  /** Requests in flight. Their keys are not forgotten. */
   users: number;
 }
 

@@ -89,12 +89,16 @@ export class SessionKv<V> implements KvSession<V> {
 
   async token(): Promise<string> {
     const { connection, profile } = this.#parts;
-    if (!connection.isGreeted) await connection.greeted(profile.read.timeoutMs);
-    const { token, leftOut } = this.#seen.toToken();
-    await this.#bringToMajority(leftOut);
-    return token;
+    // A token that needs no request is available after `close` too.
+    return connection.window.during(async () => {
+      if (!connection.isGreeted) await connection.greeted(profile.read.timeoutMs);
+      const { token, leftOut } = this.#seen.toToken();
+      await this.#bringToMajority(leftOut);
+      return token;
+    });
   }
 
+  /** Runs `request` as one call, once the session has loaded its token and has room for the key. */
   async #using<R>(
     key: Key,
     options: Pick<WriteOptions, 'version' | 'timeoutMs' | 'signal'> | undefined,
@@ -102,27 +106,29 @@ export class SessionKv<V> implements KvSession<V> {
   ): Promise<R> {
     const { connection, prefix, profile } = this.#parts;
     const own = storedKey(prefix, key, connection.limits).subarray(prefix.length);
-    if (this.#token !== undefined && !connection.isGreeted) {
-      const given = { timeoutMs: options?.timeoutMs, signal: options?.signal };
-      const { timeoutMs, signal } = planRequest(profile.read, given);
-      const again = () => this.#using(own, options, request);
-      return connection.whenGreeted(again, timeoutMs, signal).catch((error: KvError) => {
-        throw connection.isGreeted ? error : notSent(error, options?.version);
-      });
-    }
-    if (this.#seen.size >= MAX_KEYS) {
-      const making = (this.#makingRoom ??= this.#makeRoom());
-      // A call that waits can be overtaken by later ones of its key. So it waits only after a failure.
-      if (!this.#lacksRoom) making.catch(() => undefined);
-      else await making.catch((error: KvError) => Promise.reject(notSent(error, options?.version)));
-    }
-    const seen = this.#seen.of(own);
-    seen.users += 1;
-    try {
-      return await request(seen);
-    } finally {
-      seen.users -= 1;
-    }
+    const refuse = (reason: unknown) =>
+      Promise.reject(notSent(reason as KvError, options?.version));
+    if (connection.leaving.aborted) return refuse(connection.leaving.reason);
+    return connection.call(async () => {
+      if (this.#token !== undefined && !connection.isGreeted) {
+        const given = { timeoutMs: options?.timeoutMs, signal: options?.signal };
+        const { timeoutMs, signal } = planRequest(profile.read, given);
+        await connection.greeted(timeoutMs, signal).catch(refuse);
+      }
+      if (this.#seen.size >= MAX_KEYS) {
+        const making = (this.#makingRoom ??= this.#makeRoom());
+        // A call that waits can be overtaken by later ones of its key. So it waits only after a failure.
+        if (!this.#lacksRoom) making.catch(() => undefined);
+        else await making.catch(refuse);
+      }
+      const seen = this.#seen.of(own);
+      seen.users += 1;
+      try {
+        return await request(seen);
+      } finally {
+        seen.users -= 1;
+      }
+    });
   }
 
   #write(key: Key, options: WriteOptions | undefined, send: (key: Key) => Promise<Written>) {
@@ -142,7 +148,7 @@ export class SessionKv<V> implements KvSession<V> {
     const { connection, prefix, profile } = this.#parts;
     let { version } = seen;
     const plan = planRequest(profile.read, { ...options, minVersion: version });
-    connection.checkOpen();
+    connection.checkOpen(true);
     throwIfFired(plan.signal);
     const beganMs = connection.nowMs();
     const reader = { read, saw: (fields: RecordFields) => void (version = fields.version) };

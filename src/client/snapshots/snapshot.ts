@@ -43,8 +43,11 @@ export interface Snapshot {
     lt: Uint8Array,
     valuesAfterMs: () => number,
   ): AsyncIterable<SnapshotEntry[]>;
-  /** Never rejects: replicas that are not told let go by themselves. */
-  letGo(): Promise<void>;
+  /**
+   * Releases the snapshot. With `isBackedUp`, its holders record it as their last successful backup.
+   * Never rejects: replicas that are not told release it by themselves.
+   */
+  letGo(result?: { isBackedUp: boolean }): Promise<void>;
 }
 
 const ALL_KEYS = { gte: NO_BYTES, lt: NO_BYTES, token: NO_BYTES };
@@ -75,8 +78,8 @@ export async function holdSnapshot(
     { step: 'hold', momentMs: 0, valuesAfterMs: 0 },
     { ...options, timeoutMs: Math.min(options.timeoutMs + waitsMs, MAX_TIMEOUT_MS) },
   );
-  const tell = (step: 'hold' | 'let-go') =>
-    send({ step, momentMs, valuesAfterMs: 0 }, BRIEFLY).catch(() => undefined);
+  const tell = (step: 'hold' | 'let-go', isBackedUp = false) =>
+    send({ step, momentMs, valuesAfterMs: 0, isBackedUp }, BRIEFLY).catch(() => undefined);
   // Replicas that are asked for no pages must keep it too, to stand in for one that fails.
   let stopKeeping: CancelTimer;
   const keep = (): void => {
@@ -116,9 +119,9 @@ export async function holdSnapshot(
         if (!readsAhead) next = read(token);
       }
     },
-    async letGo() {
+    async letGo(result) {
       stopKeeping();
-      await tell('let-go');
+      await tell('let-go', result?.isBackedUp);
     },
   };
 }
@@ -147,7 +150,7 @@ function senderOn(connection: Connection) {
     });
   };
   return (
-    call: Pick<NodeSnapshot, 'step' | 'momentMs' | 'valuesAfterMs'>,
+    call: Pick<NodeSnapshot, 'step' | 'momentMs' | 'valuesAfterMs' | 'isBackedUp'>,
     {
       timeoutMs,
       giveUpMs,

@@ -1,46 +1,46 @@
-/** Events in one order, at the positions 0, 1, 2, ... without gaps. They never change. */
+/** An append-only log of immutable events, numbered consecutively from 0. */
 export interface Stream<E, S = unknown> {
-  /** Appends all of the events or none. Together they must fit in one value. */
+  /** Appends events atomically. Their combined size must fit in one value. */
   append(events: readonly E[], options?: AppendOptions): Promise<Appended>;
-  /** The number of events, which is the position of the next one. */
+  /** Returns the number of events, which is also the position of the next event. */
   length(): Promise<number>;
-  /** The events in order: at least all that were acknowledged before the call. */
+  /** Iterates over the events in order, including all those acknowledged before the call. */
   read(options?: StreamReadOptions): AsyncIterable<StreamEvent<E>>;
   /**
-   * As `read`, and then each new event: once, in order, also across failures. Throws when `signal`
-   * fires or the connection is closed, and INVALID_ARGUMENT if the stream has been set back, as by
-   * a restore. A `from` beyond the end counts as that.
+   * Like `read`, but then keeps delivering new events, once each and in order, even across
+   * failures. Throws when `signal` is aborted or the connection is closed. Throws INVALID_ARGUMENT
+   * if `from` is past the end or the stream has been shortened, for example by a restore.
    */
   watch(options?: StreamReadOptions): AsyncIterable<StreamEvent<E>>;
-  /** Keeps the snapshot, unless one of more events is there. */
+  /** Saves a snapshot, unless the stored snapshot covers more events. */
   saveSnapshot(snapshot: StreamSnapshot<S>): Promise<void>;
-  /** The saved snapshot with the most events; undefined if there is none. */
+  /** Returns the snapshot that covers the most events, or undefined if none was saved. */
   loadSnapshot(): Promise<StreamSnapshot<S> | undefined>;
 }
 
 export interface AppendOptions {
-  /** Appends only if the stream has exactly this many events. Default: at any length. */
+  /** Appends only if the stream has exactly this many events. Default: no check. */
   readonly expected?: number | undefined;
   /**
-   * Names this append; needs `expected`. If the same call is made again, as after an unknown
-   * outcome, it reports success and appends nothing more. Default: none.
+   * An idempotency key, which requires `expected`. Repeating a call that took effect, for example
+   * after an unknown outcome, reports success without appending again. Default: none.
    */
   readonly id?: string | undefined;
-  /** Makes the call reject with CANCELLED. Default: none. */
+  /** Cancels the call, which rejects with CANCELLED. Default: none. */
   readonly signal?: AbortSignal | undefined;
 }
 
 export interface Appended {
   /** False if the stream did not have the expected length. */
   readonly appended: boolean;
-  /** The length after these events, or the length that was found instead of the expected one. */
+  /** The stream's length after the append, or its actual length if `expected` did not match. */
   readonly length: number;
 }
 
 export interface StreamReadOptions {
-  /** The position of the first event. Default: 0. */
+  /** The position of the first event to read. Default: 0. */
   readonly from?: number | undefined;
-  /** Ends the iteration with CANCELLED. Default: none. */
+  /** Cancels the iteration, which throws CANCELLED. Default: none. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -51,6 +51,6 @@ export interface StreamEvent<E> {
 
 export interface StreamSnapshot<S> {
   readonly state: S;
-  /** How many events the state includes. Read on `from` there. */
+  /** The number of events included in the state. Pass it as `from` to read the remaining events. */
   readonly length: number;
 }

@@ -8,6 +8,7 @@ import type { Kv } from '../kv.js';
 import type { Entry } from '../options.js';
 import { copyOfJson, decodeValue, encodeJson, encodeValue } from '../requests/entry.js';
 import { checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
+import { forSteps } from '../steps.js';
 import type { Insert } from '../transactions/commit.js';
 import { INSERT, storedKeyIn, partFor, transactorOf } from '../transactions/inserts.js';
 import type { BatchStrategy } from '../key-queues/group.js';
@@ -24,6 +25,7 @@ import type {
 } from './stream-types.js';
 import { checkOptions, KNOWN, reportExtra, reportUnknown } from '../requests/known-options.js';
 import { ABSENT } from '../requests/expect.js';
+import { asPut, type PutWrite } from '../../core/transactions/transaction.js';
 
 /** The events of one append, or of several that waited together. Its key is the position of the first. */
 interface Commit<E> {
@@ -52,12 +54,15 @@ const NO_COMMIT = encodeExpectation({ kind: 'value', value: Uint8Array.of(0) });
 export class EventStream<E, S> implements Stream<E, S> {
   readonly #context: PatternContext;
   readonly #commits: Kv<Commit<E>>;
+  /** For iterations, which `close` ends and does not wait for. */
+  readonly #commitsForReaders: Kv<Commit<E>>;
   readonly #snapshots: Kv<StreamSnapshot<S>>;
 
   constructor(context: PatternContext) {
     this.#context = context;
-    this.#commits = partOf(context, 'at/');
-    this.#snapshots = partOf(context, 'snapshot/');
+    this.#commitsForReaders = partOf(context, 'at/');
+    this.#commits = forSteps(this.#commitsForReaders);
+    this.#snapshots = forSteps(partOf(context, 'snapshot/'));
   }
 
   async append(events: readonly E[], options: AppendOptions = {}): Promise<Appended> {
@@ -65,7 +70,15 @@ export class EventStream<E, S> implements Stream<E, S> {
     checkAppend(events, options);
     const { expected, id, signal } = options;
     const commit = { events: copyOfJson(events, this.#context.connection.strict), id };
-    if (expected === undefined) return this.#appendAtEnd(commit.events, signal);
+    return this.#context.connection.call(() =>
+      expected === undefined
+        ? this.#appendAtEnd(commit.events, signal)
+        : this.#appendAt(expected, commit, signal),
+    );
+  }
+
+  async #appendAt(expected: number, commit: Commit<E>, signal?: AbortSignal): Promise<Appended> {
+    const { id } = commit;
     // Only where a commit ends may the next begin. Keys within it and beyond it are absent too.
     if ((await this.#lastBefore(expected, signal)).end === expected) {
       const result = await this.#commits.cas(
@@ -85,7 +98,10 @@ export class EventStream<E, S> implements Stream<E, S> {
     checkOptions(this.#context.connection, 'transaction.append', KNOWN.transactionAppend, options);
     checkAppend(events, options);
     const { expected } = options;
-    const write = { value: encodeJson({ events }, this.#context.connection.strict) };
+    const write: PutWrite = {
+      kind: 'put',
+      value: encodeJson({ events }, this.#context.connection.strict),
+    };
     const keyAt = (position: number) => storedKeyIn(this.#commits, sortable(position));
     return {
       connection: this.#context.connection,
@@ -93,7 +109,7 @@ export class EventStream<E, S> implements Stream<E, S> {
       isConditional: expected !== undefined,
       parts: async (earlier, { signal, timeoutMs }) => {
         let { end } = await this.#lastBefore(undefined, signal, timeoutMs);
-        for (let own; (own = partFor(keyAt(end), earlier)?.write?.value);)
+        for (let own; (own = asPut(partFor(keyAt(end), earlier)?.write)?.value);)
           end += (jsonCodec.decode(own) as Commit<E>).events.length;
         const expect = (expected ?? end) === end ? ABSENT : NO_COMMIT;
         return [{ key: keyAt(end), expect, write }];
@@ -103,7 +119,7 @@ export class EventStream<E, S> implements Stream<E, S> {
 
   async length(extra?: unknown): Promise<number> {
     reportExtra(this.#context.connection, 'stream.length', extra);
-    return (await this.#lastBefore()).end;
+    return (await this.#context.connection.call(() => this.#lastBefore())).end;
   }
 
   async *read(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
@@ -152,15 +168,17 @@ export class EventStream<E, S> implements Stream<E, S> {
     reportUnknown(this.#context.connection, 'stream.saveSnapshot', KNOWN.streamSnapshot, snapshot);
     const { length } = snapshot;
     const { state } = copyOfJson({ state: snapshot.state }, this.#context.connection.strict);
-    checkInteger('length', length, 0, await this.length());
-    await this.#snapshots.atomic('last', (held) =>
-      held !== undefined && held.length > length ? held : { state, length },
-    );
+    await this.#context.connection.call(async () => {
+      checkInteger('length', length, 0, (await this.#lastBefore()).end);
+      await this.#snapshots.atomic('last', (held) =>
+        held !== undefined && held.length > length ? held : { state, length },
+      );
+    });
   }
 
   async loadSnapshot(extra?: unknown): Promise<StreamSnapshot<S> | undefined> {
     reportExtra(this.#context.connection, 'stream.loadSnapshot', extra);
-    return this.#snapshots.get('last');
+    return this.#context.connection.call(() => this.#snapshots.get('last'));
   }
 
   #appendAtEnd(events: readonly E[], signal: AbortSignal | undefined): Promise<Appended> {
@@ -188,7 +206,7 @@ export class EventStream<E, S> implements Stream<E, S> {
         const { calls } = group;
         const value = encodeValue(jsonCodec, { events: calls.flatMap(({ task }) => task.events) });
         const key = storedKeyIn(stream.#commits, sortable(end));
-        const result = await swap(group, calls, key, undefined, { value });
+        const result = await swap(group, calls, key, undefined, { kind: 'put', value });
         if (result?.swapped) {
           for (const call of calls)
             call.done({ appended: true, length: (end += call.task.events.length) });
@@ -211,7 +229,7 @@ export class EventStream<E, S> implements Stream<E, S> {
 
   async *#commitsFrom(start: number, signal: AbortSignal | undefined) {
     let position = start;
-    for await (const found of this.#commits.scan({ gte: sortable(position), signal })) {
+    for await (const found of this.#commitsForReaders.scan({ gte: sortable(position), signal })) {
       while (position <= startOf(found)) {
         // A scan is no snapshot: it may find a new commit, and miss the one before.
         const commit =

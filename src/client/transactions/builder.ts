@@ -27,11 +27,12 @@ type Expected<V> = Version | Expect<V> | Entry<unknown> | undefined;
 
 /** What all builders of one transaction have collected. */
 interface Draft<Found> {
-  /** By key. Each has the Kv through which it was given, to report a failed check in its terms. */
+  /** The parts by key. Each keeps its Kv, whose namespace and codec decode a failed check. */
   readonly parts: Map<string, Part & { readonly kv: Transactor<Found> }>;
   readonly inserts: Insert[];
 }
 
+/** Collects the checks and writes of `kv.transaction()`. Nothing is sent until `commit`. */
 export class TransactionBuilder<V extends Found, Found = V> implements Transaction<V, Found> {
   readonly #kv: Transactor<V>;
   readonly #draft: Draft<Found>;
@@ -48,8 +49,11 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   check(...given: [Entry<unknown>] | [Key, Expected<V>]): this {
     if (given.length === 2) {
       checkSameKey(this.#kv.storedKey(given[0]), given[1]);
-      const expect = expectationBytes(expectOf(given[1]), (value) => this.#kv.writeOf(value).value);
-      return this.#set(given[0], { expect });
+      const expect = expectationBytes(
+        toExpectation(given[1]),
+        (value) => this.#kv.encodePut(value).value,
+      );
+      return this.#mergePart(given[0], { expect });
     }
     const [entry] = given;
     if (isObject(entry) && 'key' in entry) return this.check(entry.key, entry);
@@ -61,15 +65,15 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
 
   put(key: Key, value: V, options?: Lifetime): this {
     checkOptions(this.#kv.parts.connection, 'transaction.put', KNOWN.lifetime, options);
-    const write = this.#kv.writeOf(value, options);
+    const write = this.#kv.encodePut(value, options);
     const agoMs = Math.floor(this.#kv.parts.connection.wallMs()) - (write.expiresAtMs ?? Infinity);
     if (agoMs >= 0) throw invalidArgument('expiresAtMs', `has passed, ${agoMs} ms ago`);
-    return this.#set(key, { write });
+    return this.#mergePart(key, { write });
   }
 
   delete(key: Key, extra?: unknown): this {
     reportExtra(this.#kv.parts.connection, 'transaction.delete', extra);
-    return this.#set(key, { write: {} });
+    return this.#mergePart(key, { write: { kind: 'delete' } });
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): this {
@@ -90,19 +94,19 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     checkOptions(this.#kv.parts.connection, 'transaction.commit', KNOWN.deadline, options);
     const parts = [...this.#draft.parts.values()];
     const inserts = [...this.#draft.inserts];
-    const { version, requestId, failed } = await this.#kv.call(options, (retry) =>
-      queueCommit(retry, parts, inserts),
-    );
-    if (failed === undefined) return { committed: true, version: version as Version, requestId };
-    const stored = failed.part.key;
-    const kv = parts.find((part) => part === failed.part)?.kv;
+    const result = await this.#kv.call(options, (retry) => queueCommit(retry, parts, inserts));
+    const { requestId } = result;
+    if (result.kind === 'committed') return { committed: true, version: result.version, requestId };
+    const stored = result.part.key;
+    const kv = parts.find((part) => part === result.part)?.kv;
     const key = ownKey(kv?.parts.prefix ?? NO_BYTES, stored);
     const keyText = Buffer.from(key).toString();
-    const found = kv?.entryOf(stored, presentIn(failed.found));
+    const found = kv?.entryOf(stored, presentIn(result.found));
     return { committed: false, key, keyText, found, requestId };
   }
 
-  #set(own: Key, more: Partial<Part>): this {
+  /** Adds a check or a write to a key. A later write replaces an earlier one; checks must agree. */
+  #mergePart(own: Key, more: Partial<Part>): this {
     const key = this.#kv.storedKey(own);
     const name = latin1Of(key);
     const earlier = this.#draft.parts.get(name);
@@ -115,7 +119,10 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   }
 }
 
-/** Keys that one transaction has written share their version, so such a check could pass. */
+/**
+ * Rejects an entry that was read from another key. Keys written together share a version, so
+ * comparing versions would miss the mistake.
+ */
 function checkSameKey(stored: Uint8Array, expected: unknown): void {
   const own = (expected as Partial<Entry<unknown>> | undefined)?.key;
   const prefix = namespaceOf(own);
@@ -128,7 +135,8 @@ function checkSameKey(stored: Uint8Array, expected: unknown): void {
   );
 }
 
-function expectOf<V>(expected: Expected<V> = 'absent'): Expect<V> {
+/** Converts any argument that `check` accepts to the form that a compare-and-set uses. */
+function toExpectation<V>(expected: Expected<V> = 'absent'): Expect<V> {
   if (!isObject(expected)) return expected;
   if ('wallMs' in expected) return { version: expected };
   return 'key' in expected ? { version: expected.version } : expected;

@@ -3,6 +3,7 @@ import { ANSWERED } from '../../core/paxos/dedup-table.js';
 import { decodeRecord, type RecordFields } from '../../core/records/record.js';
 import { readVersion, type Version } from '../../core/records/version.js';
 import {
+  asPut,
   checkParts,
   decodeFound,
   encodeTransaction,
@@ -18,93 +19,120 @@ import type { RetryContext } from '../key-queues/retry-context.js';
 import type { TransactionOptions } from './transaction-types.js';
 
 /**
- * A job or an append in a transaction. Its keys depend on what the store holds, such as the length
- * of a stream. So they are worked out anew for each attempt to commit.
+ * A queue job or a stream append inside a transaction. Its keys depend on stored data, such as the
+ * length of the stream, so they are computed again for each attempt.
  */
 export interface Insert {
   readonly connection: Connection;
-  /** Inserts with the same name would make each other fail, so they run one after the other. */
+  /** Inserts with the same name run one at a time, because they would fail each other's checks. */
   readonly conflictsOn: string | undefined;
-  /** The user has asked for its check. If that fails, the transaction does, and is not retried. */
+  /** Whether the application asked for its check. If so, a failure is reported instead of retried. */
   readonly isConditional: boolean;
-  /** `earlier` is the rest of the transaction, which may use the same queue or stream. */
+  /** Computes its parts. `earlier` are those before it, which may use the same queue or stream. */
   parts(earlier: readonly Part[], options: TransactionOptions): Promise<Part[]>;
 }
 
-export interface Committed {
-  /** Undefined if a check has failed. */
-  readonly version: Version | undefined;
+interface Committed {
+  readonly kind: 'committed';
   readonly requestId: string;
-  /** By part: what has failed its check, or what was read. Reads are not answered to a retry. */
-  readonly found: readonly (RecordFields | undefined)[];
-  /** A part whose check has failed, and the record of its key. */
-  readonly failed: { readonly part: Part; readonly found: RecordFields | undefined } | undefined;
+  readonly version: Version;
+  /** By part: the record, if the part only reads. The answer to a retry contains no records. */
+  readonly reads: readonly (RecordFields | undefined)[];
 }
 
-/** Commits. If another transaction aborts this one, it begins anew, with another id and the same age. */
-export async function commitParts(retry: RetryContext, parts: readonly Part[]): Promise<Committed> {
+interface CheckFailed {
+  readonly kind: 'check-failed';
+  readonly requestId: string;
+  readonly part: Part;
+  /** The record that the key of `part` held instead. */
+  readonly found: RecordFields | undefined;
+}
+
+/** A result that is reported to the application. */
+export type FinalOutcome = Committed | CheckFailed;
+
+/** The result under one id. An aborted transaction had no effect, and can run again under a new id. */
+export type CommitOutcome = FinalOutcome | { readonly kind: 'aborted' };
+
+/**
+ * Commits the parts, and starts over whenever the transaction is aborted. Each new id keeps the
+ * original start time, so the transaction eventually is the oldest and wins its conflicts.
+ */
+export async function commitParts(
+  retry: RetryContext,
+  parts: readonly Part[],
+): Promise<FinalOutcome> {
   for (;;) {
-    const result = new PromisedResult<Committed | undefined>();
+    const result = new PromisedResult<CommitOutcome>();
     retry.connection.start(new Commit(retry, parts, retry.next(), result));
-    const committed = await result.promise;
-    if (committed !== undefined) return committed;
+    const outcome = await result.promise;
+    if (outcome.kind !== 'aborted') return outcome;
     await retry.backOff();
   }
 }
 
-/** A transaction under one id. It is retried as a write is. The result is undefined if it was aborted. */
-export class Commit extends ClientOperation<Committed | undefined> {
+/** Sends a transaction under one id. As with any write, retries send the same bytes again. */
+export class Commit extends ClientOperation<CommitOutcome> {
+  /** The parts in the order of the request, which is also the order of the answer. */
   readonly #sent: readonly Part[];
 
   /** Throws INVALID_ARGUMENT if the parts are beyond the limits. */
   constructor(
-    { connection, sinceMs }: RetryContext,
+    { connection, startedWallMs }: RetryContext,
     private readonly parts: readonly Part[],
     plan: Plan,
-    outlet: Outlet<Committed | undefined>,
+    outlet: Outlet<CommitOutcome>,
   ) {
-    const bad = checkParts(parts, sinceMs, connection.limits);
+    const bad = checkParts(parts, startedWallMs, connection.limits);
     if (bad !== undefined) throw bad;
-    // Asking for the outcome takes the right to write the first key, so a written one goes first.
+    // Send written keys first, because `kv.outcome` requires write permission on the first key.
     const sent = parts.toSorted((a, b) => Number(!a.write) - Number(!b.write));
     const { key } = sent[0] as Part;
     const id = connection.stamp();
     super(connection, 'commit', key, plan, outlet);
     this.#sent = sent;
     this.version = id;
-    const ttlMs = Math.min(...parts.map(({ write }) => write?.ttlMs ?? Infinity));
+    const ttlMs = Math.min(...parts.map(({ write }) => asPut(write)?.ttlMs ?? Infinity));
     this.options = withLagLimit(plan, ttlMs);
-    this.record = encodeTransaction(id, { sinceMs, parts: sent });
+    this.record = encodeTransaction(id, { startedWallMs, parts: sent });
   }
 
   protected override succeed(answer: NodeAnswer): void {
-    this.done(answer.result === ANSWERED.never ? undefined : this.#committed(answer));
-  }
-
-  #committed(answer: NodeAnswer): Committed {
-    const parts = this.parts;
-    const version = answer.version && readVersion(answer.version, 0);
-    const records = decodeFound(answer.record).map((record) => record && decodeRecord(record));
-    for (const seen of [version, ...records.map((fields) => fields?.version)])
-      if (seen) this.connection.observe(seen);
-    const found = parts.map((part) => records[this.#sent.indexOf(part)]);
-    const at = found.findIndex((fields) => fields !== undefined);
-    const failed = version ? undefined : { part: parts[at] as Part, found: found[at] };
-    return { version, requestId: this.requestId, found, failed };
+    this.done(this.#decodeOutcome(answer));
   }
 
   protected override fail(error: KvError): void {
-    const isTooOld =
-      error.outcome === 'none' &&
-      (error.code === 'NOT_SUPPORTED' || error.message.startsWith('kind: '));
-    this.outlet.failed(0, isTooOld ? tooOld(error) : error);
+    const needsUpgrade =
+      error.outcome === 'none' && (error.code === 'NOT_SUPPORTED' || isUnknownCallKind(error));
+    this.outlet.failed(0, needsUpgrade ? adviseUpgrade(error) : error);
+  }
+
+  /** Decodes the answer, and advances the connection's clock past every version in it. */
+  #decodeOutcome(answer: NodeAnswer): CommitOutcome {
+    if (answer.result === ANSWERED.never) return { kind: 'aborted' };
+    const { parts, requestId } = this;
+    const version = answer.version && readVersion(answer.version, 0);
+    const records = decodeFound(answer.record).map((record) => record && decodeRecord(record));
+    if (version) this.connection.observe(version);
+    for (const record of records) if (record) this.connection.observe(record.version);
+
+    const byPart = parts.map((part) => records[this.#sent.indexOf(part)]);
+    if (version) return { kind: 'committed', requestId, version, reads: byPart };
+    // After a failed check, the node returns the record of that key only.
+    const at = byPart.findIndex((record) => record !== undefined);
+    return { kind: 'check-failed', requestId, part: parts[at] as Part, found: byPart[at] };
   }
 }
 
-/** Release 0.1.0 and a cluster that is not finalized refuse with one code. Only the text differs. */
-function tooOld(cause: KvError): KvError {
+/** Recognizes how release 0.1.0, which has no transactions, rejects a commit. */
+function isUnknownCallKind(error: KvError): boolean {
+  return error.message.startsWith('kind: ');
+}
+
+/** Builds the error for a node without transactions, or a cluster that has not finalized them. */
+function adviseUpgrade(cause: KvError): KvError {
   const advice = 'Upgrade all nodes, then run kvctl cluster finalize.';
-  const message = cause.message.startsWith('kind: ')
+  const message = isUnknownCallKind(cause)
     ? `${cause.node} runs a release without transactions`
     : cause.message;
   return new KvError('NOT_SUPPORTED', message, { advice, cause });

@@ -15,7 +15,7 @@ import { Draft, type Applied, type Read, type Update } from '../key-queues/draft
 import type { Call, Group, BatchStrategy } from '../key-queues/group.js';
 import type { RetryContext } from '../key-queues/retry-context.js';
 import { exclusively, enqueue } from '../key-queues/key-queues.js';
-import { Commit, commitParts, type Committed, type Insert } from './commit.js';
+import { Commit, commitParts, type CommitOutcome, type Insert } from './commit.js';
 import { expectVersion } from '../requests/expect.js';
 
 /** What keys hold, in their order; undefined where one is absent. */
@@ -40,7 +40,7 @@ export async function readSnapshot(
     const reads = keys.map((key) => ({ key, expect: NO_BYTES, write: undefined }));
     // This commit only reads, so its failure does not matter. A lasting one ends the next reading.
     const read = await commitParts(retry, reads).catch(() => undefined);
-    if (read?.found[0] !== undefined) return read.found.map(presentIn);
+    if (read?.kind === 'committed' && read.reads[0] !== undefined) return read.reads.map(presentIn);
   }
 }
 
@@ -103,9 +103,9 @@ const COMMITS: BatchStrategy<KeysUpdate, Applied> = {
       expect: expectVersion(read.get(name)?.version),
       write: draft.writeOf(name),
     }));
-    const committed = await commitWithExtras(group, draft.writers, parts);
-    if (committed?.version === undefined) await group.backOff();
-    else draft.stored(committed.version);
+    const outcome = await commitWithExtras(group, draft.writers, parts);
+    if (outcome?.kind === 'committed') draft.stored(outcome.version);
+    else await group.backOff();
   },
 };
 
@@ -113,7 +113,7 @@ async function commitWithExtras(
   group: Group<KeysUpdate, Applied>,
   writers: readonly Call<KeysUpdate, Applied>[],
   own: readonly Part[],
-): Promise<Committed | undefined> {
+): Promise<CommitOutcome | undefined> {
   const { retry } = group;
   const guards = writers.flatMap(({ task }) => task.guard ?? []);
   const parts = [...own, ...guards.map(({ part }) => part)];
@@ -121,17 +121,15 @@ async function commitWithExtras(
     const { timeoutMs, signal } = retry.next();
     parts.push(...(await insert.parts(parts, { timeoutMs, signal })));
   }
-  const committed = await exclusively(
+  const outcome = await exclusively(
     retry,
     guards.map(({ name }) => name),
     () =>
-      group.write<Committed | undefined>(
-        writers,
-        (plan, outlet) => new Commit(retry, parts, plan, outlet),
-      ),
+      group.write<CommitOutcome>(writers, (plan, outlet) => new Commit(retry, parts, plan, outlet)),
   );
-  guards.find(({ part }) => part === committed?.failed?.part)?.onFailed();
-  return committed;
+  if (outcome?.kind === 'check-failed')
+    guards.find(({ part }) => part === outcome.part)?.onFailed();
+  return outcome;
 }
 
 export function readOf(fields: RecordFields | undefined): Read | undefined {

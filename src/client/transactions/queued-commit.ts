@@ -6,7 +6,7 @@ import { checkParts, type Part } from '../../core/transactions/transaction.js';
 import type { Group, BatchStrategy } from '../key-queues/group.js';
 import type { RetryContext } from '../key-queues/retry-context.js';
 import { enqueue } from '../key-queues/key-queues.js';
-import { Commit, type Committed, type Insert } from './commit.js';
+import { Commit, type CommitOutcome, type FinalOutcome, type Insert } from './commit.js';
 import { partFor } from './inserts.js';
 import { presentIn } from './multi-key.js';
 import { latin1Of } from '../../core/bytes.js';
@@ -21,10 +21,10 @@ export function queueCommit(
   retry: RetryContext,
   parts: readonly Part[],
   inserts: readonly Insert[],
-): Promise<Committed> {
-  const { connection, sinceMs } = retry;
+): Promise<FinalOutcome> {
+  const { connection, startedWallMs } = retry;
   const hasParts = parts.length > 0 || inserts.length === 0;
-  const bad = hasParts ? checkParts(parts, sinceMs, connection.limits) : undefined;
+  const bad = hasParts ? checkParts(parts, startedWallMs, connection.limits) : undefined;
   if (bad !== undefined) throw bad;
   const names = parts.map(({ key }) => latin1Of(key));
   for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
@@ -37,7 +37,7 @@ export function queueCommit(
  * stale while they wait, and failing them one by one would use up the capacity of the key. So those behind
  * the first share what it finds.
  */
-const BUILT: BatchStrategy<Built, Committed> = {
+const BUILT: BatchStrategy<Built, FinalOutcome> = {
   isCommit: true,
   startBatch: (first) => (next) =>
     next.parts.some((part) => {
@@ -55,15 +55,15 @@ const BUILT: BatchStrategy<Built, Committed> = {
       all.push(...more);
       if (!insert.isConditional) retried.push(...more);
     }
-    const committed = await group.write<Committed | undefined>(
+    const outcome = await group.write<CommitOutcome>(
       [first],
       (plan, outlet) => new Commit(retry, all, plan, outlet),
     );
-    const failed = committed?.failed;
-    if (committed === undefined || (failed && retried.includes(failed.part)))
-      return group.backOff();
-    first.done(committed);
-    if (failed?.found !== undefined) failStale(group, failed.part.key, failed.found);
+    if (outcome === undefined || outcome.kind === 'aborted') return group.backOff();
+    if (outcome.kind === 'committed') return first.done(outcome);
+    if (retried.includes(outcome.part)) return group.backOff();
+    first.done(outcome);
+    if (outcome.found !== undefined) failStale(group, outcome.part.key, outcome.found);
   },
 };
 
@@ -71,13 +71,13 @@ const BUILT: BatchStrategy<Built, Committed> = {
  * Ends the next calls whose check of `key` fails on what it held while this group ran. The first that
  * may commit ends this: it may make the checks behind it true.
  */
-function failStale(group: Group<Built, Committed>, key: Uint8Array, found: RecordFields): void {
+function failStale(group: Group<Built, FinalOutcome>, key: Uint8Array, found: RecordFields): void {
   for (const call of group.calls) {
     const part = partFor(key, call.task.parts);
     const expect = part && decodeExpectation(part.expect);
     if (!expect || meets(presentIn(found), found.changed ?? found.version, expect)) return;
     const version = group.retry.connection.stamp();
     const requestId = formatRequestId({ key, version, isCommit: true });
-    call.done({ version: undefined, requestId, found: [], failed: { part, found } });
+    call.done({ kind: 'check-failed', requestId, part, found });
   }
 }

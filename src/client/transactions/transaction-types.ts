@@ -4,57 +4,69 @@ import type { Entry, Key, PutOptions } from '../options.js';
 import type { AddOptions, Queue } from '../queues/queue-types.js';
 import type { AppendOptions, Stream } from '../streams/stream-types.js';
 
-/** `timeoutMs` covers all attempts together. */
+/** Options for commits and snapshots. `timeoutMs` is the total time for all attempts. */
 export type TransactionOptions = Pick<PutOptions, 'timeoutMs' | 'signal'>;
 
-/** A Kv with values of this type. */
+/** Any Kv whose values have type `V`. */
 export interface KvOf<V> {
-  /** As {@link Kv.getEntry}. */
+  /** See {@link Kv.getEntry}. */
   getEntry(key: Key): Promise<Entry<V> | undefined>;
 }
 
-/** A key of another Kv of the same connection, with its namespace and codec: `[users, '42']`. */
+/**
+ * A key paired with the Kv whose namespace and codec apply to it, such as `[users, '42']`. The Kv
+ * must use the same connection.
+ */
 export type KeyIn<V> = readonly [kv: KvOf<V>, key: Key];
 
-/** The values of these keys, each with the type of its Kv. A bare key has a value of type `V`. */
+/** The value types for a list of keys. A pair uses the type of its Kv, and a bare key uses `V`. */
 export type ValuesOf<Keys extends readonly unknown[], V> = {
   -readonly [At in keyof Keys]: ValueOf<Keys[At], V> | undefined;
 };
 
-/** The type of the value of one such key. */
+/** The value type for one key: the type of its Kv for a pair, or `V` for a bare key. */
 export type ValueOf<K, V> = K extends KeyIn<infer T> ? T : V;
 
 export type Lifetime = Pick<PutOptions, 'ttlMs' | 'expiresAtMs'>;
 
 /**
- * Checks and changes of up to 32 keys, with up to 1 MiB of new values. Nothing is sent before
- * `commit`. Of two changes of a key, the later one counts. Bad arguments throw at once.
+ * Collects checks and changes for up to 32 keys, with up to 1 MiB of new values. Nothing is sent
+ * until `commit`, but invalid arguments throw immediately. If you change a key twice, the last
+ * change wins.
  */
 export interface Transaction<V, Found = V> {
-  /** The same transaction, with the namespace and codec of another Kv of this connection. */
+  /**
+   * Continues this transaction with the namespace and codec of another Kv on the same connection.
+   */
   in<T>(kv: KvOf<T>): Transaction<T, Found | T>;
-  /** The key of the entry must still have its version. An entry of another namespace is refused. */
+  /**
+   * Requires that the entry's key still has the same version. Throws if the entry was read from a
+   * different namespace.
+   */
   check(entry: Entry<unknown>): this;
-  /** The key must hold this. `undefined` means `'absent'`, so any result of a snapshot will do. */
+  /**
+   * Requires that the key matches `expected`. `undefined` means `'absent'`, so you can pass any
+   * result of `snapshot` directly.
+   */
   check(key: Key, expected: Version | Expect<V> | Entry<unknown> | undefined): this;
-  /** Stores the value, if the transaction commits. */
+  /** Stores a value when the transaction commits. */
   put(key: Key, value: V, options?: Lifetime): this;
-  /** Deletes the key, if the transaction commits. */
+  /** Deletes a key when the transaction commits. */
   delete(key: Key): this;
-  /** As `queue.add`, if the transaction commits. Counts as one key, or as two with an `id`. */
+  /** Adds a job when the transaction commits. Counts as one key, or two if the job has an `id`. */
   add<T>(queue: Queue<T>, data: T, options?: AddOptions): this;
-  /** As `stream.append`, if the transaction commits. `expected` is a check. Counts as one key. */
+  /** Appends events when the transaction commits. `expected` acts as a check. Counts as one key. */
   append<E>(
     stream: Stream<E>,
     events: readonly E[],
     options?: Pick<AppendOptions, 'expected'>,
   ): this;
   /**
-   * If all checks hold, makes all changes at one moment. Otherwise makes none.
+   * Applies all changes atomically if every check passes, and otherwise applies none.
    *
-   * Retries never apply it twice. If it rejects with an unknown outcome, `kv.outcome` takes the
-   * error's `requestId`. Calling `commit` again begins another transaction.
-   * @throws NOT_SUPPORTED until the upgrade of the cluster is final.
+   * Automatic retries never apply a transaction twice, but calling `commit` again starts a new one.
+   * If the call rejects with the outcome `unknown`, pass the error's `requestId` to `kv.outcome`.
+   * @throws NOT_SUPPORTED until the cluster upgrade is finalized.
    */
   commit(options?: TransactionOptions): Promise<CommitResult<Found>>;
 }
@@ -62,36 +74,46 @@ export interface Transaction<V, Found = V> {
 export type CommitResult<V> =
   | {
       readonly committed: true;
-      /** The new version of all keys that were changed. */
+      /** The new version of every changed key. */
       readonly version: Version;
       readonly requestId: string;
     }
   | {
       readonly committed: false;
-      /** A key whose check has failed, as it was given. For an append, a whole key of its stream. */
+      /** The key of a failed check, as you passed it. For an append, a full key of the stream. */
       readonly key: Uint8Array;
-      /** The key for people to read. Bytes that are not UTF-8 become U+FFFD. */
+      /** The key as a string for display. Invalid UTF-8 is replaced with U+FFFD. */
       readonly keyText: string;
-      /** What the key holds; undefined if it is absent, and for an append. */
+      /**
+       * The key's current entry. Undefined if the key does not exist or the check was for an
+       * append.
+       */
       readonly found: Entry<V> | undefined;
       readonly requestId: string;
     };
 
 export interface AtomicTogetherOptions extends AtomicOptions {
   /**
-   * Lets calls that have only some keys in common share a transaction, such as orders of one item.
-   * The keys of one call may then get different versions: use `versions`. Default: false.
+   * Allows calls with partly overlapping keys, such as orders for the same item, to be combined
+   * into one transaction. The keys of one call may then have different versions, which are listed
+   * in `versions`. Default: false.
    */
   readonly shareCommit?: boolean | undefined;
 }
 
-/** The result of `kv.atomic` over several keys. */
+/** The result of a multi-key `kv.atomic` call. */
 export interface UpdatedTogether<V, Values = (V | undefined)[]> {
-  /** What the keys hold now, in their order. */
+  /** The values after the update, in the order of the keys you passed. */
   readonly values: Values;
-  /** The version of each of these values, for checks; undefined if a key was absent and still is. */
+  /**
+   * The version of each value, for use in later checks. Undefined for a key that existed neither
+   * before nor after.
+   */
   readonly versions: (Version | undefined)[];
-  /** The new version of the keys that were changed, with `shareCommit` their lowest; undefined if none was. */
+  /**
+   * The new version of the changed keys, or undefined if nothing changed. With `shareCommit`, the
+   * lowest of their versions.
+   */
   readonly version: Version | undefined;
   readonly changed: boolean;
 }

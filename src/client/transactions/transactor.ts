@@ -1,6 +1,11 @@
 import { invalidArgument } from '../../core/errors.js';
 import type { RecordFields } from '../../core/records/record.js';
-import { checkKeyCount, type PartWrite } from '../../core/transactions/transaction.js';
+import {
+  checkKeyCount,
+  type PartWrite,
+  type PutWrite,
+  type ValueWithExpiry,
+} from '../../core/transactions/transaction.js';
 import { checkSynchronous, typeOf } from '../codec.js';
 import { ownKey, storedKey } from '../keys.js';
 import type { Entry, Key } from '../options.js';
@@ -37,7 +42,7 @@ export class Transactor<V> {
     const { connection, profile } = this.parts;
     const { timeoutMs, signal } = options;
     const plan = planRequest(profile.write, { consistency: 'LINEARIZABLE', timeoutMs, signal });
-    connection.checkOpen();
+    connection.checkOpen(plan.isStep);
     return connection.window.during(() => work(new RetryContext(connection, plan)));
   }
 
@@ -69,13 +74,13 @@ export class Transactor<V> {
     checkFlag('shareCommit', shareCommit);
     checkFlag('keepTtl', keepTtl);
     let values: unknown[] = [];
-    const change = (held: Held) => {
+    const change = (held: Held): (PartWrite | undefined)[] => {
       const current = stored.map((key, at) => ownerAt(at).valueIn(held[at], key));
       values = checkedValues(update(current), stored.length);
       return held.map((fields, at) => {
         const value = values[at];
-        if (value === undefined) return fields && {};
-        const write = ownerAt(at).writeOf(value, lifetimeAfter(fields, ttlMs, keepTtl));
+        if (value === undefined) return fields && { kind: 'delete' };
+        const write = ownerAt(at).encodePut(value, lifetimeAfter(fields, ttlMs, keepTtl));
         const setsExpiry = ttlMs !== undefined && !(keepTtl && expires(fields));
         // By bytes, because `update` may have changed the object that it was given.
         const isSame = fields?.value && Buffer.compare(write.value, fields.value) === 0;
@@ -102,14 +107,19 @@ export class Transactor<V> {
     return storedKey(this.parts.prefix, key, this.parts.connection.limits);
   }
 
-  /** Copies the value: the caller may change its bytes before they are sent. */
-  writeOf(value: V, lifetime: Lifetime = {}): PartWrite & { readonly value: Uint8Array } {
+  /** Encodes a put. It copies the value, because the caller may change its bytes before they are sent. */
+  encodePut(value: V, lifetime: Lifetime = {}): PutWrite {
     const { ttlMs, expiresAtMs } = lifetimeOf(lifetime);
-    return { value: Buffer.from(encodeValue(this.parts.codec, value)), ttlMs, expiresAtMs };
+    return {
+      kind: 'put',
+      value: Buffer.from(encodeValue(this.parts.codec, value)),
+      ttlMs,
+      expiresAtMs,
+    };
   }
 
   /** Decodes a copy: a codec may hand out the bytes themselves, and the caller may change them. */
-  valueIn(held: PartWrite | undefined, key: Uint8Array): V | undefined {
+  valueIn(held: ValueWithExpiry | undefined, key: Uint8Array): V | undefined {
     return held?.value && decodeValue(this.parts.codec, Buffer.from(held.value), key);
   }
 

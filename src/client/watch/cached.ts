@@ -7,13 +7,13 @@ import { callGuarded, guardedController } from '../reason.js';
 import { decodeValue } from '../requests/entry.js';
 import { checkOptions, KNOWN } from '../requests/known-options.js';
 import { checkFunction, checkInteger, isObject } from '../requests/request-options.js';
-import type { Cached, CachedOptions, Change } from './change.js';
+import type { Cached, CachedOptions, WatchChange } from './change.js';
 
 /**
- * Expiring delivers no change, so the copy looks for it: often if `onChange` must be told, and
- * otherwise only to free memory. A timer set for the moment would miss a jump of the clock.
+ * Reads hide a value as soon as the local clock says that it has expired, and `onChange` must agree
+ * with them. So the copy checks this often. A timer set for the moment would miss a jump of the clock.
  */
-const [TELL_MS, SWEEP_MS] = [100, 10_000];
+const SWEEP_MS = 100;
 const MAX_START_MS = 86_400_000;
 
 interface Held<V> {
@@ -25,7 +25,7 @@ interface Held<V> {
   decoded?: V;
 }
 
-type Changes = AsyncIterableIterator<Change<Uint8Array>>;
+type Changes = AsyncIterableIterator<WatchChange<Uint8Array>>;
 
 /** Resolves when the copy is complete. `kv` has the keys of `parts`. */
 export async function cachedOf<V>(
@@ -38,7 +38,7 @@ export async function cachedOf<V>(
   const { prefix, gte, lt, key, consistency, signal, timeoutMs, onChange } = options;
   if (timeoutMs !== undefined) checkInteger('timeoutMs', timeoutMs, 1, MAX_START_MS);
   if (onChange !== undefined) checkFunction('onChange', onChange);
-  const changes = kv.watch({ prefix, gte, lt, key, consistency, signal }) as Changes;
+  const changes = kv.watch({ prefix, gte, lt, key, consistency, signal, expiry: true }) as Changes;
   const cache = new Cache(changes, parts, onChange);
   let cancelTimer: (() => void) | undefined;
   await new Promise<void>((resolve, reject) => {
@@ -56,7 +56,7 @@ class Cache<V> implements Cached<V> {
   resolved = 0;
   /**
    * The local clock may be ahead for a while. So a value that has expired is only hidden, until the
-   * time of the nodes (`resolved`) has passed its expiry too.
+   * watch reports its expiry.
    */
   #entries = new Map<string, Held<V>>();
   /** A sweep before this time would find nothing to do. */
@@ -77,8 +77,8 @@ class Cache<V> implements Cached<V> {
   async follow(onResolved: () => void): Promise<void> {
     // After a reset, readers keep the old map until the new one is complete.
     let entries = new Map<string, Held<V>>();
-    const everyMs = this.#onChange === undefined ? SWEEP_MS : TELL_MS;
-    const stopSweeps = this.#parts.connection.timers.every(everyMs, () => this.#sweep());
+    const stopSweeps =
+      this.#onChange && this.#parts.connection.timers.every(SWEEP_MS, () => this.#sweep());
     try {
       for await (const change of this.#changes) {
         if (change.type === 'reset') {
@@ -104,7 +104,7 @@ class Cache<V> implements Cached<V> {
       this.#ended.abort(error);
       throw error;
     } finally {
-      stopSweeps();
+      stopSweeps?.();
     }
   }
 
@@ -202,8 +202,7 @@ class Cache<V> implements Cached<V> {
     this.#entries.forEach((held, key) => {
       const { expiresAtMs = Infinity } = held;
       const isAlive = expiresAtMs > nowMs;
-      if (!isAlive && expiresAtMs <= this.resolved) this.#entries.delete(key);
-      else this.#sweepInTimeFor(held, nowMs);
+      this.#sweepInTimeFor(held, nowMs);
       if (held.isKnown !== isAlive) this.#tell(key, held);
     });
   }

@@ -2,63 +2,92 @@ import type { Version } from '../../core/records/version.js';
 import type { Entry, Key } from '../options.js';
 
 export interface WatchOptions {
-  /** The keys that start with this. Default, without `gte`, `lt` and `key`: all keys. */
+  /** Watches keys with this prefix. Default: all keys, unless `gte`, `lt` or `key` is set. */
   readonly prefix?: Key | undefined;
-  /** Instead of `prefix`: the lowest key. Default: no bound. */
+  /** The inclusive lower bound of a range, as an alternative to `prefix`. Default: unbounded. */
   readonly gte?: Key | undefined;
-  /** Instead of `prefix`: the first key after the range. Default: no bound. */
+  /** The exclusive upper bound of a range, as an alternative to `prefix`. Default: unbounded. */
   readonly lt?: Key | undefined;
-  /** Instead of a range: one key. Default: none. */
+  /** Watches a single key instead of a range. Default: none. */
   readonly key?: Key | undefined;
   /**
-   * - `'everything'`, the default: a `reset`, the keys that are there, and then changes.
-   * - `'now'`: only changes. No write is missed that begins after the first `resolved`.
-   * - the `token` of a change of the same keys: what came after it, perhaps with repeats.
+   * Where to start. `'everything'` (the default) delivers a `reset`, the existing keys, and then
+   * changes. `'now'` delivers only changes, including all that start after the first `resolved`.
+   * A `token` from a watch of the same keys resumes after that event, possibly with duplicates.
    */
   readonly from?: 'everything' | 'now' | (string & {}) | undefined;
-  /** Leaves out the values. Default: false. */
+  /** Omits values from the events. Default: false. */
   readonly keysOnly?: boolean | undefined;
   /**
-   * ONE costs less, but versions of a key may go back, and a delivered write may still be lost.
-   * Default: QUORUM, whatever the defaults of the Kv are.
+   * The consistency level. ONE is cheaper, but a key's versions may go backward and a delivered
+   * write may later be lost. Default: QUORUM, regardless of the Kv's setting.
    */
   readonly consistency?: 'QUORUM' | 'ONE' | undefined;
-  /** Ends the watch, which then rejects with CANCELLED. Default: none. */
+  /** Cancels the watch, which throws CANCELLED. Default: none. */
   readonly signal?: AbortSignal | undefined;
 }
 
-/** What a watch delivers. */
+export interface ExpiryWatchOptions extends WatchOptions {
+  /** Sends an `expire` event when a value delivered by this watch expires. Default: false. */
+  readonly expiry: boolean | undefined;
+}
+
+/** What a watch with any options delivers. */
+export type WatchChange<V> = Change<V> | ExpireChange;
+
+/** An event delivered by a watch. */
 export type Change<V> = PutChange<V> | DeleteChange | ResetChange | ResolvedChange;
 
 interface Resumable {
-  /** Save it once this change is handled. A watch with it as `from` misses nothing that follows. */
+  /**
+   * The resume token. Save it after processing this event, and pass it as `from` to continue
+   * without missing later changes.
+   */
   readonly token: string;
 }
 
-/** The newest value of a key. If the codec cannot decode it, reading `value` throws. */
+/** Reports the latest value of a key. Reading `value` throws if the codec cannot decode it. */
 export interface PutChange<V> extends Resumable, Omit<Entry<V>, 'receipt'> {
   readonly type: 'put';
 }
 
-/** The key is gone. It may be one that was never delivered. */
+/** Reports a deleted key. The watch may never have delivered a value for it. */
 export interface DeleteChange extends Resumable, Pick<Entry<unknown>, 'key' | 'keyText'> {
   readonly type: 'delete';
   /**
-   * Nodes forget the version of a delete after some minutes. Then this is the last one that the
-   * watch remembers of the key, or else zero.
+   * The version of the delete. Nodes discard it after a few minutes; after that, this is the last
+   * version that the watch remembers for the key, or zero.
    */
   readonly version: Version;
 }
 
-/** Forget everything: all keys come anew. One that has not come by the next `resolved` is gone. */
+/**
+ * Reports that a value delivered by this watch expired without being renewed. Requires the `expiry`
+ * option. It arrives just before the first `resolved` event at or after `expiresAtMs`.
+ */
+export interface ExpireChange extends Resumable, Pick<Entry<unknown>, 'key' | 'keyText'> {
+  readonly type: 'expire';
+  /** The version of the expired value. */
+  readonly version: Version;
+  /** The expiry time in Unix milliseconds. */
+  readonly expiresAtMs: number;
+}
+
+/**
+ * Tells you to discard your state, because the watch is about to deliver all keys again. A key that
+ * has not arrived by the next `resolved` event no longer exists.
+ */
 export interface ResetChange extends Resumable {
   readonly type: 'reset';
 }
 
-/** Every write acknowledged at QUORUM or above before `atMs` has been delivered, or a newer one. */
+/**
+ * Confirms that every write acknowledged at QUORUM or above before `atMs` has been delivered, or
+ * superseded by a delivered write.
+ */
 export interface ResolvedChange extends Resumable {
   readonly type: 'resolved';
-  /** Milliseconds since 1970, by the clock of a node. */
+  /** The time in Unix milliseconds, according to a node's clock. */
   readonly atMs: number;
 }
 
@@ -67,39 +96,42 @@ export interface CachedOptions<V = unknown> extends Omit<
   'from' | 'keysOnly' | 'signal'
 > {
   /**
-   * How long to wait for the copy to be complete, 1 to 86,400,000. Then the call rejects with
-   * TIMED_OUT. It has no effect later. Default: no limit.
+   * The timeout for the initial load only, 1 to 86,400,000. If it elapses, the call rejects with
+   * TIMED_OUT. Default: no limit.
    */
   readonly timeoutMs?: number | undefined;
-  /** Ends the copy, also long after its start, which `timeoutMs` does not. Default: none. */
+  /** Stops the copy at any time, during or after the initial load. Default: none. */
   readonly signal?: AbortSignal | undefined;
   /**
-   * Called when the copy has got a new value of `key`, or with undefined when the key is deleted
-   * or, within 100 ms, has expired. Not called for the keys of the start. If it fails, the process
-   * emits a warning, and the copy goes on. Default: none.
+   * Called for each change after the initial load. `value` is undefined if the key was deleted or
+   * has expired; expiry is reported within 100 ms. If the callback fails, the SDK emits a process
+   * warning and keeps updating the copy. Default: none.
    */
   readonly onChange?: ((key: string, value: V | undefined) => unknown) | undefined;
 }
 
 /**
- * A copy of some keys in this process, which follows the cluster. While the cluster cannot be
- * reached it answers as before, and `resolved` says how old that is. Expired values are left out,
- * and so are keys that are not UTF-8 text. Each read decodes anew, so you may change what you get.
+ * An in-memory copy of a key range that updates automatically. During an outage it serves its last
+ * state, and `resolved` shows how old that is. It omits expired values and keys that are not valid
+ * UTF-8. Every read decodes a new value, which you are free to modify.
  *
- * If the `signal` option, an error or the end of the connection has ended the copy, reads throw a
- * KvError. After its own `close` it keeps its last state.
+ * Reads throw a KvError once the copy has been stopped by the `signal` option, an error or a closed
+ * connection. After you call its own `close`, it keeps serving its last state.
  */
 export interface Cached<V> extends Iterable<[string, V]>, AsyncDisposable {
-  /** The value in the copy; undefined if the key is absent. Asks no node. */
+  /** Returns the cached value, or undefined if the key does not exist. Sends no request. */
   get(key: string): V | undefined;
-  /** Whether the copy has the key. Asks no node. */
+  /** Returns whether the key is in the copy. Sends no request. */
   has(key: string): boolean;
-  /** Counts the keys one by one. */
+  /** The number of keys. Computing it takes linear time. */
   readonly size: number;
-  /** The copy has every write acknowledged at QUORUM or above before this time, in ms since 1970. */
+  /**
+   * A time in Unix milliseconds. The copy includes every write acknowledged at QUORUM or above
+   * before it.
+   */
   readonly resolved: number;
-  /** Fires when it no longer follows the cluster. Its reason says why. */
+  /** Aborted when the copy stops updating. The abort reason gives the cause. */
   readonly signal: AbortSignal;
-  /** Stops following. */
+  /** Stops updating the copy. */
   close(): Promise<void>;
 }

@@ -4,8 +4,9 @@ import { nameOfKey } from '../../core/watch/range-table.js';
 import type { ScannedRecord } from '../bulk/scan.js';
 import { decodeValue, setKeyText } from '../requests/entry.js';
 import type { KeyspaceParts } from '../sessions/session-kv.js';
-import type { Change } from './change.js';
+import type { WatchChange } from './change.js';
 import { Delivered } from './delivered.js';
+import { Expiries } from './expiries.js';
 import type { FeedPage } from './feed.js';
 import { ownKey } from '../keys.js';
 
@@ -20,7 +21,7 @@ class KeyChange {
   declare expiresAtMs?: number;
 
   constructor(
-    readonly type: 'put' | 'delete',
+    readonly type: 'put' | 'delete' | 'expire',
     readonly key: Uint8Array,
     readonly version: Version,
     public token: string,
@@ -34,34 +35,46 @@ export class Changes<V> {
   #recent = new Delivered();
   #earlier = new Delivered();
   #resolvedMs = 0;
+  #expiries: Expiries<{ version: Version; expiresAtMs: number }> | undefined;
 
   constructor(private readonly parts: KeyspaceParts<V>) {}
+
+  reportExpiry(): void {
+    this.#expiries = new Expiries();
+  }
 
   /**
    * A page has one token. Only its last change may carry it, and the others carry that of the page
    * before: whoever continues from those gets repeats, but misses nothing.
    */
-  of({ reset, records, before, after, resolvedMs: atMs }: FeedPage): Change<V>[] {
-    const changes: Change<V>[] = [];
+  of({ reset, records, before, after, resolvedMs: atMs }: FeedPage): WatchChange<V>[] {
+    const changes: WatchChange<V>[] = [];
     if (reset) {
       this.#recent = new Delivered();
       this.#earlier = new Delivered();
       this.#resolvedMs = 0;
-      changes.push({ type: 'reset', token: before });
+      this.#expiries?.clear();
+      changes.push({ type: 'reset', token: before() });
     }
     let last: KeyChange | undefined;
     for (const record of records) {
-      const change = this.#changeOf(record, before);
+      const change = this.#changeOf(record, before());
       if (change === undefined) continue;
-      changes.push(change as Change<V>);
+      changes.push(change as WatchChange<V>);
       last = change;
     }
-    if (last !== undefined) last.token = after;
+    if (last !== undefined) last.token = after();
     // If the clocks were set back, the last time must not hold back all later ones.
     if (this.#resolvedMs > this.parts.connection.wallMs() + RESOLVED_STEP_MS) this.#resolvedMs = 0;
     if (atMs >= this.#resolvedMs + RESOLVED_STEP_MS) {
       this.#resolvedMs = atMs;
-      changes.push({ type: 'resolved', atMs, token: after });
+      this.#expiries?.takeExpired(atMs, (name, { version, expiresAtMs }) => {
+        const key = ownKey(this.parts.prefix, Buffer.from(name, 'latin1'));
+        const change = new KeyChange('expire', key, version, after());
+        change.expiresAtMs = expiresAtMs;
+        changes.push(change as WatchChange<V>);
+      });
+      changes.push({ type: 'resolved', atMs, token: after() });
     }
     return changes;
   }
@@ -83,9 +96,13 @@ export class Changes<V> {
     this.#recent.set(name, type, version);
 
     const change = new KeyChange(type, ownKey(this.parts.prefix, key), version, token);
+    this.#expiries?.delete(name);
     if (type === 'delete') return change;
     const expiresAtMs = expiryOf(record);
-    if (expiresAtMs !== undefined) change.expiresAtMs = expiresAtMs;
+    if (expiresAtMs !== undefined) {
+      change.expiresAtMs = expiresAtMs;
+      this.#expiries?.set(name, { version, expiresAtMs });
+    }
     try {
       change.value = fields && decodeValue(this.parts.codec, fields.value, key);
     } catch (error) {

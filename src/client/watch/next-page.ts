@@ -5,57 +5,37 @@ import {
   intersection,
   isSubset,
   overlap,
-  sharedPartitions,
-  type PartitionSet,
 } from '../../core/cluster/partition-set.js';
-import { createPlacement } from '../../core/cluster/placement.js';
 import { KvError } from '../../core/errors.js';
 import {
   decodeResumeToken,
-  nodeHashOf,
+  encodeResumeToken,
   type Cursor,
-  type WatchScope,
 } from '../../core/watch/resume-token.js';
-import type { NodeScan, NodeWatch, Welcome } from '../../io/messages/link.js';
-import { verifiedPage, type ScannedRecord } from '../bulk/scan.js';
+import type { NodeWatch, Welcome } from '../../io/messages/link.js';
+import { verifiedPage } from '../bulk/scan.js';
 import { PageAttempts } from '../requests/page-attempts.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Connection } from '../connection.js';
+import {
+  hasWatchGroups,
+  HUNG_MS,
+  PAGE_SIZE,
+  replicasOf,
+  WAIT_MS,
+  type Replica,
+  type WatchPart,
+  type WatchPlan,
+  type WatchStep,
+} from './watch-part.js';
+import { watchesOf } from './watches.js';
 
-/** A node answers after this time even if nothing has changed. So a call that is lost is noticed. */
-export const WAIT_MS = 1_000;
-export const HUNG_MS = 2_250;
 /** Before a watch resets, the nodes that could continue it get this long to come back. */
 const RESET_DELAY_MS = 5_000;
-const PAGE_SIZE = 1_000;
+/** Replicas admit scans by their limit. Most ranges are small, so a low one lets more start at once. */
+const FIRST_PAGE_SIZE = 64;
 /** Failures that no other node and no later attempt can cure. */
 const FINAL = new Set<string>(['INVALID_ARGUMENT', 'FORBIDDEN', 'UNAUTHENTICATED']);
-
-export interface WatchPlan extends WatchScope, Pick<NodeScan, 'level' | 'keysOnly' | 'timeoutMs'> {
-  readonly partitions: PartitionSet;
-}
-
-/** Some partitions of a watch, which one node feeds at a time. */
-export interface WatchPart {
-  readonly cursor: Cursor;
-  /** The cursor, encoded. */
-  readonly token: Uint8Array;
-  /** 0 until a node has told a resolved timestamp. */
-  readonly resolvedMs: number;
-  /** The node that is asked first. */
-  readonly feeder?: NodeState | undefined;
-  /** The nodes that have failed since the last page. The latest has the highest number. */
-  readonly failures?: ReadonlyMap<string, number>;
-}
-
-export type WatchStep =
-  | { readonly kind: 'page'; readonly records: readonly ScannedRecord[]; readonly next: WatchPart }
-  /** The best node has only these of the partitions. */
-  | ({ readonly kind: 'split'; readonly partitions: PartitionSet } & Required<
-      Pick<WatchPart, 'feeder' | 'failures'>
-    >)
-  /** No node can continue. */
-  | { readonly kind: 'forgotten' };
 
 /** Asks node after node for the next page of a part. Rejects when `signal` fires. */
 export function nextPage(
@@ -73,10 +53,7 @@ export function nextPage(
 
 const ENDLESS = { zone: '', timeoutMs: Infinity };
 
-/**
- * Only some nodes can continue a watch, so a {@link Search} chooses them and takes their refusals.
- * These cost no retry budget: all watches of a node fail at once, and would leave none for requests.
- */
+/** Only some nodes can continue a watch, so a {@link Search} chooses them and takes their refusals. */
 class WatchPage extends PageAttempts<WatchStep> {
   /** Not needed while the feeder answers. */
   #search: Search | undefined;
@@ -95,6 +72,23 @@ class WatchPage extends PageAttempts<WatchStep> {
     return !this.#hasFailed && this.pauses === 0;
   }
 
+  readonly #retry = (): void => {
+    try {
+      this.retry(this.connection.nowMs());
+    } catch (error) {
+      this.fail(error);
+    }
+  };
+
+  override wake(): void {
+    watchesOf(this.connection).retries.add(this.#retry);
+  }
+
+  override fail(error: unknown): void {
+    watchesOf(this.connection).retries.delete(this.#retry);
+    super.fail(error);
+  }
+
   protected override route(): NodeState | undefined {
     const { connection, part } = this;
     if (this.#isFirstTry && part.feeder?.open === true) return part.feeder;
@@ -109,67 +103,80 @@ class WatchPage extends PageAttempts<WatchStep> {
     const { connection, plan, part } = this;
     const split = this.#search?.splitFor(feeder);
     if (split !== undefined) return this.done(split);
-    const mayLeave = () => hasSuccessor(connection, feeder, part.cursor);
+    const shared = watchesOf(connection).on(feeder);
+    const mayLeave = () => shared.health.noteLag() && shared.health.hasSuccessor(part.cursor);
+    const request = this.#request();
     const answer = await connection.lagging.hold(feeder, plan.gte, call, mayLeave, (unwanted) =>
-      connection.watchLinks.to(feeder).page(this.#request(), unwanted),
+      request.waitMs > 0
+        ? connection.watchLinks.to(feeder).page(request, unwanted)
+        : shared.askInTurn(plan, part, request, unwanted),
     );
     if (this.hasEnded) return;
+    if (answer === 'join') {
+      const { cursor, resolvedMs } = part;
+      this.done({
+        kind: 'page',
+        records: [],
+        next: { mode: 'grouped', cursor, resolvedMs, feeder },
+      });
+      return watchesOf(connection).retries.noteSuccess();
+    }
     if (answer.kind !== 'page') {
       if (FINAL.has(answer.code))
         throw new KvError(answer.code, answer.message, { node: feeder.name });
       return this.#failed(feeder, answer.code);
     }
+    shared.health.notePage();
     const page = verifiedPage(answer, plan.keysOnly);
     const cursor = decodeResumeToken(plan, answer.token);
     if (!('records' in page) || cursor === undefined) return this.#failed(feeder, 'RECORD_CORRUPT');
     const resolvedMs = answer.resolvedMs || part.resolvedMs;
-    const next = { cursor, token: Buffer.from(answer.token), resolvedMs, feeder };
-    this.done({ kind: 'page', records: page.records, next });
+    const mode = this.#modeAfter(feeder, cursor, page.records.length);
+    this.done({ kind: 'page', records: page.records, next: { mode, cursor, resolvedMs, feeder } });
+    if (request.waitMs === 0) watchesOf(connection).retries.noteSuccess();
+  }
+
+  /** A part that has left its group stays alone until a poll finds no changes. */
+  #modeAfter(feeder: NodeState, cursor: Cursor, records: number): WatchPart['mode'] {
+    if (cursor.scan !== undefined) return 'starting';
+    const isBusy = records >= (this.part.mode === 'alone' ? 1 : PAGE_SIZE);
+    return isBusy || !hasWatchGroups(feeder) ? 'alone' : 'grouped';
   }
 
   #failed(node: NodeState, code: string): void {
     const { connection } = this;
     this.#search ??= new Search(connection, this.part);
+    // The first STALE of a node is progress: it is healthy, and the search has one candidate less.
+    const isProgress = code === 'STALE' && !this.#search.wasRefusedBy(node);
+    if (isProgress) watchesOf(connection).retries.noteSuccess();
     if (this.#search.failed(node, code)) return this.done({ kind: 'forgotten' });
     const wasFirstTry = this.#isFirstTry;
     this.#hasFailed = true;
-    if (wasFirstTry) this.retry(connection.nowMs());
+    if (wasFirstTry || isProgress) this.retry(connection.nowMs());
     else this.pause(connection.nowMs());
   }
 
   #request(): NodeWatch {
     const { gte, lt, level, keysOnly, timeoutMs } = this.plan;
-    const { cursor, token, resolvedMs, feeder } = this.part;
+    const { cursor, mode } = this.part;
     return {
       kind: 'watch',
       gte,
       lt,
       level,
       keysOnly,
-      token,
+      token: encodeResumeToken(this.plan, cursor),
       timeoutMs:
         this.#isFirstTry && cursor.scan === undefined ? HUNG_MS : Math.max(timeoutMs, HUNG_MS),
       fromNow: this.fromNow,
-      waitMs: resolvedMs === 0 && feeder === undefined ? 0 : WAIT_MS,
+      waitMs: mode === 'alone' && this.#search === undefined ? WAIT_MS : 0,
       partitions: cursor.partitions,
-      limit: PAGE_SIZE,
+      limit: cursor.positions.size === 0 ? FIRST_PAGE_SIZE : PAGE_SIZE,
       reverse: false,
       zone: '',
       traceparent: NO_BYTES,
     };
   }
-}
-
-/** Whether a healthy node could continue from `cursor`. If not, leaving the feeder means a reset. */
-function hasSuccessor(connection: Connection, feeder: NodeState, { positions }: Cursor): boolean {
-  const nowMs = connection.nowMs();
-  return connection.map.nodes.some(
-    (node) =>
-      node !== feeder &&
-      node.open &&
-      !node.isAvoided(nowMs) &&
-      (positions.size === 0 || positions.has(nodeHashOf(node.name))),
-  );
 }
 
 /** The search for a node that can feed a part. */
@@ -178,7 +185,7 @@ class Search {
   /** The member list by which nodes are chosen. */
   readonly welcome: Welcome;
   /** The replicas of the part, with its partitions that they have. */
-  readonly #replicas = new Map<string, PartitionSet>();
+  readonly #replicas = new Map<string, Replica>();
   /** The nodes whose last answer was STALE or NOT_SUPPORTED. */
   readonly #refusals = new Map<string, string>();
   #resetAtMs = Infinity;
@@ -191,8 +198,9 @@ class Search {
     this.#failures = new Map(part.failures);
     this.welcome = connection.map.welcome as Welcome;
     const { partitions } = part.cursor;
-    for (const [id, held] of partitionsByMember(this.welcome)) {
-      if (overlap(held, partitions)) this.#replicas.set(id, intersection(held, partitions));
+    for (const { id, hash, partitions: held } of replicasOf(this.welcome)) {
+      if (overlap(held, partitions))
+        this.#replicas.set(id, { id, hash, partitions: intersection(held, partitions) });
     }
   }
 
@@ -203,8 +211,12 @@ class Search {
     return { kind: 'split', partitions, feeder, failures: this.#failures };
   }
 
-  #heldBy(node: NodeState): PartitionSet {
-    return this.#replicas.get(node.name) as PartitionSet;
+  #heldBy(node: NodeState): Replica['partitions'] {
+    return (this.#replicas.get(node.name) as Replica).partitions;
+  }
+
+  wasRefusedBy({ name }: NodeState): boolean {
+    return this.#refusals.has(name);
   }
 
   /** Throws if nodes have refused the identity for `timeoutMs`. A revoked name would wait for ever. */
@@ -220,7 +232,7 @@ class Search {
     throw new KvError(code, `no node is connected: ${connection.unreachable()}`);
   }
 
-  /** Chance decides between equally good nodes, which spreads watches over the cluster. */
+  /** Chance decides between equally good nodes: per connection if they share polls, else per watch. */
   best(): NodeState | undefined {
     const nowMs = this.connection.nowMs();
     const ranked = this.connection.map.nodes
@@ -231,7 +243,9 @@ class Search {
         doubts:
           Number(node.isAvoided(nowMs) || node.quarantined) + Number(!this.#isNamed(node.name)),
         held: countPartitions(this.#heldBy(node)),
-        chance: this.connection.anyHash(),
+        chance: hasWatchGroups(node)
+          ? watchesOf(this.connection).on(node).rank
+          : this.connection.anyHash(),
       }))
       .sort(
         (a, b) =>
@@ -268,19 +282,6 @@ class Search {
   }
 
   #isNamed(nodeId: string): boolean {
-    return this.part.cursor.positions.has(nodeHashOf(nodeId));
+    return this.part.cursor.positions.has((this.#replicas.get(nodeId) as Replica).hash);
   }
-}
-
-const placed = new WeakMap<Welcome, ReadonlyMap<string, PartitionSet>>();
-
-/** Computed once for each member list. */
-function partitionsByMember(welcome: Welcome): ReadonlyMap<string, PartitionSet> {
-  let byMember = placed.get(welcome);
-  if (byMember === undefined) {
-    const placement = createPlacement(welcome.members, welcome.replicationFactor);
-    byMember = new Map(welcome.members.map(({ id }) => [id, sharedPartitions(placement, id)]));
-    placed.set(welcome, byMember);
-  }
-  return byMember;
 }

@@ -3,7 +3,7 @@ import type { NodeState } from '../routing/node-state.js';
 
 /**
  * A second link to each node that feeds a watch. A link sends a call at once only if no other is
- * under way, so a waiting call would slow down all requests on the first one.
+ * in flight, so a waiting call would slow down all requests on the first one.
  */
 export class WatchLinks {
   readonly #links = new Map<NodeState, Link>();

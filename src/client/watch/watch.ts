@@ -10,13 +10,14 @@ import { keyAfter } from '../../core/scans/key-range.js';
 import { rangeOf } from '../bulk/scan-range.js';
 import { storedKey } from '../keys.js';
 import { rethrowWithCallerStack } from '../requests/caller-stack.js';
-import { checkSignal } from '../requests/request-options.js';
+import { checkFlag, checkSignal } from '../requests/request-options.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { KeyspaceParts } from '../sessions/session-kv.js';
-import type { Change, WatchOptions } from './change.js';
+import type { ExpiryWatchOptions, WatchChange } from './change.js';
 import { Changes } from './changes.js';
 import { badFrom, Feed } from './feed.js';
-import type { WatchPlan } from './next-page.js';
+import type { WatchPlan } from './watch-part.js';
+import { watchesOf } from './watches.js';
 import { checkOptions, KNOWN } from '../requests/known-options.js';
 
 type Plan = Omit<WatchPlan, 'clusterId'>;
@@ -25,21 +26,21 @@ type Plan = Omit<WatchPlan, 'clusterId'>;
  * One watch. It checks its options and begins when the iteration does. It is no generator, because
  * `return` on one of those waits for a pending `next`.
  */
-export class Watch<V> implements AsyncIterableIterator<Change<V>> {
+export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   readonly #changes: Changes<V>;
   #plan: Plan | undefined;
   #feed: Feed | undefined;
   /** Ends the wait for a client's first node. */
   readonly #ending = new AbortController();
   #signals: readonly AbortSignal[] = [];
-  #page: readonly Change<V>[] = [];
+  #page: readonly WatchChange<V>[] = [];
   #at = 0;
   #fetching: Promise<void> | undefined;
   #isDone = false;
 
   constructor(
     private readonly parts: KeyspaceParts<V>,
-    private readonly options: WatchOptions,
+    private readonly options: Partial<ExpiryWatchOptions>,
   ) {
     this.#changes = new Changes(parts);
   }
@@ -48,7 +49,7 @@ export class Watch<V> implements AsyncIterableIterator<Change<V>> {
     return this;
   }
 
-  async next(): Promise<IteratorResult<Change<V>, undefined>> {
+  async next(): Promise<IteratorResult<WatchChange<V>, undefined>> {
     const { connection } = this.parts;
     try {
       while (!this.#isDone) {
@@ -60,7 +61,7 @@ export class Watch<V> implements AsyncIterableIterator<Change<V>> {
         this.#throwIfEnded();
         this.#feed ??= this.#feedOf(this.#plan);
         if (this.#at < this.#page.length)
-          return { done: false, value: this.#page[this.#at++] as Change<V> };
+          return { done: false, value: this.#page[this.#at++] as WatchChange<V> };
         await (this.#fetching ??= this.#fetch(this.#feed));
       }
     } catch (error) {
@@ -70,7 +71,7 @@ export class Watch<V> implements AsyncIterableIterator<Change<V>> {
     return { done: true, value: undefined };
   }
 
-  async return(): Promise<IteratorResult<Change<V>, undefined>> {
+  async return(): Promise<IteratorResult<WatchChange<V>, undefined>> {
     this.#isDone = true;
     this.abort();
     return { done: true, value: undefined };
@@ -81,6 +82,7 @@ export class Watch<V> implements AsyncIterableIterator<Change<V>> {
     this.#page = [];
     this.#ending.abort();
     this.#feed?.abort();
+    watchesOf(this.parts.connection).delete(this);
     for (const signal of this.#signals) releaseFrom(signal, this);
   }
 
@@ -116,11 +118,13 @@ export class Watch<V> implements AsyncIterableIterator<Change<V>> {
 
   #begin(): Plan {
     checkOptions(this.parts.connection, 'watch', KNOWN.watch, this.options);
-    const { from = 'everything', signal } = this.options;
+    const { from = 'everything', expiry = false, signal } = this.options;
+    if (checkFlag('expiry', expiry)) this.#changes.reportExpiry();
     if (typeof from !== 'string') throw badFrom();
     const { connection } = this.parts;
     this.#signals = [connection.leaving, ...(signal === undefined ? [] : [checkSignal(signal)])];
     this.#throwIfEnded();
+    watchesOf(connection).add(this);
     for (const one of this.#signals) abortWith(one, this);
     return this.#planOfOptions();
   }

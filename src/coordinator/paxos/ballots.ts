@@ -1,8 +1,34 @@
 import { nextVersion, reachMs } from '../../core/clocks/hlc.js';
-import { compareVersions, readU32, type Version } from '../../core/records/version.js';
+import { compareHorizons, horizonVersion } from '../../core/records/horizon.js';
+import {
+  compareVersions,
+  encodeVersion,
+  higherVersion,
+  readU32,
+  type Version,
+} from '../../core/records/version.js';
 import type { Context } from '../context.js';
 import type { Backoff } from '../../core/load/backoff.js';
 import { ROUND_BACKOFF, SILENCE_FACTOR } from '../../core/load/tuning.js';
+
+/** The version that the next ballot of a request must exceed. It only rises. */
+export class BallotBound {
+  version: Version;
+
+  constructor(
+    requestId: Version,
+    /** The highest version that has preempted the request, as sent to replicas. Empty if none has. */
+    public preemptedBy: Uint8Array,
+  ) {
+    this.version = higherVersion(requestId, horizonVersion(preemptedBy));
+  }
+
+  raise(version: Version): void {
+    this.version = higherVersion(this.version, version);
+    const bytes = encodeVersion(version);
+    if (compareHorizons(bytes, this.preemptedBy) > 0) this.preemptedBy = bytes;
+  }
+}
 
 /**
  * Chooses a ballot above everything that the key has promised or holds.
@@ -12,7 +38,7 @@ import { ROUND_BACKOFF, SILENCE_FACTOR } from '../../core/load/tuning.js';
  * for others. The ballot is then one above the highest known version. It gets a random writer
  * id: the node's own stamps will reach this time later, and must not repeat the ballot.
  */
-export function ballotFrom(
+export function chooseBallot(
   stamp: Version,
   above: Version,
   { clock, maxDriftMs, random }: Context,
@@ -28,7 +54,7 @@ export function ballotFrom(
  * Among transactions it stays within a few round trips. New transactions keep arriving from all
  * nodes, and would starve a request whose pauses keep growing.
  */
-export function backoffOf(isAmongTransactions: boolean, roundTripMs: number): Backoff {
+export function chooseBackoff(isAmongTransactions: boolean, roundTripMs: number): Backoff {
   const baseMs = Math.max(ROUND_BACKOFF.baseMs, 2 * roundTripMs);
   const maxMs = Math.min(
     isAmongTransactions ? SILENCE_FACTOR * baseMs : Infinity,

@@ -8,12 +8,8 @@ import type { Target } from '../validation.js';
 import { ChosenRecords } from './chosen-records.js';
 import type { Context, Rounds, Scope } from '../context.js';
 import { KeyLatches } from './key-latches.js';
-import {
-  LinearOperation,
-  type LinearTask,
-  type RoundState,
-  type StepOptions,
-} from './linear-operation.js';
+import { LinearOperation, type RoundState } from './linear-operation.js';
+import type { LinearTask, StepOptions } from './linear-task.js';
 import type { Operation } from '../request.js';
 
 /** Starts the requests of one coordinator that need CASPaxos rounds. */

@@ -1,5 +1,4 @@
 import { NO_BYTES } from '../../core/bytes.js';
-import { majority } from '../../core/quorums/consistency.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
 import { invariant } from '../../core/invariant.js';
 import { AcceptTally, PrepareTally } from '../../core/paxos/round-tally.js';
@@ -83,7 +82,7 @@ export class Round implements PrepareCall, ApplyCall {
     /** The record that this coordinator chose last. Replicas that still hold it don't send it. */
     private readonly last: Uint8Array | undefined,
   ) {
-    const needed = majority(route.peers.length);
+    const needed = route.quorum;
     this.#route = route;
     this.key = operation.key;
     this.keyHash = keyHash;

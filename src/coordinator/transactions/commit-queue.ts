@@ -15,15 +15,15 @@ import { routeOf } from '../routes.js';
 import type { StepwiseRequest } from './stepwise-request.js';
 
 /**
- * Commits that meet on a key abort each other, and in a crowd few get through. So those of one
- * coordinator are queued, and a key has at most one rival from each node. A commit takes its keys
- * in their order, so none waits in a circle. Safety does not depend on this.
+ * Limits which commits of one coordinator run at the same time. Safety does not depend on it.
  *
- * A commit that has its keys then waits for a permit to run. Each SDK bounds its own
- * commits, but only the node sees those of all. Commits that run together end together, and replicas
- * abort those that take over a second. So a cold or starved node would end none of a full window:
- * the window starts small, grows with each commit that ends in time, and halves when one does
- * not. A commit that waits for silent replicas uses no core, so it gives up its place.
+ * A commit first waits for its keys. Commits that share a key abort each other, so queueing them
+ * leaves at most one competitor per node. Keys are acquired in sorted order to avoid deadlocks.
+ *
+ * It then waits for a permit to run. A commit that takes over a second can be aborted by the next
+ * one on its keys, so a slow node that ran too many at once would finish few of them. The limit
+ * therefore starts small, grows with each commit that finishes in time, and halves when one does
+ * not. A commit that waits for unresponsive replicas uses no CPU, so it returns its permit early.
  */
 export class CommitQueue {
   readonly #keys = new KeyWindows<string>({ calls: 1, bytes: Infinity });
@@ -59,7 +59,7 @@ export class CommitQueue {
         else this.#keys.enter(names[at] as string, permit, clock.monotonicMs());
         if (permit.state === 'waiting')
           await new Promise<void>((resolve) => (permit.onDecided = request.onEnd = resolve));
-        if (permit.state !== 'running' || !request.isInFlight) throw this.#refusal(request);
+        if (permit.state !== 'running' || !request.isInFlight) throw this.#reportOverload(request);
       }
       const beganMs = clock.monotonicMs();
       const giveUp = (): void => {
@@ -84,7 +84,10 @@ export class CommitQueue {
     }
   }
 
-  /** If all peers are silent, the cause may be this node, and no other commit would do better. */
+  /**
+   * Whether some key has no responsive majority. False if all peers are silent: the cause may then be
+   * this node, and no other commit would do better.
+   */
   #lacksMajority(parts: readonly Part[]): boolean {
     const nowMs = this.context.clock.monotonicMs();
     const table = this.context.routes();
@@ -95,7 +98,7 @@ export class CommitQueue {
     });
   }
 
-  #refusal(request: StepwiseRequest): KvError {
+  #reportOverload(request: StepwiseRequest): KvError {
     if (request.isInFlight) this.context.counters.shed++;
     return new KvError(
       'OVERLOADED',

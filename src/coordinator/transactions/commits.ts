@@ -1,12 +1,15 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { reachMs } from '../../core/clocks/hlc.js';
 import { KvError } from '../../core/errors.js';
+import { invariant } from '../../core/invariant.js';
+import { ANSWERED } from '../../core/paxos/dedup-table.js';
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
 import { horizonVersion, NO_HORIZON } from '../../core/records/horizon.js';
 import { hasIntent, versionOf } from '../../core/records/record.js';
 import {
+  compareVersions,
   encodeVersion,
   higherVersion,
   ZERO_VERSION,
@@ -15,14 +18,15 @@ import {
 import {
   ABORTED,
   decisionKey,
-  idIn,
-  resultOf,
+  readTransactionId,
+  isDeleted,
   type Decision,
 } from '../../core/transactions/decision.js';
 import {
   attemptOf,
-  commitVersionOf,
+  deriveOutcome,
   withoutIntent,
+  type AttemptOutcome,
   type Intent,
 } from '../../core/transactions/intent.js';
 import {
@@ -42,19 +46,37 @@ import type { KeyCalls } from './key-calls.js';
 import { SharedDelay } from './shared-delay.js';
 import { asKvError, type StepwiseRequest } from './stepwise-request.js';
 
-/** Values that a transaction has read are answered only if they fit a frame. */
+/** The most bytes of records that an answer returns, so that it fits in a frame. */
 const MAX_READ_BYTES = 3 * MAX_TRANSACTION_BYTES;
 
-/** One coordinator's attempt at a transaction. */
-interface Attempt extends Omit<Intent, 'placedAt' | 'write'> {
+/** One coordinator's attempt at a transaction. A retry has its own intents, but the same decision. */
+interface Attempt extends Pick<Intent, 'decisionKey' | 'startedWallMs'> {
+  /** The random writer id that marks this attempt's intents and commit version, in hexadecimal. */
+  readonly id: string;
   readonly parts: readonly Part[];
   readonly request: StepwiseRequest;
   readonly earlierHorizon: Version | undefined;
 }
 
-/** The four steps of a commit: place intents, decide, write values, delete the decision. */
+/** The result of trying to place an intent on one key. `record` is what a majority accepted. */
+type IntentResult =
+  | { readonly kind: 'placed'; readonly record: Uint8Array }
+  | { readonly kind: 'check-failed'; readonly record: Uint8Array }
+  /** The round failed. Some replicas may hold the intent nevertheless. */
+  | { readonly kind: 'error'; readonly error: KvError };
+
+/**
+ * Commits transactions in four steps, each made of Paxos rounds:
+ *
+ * 1. Place an intent on every key. It locks the key and holds the new value.
+ * 2. Write the decision to a record of its own. This is the commit point.
+ * 3. Resolve the intents into values, then answer the client.
+ * 4. Delete the decision in the background.
+ *
+ * If the coordinator dies, any node can finish from step 2 on, aborting if there is no decision yet.
+ */
 export class Commits {
-  /** How the attempts that this node has coordinated were decided. */
+  /** The attempts that this node has coordinated, by result. `lost` means that a check failed. */
   readonly counts = { committed: 0, lost: 0, aborted: 0 };
   readonly #deletes: SharedDelay;
 
@@ -66,86 +88,158 @@ export class Commits {
     this.#deletes = new SharedDelay(context, DELETE_DECISIONS_MS);
   }
 
-  async commit(request: StepwiseRequest, { parts, sinceMs }: TransactionBody): Promise<NodeAnswer> {
-    const { clock, maxDriftMs, random, horizonOf } = this.context;
-    const { key, record, fresh } = request.operation;
-    const writer = random.bytes(8);
-    const horizon = horizonVersion(horizonOf?.(partitionOf(hash32(key))) ?? NO_HORIZON);
-    const isAhead =
-      horizon.wallMs > Math.max(reachMs(clock.wallMs(), maxDriftMs), versionOf(record).wallMs);
+  /** Runs one attempt at a transaction, and returns the answer for the client. */
+  async commit(
+    request: StepwiseRequest,
+    { parts, startedWallMs }: TransactionBody,
+  ): Promise<NodeAnswer> {
+    const { clock, maxDriftMs, random } = this.context;
+    const { key, record } = request.operation;
+    const writerId = random.bytes(8);
     const attempt: Attempt = {
+      id: Buffer.from(writerId).toString('hex'),
       decisionKey: decisionKey(key, versionOf(record)),
-      attempt: Buffer.from(writer).toString('hex'),
-      sinceMs,
+      startedWallMs,
       parts,
       request,
-      earlierHorizon: fresh && isAhead ? horizon : undefined,
+      earlierHorizon: this.#findEarlierHorizon(request),
     };
-    const offsetMs = clock.wallMs() - clock.monotonicMs();
-    const placed = await Promise.all(
-      parts.map((part) => this.place(attempt, part).catch(asKvError)),
+    const clockOffsetMs = clock.wallMs() - clock.monotonicMs();
+    const results = await Promise.all(
+      parts.map((part) => this.placeIntent(attempt, part).catch(toErrorResult)),
     );
-    const nowMs = clock.wallMs();
-    // No replica checks the version for drift, so it must not come from a clock that has jumped.
-    const hasJumped = nowMs - clock.monotonicMs() > offsetMs + maxDriftMs;
-    if (!placed.every(isPlaced) || !request.isInFlight || hasJumped)
-      return this.#abort(attempt, placed);
+
+    // Replicas do not check the commit version for drift, so abort if this node's clock has jumped.
+    const wallMs = clock.wallMs();
+    const hasClockJumped = wallMs - clock.monotonicMs() > clockOffsetMs + maxDriftMs;
+    if (
+      !results.every((result) => result.kind === 'placed') ||
+      !request.isInFlight ||
+      hasClockJumped
+    )
+      return this.#abort(attempt, results);
+
+    // The commit version becomes a ballot on every key, so it must exceed the ballots of all intents.
+    const placed = results.map((result) => result.record);
     const highest = placed.map(versionOf).reduce(higherVersion);
-    return this.#commitAt(versionAbove(highest, nowMs, writer), attempt, placed);
+    return this.#commitAt(versionAbove(highest, wallMs, writerId), attempt, placed);
   }
 
-  /** Resolves with the chosen record of the key. It has no intent if the check has failed. */
-  async place(
-    { request, decisionKey: key, attempt, sinceMs }: Attempt,
-    part: Part,
-  ): Promise<Uint8Array> {
-    const intent = { decisionKey: key, attempt, sinceMs, write: part.write };
+  /** Step 1: evaluates the check of one key and, if it passes, adds the intent to the key's record. */
+  async placeIntent(attempt: Attempt, part: Part): Promise<IntentResult> {
+    const { id, decisionKey: key, startedWallMs, request } = attempt;
+    const intent = { decisionKey: key, attempt: id, startedWallMs, write: part.write };
     const step = { kind: 'place', intent, expect: decodeExpectation(part.expect) } as const;
-    // A preempted ballot may have left this intent on some replicas. The next ballot replaces it.
-    const resolved = new Map([[attempt, undefined]]);
-    const options = { step, resolved, above: idIn(key) };
-    return (await this.calls.round(part.key, options, request)) as Uint8Array;
+    // A preempted ballot may have left this same intent on some replicas. Treating that copy as
+    // aborted lets the next ballot replace it instead of waiting for it.
+    const resolved = new Map<string, AttemptOutcome>([[id, { kind: 'aborted' }]]);
+    const options = { step, resolved, above: readTransactionId(key) };
+    const record = (await this.calls.round(part.key, options, request)) as Uint8Array;
+    return { kind: hasIntent(record) ? 'placed' : 'check-failed', record };
   }
 
-  /** Aborts the transaction if it is undecided, and answers what became of it. */
-  async outcome(key: Uint8Array, scope: Scope, above?: Version): Promise<NodeAnswer> {
+  /** Step 2, if all intents are placed: proposes to commit. An earlier decision takes precedence. */
+  async #commitAt(
+    version: Version,
+    attempt: Attempt,
+    placed: readonly Uint8Array[],
+  ): Promise<NodeAnswer> {
+    const { request, parts, decisionKey: key, earlierHorizon } = attempt;
+    invariant(request.isInFlight, 'a transaction would commit after its failure was reported');
+    invariant(placed.every(hasIntent), 'a transaction would commit without locking all its keys');
+    invariant(
+      placed.every((record) => compareVersions(version, versionOf(record)) > 0),
+      'a transaction would commit below the ballot of one of its intents',
+    );
+    const proposed = { kind: 'applied', version, keys: parts.map((part) => part.key) } as const;
+    // The transaction id is the lowest ballot that may decide, so it needs no prepare. It is used
+    // only once: from here on the outcome is unknown, so the client marks no retry as fresh.
+    const firstBallot = request.operation.fresh ? readTransactionId(key) : undefined;
+    request.outcome = 'unknown';
+    const options = { proposed, firstBallot, earlierHorizon };
+    const decision = await this.decisions.decide(key, options, request);
+
+    if (deriveOutcome(attempt.id, decision).kind === 'aborted') {
+      this.counts.aborted++;
+      this.#removeIntents(attempt, parts);
+      // If a check failed for another attempt, this one has no record to show: report a plain abort.
+      return this.finish(key, decision.kind === 'aborted' ? ABORTED : decision, request);
+    }
+    this.counts.committed++;
+    const reads = parts.map((part, at) =>
+      isRead(part) ? withoutIntent(part.key, placed[at] as Uint8Array) : undefined,
+    );
+    return attachRecords(await this.finish(key, decision, request, placed), attempt, reads);
+  }
+
+  /**
+   * Step 2, if the attempt cannot commit: removes its intents and proposes to abort. The answer
+   * follows the chosen decision, because another attempt may have committed the transaction.
+   */
+  async #abort(attempt: Attempt, results: readonly IntentResult[]): Promise<NodeAnswer> {
+    const { request, parts, decisionKey: key, earlierHorizon } = attempt;
+    invariant(request.outcome === 'none', 'the intents of a proposed commit would be removed');
+    const failedCheck = results.find((result) => result.kind === 'check-failed');
+    this.counts[failedCheck ? 'lost' : 'aborted']++;
+    const mayHaveIntent = parts.filter((_, at) => results[at]?.kind !== 'check-failed');
+    this.#removeIntents(attempt, mayHaveIntent);
+
+    const proposed = { kind: 'aborted', isLost: failedCheck !== undefined } as const;
+    const options = { proposed, earlierHorizon };
+    const decision = await this.decisions.decide(key, options, this.#createCleanupScope());
+    if (decision.kind !== 'aborted') return this.finish(key, decision, request);
+
+    const failedRound = results.find((result) => result.kind === 'error');
+    if (failedRound && !failedCheck) throw failedRound.error;
+    const found = results.map((result) => (result === failedCheck ? result.record : undefined));
+    return attachRecords(await this.finish(key, proposed, request), attempt, found);
+  }
+
+  /** Finishes the transaction with this decision key, aborting it if it is still undecided. */
+  async finishOrAbort(key: Uint8Array, scope: Scope, above?: Version): Promise<NodeAnswer> {
     const decision = await this.decisions.decide(key, { proposed: ABORTED, above }, scope);
     return this.finish(key, decision, scope);
   }
 
-  /** Answers a chosen decision. Plain reads ignore decisions, so all keys get their values first. */
+  /**
+   * Carries out a chosen decision, and returns the answer for the client. All keys get their values
+   * before the answer, because plain reads do not look at decisions.
+   */
   async finish(
     key: Uint8Array,
     decision: Decision,
     scope: Scope,
     placed?: readonly Uint8Array[],
   ): Promise<NodeAnswer> {
-    const result = resultOf(decision);
-    if (result === 0) throw new KvError('REFUSED', FORGOTTEN);
-    if (decision.kind !== 'applied') return { ...SUCCEEDED, result };
+    if (decision.kind === 'forgotten') throw new KvError('REFUSED', FORGOTTEN);
+    if (decision.kind === 'aborted')
+      return { ...SUCCEEDED, result: decision.isLost ? ANSWERED.lost : ANSWERED.never };
     const { keys, version } = decision;
-    await this.resolve(keys, attemptOf(version), version, scope, placed);
-    if (keys.length > 0) this.#deletes.add(() => void this.delete(key, version).catch(asKvError));
-    return { ...SUCCEEDED, result, version: encodeVersion(version) };
+    const outcome = { kind: 'committed', version } as const;
+    await this.resolveIntents(keys, attemptOf(version), outcome, scope, placed);
+    if (!isDeleted(decision))
+      this.#deletes.add(() => void this.deleteDecision(key, version).catch(asKvError));
+    return { ...SUCCEEDED, result: ANSWERED.applied, version: encodeVersion(version) };
   }
 
   /**
-   * Resolves when a majority of each key has a record without the intent of this attempt.
+   * Step 3: applies or drops the intents of an attempt on a majority of each key's replicas.
    *
-   * Only the attempt that has committed passes `placed`, the chosen records with its intents. It
-   * uses `committedAt` as its ballot, and needs no prepare: lower ballots can only have repeated them.
+   * Only the attempt that committed passes `placed`, its records from step 1. It then uses the commit
+   * version as its ballot and skips the prepare: lower ballots can only have repeated those records.
    */
-  async resolve(
+  async resolveIntents(
     keys: readonly Uint8Array[],
-    attempt: string,
-    committedAt: Version | undefined,
+    attemptId: string,
+    outcome: AttemptOutcome,
     scope: Scope,
     placed?: readonly Uint8Array[],
   ): Promise<void> {
+    invariant(!placed || outcome.kind === 'committed', 'an aborted attempt would skip a prepare');
     const step = { kind: 'resolve' } as const;
-    const resolved = new Map([[attempt, committedAt]]);
-    const above = committedAt ?? ZERO_VERSION;
-    const firstBallot = placed && committedAt;
+    const resolved = new Map([[attemptId, outcome]]);
+    const above = outcome.kind === 'committed' ? outcome.version : ZERO_VERSION;
+    const firstBallot = placed && above;
     await Promise.all(
       keys.map((key, at) =>
         this.calls.round(key, { step, resolved, above, firstBallot, base: placed?.[at] }, scope),
@@ -153,65 +247,39 @@ export class Commits {
     );
   }
 
-  /** Needs no prepare: the tombstone repeats a decision that is chosen, as any round would. */
-  async delete(key: Uint8Array, version: Version): Promise<void> {
+  /**
+   * Step 4: replaces the decision with a tombstone that still answers retries. It needs no prepare,
+   * because the tombstone repeats the chosen decision, as any other round would.
+   */
+  async deleteDecision(key: Uint8Array, version: Version): Promise<void> {
     const { clock, random } = this.context;
     const firstBallot = versionAbove(version, clock.wallMs(), random.bytes(8));
     const proposed = { kind: 'applied', version, keys: [] } as const;
-    await this.decisions.decide(key, { proposed, firstBallot }, this.#cleanupScope());
+    await this.decisions.decide(key, { proposed, firstBallot }, this.#createCleanupScope());
   }
 
-  async #commitAt(
-    version: Version,
-    attempt: Attempt,
-    placed: readonly Uint8Array[],
-  ): Promise<NodeAnswer> {
-    const { request, parts, decisionKey: key, earlierHorizon } = attempt;
-    const proposed = { kind: 'applied', version, keys: parts.map((part) => part.key) } as const;
-    // No lower ballot than the id can decide, so a prepare would find nothing. Only a fresh attempt
-    // uses the id as its ballot, and once the outcome is unknown no later attempt is fresh.
-    const firstBallot = request.operation.fresh ? idIn(key) : undefined;
-    request.outcome = 'unknown';
-    const options = { proposed, firstBallot, earlierHorizon };
-    const decision = await this.decisions.decide(key, options, request);
-    if (commitVersionOf(attempt.attempt, decision) === undefined) {
-      this.counts.aborted++;
-      this.#removeIntents(attempt, parts);
-      return this.finish(key, decision.kind === 'aborted' ? ABORTED : decision, request);
-    }
-    this.counts.committed++;
-    const read = parts.map(({ key: own, expect, write }, at) =>
-      write || expect.length > 0 ? undefined : withoutIntent(own, placed[at] as Uint8Array),
-    );
-    return withFound(await this.finish(key, decision, request, placed), attempt, read);
-  }
-
-  /** Only the decision can tell the outcome, because another attempt may have committed. */
-  async #abort(attempt: Attempt, placed: readonly (Uint8Array | KvError)[]): Promise<NodeAnswer> {
-    const { request, parts, decisionKey: key, earlierHorizon } = attempt;
-    const lost = placed.map((one) => (one instanceof KvError || hasIntent(one) ? undefined : one));
-    const firstLost = lost.find((record) => record !== undefined);
-    this.counts[firstLost ? 'lost' : 'aborted']++;
-    const withIntent = parts.filter((_, at) => lost[at] === undefined);
-    this.#removeIntents(attempt, withIntent);
-    const proposed = { kind: 'aborted', isLost: firstLost !== undefined } as const;
-    const options = { proposed, earlierHorizon };
-    const decision = await this.decisions.decide(key, options, this.#cleanupScope());
-    if (decision.kind !== 'aborted') return this.finish(key, decision, request);
-    const error = placed.find((one) => one instanceof KvError);
-    if (error !== undefined && !proposed.isLost) throw error;
-    const found = lost.map((record) => (record === firstLost ? record : undefined));
-    return withFound(await this.finish(key, proposed, request), attempt, found);
-  }
-
-  /** Removes the intents of an attempt that will never commit. */
-  #removeIntents({ attempt }: Attempt, parts: readonly Part[]): void {
+  /** Removes, in the background, the intents of an attempt that will never commit. */
+  #removeIntents({ id }: Attempt, parts: readonly Part[]): void {
     const keys = parts.map(({ key }) => key);
-    void this.resolve(keys, attempt, undefined, this.#cleanupScope()).catch(asKvError);
+    const scope = this.#createCleanupScope();
+    void this.resolveIntents(keys, id, { kind: 'aborted' }, scope).catch(asKvError);
   }
 
-  /** For work that goes on after the answer. If it fails, the replicas settle what is left. */
-  #cleanupScope(): Scope {
+  /**
+   * Returns the tombstone GC horizon if wrong clocks moved it into the future before the transaction
+   * began. A horizon above the id normally means that the decision may have been dropped. This one
+   * cannot have dropped it: the request is fresh, so no earlier attempt has committed.
+   */
+  #findEarlierHorizon({ operation }: StepwiseRequest): Version | undefined {
+    const { clock, maxDriftMs, horizonOf } = this.context;
+    const { key, record, fresh } = operation;
+    const horizon = horizonVersion(horizonOf?.(partitionOf(hash32(key))) ?? NO_HORIZON);
+    const plausibleMs = Math.max(reachMs(clock.wallMs(), maxDriftMs), versionOf(record).wallMs);
+    return fresh && horizon.wallMs > plausibleMs ? horizon : undefined;
+  }
+
+  /** Creates a deadline for work that may outlast the request. If it fails, the replicas clean up. */
+  #createCleanupScope(): Scope {
     return {
       deadlineMs: this.context.clock.monotonicMs() + 2 * LONG_SILENCE_MS,
       traceparent: NO_BYTES,
@@ -219,16 +287,21 @@ export class Commits {
   }
 }
 
-function isPlaced(chosen: Uint8Array | KvError): chosen is Uint8Array {
-  return !(chosen instanceof KvError) && hasIntent(chosen);
+function toErrorResult(error: unknown): IntentResult {
+  return { kind: 'error', error: asKvError(error) };
 }
 
-function withFound(
+function isRead({ expect, write }: Part): boolean {
+  return write === undefined && expect.length === 0;
+}
+
+/** Adds the records that were read, or the one that failed its check, unless they are too large. */
+function attachRecords(
   answer: NodeAnswer,
   { request, decisionKey: key }: Attempt,
   found: Found,
 ): NodeAnswer {
   const bytes = found.reduce((sum, record) => sum + (record?.length ?? 0), 0);
   if (bytes === 0 || bytes > MAX_READ_BYTES) return answer;
-  return { ...answer, record: encodeFound(request.operation.key, idIn(key), found) };
+  return { ...answer, record: encodeFound(request.operation.key, readTransactionId(key), found) };
 }

@@ -2,8 +2,8 @@ import { backoffMs } from '../../core/load/backoff.js';
 import { higherVersion, type Version } from '../../core/records/version.js';
 import {
   ABORTED,
-  decisionIn,
-  idIn,
+  decodeDecision,
+  readTransactionId,
   type Decide,
   type Decision,
 } from '../../core/transactions/decision.js';
@@ -25,43 +25,48 @@ export class Decisions {
   ) {}
 
   /**
-   * The chosen decision; undefined if there is none yet, or none any more. It sends no prepare,
+   * Reads the chosen decision, if one exists and has not been dropped. It sends no prepare,
    * which would preempt the transaction's first ballot.
    */
-  async look(key: Uint8Array, scope: Scope): Promise<Decision | undefined> {
-    return decisionIn(key, (await this.calls.read(key, scope)).record);
+  async read(key: Uint8Array, scope: Scope): Promise<Decision | undefined> {
+    return decodeDecision(key, (await this.calls.read(key, scope)).record);
   }
 
-  /** Resolves with the chosen decision. That is the proposed one, unless another came first. */
+  /** Proposes a decision and returns the chosen one, which differs if another came first. */
   async decide(
     key: Uint8Array,
     { above, firstBallot, ...decide }: DecideOptions,
     scope: Scope,
   ): Promise<Decision> {
-    const id = idIn(key);
+    const id = readTransactionId(key);
     const step = { kind: 'decide', ...decide } as const;
     // No ballot that decides may be below the id, which the first attempt uses without a prepare.
     const options = { step, above: higherVersion(id, above ?? id), firstBallot };
-    return decisionIn(key, await this.calls.round(key, options, scope)) as Decision;
+    return decodeDecision(key, await this.calls.round(key, options, scope)) as Decision;
   }
 
   /**
    * Waits for the decision until `untilMs` on the monotonic clock. Then aborts the transaction.
-   * While a member is silent, it waits only until `soonMs`: that may be the coordinator.
+   * While a member is silent, it waits only until `earliestMs`: that may be the coordinator.
    */
-  async waitFor(key: Uint8Array, untilMs: number, soonMs: number, scope: Scope): Promise<Decision> {
+  async waitFor(
+    key: Uint8Array,
+    untilMs: number,
+    earliestMs: number,
+    scope: Scope,
+  ): Promise<Decision> {
     const { clock, timers } = this.context;
     for (let polls = 0; clock.monotonicMs() < untilMs; polls++) {
-      const decision = await this.look(key, scope);
+      const decision = await this.read(key, scope);
       if (decision !== undefined) return decision;
-      if (polls >= MAX_REREADS && this.#isMemberAway() && clock.monotonicMs() >= soonMs) break;
+      if (polls >= MAX_REREADS && this.#isMemberAway() && clock.monotonicMs() >= earliestMs) break;
       const leftMs = Math.max(untilMs - clock.monotonicMs(), 1);
       await sleep(timers, Math.min(backoffMs(POLL_BACKOFF, polls, 1), leftMs));
     }
     return this.decide(key, { proposed: ABORTED }, scope);
   }
 
-  /** Also probes the members, so that a later call of this sees their silence. */
+  /** Whether any member is unresponsive. It also probes them, so that the next call knows more. */
   #isMemberAway(): boolean {
     const nowMs = this.context.clock.monotonicMs();
     const { members, placement } = this.context.routes();

@@ -3,7 +3,7 @@ import { KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
 import { PLAIN, type CallOptions, type NodeAnswer } from '../../io/messages/link.js';
 import type { Context, Scope } from '../context.js';
-import type { StepOptions } from '../paxos/linear-operation.js';
+import type { StepOptions } from '../paxos/linear-task.js';
 import type { LinearRounds } from '../paxos/linear-rounds.js';
 import { ReadOperation } from '../read-operation.js';
 import type { Operation } from '../request.js';

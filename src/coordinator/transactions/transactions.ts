@@ -7,8 +7,8 @@ import { changedOf, hasIntent, versionOf } from '../../core/records/record.js';
 import { compareVersions, readVersion, type Version } from '../../core/records/version.js';
 import { decisionKey, isDecisionKey, type Decision } from '../../core/transactions/decision.js';
 import {
-  commitVersionOf,
-  intentIn,
+  deriveOutcome,
+  decodeIntent,
   withoutIntent,
   type Intent,
 } from '../../core/transactions/intent.js';
@@ -24,15 +24,20 @@ import { CommitQueue } from './commit-queue.js';
 import { Commits } from './commits.js';
 import { Decisions } from './decisions.js';
 import type { KeyCalls } from './key-calls.js';
+import { RunningCommits } from './running-commits.js';
 import { asKvError, StepwiseRequest } from './stepwise-request.js';
 
-/** The transactions of one coordinator, and what its other requests do when they meet one. */
+/**
+ * The coordinator's entry point for transactions. It validates and starts commits, which
+ * {@link Commits} carries out, and handles other requests that find an intent on their key.
+ */
 export class Transactions implements Intents {
   readonly decisions: Decisions;
   readonly commits: Commits;
+  readonly running: RunningCommits;
   readonly #queue: CommitQueue;
-  /** Why a decision could last not be read or written, for the status. */
-  #obstacle: string | undefined;
+  /** The most recent failure to read or write a decision. The node's status shows it. */
+  #lastDecisionError: string | undefined;
 
   constructor(
     private readonly context: Context,
@@ -40,13 +45,13 @@ export class Transactions implements Intents {
   ) {
     this.decisions = new Decisions(context, calls);
     this.commits = new Commits(context, calls, this.decisions);
+    this.running = new RunningCommits(context);
     this.#queue = new CommitQueue(context);
   }
 
-  /** Starts a commit, or a question for the outcome of one. Returns why it is refused. */
+  /** Starts a commit or a query for its outcome. Returns an error if the request is rejected. */
   begin(operation: Operation): KvError | undefined {
-    const { limits, features, clock, maxDriftMs, counters } = this.context;
-    const { key, record, options } = operation;
+    const { features } = this.context;
     if (features?.own.final.includes('transactions') !== true) {
       // A new cluster finalizes by itself once all members have met, so the client should try again.
       return new KvError(
@@ -54,17 +59,26 @@ export class Transactions implements Intents {
         'transactions are not finalized: start all nodes with this release, then run kvctl cluster finalize',
       );
     }
-    if (operation.kind === 'commit-outcome') {
-      const bad = checkOutcome(operation, limits);
-      if (bad !== undefined) return bad;
-      const id = readVersion(options.requestId, 0);
-      // An id may be of any age, but one from the future would leave a ballot ahead of all clocks.
-      const drift = checkStamp(id, Math.min(id.wallMs, clock.wallMs()), maxDriftMs);
-      return (
-        drift ??
-        this.#run(operation, (request) => this.commits.outcome(decisionKey(key, id), request))
-      );
-    }
+    return operation.kind === 'commit-outcome'
+      ? this.#beginOutcomeQuery(operation)
+      : this.#beginCommit(operation);
+  }
+
+  #beginOutcomeQuery(operation: Operation): KvError | undefined {
+    const { limits, clock, maxDriftMs } = this.context;
+    const invalid = checkOutcome(operation, limits);
+    if (invalid !== undefined) return invalid;
+    const id = readVersion(operation.options.requestId, 0);
+    // An id may be of any age, but one from the future would leave a ballot ahead of all clocks.
+    const drift = checkStamp(id, Math.min(id.wallMs, clock.wallMs()), maxDriftMs);
+    if (drift !== undefined) return drift;
+    const key = decisionKey(operation.key, id);
+    return this.#run(operation, (request) => this.commits.finishOrAbort(key, request));
+  }
+
+  #beginCommit(operation: Operation): KvError | undefined {
+    const { limits, clock, maxDriftMs, counters } = this.context;
+    const { key, record } = operation;
     const transaction = decodeTransaction(key, record);
     if (transaction === undefined) return invalidArgument('record', 'is not a transaction');
     const id = versionOf(record);
@@ -76,13 +90,16 @@ export class Transactions implements Intents {
     if (bad !== undefined) return bad;
     counters.writes++;
     return this.#run(operation, (request) =>
-      this.#queue.run(request, transaction.parts, () => this.commits.commit(request, transaction)),
+      this.#queue.run(request, transaction.parts, () =>
+        this.running.track(request, transaction.parts, this.commits.commit(request, transaction)),
+      ),
     );
   }
 
+  /** Rejects puts whose replicas are out of disk space. Deletes and checks are still allowed. */
   #checkRoom(operation: Operation, parts: readonly Part[]): KvError | undefined {
     for (const { key, write } of parts) {
-      if (write?.value === undefined) continue;
+      if (write?.kind !== 'put') continue;
       const target = targetOf(operation, hash32(key), this.context.routes());
       const full = target instanceof KvError ? undefined : checkRoom(this.context, target);
       if (full !== undefined) return full;
@@ -90,19 +107,23 @@ export class Transactions implements Intents {
     return undefined;
   }
 
+  /**
+   * Answers a read that found a record with an intent. Most reads return the value from before the
+   * transaction. Only a read that must see the latest value looks up the decision.
+   */
   answerRead(operation: Operation, answer: NodeAnswer): void {
     const { key, options, keepsIntent = false } = operation;
     const record = answer.record as Uint8Array;
-    const intent = intentIn(record) as Intent;
+    const intent = decodeIntent(record) as Intent;
     const mustBeNewest =
       options.level === 'LINEARIZABLE' ||
       compareVersions(changedOf(record), horizonVersion(options.minVersion)) < 0;
     if (keepsIntent) operation.onAnswer(answer);
     else if (!mustBeNewest || intent.write === undefined)
-      operation.onAnswer(forClients(key, answer));
+      operation.onAnswer(stripIntent(key, answer));
     else
       this.#run(operation, async (request) =>
-        forClients(key, await this.readPastIntent(intent, request)),
+        stripIntent(key, await this.readPastIntent(intent, request)),
       );
   }
 
@@ -119,34 +140,33 @@ export class Transactions implements Intents {
   ): Promise<NodeAnswer> {
     const { key, options } = request.operation;
     const decision = await this.decisions
-      .look(keyOfDecision, request)
+      .read(keyOfDecision, request)
       .catch(this.#rethrowUnreachable);
-    const committedAt = decision && commitVersionOf(attempt, decision);
-    if (committedAt !== undefined) await this.commits.resolve([key], attempt, committedAt, request);
+    const outcome = decision && deriveOutcome(attempt, decision);
+    if (outcome?.kind === 'committed')
+      await this.commits.resolveIntents([key], attempt, outcome, request);
     return this.calls.read(key, request, options);
   }
 
   /**
-   * Two transactions may each hold a key that the other wants. So the older one does not wait, and
-   * aborts the other at once (wound-wait, Rosenkrantz et al. 1978). A hedge waits for the first
-   * attempt of its own transaction.
+   * Waits for the decision of the transaction that owns `intent`, and aborts it if none comes in time.
+   *
+   * Two transactions may each hold a key that the other needs. To prevent a deadlock, the older one
+   * aborts the younger one at once (wound-wait, Rosenkrantz et al. 1978). Attempts of the same
+   * transaction are equally old, so a hedged attempt waits for the first one.
    */
   waitFor(intent: Intent, waiter: IntentWaiter, scope: Scope): Promise<Decision> {
-    const { own, sinceMs, commitMs = INTENT_WAIT_MS } = waiter;
+    const { ownIntent, blockedAtMs, commitMs = INTENT_WAIT_MS } = waiter;
     const nowMs = this.context.clock.monotonicMs();
     const waitMs = Math.max(INTENT_WAIT_MS, commitMs);
-    let untilMs = sinceMs + waitMs;
-    if (own !== undefined) {
-      const order =
-        own.sinceMs - intent.sinceMs || Buffer.compare(own.decisionKey, intent.decisionKey);
-      untilMs = nowMs + (order < 0 ? 0 : waitMs);
-    }
+    let abortAtMs = blockedAtMs + waitMs;
+    if (ownIntent !== undefined) abortAtMs = isOlder(ownIntent, intent) ? nowMs : nowMs + waitMs;
     return this.decisions
-      .waitFor(intent.decisionKey, untilMs, nowMs + commitMs, scope)
+      .waitFor(intent.decisionKey, abortAtMs, nowMs + commitMs, scope)
       .catch(this.#rethrowUnreachable);
   }
 
-  /** `intents` are those on the disk of this node. */
+  /** Summarizes transactions for the node's status. `intents` are those on this node's disk. */
   status(intents: readonly { readonly sinceMs: number }[]) {
     const nowMs = this.context.clock.monotonicMs();
     const oldestIntentMs = intents.reduce(
@@ -157,21 +177,21 @@ export class Transactions implements Intents {
       ...this.commits.counts,
       intents: intents.length,
       oldestIntentMs,
-      obstacle: intents.length > 0 ? (this.#obstacle ?? '') : '',
+      obstacle: intents.length > 0 ? (this.#lastDecisionError ?? '') : '',
     };
   }
 
-  /** For a snapshot. Its intents are old enough that their transactions may be aborted. */
-  decisionOf(intent: Intent): Promise<Decision> {
-    const sinceMs = this.context.clock.monotonicMs();
-    const scope = { deadlineMs: sinceMs + DEFAULT_TIMEOUT_MS, traceparent: NO_BYTES };
-    return this.waitFor(intent, { sinceMs }, scope);
+  /** Gets the decision for an intent in a backup, aborting its transaction after a short wait. */
+  forceDecision(intent: Intent): Promise<Decision> {
+    const nowMs = this.context.clock.monotonicMs();
+    const scope = { deadlineMs: nowMs + DEFAULT_TIMEOUT_MS, traceparent: NO_BYTES };
+    return this.waitFor(intent, { blockedAtMs: nowMs }, scope);
   }
 
-  /** Ends whatever was left unfinished on a key, with a ballot above `above`. Never rejects. */
+  /** Finishes an abandoned round, intent or decision on a key, using a ballot above `above`. */
   async settle(key: Uint8Array, above: Version, scope: Scope): Promise<NodeAnswer> {
     try {
-      if (isDecisionKey(key)) await this.commits.outcome(key, scope, above);
+      if (isDecisionKey(key)) await this.commits.finishOrAbort(key, scope, above);
       else await this.calls.round(key, { step: { kind: 'settle' }, above }, scope);
       return SUCCEEDED;
     } catch (error) {
@@ -179,10 +199,10 @@ export class Transactions implements Intents {
     }
   }
 
-  /** Says that the replicas of the decision have failed, which may not be those of the key. */
+  /** Rethrows an error as one of the decision, whose replicas may differ from those of the key. */
   readonly #rethrowUnreachable = (error: unknown): never => {
     const { code, message } = asKvError(error);
-    this.#obstacle = message;
+    this.#lastDecisionError = message;
     throw new KvError(code, `the key waits for the decision of a transaction: ${message}`);
   };
 
@@ -191,12 +211,22 @@ export class Transactions implements Intents {
   }
 }
 
-function forClients(key: Uint8Array, answer: NodeAnswer): NodeAnswer {
+type TransactionAge = Pick<Intent, 'startedWallMs' | 'decisionKey'>;
+
+/** Whether transaction `a` started before `b`. The decision key breaks ties. */
+function isOlder(a: TransactionAge, b: TransactionAge): boolean {
+  return (a.startedWallMs - b.startedWallMs || Buffer.compare(a.decisionKey, b.decisionKey)) < 0;
+}
+
+function stripIntent(key: Uint8Array, answer: NodeAnswer): NodeAnswer {
   return { ...answer, record: answer.record && withoutIntent(key, answer.record) };
 }
 
-/** No client gets an intent: its value may never take effect, and earlier SDKs cannot decode it. */
-export function pageForClients(page: PageAnswer): PageAnswer {
+/**
+ * Removes the intents from a page of records. Clients must not see them: their values may never take
+ * effect, and earlier SDKs cannot decode them.
+ */
+export function stripIntentsFromPage(page: PageAnswer): PageAnswer {
   if (page.kind !== 'page' || !page.entries.some(({ record }) => hasIntent(record))) return page;
   return {
     ...page,

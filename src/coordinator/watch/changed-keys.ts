@@ -2,6 +2,7 @@ import { hasPartition, type PartitionSet } from '../../core/cluster/partition-se
 import { isReserved } from '../../core/reserved-keys.js';
 import type { Epoch } from '../../core/watch/epoch.js';
 import { isInRange, type NamedRange } from '../../core/watch/range-table.js';
+import type { WatchGroup } from './watch-groups.js';
 
 /** Entries that one call may pass over, so that it holds up the node for milliseconds only. */
 const MAX_ENTRIES = 32_768;
@@ -9,6 +10,8 @@ const MAX_ENTRIES = 32_768;
 /** The keys that a watch is about. */
 export interface Watched extends NamedRange {
   readonly partitions: PartitionSet;
+  /** For the poll of a watch group: narrows the range to the keys that the group needs. */
+  readonly group?: WatchGroup | undefined;
 }
 
 export interface ChangedKey {
@@ -40,6 +43,7 @@ export function changedKeys(
   for (; at < until; at++) {
     const name = epoch.nameAt(at);
     if (!isInRange(name, watched) || !isFor(watched, name, epoch.partitionAt(at))) continue;
+    if (watched.group?.needs(name, epoch.partitionAt(at), at) === false) continue;
     const known = keys.get(name);
     if (known !== undefined) {
       known.last = at;

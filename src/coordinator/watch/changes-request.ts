@@ -7,9 +7,10 @@ import {
 } from '../../core/cluster/partition-set.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { decodeResumeToken, type Cursor, type WatchScope } from '../../core/watch/resume-token.js';
-import type { NodeWatch } from '../../io/messages/link.js';
+import type { NodeGroupPoll, NodeWatch } from '../../io/messages/link.js';
 
 const MAX_WAIT_MS = 30_000;
+const MAX_GROUP_ID_LENGTH = 64;
 const ALL = allPartitions();
 
 /**
@@ -17,17 +18,10 @@ const ALL = allPartitions();
  * `own` are the partitions of this node. Throws a KvError.
  */
 export function cursorOf(scope: WatchScope, watch: NodeWatch, own: PartitionSet): Cursor {
-  const { level, token } = watch;
-  if (level !== 'QUORUM' && level !== 'ONE') {
-    throw invalidArgument('consistency', `a watch reads at QUORUM or ONE, not at ${level}`);
-  }
-  if (watch.reverse) throw invalidArgument('reverse', 'does not go with a watch');
-  if (watch.waitMs > MAX_WAIT_MS)
-    throw invalidArgument('wait_ms', `${watch.waitMs}, the limit is ${MAX_WAIT_MS}`);
+  const { token } = watch;
+  checkOptions(watch);
   const partitions = watch.partitions.length === 0 ? ALL : watch.partitions;
-  if (partitions.length !== PARTITION_SET_BYTES || !overlap(partitions, ALL)) {
-    throw invalidArgument('partitions', `must be ${PARTITION_SET_BYTES} bytes, not all zero`);
-  }
+  checkPartitions(partitions);
   if (!isSubset(partitions, own)) {
     const bitmap = Buffer.from(own).toString('base64');
     // A client that names partitions goes by a member list. Its list or this node's may be behind.
@@ -43,4 +37,31 @@ export function cursorOf(scope: WatchScope, watch: NodeWatch, own: PartitionSet)
     throw invalidArgument('token', 'belongs to another cluster, other keys, or no watch at all');
   }
   return { ...cursor, partitions };
+}
+
+/** Checks what the poll of a group has beyond a scan. Throws INVALID_ARGUMENT. */
+export function checkPoll(poll: NodeGroupPoll): void {
+  const { id, added } = poll.group;
+  checkOptions(poll);
+  if (poll.gte.length + poll.lt.length + poll.token.length > 0)
+    throw invalidArgument('group', 'does not go with a range or a token');
+  if (id.length > MAX_GROUP_ID_LENGTH)
+    throw invalidArgument(
+      'group.id',
+      `${id.length} characters, the limit is ${MAX_GROUP_ID_LENGTH}`,
+    );
+  for (const { partitions } of added) checkPartitions(partitions);
+}
+
+function checkOptions({ level, reverse, waitMs }: NodeWatch | NodeGroupPoll): void {
+  if (level !== 'QUORUM' && level !== 'ONE')
+    throw invalidArgument('consistency', `a watch reads at QUORUM or ONE, not at ${level}`);
+  if (reverse) throw invalidArgument('reverse', 'does not go with a watch');
+  if (waitMs > MAX_WAIT_MS)
+    throw invalidArgument('wait_ms', `${waitMs}, the limit is ${MAX_WAIT_MS}`);
+}
+
+function checkPartitions(partitions: PartitionSet): void {
+  if (partitions.length !== PARTITION_SET_BYTES || !overlap(partitions, ALL))
+    throw invalidArgument('partitions', `must be ${PARTITION_SET_BYTES} bytes, not all zero`);
 }

@@ -2,6 +2,7 @@ import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import {
   hasPartition,
+  isSubset,
   overlap,
   sharedPartitions,
   type PartitionSet,
@@ -16,22 +17,31 @@ import { encodeTurn } from '../../core/watch/lock-ticket.js';
 import { nameOfKey } from '../../core/watch/range-table.js';
 import {
   encodeResumeToken,
+  laterPosition,
   nodeHashOf,
   type BufferPosition,
   type Cursor,
 } from '../../core/watch/resume-token.js';
-import type { NodeLockWait, NodePage, NodeWatch, PageAnswer } from '../../io/messages/link.js';
+import type {
+  GroupRange,
+  NodeGroupPoll,
+  NodeLockWait,
+  NodePage,
+  NodeWatch,
+  PageAnswer,
+} from '../../io/messages/link.js';
 import type { Context } from '../context.js';
 import type { RouteTable } from '../routes.js';
-import { failureOf, ScanOperation } from '../scan-operation.js';
-import { ScanPlans } from '../scan-plan.js';
+import { failureOf } from '../scan-operation.js';
 import { changedKeys } from './changed-keys.js';
-import { cursorOf } from './changes-request.js';
-import { KeyReads } from './key-reads.js';
+import { checkPoll, cursorOf } from './changes-request.js';
+import { InitialScans } from './initial-scans.js';
+import { KeyReads, type FilledPage } from './key-reads.js';
 import { LockQueues } from './lock-queues.js';
 import { PAGE_MS, PageReads, type WatchCall } from './page-reads.js';
 import { StallCheck } from './stall-check.js';
 import { WaitingCalls, type Woken } from './waiting-calls.js';
+import { WatchGroups, type WatchGroup } from './watch-groups.js';
 import { NO_SIZES } from '../../core/record-sizes.js';
 
 const MAX_CALLS = 10_000;
@@ -46,12 +56,14 @@ interface Layout {
   readonly hashes: ReadonlyMap<string, number>;
 }
 
-/** Answers pages of watches. It keeps nothing between two calls: all state is in the token. */
+/** Answers pages of watches. Between calls it keeps only the ranges of watch groups. */
 export class Feeder {
   private readonly reads: KeyReads;
   readonly #locks: LockQueues | undefined;
   readonly #pages: PageReads;
+  readonly #scans: InitialScans;
   readonly #stalls: StallCheck;
+  readonly #watchGroups: WatchGroups;
   #known: Layout | undefined;
   #waiting: WaitingCalls | undefined;
   #calls = 0;
@@ -60,7 +72,9 @@ export class Feeder {
   constructor(private readonly context: Context) {
     this.reads = new KeyReads(context);
     this.#pages = new PageReads(this.reads, context.clock, context.sizes ?? NO_SIZES);
+    this.#scans = new InitialScans(context, this.reads);
     this.#stalls = new StallCheck(context, (error) => this.#waiting?.failAll(error));
+    this.#watchGroups = new WatchGroups(context.timers);
     const { changes } = context;
     if (changes === undefined) return;
     this.#locks = new LockQueues(context, changes);
@@ -73,7 +87,7 @@ export class Feeder {
 
   /** `request` has been checked as a scan. */
   async page(
-    request: NodeWatch | NodeLockWait,
+    request: NodeWatch | NodeGroupPoll | NodeLockWait,
     deadlineMs: number,
     signal?: CallSignal,
   ): Promise<PageAnswer> {
@@ -85,7 +99,11 @@ export class Feeder {
         );
       }
       if (request.kind === 'lock-wait') return await this.#turn(request, signal);
-      return await this.#stalls.during(this.#page(request, deadlineMs, signal));
+      return await this.#stalls.during(
+        request.kind === 'watch'
+          ? this.#page(request, deadlineMs, signal)
+          : this.#poll(request, deadlineMs, signal),
+      );
     } catch (error) {
       return failureOf(error);
     } finally {
@@ -93,9 +111,15 @@ export class Feeder {
     }
   }
 
-  /** The calls that are not answered yet, and the age of the resolved timestamp, if there is one. */
+  /**
+   * The calls that are not answered yet, and the age of the resolved timestamp, if there is one. The
+   * poll of a group counts once for each of its ranges.
+   */
   status(): { calls: number; resolvedAgeMs?: number } {
-    const calls = this.#calls;
+    const calls = this.#watchGroups.polled.reduce(
+      (sum, { byId }) => sum + Math.max(byId.size - 1, 0),
+      this.#calls,
+    );
     const epoch = this.context.changes?.watched;
     if (epoch === undefined) return { calls };
     const nowMs = this.context.clock.monotonicMs();
@@ -129,7 +153,7 @@ export class Feeder {
     const scope = { clusterId: this.context.clusterId, gte: request.gte, lt: request.lt };
     const { table, own: listed } = this.#layout;
     const cursor = cursorOf(scope, request, listed);
-    const call = this.#admit(request, cursor, deadlineMs, signal);
+    const call = this.#admit(request, cursor.partitions, deadlineMs, signal);
     const { epoch, partitions } = call;
 
     const isFirst = cursor.positions.size === 0;
@@ -146,16 +170,108 @@ export class Feeder {
     if (scan !== undefined) {
       // Only a scan at QUORUM finds all that was acknowledged before it began.
       provenMs = request.level === 'QUORUM' ? scan.provesMs : 0;
-      const token = await this.#scan(call, scan.token);
+      const token = await this.#scans.addPage(call, scan.token);
       scan = token.length === 0 ? undefined : { provesMs: provenMs, token };
     } else if (!isFirst) woken = await this.#wait(call, own.position, request.waitMs);
 
     // Changed keys are read after the scan. Otherwise an older version could follow a newer one.
     const from = woken?.from ?? own.position;
     this.#checkPosition(epoch, from);
+    const { entries, reached, comparedMs } = await this.#read(call, table, () =>
+      this.#pages.fill(call, from, woken?.shared),
+    );
+    const resolvedMs = scan === undefined ? Math.max(provenMs, comparedMs) : 0;
+    const positions = this.#positionsAt(call, reached, cursor);
+    const token = encodeResumeToken(scope, { partitions, positions, scan });
+    return { kind: 'page', entries, token, reset, resolvedMs };
+  }
+
+  async #poll(request: NodeGroupPoll, deadlineMs: number, signal?: CallSignal): Promise<NodePage> {
+    checkPoll(request);
+    if (request.group.interrupt) return this.#interrupt(request);
+    const group = this.#watchGroups.beginPoll(request, this.#watchedEpoch());
+    try {
+      const page = await this.#pageOfGroup(group, request, deadlineMs, signal);
+      this.#watchGroups.endPoll(group);
+      return page;
+    } catch (error) {
+      this.#watchGroups.drop(group);
+      throw error;
+    }
+  }
+
+  #interrupt(request: NodeGroupPoll): NodePage {
+    const group = this.#watchGroups.find(request);
+    if (group !== undefined && request.group.sequence >= group.sequence) {
+      group.interruptedUpTo = request.group.sequence;
+      this.#waiting?.interrupt(group);
+    }
+    return { kind: 'page', entries: [], token: NO_BYTES };
+  }
+
+  async #pageOfGroup(
+    group: WatchGroup,
+    request: NodeGroupPoll,
+    deadlineMs: number,
+    signal: CallSignal | undefined,
+  ): Promise<NodePage> {
+    const { table } = this.#layout;
+    const { epoch } = group;
+    if (!this.#canContinue(epoch, group)) throw this.#forgotten();
+    const refused = [...(request.forbidden ?? [])];
+    let from = group.position;
+    for (const range of request.group.added) {
+      if (
+        range.epoch === epoch.id &&
+        this.#canContinue(epoch, range) &&
+        this.#watchGroups.add(group, range)
+      )
+        from = Math.min(from, range.position);
+      else refused.push(range.id);
+    }
+    const call = { ...this.#admit(request, group.partitions, deadlineMs, signal), group };
+    const mayWait = refused.length === 0 && group.sequence > group.interruptedUpTo;
+    const woken = await this.#wait(call, from, mayWait ? Math.min(request.waitMs, CHECK_MS) : 0);
+    this.#checkPosition(epoch, woken.from);
+    const { entries, reached, comparedMs, positions, stoppedAt } = await this.#read(
+      call,
+      table,
+      () => this.#pages.fillForGroup(call, woken.from, woken.shared),
+    );
+    const token = encodeResumeToken(
+      { clusterId: this.context.clusterId, gte: NO_BYTES, lt: NO_BYTES },
+      { partitions: call.partitions, positions: this.#positionsAt(call, reached) },
+    );
+    const resolvedMs = Number.isFinite(comparedMs) ? comparedMs : 0;
+    return { kind: 'page', entries, token, resolvedMs, group: { positions, refused, stoppedAt } };
+  }
+
+  #canContinue(
+    epoch: Epoch,
+    { partitions, position }: Pick<GroupRange, 'partitions' | 'position'>,
+  ): boolean {
+    return (
+      isSubset(partitions, this.#layout.own) &&
+      epoch.remembers(position) &&
+      epoch.covers(partitions, position)
+    );
+  }
+
+  /**
+   * Fills a page, and adds the resolved timestamp that comparisons prove for it. `table` is the
+   * placement under which the call was admitted.
+   */
+  async #read<Page extends FilledPage>(
+    call: WatchCall,
+    table: RouteTable,
+    fill: () => Promise<Page>,
+  ): Promise<Page & { comparedMs: number }> {
+    const { clock } = this.context;
+    const { epoch } = call;
     const head = epoch.position;
     const headAtMs = clock.monotonicMs();
-    const { entries, reached } = await this.#pages.fill(call, from, woken?.shared);
+    const page = await fill();
+    const { reached } = page;
     if (epoch !== this.context.changes?.epoch) throw this.#forgotten();
 
     if (table !== this.#layout.table)
@@ -169,31 +285,30 @@ export class Feeder {
             reached,
             reached === head ? headAtMs : -Infinity,
           );
-    const comparedMs = Math.floor(clock.wallMs() - (clock.monotonicMs() - sinceMs));
-    const resolvedMs = scan === undefined ? Math.max(provenMs, comparedMs) : 0;
-    const positions = this.#positionsAt(call, reached, cursor);
-    const token = encodeResumeToken(scope, { partitions, positions, scan });
-    return { kind: 'page', entries, token, reset, resolvedMs };
+    return { ...page, comparedMs: Math.floor(clock.wallMs() - (clock.monotonicMs() - sinceMs)) };
+  }
+
+  #watchedEpoch(): Epoch {
+    const epoch = this.context.changes?.watch();
+    if (epoch !== undefined) return epoch;
+    throw new KvError(
+      'UNAVAILABLE',
+      `the replica of ${this.context.nodeId} does not serve, or takes no writes`,
+    );
   }
 
   /** Runs before the token is checked. So STALE tells the client that a new watch can begin here. */
   #admit(
-    request: NodeWatch,
-    { partitions }: Cursor,
+    request: NodeWatch | NodeGroupPoll,
+    partitions: PartitionSet,
     deadlineMs: number,
     signal: CallSignal | undefined,
   ): WatchCall {
     const groups = this.#layout.groups.filter((group) => overlap(group.partitions, partitions));
     const { changes } = this.context;
-    const epoch = changes?.watch();
-    if (changes === undefined || epoch === undefined) {
-      throw new KvError(
-        'UNAVAILABLE',
-        `the replica of ${this.context.nodeId} does not serve, or takes no writes`,
-      );
-    }
+    const epoch = this.#watchedEpoch();
     for (let partition = 0; partition < PARTITIONS; partition++) {
-      if (changes.serves(partition) || !hasPartition(partitions, partition)) continue;
+      if (!hasPartition(partitions, partition) || changes?.serves(partition) === true) continue;
       throw new KvError(
         'UNAVAILABLE',
         `${this.context.nodeId} does not serve partition ${partition}`,
@@ -235,31 +350,12 @@ export class Feeder {
     );
   }
 
-  /** Adds a page of the initial scan. Returns the token of the next one. */
-  async #scan(call: WatchCall, token: Uint8Array): Promise<Uint8Array> {
-    const { request, deadlineMs } = call;
-    const { table } = this.#layout;
-    const plans = new ScanPlans(table, call.partitions);
-    const scan = new ScanOperation(
-      this.context,
-      plans,
-      { ...request, token },
-      deadlineMs,
-      (answer) => this.reads.checked(answer),
-    );
-    scan.start();
-    const page = await scan.answer;
-    if (page.kind === 'failure') throw new KvError(page.code, page.message);
-    for (const entry of page.entries) call.entries.push(entry);
-    return page.token;
-  }
-
   async #wait(call: WatchCall, position: number, waitMs: number): Promise<Woken> {
     const { clock, timers } = this.context;
     const { epoch } = call;
     const untilMs = Math.min(clock.monotonicMs() + waitMs, call.deadlineMs - PAGE_MS);
     for (let from = position; ;) {
-      this.#waiting ??= new WaitingCalls(epoch, clock, timers);
+      this.#waiting ??= new WaitingCalls(epoch, clock, timers, this.#watchGroups.ranges);
       const leftMs = Math.floor(untilMs - clock.monotonicMs());
       const woken = await this.#waiting.wait(call, from, Math.min(leftMs, CHECK_MS), call.signal);
       this.#checkHealth(call.groups);
@@ -271,18 +367,16 @@ export class Feeder {
   }
 
   /** From where each replica can continue. A position in the last token stays valid. */
-  #positionsAt({ epoch, groups }: WatchCall, reached: number, last: Cursor): Cursor['positions'] {
+  #positionsAt({ epoch, groups }: WatchCall, reached: number, last?: Cursor): Cursor['positions'] {
     const positions = new Map<number, BufferPosition>();
     for (const { others } of groups) {
       for (const nodeId of others) {
         const node = this.#hashOf(nodeId);
-        const known = last.positions.get(node);
-        const proven = epoch.comparisons.positionOf(nodeId, reached) ?? known;
-        if (proven === undefined) continue;
-        positions.set(
-          node,
-          known?.epoch === proven.epoch && known.position > proven.position ? known : proven,
+        const position = laterPosition(
+          last?.positions.get(node),
+          epoch.comparisons.positionOf(nodeId, reached),
         );
+        if (position !== undefined) positions.set(node, position);
       }
     }
     return positions.set(this.#hashOf(this.context.nodeId), { epoch: epoch.id, position: reached });

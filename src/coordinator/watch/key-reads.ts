@@ -19,8 +19,10 @@ const SHARED_BYTES = 8 * 1024 * 1024;
  * A call that arrives later must not use them: its watcher may have seen newer versions.
  */
 export class SharedReads {
-  /** By the position of the key's entry; negative for reads at ONE. */
-  readonly answers = new Map<number, Promise<KeyRecord | KvError>>();
+  /** Reads at level ONE, by the position of the key's entry in the change buffer. */
+  readonly answersAtOne = new Map<number, Promise<KeyRecord | KvError>>();
+  /** Reads at higher levels. They are kept apart because an answer at ONE may be stale. */
+  readonly answersAboveOne = new Map<number, Promise<KeyRecord | KvError>>();
   /** Pages by a text that has every parameter of their request. */
   readonly pages = new Map<string, Promise<FilledPage>>();
   bytes = 0;
@@ -34,7 +36,7 @@ export interface FilledPage {
 
 /** Reads changed keys for pages. */
 export class KeyReads {
-  #underWay = 0;
+  #inFlight = 0;
   readonly #waiting = new Set<() => void>();
 
   constructor(private readonly context: Context) {}
@@ -45,11 +47,11 @@ export class KeyReads {
     changed: ChangedKey,
     shared: SharedReads,
   ): Promise<KeyRecord | KvError> {
-    const name = request.level === 'ONE' ? -1 - changed.last : changed.last;
-    let answer = shared.answers.get(name);
+    const answers = request.level === 'ONE' ? shared.answersAtOne : shared.answersAboveOne;
+    let answer = answers.get(changed.last);
     if (answer === undefined) {
       answer = this.#read(request, changed, shared);
-      if (shared.bytes < SHARED_BYTES) shared.answers.set(name, answer);
+      if (shared.bytes < SHARED_BYTES) answers.set(changed.last, answer);
     }
     return answer;
   }
@@ -75,7 +77,7 @@ export class KeyReads {
     changed: ChangedKey,
     shared: SharedReads,
   ): Promise<KeyRecord | KvError> {
-    if (this.#underWay < READS_AT_ONCE) this.#underWay++;
+    if (this.#inFlight < READS_AT_ONCE) this.#inFlight++;
     else await new Promise<void>((resolve) => void this.#waiting.add(resolve));
     const key = Buffer.from(changed.name, 'latin1');
 
@@ -105,6 +107,6 @@ export class KeyReads {
       next();
       return;
     }
-    this.#underWay--;
+    this.#inFlight--;
   }
 }

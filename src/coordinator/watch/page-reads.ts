@@ -1,3 +1,4 @@
+import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import type { ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import { KvError } from '../../core/errors.js';
@@ -6,7 +7,7 @@ import type { RecordSizes } from '../../core/record-sizes.js';
 import { headOf } from '../../core/records/record.js';
 import type { Epoch } from '../../core/watch/epoch.js';
 import type { Clock } from '../../io/ports/clock.js';
-import type { RangeCall } from '../../io/messages/link.js';
+import type { GroupPage, RangeCall } from '../../io/messages/link.js';
 import { changedKeys, type ChangedKey, type ChangedKeys, type Watched } from './changed-keys.js';
 import { SharedReads, type FilledPage, type KeyReads } from './key-reads.js';
 
@@ -51,6 +52,29 @@ export class PageReads {
     return page;
   }
 
+  /** Fills the page of a group. A key that cannot be read only ends it, even if it is the first. */
+  async fillForGroup(
+    call: WatchCall,
+    from: number,
+    shared: SharedReads,
+  ): Promise<FilledPage & Omit<GroupPage, 'refused'>> {
+    const {
+      epoch,
+      entries,
+      request: { limit },
+    } = call;
+    const { keys, end } = changedKeys(epoch, from, call, limit + 1);
+    const fitting = { keys: keys.slice(0, limit), end: keys[limit]?.first ?? end };
+    const reached = await this.#read(call, fitting, shared);
+    const next = keys[entries.length];
+    return {
+      entries,
+      reached,
+      positions: keys.slice(0, entries.length).map(({ last }) => last),
+      stoppedAt: next === undefined ? NO_BYTES : Buffer.from(next.name, 'latin1'),
+    };
+  }
+
   /**
    * Adds the newest records of the keys, and returns the position that the page has reached. It
    * ends before a key that does not fit or can't be read, so that none is skipped.
@@ -72,7 +96,7 @@ export class PageReads {
       }
       const answer = answers[i - start] as KeyRecord | KvError;
       if (answer instanceof KvError) {
-        if (entries.length === 0) throw answer;
+        if (entries.length === 0 && call.group === undefined) throw answer;
         return first;
       }
       const entry = request.keysOnly ? new KeyRecord(answer.key, headOf(answer.record)) : answer;

@@ -3,9 +3,10 @@ import { majority } from '../../core/quorums/consistency.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import type { Context } from '../context.js';
 
-const CHECK_MS = 40;
-/** Moving a watch costs more than hedging a read, so a feeder is more patient. */
-const STALL_MS = 100;
+/** Each check probes the peers, which is most of what idle watches cost. */
+const CHECK_MS = 200;
+/** Moving thousands of watches is expensive, so a feeder that is merely busy must not count. */
+const STALL_MS = 300;
 
 /**
  * A feeder whose disk hangs, or that is cut off in silence, sees no changes. Its watches would take
@@ -15,7 +16,7 @@ const STALL_MS = 100;
  * fresh: a peer that was frozen would otherwise be expected to take that long again.
  */
 export class StallCheck {
-  /** For each page that is under way, the function that rejects it. */
+  /** For each page that is in progress, the function that rejects it. */
   readonly #calls = new Set<(error: KvError) => void>();
   #cancel: CancelTimer | undefined;
   #wasStalled = false;

@@ -6,6 +6,7 @@ import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
 import { changedKeys, isFor, type Watched } from './changed-keys.js';
 import { SharedReads } from './key-reads.js';
+import type { RegisteredRange, WatchGroup } from './watch-groups.js';
 
 /** A node begins at most this many pages a millisecond. More watchers get fewer, larger pages. */
 const PAGES_PER_MS = 10;
@@ -30,6 +31,8 @@ export class WaitingCalls {
   readonly #calls = new Set<Call>();
   /** Calls for which no entry before `#seen` has a watched key. */
   readonly #idle = new RangeTable<Call>();
+  /** The same for polls of groups. Their ranges stay in `groupRanges` from one poll to the next. */
+  readonly #idlePolls = new Map<WatchGroup, Call>();
   /** Calls that may make their page. They are woken together, so that they can share reads. */
   readonly #due = new Set<Call>();
   #seen = 0;
@@ -40,31 +43,33 @@ export class WaitingCalls {
     readonly epoch: Epoch,
     private readonly clock: Clock,
     private readonly timers: Timers,
+    private readonly groupRanges: RangeTable<RegisteredRange>,
   ) {}
 
   /** Resolves when a watched key has changed since `from`, or after `waitMs`. */
   wait(watched: Watched, from: number, waitMs: number, signal?: CallSignal): Promise<Woken> {
     return new Promise((resolve, reject) => {
       this.#scanNewEntries();
-      const { gte, lt, partitions } = watched;
+      const { gte, lt, partitions, group } = watched;
       const end = (result: Woken | KvError): void => {
         cancelTimer?.();
         signal?.removeEventListener('abort', onAbort);
         this.#calls.delete(call);
-        if (!this.#due.delete(call)) this.#idle.delete(call);
+        if (!this.#due.delete(call)) this.#removeIdle(call);
         if (result instanceof KvError) reject(result);
         else resolve(result);
       };
       const onAbort = (): void => end(new KvError('CANCELLED', 'the caller ended the watch'));
-      const call: Call = { gte, lt, partitions, from, end };
+      const call: Call = { gte, lt, partitions, group, from, end };
       const next = changedKeys(this.epoch, from, watched, 0).end;
       const isIdle = next === this.epoch.position && waitMs > 0;
       const cancelTimer = isIdle
         ? this.timers.after(waitMs, () => this.#makeDue(call, this.#seen))
         : undefined;
       this.#calls.add(call);
-      if (isIdle) this.#idle.add(call);
-      else this.#makeDue(call, next);
+      if (!isIdle) this.#makeDue(call, next);
+      else if (group === undefined) this.#idle.add(call);
+      else this.#idlePolls.set(group, call);
       if (signal?.aborted === true) onAbort();
       else signal?.addEventListener('abort', onAbort);
     });
@@ -75,6 +80,12 @@ export class WaitingCalls {
     if (this.#calls.size > 0) this.#schedule();
   }
 
+  /** Ends the wait of the group's poll, if it has one. */
+  interrupt(group: WatchGroup): void {
+    const call = this.#idlePolls.get(group);
+    if (call !== undefined) this.#makeDue(call, this.#seen);
+  }
+
   failAll(error: KvError): void {
     for (const call of this.#calls) call.end(error);
   }
@@ -83,10 +94,14 @@ export class WaitingCalls {
     const { epoch } = this;
     if (!epoch.remembers(this.#seen))
       for (const call of this.#calls) this.#makeDue(call, this.#seen);
-    for (let at = this.#seen; at < epoch.position && !this.#idle.isEmpty; at++) {
+    for (let at = this.#seen; at < epoch.position && this.#calls.size > this.#due.size; at++) {
       const name = epoch.nameAt(at);
       this.#idle.forEachWith(name, (call) => {
         if (isFor(call, name, epoch.partitionAt(at))) this.#makeDue(call, at);
+      });
+      this.groupRanges.forEachWith(name, (range) => {
+        const call = this.#idlePolls.get(range.group);
+        if (call && isFor(range, name, epoch.partitionAt(at))) this.#makeDue(call, at);
       });
     }
     this.#seen = epoch.position;
@@ -95,9 +110,14 @@ export class WaitingCalls {
   #makeDue(call: Call, from: number): void {
     if (this.#due.has(call)) return;
     call.from = from;
-    this.#idle.delete(call);
+    this.#removeIdle(call);
     this.#due.add(call);
     this.#schedule();
+  }
+
+  #removeIdle(call: Call): void {
+    if (call.group === undefined) this.#idle.delete(call);
+    else this.#idlePolls.delete(call.group);
   }
 
   #schedule(): void {

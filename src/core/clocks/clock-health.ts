@@ -36,6 +36,16 @@ export function medianOffset(healthyOffsetsMs: readonly number[]): number {
   return low + (high - low) / 2;
 }
 
+/**
+ * The latest time that the clocks of half of all members have reached, and of at least two. So
+ * neither one wrong clock nor a minority of them can move it ahead. Half is enough, because one of
+ * two regions must be able to go on alone. -Infinity if too few clocks are known.
+ */
+export function findConfirmedTime(knownClocksMs: readonly number[], members: number): number {
+  const needed = Math.max(Math.ceil(members / 2), 2);
+  return knownClocksMs.toSorted((a, b) => b - a)[needed - 1] ?? -Infinity;
+}
+
 /** The two middle values. They are the same if the count is odd. */
 function middle(values: readonly number[]): readonly [low: number, high: number] {
   const sorted = values.toSorted((a, b) => a - b);

@@ -8,6 +8,15 @@ import type { Placement } from './placement.js';
  */
 const FORMAT_FEATURES: ReadonlySet<string> = new Set(['finalize', 'member-list', 'transactions']);
 
+/**
+ * The features that a replication factor needs. Releases before 0.6.0 reject a member list with a
+ * factor above 5. This feature is finalized on first use and not by `kvctl cluster finalize`, so
+ * clusters that never use it can still go back to those releases.
+ */
+export function featuresForReplication(replication: number): string[] {
+  return replication > 5 ? ['nine-replicas'] : [];
+}
+
 /** How far finalizing has come on one node. Both lists only grow. */
 export interface Finalized {
   /** What a release must know to open this node's folder, or to work with this node. */

@@ -23,14 +23,16 @@ export function hasPartition(set: PartitionSet, partition: number): boolean {
 
 export function countPartitions(set: PartitionSet): number {
   let count = 0;
-  for (let partition = 0; partition < PARTITIONS; partition++) {
-    if (hasPartition(set, partition)) count++;
-  }
+  for (const byte of set) for (let bits = byte; bits !== 0; bits &= bits - 1) count++;
   return count;
 }
 
 export function intersection(a: PartitionSet, b: PartitionSet): PartitionSet {
   return a.map((bits, i) => bits & (b[i] as number));
+}
+
+export function union(a: PartitionSet, b: PartitionSet): PartitionSet {
+  return a.map((bits, i) => bits | (b[i] as number));
 }
 
 export function without(set: PartitionSet, others: PartitionSet): PartitionSet {

@@ -24,6 +24,8 @@ export interface Placement {
   readonly isSwitching?: boolean;
   /** Whether a replica has gained the partition at this switch, and may not be filled yet. */
   readonly isJoining?: (partition: number, nodeId: string) => boolean;
+  /** How many replicas make a quorum of a partition. Default: a majority. */
+  readonly quorumOf?: (partition: number) => number;
   /** Ordered by id. */
   readonly members: readonly Member[];
   /** The replication factor, or the number of members if that is lower. */

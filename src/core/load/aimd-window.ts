@@ -1,5 +1,5 @@
 /**
- * Limits how much may be under way to one receiver, so that a slow receiver is not given ever more
+ * Limits how much may be in flight to one receiver, so that a slow receiver is not given ever more
  * work.
  *
  * The window grows with every timely answer, and halves when the receiver is overloaded (additive
@@ -31,7 +31,7 @@ export class AimdWindow {
 
   /**
    * What was sent at `sentAtMs` was refused for overload, answered late, or lost. Halves the
-   * window once for all that was under way at that time.
+   * window once for all that was in flight at that time.
    */
   cut(sentAtMs: number, nowMs: number): void {
     if (sentAtMs < this.#cutAtMs) return;

@@ -1,6 +1,6 @@
 import { createPlacement, type Member, type Placement } from '../cluster/placement.js';
-import { isLocal, type Consistency } from '../quorums/consistency.js';
-import { formerBy, idsOf, replicasBy, type MemberList } from './member-list.js';
+import { isLocal, majority, type Consistency } from '../quorums/consistency.js';
+import { blockingCount, formerBy, idsOf, replicasBy, type MemberList } from './member-list.js';
 
 /** What follows from one member list. */
 export class Layout {
@@ -26,6 +26,7 @@ export class Layout {
       ...createPlacement(members, replication, Math.max(...moved)),
       moved,
       isSwitching: before !== undefined,
+      quorumOf: (partition) => this.#quorumOf(partition),
       isJoining: (partition, nodeId) =>
         this.isMoving(partition) && !idsOf(this.formerOf(partition)).includes(nodeId),
     };
@@ -74,6 +75,19 @@ export class Layout {
   isMoving(partition: number): boolean {
     const { before, moved } = this.list;
     return before !== undefined && before.moved[partition] !== moved[partition];
+  }
+
+  /**
+   * A majority, except during a rescue that removes several replicas at once. If three of six are
+   * left, an acknowledged write may be on only one of them. So until they have compared their
+   * records, a quorum must be large enough to overlap every former majority.
+   */
+  #quorumOf(partition: number): number {
+    const replicas = this.replicasOf(partition);
+    const usual = majority(replicas.length);
+    if (!this.isMoving(partition)) return usual;
+    const surviving = replicas.filter(({ id }) => !this.list.lost.includes(id)).length;
+    return Math.max(usual, Math.min(blockingCount(this.formerOf(partition).length), surviving));
   }
 
   /**

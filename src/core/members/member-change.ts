@@ -1,5 +1,6 @@
 import { PARTITIONS, type Member } from '../cluster/placement.js';
 import { invalidArgument, KvError } from '../errors.js';
+import { invariant } from '../invariant.js';
 import { majority } from '../quorums/consistency.js';
 import type { Layout } from './layout.js';
 import {
@@ -43,10 +44,10 @@ export function leadsTo(list: MemberList, change: MemberChange): boolean {
 }
 
 /**
- * The list to propose; undefined if no vote is needed. Throws a KvError if the change is not
- * allowed. `nonce` tells one rescue from another.
+ * Returns the member list to propose for a change, or undefined if the current list already covers
+ * it. Throws a KvError if the change is not allowed. `nonce` distinguishes one rescue from another.
  */
-export function listFor(
+export function planMemberChange(
   layout: Layout,
   change: MemberChange,
   nonce: string,
@@ -69,13 +70,17 @@ export function listFor(
     const next = rosterAfter(list, change, version);
     checkRoster(next);
     checkSteps(list, next);
+    invariant(
+      new Set(idsOf(next.members)).size === next.members.length,
+      'a member would be listed twice, and so vote twice',
+    );
     return checkedAbsence({ ...list, version, next, absent });
   }
   // A dead node cannot be removed before the change ends that waits for it.
   const isDead = 'id' in change && change.absent.includes(change.id);
   if (!isDead && !leadsTo(list, change)) {
     throw refusedChange(
-      `another change is under way: ${describeChange(list)}`,
+      `another change is in progress: ${describeChange(list)}`,
       'See `kvctl cluster changes`.',
     );
   }
@@ -123,7 +128,7 @@ export function refusedChange(message: string, advice: string): KvError {
 }
 
 /** Applying a change twice gives the same as applying it once. */
-function rosterAfter(
+export function rosterAfter(
   { members, replication }: Roster,
   change: MemberChange,
   version: number,
@@ -189,7 +194,7 @@ function checkedAbsence(list: MemberList): MemberList {
   if (isPossible) return list;
   throw refusedChange(
     `too few replicas are left without ${absent.join(', ')}`,
-    'Start them, or abort the change if one is under way. If they are gone for ever, see `kvctl cluster rescue --help`.',
+    'Start them, or abort the change if one is in progress. If they are permanently lost, see `kvctl cluster rescue --help`.',
   );
 }
 
@@ -203,7 +208,7 @@ function rescued(layout: Layout, named: readonly string[], id: string): MemberLi
       'Start one under its old name, with an empty folder and --seeds.',
     );
   }
-  // A rescue is needed whenever `remove --dead` would be refused, now or for the change under way.
+  // A rescue is needed whenever `remove --dead` would be refused, now or for the change in progress.
   const removals = lost.map((one) => rosterAfter(list, { kind: 'remove', id: one, absent: [] }, 0));
   const isNeeded = [list, list.next ?? list, ...removals].some(
     (roster) => !hasMajorities(roster, lost),

@@ -1,5 +1,6 @@
 import { createPlacement, mapShared, PARTITIONS, type Member } from '../cluster/placement.js';
 import type { Votes } from '../cluster/votes.js';
+import { invariant } from '../invariant.js';
 import { majority } from '../quorums/consistency.js';
 
 /** What decides where keys are placed. */
@@ -51,7 +52,7 @@ export const NO_LIST_VOTES: ListVotes = { promised: '', accepted: '' };
 /** The feature that must be final before the first change. */
 export const MEMBER_LIST = 'member-list';
 export const MAX_MEMBERS = 100;
-export const MAX_REPLICATION = 5;
+export const MAX_REPLICATION = 9;
 export const EVERY_PARTITION: readonly number[] = Array.from({ length: PARTITIONS }, (_, at) => at);
 
 export function firstList({ members, replication }: Roster, version = 1): MemberList {
@@ -83,7 +84,8 @@ export function blockingCount(count: number): number {
 
 /** The switched list after a planned one, or the final list after a switched one. */
 export function stepAfter(list: MemberList): MemberList {
-  const { members, replication, moved, next, lost } = list;
+  const { members, replication, moved, next, before, lost } = list;
+  invariant((next ?? before) !== undefined, 'a member change would advance that has not begun');
   const version = list.version + 1;
   if (next === undefined) {
     const final = { ...list, version, before: undefined };

@@ -1,4 +1,5 @@
 import type { Member } from '../cluster/placement.js';
+import { invariant } from '../invariant.js';
 import type { Layout } from './layout.js';
 import { blockingCount, idsOf } from './member-list.js';
 import type { PartitionState } from './partition-states.js';
@@ -32,6 +33,7 @@ export function isFilled(progress: SourceProgress): boolean {
 /** Whether the replica has all that any former replica had, so that the change may end. */
 export function isSynced(progress: SourceProgress): boolean {
   const { layout, partition, nodeId, hasRead } = progress;
+  invariant(layout.isMoving(partition), 'a partition would count as synced with no former replica');
   const former = idsOf(layout.formerOf(partition));
   const has = (id: string): boolean => id === nodeId || hasRead(id);
   return (

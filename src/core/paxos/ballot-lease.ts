@@ -38,7 +38,7 @@ const WRITER_BYTES = VERSION_BYTES - WRITER_AT;
  * Ballots must not run ahead of the clocks. So a record is leased only if the same writer proposed
  * the one before, and only if its ballot is not ahead of the writer's clock.
  *
- * A horizon may drop a record together with its promise. So a tombstone is never leased, and an
+ * A horizon may drop a record together with its promise. So a delete is never leased, and an
  * expiring record only if it expires after the last ballot of the lease. A horizon that drops such a
  * record is above all these ballots, and refuses them itself. No clock takes part in this: a record
  * that has expired keeps its promise until a horizon has passed its expiry (records/horizon.ts).

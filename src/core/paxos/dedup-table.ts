@@ -80,7 +80,7 @@ const CODES: ReadonlySet<number> = new Set(Object.values(ANSWERED));
 
 /**
  * A flag in the result of a *serial* request: its client has no other serial request on this key
- * under way. On the wire it is `in_turn`.
+ * in flight. On the wire it is `in_turn`.
  *
  * When many clients change one key at the same time, the table would soon drop requests that are
  * still being retried, and a retry could not learn its outcome. The next serial request of a

@@ -56,7 +56,7 @@ export interface LinearRequest {
   /** The stamp of the request, the same in all its attempts. Its ballots are above it. */
   readonly id: Version;
   readonly change: LinearChange;
-  /** Whether the client has no other such request on this key under way: see {@link SERIAL}. */
+  /** Whether the client has no other such request on this key in flight: see {@link SERIAL}. */
   readonly isSerial?: boolean;
   /** How much older than `id` the oldest open request of its writer on this key is. Default: 0. */
   readonly openMs?: number;
@@ -332,7 +332,7 @@ function isAt(version: Version, other: Version | undefined): boolean {
 /**
  * The deduplication table with which a round starts. If it finds a plain write or nothing, the
  * floor is the version of what it finds. The plain write is listed too: it may have a round of its
- * own under way, which must not apply it again after later changes.
+ * own in flight, which must not apply it again after later changes.
  */
 export function dedupTableOf(held: RecordFields | undefined, horizon: Version): Uint8Array {
   if (held?.dedupTable !== undefined) return held.dedupTable;

@@ -1,4 +1,7 @@
-/** Each level says how many replicas must take part before a request is answered, and which. */
+/**
+ * All consistency levels. A level determines how many replicas a request waits for, and which ones
+ * count.
+ */
 export const CONSISTENCY_LEVELS = [
   'ONE',
   'TWO',

@@ -1,33 +1,33 @@
 import type { Version } from '../records/version.js';
 
-/** What one replica did for a request. */
+/** The result of a request on one replica. */
 export interface ReplicaOutcome {
   readonly node: string;
   /**
-   * - `ok`: it has the record, or a newer one, on disk; or it answered the read.
-   * - `repaired`: it was behind, and now has the record.
-   * - `refused`: it has not stored the record, and never will.
-   * - `failed`: it may have stored the record.
+   * - `ok`: the replica answered the read, or has the write (or a newer one) on disk.
+   * - `repaired`: it was out of date and has been repaired.
+   * - `refused`: it did not store the record and never will.
+   * - `failed`: the request failed, but the replica may have stored the record.
    * - `unreachable`: nothing was sent to it.
-   * - `pending`: it had not answered when the response was given.
-   * - `not-asked`: the level did not need it.
+   * - `pending`: it had not responded by the time the request completed.
+   * - `not-asked`: the consistency level did not require it.
    */
   readonly result:
     'ok' | 'repaired' | 'refused' | 'failed' | 'unreachable' | 'pending' | 'not-asked';
-  /** The version that the replica held afterwards. Absent if unknown, or if it held none. */
+  /** The replica's version after the request. Absent if it is unknown or the replica has none. */
   readonly version?: Version;
   /** The reason, if the result is not `ok`. */
   readonly reason?: string;
 }
 
-/** How a response came about. */
+/** Reports which replicas took part in a request. */
 export interface Receipt {
   readonly coordinator: string;
-  /** How many replicas the level needed. */
+  /** The number of replicas required by the consistency level. */
   readonly needed: number;
-  /** How many answers counted towards the level. */
+  /** The number of responses that counted toward the consistency level. */
   readonly answered: number;
   readonly replicas: readonly ReplicaOutcome[];
-  /** For a write that lost: the newer version that replaced it. */
+  /** The newer version that superseded this write, if any. */
   readonly shadowedBy?: Version;
 }

@@ -1,7 +1,15 @@
 import { NO_BYTES } from '../bytes.js';
 import { invalidArgument, type KvError } from '../errors.js';
 import { MAX_TTL_MS } from '../limits.js';
-import { decodeRecord, encodeRecord, expiryOf, hasExpiry, versionOf } from './record.js';
+import {
+  decodeRecord,
+  encodeRecord,
+  expiryOf,
+  hasExpiry,
+  isTombstone,
+  versionOf,
+  type RecordFields,
+} from './record.js';
 import { MAX_WALL_MS, type Version } from './version.js';
 
 /**
@@ -9,10 +17,20 @@ import { MAX_WALL_MS, type Version } from './version.js';
  *
  * From the millisecond of its expiry a record counts as a tombstone with the same version. Nothing
  * is written then, so expiry never overwrites a newer write, and replicas stay equal. The
- * coordinator that answers a read decides by its own clock.
+ * coordinator that answers a read decides by its own clock. An expiry tombstone has expired
+ * whatever that clock says.
  */
 export function isExpired(record: Uint8Array, nowMs: number): boolean {
-  return hasExpiry(record) && (expiryOf(record) as number) <= nowMs;
+  return hasExpiry(record) && ((expiryOf(record) as number) <= nowMs || isTombstone(record));
+}
+
+/**
+ * The *expiry tombstone* of an intact, expired record: the same record without its value. It wins
+ * over that record and all older ones, and loses to all newer ones. Every replica computes the same
+ * bytes. replica/tombstones/README.md says when it is stored.
+ */
+export function expiryTombstoneOf(key: Uint8Array, record: Uint8Array): Uint8Array {
+  return encodeRecord(key, { ...(decodeRecord(record) as RecordFields), tombstone: true });
 }
 
 /**

@@ -1,4 +1,4 @@
-import { mem, xxh64 } from '../generated/xxhash.js';
+import { digest64, init64, mem, update64, xxh64 } from '../generated/xxhash.js';
 import { readI32, writeU32 } from './version.js';
 
 const PRIME_1 = 0x9e3779b1;
@@ -63,9 +63,17 @@ function readWord(bytes: Uint8Array, at: number): number {
   );
 }
 
-/** The memory of the WebAssembly module. Bytes are copied here to be hashed. */
-let memory = new Uint8Array(mem.buffer);
-const PAGE_BYTES = 65_536;
+/**
+ * The memory of the WebAssembly module, 64 KiB. Bytes are copied here to be hashed.
+ *
+ * It must never grow. That detaches its buffer, and at the first detached buffer V8 discards all
+ * optimized code that uses a typed array. The process then runs at a fraction of its speed for seconds.
+ */
+const memory = new Uint8Array(mem.buffer);
+/** Longer inputs are hashed in pieces of this size. The state of the hash lies behind the piece. */
+const PIECE_BYTES = 32 * 1024;
+const STATE_AT = PIECE_BYTES;
+const STATE_BYTES = 88;
 
 const word = new BigUint64Array(1);
 const halves = new Int32Array(word.buffer);
@@ -78,12 +86,20 @@ const UPPER = new Uint8Array(new Uint16Array([1]).buffer)[0] === 1 ? 1 : 0;
  */
 function hash64(bytes: Uint8Array, from: number, seed: number): void {
   const { length } = bytes;
-  if (length > memory.length) {
-    mem.grow(Math.ceil((length - memory.length) / PAGE_BYTES));
-    memory = new Uint8Array(mem.buffer);
-  }
+  if (length > memory.length) return hash64InPieces(bytes, from, seed);
   memory.set(bytes);
   word[0] = xxh64(from, length - from, BigInt(seed));
+}
+
+function hash64InPieces(bytes: Uint8Array, from: number, seed: number): void {
+  memory.fill(0, STATE_AT, STATE_AT + STATE_BYTES);
+  init64(STATE_AT, BigInt(seed));
+  for (let at = from; at < bytes.length; at += PIECE_BYTES) {
+    const piece = bytes.subarray(at, at + PIECE_BYTES);
+    memory.set(piece);
+    update64(STATE_AT, 0, piece.length);
+  }
+  word[0] = digest64(STATE_AT);
 }
 
 /**

@@ -1,5 +1,5 @@
 import { NO_BYTES } from '../bytes.js';
-import { expiryOf, hasIntent, isHead, isTombstone, VERSION_AT } from './record.js';
+import { expiryOf, hasExpiry, hasIntent, isHead, isTombstone, VERSION_AT } from './record.js';
 import {
   compareBytesAt,
   readVersion,
@@ -79,12 +79,14 @@ export function isAtOrBelow(header: Uint8Array, horizon: Uint8Array): boolean {
  * Whether a committed horizon hides this record. It hides tombstones at or below it, and records
  * there that expired before it. `head` is the record or its head. A header does not say when the
  * record expires, so its record counts as not expired. A record with an intent is never hidden.
+ *
+ * An expiry tombstone is hidden together with the value that it has replaced. If it went earlier,
+ * a replica that still has the value would copy it back.
  */
 export function isHidden(head: Uint8Array, horizon: Uint8Array): boolean {
   if (!isAtOrBelow(head, horizon) || hasIntent(head)) return false;
-  if (isTombstone(head)) return true;
-  const expiresAtMs = isHead(head) ? expiryOf(head) : undefined;
-  return expiresAtMs !== undefined && expiresAtMs <= readWallMs(horizon, 0);
+  if (!hasExpiry(head)) return isTombstone(head);
+  return isHead(head) && (expiryOf(head) as number) <= readWallMs(horizon, 0);
 }
 
 /**

@@ -208,6 +208,11 @@ export function isTombstone(header: Uint8Array): boolean {
   return ((header[FLAGS_AT] as number) & TOMBSTONE) !== 0;
 }
 
+/** Whether this tombstone has replaced an expired value: see core/records/expiry.ts. */
+export function isExpiryTombstone(header: Uint8Array): boolean {
+  return isTombstone(header) && hasExpiry(header);
+}
+
 /** Whether the record has an expiry. The header tells only that, not the time. */
 export function hasExpiry(header: Uint8Array): boolean {
   return ((header[FLAGS_AT] as number) & EXPIRY) !== 0;
@@ -287,7 +292,8 @@ export function isHead(bytes: Uint8Array): boolean {
   return bytes.length >= HEADER_BYTES && bytes.length >= headBytes(bytes);
 }
 
-function headBytes(header: Uint8Array): number {
+/** How long the head of the record with this header is. */
+export function headBytes(header: Uint8Array): number {
   return changedAt(header) + (hasChanged(header) ? VERSION_BYTES : 0);
 }
 
@@ -303,10 +309,12 @@ function changedAt(header: Uint8Array): number {
 /**
  * The merge rule: returns a positive number if `a` wins. Takes records or headers.
  *
- * The higher version wins. Two different records with the same version exist only if a process was
- * cloned. Then a tombstone wins, and after that the greater digest. The rule is commutative,
- * associative and idempotent. So replicas that have received the same records hold the same one,
- * in whatever order they arrived.
+ * The higher version wins. Two different records with the same version exist only if a tombstone has
+ * replaced a value that is gone, or a process was cloned. A tombstone wins such a tie, and after
+ * that the greater digest.
+ *
+ * The rule is commutative, associative and idempotent. So replicas that have received the same
+ * records hold the same one, in whatever order they arrived.
  *
  * A plain write with the intent that it covers wins over the same write without it.
  */

@@ -1,15 +1,14 @@
 /**
- * The stamp of a record: the reading of a hybrid logical clock (Kulkarni et al. 2014), and the
- * writer id of that clock.
+ * The version of a record: a hybrid logical clock timestamp (Kulkarni et al. 2014) and a writer ID.
  *
- * The order is total: by `wallMs`, then `logical`, then the writer id. The writer id has 8 random
- * bytes. They do not fit a JavaScript number, and BigInt is too slow for the hot path, so they are
- * two unsigned 32-bit numbers.
+ * Versions are totally ordered by `wallMs`, then `logical`, then writer ID. The writer ID is 8
+ * random bytes, stored as two unsigned 32-bit integers because it does not fit in a JavaScript
+ * number and BigInt is too slow for the hot path.
  */
 export interface Version {
-  /** Milliseconds since 1970, 48 bits. */
+  /** The wall-clock time in Unix milliseconds (48 bits). */
   readonly wallMs: number;
-  /** 0 to 65,535. Orders the stamps of one clock within a millisecond. */
+  /** A counter from 0 to 65,535 that orders one clock's timestamps within a millisecond. */
   readonly logical: number;
   readonly writerHi: number;
   readonly writerLo: number;
@@ -22,7 +21,10 @@ export const MAX_LOGICAL = 0xffff;
 /** Below every version that a clock can issue. Stands for "never written" in comparisons. */
 export const ZERO_VERSION: Version = { wallMs: 0, logical: 0, writerHi: 0, writerLo: 0 };
 
-/** Negative if `a` is older than `b`, positive if it is newer, 0 if they are the same version. */
+/**
+ * Returns a negative number if `a` is older than `b`, a positive one if it is newer, or 0 if they
+ * are equal.
+ */
 export function compareVersions(a: Version, b: Version): number {
   return (
     a.wallMs - b.wallMs ||
@@ -105,8 +107,8 @@ export function compareBytesAt(
 }
 
 /**
- * `wall-logical-writer` in hexadecimal, 34 characters. This is what people see and type. The texts
- * sort as the versions do.
+ * Formats a version for display and user input, as a 34-character `wall-logical-writer` string in
+ * hexadecimal. The strings sort in version order.
  */
 export function formatVersion(version: Version): string {
   const bytes = Buffer.allocUnsafe(VERSION_BYTES);
@@ -115,7 +117,7 @@ export function formatVersion(version: Version): string {
   return `${hex.slice(0, 12)}-${hex.slice(12, 16)}-${hex.slice(16)}`;
 }
 
-/** The inverse of {@link formatVersion}. Returns undefined if the text is not a version. */
+/** Parses the output of {@link formatVersion}. Returns undefined if the string is invalid. */
 export function parseVersion(text: string): Version | undefined {
   const match = /^([0-9a-f]{12})-([0-9a-f]{4})-([0-9a-f]{8})([0-9a-f]{8})$/.exec(text);
   if (match === null) return undefined;

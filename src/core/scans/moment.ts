@@ -1,4 +1,4 @@
-import { changedOf } from '../records/record.js';
+import { changedOf, expiryOf, isExpiryTombstone } from '../records/record.js';
 
 /** A replica lets go of a snapshot that nobody has asked for in this time. */
 export const SNAPSHOT_IDLE_MS = 60_000;
@@ -16,8 +16,10 @@ export function momentMarginMs(maxDriftMs: number): number {
 
 /**
  * Whether a record, or its head, was changed after the moment. The ballot does not count, because a
- * later CASPaxos round may only complete an earlier change.
+ * later CASPaxos round may only complete an earlier change. An expiry tombstone counts from the
+ * expiry, because a snapshot before that needs the value.
  */
 export function isAfter(head: Uint8Array, momentMs: number): boolean {
+  if (isExpiryTombstone(head) && (expiryOf(head) as number) > momentMs) return true;
   return changedOf(head).wallMs > momentMs;
 }

@@ -31,6 +31,11 @@ export type Decision =
 
 export const ABORTED: Decision = { kind: 'aborted' };
 
+/** Whether this is the tombstone of a commit: all keys have their values, so it lists none. */
+export function isDeleted(decision: Decision): boolean {
+  return decision.kind === 'applied' && decision.keys.length === 0;
+}
+
 /** Proposes a decision, unless one is chosen already. */
 export interface Decide {
   readonly kind: 'decide';
@@ -69,7 +74,7 @@ export function isDecisionKey(key: Uint8Array): boolean {
 }
 
 /** The id of the transaction that is decided under this key. */
-export function idIn(key: Uint8Array): Version {
+export function readTransactionId(key: Uint8Array): Version {
   return readVersion(key, PREFIX.length);
 }
 
@@ -77,10 +82,13 @@ export function idIn(key: Uint8Array): Version {
  * A decision is stored as the answer to its id in the deduplication table, so that its tombstone
  * still has it. The value lists the keys. Undefined for a record that only a read has stored.
  */
-export function decisionIn(key: Uint8Array, record: Uint8Array | undefined): Decision | undefined {
+export function decodeDecision(
+  key: Uint8Array,
+  record: Uint8Array | undefined,
+): Decision | undefined {
   const fields = record && decodeRecord(record);
   if (fields?.dedupTable === undefined) return undefined;
-  const known = recall(fields.dedupTable, idIn(key));
+  const known = recall(fields.dedupTable, readTransactionId(key));
   if (known.kind !== 'answered') return undefined;
   const { result, version } = known;
   if (result === NOT_KNOWN) return { kind: 'forgotten', horizon: floorOf(fields.dedupTable) };
@@ -92,12 +100,11 @@ export function decisionIn(key: Uint8Array, record: Uint8Array | undefined): Dec
 export function proposeDecision(key: Uint8Array, step: Decide, prepared: Prepared): Uint8Array {
   const { record, ballot } = prepared;
   const { proposed, earlierHorizon } = step;
-  const id = idIn(key);
+  const id = readTransactionId(key);
   const held = record && decodeRecord(record);
   const horizon = held?.dedupTable ? floorOf(held.dedupTable) : (held?.version ?? prepared.horizon);
   const mayBeDropped = compareVersions(horizon, earlierHorizon ?? id) > 0;
-  const isDeletion = proposed.kind === 'applied' && proposed.keys.length === 0;
-  let decision = isDeletion ? proposed : decisionIn(key, record);
+  let decision = isDeleted(proposed) ? proposed : decodeDecision(key, record);
   decision ??= mayBeDropped ? { kind: 'forgotten', horizon } : proposed;
   // Another node stored `forgotten`, unaware that the horizon predates the transaction.
   if (decision.kind === 'forgotten' && !mayBeDropped) decision = ABORTED;
@@ -105,13 +112,13 @@ export function proposeDecision(key: Uint8Array, step: Decide, prepared: Prepare
   return encodeRecord(key, {
     version: ballot,
     tombstone: keys.length === 0,
-    dedupTable: encodeDedupTable(horizon, [{ id, result: resultOf(decision), version }]),
+    dedupTable: encodeDedupTable(horizon, [{ id, result: toResultCode(decision), version }]),
     value: joinList(keys),
   });
 }
 
-/** The code by which a decision is stored and answered. */
-export function resultOf(decision: Decision): 0 | 1 | 2 | 3 {
+/** The code by which a decision is stored. */
+function toResultCode(decision: Decision): 0 | 1 | 2 | 3 {
   if (decision.kind === 'aborted') return decision.isLost === true ? ANSWERED.lost : ANSWERED.never;
   return decision.kind === 'applied' ? ANSWERED.applied : NOT_KNOWN;
 }

@@ -16,8 +16,8 @@ import {
   type Version,
 } from '../records/version.js';
 import { joinList, splitList } from './byte-lists.js';
-import { idIn, type Decision } from './decision.js';
-import { decodeWrite, encodeWrite, type PartWrite } from './transaction.js';
+import { readTransactionId, type Decision } from './decision.js';
+import { asPut, decodeWrite, encodeWrite, type PartWrite } from './transaction.js';
 
 /** What a transaction wants to do with a key. It is stored in the record, beside the present value. */
 export interface Intent {
@@ -27,28 +27,35 @@ export interface Intent {
   /** The ballot that has placed it. */
   readonly placedAt: Version;
   /** When the client first tried the transaction. In a conflict, the older one wins. */
-  readonly sinceMs: number;
+  readonly startedWallMs: number;
   /** Undefined if the key is only checked or read. */
   readonly write: PartWrite | undefined;
 }
 
-/** By attempt: the version at which it has committed, or undefined if it never will. */
-export type ResolvedAttempts = ReadonlyMap<string, Version | undefined>;
+/** Whether the intents of one attempt take effect, and at which version. */
+export type AttemptOutcome =
+  { readonly kind: 'committed'; readonly version: Version } | { readonly kind: 'aborted' };
+
+/** The known outcomes, by attempt. */
+export type ResolvedAttempts = ReadonlyMap<string, AttemptOutcome>;
 
 /** The writer id in the version of a transaction names the attempt that has committed it. */
 export function attemptOf(version: Version): string {
   return Buffer.from(encodeVersion(version)).toString('hex', 8);
 }
 
-/** The version at which the intents of this attempt take effect; undefined if they do not. */
-export function commitVersionOf(attempt: string, decision: Decision): Version | undefined {
+/**
+ * Derives the outcome of one attempt from the decision of its transaction. At most one attempt
+ * commits, so the others count as aborted even if the transaction was applied.
+ */
+export function deriveOutcome(attempt: string, decision: Decision): AttemptOutcome {
   return decision.kind === 'applied' && attemptOf(decision.version) === attempt
-    ? decision.version
-    : undefined;
+    ? { kind: 'committed', version: decision.version }
+    : { kind: 'aborted' };
 }
 
 export function encodeIntent(
-  { decisionKey, attempt, sinceMs, write }: Omit<Intent, 'placedAt'>,
+  { decisionKey, attempt, startedWallMs, write }: Omit<Intent, 'placedAt'>,
   placedAt: Version,
 ): Uint8Array {
   const writer = Buffer.from(attempt, 'hex');
@@ -56,13 +63,13 @@ export function encodeIntent(
     decisionKey,
     writer,
     encodeVersion(placedAt),
-    encodeUint48(sinceMs),
+    encodeUint48(startedWallMs),
     encodeWrite(write),
   ]);
 }
 
 /** The intent of a whole, undamaged record, if it has one. */
-export function intentIn(record: Uint8Array | undefined): Intent | undefined {
+export function decodeIntent(record: Uint8Array | undefined): Intent | undefined {
   if (record === undefined || !hasIntent(record)) return undefined;
   const [decisionKey, writer, placedAt, since, write] = splitList(
     decodeRecord(record)?.intent ?? NO_BYTES,
@@ -73,7 +80,7 @@ export function intentIn(record: Uint8Array | undefined): Intent | undefined {
     decisionKey: decisionKey as Uint8Array,
     attempt: Buffer.from(writer as Uint8Array).toString('hex'),
     placedAt: readVersion(placedAt as Uint8Array, 0),
-    sinceMs: readWallMs(since as Uint8Array, 0),
+    startedWallMs: readWallMs(since as Uint8Array, 0),
     write: decodeWrite(write),
   };
 }
@@ -85,18 +92,19 @@ export function withoutIntent(key: Uint8Array, record: Uint8Array): Uint8Array {
 }
 
 /** The fields of the record once its intent has taken effect, or has been dropped. */
-export function resolveIntent(record: Uint8Array, committedAt: Version | undefined): RecordFields {
+export function resolveIntent(record: Uint8Array, outcome: AttemptOutcome): RecordFields {
   const fields = { ...(decodeRecord(record) as RecordFields), intent: undefined };
-  const { write, decisionKey } = intentIn(record) as Intent;
+  const { write, decisionKey } = decodeIntent(record) as Intent;
+  if (outcome.kind === 'aborted' || write === undefined) return fields;
   // A plain write that covers the intent may be newer than the transaction.
-  if (!committedAt || !write || compareVersions(committedAt, changedOf(record)) < 0) return fields;
-  const { value, ttlMs, expiresAtMs } = write;
+  if (compareVersions(outcome.version, changedOf(record)) < 0) return fields;
+  const { value = NO_BYTES, ttlMs, expiresAtMs } = asPut(write) ?? {};
   return {
     ...fields,
-    changed: committedAt,
-    tombstone: value === undefined,
-    value: value ?? NO_BYTES,
-    expiresAtMs: ttlMs === undefined ? expiresAtMs : idIn(decisionKey).wallMs + ttlMs,
+    changed: outcome.version,
+    tombstone: write.kind === 'delete',
+    value,
+    expiresAtMs: ttlMs === undefined ? expiresAtMs : readTransactionId(decisionKey).wallMs + ttlMs,
   };
 }
 
@@ -120,7 +128,7 @@ export function withCoveredIntent(
   if (newest === undefined || !isPlainRecord(newest)) return newest;
   let last: Intent | undefined;
   for (const record of records) {
-    const intent = intentIn(record);
+    const intent = decodeIntent(record);
     if (intent && (!last || compareVersions(intent.placedAt, last.placedAt) > 0)) last = intent;
   }
   if (last === undefined) return newest;

@@ -15,39 +15,47 @@ import {
 import { isExpired } from '../records/expiry.js';
 import { decodeRecord, encodeRecord, isPlainRecord, type RecordFields } from '../records/record.js';
 import { compareVersions, type Version } from '../records/version.js';
-import { idIn, proposeDecision, type Decide } from './decision.js';
+import { readTransactionId, proposeDecision, type Decide } from './decision.js';
 import {
   encodeIntent,
-  intentIn,
+  decodeIntent,
   resolveIntent,
+  type AttemptOutcome,
   type Intent,
   type ResolvedAttempts,
 } from './intent.js';
 
-/** What a round does for a transaction. Its request is a read, answered with the chosen record. */
+/** Adds an intent to the key, if the key holds what the transaction expects. */
+interface Place {
+  readonly kind: 'place';
+  readonly intent: Omit<Intent, 'placedAt'>;
+  readonly expect: Expectation | undefined;
+}
+
+/** What one Paxos round does for a transaction. It runs as a read that returns the chosen record. */
 export type Step =
-  /** Adds the intent, if the key holds what is expected. */
-  | {
-      readonly kind: 'place';
-      readonly intent: Omit<Intent, 'placedAt'>;
-      readonly expect: Expectation | undefined;
-    }
+  | Place
   /** Resolves an intent whose outcome is known, and keeps any other. */
   | { readonly kind: 'resolve' }
-  /** Resolves any intent, even if it must abort a transaction for that. */
+  /** Resolves any intent, aborting its transaction if necessary. */
   | { readonly kind: 'settle' }
   | Decide;
 
-/** The round can propose nothing until it knows the outcome of this intent. */
+/** The round cannot propose anything until it knows the outcome of this intent. */
 export interface Blocked {
   readonly kind: 'blocked';
   readonly intent: Intent;
 }
 
 /**
- * {@link decide} for keys that transactions may use. A round that finds an intent either knows its
- * outcome, or changes nothing and keeps the intent. So what a transaction has checked stays true until
- * its decision is chosen.
+ * Computes what a round proposes, extending {@link decide} to keys that transactions use. `step` is
+ * set if the round belongs to a transaction. A round that finds an intent does one of three things:
+ *
+ * - If `resolved` has the outcome of the intent, it applies or drops the intent and continues.
+ * - If it leaves the value unchanged, it keeps the intent in the record.
+ * - Otherwise it is blocked.
+ *
+ * As a result, whatever a transaction has checked stays true until its decision is chosen.
  */
 export function decideWithIntents(
   request: LinearRequest,
@@ -57,64 +65,86 @@ export function decideWithIntents(
 ): Proposal | Forgotten | Blocked {
   const { key, change } = request;
   const { record, ballot, nowMs } = prepared;
-  if (step?.kind === 'decide') return proposalOf(proposeDecision(key, step, prepared), ballot);
-  const intent = intentIn(record);
-  if (intent === undefined && step?.kind !== 'place') return decide(request, prepared);
+  if (step?.kind === 'decide') return toReadProposal(proposeDecision(key, step, prepared), ballot);
 
-  let held = record && decodeRecord(record);
-  if (record !== undefined && intent !== undefined) {
-    const committedAt = resolved?.get(intent.attempt);
-    // No ballot below the version of a transaction may build on it. `Commits.resolve` relies on that.
-    const isKnown = committedAt
-      ? compareVersions(ballot, committedAt) >= 0
-      : resolved?.has(intent.attempt) === true;
-    if (isKnown)
-      held = withAnswer(resolveIntent(record, committedAt), intent, committedAt, prepared);
-    // Choosing a plain write or an expiry would change what the transaction has checked.
-    else if (!onlyReads(request, step) || isPlainRecord(record) || isExpired(record, nowMs))
-      return { kind: 'blocked', intent };
+  const intent = decodeIntent(record);
+  if (record === undefined || intent === undefined) {
+    if (step?.kind !== 'place') return decide(request, prepared);
+    return proposeSameValue(key, record && decodeRecord(record), prepared, step);
   }
-  if (change.kind !== 'read') return decide(request, prepared, held);
 
-  const present = presentOf(held, nowMs);
-  const changed = held?.changed ?? held?.version ?? prepared.horizon;
-  const isPlaced = step?.kind === 'place' && (!step.expect || meets(present, changed, step.expect));
+  const outcome = resolved?.get(intent.attempt);
+  if (outcome !== undefined && canResolveAt(ballot, outcome)) {
+    const current = rememberCommit(resolveIntent(record, outcome), intent, outcome, prepared);
+    if (change.kind !== 'read') return decide(request, prepared, current);
+    return proposeSameValue(key, current, prepared, step);
+  }
+
+  // Even a read changes the value if it makes a plain write or an expiry final.
+  const wouldChangeValue = isPlainRecord(record) || isExpired(record, nowMs);
+  if (wouldChangeValue || !canPassIntent(request, step)) return { kind: 'blocked', intent };
+  return proposeSameValue(key, decodeRecord(record), prepared, step);
+}
+
+/** Whether a request can complete without knowing the outcome of an intent on its key. */
+export function canPassIntent({ change }: LinearRequest, step: Step | undefined): boolean {
+  return step ? step.kind === 'resolve' : change.kind === 'read';
+}
+
+/**
+ * Whether a round with this ballot may act on the outcome. No ballot below the commit version may
+ * apply an intent, because `Commits.resolveIntents` uses that version as a ballot without a prepare.
+ */
+function canResolveAt(ballot: Version, outcome: AttemptOutcome): boolean {
+  return outcome.kind === 'aborted' || compareVersions(ballot, outcome.version) >= 0;
+}
+
+/** Proposes the current value again. A `place` step adds its intent if its check passes. */
+function proposeSameValue(
+  key: Uint8Array,
+  current: RecordFields | undefined,
+  { ballot, horizon, nowMs }: Prepared,
+  step: Step | undefined,
+): Proposal {
+  const present = presentOf(current, nowMs);
+  const changed = current?.changed ?? current?.version ?? horizon;
+  const addsIntent =
+    step?.kind === 'place' && (!step.expect || meets(present, changed, step.expect));
   const proposed = encodeRecord(key, {
     version: ballot,
     changed,
     tombstone: present === undefined,
     expiresAtMs: present?.expiresAtMs,
     value: present?.value ?? NO_BYTES,
-    dedupTable: dedupTableOf(held, prepared.horizon),
-    intent: isPlaced ? encodeIntent(step.intent, ballot) : held?.intent,
+    dedupTable: dedupTableOf(current, horizon),
+    intent: addsIntent ? encodeIntent(step.intent, ballot) : current?.intent,
   });
-  return proposalOf(proposed, changed);
-}
-
-/** Whether a round may pass an intent whose outcome it does not know. */
-export function onlyReads({ change }: LinearRequest, step: Step | undefined): boolean {
-  return step ? step.kind === 'resolve' : change.kind === 'read';
+  return toReadProposal(proposed, changed);
 }
 
 /**
- * Normally versions show a late plain write that a transaction has replaced it. After a wrong
- * clock they don't, and the write checks the deduplication table. Only then is the transaction
- * listed there.
+ * Adds a committed write to the key's deduplication table if a wrong clock has pushed the key's
+ * versions into the future. A delayed plain write normally compares versions to learn that it was
+ * overwritten. With such versions it cannot, and consults the table instead.
  */
-function withAnswer(
-  held: RecordFields,
+function rememberCommit(
+  fields: RecordFields,
   { decisionKey }: Intent,
-  committedAt: Version | undefined,
+  outcome: AttemptOutcome,
   { horizon, nowMs, reachMs }: Prepared,
 ): RecordFields {
-  if (committedAt === undefined || held.changed !== committedAt) return held;
-  const table = dedupTableOf(held, horizon);
-  if (committedAt.wallMs <= reachMs && !floorAheadOf(table, nowMs, reachMs - nowMs)) return held;
-  const answered = { id: idIn(decisionKey), result: ANSWERED.applied, version: committedAt };
-  return { ...held, dedupTable: remember(table, answered, nowMs, reachMs - nowMs) };
+  const hasWritten = outcome.kind === 'committed' && fields.changed === outcome.version;
+  if (!hasWritten) return fields;
+  const { version } = outcome;
+  const table = dedupTableOf(fields, horizon);
+  const maxDriftMs = reachMs - nowMs;
+  if (version.wallMs <= reachMs && !floorAheadOf(table, nowMs, maxDriftMs)) return fields;
+  const answered = { id: readTransactionId(decisionKey), result: ANSWERED.applied, version };
+  return { ...fields, dedupTable: remember(table, answered, nowMs, maxDriftMs) };
 }
 
-function proposalOf(record: Uint8Array, version: Version): Proposal {
+/** Wraps a record as the proposal of a read, which has no result code of its own. */
+function toReadProposal(record: Uint8Array, version: Version): Proposal {
   const result = { code: 0, version } as const;
   return { kind: 'propose', record, result, isChange: false, floorAhead: undefined };
 }

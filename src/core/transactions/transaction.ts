@@ -2,7 +2,6 @@ import { encodeUint48, NO_BYTES } from '../bytes.js';
 import { invalidArgument, type KvError } from '../errors.js';
 import { checkKey, checkValue, MAX_TTL_MS, type Limits } from '../limits.js';
 import { decodeExpectation } from '../paxos/expectation.js';
-import type { NextValue } from '../paxos/linear-decision.js';
 import { hash32 } from '../records/hash.js';
 import { decodeRecord, encodeRecord, isIntact } from '../records/record.js';
 import { readWallMs, type Version } from '../records/version.js';
@@ -13,9 +12,23 @@ export const MAX_TRANSACTION_KEYS = 32;
 /** For all new values together, and again for all expected ones. So a commit fits a frame. */
 export const MAX_TRANSACTION_BYTES = 1_048_576;
 
-/** A put or delete. `ttlMs` counts from the id of the transaction. */
-export interface PartWrite extends NextValue {
+/** An encoded value and its optional expiry. `ttlMs` counts from the id of the transaction. */
+export interface ValueWithExpiry {
+  readonly value: Uint8Array;
   readonly ttlMs?: number | undefined;
+  readonly expiresAtMs?: number | undefined;
+}
+
+export interface PutWrite extends ValueWithExpiry {
+  readonly kind: 'put';
+}
+
+/** The change that a transaction makes to one key. */
+export type PartWrite = PutWrite | { readonly kind: 'delete' };
+
+/** Narrows a write to a put. Returns undefined for a delete, or if there is no write. */
+export function asPut(write: PartWrite | undefined): PutWrite | undefined {
+  return write?.kind === 'put' ? write : undefined;
 }
 
 /** What a transaction does with one key. With neither `expect` nor `write`, it reads the key. */
@@ -28,7 +41,7 @@ export interface Part {
 
 export interface TransactionBody {
   /** When its client first tried it, under any id. In a conflict, the older one wins. */
-  readonly sinceMs: number;
+  readonly startedWallMs: number;
   readonly parts: readonly Part[];
 }
 
@@ -37,31 +50,34 @@ const [DELETE, PUT, PUT_FOR, PUT_UNTIL] = [0, 1, 2, 3];
 /** One byte for the kind, six for the time, and the value. No write has no bytes. */
 export function encodeWrite(write: PartWrite | undefined): Uint8Array {
   if (write === undefined) return NO_BYTES;
-  const { value, ttlMs, expiresAtMs } = write;
+  const { value, ttlMs, expiresAtMs } = asPut(write) ?? {};
   const put = ttlMs !== undefined ? PUT_FOR : expiresAtMs !== undefined ? PUT_UNTIL : PUT;
   const bytes = Buffer.allocUnsafe(1 + TIME_BYTES + (value?.length ?? 0));
-  bytes[0] = value === undefined ? DELETE : put;
+  bytes[0] = write.kind === 'delete' ? DELETE : put;
   bytes.writeUIntBE(ttlMs ?? expiresAtMs ?? 0, 1, TIME_BYTES);
   bytes.set(value ?? NO_BYTES, 1 + TIME_BYTES);
   return bytes;
 }
 
-/** Undefined if the bytes are no write. */
+/** Decodes a write. Returns undefined if the bytes are empty or malformed. */
 export function decodeWrite(bytes: Uint8Array): PartWrite | undefined {
   if (bytes.length <= TIME_BYTES) return undefined;
   const [kind, ms, value] = [bytes[0], readWallMs(bytes, 1), bytes.subarray(1 + TIME_BYTES)];
-  if (kind === PUT_FOR) return { value, ttlMs: ms };
-  if (kind === PUT_UNTIL) return { value, expiresAtMs: ms };
-  if (kind === PUT) return { value };
-  return kind === DELETE ? {} : undefined;
+  if (kind === PUT_FOR) return { kind: 'put', value, ttlMs: ms };
+  if (kind === PUT_UNTIL) return { kind: 'put', value, expiresAtMs: ms };
+  if (kind === PUT) return { kind: 'put', value };
+  return kind === DELETE ? { kind: 'delete' } : undefined;
 }
 
 /**
  * A transaction travels as a record of its first key, whose version is its id. The value is a list:
- * `sinceMs`, and then key, expectation and write of each part.
+ * `startedWallMs`, and then key, expectation and write of each part.
  */
-export function encodeTransaction(id: Version, { sinceMs, parts }: TransactionBody): Uint8Array {
-  const items: Uint8Array[] = [encodeUint48(sinceMs)];
+export function encodeTransaction(
+  id: Version,
+  { startedWallMs, parts }: TransactionBody,
+): Uint8Array {
+  const items: Uint8Array[] = [encodeUint48(startedWallMs)];
   for (const { key, expect, write } of parts) items.push(key, expect, encodeWrite(write));
   const value = joinList(items);
   return encodeRecord(parts[0]?.key ?? NO_BYTES, { version: id, tombstone: false, value });
@@ -85,7 +101,7 @@ export function decodeTransaction(
     if (expect.length > 0 && decodeExpectation(expect) === undefined) return undefined;
     parts.push({ key, expect, write });
   }
-  return { sinceMs: readWallMs(since, 0), parts };
+  return { startedWallMs: readWallMs(since, 0), parts };
 }
 
 /** Returns undefined if a transaction or snapshot may have this many keys. */
@@ -104,7 +120,7 @@ export function checkParts(
   if (badCount !== undefined) return badCount;
   let [written, expected] = [0, 0];
   for (const [at, { key, expect, write }] of parts.entries()) {
-    const { value = NO_BYTES, ttlMs = 1, expiresAtMs = 0 } = write ?? {};
+    const { value = NO_BYTES, ttlMs = 1, expiresAtMs = 0 } = asPut(write) ?? {};
     const bad = checkKey(key, limits) ?? checkValue(value.length, limits);
     if (bad !== undefined) return bad;
     if (isReserved(key)) return invalidArgument('key', 'belongs to the store itself');

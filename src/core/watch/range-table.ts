@@ -47,11 +47,20 @@ export class RangeTable<R extends NamedRange> {
 
   /** `visit` may delete its range. */
   forEachWith(name: string, visit: (range: R) => void): void {
+    this.some(name, (range) => {
+      visit(range);
+      return false;
+    });
+  }
+
+  /** Whether a range that holds the key passes `test`. */
+  some(name: string, test: (range: R) => boolean): boolean {
     for (const [length, byPrefix] of this.#byLength) {
       const ranges = byPrefix.get(name.slice(0, length));
       if (ranges === undefined) continue;
-      for (const range of ranges) if (isInRange(name, range)) visit(range);
+      for (const range of ranges) if (isInRange(name, range) && test(range)) return true;
     }
+    return false;
   }
 }
 

@@ -1,4 +1,9 @@
-import { allPartitions, PARTITION_SET_BYTES, type PartitionSet } from '../cluster/partition-set.js';
+import {
+  allPartitions,
+  isSubset,
+  PARTITION_SET_BYTES,
+  type PartitionSet,
+} from '../cluster/partition-set.js';
 import { hash32 } from '../records/hash.js';
 import { readU32 } from '../records/version.js';
 
@@ -49,6 +54,15 @@ export function nodeHashOf(nodeId: string): number {
   return hash32(Buffer.from(nodeId));
 }
 
+/** The position for the next token: a `known` one stays valid until a later one is `proven`. */
+export function laterPosition(
+  known: BufferPosition | undefined,
+  proven: BufferPosition | undefined,
+): BufferPosition | undefined {
+  if (proven === undefined) return known;
+  return known?.epoch === proven.epoch && known.position > proven.position ? known : proven;
+}
+
 /**
  * Encodes a cursor.
  *
@@ -62,10 +76,9 @@ export function nodeHashOf(nodeId: string): number {
  *  6+n  the initial scan, while it goes on
  * ```
  */
-export function encodeResumeToken(scope: WatchScope, cursor: Cursor): Uint8Array {
+export function encodeResumeToken(scope: WatchScope, cursor: Cursor): Buffer {
   const { partitions, positions, scan } = cursor;
-  const flags =
-    (Buffer.compare(partitions, ALL) === 0 ? 0 : SOME_PARTITIONS) | (scan ? SCANNING : 0);
+  const flags = (isSubset(ALL, partitions) ? 0 : SOME_PARTITIONS) | (scan ? SCANNING : 0);
   const token = Buffer.allocUnsafe(
     BODY_AT + fixedBytes(flags, positions.size) + (scan?.token.length ?? 0),
   );

@@ -109,8 +109,7 @@ export class DiskSpace implements Space {
       freeBytes(folder),
     ]);
     const store = [...live.values()].reduce((sum, bytes) => sum + bytes, logBytes);
-    const compaction = Math.min(store, BUFFERS_IN_A_COMPACTION * writeBufferBytes);
-    const headroom = LEAST_HEADROOM_BYTES + Math.floor(Math.min(store, writeBufferBytes) / 4);
+    const { compaction, headroom } = reserveFor(store, writeBufferBytes);
     // What a compaction has written so far comes out of its reserve.
     const room = free + ballast - Math.max(compaction - otherBytes, 0) - 2 * headroom;
     [this.#room, this.#headroom, this.#measured] = [room, headroom, written];
@@ -128,6 +127,17 @@ export class DiskSpace implements Space {
     this.#wasFull = this.isFull;
     this.options.onChange();
   }
+}
+
+/** The bytes that must stay free beside a store of this size. */
+export function reserveFor(
+  storeBytes: number,
+  writeBufferBytes: number,
+): { compaction: number; headroom: number } {
+  return {
+    compaction: Math.min(storeBytes, BUFFERS_IN_A_COMPACTION * writeBufferBytes),
+    headroom: LEAST_HEADROOM_BYTES + Math.floor(Math.min(storeBytes, writeBufferBytes) / 4),
+  };
 }
 
 /**

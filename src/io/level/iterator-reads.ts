@@ -10,16 +10,15 @@ const ITERATOR_BYTES = 512;
 const NO_KEYS = { format: 'utf8', encode: same, decode: same } as const;
 
 /**
- * Reads keys without making LevelDB rewrite the store.
+ * Reads keys without making LevelDB rewrite the store. ../README.md compares this with `get`.
  *
- * A `get` is charged to the first table whose range has the key, unless it ends there. After one
- * charge for each 16 KiB, LevelDB merges that table into the next level. So beside gets, every new
- * table soon sinks to the last level, and rewrites the whole store on its way. An iterator is
- * charged only once for each MiB that it reads.
+ * - **The caller must verify each value.** An iterator silently skips a block that it cannot read,
+ *   and may then find an older value. It would report the error at the end of its range, but on the
+ *   way there it steps over every old version of the key.
+ * - **The keys should exist.** From an absent key, an iterator steps over all deletion markers up to
+ *   the next live key, whatever its range is.
  *
- * The price is about four times the CPU, and a block from each level, as iterators use no Bloom
- * filter. Like a scan, an iterator also walks over the deleted entries behind its key, until LevelDB
- * has dropped them. Each key has its own iterator, because `seek` reads the disk on the main thread.
+ * Each key has its own iterator, because `seek` reads the disk on the main thread.
  */
 export async function readByIterators(
   database: Database,
@@ -32,7 +31,9 @@ export async function readByIterators(
         lte: key,
         keys: false,
         keyEncoding: NO_KEYS as never,
-        highWaterMarkBytes: 2 ** 31,
+        // A seek reads the next block of every level. In a level without keys nearby, that is the
+        // same block for many keys, and it may hold a large compressed value.
+        fillCache: true,
         snapshot,
       }),
     ),
@@ -41,9 +42,7 @@ export async function readByIterators(
   try {
     while (values.length < keys.length) {
       const some = iterators.slice(values.length, values.length + KEYS_AT_ONCE);
-      // An iterator skips a block that it cannot read, and may then find an older value. It reports
-      // that only at the end of its range, so it is asked for one entry more than there can be.
-      for (const [entry] of await Promise.all(some.map((iterator) => iterator.nextv(2)))) {
+      for (const [entry] of await Promise.all(some.map((iterator) => iterator.nextv(1)))) {
         void iterators[values.length]?.close();
         const keyBytes = (keys[values.length] as Uint8Array).length;
         leaveToCollector(ITERATOR_BYTES + 2 * keyBytes + (entry?.[1].length ?? 0));

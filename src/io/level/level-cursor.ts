@@ -19,6 +19,8 @@ const FIRST_ENTRIES = 128;
  */
 const MAX_LEFT_BYTES = 8 * 1024;
 
+const SHORT_KEY_BYTES = 64;
+
 /** What a decoded text has in place of bytes that are not UTF-8. */
 const REPLACEMENT = '\ufffd';
 
@@ -32,11 +34,13 @@ type GivenEntry = [key: Uint8Array | string, value: Uint8Array | string | undefi
  * Reading keys as bytes is slow: the binding allocates a buffer for each, which takes as long as
  * the rest of the entry. So keys are read as text and encoded here. Text cannot represent keys
  * that are not UTF-8. They show the replacement character, and from the first such key on, the
- * cursor uses a second iterator that reads bytes.
+ * cursor uses a second iterator that reads bytes. If both must show one snapshot, that one is opened
+ * in advance.
  */
 export class LevelCursor implements StoreCursor {
   readonly #range: StoreRange;
-  readonly #ofBytes: LevelIterator;
+  readonly #database: Database;
+  readonly #ofBytes: LevelIterator | undefined;
   #iterator: LevelIterator;
   /** The last key that was returned. */
   #last: Uint8Array | undefined;
@@ -47,12 +51,14 @@ export class LevelCursor implements StoreCursor {
   #lastBytes = 0;
 
   constructor(database: Database, range: StoreRange) {
+    this.#database = database;
     this.#range = range;
     // The bounds have the same encoding as the keys.
     const isText = isUtf8(range.gte) && isUtf8(range.lt);
     [this.#ofBytes, this.#iterator] = withSnapshot(database, (snapshot) => {
-      const ofBytes = iterate(database, range, 'view', snapshot);
-      return [ofBytes, isText ? iterate(database, range, 'utf8', snapshot) : ofBytes];
+      const needsTwo = isText && range.snapshot !== false;
+      const ofBytes = needsTwo ? iterate(database, range, 'view', snapshot) : undefined;
+      return [ofBytes, iterate(database, range, isText ? 'utf8' : 'view', snapshot)] as const;
     });
   }
 
@@ -93,13 +99,20 @@ export class LevelCursor implements StoreCursor {
       leaveToCollector(this.#slots * SLOT_BYTES + (readsAgain ? 0 : this.#lastBytes));
       this.#isChecked = true;
       this.#slots = this.#lastBytes = 0;
-      await Promise.all([this.#iterator.close(), this.#ofBytes.close()]);
+      await Promise.all([this.#iterator.close(), this.#ofBytes?.close()]);
     }
   }
 
   async #continueAsBytes(): Promise<void> {
     await reportErrors(this.#iterator, this.#range.lt);
     await this.#iterator.close();
+    if (this.#ofBytes === undefined) {
+      const rest = rangeAfter(this.#range, this.#last);
+      this.#iterator = withSnapshot(this.#database, (snapshot) =>
+        iterate(this.#database, rest, 'view', snapshot),
+      );
+      return;
+    }
     this.#iterator = this.#ofBytes;
     if (this.#last === undefined) return;
     this.#iterator.seek(this.#last);
@@ -165,6 +178,12 @@ export function withSnapshot<T>(database: Database, make: (snapshot: Snapshot) =
   }
 }
 
+/** The part of the range that a cursor has yet to read, after it has returned `last`. */
+function rangeAfter(range: StoreRange, last: Uint8Array | undefined): StoreRange {
+  if (last === undefined) return range;
+  return range.reverse === true ? { ...range, lt: last } : { ...range, gte: keyAfter(last) };
+}
+
 function bytesOf(entries: readonly GivenEntry[]): number {
   let bytes = 0;
   for (const entry of entries) bytes += entry[0].length + (entry[1]?.length ?? 0);
@@ -203,13 +222,23 @@ async function reportErrors(iterator: LevelIterator, end: Uint8Array): Promise<v
 
 /** Makes {@link StoreEntry}s up to the first key that is not UTF-8, and returns their number. */
 function finishEntries(entries: GivenEntry[]): number {
-  for (const [place, entry] of entries.entries()) {
-    const key = entry[0];
-    if (typeof key === 'string') {
-      if (key.includes(REPLACEMENT)) return place;
-      entry[0] = Buffer.from(key);
-    }
+  for (let place = 0; place < entries.length; place++) {
+    const entry = entries[place] as GivenEntry;
+    const key = typeof entry[0] === 'string' ? encodeKey(entry[0]) : entry[0];
+    if (key === undefined) return place;
+    entry[0] = key;
     if (typeof entry[1] !== 'object') entry[1] = NO_BYTES;
   }
   return entries.length;
+}
+
+/** Undefined if the key may not be UTF-8. Short ASCII keys are copied here, without a native call. */
+function encodeKey(text: string): Uint8Array | undefined {
+  if (text.length <= SHORT_KEY_BYTES) {
+    const key = Buffer.allocUnsafe(text.length);
+    let bits = 0;
+    for (let i = 0; i < text.length; i++) bits |= key[i] = text.charCodeAt(i);
+    if (bits < 0x80) return key;
+  }
+  return text.includes(REPLACEMENT) ? undefined : Buffer.from(text);
 }

@@ -1,8 +1,10 @@
 import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
+import { SMALL_MEMORY } from '../../core/memory-plan.js';
 import { silentLog, type Log } from '../ports/log.js';
 import { StoreError, type Store, type StoreOpener } from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
+import { correctTable } from './bad-blocks.js';
 import { freeBytes, makeRoom } from './disk-space.js';
 import { sizeOf, tablesAmong } from './level-files.js';
 import { lockFolder, type FolderLock } from './folder-lock.js';
@@ -29,9 +31,11 @@ import { isMarkedOrdered, markOrdered, orderVersions, unmarkOrdered } from './ve
 export interface LevelStoreOptions {
   /** The most bytes that LevelDB collects in memory before it writes a sorted file. */
   readonly writeBufferBytes?: number | undefined;
+  /** The most bytes of decompressed blocks that LevelDB keeps. */
+  readonly blockCacheBytes?: number | undefined;
   /** The size of a sorted file; at least 1 MiB. */
   readonly fileBytes?: number;
-  /** Keys are read by iterators while the store is larger than this. */
+  /** Keys with an expected value are read by iterators while the store is larger than this. */
   readonly grownBytes?: number;
   readonly log?: Log;
   /** The caller's lock of the folder. Without it, the store locks the folder while it is open. */
@@ -42,14 +46,13 @@ export interface LevelStoreOptions {
   readonly onFull?: () => void;
 }
 
-const BLOCK_CACHE_BYTES = 8 * 1024 * 1024;
 /**
  * The size of a sorted file, as a share of the write buffer. LevelDB's default of 2 MiB gives a
  * large store very many files. Each is synced separately, and up to a thousand are open at once.
  */
 const FILE_SHARE = 1 / 2;
 /**
- * Beside gets, LevelDB rewrites the whole store for each write buffer (iterator-reads.ts). Up to a
+ * Beside gets, LevelDB rewrites the whole store for each write buffer (../README.md). Up to a
  * store of this many buffers, that is about twice what it writes anyway, and gets are cheaper.
  */
 const GROWN_BUFFERS = 8;
@@ -80,8 +83,16 @@ export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}
         }
         return moveAside(folder, reason);
       }),
+    correct: (isPlausible) =>
+      attempt(`cannot correct the tables in ${folder}`, async () => {
+        await options.lock?.check();
+        const corrected: string[] = [];
+        for (const { name } of tablesAmong(await readdir(folder)))
+          if (await correctTable(join(folder, name), isPlausible)) corrected.push(name);
+        return corrected;
+      }),
     mend: (replace) =>
-      attempt(`cannot mend ${folder}`, async () => {
+      attempt(`cannot repair ${folder}`, async () => {
         await options.lock?.check();
         if (!(await hasStore(folder))) return false;
         const [tables, isOrdered] = [await liveTables(folder), await isMarkedOrdered(folder)];
@@ -195,7 +206,7 @@ async function replay(
     keyEncoding: 'view',
     valueEncoding: 'view',
     writeBufferSize: writeBufferBytes,
-    cacheSize: BLOCK_CACHE_BYTES,
+    cacheSize: options.blockCacheBytes ?? SMALL_MEMORY.blockCacheBytes,
     maxFileSize: options.fileBytes ?? Math.floor(FILE_SHARE * writeBufferBytes),
   });
   await database.open();

@@ -1,6 +1,8 @@
+import { hasPrefix } from '../../core/scans/key-range.js';
 import type { Log } from '../ports/log.js';
 import {
   StoreError,
+  type ExpectedPrefix,
   type Store,
   type StoreBatch,
   type StoreCursor,
@@ -41,7 +43,7 @@ export interface OpenedLevel {
   readonly folder: string;
   readonly database: Database;
   readonly writeBufferBytes: number;
-  /** Keys are read by iterators while the store is larger than this. */
+  /** Keys with an expected value are read by iterators while the store is larger than this. */
   readonly grownBytes: number;
   readonly log: Log;
   /** A check has found a damaged table. Only the next opening can deal with it. */
@@ -61,8 +63,7 @@ export class LevelStore implements Store {
   readonly #batches: LevelBatches;
   readonly #merger: TableMerger;
   readonly #stopMeasuring: CancelTimer;
-  /** Whether keys are read by iterators. */
-  #isGrown = false;
+  #compactedBytes = 0;
   readonly #iteratorReads = new Set<Promise<unknown>>();
   /** How many bytes may be written until the write buffer is ended early. */
   #bufferLeft: number;
@@ -98,17 +99,57 @@ export class LevelStore implements Store {
     return (await this.getMany([key]))[0];
   }
 
-  getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
-    if (!this.#isGrown) return this.#readByGets(keys);
-    const reading = readByIterators(this.#database, keys)
-      .catch((error: unknown) => {
-        // An iterator also fails for damage beside its key. A get tells whether the key is affected.
-        this.#readFailed(error);
-        return this.#readByGets(keys);
-      })
-      .finally(() => this.#iteratorReads.delete(reading));
+  /** Whether the store is so large that keys with an expected value are read by iterators. */
+  isGrown(): boolean {
+    return this.#compactedBytes > this.opened.grownBytes;
+  }
+
+  getMany(
+    keys: readonly Uint8Array[],
+    expected?: ExpectedPrefix,
+  ): Promise<(Uint8Array | undefined)[]> {
+    if (expected === undefined || !this.isGrown()) return this.#readByGets(keys);
+    const reading = this.#readGrown(keys, expected).finally(() =>
+      this.#iteratorReads.delete(reading),
+    );
     this.#iteratorReads.add(reading);
     return reading;
+  }
+
+  /** Reads the keys with an expected value by iterators, and all others by gets. */
+  async #readGrown(
+    keys: readonly Uint8Array[],
+    expected: ExpectedPrefix,
+  ): Promise<(Uint8Array | undefined)[]> {
+    const prefixes = keys.map((key) => expected(key));
+    const knownKeys = keys.filter((_, at) => prefixes[at] !== undefined);
+    if (knownKeys.length === 0) return this.#readByGets(keys);
+    const otherKeys = keys.filter((_, at) => prefixes[at] === undefined);
+    const [known, others] = await Promise.all([
+      this.#readVerified(
+        knownKeys,
+        prefixes.filter((prefix) => prefix !== undefined),
+      ),
+      otherKeys.length === 0 ? [] : this.#readByGets(otherKeys),
+    ]);
+    let [knownAt, otherAt] = [0, 0];
+    return prefixes.map((prefix) => (prefix === undefined ? others[otherAt++] : known[knownAt++]));
+  }
+
+  /** Accepts only the expected values from iterators. Otherwise gets decide, which report errors. */
+  async #readVerified(
+    keys: readonly Uint8Array[],
+    prefixes: readonly Uint8Array[],
+  ): Promise<(Uint8Array | undefined)[]> {
+    try {
+      const values = await readByIterators(this.#database, keys);
+      if (values.every((value, at) => value && hasPrefix(value, prefixes[at] as Uint8Array)))
+        return values;
+    } catch (error) {
+      // An iterator also fails for damage beside its key.
+      this.#readFailed(error);
+    }
+    return this.#readByGets(keys);
   }
 
   async #readByGets(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
@@ -217,7 +258,7 @@ export class LevelStore implements Store {
   }
 
   #measureSize(): void {
-    this.#isGrown = compactedBytes(this.listing()) > this.opened.grownBytes;
+    this.#compactedBytes = compactedBytes(this.listing());
   }
 
   #bufferBytes(): number {
@@ -245,7 +286,7 @@ export class LevelStore implements Store {
     }
     log.warn(
       { event: 'disk.full', reservedBytes: this.space.reservedBytes },
-      `the disk of ${this.opened.folder} is full but for the room that deletes and compactions need: puts are refused, and reads and deletes go on. Delete keys, or free space`,
+      `the disk of ${this.opened.folder} is full but for the room that deletes and compactions need: puts are refused, and reads and deletes still work. Delete keys, or free space`,
     );
     this.opened.onFull();
     // With an empty log, the next opening needs hardly any room.

@@ -2,9 +2,9 @@ import { rename, writeFile, type FileHandle } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { NO_BYTES } from '../../core/bytes.js';
 import { compareKeys } from '../../core/scans/key-range.js';
-import type { StoreEntry, StoreRange } from '../ports/store.js';
+import type { StoreRange } from '../ports/store.js';
 import { syncFolder, withFile } from '../sync-folder.js';
-import { crc32c, masked, wrongBytes } from './crc32c.js';
+import { crc32c, masked } from './crc32c.js';
 import { FieldReader, withoutSuffix } from './field-reader.js';
 import { FIRST_KEY, LAST_KEY } from './level-parts.js';
 
@@ -15,12 +15,14 @@ import { FIRST_KEY, LAST_KEY } from './level-parts.js';
 
 const FOOTER_BYTES = 48;
 const MAGIC = Buffer.from('57fb808b247547db', 'hex');
-const TRAILER_BYTES = 5;
-const CRC_BYTES = 4;
-const PLAIN = 0;
-const SNAPPY = 1;
+export const TRAILER_BYTES = 5;
+export const CRC_BYTES = 4;
+export const PLAIN = 0;
+export const SNAPPY = 1;
 /** LevelDB fails every read of a block whose type it does not know, and does without such a filter. */
 const NO_TYPE = 0xff;
+/** At best, three bytes of Snappy stand for 64. */
+const MAX_SNAPPY_RATIO = 22;
 const READ_BYTES = 1024 * 1024;
 const PAGE_BYTES = 4096;
 
@@ -33,8 +35,8 @@ interface Extent {
 }
 
 export interface Block extends Extent {
-  /** The footer counts as part of the index, and the list that names the filter as part of that. */
-  readonly kind: 'data' | 'filter' | 'index';
+  /** The list that names the filter counts as part of the filter. */
+  readonly kind: 'data' | 'filter' | 'index' | 'footer';
   /** No key of a block of data is below the first bound or above the second. */
   readonly bounds?: Bounds;
   /** Undefined if the block is sound. */
@@ -73,60 +75,36 @@ export function visitBlocks(
 }
 
 /**
- * The entries of a bad block of data, if one wrong byte explains its checksum, and the block is
- * well-formed without it. That is good evidence, but no proof.
+ * Makes the bad blocks of a table either `unreadable` for LevelDB, and still bad, or `empty` and
+ * sound. The index and the footer must not be among them.
  */
-export async function legibleEntries(path: string, bad: Block): Promise<StoreEntry[] | undefined> {
-  const bytes = await withFile(path, 'r', (file) => read(file, bad.at, bad.length));
-  if (bytes === undefined || bad.bounds === undefined) return undefined;
-  const crcAt = bad.length - CRC_BYTES;
-  // An interrupted mending has overwritten the type.
-  for (const type of [PLAIN, SNAPPY]) {
-    bytes[bad.length - TRAILER_BYTES] = type;
-    for (const [at, bits] of wrongBytes(bytes.subarray(0, crcAt), bytes.readUInt32LE(crcAt))) {
-      const block = Buffer.from(bytes);
-      block[at] = bytes.readUInt8(at) ^ bits;
-      const entries = orderedEntriesIn(block, bad.bounds);
-      if (entries !== undefined) return entries;
-    }
-  }
-  return undefined;
-}
-
-function orderedEntriesIn(block: Buffer, [first, last]: Bounds): StoreEntry[] | undefined {
-  try {
-    const entries = entriesIn(block).map(([key, value]): StoreEntry => [withoutSuffix(key), value]);
-    const keys = [...entries.map(([key]) => key), last];
-    const isOrdered = keys.every((key, i) => compareKeys(keys[i - 1] ?? first, key) <= 0);
-    return isOrdered && entries.length > 0 ? entries : undefined;
-  } catch {
-    return undefined;
-  }
-}
-
-/**
- * Replaces a table by a copy, which lies on no bad sector. In the copy the bad blocks are either
- * `unreadable` for LevelDB, and still bad, or `empty` and sound. The index must not be among them.
- */
-export async function replaceBadBlocks(
+export function replaceBadBlocks(
   path: string,
   bad: readonly Block[],
   by: 'unreadable' | 'empty',
 ): Promise<void> {
+  const patches = bad.map(({ kind, at, length }): Patch => {
+    if (by === 'unreadable') return { at: at + length - TRAILER_BYTES, bytes: Buffer.of(NO_TYPE) };
+    // Zeros are a block without entries. As a filter they would deny every key.
+    const bytes = Buffer.alloc(length, kind === 'data' ? 0 : NO_TYPE);
+    bytes.writeUInt32LE(checksumOf(bytes), length - CRC_BYTES);
+    return { at, bytes };
+  });
+  return patchTable(path, patches);
+}
+
+export interface Patch {
+  readonly at: number;
+  readonly bytes: Buffer;
+}
+
+/** Replaces a table by a changed copy, which lies on no bad sector. */
+export async function patchTable(path: string, patches: readonly Patch[]): Promise<void> {
   // If a file of this name is left behind, LevelDB deletes it.
   const copy = join(dirname(path), '000000.dbtmp');
   await withFile(path, 'r', (file) => writeFile(copy, pagesOf(file)));
   await withFile(copy, 'r+', async (file) => {
-    for (const { kind, at, length } of bad) {
-      if (by === 'unreadable') {
-        await file.write(Buffer.of(NO_TYPE), 0, 1, at + length - TRAILER_BYTES);
-        continue;
-      }
-      // Zeros are a block without entries. As a filter they would deny every key.
-      const block = Buffer.alloc(length, kind === 'data' ? 0 : NO_TYPE);
-      block.writeUInt32LE(checksumOf(block), length - CRC_BYTES);
-      await file.write(block, 0, length, at);
-    }
+    for (const { at, bytes } of patches) await file.write(bytes, 0, bytes.length, at);
     await file.sync();
   });
   await rename(copy, path);
@@ -158,18 +136,20 @@ async function* blocksOf(
   const lists =
     footerAt < 0 ? undefined : listsIn(await read(file, footerAt, FOOTER_BYTES), footerAt);
   if (lists === undefined) {
-    yield [{ kind: 'index', at: footerAt, length: FOOTER_BYTES, problem: 'its footer is damaged' }];
+    yield [
+      { kind: 'footer', at: footerAt, length: FOOTER_BYTES, problem: 'its footer is damaged' },
+    ];
     return;
   }
   for (const list of lists) {
     const [block, bytes] = checked(list, await read(file, list.at, list.length));
     if (bytes === undefined) yield [block];
-    else yield* checkAll(file, blocksIn(list, bytes).filter(isWanted));
+    else yield* checkAll(file, blocksIn(list.kind, bytes).filter(isWanted));
   }
 }
 
 /** Reads neighbouring blocks together. */
-async function* checkAll(
+export async function* checkAll(
   file: FileHandle,
   blocks: readonly Block[],
 ): AsyncGenerator<Checked, void, undefined> {
@@ -198,7 +178,7 @@ function checked(block: Block, bytes: Buffer | undefined): Checked {
 }
 
 /** The two blocks that list the others. They lie right before the footer. */
-function listsIn(footer: Buffer | undefined, footerAt: number): Block[] | undefined {
+export function listsIn(footer: Buffer | undefined, footerAt: number): Block[] | undefined {
   if (!footer?.subarray(-MAGIC.length).equals(MAGIC)) return undefined;
   const reader = new FieldReader(footer);
   const filters: Block = { kind: 'filter', ...extentAt(reader) };
@@ -212,11 +192,12 @@ function extentAt(reader: FieldReader): Extent {
 }
 
 /** In the index, the key of a block lies between its last entry and the first of the next block. */
-function blocksIn(list: Block, bytes: Buffer): Block[] {
+export function blocksIn(list: Block['kind'], bytes: Buffer): Block[] {
+  if (bytes[bytes.length - TRAILER_BYTES] === NO_TYPE) return [];
   let before: Uint8Array = NO_BYTES;
   return entriesIn(bytes).map(([key, value]) => {
     const extent = extentAt(new FieldReader(value));
-    if (list.kind === 'filter') return { kind: 'filter', ...extent };
+    if (list === 'filter') return { kind: 'filter', ...extent };
     const bounds = [before, withoutSuffix(key)] as const;
     before = bounds[1];
     return { kind: 'data', ...extent, bounds };
@@ -224,45 +205,80 @@ function blocksIn(list: Block, bytes: Buffer): Block[] {
 }
 
 /**
- * A block has entries, then offsets of four bytes, then their number. Each key is stored without
- * the bytes that it shares with the one before.
+ * A block has entries, then the offsets of its restart points in four bytes each, then their number.
+ * Throws a RangeError if it is malformed.
  */
-function entriesIn(block: Buffer): [key: Buffer, value: Buffer][] {
+export function entriesIn(block: Buffer): [key: Buffer, value: Buffer][] {
   const type = block[block.length - TRAILER_BYTES];
-  if (type === NO_TYPE) return [];
   const stored = block.subarray(0, -TRAILER_BYTES);
-  const plain = type === SNAPPY ? uncompress(stored) : stored;
-  const offsets = plain.readUInt32LE(plain.length - 4);
-  const end = offsets === 0 ? 0 : plain.length - 4 * (offsets + 1);
-  const reader = new FieldReader(plain.subarray(0, end));
-  const entries: [Buffer, Buffer][] = [];
-  for (let key = Buffer.alloc(0); !reader.isAtEnd;) {
-    const [shared, keyBytes, valueBytes] = [reader.varint(), reader.varint(), reader.varint()];
-    key = Buffer.concat([key.subarray(0, shared), reader.bytes(keyBytes)]);
-    entries.push([key, reader.bytes(valueBytes)]);
-  }
-  if (reader.at > end) throw new RangeError('the last entry of a block is cut off');
-  return entries;
+  const { plain, isWhole } =
+    type === SNAPPY ? uncompress(stored) : { plain: stored, isWhole: type === PLAIN };
+  if (!isWhole) throw new RangeError('a block cannot be uncompressed');
+  const restarts = plain.readUInt32LE(plain.length - 4);
+  if (restarts === 0 && plain.every((byte) => byte === 0)) return [];
+  const end = plain.length - 4 * (restarts + 1);
+  const entries = [...parseEntries(plain.subarray(0, end), 0)];
+  const starts = new Set([0, ...entries.map(({ at }) => at)]);
+  for (let i = 0; i < restarts; i++)
+    if (!starts.has(plain.readUInt32LE(end + 4 * i)))
+      throw new RangeError('a restart point of a block is not at an entry');
+  return entries.map(({ key, value }) => [key, value]);
 }
 
-/** Snappy (format_description.txt): literals, and copies of earlier output. */
-function uncompress(data: Buffer): Buffer {
-  const reader = new FieldReader(data);
-  const out = Buffer.allocUnsafe(reader.varint());
-  let at = 0;
-  while (!reader.isAtEnd) {
-    const tag = reader.number(1);
-    const [kind, size] = [tag & 3, tag >>> 2];
-    if (kind === 0) {
-      at += reader.bytes(1 + (size < 60 ? size : reader.number(size - 59))).copy(out, at);
-      continue;
-    }
-    const back = kind === 1 ? 256 * (size >>> 3) + reader.number(1) : reader.number(2 * kind - 2);
-    const end = at + (kind === 1 ? 4 + (size & 7) : 1 + size);
-    for (; at < end; at++) out[at] = out[at - back] as number;
+/**
+ * Parses from a restart point on. Every other key is stored without the bytes that it shares with the
+ * one before. Throws a RangeError at a malformed entry.
+ */
+export function* parseEntries(
+  plain: Buffer,
+  start: number,
+): Generator<{ key: Buffer; value: Buffer; at: number }> {
+  const reader = new FieldReader(plain);
+  reader.at = start;
+  for (let key = Buffer.alloc(0); !reader.isAtEnd;) {
+    const { at } = reader;
+    const [shared, keyBytes, valueBytes] = [reader.varint(), reader.varint(), reader.varint()];
+    if (
+      shared > key.length ||
+      shared + keyBytes === 0 ||
+      reader.at + keyBytes + valueBytes > plain.length
+    )
+      throw new RangeError('an entry of a block is malformed');
+    key = Buffer.concat([key.subarray(0, shared), reader.bytes(keyBytes)]);
+    yield { key, value: reader.bytes(valueBytes), at };
   }
-  if (at !== out.length) throw new RangeError('a block does not have the length that it states');
-  return out;
+}
+
+/**
+ * Snappy (format_description.txt): literals, and copies of earlier output. Of malformed data it
+ * returns as much as it can.
+ */
+export function uncompress(data: Buffer): { plain: Buffer; isWhole: boolean } {
+  const reader = new FieldReader(data);
+  let plain = Buffer.alloc(0);
+  try {
+    const length = reader.varint();
+    plain = Buffer.alloc(Math.min(length, MAX_SNAPPY_RATIO * data.length));
+    let at = 0;
+    while (!reader.isAtEnd) {
+      const tag = reader.number(1);
+      const [kind, size] = [tag & 3, tag >>> 2];
+      if (kind === 0) {
+        const count = 1 + (size < 60 ? size : reader.number(size - 59));
+        reader.bytes(count).copy(plain, at);
+        at += count;
+        continue;
+      }
+      const back = kind === 1 ? 256 * (size >>> 3) + reader.number(1) : reader.number(2 * kind - 2);
+      const end = at + (kind === 1 ? 4 + (size & 7) : 1 + size);
+      if (back === 0 || back > at) return { plain, isWhole: false };
+      for (; at < end; at++) plain[at] = plain[at - back] as number;
+    }
+    return { plain, isWhole: at === length && reader.at === data.length };
+  } catch (error) {
+    if (!(error instanceof RangeError)) throw error;
+    return { plain, isWhole: false };
+  }
 }
 
 /** The whole file, with zeros for the pages that cannot be read. */
@@ -278,7 +294,7 @@ async function* pagesOf(file: FileHandle): AsyncGenerator<Buffer, void, undefine
 const UNREADABLE = new Set(['EIO', 'EBADMSG', 'EUCLEAN', 'ENODATA']);
 
 /** Undefined if the disk cannot give these bytes. */
-async function read(
+export async function read(
   file: FileHandle,
   at: number,
   length: number,

@@ -18,7 +18,7 @@
  *    begins meanwhile.
  *
  * Reads never wait. A write seldom does, since the reads it waits for had a head start.
- * test/io/stale-reads.test.ts checks what this assumes of the library.
+ * test/unit/io/stale-reads.test.ts checks what this assumes of the library.
  */
 export class SnapshotGate {
   readonly #reads = new Set<Promise<unknown>>();

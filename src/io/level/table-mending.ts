@@ -1,6 +1,6 @@
 import { readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { hexOf } from '../../core/bytes.js';
+import { hexOf, NO_BYTES } from '../../core/bytes.js';
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import {
   StoreError,
@@ -10,13 +10,14 @@ import {
   type StoreRange,
 } from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
+import { readRuns } from './bad-blocks.js';
 import { withoutSuffix } from './field-reader.js';
 import type { Database } from './level-database.js';
 import { storeErrorOf } from './level-error.js';
 import { fileName, sizeOf } from './level-files.js';
 import type { LiveTable } from './level-manifest.js';
 import { sizesIn } from './level-parts.js';
-import { badBlocksOf, legibleEntries, replaceBadBlocks, visitBlocks } from './level-table.js';
+import { badBlocksOf, replaceBadBlocks, visitBlocks } from './level-table.js';
 import type { Block, Bounds } from './level-table.js';
 
 // A bad block cannot stay: LevelDB would take its bytes for data, or stop compacting. But without
@@ -31,9 +32,11 @@ import type { Block, Bounds } from './level-table.js';
 // After a crash, the next start finds the bad blocks again, or the note, or both.
 
 const NOTE_NAME = 'replacements';
+/** Bounds the memory for values that are read to be written again. */
+const BATCH_BYTES = 4 * 1024 * 1024;
 
-/** Keys and values in hex. A key without a value is deleted. */
-type Note = [key: string, value?: string][];
+/** Replacements, with keys and values in hex. The last one of a key counts. */
+type Note = [key: string, value?: string, mode?: 'prepend' | 'put'][];
 
 /** Mends a closed store, as `StoreOpener.mend` describes. */
 export async function mendTables(
@@ -47,14 +50,14 @@ export async function mendTables(
   for (const { name, range } of tables) {
     const path = join(folder, name);
     const bad = await badBlocksOf(path);
-    const index = bad.find(({ kind }) => kind === 'index');
+    const index = bad.find(({ kind }) => kind === 'index' || kind === 'footer');
     if (index !== undefined) throw new StoreError('corrupt', `table ${name}: ${index.problem}`);
     if (bad.length > 0) damaged.push({ path, bad });
     for (const block of bad)
       if (block.bounds)
         blocks.push({
           ...commonRange(block.bounds, range),
-          entries: await legibleEntries(path, block),
+          runs: await readRuns(path, block),
         });
   }
   if (damaged.length === 0) return false;
@@ -63,8 +66,8 @@ export async function mendTables(
   const note: Note = [];
   const database = await open();
   try {
-    for (const [key, value] of await replace({ blocks, ...readerOf(folder, database) }))
-      note.push(value ? [hexOf(key), hexOf(value)] : [hexOf(key)]);
+    for (const [key, value, mode] of await replace({ blocks, ...readerOf(folder, database) }))
+      note.push(value ? [hexOf(key), hexOf(value), mode ?? 'put'] : [hexOf(key)]);
   } finally {
     await database.close();
   }
@@ -84,12 +87,21 @@ export async function mendTables(
 export async function writeReplacements(folder: string, database: Database): Promise<void> {
   const note = await readNote(folder);
   if (note.length === 0) return;
-  const batch = database.batch();
-  for (const [key, value] of note) {
-    if (value === undefined) batch.del(Buffer.from(key, 'hex'));
-    else batch.put(Buffer.from(key, 'hex'), Buffer.from(value, 'hex'));
+  let batch = database.batch();
+  let bytes = 0;
+  for (const [hexKey, hexValue, mode] of new Map(note.map((line) => [line[0], line])).values()) {
+    const key = Buffer.from(hexKey, 'hex');
+    const below = (mode === 'prepend' && (await database.get(key))) || NO_BYTES;
+    if (hexValue === undefined) batch.del(key);
+    else batch.put(key, Buffer.concat([Buffer.from(hexValue, 'hex'), below]));
+    bytes += below.length;
+    if (bytes < BATCH_BYTES) continue;
+    await batch.write({ sync: true });
+    [batch, bytes] = [database.batch(), 0];
   }
   await batch.write({ sync: true });
+  // LevelDB may have begun a new log, and does not sync its name.
+  await syncFolder(folder);
   await rm(join(folder, NOTE_NAME));
   await syncFolder(folder);
 }

@@ -5,6 +5,7 @@ import type { ErrorCode, Outcome } from '../../core/errors.js';
 import type { AnsweredCode } from '../../core/paxos/dedup-table.js';
 import type { Member } from '../../core/cluster/placement.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
+import type { BufferPosition } from '../../core/watch/resume-token.js';
 
 /** What an attempt to connect waits for: the addresses of a name, a TCP connection, or the node. */
 export type ConnectStep = 'lookup' | 'dial' | 'greeting';
@@ -32,7 +33,7 @@ export interface Link {
   /** If `signal` is aborted, the node is told, and the result is CANCELLED. */
   page(request: PageRequest, signal?: CallSignal): Promise<PageAnswer>;
   ping(timeoutMs: number): Promise<NodePong | NodeFailure>;
-  /** Waits up to `graceMs` for the calls under way, then closes the channel. */
+  /** Waits up to `graceMs` for the calls in flight, then closes the channel. */
   close(graceMs: number): Promise<void>;
 }
 
@@ -66,6 +67,8 @@ export const KNOWS: readonly string[] = [
   'finalize',
   'member-list',
   'transactions',
+  'watch-groups',
+  'nine-replicas',
 ];
 
 /** What a node tells a client that connects: enough to find all nodes and each key's replicas. */
@@ -225,7 +228,7 @@ export const SUCCEEDED: NodeAnswer = Object.freeze({
 });
 
 /** The calls that are answered with a {@link NodePage}. */
-export type PageRequest = NodeScan | NodeWatch | NodeSnapshot | NodeLockWait;
+export type PageRequest = NodeScan | NodeWatch | NodeGroupPoll | NodeSnapshot | NodeLockWait;
 
 /** A call about the keys from `gte`, inclusive, to `lt`, exclusive. An empty `lt` has no end. */
 export interface RangeCall extends Pick<CallOptions, 'level' | 'zone' | 'traceparent'> {
@@ -241,6 +244,8 @@ export interface RangeCall extends Pick<CallOptions, 'level' | 'zone' | 'tracepa
 
 export interface NodeScan extends RangeCall {
   readonly kind: 'scan';
+  /** The page needs only its newest and its last entry. Nodes before 0.6.0 send all of them. */
+  readonly countOnly?: boolean;
 }
 
 export interface NodeSnapshot extends RangeCall {
@@ -251,6 +256,8 @@ export interface NodeSnapshot extends RangeCall {
   readonly momentMs: number;
   /** Records that last changed up to this time come as heads. */
   readonly valuesAfterMs: number;
+  /** For `let-go`: a backup of all keys was completed. Nodes before 0.6.0 ignore this. */
+  readonly isBackedUp?: boolean;
 }
 
 /** Waits in the queue of the lock `gte`. `token` is a ticket (`core/watch/lock-ticket.ts`). */
@@ -270,6 +277,47 @@ export interface NodeWatch extends RangeCall {
   readonly partitions: Uint8Array;
 }
 
+/**
+ * Asks for the changes in all ranges of a watch group (coordinator/watch/README.md). The call itself
+ * has no range and no token. Needs the feature `watch-groups`.
+ */
+export interface NodeGroupPoll extends RangeCall {
+  readonly kind: 'group-poll';
+  readonly group: GroupUpdate;
+  readonly waitMs: number;
+  /** Set by the node's access check, and never sent: the role that may read the added ranges. */
+  readonly role?: object;
+  /** Set by the same check: the ids of the ranges that it has taken out of `group.added`. */
+  readonly forbidden?: readonly number[];
+}
+
+export interface GroupUpdate {
+  /** Drawn at random by the client. */
+  readonly id: string;
+  /** Counts the polls of the group. Number 1 creates it. */
+  readonly sequence: number;
+  /** The position on this node that the ranges of earlier polls have reached. */
+  readonly position: number;
+  readonly added: GroupRange[];
+  readonly removed: number[];
+  /** Whether the call only ends the wait of the poll `sequence`. Its own answer is empty. */
+  readonly interrupt: boolean;
+}
+
+/** A range that joins a group, with the position that it has reached on this node. */
+export interface GroupRange extends BufferPosition, Pick<NodeWatch, 'gte' | 'lt' | 'partitions'> {
+  readonly id: number;
+}
+
+export interface GroupPage {
+  /** For each entry, the position of its last change. Ranges that are past it have it already. */
+  readonly positions: number[];
+  /** The ids of the ranges that were not added. The page says nothing about them. */
+  readonly refused: number[];
+  /** The first key that did not fit or could not be read. Empty if there was none. */
+  readonly stoppedAt: Uint8Array;
+}
+
 /** A page of a watch has no order, has tombstones too, and always has a token. */
 export interface NodePage {
   readonly kind: 'page';
@@ -277,10 +325,14 @@ export interface NodePage {
   readonly entries: readonly { readonly key: Uint8Array; readonly record: Uint8Array }[];
   /** Empty at the end of the range. A page without entries may still have a token. */
   readonly token: Uint8Array;
+  /** For `countOnly`: how many live keys were left out of `entries`. Default: 0. */
+  readonly omitted?: number;
   /** For a watch: all keys come anew. */
   readonly reset?: boolean;
   /** For a watch: its resolved timestamp after this page. 0 or absent: none. */
   readonly resolvedMs?: number;
+  /** For the poll of a watch group. */
+  readonly group?: GroupPage;
   /** For a snapshot: its moment, and after `hold` the nodes that hold it. */
   readonly momentMs?: number;
   readonly holders?: readonly string[];

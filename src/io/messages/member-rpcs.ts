@@ -1,5 +1,5 @@
 import type { Member } from '../../core/cluster/placement.js';
-import type { ListBallot, ListVotes, MemberList } from '../../core/members/member-list.js';
+import type { ListBallot, ListVotes, MemberList, Roster } from '../../core/members/member-list.js';
 import type { PartitionState } from '../../core/members/partition-states.js';
 
 /** Every message about the member list names the version that its sender uses. */
@@ -49,7 +49,7 @@ export interface MemberRpcs {
   };
 }
 
-/** What operators see of the member list, and of the change under way. */
+/** What operators see of the member list, and of the change in progress. */
 export interface ChangeProgress {
   readonly listVersion: number;
   readonly members: readonly Member[];
@@ -75,7 +75,7 @@ export interface MemberChangeReport {
   readonly members: number;
   /** Partitions that the list gives it, and that it does not serve yet. */
   readonly partitionsArriving: number;
-  /** For people: the change under way, and why it waits for this node. Both may be empty. */
+  /** For people: the change in progress, and why it waits for this node. Both may be empty. */
   readonly change: string;
   readonly obstacle: string;
   readonly needsSeeds: boolean;
@@ -92,4 +92,6 @@ export interface ChangeBegun {
   readonly endangered: readonly number[];
   /** The endangered partitions that have no replica left. */
   readonly withoutCopy: readonly number[];
+  /** For a dry run: the cluster after the change. Nodes before 0.6.0 do not send it. */
+  readonly planned?: Roster;
 }

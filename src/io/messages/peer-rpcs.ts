@@ -164,8 +164,13 @@ export interface Rpcs extends MemberRpcs {
     readonly reply: Done;
   };
   readonly 'release-snapshot': {
-    readonly request: { readonly momentMs: number };
+    readonly request: { readonly momentMs: number; readonly isBackedUp: boolean };
     readonly reply: Done;
+  };
+  /** The hashes of the keys on which the node is coordinating commits. Refused before release 0.6.0. */
+  readonly 'running-commits': {
+    readonly request: Record<string, never>;
+    readonly reply: { readonly kind: 'reply'; readonly keyHashes: readonly number[] };
   };
   /** All that the node knows about all members. Asked once after connecting. */
   readonly members: {
@@ -225,6 +230,7 @@ export const RPC_RULES: { readonly [K in RpcKind]: RpcRule<RpcRequest<K>> } = {
   probe: ANY_TIME,
   'member-list': { ...SERVING, whileNotServing: true, toNonMembers: true },
   'list-vote': { ...SERVING, whileNotServing: true },
+  'running-commits': { ...SERVING, whileNotServing: true },
   'vote-identity': SERVING,
   finalize: SERVING,
   'store-hints': SERVING,

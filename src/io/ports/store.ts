@@ -1,8 +1,15 @@
 /** A sorted map from bytes to bytes on one disk. Keys are in lexicographic order. */
 export interface Store {
   get(key: Uint8Array): Promise<Uint8Array | undefined>;
-  /** The values at the moment of the call, in the order of `keys`; undefined for absent ones. */
-  getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]>;
+  /**
+   * The values at the moment of the call, in the order of `keys`; undefined for absent ones.
+   * A store may use `expected` to choose a cheaper way to read. If a value is not as expected, it may
+   * read again, and return values from that later moment.
+   */
+  getMany(
+    keys: readonly Uint8Array[],
+    expected?: ExpectedPrefix,
+  ): Promise<(Uint8Array | undefined)[]>;
   /** An empty batch, to be filled and then committed. All of it is stored, or nothing. */
   batch(): StoreBatch;
   /** A cursor over the range as it is at this call. The caller must close it. */
@@ -24,9 +31,15 @@ export interface Store {
   checkFiles?(part?: number, parts?: number): Promise<void>;
   /** Absent if the disk has no bound. */
   readonly space?: Space | undefined;
-  /** Waits for the operations under way. No call may follow. */
+  /** Waits for the operations in flight. No call may follow. */
   close(): Promise<void>;
 }
+
+/**
+ * The first bytes of the key's current value, which must tell it from all earlier values of the key.
+ * Undefined if the caller does not know them, or the key may be absent.
+ */
+export type ExpectedPrefix = (key: Uint8Array) => Uint8Array | undefined;
 
 /** The room on a disk. Part of it is reserved, so that a store which is full can still shrink. */
 export interface Space {
@@ -51,6 +64,11 @@ export interface StoreOpener {
    * verify} accepts the store as it is.
    */
   acceptDamage(): Promise<void>;
+  /**
+   * Corrects the blocks of a closed store that have a single wrong byte, if `isPlausible` accepts all
+   * their entries afterwards. Returns the names of the changed files. Absent if there are no files.
+   */
+  correct?(isPlausible: EntryCheck): Promise<string[]>;
   /**
    * Gives up the bad blocks of a closed store, and writes what `replace` returns in their place, both or
    * neither. False if there are none. Rejects with a {@link StoreError}, which is `corrupt` if the store
@@ -77,9 +95,15 @@ export interface StoreOpener {
   hasRoom(): Promise<boolean>;
 }
 
+/** A deletion is shown with an empty value. */
+export type EntryCheck = (entry: StoreEntry) => boolean;
+
 export type Replace = (damage: Damage) => Promise<readonly Replacement[]>;
-/** A key without a value is deleted. */
-export type Replacement = readonly [key: Uint8Array, value?: Uint8Array];
+/**
+ * A key without a value is deleted. With `prepend`, the value is put in front of the one that the key
+ * has without the bad blocks. After a crash that may be done twice.
+ */
+export type Replacement = readonly [key: Uint8Array, value?: Uint8Array, mode?: 'prepend'];
 
 /** A store with bad blocks. Unless it is replaced, a lost entry has an older value afterwards, or none. */
 export interface Damage {
@@ -92,11 +116,13 @@ export interface Damage {
 
 /** The range in which all entries of a bad block lay. */
 export interface LostBlock extends StoreRange {
-  /**
-   * The block's entries, if the damage is slight enough to read them. They may be misread, so check
-   * them. The newest entry of a key comes first, and a deletion has an empty value.
-   */
-  readonly entries: readonly StoreEntry[] | undefined;
+  readonly runs: readonly EntryRun[];
+}
+
+/** Adjacent entries as they were parsed from a bad block. Any of them may be garbage. */
+export interface EntryRun {
+  readonly startsBlock: boolean;
+  readonly entries: readonly StoreEntry[];
 }
 
 export interface StoreView {
@@ -131,6 +157,8 @@ export interface StoreRange {
   readonly reverse?: boolean;
   /** False: entries have empty values. Default: true. */
   readonly values?: boolean;
+  /** False: the cursor may also show later commits, which makes it cheaper. Default: true. */
+  readonly snapshot?: boolean;
 }
 
 export type StoreEntry = readonly [key: Uint8Array, value: Uint8Array];

@@ -40,6 +40,8 @@ export interface BootstrapOptions extends AllParts<'peerOf' | 'busy'> {
   readonly groups: () => readonly ReplicaGroup[];
   readonly peerOf: (nodeId: string) => BootstrapPeer | undefined;
   readonly newRebuild: (signal: AbortSignal) => Pick<Rebuild, 'ahead' | 'from' | 'finish'>;
+  /** Why a node at a new address must not serve yet: `AddressBook.whyCutOff`. */
+  readonly whyCutOff: () => string | undefined;
   /** Takes the place of a rebuild once members have changed: `Reconfiguration.rejoin`. */
   readonly rejoin: (signal: AbortSignal) => Promise<Obstacle | undefined>;
 }
@@ -108,7 +110,10 @@ export class Bootstrap extends Task<BootstrapOptions> {
   }
 
   protected async run(): Promise<void> {
-    const { servingState } = this.options.replica;
+    const { replica, whyCutOff, log } = this.options;
+    const { servingState } = replica;
+    const why = servingState.isNew ? undefined : whyCutOff();
+    if (why !== undefined) log.warn({ event: 'members.seeking' }, `this node is cut off: ${why}`);
     while (!this.signal.aborted) {
       if (servingState.state === 'serving') {
         if (await this.#hasNameClash()) continue;
@@ -213,6 +218,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
   async #awaitPeers(): Promise<void> {
     const { clock, tempo, replica } = this.options;
     const { servingState } = replica;
+    if (this.options.whyCutOff() !== undefined) return this.#awaitAcceptance();
     const startedMs = clock.monotonicMs();
     for (;;) {
       if (this.signal.aborted || servingState.state !== 'waiting') return;
@@ -227,6 +233,16 @@ export class Bootstrap extends Task<BootstrapOptions> {
       if (unmet.length === 0 || leftMs <= 0) return this.#serve();
       servingState.explain(`it has just started, and waits to hear from ${unmet.join(', ')}`);
       await this.wake.wait(leftMs);
+    }
+  }
+
+  /** Waits without a limit, because the members do not know the new address and would never call. */
+  async #awaitAcceptance(): Promise<void> {
+    const { whyCutOff, replica } = this.options;
+    for (let why = whyCutOff(); why !== undefined && !this.signal.aborted; why = whyCutOff()) {
+      if (await this.#hasNameClash()) continue;
+      replica.servingState.explain(why);
+      await this.wake.wait(POLL_MS);
     }
   }
 
@@ -332,7 +348,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
         await this.wake.wait(PAUSE_MS);
         continue;
       }
-      const candidates = [...new Set(lacking.flatMap(({ others }) => others))];
+      // The first source sends nearly all of the data, so the node's own zone comes first.
+      const near = lacking.flatMap(({ zoneOthers }) => zoneOthers).sort();
+      const candidates = [...new Set([...near, ...lacking.flatMap(({ others }) => others)])];
       const able = candidates.filter((id) => sources.has(id) || peerOf(id)?.connected);
       // Once others have recorded this incarnation, the former folder counts as outdated. It may
       // only lie on a volume that is not mounted yet. So a rebuild that cannot end records nothing.

@@ -14,10 +14,10 @@ export function obstacleOf(
   // --trust-folder, their empty folders would outvote one that has data.
   const [trusted] = [nodeId, ...forgot].sort();
   const trust = `restart ${trusted} once with --trust-folder (or QUORATE_TRUST_FOLDER=true), and no other node`;
-  const forgotToo = `${forgot.join(', ')} ${forgot.length === 1 ? 'has' : 'have'} forgotten too`;
+  const forgotToo = `${forgot.join(', ')} ${forgot.length === 1 ? 'has' : 'have'} also lost data`;
   const needs = `to be rebuilt it needs ${missing.join(', ')}${forgot.length === 0 ? '' : `, and ${forgotToo}`}`;
   if (away.length > 0) return `${needs}. Should ${away.join(', ')} never come back, ${trust}`;
-  const lost = `what only they knew is lost. To go on without it, ${trust}`;
+  const lost = `what only they knew is lost. To continue without it, ${trust}`;
   return isRecorded
     ? `${needs}: ${lost}`
     : `${needs}. If their folders still exist, such as on volumes that were not mounted, restart them with those. If not, ${lost}`;

@@ -212,8 +212,8 @@ export class Rebuild {
     if (countPartitions(untouched) === 0)
       return this.#compare(source, partitions, COMPARE_TIMEOUT_MS);
     const beganMs = this.ports.clock.monotonicMs();
-    const failure = await this.#copyPages(source, untouched);
-    if (failure !== undefined) return blockedBy(source, failure.message);
+    const obstacle = await this.#copyPages(source, untouched);
+    if (obstacle !== undefined) return obstacle;
     for (const partition of partitionsIn(untouched)) addPartition(begun, partition);
     return this.#compare(source, partitions, this.ports.clock.monotonicMs() - beganMs);
   }
@@ -308,6 +308,8 @@ export class Rebuild {
       }
       // The caller would try again with rests, which is slower still.
       if (result.end === 'late' && pace !== undefined) continue;
+      // The reason of a failure names the node that has failed, which may be this one.
+      if (result.end === 'failed') return { blocked: result.reason ?? result.end };
       if (result.end !== 'busy' && result.end !== 'not-ready')
         return blockedBy(source, result.reason ?? result.end);
       await sleep(timers, BUSY_PAUSE_MS);
@@ -326,8 +328,7 @@ export class Rebuild {
   ): Promise<Obstacle | undefined> {
     const doubted = differences.filter(({ keptOut }) => keptOut > 0).map((one) => one.partition);
     if (doubted.length === 0) return undefined;
-    const failure = await this.#copyPages(source, partitionSetOf(doubted));
-    return failure === undefined ? undefined : blockedBy(source, failure.message);
+    return this.#copyPages(source, partitionSetOf(doubted));
   }
 
   /**
@@ -357,7 +358,7 @@ export class Rebuild {
   }
 
   /** Copies partitions in the order of keys. Each page is applied while the next ones arrive. */
-  async #copyPages(source: Peer, partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
+  async #copyPages(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
     if (this.#copying === undefined || compareKeys(this.#copying.partitions, partitions) !== 0) {
       this.#copying = { partitions, next: NO_BYTES };
     }
@@ -367,16 +368,16 @@ export class Rebuild {
       readonly applied: Promise<ReplicaFailure | undefined>;
       readonly next: Uint8Array;
     }[] = [];
-    const awaitOldest = async (): Promise<ReplicaFailure | undefined> => {
+    const awaitOldest = async (): Promise<Obstacle | undefined> => {
       const first = underWay.shift();
       const failure = await first?.applied;
       if (failure === undefined && first !== undefined) copying.next = first.next;
-      return failure;
+      return failure && blockedBy(this.ports.self, failure.message);
     };
     let coming: ReturnType<typeof ask> | undefined = ask(copying.next);
     while (coming !== undefined) {
       const page: ScanAnswer = await coming;
-      if (isReplicaFailure(page)) return page;
+      if (isReplicaFailure(page)) return blockedBy(source, page.message);
       // Records that the source can't read are reported by the comparison.
       const scannedTo: Uint8Array | undefined = page.scannedTo;
       const rest = this.#pace.rest();

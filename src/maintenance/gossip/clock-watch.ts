@@ -1,4 +1,8 @@
-import { checkClockHealth, type ClockHealth } from '../../core/clocks/clock-health.js';
+import {
+  checkClockHealth,
+  findConfirmedTime,
+  type ClockHealth,
+} from '../../core/clocks/clock-health.js';
 import type { PingAnswer } from '../../io/messages/peer.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
@@ -9,6 +13,11 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
 const SAMPLES = 8;
 /** Readings older than this are dropped: either clock may have changed since. */
 const FORGET_MS = 10_000;
+/**
+ * How long a peer's report confirms that a time has passed. In the largest cluster, gossip can take
+ * half of this to return to a member.
+ */
+const CONFIRMATION_MS = 60_000;
 /**
  * Tolerance when two readings are compared. Wall clocks have whole milliseconds, and two good
  * clocks drift apart by less than one while readings are kept.
@@ -50,6 +59,8 @@ interface Sample {
 interface PeerClock {
   /** From the oldest to the newest. */
   samples: Sample[];
+  /** The wall time in the last answer, and the own monotonic time of its arrival. */
+  last: { readonly wallMs: number; readonly atMs: number };
   quarantined: boolean;
 }
 
@@ -70,7 +81,7 @@ export class ClockWatch {
     const roundTripMs = atMs - sentAtMs;
     const sample = { baseMs: wallMs - (sentAtMs + roundTripMs / 2), roundTripMs, atMs };
     const samples = withSample(this.#peerClocks.get(nodeId)?.samples ?? [], sample);
-    this.#peerClocks.set(nodeId, { samples, quarantined });
+    this.#peerClocks.set(nodeId, { samples, quarantined, last: { wallMs, atMs } });
     this.evaluate();
   }
 
@@ -114,6 +125,17 @@ export class ClockWatch {
   /** The median minus the own clock; 0 if the own clock is as good as any. */
   offsetMs(): number {
     return this.#health.offsetMs;
+  }
+
+  /** See {@link findConfirmedTime}. Each peer counts with the time that it has last reported. */
+  confirmedWallMs(): number {
+    const { peers, clock } = this.options;
+    const oldestMs = clock.monotonicMs() - CONFIRMATION_MS;
+    const reportedMs = peers()
+      .flatMap((nodeId) => this.#peerClocks.get(nodeId)?.last ?? [])
+      .filter(({ atMs }) => atMs > oldestMs)
+      .map(({ wallMs }) => wallMs);
+    return findConfirmedTime([clock.wallMs(), ...reportedMs], peers().length + 1);
   }
 
   peers(): readonly WatchedPeer[] {

@@ -36,6 +36,14 @@ const SEED_ROUNDS = 5;
 /** Seeds that are asked at the same time. */
 const SEEDS_AT_ONCE = 8;
 
+/**
+ * How many rounds can pass between two pings to a healthy member. In a large cluster, its turn can
+ * come first in one pass and last in the next.
+ */
+export function maxRoundsBetweenPings(peers: number): number {
+  return peers <= PROBES ? 1 : Math.ceil((2 * peers) / (PROBES - SUSPECT_PROBES));
+}
+
 export interface GossipOptions extends SystemPorts {
   readonly nodeId: string;
   /** The agreed member list. This node's own entry says where others reach it. */

@@ -8,7 +8,7 @@ import type { Parts } from '../node-parts.js';
 
 /** Keys wait this long, so that several for the same holder and target can be sent together. */
 const BATCH_MS = 10;
-/** The most bytes of keys in a request. Only one is under way, so it takes a round trip's worth. */
+/** The most bytes of keys in a request. Only one is in flight, so it takes a round trip's worth. */
 const BYTES_AT_ONCE = 1024 * 1024;
 const TIMEOUT_MS = 5_000;
 /** Bound on all keys that are waiting or being sent. */

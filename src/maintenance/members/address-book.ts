@@ -8,7 +8,10 @@ import { ADDRESSES_KEY } from '../../replica/store/meta.js';
 import type { NodeSettings } from '../node-ports.js';
 import { problemIn } from './member-ports.js';
 
-type BookSettings = Pick<NodeSettings, 'node' | 'address' | 'listensAt' | 'given'>;
+type BookSettings = Pick<
+  NodeSettings,
+  'node' | 'address' | 'listensAt' | 'given' | 'seeds' | 'trustFolder'
+>;
 
 /** Release 0.4.0 stores and reads only the first two fields, and no entry of the node itself. */
 interface Entry {
@@ -22,6 +25,10 @@ interface Entry {
    * no member has, and it listens elsewhere, so its address may still be that of its original.
    */
   readonly isUnconfirmed?: boolean | undefined;
+  /** Where the member was before this node moved. Kept until any member has accepted this node. */
+  readonly formerAddress?: string | undefined;
+  /** Only for the node itself: its seeds and given addresses when a member last accepted it. */
+  readonly contacts?: readonly string[] | undefined;
   /** Only for the node itself. */
   readonly listensAt?: string | undefined;
   /** Only for the node itself: when it got its address, the settings gave all others new ones too. */
@@ -36,7 +43,11 @@ interface Entry {
  * which, and for a copy every address in the folder leads to the original cluster. So:
  *
  * - An address that has changed in the settings wins over the folder.
- * - At a new address, the node forgets where those members are that its settings do not name.
+ * - At a new address, the node does not connect to members that its settings do not name.
+ * - If its own address is the only new one in its settings, it asks them as seeds, which changes nothing
+ *   there. It believes one that has seen it go down. Until a member accepts it, it does not serve.
+ * - A trusted or damaged folder never asks them. It has a new incarnation, so they could not tell that
+ *   it is older than its original, and would accept it whenever the original restarts.
  * - It passes the address of a member on only after that member has accepted it.
  * - If all addresses have changed at once, it ignores seeds that know none of the new ones.
  */
@@ -67,20 +78,65 @@ export class AddressBook {
   }
 
   /**
-   * Whether the seed that sent these rumours may be in the cluster of which this node is a copy.
+   * Where a node that has moved alone asks for the members that its settings do not name. Empty if the
+   * settings have an unknown address, because that may be the rest of a copied cluster.
    */
-  distrusts(seed: string, rumours: readonly Rumour[]): boolean {
+  get fallbackSeeds(): string[] {
+    const entries = [...this.#entries.values()];
+    const former = entries.flatMap(({ formerAddress }) => formerAddress ?? []);
+    // Listed addresses do not count: until the first member change, they come from the settings.
+    const known = new Set([this.#self.address, ...former, ...(this.#self.contacts ?? [])]);
+    const contacts = this.#contacts;
+    if (contacts.some((address) => !known.has(address))) return [];
+    return former.filter((address) => !contacts.includes(address));
+  }
+
+  /**
+   * Why the node must not serve, and which setting helps: it has a new address, no member has accepted
+   * it there, and its settings do not name them all. Undefined otherwise.
+   */
+  whyCutOff(): string | undefined {
     const { node } = this.settings;
-    if (this.#entries.get(node)?.isApart !== true || this.replaced.includes(seed)) return false;
+    const others = [...this.#entries].filter(([id]) => id !== node);
+    const isCutOff =
+      this.replica.list.layout.has(node) &&
+      others.every(([, { isUnconfirmed }]) => isUnconfirmed) &&
+      others.some(([, { given }]) => given === undefined);
+    if (!isCutOff) return undefined;
+    const last = others.map(([id, entry]) => [id, entry.formerAddress ?? entry.listed] as const);
+    // A node that is apart would ignore these addresses as seeds.
+    const setting = this.#self.isApart
+      ? `--members ${[[node, this.#self.address], ...last].map((pair) => pair.join('=')).join()}`
+      : `--seeds ${last.map(([, address]) => address).join()}`;
+    return (
+      'no member has accepted it at its new address yet, so it may run on a copy of the data folder. ' +
+      `If it has moved and this lasts, restart it with ${setting} while those nodes run. ` +
+      'If it is a copy, or the others have moved too or are gone, name all members in --members'
+    );
+  }
+
+  /** Why the seed that sent these rumours may be in the original of this node; undefined if it is believed. */
+  whyDistrusted(seed: string, rumours: readonly Rumour[]): string | undefined {
+    const { node } = this.settings;
+    if (this.replaced.includes(seed)) return undefined;
+    if (!this.#contacts.includes(seed)) {
+      if (!this.fallbackSeeds.includes(seed)) return 'this node has found its cluster meanwhile';
+      // Generation 0: the seed has started since, as after a cluster was stopped to copy its disks.
+      const own = rumours.find(({ nodeId }) => nodeId === node);
+      if (own !== undefined && own.generation > 0 && own.status !== 'alive') return undefined;
+      return `it has not seen ${node} go down, so this node may be a copy`;
+    }
     const own = Array.from(this.#entries, ([id, { address }]) => ({ id, address }));
     const told = rumours.map(({ nodeId: id, address }) => ({ id, address }));
-    return areApart(own, told, node);
+    return this.#self.isApart === true && areApart(own, told, node)
+      ? "it knows every member at another address than this node's settings give, so this node may be a copy of its cluster"
+      : undefined;
   }
 
   /** Adds the nodes that a member list brings, and drops those that it no longer has. */
   follow(layout: Layout): void {
     const { node } = this.settings;
-    const entries = new Map([[node, this.#entries.get(node) as Entry]]);
+    const entries = new Map([[node, this.#self]]);
     for (const member of layout.nodes) {
       const entry = this.#entries.get(member.id) ?? this.#newEntry(member, layout);
       entries.set(member.id, { ...entry, listed: member.address });
@@ -95,8 +151,21 @@ export class AddressBook {
 
   /** The member has accepted this node. */
   confirm(nodeId: string): void {
-    for (const id of [nodeId, this.settings.node])
-      if (!this.isConfirmed(id)) this.#change(id, { isUnconfirmed: undefined });
+    for (const [id, entry] of this.#entries) {
+      const isUnconfirmed = id === nodeId ? undefined : entry.isUnconfirmed;
+      this.#entries.set(id, { ...entry, isUnconfirmed, formerAddress: undefined });
+    }
+    this.#change(this.settings.node, { isUnconfirmed: undefined, contacts: this.#contacts });
+  }
+
+  get #self(): Entry {
+    return this.#entries.get(this.settings.node) as Entry;
+  }
+
+  /** All addresses in the settings. */
+  get #contacts(): string[] {
+    const { seeds = [], given = [] } = this.settings;
+    return [...seeds, ...given.map(({ address }) => address)];
   }
 
   #atStart(stored: ReadonlyMap<string, Entry>): Map<string, Entry> {
@@ -107,6 +176,8 @@ export class AddressBook {
     const own = this.settings.address ?? former ?? '';
     const hasMoved =
       (Boolean(former) && former !== own) || (self?.listensAt ?? listensAt) !== listensAt;
+    const hasNewIncarnation =
+      this.settings.trustFolder === true || this.replica.servingState.state === 'refilling';
     const entries = new Map<string, Entry>();
     // A node that has only seeds must believe them.
     let isAllNew = members.some(({ id }) => id !== node);
@@ -122,12 +193,23 @@ export class AddressBook {
       const isUnconfirmed = wasUnconfirmed || address === NO_ADDRESS || undefined;
       if (address !== known && !wasUnconfirmed) this.replaced.push(known);
       if (given !== undefined && !isNew) isAllNew = false;
-      entries.set(id, { listed, address, given, isUnconfirmed });
+      const beforeMove = hasMoved && !entry?.isUnconfirmed ? known : entry?.formerAddress;
+      const formerAddress = hasNewIncarnation ? undefined : beforeMove;
+      entries.set(id, { listed, address, given, isUnconfirmed, formerAddress });
     }
     const isArriving = !self || [...entries.values()].every((entry) => entry.isUnconfirmed);
     const isApart = (isArriving && isAllNew) || (!hasMoved && self?.isApart);
     const isUnconfirmed = entries.size > 0 && former === own && (hasMoved || self?.isUnconfirmed);
-    return entries.set(node, { listed: own, address: own, listensAt, isApart, isUnconfirmed });
+    // Older folders have no contacts, but the node's former address is often among its seeds.
+    const contacts = self?.contacts ?? (former ? [former] : []);
+    return entries.set(node, {
+      listed: own,
+      address: own,
+      listensAt,
+      contacts,
+      isApart,
+      isUnconfirmed,
+    });
   }
 
   /**

@@ -1,3 +1,4 @@
+import { featuresForReplication, missingFrom } from '../../core/cluster/features.js';
 import type { Member } from '../../core/cluster/placement.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { NO_ADDRESS } from '../../core/members/addresses.js';
@@ -6,7 +7,7 @@ import {
   describeChange,
   endangeredBy,
   leadsTo,
-  listFor,
+  planMemberChange,
   refusedChange,
   withoutCopyAfter,
   type MemberChange,
@@ -27,6 +28,7 @@ import type {
 import { isReplicaFailure } from '../../io/messages/peer.js';
 import { sleep } from '../../io/ports/timers.js';
 import { hexOf } from '../../core/bytes.js';
+import type { Finalizer } from '../finalize.js';
 import { changeProgressOf } from './change-progress.js';
 import type { Reconfiguration } from './reconfiguration.js';
 import { problemIn } from './member-ports.js';
@@ -39,7 +41,10 @@ const ALIVE_MS = 1_000;
 
 /** What operators ask about members. */
 export class ChangeRequests {
-  constructor(private readonly reconfiguration: Reconfiguration) {}
+  constructor(
+    private readonly reconfiguration: Reconfiguration,
+    private readonly finalizer: Finalizer,
+  ) {}
 
   /**
    * As {@link begin}, for operators. To declare a running node dead gives up writes that only it
@@ -65,7 +70,7 @@ export class ChangeRequests {
   }
 
   /**
-   * Has the members agree on the change, or joins it if it is under way. The change then goes on by
+   * Has the members agree on the change, or joins it if it is in progress. The change then goes on by
    * itself. `dryRun` only checks it. Rejects with a KvError.
    */
   async begin(asked: MemberChange, deadlineMs: number, dryRun = false): Promise<ChangeBegun> {
@@ -76,7 +81,7 @@ export class ChangeRequests {
     if (asked.kind === 'rescue') checkVoters(replica.list.layout, asked, silent);
     const nonce = hexOf(random.bytes(8));
     // A change that is not allowed is refused before any new node is contacted.
-    if (listFor(replica.list.layout, asked, nonce) !== undefined)
+    if (planMemberChange(replica.list.layout, asked, nonce) !== undefined)
       checkVoters(replica.list.layout, asked, silent);
     const change = await this.#withNewNodes(asked);
     const lost = change.kind === 'rescue' ? [...replica.list.layout.list.lost, ...change.lost] : [];
@@ -86,11 +91,20 @@ export class ChangeRequests {
     };
     for (;;) {
       const { layout } = replica.list;
-      const wanted = listFor(layout, change, nonce);
+      const wanted = planMemberChange(layout, change, nonce);
+      const lacking = this.#featuresLackingFor(layout.list, wanted);
+      if (lacking.length > 0) {
+        await this.finalizer.enable(lacking, change.absent, deadlineMs, dryRun);
+        if (replica.list.layout !== layout) continue;
+      }
       if (wanted === undefined || dryRun) {
         const list = wanted ?? layout.list;
         const again = change.kind !== 'rescue' && !leadsTo(list, change);
-        return { listVersion: list.version, change: describeChange(list), again, ...loss };
+        const begun = { listVersion: list.version, change: describeChange(list), again, ...loss };
+        if (!dryRun) return begun;
+        const { members, replication } = list.next ?? list;
+        const staying = members.filter(({ id }) => !list.lost.includes(id));
+        return { ...begun, planned: { members: staying, replication } };
       }
       await ballots.propose(layout, this.#withAddresses(wanted)).catch(problemIn);
       if (replica.list.layout !== layout) continue;
@@ -178,6 +192,14 @@ export class ChangeRequests {
         'Leave it out, or stop it first.',
       );
     }
+  }
+
+  /** The features that must become final before any node is sent the `wanted` list. */
+  #featuresLackingFor(current: MemberList, wanted: MemberList | undefined): string[] {
+    if (wanted?.next === undefined) return [];
+    const { final } = this.reconfiguration.ports.replica.features.own;
+    const inUse = featuresForReplication((current.next ?? current).replication);
+    return missingFrom([...final, ...inUse], featuresForReplication(wanted.next.replication));
   }
 
   async #withNewNodes(change: MemberChange): Promise<MemberChange> {

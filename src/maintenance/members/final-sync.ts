@@ -1,5 +1,6 @@
 import { partitionSetOf } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
+import { invariant } from '../../core/invariant.js';
 import { isSynced } from '../../core/members/sources.js';
 import type { Layout } from '../../core/members/layout.js';
 import { idsOf } from '../../core/members/member-list.js';
@@ -42,6 +43,7 @@ export class FinalSync {
   async run(layout: Layout, signal: AbortSignal): Promise<Obstacle | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
+    invariant(layout.list.before !== undefined, 'the final sync would run before the switch');
     if (signal !== this.#signal) this.#copied.clear();
     this.#signal = signal;
     const moving = replica.list.partitions((state, at) => state === 'held' && layout.isMoving(at));

@@ -1,4 +1,5 @@
 import { BALLOT_NONCE_BYTES, ballotAbove, joinVotes } from '../../core/cluster/votes.js';
+import { invariant } from '../../core/invariant.js';
 import type { Layout } from '../../core/members/layout.js';
 import {
   blockingCount,
@@ -29,6 +30,10 @@ export class ListBallots {
   async propose(layout: Layout, wanted?: MemberList): Promise<void> {
     const { replica, random } = this.ports;
     const { list } = layout;
+    invariant(
+      wanted === undefined || wanted.version > list.version,
+      'a proposed member list would reuse a version',
+    );
     // A rescue has no majority. It needs the vote of every member that is left.
     const isRescue = wanted !== undefined && wanted.rescues.length > list.rescues.length;
     const voters = layout.voters.filter((id) => !isRescue || !wanted.lost.includes(id));

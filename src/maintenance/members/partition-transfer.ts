@@ -45,6 +45,10 @@ export class PartitionTransfer {
     await this.#dropDamaged(open);
     const isLacking = list.states.includes('lacking');
     const all = [...new Set(open.flatMap((partition) => sourcesOf(layout, partition, nodeId)))];
+    // The first source sends nearly all of the data, so the node's own zone comes first.
+    const zones = new Map(layout.nodes.map(({ id, zone }) => [id, zone]));
+    const distanceOf = (id: string): number => Number(zones.get(id) !== zones.get(nodeId));
+    all.sort((a, b) => distanceOf(a) - distanceOf(b));
     // Sources must first record the incarnation: see core/cluster/replica-groups.ts.
     const asked = isLacking ? await untilAborted(this.exchange.recordAt(all), signal) : all;
     const reports = await untilAborted(this.exchange.collectReports(layout, asked), signal);

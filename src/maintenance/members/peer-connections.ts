@@ -130,9 +130,7 @@ export class PeerConnections implements BackgroundPart {
     const remembered = replica.memory.of(seed.nodeId)?.incarnation;
     if (remembered !== undefined && compareIncarnations(remembered, seed.incarnation) > 0)
       return `it runs on an old data folder of ${seed.nodeId}`;
-    return addresses.distrusts(address, seed.members)
-      ? "it knows every member at another address than this node's settings give, so this node may be a copy of its cluster"
-      : undefined;
+    return addresses.whyDistrusted(address, seed.members);
   }
 
   start(): void {

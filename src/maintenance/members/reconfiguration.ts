@@ -26,6 +26,10 @@ const IDLE_MS = 3_600_000;
 const SHORT_PASS_MS = 500;
 const DAMAGED: Obstacle = { blocked: `it has damaged records; ${IF_DAMAGE_STAYS}` };
 const WORKING: Obstacle = { blocked: 'it is copying records' };
+const NO_ROOM: Obstacle = {
+  blocked:
+    'its own disk is too full for the partitions that it gains. Enlarge the disk, delete keys, or run `kvctl cluster abort`',
+};
 
 /**
  * Carries out member changes. No tasks are stored: the list says what each node has to do. The
@@ -196,6 +200,7 @@ export class Reconfiguration implements BackgroundPart {
     const isStuck = this.#layout.isChanging && this.#obstacle !== undefined;
     if (isStuck && replica.corruptKeys.length > 0) return DAMAGED;
     if (this.#layout.list.next === undefined) return undefined;
+    if (isStuck && replica.isFull && replica.list.states.includes('ahead')) return NO_ROOM;
     if (replica.corruptKeys.length > 0) return DAMAGED;
     if (quarantined() && replica.list.states.includes('ahead'))
       return { blocked: 'its clock is wrong' };

@@ -13,6 +13,7 @@ import { sleep } from '../../io/ports/timers.js';
 import type { ExchangeTurns } from '../anti-entropy/exchange-turns.js';
 import type { ExchangeResult } from '../anti-entropy/exchange.js';
 import type { AllParts } from '../node-parts.js';
+import { ExpiryPass, type ExpiryPassOptions } from './expiry-pass.js';
 import { HorizonVote } from './horizon-vote.js';
 import { untilAborted, Loop, jittered, forEachAtOnce } from '../loop.js';
 
@@ -31,7 +32,7 @@ const ASK_TIMEOUT_MS = 5_000;
  */
 const TAKEOVER_ROUNDS = 10;
 
-export interface HorizonRoundsOptions extends AllParts<'sharedWith' | 'settle'> {
+export interface HorizonRoundsOptions extends AllParts<'sharedWith' | 'settle'>, ExpiryPassOptions {
   readonly turns: ExchangeTurns;
 }
 
@@ -51,7 +52,8 @@ const NOTHING: HorizonRoundReport = { voted: 0, moved: 0, obstacles: [] };
  * Moves the tombstone GC horizons of the partitions of which this node is the first replica.
  *
  * Deletes must be kept until all replicas have them. So a horizon stays `horizonLagMs` behind the
- * clock, and does not move while a replica can't be reached.
+ * clock, and does not move while a replica can't be reached. Each round ends with an
+ * {@link ExpiryPass}, which frees the space of expired values in the meantime.
  *
  * Only partitions with something to drop, or with an unfinished vote, are voted on. If the first
  * replica moves nothing for a long time, for example because its clock is wrong, the next one
@@ -59,6 +61,7 @@ const NOTHING: HorizonRoundReport = { voted: 0, moved: 0, obstacles: [] };
  */
 export class HorizonRounds extends Loop<HorizonRoundsOptions> {
   protected readonly name = 'the round that lets tombstones be dropped';
+  readonly #expiry = new ExpiryPass(this.options);
   #last = NOTHING;
   #lastHorizonMs = 0;
 
@@ -82,6 +85,7 @@ export class HorizonRounds extends Loop<HorizonRoundsOptions> {
     else if (voted > 0 && isNew) log.info({ event: 'horizon.waiting', ...report }, waiting);
     else if (voted > 0) log.debug({ ...report }, waiting);
     this.#last = report;
+    await this.#expiry.run(signal);
     return report;
   }
 

@@ -1,5 +1,6 @@
 import { compareHorizons, outcomeOfSealed, isUndecided } from '../../core/records/horizon.js';
 import { KvError } from '../../core/errors.js';
+import { invariant } from '../../core/invariant.js';
 import type { Clock } from '../../io/ports/clock.js';
 import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
 import type {
@@ -23,6 +24,7 @@ const ASK_TIMEOUT_MS = 5_000;
 export class HorizonVote {
   /** The mark that each replica returned with its promise. */
   #marks: readonly number[] = [];
+  #isSealed = false;
 
   /** `horizon` must be new, or a late message of an earlier vote could count for this one. */
   constructor(
@@ -53,12 +55,17 @@ export class HorizonVote {
    * the others are told to release it.
    */
   async seal(): Promise<void> {
+    invariant(
+      this.#marks.length === this.replicas.length,
+      'a tombstone GC horizon would be sealed before all replicas promised it',
+    );
     const { partition, horizon } = this;
     try {
       await this.#all((place) => [
         'seal-horizon',
         { partition, horizon, mark: this.#marks[place] as number },
       ]);
+      this.#isSealed = true;
     } catch (error) {
       // A replica that misses this is told in the next vote.
       await this.#all(() => ['release-horizon', { partition, horizon, promised: horizon }]).catch(
@@ -73,6 +80,7 @@ export class HorizonVote {
    * vote. Until then it behaves the same.
    */
   async commit(): Promise<void> {
+    invariant(this.#isSealed, 'tombstones would be dropped before all replicas sealed the horizon');
     const { partition, horizon } = this;
     await this.#all(() => ['commit-horizon', { partition, horizon, promised: horizon }]);
   }

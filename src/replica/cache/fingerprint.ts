@@ -46,10 +46,15 @@ export class Fingerprint {
       b += term * (factors[at + 1] as number);
       c += term * (factors[at + 2] as number);
     }
-    this.parts[0] = scatter(a % WIDE_PRIME);
-    this.parts[1] = scatter(b % WIDE_PRIME);
-    this.parts[2] = c % NARROW_PRIME;
+    this.parts[0] = scatter(modulo(a, WIDE_PRIME));
+    this.parts[1] = scatter(modulo(b, WIDE_PRIME));
+    this.parts[2] = modulo(c, NARROW_PRIME);
   }
+}
+
+/** The same as `%` for sums up to 2^52. Beyond 32 bits, that operator is much slower. */
+function modulo(sum: number, prime: number): number {
+  return sum - Math.floor(sum / prime) * prime;
 }
 
 /**

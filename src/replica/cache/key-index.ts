@@ -72,6 +72,19 @@ export class KeyIndex {
     return header;
   }
 
+  /**
+   * Copies the header into `target`, and returns the {@link roundedSize} of the record; undefined if
+   * the key is not here. This is for scans, so it does not count as a use of the key.
+   */
+  copyHeader(key: Uint8Array, target: Uint8Array): number | undefined {
+    const slot = this.#find(key);
+    if (slot === NONE) return undefined;
+    const page = this.#pageOf(slot);
+    const at = offsetOf(slot) + HEADER_AT;
+    for (let i = 0; i < HEADER_BYTES; i++) target[i] = page.getUint8(at + i);
+    return this.#sizeAt(slot);
+  }
+
   /** At least the bytes of the record, or 0 if that is at most `SMALL_BYTES` or it is not here. */
   sizeOf(key: Uint8Array): number {
     const bytes = this.largest <= SMALL_BYTES ? 0 : (this.bytesOf(key) ?? 0);
@@ -189,8 +202,7 @@ export class KeyIndex {
 
   #write(slot: number, record: Uint8Array, bytes: number): void {
     const page = this.#pageOf(slot);
-    const power = Math.ceil(Math.log(bytes) / Math.log(SIZE_STEP));
-    page.setUint8(offsetOf(slot) + SIZE_AT, power);
+    page.setUint8(offsetOf(slot) + SIZE_AT, powerOf(bytes));
     const at = offsetOf(slot) + HEADER_AT;
     for (let i = 0; i < HEADER_BYTES; i++) page.setUint8(at + i, record[i] as number);
   }
@@ -272,6 +284,15 @@ export class KeyIndex {
   #pageOf(slot: number): DataView {
     return this.#pages[slot >>> PAGE_BITS] as DataView;
   }
+}
+
+/** The size that the index keeps for a record of this many bytes: up to 7 % more. */
+export function roundedSize(bytes: number): number {
+  return SIZES[powerOf(bytes)] ?? bytes;
+}
+
+function powerOf(bytes: number): number {
+  return Math.ceil(Math.log(bytes) / Math.log(SIZE_STEP));
 }
 
 function offsetOf(slot: number): number {

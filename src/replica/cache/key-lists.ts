@@ -20,6 +20,7 @@ export type KeyRange = Pick<ReplicaScan, 'gte' | 'lt' | 'reverse'>;
 
 /** The first keys of a range, in the order of its scan and without a gap. */
 export class KeyList {
+  readonly isCached = true;
   readonly range: KeyRange;
   readonly #keys: ArrayBuffer;
   /** The end of each key in `#keys`, and its hash. */
@@ -41,10 +42,16 @@ export class KeyList {
   ) {
     // Copies, because a view would keep the whole message of the request in memory.
     this.range = { gte: Uint8Array.from(gte), lt: Uint8Array.from(lt), reverse };
-    let end = 0;
-    this.#keys = new Uint8Array(Buffer.concat(keys)).buffer;
-    this.#ends = Uint32Array.from(keys, (key) => (end += key.length));
-    this.#hashes = Uint32Array.from(keys, (key) => hash32(key));
+    const bytes = new Uint8Array(keys.reduce((sum, key) => sum + key.length, 0));
+    this.#keys = bytes.buffer;
+    this.#ends = new Uint32Array(keys.length);
+    this.#hashes = new Uint32Array(keys.length);
+    for (let place = 0, end = 0; place < keys.length; place++) {
+      const key = keys[place] as Uint8Array;
+      bytes.set(key, end);
+      this.#ends[place] = end += key.length;
+      this.#hashes[place] = hash32(key);
+    }
     this.#records = new Float64Array(keys.length);
     this.#moments = new Float64Array(keys.length).fill(NEVER);
   }

@@ -1,7 +1,7 @@
 import { invariant } from '../../core/invariant.js';
 import { compareRecords, hasIntent, HEADER_BYTES, isTombstone } from '../../core/records/record.js';
 import { isDecisionKey } from '../../core/transactions/decision.js';
-import { intentIn } from '../../core/transactions/intent.js';
+import { decodeIntent } from '../../core/transactions/intent.js';
 import { DISK_FULL, NO_ROOM_FOR_REPAIR } from '../failure.js';
 import type { HeldKey } from './held-key.js';
 import type { ApplyAnswer, ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
@@ -63,7 +63,7 @@ function checkSpace(
 
 /** A transaction that only deletes needs intents and a decision, and any must be able to end. */
 function servesDelete(key: Uint8Array, record: Uint8Array, holds?: Uint8Array): boolean {
-  if (hasIntent(record)) return intentIn(record)?.write?.value === undefined;
+  if (hasIntent(record)) return decodeIntent(record)?.write?.kind !== 'put';
   return isTombstone(record) || isDecisionKey(key) || (holds !== undefined && hasIntent(holds));
 }
 

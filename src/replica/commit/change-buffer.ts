@@ -1,5 +1,12 @@
 import { partitionOf } from '../../core/cluster/placement.js';
-import { changedOf, isHead, isPlainRecord, isTombstone } from '../../core/records/record.js';
+import {
+  changedOf,
+  isExpiryTombstone,
+  isHead,
+  isPlainRecord,
+  isTombstone,
+  versionOf,
+} from '../../core/records/record.js';
 import { compareVersions } from '../../core/records/version.js';
 import { Epoch } from '../../core/watch/epoch.js';
 import { EPOCH_BYTES, type BufferPosition } from '../../core/watch/resume-token.js';
@@ -134,8 +141,13 @@ export class ChangeBuffer {
   }
 }
 
-/** Whether a round is known to have stored the same value again. Users see no change then. */
+/**
+ * Whether users see no change: an expired value was replaced with its tombstone, or a round is
+ * known to have stored the same value again.
+ */
 function repeats(record: Uint8Array, before: Uint8Array | undefined): boolean {
-  if (isPlainRecord(record) || before === undefined || !isHead(before)) return false;
+  if (before === undefined) return false;
+  if (isExpiryTombstone(record)) return compareVersions(versionOf(record), versionOf(before)) === 0;
+  if (isPlainRecord(record) || !isHead(before)) return false;
   return compareVersions(changedOf(record), changedOf(before)) === 0;
 }

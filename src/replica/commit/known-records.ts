@@ -3,6 +3,7 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import { segmentOf } from '../../core/hash-tree.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
 import type { MemoryPlan } from '../../core/memory-plan.js';
+import { hash32 } from '../../core/records/hash.js';
 import {
   hasExpiry,
   hasIntent,
@@ -22,6 +23,7 @@ import { KeyIndex } from '../cache/key-index.js';
 import { LockAges } from '../paxos/lock-ages.js';
 import { NewKeys } from './new-keys.js';
 import { NOWHERE, RecordRing } from '../cache/record-ring.js';
+import { isRecordKey, userKeyOf } from '../store/layout.js';
 import { StoredKeys } from '../store/stored-keys.js';
 import type { Trees } from '../merkle/trees.js';
 import type { ChangeBuffer } from './change-buffer.js';
@@ -128,6 +130,23 @@ export class KnownRecords {
   header(key: Uint8Array, keyHash: number): Uint8Array | undefined {
     if (this.#committing?.mentions(keyHash) === true) return undefined;
     return this.index.get(key);
+  }
+
+  /** As {@link header}, in the form of {@link KeyIndex.copyHeader}. */
+  copyHeader(key: Uint8Array, keyHash: number, target: Uint8Array): number | undefined {
+    if (this.#committing?.mentions(keyHash) === true) return undefined;
+    return this.index.copyHeader(key, target);
+  }
+
+  /**
+   * As {@link header}, for any key of the store. It does not count as a use of the key, because
+   * background work reads all keys.
+   */
+  expectedHeader(storeKey: Uint8Array): Uint8Array | undefined {
+    if (!isRecordKey(storeKey)) return undefined;
+    const key = userKeyOf(storeKey);
+    const header = new Uint8Array(HEADER_BYTES);
+    return this.copyHeader(key, hash32(key), header) === undefined ? undefined : header;
   }
 
   /** Whether memory knows that the key has no record, also while a batch is being written. */

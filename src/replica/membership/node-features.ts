@@ -1,4 +1,5 @@
 import {
+  featuresForReplication,
   joinFinalized,
   NO_FEATURES,
   whyTooOld,
@@ -39,10 +40,15 @@ export class NodeFeatures {
     private readonly replica: OwnReplica,
     { features, isUnused }: DataFolder,
     private readonly commit: GroupCommit,
+    replication: number,
   ) {
     this.knows = features.knows;
     this.#newIn = isUnused ? replica.servingState.incarnation : undefined;
-    this.#wanted = features;
+    // The factor of a new cluster comes from its settings, so no member change has finalized it.
+    this.#wanted = joinFinalized(features, {
+      needs: featuresForReplication(replication),
+      final: [],
+    });
     this.#onDisk = features;
     replica.answer('finalize', (step) => this.#answer(step));
   }

@@ -51,6 +51,11 @@ export class OpenRecords {
     if (this.#open.size > 0) this.#open.delete(latin1Of(key));
   }
 
+  /** Whether the key has been open without a break since this record was listed. */
+  isStillOpen({ key, sinceMs }: OpenRecord): boolean {
+    return this.#open.get(latin1Of(key))?.sinceMs === sinceMs;
+  }
+
   /** Keys that have been open for `ageMs`. They move to the end, so that none starves. */
   older(ageMs: number, most: number): OpenRecord[] {
     const untilMs = this.clock.monotonicMs() - ageMs;

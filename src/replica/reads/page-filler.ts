@@ -1,14 +1,16 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { invariant } from '../../core/invariant.js';
 import { KeyRecord } from '../../core/records/key-record.js';
-import { keyAfter } from '../../core/scans/key-range.js';
+import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { headOf } from '../../core/records/record.js';
+import { isAtOrBelow } from '../../core/records/horizon.js';
+import { hasExpiry, headBytes, headOf, isHead } from '../../core/records/record.js';
 import { PageDigest } from '../../core/scans/scan-digest.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 import type { StoreRange } from '../../io/ports/store.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
+import { roundedSize } from '../cache/key-index.js';
 import { recordRange } from '../store/layout.js';
 
 /** A page looks at `LOOKS_PER_ENTRY * limit + LOOKS_AT_LEAST` entries or fewer. */
@@ -32,6 +34,7 @@ export class PageFiller {
   #copies = NO_BYTES;
   #copied = 0;
   #length = 0;
+  #looks = 0;
   #bytes = 0;
   #readBytes = 0;
   #lastKey: Uint8Array | undefined;
@@ -50,12 +53,32 @@ export class PageFiller {
     return this.request.limit - this.#length;
   }
 
+  /**
+   * How many keys to read next: enough to fill the page if the same share of them is skipped as so
+   * far, and one more, which shows whether the range goes on.
+   */
+  get keysWanted(): number {
+    const looksPerEntry = (this.#looks + 1) / (this.#length + 1);
+    return Math.min(Math.ceil((this.room + 1) * looksPerEntry), this.looksLeft);
+  }
+
+  /** Whether these keys are in the order of the scan, and follow those that were looked at. */
+  isContinuedBy(keys: readonly Uint8Array[]): boolean {
+    const sign = this.request.reverse ? -1 : 1;
+    let last = this.#lastKey;
+    for (const key of keys) {
+      if (last !== undefined && sign * compareKeys(key, last) <= 0) return false;
+      last = key;
+    }
+    return true;
+  }
+
   /** The range of the store that has not been looked at yet. */
-  get rest(): StoreRange {
+  get rest(): Pick<StoreRange, 'gte' | 'lt'> {
     const { gte, lt, reverse } = this.request;
     const last = this.#lastKey;
-    if (last === undefined) return { ...recordRange(gte, lt), reverse };
-    return { ...(reverse ? recordRange(gte, last) : recordRange(keyAfter(last), lt)), reverse };
+    if (last === undefined) return recordRange(gte, lt);
+    return reverse ? recordRange(gte, last) : recordRange(keyAfter(last), lt);
   }
 
   /** Whether a key has been looked at. */
@@ -75,6 +98,7 @@ export class PageFiller {
   /** The key adds nothing to the page. */
   pass(key: Uint8Array): void {
     this.#lastKey = key;
+    this.#looks += 1;
     this.looksLeft -= 1;
   }
 
@@ -83,29 +107,57 @@ export class PageFiller {
     this.pass(key);
   }
 
+  /** Whether the page returns values. If not, the index can answer for most keys. */
+  get hasValues(): boolean {
+    return this.#digest === undefined && this.request.whole.some((bits) => bits !== 0);
+  }
+
+  /** Whether the page returns the value of this key. */
+  needsValue(keyHash: number): boolean {
+    return this.#digest === undefined && hasPartition(this.request.whole, partitionOf(keyHash));
+  }
+
+  /** Whether this header can stand for its record, if the page does not need the value. */
+  acceptsHeader(keyHash: number, header: Uint8Array): boolean {
+    if (this.#digest === undefined) return isHead(header);
+    // A horizon hides records that have expired, and a header does not say when that is.
+    return (
+      !hasExpiry(header) || !isAtOrBelow(header, this.horizons.of(partitionOf(keyHash)).committed)
+    );
+  }
+
   /**
-   * Adds an intact record of a partition that the page covers. If `isView`, the part that is kept
-   * is copied. So is a head, which would keep its whole record in memory.
-   * Returns false, and does not count the key as looked at, if there is no room.
+   * Adds an intact record of a partition that the page covers, or a header that it accepts. If
+   * `isView`, the part that is kept is copied. So is a head, which would keep its whole record in
+   * memory. Returns false, and does not count the key as looked at, if there is no room.
+   *
+   * Records count with the rounded `size` that the index has for them. So a page ends at the same
+   * key whether it is made of records or of headers, which a comparison of digests requires.
    */
-  add(key: Uint8Array, keyHash: number, record: Uint8Array, isView = false): boolean {
+  add(
+    key: Uint8Array,
+    keyHash: number,
+    record: Uint8Array,
+    isView = false,
+    size = roundedSize(record.length),
+  ): boolean {
     if (!this.horizons.hides(keyHash, record)) {
       const isWhole = hasPartition(this.request.whole, partitionOf(keyHash));
-      const given = isWhole ? record : headOf(record);
       // A page of a snapshot ends where its whole records do. Heads beyond that are read in vain.
-      const counted = this.request.momentMs === undefined ? given : record;
-      const bytes = this.#bytes + key.length + counted.length;
+      const counted = isWhole || this.request.momentMs !== undefined ? size : headBytes(record);
+      const bytes = this.#bytes + key.length + counted;
       if (this.#length > 0 && bytes > this.request.maxBytes) return false;
-      if (this.#digest !== undefined) this.#digest.add(given);
-      else
+      if (this.#digest === undefined) {
+        const given = isWhole ? record : headOf(record);
         this.#entries.push(
           new KeyRecord(key, isView || given !== record ? this.#copyOf(given) : given),
         );
+      } else this.#digest.add(record);
       this.#length += 1;
       this.#bytes = bytes;
     }
     this.pass(key);
-    this.#readBytes += record.length;
+    this.#readBytes += size;
     if (this.#readBytes >= MAX_READ_BYTES) this.looksLeft = 0;
     return true;
   }
@@ -124,7 +176,7 @@ export class PageFiller {
   /** The range has no more keys. */
   end(): ReplicaPage {
     const page: ReplicaPage = { kind: 'page', entries: this.#entries, corrupt: this.#corrupt };
-    return this.#digest === undefined ? page : { ...page, digest: this.#digest.end() };
+    return this.#digest === undefined ? page : { digest: this.#digest.end(), ...page };
   }
 
   /**
@@ -136,6 +188,6 @@ export class PageFiller {
     // Without it the page would say that the range ends here, and the keys that follow would be
     // missing.
     invariant(scannedTo !== undefined, 'a page of a scan ended before it had looked at a key');
-    return { ...this.end(), scannedTo };
+    return { scannedTo, ...this.end() };
   }
 }

@@ -3,31 +3,33 @@ import { hash32 } from '../../core/records/hash.js';
 import { PARTITION_SET_BYTES } from '../../core/cluster/partition-set.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { ReplicaScan, ScanAnswer } from '../../io/messages/peer.js';
-import { StoreError, type Store } from '../../io/ports/store.js';
+import { StoreError, type Store, type StoreCursor } from '../../io/ports/store.js';
 import type { Timers } from '../../io/ports/timers.js';
 import { describeStoreError, LATE, refused } from '../failure.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
 import { KeyList, KeyLists, type KeyRange } from '../cache/key-lists.js';
 import type { KnownRecords } from '../commit/known-records.js';
-import { recordKey, userKeyOf } from '../store/layout.js';
+import { userKeyOf } from '../store/layout.js';
 import { PageFiller } from './page-filler.js';
+import { PageRecall, type PageKeys } from './page-recall.js';
 import { MAX_RECORD_BYTES } from '../cache/record-ring.js';
 import { ScanQueue } from './scan-queue.js';
 
 /** Entries read at once. Between two reads the event loop runs, and the deadline is checked. */
 const ENTRIES_AT_ONCE = 1_024;
 
-/** How many recent pages are remembered. A power of two. */
-const PAGES = 4_096;
-
-/** How many records that memory lacks are read by key at once. This bounds their memory. */
-const READS_AT_ONCE = 32;
 /**
- * A read by key costs twice as much as a step of a walk. So the page is walked if more than these
- * are missing, and more than one key in four.
+ * How many recent pages are remembered. A power of two. A page that recurs less often would have
+ * left the cache before its next use, so caching it would be wasted work.
  */
-const FEW_READS = 8;
-const KEYS_FOR_A_READ = 4;
+const PAGES = 256;
+
+/**
+ * LevelDB passes over the values even if it returns only keys, and cannot stop by their size. So a
+ * read asks for as many keys as would fit these bounds if each record were the largest of the store.
+ */
+const FIRST_KEY_READ_BYTES = 2 * 1024 * 1024;
+const MAX_KEY_READ_BYTES = 64 * 1024 * 1024;
 
 /** What a walk has found. */
 interface Walked {
@@ -47,6 +49,8 @@ type End = 'full' | 'end' | 'late';
  * Reads pages of ranges. A page ends after a bounded amount of work, even if it has found little:
  * a range may be full of keys of other partitions. The page then says how far it has come.
  *
+ * A page of heads or a digest needs only keys from the store, because the index has the headers.
+ *
  * A record costs several times as much from the store as from memory. So if a page is read
  * repeatedly, its list of keys and its records are kept in memory. They are used as long as no
  * key has been added to the range. Pages that are read once, as by an export, take no memory.
@@ -54,6 +58,7 @@ type End = 'full' | 'end' | 'late';
 export class RangeScans {
   readonly #queue: ScanQueue;
   readonly #lists: KeyLists;
+  readonly #recall: PageRecall;
   /** For recent pages the hash of the key where they began, placed by its lowest bits. */
   readonly #recent = new Uint32Array(PAGES);
 
@@ -66,6 +71,7 @@ export class RangeScans {
   ) {
     this.#queue = new ScanQueue(clock, timers);
     this.#lists = new KeyLists(known.newKeys);
+    this.#recall = new PageRecall(store, known);
   }
 
   /** Reads one page when it is its turn. */
@@ -102,7 +108,7 @@ export class RangeScans {
     const start = hash32(request.reverse ? request.lt : request.gte);
     try {
       const list = this.#lists.find(start, request);
-      let end = list && (await this.#recall(page, list, start));
+      let end = list && (await this.#recallList(page, list));
       if (list !== undefined && end === undefined) this.#lists.drop(start, list);
       end ??= await this.#read(page, request, start, deadlineMs);
       if (end === 'late') return LATE;
@@ -132,16 +138,49 @@ export class RangeScans {
     return end;
   }
 
-  /** Continues the page over a snapshot of the store. Adds keys and records to `walked` too. */
+  /** Continues the page from the store. Adds what it finds to `walked` too. */
   async #walk(page: PageFiller, deadlineMs: number, walked?: Walked): Promise<End> {
-    const { moment } = this.known;
-    const cursor = this.store.cursor(page.rest);
+    const { index, storedKeys } = this.known;
+    const usesIndex = !page.hasValues && storedKeys.complete && index.size < index.capacity;
+    const end = usesIndex ? await this.#walkKeys(page, deadlineMs, walked) : undefined;
+    return end ?? this.#walkRecords(page, deadlineMs, walked);
+  }
+
+  /** Reads only keys from the store, and the rest from memory. Undefined: memory lacks too much. */
+  async #walkKeys(page: PageFiller, deadlineMs: number, walked?: Walked): Promise<End | undefined> {
+    const cursor = this.#openCursor(page, false);
     try {
-      let count = Math.min(page.request.limit + 1, ENTRIES_AT_ONCE);
+      for (let bytes = FIRST_KEY_READ_BYTES; ; bytes = Math.min(2 * bytes, MAX_KEY_READ_BYTES)) {
+        if (this.clock.monotonicMs() >= deadlineMs) return 'late';
+        const fitting = Math.ceil(bytes / this.known.index.largest);
+        const entries = await cursor.next(Math.min(page.keysWanted, fitting, ENTRIES_AT_ONCE));
+        if (entries.length === 0) return 'end';
+        const keys = entries.map((entry) => userKeyOf(entry[0]));
+        // Damage can turn one key into another that the index has. Only its checksum tells which.
+        if (!page.isContinuedBy(keys)) return undefined;
+        const { looksLeft } = page;
+        const result = await this.#recall.fill(page, new WalkedKeys(keys));
+        if (result === 'missing') keys.length = looksLeft - page.looksLeft;
+        walked?.keys.push(...keys);
+        if (result !== 'exhausted') return result === 'full' ? result : undefined;
+      }
+    } finally {
+      await cursor.close();
+    }
+  }
+
+  #openCursor(page: PageFiller, values: boolean): StoreCursor {
+    const { gte, lt } = page.rest;
+    return this.store.cursor({ gte, lt, reverse: page.request.reverse, values, snapshot: false });
+  }
+
+  async #walkRecords(page: PageFiller, deadlineMs: number, walked?: Walked): Promise<End> {
+    const { moment } = this.known;
+    const cursor = this.#openCursor(page, true);
+    try {
       for (;;) {
         if (this.clock.monotonicMs() >= deadlineMs) return 'late';
-        const entries = await cursor.next(Math.min(count, page.looksLeft));
-        count = ENTRIES_AT_ONCE;
+        const entries = await cursor.next(Math.min(page.keysWanted, ENTRIES_AT_ONCE));
         if (entries.length === 0) return 'end';
         for (const [storeKey, record] of entries) {
           const key = userKeyOf(storeKey);
@@ -163,71 +202,35 @@ export class RangeScans {
     }
   }
 
-  /** Fills the page from memory, and reads a few missing records. Undefined: a walk must go on. */
-  async #recall(page: PageFiller, list: KeyList, start: number): Promise<End | undefined> {
-    let read: ReadRecords | undefined;
-    for (let place = 0; place < list.length; place++) {
-      if (page.isFull) return 'full';
-      const key = list.keyAt(place);
-      const keyHash = list.hashAt(place);
-      if (!page.covers(keyHash)) {
-        page.pass(key);
-        continue;
-      }
-      let known = list.recordAt(place, this.known);
-      if (known === undefined && read?.has(place) !== true) {
-        read = await this.#readUnknown(page, list, place);
-        if (read === undefined) return undefined;
-        known = list.recordAt(place, this.known);
-      }
-      const record = known ?? read?.get(place);
-      // The list no longer helps the next reader: it would have to read this key again.
-      if (record === undefined || record.length > MAX_RECORD_BYTES) this.#lists.drop(start, list);
-      if (record === undefined) page.pass(key);
-      else if (!page.add(key, keyHash, record, known !== undefined)) return 'full';
-    }
-    if (page.looksLeft === 0) return 'full';
-    return list.isComplete ? 'end' : undefined;
-  }
-
-  /**
-   * Reads the next records of the list, beginning at `from`, that memory does not have. Undefined
-   * if they are too many or too large, or one is damaged.
-   */
-  async #readUnknown(
-    page: PageFiller,
-    list: KeyList,
-    from: number,
-  ): Promise<ReadRecords | undefined> {
-    const places: number[] = [];
-    const most = Math.min(READS_AT_ONCE, page.room);
-    let place = from;
-    for (; place < list.length && places.length < most; place++) {
-      const keyHash = list.hashAt(place);
-      if (!page.covers(keyHash)) continue;
-      if (list.recordAt(place, this.known) !== undefined) continue;
-      if (this.known.index.sizeOf(list.keyAt(place)) > MAX_RECORD_BYTES) return undefined;
-      places.push(place);
-    }
-    if (places.length > FEW_READS && places.length * KEYS_FOR_A_READ > place - from)
-      return undefined;
-    const { moment } = this.known;
-    const records = await this.store.getMany(places.map((at) => recordKey(list.keyAt(at))));
-    const read = new Map<number, Uint8Array | undefined>();
-    for (const [i, at] of places.entries()) {
-      const record = records[i];
-      const keyHash = list.hashAt(at);
-      // The walk that takes over names the damaged key.
-      if (!this.known.confirms(list.keyAt(at), keyHash, record, moment)) return undefined;
-      read.set(at, record);
-      if (record !== undefined) this.known.learn(list.keyAt(at), keyHash, record, moment);
-    }
-    return read;
+  /** Fills the page from a cached list of its keys. Undefined: a walk must go on. */
+  async #recallList(page: PageFiller, list: KeyList): Promise<End | undefined> {
+    const result = await this.#recall.fill(page, list);
+    if (result === 'full') return result;
+    return result === 'exhausted' && list.isComplete ? 'end' : undefined;
   }
 }
 
-/** Records by their place in a list of keys; undefined if the key has none. */
-type ReadRecords = ReadonlyMap<number, Uint8Array | undefined>;
+/** The keys of one read of a cursor. */
+class WalkedKeys implements PageKeys {
+  readonly isCached = false;
+  readonly length: number;
+
+  constructor(private readonly keys: readonly Uint8Array[]) {
+    this.length = keys.length;
+  }
+
+  keyAt(place: number): Uint8Array {
+    return this.keys[place] as Uint8Array;
+  }
+
+  hashAt(place: number): number {
+    return hash32(this.keyAt(place));
+  }
+
+  recordAt(place: number, known: KnownRecords): Uint8Array | undefined {
+    return known.record(this.keyAt(place), this.hashAt(place));
+  }
+}
 
 function checkScan(request: ReplicaScan): string | undefined {
   if (request.limit < 1) return `limit: ${request.limit}, the least is 1`;

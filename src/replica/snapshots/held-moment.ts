@@ -9,8 +9,13 @@ import { firstPageOf, type StoreCursor, type StoreView } from '../../io/ports/st
 import { PageFiller } from '../reads/page-filler.js';
 import { recordRange, userKeyOf } from '../store/layout.js';
 import { HorizonTable } from '../tombstones/horizon-table.js';
-import { intentIn, resolveIntent, type Intent } from '../../core/transactions/intent.js';
-import { higherVersion, successorOf, type Version } from '../../core/records/version.js';
+import {
+  decodeIntent,
+  resolveIntent,
+  type AttemptOutcome,
+  type Intent,
+} from '../../core/transactions/intent.js';
+import { higherVersion, successorOf } from '../../core/records/version.js';
 import { KnownChanges } from './known-changes.js';
 import { latin1Of } from '../../core/bytes.js';
 
@@ -78,7 +83,7 @@ export class HeldMoment {
   }
 
   #noteIntent(key: Uint8Array, record: Uint8Array): void {
-    if ((intentIn(record)?.placedAt.wallMs ?? Infinity) > this.momentMs) return;
+    if ((decodeIntent(record)?.placedAt.wallMs ?? Infinity) > this.momentMs) return;
     this.#intents.push(this.#copy(key, record));
   }
 
@@ -96,7 +101,7 @@ export class HeldMoment {
     return new KeyRecord(new Uint8Array(key), new Uint8Array(record));
   }
 
-  /** Takes no more late records. No batch may be under way. */
+  /** Takes no more late records. No batch may be in progress. */
   close(): void {
     this.#view ??= this.takeView();
     this.isClosed = true;
@@ -109,7 +114,7 @@ export class HeldMoment {
    */
   async complete(
     intentKeys: readonly Uint8Array[],
-    commitVersionOf: (intent: Intent) => Promise<Version | undefined>,
+    fetchOutcome: (intent: Intent) => Promise<AttemptOutcome>,
   ): Promise<void> {
     for (const key of intentKeys) {
       const cursor = (this.#view as StoreView).cursor(recordRange(key, keyAfter(key)));
@@ -118,13 +123,13 @@ export class HeldMoment {
       if (entry && isServed && isIntact(hash32(key), entry[1])) this.#noteIntent(key, entry[1]);
     }
     const resolving = this.#intents.splice(0).map(async ({ key, record }) => {
-      const committedAt = await commitVersionOf(intentIn(record) as Intent);
-      if (committedAt === undefined || committedAt.wallMs > this.momentMs) return;
-      const fields = resolveIntent(record, committedAt);
+      const outcome = await fetchOutcome(decodeIntent(record) as Intent);
+      if (outcome.kind === 'aborted' || outcome.version.wallMs > this.momentMs) return;
+      const fields = resolveIntent(record, outcome);
       // The transaction has only read the key, or a newer plain write covers its value.
-      if (fields.changed !== committedAt) return;
+      if (fields.changed !== outcome.version) return;
       // The value must win over the intent, which a read may have stored again at a higher ballot.
-      const version = higherVersion(committedAt, successorOf(fields.version));
+      const version = higherVersion(outcome.version, successorOf(fields.version));
       this.#keepLate(key, encodeRecord(key, { ...fields, version }));
     });
     await Promise.all(resolving);

@@ -8,10 +8,10 @@ import { sleep, type CancelTimer } from '../../io/ports/timers.js';
 import { describeStoreError, refused } from '../failure.js';
 import type { RpcServer } from '../membership/rpc-dispatcher.js';
 import type { CorruptKeys } from '../store/corrupt-keys.js';
+import { LAST_BACKUP_KEY } from '../store/meta.js';
 import { HeldMoment } from './held-moment.js';
-import type { Version } from '../../core/records/version.js';
 import type { Decision } from '../../core/transactions/decision.js';
-import { commitVersionOf, type Intent } from '../../core/transactions/intent.js';
+import { deriveOutcome, type AttemptOutcome, type Intent } from '../../core/transactions/intent.js';
 import type { OpenRecords } from '../paxos/open-records.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
@@ -40,6 +40,8 @@ interface Replica extends RpcServer {
   readonly open: OpenRecords;
   readonly trees: { readonly ready: boolean };
   readonly incarnation: Uint8Array;
+  loadMeta(key: Uint8Array): Promise<Uint8Array | undefined>;
+  saveMeta(key: Uint8Array, value: Uint8Array): Promise<void>;
 }
 
 interface Held {
@@ -56,8 +58,10 @@ interface Held {
 /** The snapshots that a replica holds: when each begins, closes and ends. */
 export class Snapshots {
   /** Waits for the decision of a transaction. The node sets this, since it takes a coordinator. */
-  decisionOf: (intent: Intent) => Promise<Decision> = () =>
+  forceDecision: (intent: Intent) => Promise<Decision> = () =>
     Promise.reject(new Error('it has an intent'));
+  /** The moment of the last completed backup whose snapshot this replica held; 0 if none. */
+  lastBackupMs = 0;
   readonly #held = new Map<number, Held>();
 
   constructor(
@@ -69,8 +73,10 @@ export class Snapshots {
       if (isNew) return this.#refusalOf(momentMs) ?? this.#hold(momentMs);
       return this.#use(momentMs) === undefined ? NOT_HELD : DONE;
     });
-    replica.answer('release-snapshot', async ({ momentMs }) => {
+    replica.answer('release-snapshot', async ({ momentMs, isBackedUp }) => {
+      const wasHeld = this.#held.has(momentMs);
       this.#letGo(momentMs, 'it is no longer needed');
+      if (isBackedUp && wasHeld) await this.#recordBackup(momentMs);
       return DONE;
     });
   }
@@ -104,6 +110,18 @@ export class Snapshots {
 
   letGoAll(reason: string): void {
     for (const momentMs of this.#held.keys()) this.#letGo(momentMs, reason);
+  }
+
+  /** Reads {@link lastBackupMs} from the data folder. */
+  async loadLastBackup(): Promise<void> {
+    const saved = await this.replica.loadMeta(LAST_BACKUP_KEY);
+    if (saved !== undefined) this.lastBackupMs = Number(Buffer.from(saved).toString());
+  }
+
+  async #recordBackup(momentMs: number): Promise<void> {
+    this.lastBackupMs = momentMs;
+    // The replica reports a failing disk itself, and the other holders record the backup too.
+    await this.replica.saveMeta(LAST_BACKUP_KEY, Buffer.from(String(momentMs))).catch(() => {});
   }
 
   #refusalOf(momentMs: number): ReplicaFailure | undefined {
@@ -141,7 +159,7 @@ export class Snapshots {
         ended.signal.throwIfAborted();
         moment.close();
       });
-      await moment.complete(intents, (intent) => this.#commitVersionOf(intent, momentMs));
+      await moment.complete(intents, (intent) => this.#fetchOutcome(intent, momentMs));
       ended.signal.throwIfAborted();
       return quarantined() ? this.#letGo(momentMs, 'its clock is wrong') : DONE;
     } catch (error) {
@@ -149,13 +167,13 @@ export class Snapshots {
     }
   }
 
-  async #commitVersionOf(intent: Intent, momentMs: number): Promise<Version | undefined> {
-    const decision = await this.decisionOf(intent);
+  async #fetchOutcome(intent: Intent, momentMs: number): Promise<AttemptOutcome> {
+    const decision = await this.forceDecision(intent);
     // If it was forgotten before the moment, a majority has its values in the snapshot.
     if (decision.kind === 'forgotten' && decision.horizon.wallMs > momentMs) {
       throw new Error('the decision of a transaction is no longer known');
     }
-    return commitVersionOf(intent.attempt, decision);
+    return deriveOutcome(intent.attempt, decision);
   }
 
   #begin(momentMs: number): Held {

@@ -1,6 +1,7 @@
 import { KvError } from '../../core/errors.js';
 import type { Log } from '../../io/ports/log.js';
 import { StoreError, type StoreOpener } from '../../io/ports/store.js';
+import { isPlausibleEntry } from './block-remains.js';
 import {
   awaitsFirstRecord,
   nameSalvaged,
@@ -74,15 +75,31 @@ export async function openOrReplaceFolder(
 
 async function openOrMend(opener: StoreOpener, options: DamageOptions): Promise<DataFolder> {
   try {
-    return await openDataFolder(opener, options);
+    return await openOrCorrect(opener, options);
   } catch (error) {
     const reason = damageIn(storeFailure(error, options.identity.nodeId));
     if (reason === undefined || !(await opener.mend?.((damage) => replaceLost(damage, options))))
       throw error;
     options.log.warn(
       { event: 'disk.damaged', reason },
-      `the data folder is damaged (${reason}): its bad blocks have been given up, and the records in them count as damaged; check the health of the disk`,
+      `the data folder is damaged (${reason}): its bad blocks have been given up, and any records that may have been lost with them count as damaged; check the health of the disk`,
     );
+    return openDataFolder(opener, options);
+  }
+}
+
+async function openOrCorrect(opener: StoreOpener, options: DamageOptions): Promise<DataFolder> {
+  try {
+    return await openDataFolder(opener, options);
+  } catch (error) {
+    if (damageIn(storeFailure(error, options.identity.nodeId)) === undefined) throw error;
+    const tables = (await opener.correct?.(isPlausibleEntry)) ?? [];
+    if (tables.length === 0) throw error;
+    for (const table of tables)
+      options.log.warn(
+        { event: 'disk.corrected', table },
+        `a wrong byte in table ${table} has been corrected without loss; check the health of the disk`,
+      );
     return openDataFolder(opener, options);
   }
 }
@@ -108,6 +125,7 @@ async function setAside(opener: StoreOpener, reason: string, nodeId: string): Pr
 
 async function salvage(opener: StoreOpener, options: FolderOptions): Promise<DataFolder> {
   try {
+    await opener.correct?.(isPlausibleEntry);
     await opener.salvage();
     const store = await ReopeningStore.open(opener);
     try {

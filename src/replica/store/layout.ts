@@ -63,6 +63,10 @@ export function recordKey(userKey: Uint8Array): Buffer {
   return key;
 }
 
+export function isRecordKey(storeKey: Uint8Array): boolean {
+  return storeKey[0] === RECORD;
+}
+
 /** The user key, as a view of the store key of a record. */
 export function userKeyOf(storeKey: Uint8Array): Uint8Array {
   return storeKey.subarray(USER_KEY_AT);

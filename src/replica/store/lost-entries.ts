@@ -1,23 +1,21 @@
+import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { latin1Of } from '../../core/bytes.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
-import { isIntact } from '../../core/records/record.js';
-import { compareKeys } from '../../core/scans/key-range.js';
+import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import {
   StoreError,
   type Damage,
-  type LostBlock,
   type Replacement,
   type StoreRange,
 } from '../../io/ports/store.js';
+import { examineBlock, has, segmentEntryOf, type BlockRemains } from './block-remains.js';
 import { newIncarnation, SERVING, type FolderOptions } from './data-folder.js';
 import { FOLDER_FORMAT } from './folder-format.js';
 import * as layout from './layout.js';
 import { ALL_RECORDS, ALL_SEGMENT_ENTRIES } from './layout.js';
+import { encodePlaceholder, findSurvivor } from './lost-record.js';
 import * as meta from './meta.js';
-
-/** No record is this short. So every release takes it for a damaged one, until it is repaired. */
-const LOST_RECORD = Uint8Array.of(0);
 
 /** The entries that hold what a node has told others, or knows of them. */
 const OF_THE_CLUSTER = [
@@ -46,22 +44,42 @@ export interface LossOptions extends FolderOptions {
  * Nor does the bound of the clock, which a rebuilt node lacks as well.
  */
 export async function replaceLost(damage: Damage, options: LossOptions): Promise<Replacement[]> {
-  const isLost = async (key: Uint8Array) => (await damage.get(key)) === 'lost';
-  const named = damage.blocks.flatMap((block) => keysOf(block) ?? []);
-  const unnamed = damage.blocks.filter((block) => keysOf(block) === undefined);
+  const remains = await examineBlocks(damage);
+  const { proven, gaps } = remains;
+  const isLost = (key: Uint8Array) => isLostIn(damage, gaps, key);
   // A node that began alone has a member list once others join it.
   if (!options.isAlone || (await damage.get(meta.MEMBER_LIST_KEY)) !== undefined) {
-    const vital = [...OF_THE_CLUSTER, ...named.filter((key) => has(PROMISES, key))];
-    if (touches(unnamed, PROMISES) || (await Promise.all(vital.map(isLost))).includes(true))
+    if (touches(gaps, PROMISES) || (await Promise.all(OF_THE_CLUSTER.map(isLost))).includes(true))
       throw unbounded('what the node knows of its cluster, or has promised to it');
   }
-  if (touches(unnamed, ALL_RECORDS) && touches(unnamed, ALL_SEGMENT_ENTRIES))
+  if (touches(gaps, ALL_RECORDS) && touches(gaps, ALL_SEGMENT_ENTRIES))
     throw unbounded('both copies of the names of some keys');
 
   // The saved trees count the lost records.
-  const replacements: Replacement[] = [[meta.TREES_KEY]];
+  const replacements: Replacement[] = [...proven, [meta.TREES_KEY]];
   for (const entry of freshEntries(options)) if (await isLost(entry[0])) replacements.push(entry);
-  return replacements.concat(await replaceRecords(damage, named));
+  return replacements.concat(await replaceRecords(damage, remains));
+}
+
+/** The remains of all bad blocks, without the entries that newer tables have replaced. */
+async function examineBlocks(damage: Damage): Promise<BlockRemains> {
+  const all: BlockRemains = { proven: [], gaps: [] };
+  for (const block of damage.blocks) {
+    const { proven, gaps } = examineBlock(block);
+    all.gaps.push(...gaps);
+    for (const [key, value] of proven) {
+      if ((await damage.get(key)) !== 'lost') continue;
+      // If the read can have failed at another bad block, a newer entry may exist.
+      if (damage.blocks.some((other) => other !== block && has(other, key)))
+        all.gaps.push({ gte: key, lt: keyAfter(key) });
+      else all.proven.push([key, value]);
+    }
+  }
+  return all;
+}
+
+async function isLostIn(damage: Damage, gaps: StoreRange[], key: Uint8Array): Promise<boolean> {
+  return gaps.some((gap) => has(gap, key)) && (await damage.get(key)) === 'lost';
 }
 
 function freshEntries(options: LossOptions): Replacement[] {
@@ -74,6 +92,7 @@ function freshEntries(options: LossOptions): Replacement[] {
     [SERVING_STATE_KEY, meta.sealJson(SERVING_STATE_KEY, SERVING)],
     [meta.SAVED_ACCESS_KEY],
     [meta.ADDRESSES_KEY],
+    [meta.LAST_BACKUP_KEY],
   ];
 }
 
@@ -81,60 +100,45 @@ function freshEntries(options: LossOptions): Replacement[] {
  * Each key is stored twice, with its record and in the index of segments, and both are written and
  * deleted together. So either copy names the keys that the other has lost, and says whether they exist.
  */
-async function replaceRecords(damage: Damage, named: Uint8Array[]): Promise<Replacement[]> {
-  const { blocks } = damage;
+async function replaceRecords(
+  damage: Damage,
+  { proven, gaps }: BlockRemains,
+): Promise<Replacement[]> {
   const found = new Map<string, Replacement>();
-  const readable = new Map(blocks.map((block) => [block, intactRecordsOf(block)]));
-  // Of two bad blocks, either may have had the newer record.
-  const rescued = (key: Uint8Array): Uint8Array | undefined => {
-    const [block, other] = blocks.filter((each) => has(each, key));
-    return block && !other ? readable.get(block)?.get(latin1Of(key)) : undefined;
-  };
-  const replace = async (key: Uint8Array, value: Uint8Array, twin: Uint8Array): Promise<void> => {
-    if (!blocks.some((block) => has(block, key)) || (await damage.get(key)) !== 'lost') return;
-    found.set(latin1Of(key), (await damage.get(twin)) === undefined ? [key] : [key, value]);
+  const replace = async (replacement: Replacement, twin: Uint8Array): Promise<void> => {
+    const [key] = replacement;
+    found.set(latin1Of(key), (await damage.get(twin)) === undefined ? [key] : replacement);
   };
   const check = async (key: Uint8Array): Promise<void> => {
     const isRecord = has(ALL_RECORDS, key);
     if (!isRecord && !has(ALL_SEGMENT_ENTRIES, key)) return;
     const userKey = isRecord ? layout.userKeyOf(key) : layout.userKeyOfEntry(key);
-    const [record, entry] = [layout.recordKey(userKey), entryOf(userKey)];
-    await replace(record, rescued(record) ?? LOST_RECORD, entry);
-    await replace(entry, layout.PRESENT, record);
+    const [record, entry] = [layout.recordKey(userKey), segmentEntryOf(userKey)];
+    if ((await isLostIn(damage, gaps, record)) && !found.has(latin1Of(record))) {
+      const survivor = findSurvivor(hash32(userKey), parsedValuesOf(damage, record));
+      await replace([record, encodePlaceholder(survivor), 'prepend'], entry);
+    }
+    if (await isLostIn(damage, gaps, entry)) await replace([entry, layout.PRESENT], record);
   };
   const checkAll = (keys: Uint8Array[]) => Promise.all(keys.map(check));
-  await checkAll(named);
-  if (touches(blocks, ALL_RECORDS)) await damage.visitKeys(ALL_SEGMENT_ENTRIES, checkAll);
-  if (touches(blocks, ALL_SEGMENT_ENTRIES)) await damage.visitKeys(ALL_RECORDS, checkAll);
+  await checkAll(proven.map(([key]) => key));
+  if (touches(gaps, ALL_RECORDS)) await damage.visitKeys(ALL_SEGMENT_ENTRIES, checkAll);
+  if (touches(gaps, ALL_SEGMENT_ENTRIES)) await damage.visitKeys(ALL_RECORDS, checkAll);
   // If a deletion is lost, only the older entry below it may still have the key.
-  for (const block of blocks) await damage.visitKeys(block, checkAll);
+  for (const block of damage.blocks) await damage.visitKeys(block, checkAll);
   return [...found.values()];
 }
 
-function keysOf({ entries }: LostBlock): Uint8Array[] | undefined {
-  const keys = entries?.map(([key]) => key);
-  return keys?.some(isMisread) ? undefined : keys;
-}
-
-/** An entry of the index begins with the hash of its key, so a misread one gives itself away. */
-function isMisread(key: Uint8Array): boolean {
-  return has(ALL_SEGMENT_ENTRIES, key) && !entryOf(layout.userKeyOfEntry(key)).equals(key);
-}
-
-/** The newest record of each key. None unless all pass their checksums: a misread one may be newer. */
-function intactRecordsOf({ entries = [] }: LostBlock): Map<string, Uint8Array> | undefined {
-  const records = entries.filter(([key]) => has(ALL_RECORDS, key));
-  if (!records.every(([key, record]) => isIntact(hash32(layout.userKeyOf(key)), record)))
-    return undefined;
-  return new Map(records.toReversed().map(([key, record]) => [latin1Of(key), record]));
-}
-
-function entryOf(userKey: Uint8Array): Buffer {
-  return layout.segmentEntryKey(hash32(userKey), userKey);
-}
-
-function has({ gte, lt }: StoreRange, key: Uint8Array): boolean {
-  return compareKeys(gte, key) <= 0 && compareKeys(key, lt) < 0;
+/**
+ * The values in the bad blocks that may belong to `key`. Damage to one key spreads to all that share
+ * its prefix, but a record's checksum tells its key. So every value is included that is cheap to check.
+ */
+function parsedValuesOf({ blocks }: Damage, key: Uint8Array): Uint8Array[] {
+  const runs = blocks.filter((block) => has(block, key)).flatMap((block) => block.runs);
+  return runs
+    .flatMap(({ entries }) => entries)
+    .filter(([parsed, value]) => value.length <= SMALL_BYTES || compareKeys(parsed, key) === 0)
+    .map(([, value]) => value);
 }
 
 function touches(ranges: readonly StoreRange[], family: StoreRange): boolean {

@@ -30,6 +30,8 @@ export const MEMBER_LIST_KEY = metaKey('member-list');
 export const ADDRESSES_KEY = metaKey('addresses');
 /** About how many bytes a compaction would free, in decimal (maintenance/tombstones/reclaim.ts). */
 export const RELEASED_KEY = metaKey('released');
+/** The moment of the last completed backup, in decimal (snapshots/snapshots.ts). */
+export const LAST_BACKUP_KEY = metaKey('last-backup');
 /** Exists from a clean stop until the next start. */
 export const CLEAN_STOP_KEY = metaKey('clean-stop');
 /** How many batches have been committed, a number; absent: none. */

@@ -1,5 +1,6 @@
 import {
   StoreError,
+  type ExpectedPrefix,
   type Space,
   type Store,
   type StoreBatch,
@@ -18,6 +19,8 @@ import type { DiskMeter } from '../../io/observations.js';
 export class ReopeningStore implements Store {
   /** Times the lookups. Whoever commits to this store tells it of the phases. */
   meter: DiskMeter | undefined;
+  /** What memory knows of the stored values. Every {@link getMany} passes it to the store. */
+  expected: ExpectedPrefix | undefined;
   readonly #opener: StoreOpener;
   #store: Store | undefined;
   /** How many keys have been looked up and cursors opened. */
@@ -67,7 +70,7 @@ export class ReopeningStore implements Store {
 
   async getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     this.reads += keys.length;
-    const found = await this.#open().getMany(keys);
+    const found = await this.#open().getMany(keys, this.expected);
     // The caller takes undefined for an absent key. If values were missing, it would take a
     // stored key for a new one.
     if (found.length === keys.length) return found;

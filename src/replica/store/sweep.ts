@@ -16,6 +16,7 @@ import {
   userKeyOf,
 } from './layout.js';
 import { lookUp } from './lookup.js';
+import { findSurvivor, isPlaceholder } from './lost-record.js';
 import { PartitionSweep, type SweepResult } from './partition-sweep.js';
 import { indexedRecords, readPage, readSegments } from './segment-index.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
@@ -131,6 +132,12 @@ export class Sweeper {
       };
     });
     return result;
+  }
+
+  /** The intact but possibly stale record that a bad block has left of `key`. Rejects with a StoreError. */
+  async readSurvivor(key: Uint8Array, keyHash: number): Promise<Uint8Array | undefined> {
+    const stored = await this.store.get(recordKey(key));
+    return stored && isPlaceholder(stored) ? findSurvivor(keyHash, [stored]) : undefined;
   }
 
   /** Starts another walk over all records, which fills the index, and any trees not yet ready. */

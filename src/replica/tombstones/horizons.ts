@@ -34,6 +34,7 @@ import type { RpcServer } from '../membership/rpc-dispatcher.js';
 import { refused, outOfBounds, replicaFailureOf } from '../failure.js';
 import { encodeHorizonEntry, type HorizonTable } from './horizon-table.js';
 import { HiddenRecords, type HiddenRecordsOptions } from './hidden-records.js';
+import { ExpiredValues } from './expired-values.js';
 import { horizonKey } from '../store/layout.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
 import { CautiousClock } from './cautious-clock.js';
@@ -61,6 +62,7 @@ export class Horizons {
   readonly #table: HorizonTable;
   readonly #wall: CautiousClock;
   readonly hidden: HiddenRecords;
+  readonly expired: ExpiredValues;
   /** Horizons that are not enforced while the replica is being rebuilt. */
   readonly #aside: (HorizonState | undefined)[] = [];
   /** What is on disk. The same object as in the table if nothing has to be written. */
@@ -70,6 +72,7 @@ export class Horizons {
     this.#table = options.table;
     this.#wall = new CautiousClock(options.clock);
     this.hidden = new HiddenRecords(options);
+    this.expired = new ExpiredValues(options);
     this.#stored = Array.from({ length: PARTITIONS }, (_, at) => options.table.of(at));
   }
 

@@ -3,6 +3,7 @@ import type { Caller } from '../../core/access/caller.js';
 import { ADMIN_GRANT, type Grant } from '../../core/access/grant.js';
 import type { Revocations } from '../../core/access/revocations.js';
 import type { Role, Roles } from '../../core/access/roles.js';
+import { NO_BYTES } from '../../core/bytes.js';
 import { KvError, type ErrorCode } from '../../core/errors.js';
 import { isProbe, isReserved } from '../../core/reserved-keys.js';
 import { compareKeys } from '../../core/scans/key-range.js';
@@ -75,8 +76,11 @@ export class Guard {
     if (compareKeys(key, ACCESS_KEY) !== 0) {
       return this.#forbid(call, `may not ${use} this key, which belongs to the store itself`, key);
     }
-    if (grant.isAdmin && role !== WITHOUT_TLS) return undefined;
-    return this.#forbid(call, `may not ${use} the access record, which needs admin`, key);
+    // The record holds no secret, and a backup must include it without having the rights of admin.
+    const isAllowed = use === 'read' ? grant.mayScan(NO_BYTES, NO_BYTES) : grant.isAdmin;
+    if (isAllowed && role !== WITHOUT_TLS) return undefined;
+    const needs = use === 'read' ? 'admin or the right to read all keys' : 'admin';
+    return this.#forbid(call, `may not ${use} the access record, which needs ${needs}`, key);
   }
 
   checkRange(call: string, gte: Uint8Array, lt: Uint8Array): KvError | undefined {
@@ -89,6 +93,11 @@ export class Guard {
       `may not read this range, which must lie in one prefix; ${allowed}`,
       gte,
     );
+  }
+
+  /** The caller's role, or why it has none. It is another object after the rules have changed. */
+  roleFor(call: string): Role | KvError {
+    return this.#currentRole() ?? this.#whyNoRole(call);
   }
 
   /** Counts one call, which has just passed a check, against the rate of the role. */

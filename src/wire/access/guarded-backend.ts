@@ -1,13 +1,15 @@
 import type { CallSignal } from '../../core/cancellation.js';
-import type { KvError } from '../../core/errors.js';
+import { KvError } from '../../core/errors.js';
 import { ANSWERED } from '../../core/paxos/dedup-table.js';
 import type { Version } from '../../core/records/version.js';
 import { isProbe, isReserved } from '../../core/reserved-keys.js';
 import {
   operationName,
   SUCCEEDED,
+  type GroupRange,
   type NodeAnswer,
   type NodeFailure,
+  type NodeGroupPoll,
   type PageAnswer,
   type PageRequest,
   type Welcome,
@@ -48,6 +50,7 @@ export class GuardedBackend implements KvBackend {
   }
 
   async page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer> {
+    if (request.kind === 'group-poll') return this.#poll(request, deadlineMs, signal);
     const { guard } = this;
     const refusal =
       guard.checkRange('scan', request.gte, request.lt) ??
@@ -63,6 +66,34 @@ export class GuardedBackend implements KvBackend {
 
   stamp(): Promise<Version> {
     return this.backend.stamp();
+  }
+
+  /**
+   * Checks each range when it joins its watch group. A forbidden range is refused, and the others
+   * continue. The group is bound to the role that passed those checks, so it ends when the rules change.
+   */
+  async #poll(
+    request: NodeGroupPoll,
+    deadlineMs: number,
+    signal?: CallSignal,
+  ): Promise<PageAnswer> {
+    const { guard } = this;
+    const role = guard.roleFor('scan');
+    if (role instanceof KvError) return failureOf(role);
+    const refusal = guard.checkRate();
+    if (refusal !== undefined) return failureOf(refusal);
+    const added: GroupRange[] = [];
+    const forbidden: number[] = [];
+    for (const range of request.group.added) {
+      if (guard.checkRange('scan', range.gte, range.lt) === undefined) added.push(range);
+      else forbidden.push(range.id);
+    }
+    const checked = { ...request, group: { ...request.group, added }, role, forbidden };
+    const page = await this.backend.page(checked, deadlineMs, signal);
+    if (guard.roleFor('scan') === role) return page;
+    return failureOf(
+      new KvError('STALE', 'the access rules have changed; begin a new watch group'),
+    );
   }
 
   /** One missing right refuses the whole transaction. */

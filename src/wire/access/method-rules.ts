@@ -46,6 +46,7 @@ export const CLUSTER_RIGHTS: Rights<typeof CLUSTER_SERVICE> = {
   finalize: 'audited',
   changeMembers: 'audited',
   followChange: 'admin',
+  announceStop: 'admin',
   trace: 'admin',
   slow: 'admin',
   events: 'admin',

@@ -103,6 +103,10 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     return this.#life.step;
   }
 
+  get resolvedAddress(): string | undefined {
+    return this.#life.resolvedAddress;
+  }
+
   hurry(): void {
     this.#life.hurry();
   }

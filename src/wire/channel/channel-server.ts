@@ -390,7 +390,7 @@ export class ServerChannel {
     } catch (error) {
       this.ports.log.error(
         { event: 'request.defect', err: error },
-        'a call failed unexpectedly; the node goes on, please report this',
+        'a call failed unexpectedly; the node keeps running, please report this',
       );
       const failure = this.#refusal(call.id, 'INTERNAL', String(error));
       this.answer({ ...failure, outcome: v1.Outcome.UNKNOWN });

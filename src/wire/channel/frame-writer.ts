@@ -61,7 +61,7 @@ const FRESH = Uint8Array.of(0x98, 1, 1);
 
 /**
  * Builds one frame, part by part. The result equals what the generated encoder gives for the whole
- * frame (test/wire).
+ * frame (test/unit/wire).
  *
  * Calls and answers make up nearly all traffic, so they are encoded by hand. The generated encoder
  * takes about eight times as long: it learns the length of a message only after writing it, and

@@ -2,7 +2,7 @@ import type { Http2Session, Http2Stream } from 'node:http2';
 import { MAX_WINDOW_BYTES, SERVER_WINDOW_BYTES } from '../client/grpc-options.js';
 
 // grpc-js keeps the HTTP/2 stream of a call in private fields. Only this file knows them. If a
-// release renames them, every test of a server fails.
+// release renames them, a node refuses to start (grpc-internals.ts).
 
 /** What grpc-js gives to a handler. */
 export type ServerCall = object;

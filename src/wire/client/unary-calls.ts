@@ -48,7 +48,7 @@ interface RunningCall {
   readonly outcome: Outcome;
   /** Does nothing if the call has been sent. */
   send(connection: NodeConnection): void;
-  /** Does nothing if the call is under way on a connection that lives. */
+  /** Does nothing if the call is in flight on a connection that lives. */
   lose(why: KvError): void;
 }
 

@@ -4,7 +4,7 @@ import type { Version } from '../../core/records/version.js';
 import type { Welcome } from '../../io/messages/link.js';
 import type { ChangeBegun, ChangeProgress } from '../../io/messages/member-rpcs.js';
 import { systemPorts, type SystemPorts } from '../../io/ports/system-ports.js';
-import { versionToWire, welcomeFromWire } from '../messages/codec.js';
+import { membersFromWire, versionToWire, welcomeFromWire } from '../messages/codec.js';
 import { v1 } from '../messages/messages.js';
 import {
   statusFromWire,
@@ -20,6 +20,7 @@ import {
   type SlowResponse,
   type Span,
   type StatusAsked,
+  type StopIntent,
   type VerifyEvent,
   type VerifyProgressReport,
   type VerifySummaryReport,
@@ -157,13 +158,20 @@ function maintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs: numb
     finalize: async (dead: readonly string[]): Promise<readonly string[]> =>
       (await call(caller, finalize, { dead }, 'unknown')).finalized,
     /** Begins a member change, or joins it. `dryRun` only checks it. */
-    changeMembers(change: MemberChange, dryRun = false): Promise<ChangeBegun> {
+    async changeMembers(change: MemberChange, dryRun = false): Promise<ChangeBegun> {
       const fields = { ...change, ...('by' in change && { nodes: [change.by] }), dryRun };
-      return plain(call(caller, changeMembers, fields, 'unknown'));
+      const { planned, ...begun } = await plain<ChangeBegun>(
+        call(caller, changeMembers, fields, 'unknown'),
+      );
+      if (planned === undefined) return begun;
+      return { ...begun, planned: { ...planned, members: membersFromWire(planned.members) } };
     },
-    /** Reports until no change is under way, or only `once`. */
+    /** Reports until no change is in progress, or only `once`. */
     followChange: (onProgress: (progress: ChangeProgress) => void, once = false) =>
       each(followChange, { once }, onProgress),
+    /** Sets the stop intent in the node's status, and resolves with the previous one. */
+    announceStop: async (intent: StopIntent) =>
+      (await call(caller, CLUSTER_SERVICE.announceStop, { intent })).previous as StopIntent,
     getFaults: () => plain<FaultSettings>(call(caller, ADMIN_SERVICE.getFaults, {})),
     /** Replaces all injected faults, and resolves with them. REFUSED unless the node allows it. */
     setFaults: (faults: FaultSettings) =>

@@ -88,6 +88,10 @@ export class LinkLife {
     private readonly user: LinkUser,
   ) {}
 
+  get resolvedAddress(): string | undefined {
+    return this.#inUse?.resolvedAddress;
+  }
+
   /** The connection for a new call. If there is none, it dials, and the user hears of the result. */
   connect(): NodeConnection | undefined {
     const session = this.#inUse?.session;

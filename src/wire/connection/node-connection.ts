@@ -56,6 +56,12 @@ export class NodeConnection {
     this.#connect().catch((error: unknown) => this.end(this.#explain(error)));
   }
 
+  /** The `ip:port` that the endpoint resolved to. Undefined until connected. */
+  get resolvedAddress(): string | undefined {
+    const { remoteAddress: ip, remotePort: port } = this.#tcp ?? {};
+    return ip && (isIP(ip) === 6 ? `[${ip}]:${port}` : `${ip}:${port}`);
+  }
+
   /** The bytes that have arrived, of any kind. */
   get receivedBytes(): number {
     return this.#tcp?.bytesRead ?? 0;

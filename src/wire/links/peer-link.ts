@@ -91,6 +91,11 @@ export class PeerLink implements Peer, AnsweringPeer {
     this.#channel = this.#connect();
   }
 
+  /** The `ip:port` of the current connection, if there is one. */
+  get resolvedAddress(): string | undefined {
+    return this.#channel.resolvedAddress;
+  }
+
   get isTransferring(): boolean {
     return this.#channel.isTransferring;
   }

@@ -12,8 +12,8 @@ import { compareVersions, formatVersion } from '../../core/records/version.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import type { ReplicaCopy } from '../../io/messages/peer.js';
 import type { ExplainedReplica, ExplainReport } from './reports.js';
-import { decisionIn, idIn } from '../../core/transactions/decision.js';
-import { commitVersionOf, intentIn } from '../../core/transactions/intent.js';
+import { decodeDecision, readTransactionId } from '../../core/transactions/decision.js';
+import { deriveOutcome, decodeIntent } from '../../core/transactions/intent.js';
 
 /**
  * Describes what each replica of a key holds, and which record wins and why. `nowMs` is the wall
@@ -63,18 +63,18 @@ export async function explainIntent(
   copiesOf: (key: Uint8Array) => Promise<readonly ReplicaCopy[]>,
   nowMs: number,
 ): Promise<string> {
-  const intent = copies.map((copy) => intentIn(recordOf(copy))).find(Boolean);
+  const intent = copies.map((copy) => decodeIntent(recordOf(copy))).find(Boolean);
   if (intent === undefined) return '';
   const { decisionKey, attempt, placedAt } = intent;
   const views = (await copiesOf(decisionKey)).map((copy) => {
     const { node, answer } = copy;
     if (answer.kind !== 'found' && answer.kind !== 'absent') return `${node} ${answer.kind}`;
-    const decision = decisionIn(decisionKey, recordOf(copy));
+    const decision = decodeDecision(decisionKey, recordOf(copy));
     if (decision === undefined) return `${node} not decided`;
-    return `${node} ${commitVersionOf(attempt, decision) ? 'applied' : 'not to be applied'}`;
+    return `${node} ${deriveOutcome(attempt, decision).kind === 'committed' ? 'applied' : 'not to be applied'}`;
   });
   const ageMs = Math.max(Math.round(nowMs - placedAt.wallMs), 0);
-  return ` The key has an intent of the transaction ${formatVersion(idIn(decisionKey))}, ${ageMs} ms old. Its decision: ${views.join(', ')}.`;
+  return ` The key has an intent of the transaction ${formatVersion(readTransactionId(decisionKey))}, ${ageMs} ms old. Its decision: ${views.join(', ')}.`;
 }
 
 function recordOf({ answer }: ReplicaCopy): Uint8Array | undefined {

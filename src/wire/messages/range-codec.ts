@@ -4,7 +4,14 @@ import { KeyRecord } from '../../core/records/key-record.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import { DIGEST_BYTES, isHead } from '../../core/records/record.js';
 import { isTicket } from '../../core/watch/lock-ticket.js';
-import type { NodePage, NodeScan, PageRequest, RangeCall } from '../../io/messages/link.js';
+import type {
+  GroupPage,
+  GroupUpdate,
+  NodePage,
+  NodeScan,
+  PageRequest,
+  RangeCall,
+} from '../../io/messages/link.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 import { FrameReader } from '../channel/frame-reader.js';
 import type { Body } from '../channel/frame-writer.js';
@@ -31,6 +38,7 @@ export const PAGE_CALLS: Readonly<Record<PageRequest['kind'], v1.CallKind>> = {
   scan: v1.CallKind.CALL_SCAN,
   snapshot: v1.CallKind.CALL_HOLD,
   watch: v1.CallKind.CALL_CHANGES,
+  'group-poll': v1.CallKind.CALL_CHANGES,
   'lock-wait': v1.CallKind.CALL_CHANGES,
 };
 
@@ -54,8 +62,31 @@ export function decodePageRequest(call: v1.Call): PageRequest {
   const range = { gte, lt, reverse, limit, keysOnly, token };
   const scan: NodeScan = { kind: 'scan', level, zone, timeoutMs, traceparent, ...range };
   if (kind === PAGE_CALLS.snapshot)
-    return { ...scan, kind: 'snapshot', step, momentMs, valuesAfterMs };
-  return kind === PAGE_CALLS.watch ? changesFromWire(scan, request) : scan;
+    return {
+      ...scan,
+      kind: 'snapshot',
+      step,
+      momentMs,
+      valuesAfterMs,
+      isBackedUp: request.isBackedUp,
+    };
+  const { group, waitMs } = request;
+  if (kind === PAGE_CALLS.watch && group)
+    return { ...scan, kind: 'group-poll', group: plainUpdateOf(group as GroupUpdate), waitMs };
+  if (kind === PAGE_CALLS.watch) return changesFromWire(scan, request);
+  return request.countOnly ? { ...scan, countOnly: true } : scan;
+}
+
+/** A decoded message inherits its default values, so a spread of it would lose them. */
+function plainUpdateOf({
+  id,
+  sequence,
+  position,
+  added,
+  removed,
+  interrupt,
+}: GroupUpdate): GroupUpdate {
+  return { id, sequence, position, added, removed, interrupt };
 }
 
 /** On the wire, waiting for a lock is a request for changes whose token is a ticket. */
@@ -69,7 +100,7 @@ export function changesFromWire(
 }
 
 export function encodeReplicaScan(scan: ReplicaScan): Uint8Array {
-  return v1.RangeRequest.encode({ ...scan, momentMs: scan.momentMs ?? null }).finish();
+  return v1.RangeRequest.encode(scan as v1.RangeRequest.$Properties).finish();
 }
 
 /** Throws INVALID_ARGUMENT naming what is wrong. */
@@ -78,15 +109,16 @@ export function decodeReplicaScan(body: Uint8Array, placementVersion: number): R
   requirePartitions(request.partitions);
   requirePartitions(request.whole, 'whole');
   const { gte, lt, reverse, maxBytes, partitions, whole, asDigest, momentMs } = request;
-  const scan = { gte, lt, reverse, maxBytes, partitions, whole, asDigest, placementVersion };
-  return { ...scan, limit: Math.max(request.limit, 1), ...(momentMs > 0 && { momentMs }) };
+  const limit = Math.max(request.limit, 1);
+  const scan = { gte, lt, reverse, limit, maxBytes, partitions, whole, asDigest, placementVersion };
+  return momentMs > 0 ? { ...scan, momentMs } : scan;
 }
 
 export function nodePageBody(page: NodePage): Body {
-  const { entries, token, reset = false, resolvedMs = 0 } = page;
+  const { entries, token, reset = false, resolvedMs = 0, omitted = 0, group = null } = page;
   const rest =
-    reset || resolvedMs > 0
-      ? v1.RangePage.encode({ reset, resolvedMs }).finish()
+    reset || resolvedMs > 0 || omitted > 0 || group
+      ? v1.RangePage.encode({ reset, resolvedMs, omitted, group }).finish()
       : snapshotFields(page);
   return new PageBody(entries, NO_BYTES, NO_KEYS, token, NO_BYTES, rest);
 }
@@ -99,7 +131,9 @@ export function decodeNodePage(body: Uint8Array): NodePage {
     kind: 'page',
     entries: rows(page),
     token,
+    ...(page.omitted > 0 && { omitted: page.omitted }),
     ...((reset || resolvedMs > 0) && { reset, resolvedMs }),
+    ...(page.group && { group: page.group as GroupPage }),
     ...(page.momentMs > 0 && { momentMs: page.momentMs, holders: page.holders }),
   };
 }

@@ -18,6 +18,9 @@ export const NODE_STATES = [
   'removed',
 ] as const;
 
+export const STOP_INTENTS = ['none', 'waiting', 'stopping'] as const;
+export type StopIntent = (typeof STOP_INTENTS)[number];
+
 /** The optional parts are absent for nodes of earlier releases. */
 export type NodeStatusReport = Plain<
   v1.NodeStatus,
@@ -52,7 +55,11 @@ export type ContentsReport = Plain<v1.StoreContents, { liveBytes?: number; deadB
 export type HintsReport = Plain<v1.HintsStatus>;
 export type IdentityReport = Plain<v1.IdentityStatus>;
 export type CertificateReport = Plain<v1.CertificateInUse>;
-export type Conditions = Plain<v1.Conditions, { injected: FaultSettings }>;
+export type Conditions = Plain<
+  v1.Conditions,
+  { injected: FaultSettings; stopIntent: StopIntent | '' }
+>;
+export type IgnoredSetting = Plain<v1.IgnoredSetting>;
 export type StatusAsked = Partial<Plain<v1.StatusRequest>>;
 
 export type RepairStatusReport = Plain<v1.RepairStatus, { rounds: readonly RoundReport[] }>;

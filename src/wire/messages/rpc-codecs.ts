@@ -228,8 +228,13 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   'release-snapshot': {
     field: 'letGo',
-    fromWire: ({ momentMs }: v1.HoldAsk) => ({ momentMs }),
+    fromWire: ({ momentMs, isBackedUp }: v1.HoldAsk) => ({ momentMs, isBackedUp }),
     ...NO_REPLY,
+  },
+  'running-commits': {
+    field: 'runningCommits',
+    fromWire: () => ({}),
+    replyFromWire: ({ keyHashes }: v1.RunningCommitsReply) => ({ kind: 'reply', keyHashes }),
   },
   probe: {
     field: 'probe',

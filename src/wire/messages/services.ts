@@ -75,6 +75,7 @@ export const CLUSTER_SERVICE = {
   finalize: unary('Cluster/Finalize', v1.FinalizeRequest, v1.FinalizeResponse),
   changeMembers: unary('Cluster/ChangeMembers', v1.ChangeMembersRequest, v1.ChangeMembersResponse),
   followChange: stream('Cluster/FollowChange', v1.FollowChangeRequest, v1.ChangeProgress),
+  announceStop: unary('Cluster/AnnounceStop', v1.AnnounceStopRequest, v1.AnnounceStopResponse),
   trace: unary('Cluster/Trace', v1.TraceRequest, v1.TraceResponse),
   slow: unary('Cluster/Slow', v1.SlowRequest, v1.SlowResponse),
   events: unary('Cluster/Events', v1.EventsRequest, v1.EventsResponse),

@@ -16,6 +16,7 @@ import {
   localKeyToWire,
   replicasToWire,
   statusToWire,
+  STOP_INTENTS,
   type DifferenceReport,
   type DiskCheckReport,
   type FaultSettings,
@@ -27,6 +28,7 @@ import {
   type SlowResponse,
   type Span,
   type StatusAsked,
+  type StopIntent,
   type VerifyProgressReport,
   type VerifySummaryReport,
 } from '../messages/reports.js';
@@ -55,6 +57,8 @@ export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'time
   /** Absent if the members cannot change. */
   readonly members?: MemberChanges;
   readonly observer?: Observations;
+  /** Sets the stop intent in the node's status, and returns the previous one. */
+  readonly announceStop?: (intent: StopIntent) => StopIntent;
   /** Absent if the node was started without --unsafe-faults. Admin then refuses all calls. */
   readonly faults?: InjectedFaults | undefined;
   readonly limits: Limits;
@@ -106,6 +110,7 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
   return handlersOf(options, CLUSTER_SERVICE, {
     ...(options.members && memberCalls(timers, options.members)),
     ...(options.observer && observationCalls(options.observer)),
+    ...(options.announceStop && stopCalls(options.announceStop)),
     describe: () => welcomeToWire(welcome(), release),
     status: async (asked) => statusToWire(await status(asked)),
     async explain({ key, local, waitMs }, at) {
@@ -205,6 +210,16 @@ function checkFaults(faults: v1.Faults, nodeId: string, members: Welcome['member
   if (Math.abs(faults.skewMs) > MAX_SKEW_MS) {
     throw invalidArgument('skew_ms', `${faults.skewMs}, the limit is ${MAX_SKEW_MS} either way`);
   }
+}
+
+function stopCalls(announce: (intent: StopIntent) => StopIntent): Answers<typeof CLUSTER_SERVICE> {
+  return {
+    announceStop(request) {
+      const intent = STOP_INTENTS.find((known) => known === request.intent);
+      if (intent !== undefined) return { previous: announce(intent) };
+      throw invalidArgument('intent', `must be one of ${STOP_INTENTS.join(', ')}`);
+    },
+  };
 }
 
 /** The methods of service Cluster that tell what a node remembers. */

@@ -7,6 +7,7 @@ import {
   decodeFound,
   encodeTransaction,
   type Part,
+  type PartWrite,
 } from '../../core/transactions/transaction.js';
 import type { NodeAnswer } from '../../io/messages/link.js';
 import { versionFromWire, versionToWire } from '../messages/codec.js';
@@ -28,11 +29,14 @@ export async function answerCommit(
 ): Promise<v1.CommitResponse.$Properties> {
   const parts = items.map(partFromWire);
   let id = requestId ? versionFromWire(requestId, 'request_id') : await backend.stamp();
-  const sinceMs = id.wallMs;
-  const bad = checkParts(parts, sinceMs, limits);
+  const startedWallMs = id.wallMs;
+  const bad = checkParts(parts, startedWallMs, limits);
   if (bad !== undefined) throw bad;
   for (;;) {
-    const answer = await execute((parts[0] as Part).key, encodeTransaction(id, { sinceMs, parts }));
+    const answer = await execute(
+      (parts[0] as Part).key,
+      encodeTransaction(id, { startedWallMs, parts }),
+    );
     if (requestId || answer.result !== ANSWERED.never) return commitToReply(id, parts, answer);
     await sleep(timers, PAUSE_MS);
     id = await backend.stamp();
@@ -43,7 +47,9 @@ export async function answerCommit(
 function partFromWire(item: v1.CommitItem.$Properties): Part {
   const { key, put, ttlMs, expect } = item;
   if (ttlMs && !put) throw invalidArgument('ttl_ms', 'is only for puts');
-  const write = put ? { value: put, ttlMs: ttlMs || undefined } : item.delete ? {} : undefined;
+  let write: PartWrite | undefined;
+  if (put) write = { kind: 'put', value: put, ttlMs: ttlMs || undefined };
+  else if (item.delete) write = { kind: 'delete' };
   if (!write && !expect) throw invalidArgument('items', 'each needs expect, put or delete');
   return { key: key ?? NO_BYTES, expect: expectationFromWire(expect), write };
 }

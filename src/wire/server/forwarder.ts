@@ -22,7 +22,10 @@ export type ForwardCall = ServerWritableStream<Buffer, Buffer>;
 export interface ForwarderOptions {
   readonly nodeId: string;
   /** The links to the other members, as of now. */
-  readonly links?: readonly Pick<PeerLink, 'nodeId' | 'address' | 'state' | 'hurry'>[];
+  readonly links?: readonly Pick<
+    PeerLink,
+    'nodeId' | 'address' | 'resolvedAddress' | 'state' | 'hurry'
+  >[];
   /** False for a member that has not accepted this node, which may be a copy. Default: true. */
   readonly mayForwardTo?: (member: string) => boolean;
   /** Absent if the node accepts every connection, and none has TLS. */
@@ -119,11 +122,13 @@ export class Forwarder {
     }
     const name = `${member} ${hasIdentity}`;
     const known = this.#connections.get(name);
-    if (known?.target.endpoint === link.address) return known;
+    // A link can outlive its DNS name, for example while a Kubernetes namespace is being deleted.
+    const endpoint = link.resolvedAddress ?? link.address;
+    if (known?.target.endpoint === endpoint) return known;
     known?.close();
     const tls =
       hasIdentity && security ? { ...security.dialOptions(member), allowPlain: false } : undefined;
-    const target = { ...systemPorts, endpoint: link.address, tls };
+    const target = { ...systemPorts, endpoint, tls };
     const made = new UnaryCaller(target, DEFAULT_TIMEOUT_MS);
     this.#connections.set(name, made);
     return made;

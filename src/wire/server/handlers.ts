@@ -1,4 +1,3 @@
-import { setMaxListeners } from 'node:events';
 import type {
   ServerWritableStream,
   ServiceDefinition,
@@ -9,6 +8,7 @@ import type {
 import type { ByteAccount } from '../../core/byte-budget.js';
 import { bufferOf } from '../../core/bytes.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
+import { allowManyListeners } from '../../io/abort-listeners.js';
 import { systemClock, type Clock } from '../../io/ports/clock.js';
 import { decodeBody } from '../messages/range-codec.js';
 import type { Decoded, Fields, Rpc } from '../messages/services.js';
@@ -87,8 +87,8 @@ function unaryHandler(ports: HandlerPorts, { request, response }: Rpc, handle: U
   ) => {
     const abort = new AbortController();
     const { signal } = abort;
-    // A batch adds a listener for each item in flight, and Node.js would warn of a leak.
-    setMaxListeners(0, signal);
+    // A batch adds a listener for each item in flight.
+    allowManyListeners(signal);
     const onCancelled = (): void => abort.abort();
     call.on('cancelled', onCancelled);
     const account = accountOf(call);

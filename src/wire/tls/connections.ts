@@ -22,7 +22,7 @@ export interface OpenConnection extends Caller {
   readonly principal: Holder | undefined;
   /** Whether this node has opened it. */
   readonly outgoing: boolean;
-  /** Takes no new calls, and closes when those under way are answered. */
+  /** Takes no new calls, and closes when those in flight are answered. */
   drain(): void;
   destroy(): void;
 }

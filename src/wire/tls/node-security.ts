@@ -89,7 +89,7 @@ export class NodeSecurity {
         const refusal = this.connections.refusalOf(principal);
         if (refusal !== undefined) return refusal.why;
         const from = fromOf(socket);
-        // Only the serving side can drain a channel. Calls under way fail, and clients repeat them.
+        // Only the serving side can drain a channel. Calls in flight fail, and clients repeat them.
         const destroy = (): void => void socket.destroy();
         const connection = { from, principal, outgoing: true, drain: destroy, destroy };
         this.connections.add(connection);
@@ -106,6 +106,7 @@ export class NodeSecurity {
     }
     return {
       tls: true,
+      issuedAtMs: this.#identity.holder.notBeforeMs,
       insecure: this.allowPlain,
       stale: this.#problem ?? '',
       certificates: this.#certificates(),

@@ -11,7 +11,18 @@ export function below(count: number): number {
 
 /** Consecutive numbers are scattered, so a store is not filled in the order that suits it best. */
 export function keyOf(number: number): string {
-  return `key/${(Math.imul(number, 2_654_435_761) >>> 0).toString(16).padStart(8, '0')}`;
+  return keyAt(Math.imul(number, 2_654_435_761) >>> 0);
+}
+
+function keyAt(position: number): string {
+  return `key/${position.toString(16).padStart(8, '0')}`;
+}
+
+/** Draws a range that holds this share of all keys. They are spread evenly over 2^32 positions. */
+export function drawRange(share: number): { gte: string; lt: string } {
+  const width = Math.floor(share * 2 ** 32);
+  const start = below(2 ** 32 - width);
+  return { gte: keyAt(start), lt: keyAt(start + width) };
 }
 
 export function someValue(bytes: number): Buffer {

@@ -34,7 +34,7 @@ const (
 type request struct {
 	Operation, Level                 string
 	InFlight, Keys, ValueBytes, From int
-	Connections                      int
+	Connections, RangeKeys           int
 	DurationMs, AttemptMs, PauseMs   float64
 	// Indexes of the endpoints that are asked. The client takes them in turn.
 	Through []int
@@ -92,7 +92,9 @@ func duration(ms float64) time.Duration { return time.Duration(ms * 1e6) }
 func msSince(start time.Time) float64 { return float64(time.Since(start)) / 1e6 }
 
 // The same keys as in callers.ts.
-func key(number int) string { return fmt.Sprintf("key/%08x", uint32(number)*2654435761) }
+func key(number int) string { return keyAt(uint32(number) * 2654435761) }
+
+func keyAt(position uint32) string { return fmt.Sprintf("key/%08x", position) }
 
 func value(dice *rand.Rand, bytes int) string {
 	at := dice.Intn(poolBytes - bytes)
@@ -238,6 +240,25 @@ func operation(r request, caller int, kv clientv3.KV, dice *rand.Rand) func(cont
 			answer, err := kv.Get(ctx, key(dice.Intn(r.Keys)), options...)
 			if err == nil && len(answer.Kvs) == 0 {
 				return errors.New("a key is missing")
+			}
+			return err
+		}
+	case "range":
+		width := int64(r.RangeKeys) << 32 / int64(r.Keys)
+		return func(ctx context.Context) error {
+			start := dice.Int63n(1<<32 - width)
+			answer, err := kv.Get(ctx, keyAt(uint32(start)), clientv3.WithRange(keyAt(uint32(start+width))))
+			if err == nil && len(answer.Kvs) < r.RangeKeys/2 {
+				return errors.New("keys are missing")
+			}
+			return err
+		}
+	case "count":
+		return func(ctx context.Context) error {
+			prefix := fmt.Sprintf("key/%x", dice.Intn(16))
+			answer, err := kv.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
+			if err == nil && int(answer.Count) < r.Keys/16/2 {
+				return errors.New("keys are missing")
 			}
 			return err
 		}

@@ -4,7 +4,7 @@ import { promisify } from 'node:util';
 
 const run = promisify(execFile);
 
-/** Ticks a second of the times in /proc: 100 on every Linux of today. */
+/** Ticks per second of the times in /proc: 100 on every Linux of today. */
 const TICKS_PER_SECOND = 100;
 
 /** Bytes that each of some processes has sent to the others. */

@@ -18,7 +18,7 @@ export function machineText(
 ): string {
   const cores = `${availableParallelism()} cores (${cpus()[0]?.model})`;
   const fileSystem = FILE_SYSTEMS[statfsSync(folder).type] ?? 'a disk';
-  const disk = `${fileSystem} with ${syncsPerSecond(folder).toLocaleString('en-US')} syncs a second`;
+  const disk = `${fileSystem} with ${syncsPerSecond(folder).toLocaleString('en-US')} syncs per second`;
   const programs = Object.entries({ Quorate: RELEASE, 'Node.js': process.versions.node, ...others })
     .filter(([, version]) => version !== undefined)
     .map((program) => program.join(' '));

@@ -1,5 +1,5 @@
 import { json, type Kv, type Version } from '../../../src/index.js';
-import { below, keyOf, mustExist, putAll, runCallers, someValue } from './callers.js';
+import { below, drawRange, keyOf, mustExist, putAll, runCallers, someValue } from './callers.js';
 import type { QuorateCluster } from './quorate.js';
 import type { Data, Store, Task } from './task.js';
 
@@ -40,7 +40,7 @@ type Operation = (caller: number) => Promise<unknown>;
 
 function operationOf(
   kv: Kv<Uint8Array>,
-  { operation }: Task,
+  { operation, rangeKeys = 0 }: Task,
   { keys, valueBytes }: Data,
 ): Operation {
   const put = () => kv.put(keyOf(below(keys)), someValue(valueBytes));
@@ -53,6 +53,15 @@ function operationOf(
       for await (const entry of kv.scan({ gte: keyOf(below(keys)), limit: 100 })) mustExist(entry);
     };
   }
+  if (operation === 'range') {
+    return async () => {
+      let found = 0;
+      for await (const _ of kv.scan(drawRange(rangeKeys / keys))) found++;
+      checkFound(found, rangeKeys);
+    };
+  }
+  if (operation === 'count')
+    return async () => checkFound(await kv.count(`key/${below(16).toString(16)}`), keys / 16);
   if (operation === 'increment') {
     const counts = kv.withCodec(json<number>());
     return () => counts.atomic('hot', (count = 0) => count + 1);
@@ -77,6 +86,11 @@ function operationOf(
       if (result.swapped) return;
     }
   };
+}
+
+/** A range may hold a few keys less than the average, but never only half as many. */
+function checkFound(found: number, average: number): void {
+  if (found < average / 2) throw new Error('keys are missing');
 }
 
 /** A caller reads its keys before its first transaction, and after one that has failed. */

@@ -5,8 +5,15 @@ import { markdownTable } from './page.js';
 import type { Row } from './rows.js';
 import type { Figures, Result } from './turns.js';
 
-const OWN = ['work', 'keys', 'connections', 'in flight', 'a second', 'p50 / p99, ms'];
-const OTHER = ['beside', 'a second', 'p50 / p99, ms', 'ratio', 'of single turns'];
+const OWN = [
+  'Workload',
+  'Keys',
+  'Connections',
+  'In flight',
+  'Throughput (ops/s)',
+  'p50 / p99 (ms)',
+];
+const OTHER = ['Compared with', 'Throughput (ops/s)', 'p50 / p99 (ms)', 'Ratio', 'Range of ratios'];
 
 /** One line for each row and each store that Quorate is compared with, then the doubts. */
 export function resultsText(results: readonly Result[]): string {
@@ -38,7 +45,7 @@ export function resultsText(results: readonly Result[]): string {
     );
   }
   const verdict =
-    'No operation failed, no store had a backlog, and the machine was otherwise idle.';
+    'No operation failed, no store left much background work, and the machine was otherwise idle.';
   const table = markdownTable(isAlone ? OWN : [...OWN, ...OTHER], lines);
   return `${table}\n\n${doubts.length === 0 ? verdict : doubts.join('\n')}`;
 }
@@ -52,7 +59,7 @@ export function resultsChart(results: readonly Result[], rival: string): string 
       row.connections > 1 ? `${row.connections} clients` : `${formatCount(own.keys)} keys`;
     return { label, note, ratio: own.perSecond / other.perSecond };
   });
-  return ratioChart(`Operations a second: Quorate divided by ${rival}`, bars);
+  return ratioChart(`Operations per second: Quorate divided by ${rival}`, bars);
 }
 
 /** etcd does the same work for `QUORUM` and `LINEARIZABLE`. Such rows get the mean of its rates. */
@@ -61,7 +68,14 @@ function pooled(results: readonly Result[]): Result[] {
     const rates = results.flatMap((other) =>
       other.figures.filter((one) => workOf(other.row, one) === workOf(row, its)),
     );
-    return { ...its, perSecond: sum(rates.map(({ perSecond }) => perSecond)) / rates.length };
+    const mean = (rateOf: (one: Figures) => number) => sum(rates.map(rateOf)) / rates.length;
+    return {
+      ...its,
+      perSecond: mean((one) => one.perSecond),
+      perSecondOfTurns: its.perSecondOfTurns.map((_, at) =>
+        mean((one) => one.perSecondOfTurns[at] ?? 0),
+      ),
+    };
   };
   return results.map(({ row, figures }) => ({
     row,
@@ -69,8 +83,8 @@ function pooled(results: readonly Result[]): Result[] {
   }));
 }
 
-function workOf({ operation, level, connections, inFlight }: Row, its: Figures): string {
-  return [operation, level === 'ONE', connections, inFlight, its.store, its.keys].join();
+function workOf({ operation, rangeKeys, level, connections, inFlight }: Row, its: Figures): string {
+  return [operation, rangeKeys, level === 'ONE', connections, inFlight, its.store, its.keys].join();
 }
 
 function cellsOf({ perSecond, p50Ms, p99Ms }: Figures): string[] {

@@ -1,3 +1,4 @@
+import { formatCount } from '../../../cli/output/durations.js';
 import type { Data, Task } from './task.js';
 
 export interface Row extends Task {
@@ -20,6 +21,11 @@ export const FEW_KEYS = 10_000;
 function row(name: string, level: Task['level'], operation: Task['operation'], more = {}): Row {
   const work = `\`${level}\` ${operation === 'mix' ? 'get and put, half each' : operation}`;
   return { name, work, level, operation, connections: 1, inFlight: 256, length: 1, ...more };
+}
+
+function scanRow(rangeKeys: number, inFlight: number): Row {
+  const work = `\`QUORUM\` scan of ${formatCount(rangeKeys)} keys`;
+  return row(`scan-${rangeKeys}`, 'QUORUM', 'range', { work, rangeKeys, inFlight, length: 2 });
 }
 
 export const PUT = row('put-256', 'QUORUM', 'put', { length: 9 });
@@ -72,11 +78,23 @@ export function stagesOf(keys: number): Stage[] {
     row('get-64', 'QUORUM', 'get', MANY),
     row('put-64', 'QUORUM', 'put', MANY),
   ];
+  const ranges = [
+    scanRow(10, 64),
+    scanRow(100, 64),
+    scanRow(10_000, 1),
+    row('count-10000', 'QUORUM', 'count', {
+      work: '`QUORUM` count of 10,000 keys',
+      inFlight: 1,
+      length: 2,
+    }),
+  ];
   return [
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: many },
     { keys, valueBytes: VALUE_BYTES, rows },
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: few, hasRedis: true },
     { keys: 1, valueBytes: VALUE_BYTES, rows: [ONE_KEY] },
+    // Each of the 16 prefixes that are counted has 10,000 keys.
+    { keys: 160_000, valueBytes: VALUE_BYTES, rows: ranges },
     large('put-64k', '64 KiB', 2 ** 16, 64),
     large('put-1m', '1 MiB', 2 ** 20, 16),
   ];

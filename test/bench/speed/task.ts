@@ -8,9 +8,22 @@ export interface Task {
    * - `transaction`: puts three keys, drawn uniformly.
    * - `checked-transaction`: as `cas`, but each caller checks and puts three keys in one step.
    * - `scan`: reads 100 keys in order, from one that is drawn uniformly. Only Quorate is asked to.
+   * - `range`: reads the keys between two bounds, at a place that is drawn uniformly.
+   * - `count`: counts the keys of one of 16 prefixes, which are equally large.
    */
   readonly operation:
-    'put' | 'get' | 'mix' | 'cas' | 'increment' | 'transaction' | 'checked-transaction' | 'scan';
+    | 'put'
+    | 'get'
+    | 'mix'
+    | 'cas'
+    | 'increment'
+    | 'transaction'
+    | 'checked-transaction'
+    | 'scan'
+    | 'range'
+    | 'count';
+  /** For `range`: how many keys lie between the bounds, on average. */
+  readonly rangeKeys?: number;
   /** etcd reads serializably for `ONE`, and is linearizable in all else. */
   readonly level: 'LINEARIZABLE' | 'QUORUM' | 'ONE';
   readonly inFlight: number;

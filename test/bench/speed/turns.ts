@@ -97,7 +97,7 @@ export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Pr
   }
   const figures = lanes.map(({ entrant, turns }) => figuresOf(entrant, turns));
   for (const { store, perSecond, serverMicros, foreignCores, doubts } of figures) {
-    const cost = `${formatCount(perSecond)} a second, ${formatCount(serverMicros)} µs of CPU each`;
+    const cost = `${formatCount(perSecond)} per second, ${formatCount(serverMicros)} µs of CPU each`;
     const foreign = foreignCores > QUIET_CORES ? ['the machine was not idle'] : [];
     tell([`${row.name} on ${store}: ${cost}`, ...doubts, ...foreign].join('; '));
   }
@@ -138,7 +138,7 @@ async function readUntilMerged(row: Row, { store, data }: Entrant, stepMs: numbe
   if (operations === 0) return;
   const seconds = formatCount((performance.now() - beganMs) / 1_000);
   const rate = formatCount((operations * 1_000) / readMs);
-  tell(`${store.name}: gets caused work for ${seconds} s, and ran at ${rate} a second meanwhile`);
+  tell(`${store.name}: gets caused work for ${seconds} s, and ran at ${rate} per second meanwhile`);
 }
 
 /**
@@ -182,7 +182,8 @@ function figuresOf({ store, data }: Entrant, turns: readonly Turn[]): Figures {
   const backlog = sum(each('backlogMs')) / durationMs;
   const doubts = [
     errors > 0 && `${formatCount(errors)} failed (${firstError})`,
-    backlog > MOST_BACKLOG && `not steady: ${Math.round(backlog * 100)} % of its time was backlog`,
+    backlog > MOST_BACKLOG &&
+      `approximate, because ${Math.round(backlog * 100)}% of the time was background work`,
     Math.max(...each('rivalCores')) > QUIET_CORES && 'another store was busy meanwhile',
   ];
   return {

@@ -1,6 +1,6 @@
 import { isWrite, type History } from '../history.js';
 import { laterOf, type Evidence, type Violation } from './evidence.js';
-import { replicasIn, shareIn } from './levels.js';
+import { replicasIn, shareIn, survivesLoss } from './levels.js';
 
 /**
  * Law `no-lost-writes`. When a write is acknowledged, as many replicas as its level requires have
@@ -21,7 +21,7 @@ export function checkAcknowledged(history: History, evidence: Evidence): Violati
       const problem = `acknowledged at ${entry.level} with ${share.count} replicas needed, and on the disk of ${entry.holders}`;
       violations.push({ law: 'no-lost-writes', key, problem, entries: [entry] });
     }
-    if (evidence.forgot && share.count <= replicasIn(evidence, key) >> 1) continue;
+    if (evidence.forgot && !survivesLoss(share, replicasIn(evidence, key))) continue;
     if (evidence.everDamaged.has(key) && share.count < 2) continue;
     const newest = newestCopy(key, evidence);
     if (newest < version) {

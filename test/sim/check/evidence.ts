@@ -96,9 +96,12 @@ export interface Violation {
   readonly entries: readonly HistoryEntry[];
 }
 
-/** Whether a round replaced an expired value with this tombstone, keeping the value's version. */
-export function isExpired({ ballot, tombstone }: StoredRecord, { ttlMs }: HistoryEntry): boolean {
-  return ballot !== undefined && tombstone && ttlMs !== undefined;
+/** Whether a round or a replica replaced an expired value with this tombstone of its version. */
+export function isExpired(
+  { ballot, tombstone, expiresAtMs }: StoredRecord,
+  { ttlMs }: HistoryEntry,
+): boolean {
+  return (ballot !== undefined || expiresAtMs !== undefined) && tombstone && ttlMs !== undefined;
 }
 
 /**

@@ -53,7 +53,7 @@ export function checkExpiry(history: History, evidence: Evidence): Violation[] {
     const stamp = stampOf(key, version, evidence);
     const write = writes.get(`${key}@${stamp}`);
     if (isGivenUp(record, evidence)) continue;
-    if (write === undefined || isExpired(record, write)) continue;
+    if (write === undefined || (isExpired(record, write) && expiresAtMs === Infinity)) continue;
     if (expiryOf(write, stamp) === expiresAtMs) continue;
     const problem = `${node} stored ${version} to expire at ${expiresAtMs}, not at ${expiryOf(write, stamp)}`;
     violations.push({ law: 'expiry', key, problem, entries: [write] });

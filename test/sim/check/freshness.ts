@@ -2,7 +2,7 @@ import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import { isWrite, observationsOf, type History, type HistoryEntry } from '../history.js';
 import { laterOf, stampOf, type Evidence, type Violation } from './evidence.js';
 import { expiryOf, mayHaveExpired } from './expiry.js';
-import { overlap, replicasIn, shareIn, type Share } from './levels.js';
+import { overlap, replicasIn, shareIn, survivesLoss, type Share } from './levels.js';
 
 /** Once `entry` has returned, at least `share` replicas hold this version or a newer one. */
 interface Known {
@@ -81,7 +81,7 @@ function checkKey(
   // Rebuilding a lost disk or repairing a damaged record is only sure to restore what a majority
   // had. After either fault, versions on fewer replicas do not count.
   const isLossy = evidence.forgot || evidence.everDamaged.has(key);
-  const isKept = (one: Known) => !isLossy || one.share.count > all >> 1;
+  const isKept = (one: Known) => !isLossy || survivesLoss(one.share, all);
   let at = 0;
   for (const read of reads) {
     for (; at < learned.length; at++) {

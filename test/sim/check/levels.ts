@@ -42,6 +42,14 @@ export function overlap(a: Share, b: Share, all: number): boolean {
   return a.count + b.count > choice;
 }
 
+/**
+ * Whether a rebuild or repair restores what this share had: a majority of all replicas, or of a
+ * zone that has another copy.
+ */
+export function survivesLoss({ zone, count, of }: Share, all: number): boolean {
+  return count > all >> 1 || (zone !== '' && count > Math.max(of >> 1, 1));
+}
+
 /** How many replicas the shares of {@link shareIn} are taken from. */
 export function replicasIn(evidence: Evidence, key: string): number {
   return evidence.changed ? 3 : evidence.replicasOf(key).length;

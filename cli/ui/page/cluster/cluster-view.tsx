@@ -1,5 +1,5 @@
 import { formatBytes, formatItems } from '../../../output/durations.js';
-import type { ClusterOverview, NodeRow } from '../../api.js';
+import type { ClusterOverview, NodeRow, ToleranceRow } from '../../api.js';
 import type { ViewProps } from '../address.js';
 import { count, ms, NONE, offset } from '../format.js';
 import { Card, Mark, Notice, Status, Table, type TableColumn } from '../parts.js';
@@ -10,6 +10,14 @@ import { PartitionMap } from './partition-map.js';
 import { Topology } from './topology.js';
 
 const MAX_FINDINGS = 20;
+
+const TOLERANCE_COLUMNS: readonly TableColumn<ToleranceRow>[] = [
+  ['Level', ({ level }) => <strong>{level}</strong>],
+  ['From zone', ({ zones }) => zones, 'muted'],
+  ['Now', ({ now }) => now, 'figure'],
+  ['If a node fails', ({ afterNodeLoss }) => afterNodeLoss, 'figure'],
+  ['If a zone fails', ({ afterZoneLoss }) => afterZoneLoss, 'figure'],
+];
 
 export function ClusterView({ cluster, params }: ViewProps) {
   const { nodes, findings, local, readOnly } = cluster;
@@ -55,6 +63,13 @@ export function ClusterView({ cluster, params }: ViewProps) {
           </ul>
         </Card>
       )}
+      <Card
+        title="Fault tolerance"
+        note="share of the keys available in the worst case; for LOCAL levels, another zone fails"
+        class="flush"
+      >
+        <Table columns={TOLERANCE_COLUMNS} rows={cluster.tolerance} />
+      </Card>
       <Card title="Load by node" class="flush">
         <Table columns={columnsOf(nodes)} rows={nodes} />
       </Card>

@@ -1,0 +1,139 @@
+import { ACCESS_KEY, type AccessRecord } from '../../src/core/access/access-record.js';
+import { BUILT_IN_ROLES } from '../../src/core/access/grant.js';
+import { KvError } from '../../src/core/errors.js';
+import {
+  reportNodesWithRoles,
+  storeAccess,
+  storedAccess,
+  untilInForce,
+} from '../access/change-access.js';
+import type { NodeReport } from '../output/node-reports.js';
+import { note } from '../output/output.js';
+import type { Settings } from '../settings.js';
+import { planAccess, type AccessPlan } from './access-plan.js';
+import type { BackupFile } from './backup-file.js';
+import type { RestoreJob } from './restore.js';
+import { retry } from './retry.js';
+import { findSavedAccess, formatAccessCounts } from './saved-access.js';
+
+/** What a restore did with the roles and revocations: the field `access` of its JSON output. */
+export type AccessResult = 'restored' | 'partial' | 'skipped' | 'not-in-backup' | 'not-permitted';
+
+const LOAD_COMMAND = 'kvctl restore BACKUP --print-roles | kvctl role load -';
+
+/**
+ * Adds the backup's roles and revocations to the cluster, and reports what it did. It runs before
+ * any key is written, so that a revoked certificate cannot read the restored data.
+ */
+export async function restoreAccess(
+  job: RestoreJob,
+  settings: Settings,
+  isDryRun: boolean,
+): Promise<AccessResult> {
+  const saved = await findSavedAccess(job.chain, job.folder, note);
+  if (saved === undefined) {
+    if (settings.identity !== undefined) {
+      note(
+        'warning: this backup has no roles and revocations, so a new cluster accepts revoked certificates and lacks custom roles. Set them with: kvctl role load FILE',
+      );
+    }
+    return 'not-in-backup';
+  }
+  if (saved.roles.size + saved.revoked.size === 0) return 'restored';
+  const counts = formatAccessCounts(saved.roles.size, saved.revoked.size);
+  try {
+    return await retry(job, () => applyAccess(job, settings, saved, isDryRun));
+  } catch (error) {
+    if (isNotPermitted(error)) {
+      note(`warning: the backup's ${counts} are not restored: ${error.message}`);
+      note(`A new cluster accepts revoked certificates until an admin runs: ${LOAD_COMMAND}`);
+      return 'not-permitted';
+    }
+    note(`Restoring ${counts} failed, so no key was written. --no-roles restores only the keys.`);
+    throw error;
+  }
+}
+
+export function mayRestoreAccess({ identity }: Settings): boolean {
+  return BUILT_IN_ROLES.get(identity?.identity.holder.role ?? '')?.isAdmin === true;
+}
+
+function isNotPermitted(error: unknown): error is KvError {
+  return error instanceof KvError && ['FORBIDDEN', 'NOT_SUPPORTED'].includes(error.code);
+}
+
+async function applyAccess(
+  { kv, chain }: RestoreJob,
+  settings: Settings,
+  saved: AccessRecord,
+  isDryRun: boolean,
+): Promise<AccessResult> {
+  const current = await kv.get(ACCESS_KEY);
+  const { identity } = (chain.at(-1) as BackupFile).header;
+  // The original cluster has the newer record. A role that it lacks was deleted on purpose.
+  if (current !== undefined && identity !== '' && identity === kv.cluster().identity) {
+    note('this is the cluster that was backed up, so it keeps its current roles and revocations');
+    return 'skipped';
+  }
+
+  const { nodes, wallMs } = await reportNodesWithRoles(settings);
+  const issuedAtMs = listEssentialCertificates(nodes, settings);
+  let plan = planAccess(storedAccess(current), saved, issuedAtMs);
+  if (plan.addedRoles.length + plan.addedRevocations.length === 0)
+    return reportPlan(plan, isDryRun);
+  // The nodes check this too, but a dry run sends them no write.
+  if (!mayRestoreAccess(settings)) throw new KvError('FORBIDDEN', 'that needs the role admin');
+  if (isDryRun) return reportPlan(plan, isDryRun);
+
+  const change = {
+    edit(stored: Uint8Array | undefined): AccessRecord {
+      plan = planAccess(storedAccess(stored), saved, issuedAtMs);
+      return plan.record;
+    },
+  };
+  const { version } = await storeAccess(kv, change, wallMs);
+  await Promise.all(
+    nodes.map(async (node) => {
+      const reason = await untilInForce(node, version, settings, change);
+      if (reason !== undefined)
+        note(`warning: ${node.id} may not enforce the roles and revocations yet: ${reason}`);
+    }),
+  );
+  return reportPlan(plan, isDryRun);
+}
+
+/**
+ * Returns when the certificates of the running nodes and of this command were issued, by name.
+ * Nodes before 0.6.0 report 0, so their names are never revoked.
+ */
+function listEssentialCertificates(
+  nodes: readonly NodeReport[],
+  { identity }: Settings,
+): Map<string, number> {
+  const issuedAtMs = new Map<string, number>();
+  for (const { id, report } of nodes)
+    if (report?.identity?.tls) issuedAtMs.set(id, report.identity.issuedAtMs);
+  if (identity !== undefined) {
+    const { name, notBeforeMs } = identity.identity.holder;
+    issuedAtMs.set(name, Math.min(notBeforeMs, issuedAtMs.get(name) ?? Infinity));
+  }
+  return issuedAtMs;
+}
+
+function reportPlan(plan: AccessPlan, isDryRun: boolean): AccessResult {
+  const { addedRoles, addedRevocations, conflictingRoles, skippedRevocations } = plan;
+  const counts = formatAccessCounts(addedRoles.length, addedRevocations.length);
+  if (addedRoles.length + addedRevocations.length === 0) note('no role or revocation to add');
+  else note(`${isDryRun ? 'would restore' : 'restored'} ${counts}`);
+  for (const name of conflictingRoles) {
+    note(
+      `warning: role ${name} keeps its current rules, which differ from the backup's. See those with --print-roles.`,
+    );
+  }
+  for (const name of skippedRevocations) {
+    note(
+      `warning: the revocation of ${name} is not restored, because it could lock out a node or this command. Give ${name} a new certificate, and restore again.`,
+    );
+  }
+  return conflictingRoles.length + skippedRevocations.length === 0 ? 'restored' : 'partial';
+}

@@ -1,0 +1,51 @@
+{{- $restore := .Values.restore }}
+{{- if $restore.folder }}
+{{- if .Release.IsUpgrade }}
+{{- fail "restore.folder must be empty in an upgrade, or later upgrades would repeat the restore. Pass `--set restore.folder=`, and create the Job with `helm template --show-only templates/restore.yaml`." }}
+{{- end }}
+apiVersion: batch/v1
+kind: Job
+metadata: { name: quorate-restore }
+spec:
+  # kvctl retries temporary failures itself. Any other failure needs an operator's decision.
+  backoffLimit: 0
+  template:
+    metadata: { labels: { app: quorate-restore } }
+    spec:
+      {{- include "quorate.pod" . | nindent 6 }}
+      restartPolicy: Never
+      {{- if $restore.download }}
+      initContainers:
+        - name: download
+          command: [rclone, copy, --verbose, {{ print (include "quorate.remote" .) $restore.folder | quote }}, /backups/{{ $restore.folder }}]
+          {{- include "quorate.rclone" . | nindent 10 }}
+      {{- end }}
+      containers:
+        - name: restore
+          command: [kvctl, restore, /backups/{{ $restore.folder }}]
+          args: {{ toJson $restore.args }}
+          {{- include "quorate.kvctl" . | nindent 10 }}
+      volumes:
+        # A node's identity may restore roles, so no admin key has to be stored in Kubernetes.
+        - name: identity
+          secret:
+            defaultMode: 288
+            {{- if .Values.certManager.enabled }}
+            secretName: quorate-0
+            {{- else }}
+            secretName: quorate-identities
+            items: [{ key: quorate-0.pem, path: identity.pem }]
+            {{- end }}
+        {{- if $restore.download }}
+        - name: backups
+          ephemeral:
+            volumeClaimTemplate:
+              spec:
+                {{- include "quorate.claim" .Values.backup.storage | nindent 16 }}
+        - name: rclone
+          secret: { secretName: {{ quote .Values.backup.upload.secretName }}, defaultMode: 288 }
+        {{- else }}
+        - name: backups
+          persistentVolumeClaim: { claimName: quorate-backups }
+        {{- end }}
+{{- end }}

@@ -1,0 +1,96 @@
+# See cluster/docs/production.md for the installation guide and the runbooks.
+
+# Required: the Quorate image in your registry, with its tag or digest.
+image: ''
+imagePullSecrets: []
+
+# The number of pods. Changing it does not change the cluster's membership: follow the runbooks.
+replicas: 3
+
+# Each node's volume. These values cannot be changed after the installation.
+storage:
+  size: 10Gi
+  # Empty selects the default StorageClass.
+  className: ''
+
+# A node's memory budget is half of its limit, up to 1 GiB. Set QUORATE_MEMORY in env for more.
+resources:
+  requests: { cpu: '1', memory: 1Gi }
+  limits: { memory: 1Gi }
+
+# Node settings, such as { name: QUORATE_LOG_LEVEL, value: debug }.
+env: []
+podAnnotations: {}
+
+# How long a pod may wait until it is safe to stop. This should exceed the duration of a rebuild.
+terminationGracePeriodSeconds: 600
+
+zones:
+  # The node label that identifies a failure domain.
+  label: topology.kubernetes.io/zone
+  # Whether the first three pods stay Pending rather than share a zone.
+  required: true
+  # The zones to use, at least three if they are required. Empty allows all.
+  names: []
+
+# These also apply to the backup and restore pods.
+nodeSelector: {}
+tolerations: []
+
+# Issue certificates with cert-manager, instead of using the Secrets from `kvctl cert secrets`.
+certManager:
+  enabled: false
+  # The cluster name in the certificates. It cannot be changed after the installation.
+  cluster: prod
+  # An existing issuer, such as { kind: Issuer, name: vault }. Empty creates a CA in the namespace.
+  issuerRef: {}
+  # Applications and their roles, such as { shop: writer }. Each gets the Secret quorate-NAME.
+  clients: {}
+
+backup:
+  enabled: false
+  schedule: 0 3 * * *
+  timeZone: Etc/UTC
+  # Make every 7th backup a full one, and keep 4 full backups with their increments.
+  fullEvery: 7
+  keep: 4
+  # The folder on the volume and on the remote. A re-created cluster needs a new one.
+  folder: first
+  storage:
+    size: 50Gi
+    className: ''
+  # For each container of the backup and restore pods.
+  resources:
+    requests: { cpu: 250m, memory: 256Mi }
+    limits: { memory: 1Gi }
+  upload:
+    # An rclone destination, such as s3:my-bucket/quorate. Empty disables the upload.
+    # It needs backup.enabled or restore.download.
+    remote: ''
+    # The Secret that contains rclone.conf.
+    secretName: rclone
+    image: rclone/rclone:1.73.3
+
+# Set these only with `helm template --show-only templates/restore.yaml`.
+restore:
+  # The backup.folder to restore from, or . for the top of the volume.
+  folder: ''
+  # Read from backup.upload.remote instead of the backup volume.
+  download: false
+  # Options for `kvctl restore`, such as [--prefix=user/, --replace].
+  args: []
+
+# Resources for the Prometheus Operator.
+monitoring:
+  serviceMonitor: false
+  # The rules cover all namespaces, so one release per Prometheus is enough.
+  prometheusRule: false
+  # The labels by which your Prometheus selects both.
+  labels: {}
+
+networkPolicy:
+  enabled: false
+  # NetworkPolicy peers outside the namespace that may reach the gRPC port and the metrics port.
+  clients: []
+  metrics:
+    - namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: monitoring } }

@@ -1,0 +1,53 @@
+import type { Timers } from '../../io/ports/timers.js';
+
+/** While nothing succeeds, the watches of a connection retry 500 times per second in total. */
+const INTERVAL_MS = 50;
+const RETRIES_PER_INTERVAL = 25;
+/** More than one, so that retries speed up as soon as the cluster has recovered. */
+const RETRIES_PER_SUCCESS = 2;
+
+/**
+ * The retry budget of watches. It is separate from that of requests, because all watches of a node
+ * fail at once and would leave nothing for those.
+ */
+export class RetryQueue {
+  readonly #waiting = new Set<() => void>();
+  #credit = RETRIES_PER_INTERVAL;
+  #isRefillDue = false;
+
+  constructor(private readonly timers: Timers) {}
+
+  /** Calls `retry` when the budget allows, which may be at once. */
+  add(retry: () => void): void {
+    this.#waiting.add(retry);
+    this.#release(0);
+  }
+
+  delete(retry: () => void): void {
+    this.#waiting.delete(retry);
+  }
+
+  noteSuccess(): void {
+    this.#release(RETRIES_PER_SUCCESS);
+  }
+
+  #scheduleRefill(): void {
+    if (this.#isRefillDue) return;
+    this.#isRefillDue = true;
+    this.timers.after(INTERVAL_MS, () => {
+      this.#isRefillDue = false;
+      this.#release(RETRIES_PER_INTERVAL);
+    });
+  }
+
+  #release(earned: number): void {
+    this.#credit = Math.min(this.#credit + earned, RETRIES_PER_INTERVAL);
+    for (const retry of this.#waiting) {
+      this.#scheduleRefill();
+      if (this.#credit === 0) return;
+      this.#credit--;
+      this.#waiting.delete(retry);
+      retry();
+    }
+  }
+}

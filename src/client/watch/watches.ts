@@ -1,0 +1,49 @@
+import { KvError } from '../../core/errors.js';
+import type { Connection } from '../connection.js';
+import type { NodeState } from '../routing/node-state.js';
+import { FeederState } from './feeder-state.js';
+import { RetryQueue } from './retry-queue.js';
+
+/** A busy watch has a call of its own, and a node reads no more than this many from one channel. */
+const MAX_WATCHES = 8_192;
+
+/** What all watches of one connection share. */
+class Watches {
+  readonly retries: RetryQueue;
+  readonly #open = new Set<object>();
+  readonly #feeders = new WeakMap<NodeState, FeederState>();
+
+  constructor(private readonly connection: Connection) {
+    this.retries = new RetryQueue(connection.timers);
+  }
+
+  /** Throws OVERLOADED at the limit. */
+  add(watch: object): void {
+    if (this.#open.size >= MAX_WATCHES) {
+      throw new KvError('OVERLOADED', `This connection has ${MAX_WATCHES} watches, the limit.`, {
+        advice:
+          'End watches that are no longer needed, watch a common prefix, or open another connection.',
+      });
+    }
+    this.#open.add(watch);
+  }
+
+  delete(watch: object): void {
+    this.#open.delete(watch);
+  }
+
+  on(node: NodeState): FeederState {
+    let feeder = this.#feeders.get(node);
+    if (feeder === undefined)
+      this.#feeders.set(node, (feeder = new FeederState(this.connection, node)));
+    return feeder;
+  }
+}
+
+const byConnection = new WeakMap<Connection, Watches>();
+
+export function watchesOf(connection: Connection): Watches {
+  let watches = byConnection.get(connection);
+  if (watches === undefined) byConnection.set(connection, (watches = new Watches(connection)));
+  return watches;
+}

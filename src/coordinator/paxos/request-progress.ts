@@ -1,0 +1,144 @@
+import type { ErrorCode, Outcome } from '../../core/errors.js';
+import { ANSWERED } from '../../core/paxos/dedup-table.js';
+import type {
+  Forgotten,
+  LinearRequest,
+  Prepared,
+  Proposal,
+} from '../../core/paxos/linear-decision.js';
+import type { Receipt } from '../../core/quorums/receipt.js';
+import { versionOf } from '../../core/records/record.js';
+import { compareVersions, encodeVersion, readVersion } from '../../core/records/version.js';
+import type { ResolvedAttempts } from '../../core/transactions/intent.js';
+import { decideWithIntents, type Blocked } from '../../core/transactions/proposals.js';
+import type { NodeAnswer } from '../../io/messages/link.js';
+import { describeMiss, failure, replicaOutcome, staleAnswer } from '../answers.js';
+import { answerOfChosen, FORGOTTEN } from './linear-answers.js';
+import type { LinearTask } from './linear-task.js';
+import type { Round } from './round.js';
+
+/**
+ * Tracks what has been proposed for one request across its rounds, and builds its answer from that.
+ * In particular, it knows whether a request that fails may have taken effect.
+ */
+export class RequestProgress {
+  readonly request: LinearRequest;
+  #round: Round | undefined;
+  /** The last proposal for this request. Later requests in the same round may have built on it. */
+  #proposal: Proposal | undefined;
+  /** 'unknown' once a proposed record may be on some replica without having been chosen. */
+  #outcome: Outcome;
+
+  constructor(
+    private readonly task: LinearTask,
+    private readonly coordinatorId: string,
+  ) {
+    const { target, id, change, outcome = 'none' } = task;
+    const { key, options } = target.operation;
+    this.request = {
+      key,
+      id,
+      change,
+      isSerial: options.inTurn,
+      openMs: options.openMs,
+      mayBeStored: outcome === 'unknown',
+      isFresh: false,
+      previousFloor: undefined,
+    };
+    this.#outcome = outcome;
+  }
+
+  /** The round that decides this request: its own, or that of the batch it has joined. */
+  get round(): Round | undefined {
+    return this.#round;
+  }
+
+  /** Moves on to a round. A new round has no proposal until its prepare has succeeded. */
+  enterRound(round: Round, proposal?: Proposal): void {
+    this.#updateOutcome();
+    this.#round = round;
+    if (proposal !== undefined) this.#proposal = proposal;
+  }
+
+  leaveRound(): void {
+    this.#updateOutcome();
+    this.#round = undefined;
+  }
+
+  /** Computes what the request would do to the prepared record. Nothing is proposed yet. */
+  decide(
+    prepared: Prepared,
+    resolved: ResolvedAttempts | undefined,
+  ): Proposal | Forgotten | Blocked {
+    this.#updateOutcome();
+    const { target, transaction } = this.task;
+    const previousFloor = this.#proposal?.floorAhead;
+    const isFresh =
+      target.operation.fresh && (this.#proposal === undefined || previousFloor !== undefined);
+    const request = { ...this.request, isFresh, previousFloor };
+    return decideWithIntents(request, prepared, transaction?.step, resolved);
+  }
+
+  /** Builds the answer once a majority has accepted the round. */
+  buildAnswer(round: Round): NodeAnswer {
+    const { target, change, id } = this.task;
+    const { options } = target.operation;
+    if (change.kind === 'read' && isOlder(round.record, options.minVersion)) {
+      return staleAnswer(round.record, options.minVersion, this.#buildReceipt());
+    }
+    const { record, result } = this.#proposal as Proposal;
+    const answer = answerOfChosen(change.kind, record, result, id);
+    const receipt = options.receipt ? { receipt: this.#buildReceipt() } : {};
+    const { lockAgeMs } = round;
+    const age = answer.record !== undefined && lockAgeMs > 0 ? { lockAgeMs } : {};
+    return { ...answer, ...receipt, ...age };
+  }
+
+  buildFailure(code: ErrorCode, message: string): NodeAnswer {
+    this.#updateOutcome();
+    // A failed read has no effect of its own, even if its round stored the old value again.
+    const outcome = this.task.change.kind === 'read' ? 'none' : this.#outcome;
+    return failure(code, outcome, message, this.#buildReceipt());
+  }
+
+  /** Builds the answer to a request so old that the key no longer knows whether it was applied. */
+  buildRefusal({ floor }: Forgotten): NodeAnswer {
+    return { ...failure('REFUSED', this.#outcome, FORGOTTEN), version: encodeVersion(floor) };
+  }
+
+  /** Explains, for an error message, why the request has no quorum. */
+  describeMiss(): string {
+    if (this.#round === undefined) return 'it waited for other requests of the key';
+    const { operation, route } = this.task.target;
+    return describeMiss(operation.options, this.#buildReceipt(), this.#round.answers, route.all);
+  }
+
+  #updateOutcome(): void {
+    if (this.#proposal !== undefined && this.#round?.accepted.outcome === 'unknown') {
+      this.#outcome = 'unknown';
+    }
+  }
+
+  #buildReceipt(): Receipt {
+    const { target, change } = this.task;
+    const { peers } = target.route;
+    const [round, result] = [this.#round, this.#proposal?.result];
+    const isShadowed = change.kind === 'plain' && result?.code !== ANSWERED.applied;
+    return {
+      coordinator: this.coordinatorId,
+      needed: target.route.quorum,
+      answered: round === undefined ? 0 : round.accepted.answered || round.prepared.answered,
+      replicas: peers.map(({ nodeId }, slot) =>
+        replicaOutcome(nodeId, round?.answers[slot] ?? 'not-asked', false, round?.record),
+      ),
+      ...(isShadowed && result?.version !== undefined ? { shadowedBy: result.version } : {}),
+    };
+  }
+}
+
+/** Whether the record is below `minVersion`, if one was asked for. */
+function isOlder(record: Uint8Array, minVersion: Uint8Array): boolean {
+  return (
+    minVersion.length > 0 && compareVersions(versionOf(record), readVersion(minVersion, 0)) < 0
+  );
+}

@@ -1,0 +1,95 @@
+import { MAX_REMEMBERED } from '../../core/paxos/dedup-table.js';
+import type { Prepared, Proposal } from '../../core/paxos/linear-decision.js';
+import { compareVersions, type Version } from '../../core/records/version.js';
+import type { Context } from '../context.js';
+import type { BallotBound } from './ballots.js';
+import { BatchVersions } from './batch-versions.js';
+import type { KeyLatches, LatchWaiter } from './key-latches.js';
+import type { LinearTask } from './linear-task.js';
+import type { Round } from './round.js';
+
+/** Maximum number of requests that one ballot decides: half of what a key remembers. */
+const MAX_BATCH = Math.ceil(MAX_REMEMBERED / 2);
+
+/** A request that can be part of a batch. */
+export interface BatchMember extends LatchWaiter {
+  readonly task: LinearTask;
+  readonly ballotBound: BallotBound;
+  /** Joins the round and returns the request's proposal, or undefined if it cannot join. */
+  tryJoin(round: Round, prepared: Prepared, mayChange: boolean): Proposal | undefined;
+}
+
+/**
+ * Combines the request that holds a key's latch (the leader) with those queued behind it, because a
+ * round costs each replica one sync however many requests it decides. Each request is applied to the
+ * result of the previous one, and each write gets its own version ({@link BatchVersions}).
+ */
+export class RoundBatch<Member extends BatchMember> {
+  /** The other requests that the leader's current round decides. */
+  followers: readonly Member[] = [];
+  /** Versions for the writes of the next round. */
+  #stamps: readonly Version[] = [];
+
+  constructor(
+    private readonly leader: Member,
+    private readonly latches: KeyLatches<Member>,
+  ) {}
+
+  /** Takes a stamp for each queued write, and returns one more for the ballot. */
+  takeStamps(context: Context): Promise<Version> {
+    const writes = this.#listQueued().filter(({ task }) => task.change.kind === 'write');
+    if (writes.length === 0) return context.stamp();
+    return Promise.all([this.leader, ...writes].map(() => context.stamp())).then((stamps) => {
+      this.#stamps = stamps;
+      return stamps.at(-1) as Version;
+    });
+  }
+
+  /**
+   * Applies the requests in order, up to the first that cannot join the round. Returns the record to
+   * propose, or undefined if not even the leader could join.
+   */
+  combine(round: Round, prepared: Prepared): Uint8Array | undefined {
+    const { leader } = this;
+    const { ballot } = prepared;
+    const stamps = this.#stamps.filter(
+      (stamp) => compareVersions(stamp, leader.ballotBound.version) > 0,
+    );
+    this.#stamps = [];
+    const versions = new BatchVersions(stamps, ballot);
+    const followers: Member[] = [];
+    let record: Uint8Array | undefined;
+    for (const member of [leader, ...this.#listQueued()]) {
+      if (member !== leader && !canFollow(member.task, leader.task, ballot)) break;
+      const isWrite = member.task.change.kind === 'write';
+      const writeAt = isWrite ? versions.next(member.ballotBound.version) : undefined;
+      const current = { ...prepared, record: record ?? prepared.record, writeAt };
+      const proposal = member.tryJoin(round, current, versions.mayChange);
+      if (proposal === undefined) break;
+      if (member !== leader) followers.push(member);
+      record = proposal.record;
+      if (proposal.isChange) versions.use(writeAt);
+      if (isWrite || !proposal.isChange) versions.reveal();
+    }
+    this.followers = followers;
+    return record;
+  }
+
+  #listQueued(): readonly Member[] {
+    return canBatch(this.leader.task) ? this.latches.behind(this.leader, MAX_BATCH) : [];
+  }
+}
+
+/** Whether a request may share a round. Other levels may need more replicas than a majority. */
+function canBatch({ target, transaction }: LinearTask): boolean {
+  return target.operation.options.level === 'LINEARIZABLE' && transaction === undefined;
+}
+
+/** Whether a request may use the leader's round: it needs the same replicas, and a ballot above its id. */
+function canFollow(task: LinearTask, leader: LinearTask, ballot: Version): boolean {
+  return (
+    canBatch(task) &&
+    task.target.route === leader.target.route &&
+    compareVersions(ballot, task.id) > 0
+  );
+}

@@ -1,0 +1,79 @@
+import type { PartitionSet } from '../../core/cluster/partition-set.js';
+import { KvError } from '../../core/errors.js';
+import { Window, type Ticket } from '../../core/load/window.js';
+import { nameOfKey } from '../../core/watch/range-table.js';
+import type { Context } from '../context.js';
+import { ScanOperation } from '../scan-operation.js';
+import { ScanPlans } from '../scan-plan.js';
+import type { KeyReads } from './key-reads.js';
+import type { WatchCall } from './page-reads.js';
+
+/**
+ * After a restart, the watches of all clients scan at once. They may fill about a third of a replica's
+ * queue, so that other scans are still admitted. In place of bytes, the window counts keys.
+ */
+const SCAN_WINDOW = { calls: 96, bytes: 10_000 };
+/** Enough for each single partition, and for the sets into which clients split a range. */
+const MAX_PLANNED_SETS = 1_024;
+
+/** Scans the keys that exist when a watch begins. */
+export class InitialScans {
+  readonly #window = new Window(SCAN_WINDOW);
+  /** By their partitions. A plan costs more than a short scan. */
+  readonly #plans = new Map<string, ScanPlans>();
+
+  constructor(
+    private readonly context: Context,
+    private readonly reads: KeyReads,
+  ) {}
+
+  /** Adds a page of the scan to the entries of `call`. Returns the token of the next one. */
+  async addPage(call: WatchCall, token: Uint8Array): Promise<Uint8Array> {
+    const { clock, nodeId } = this.context;
+    const { request, deadlineMs } = call;
+    const arrivedMs = clock.monotonicMs();
+    let decide!: () => void;
+    const decided = new Promise<void>((resolve) => void (decide = resolve));
+    const ticket: Ticket = {
+      state: 'outside',
+      bytes: request.limit,
+      arrivedMs,
+      deadlineMs,
+      start: decide,
+      refuse: decide,
+    };
+    this.#window.enter(ticket, arrivedMs);
+    try {
+      await decided;
+      if (ticket.state !== 'running' || clock.monotonicMs() >= deadlineMs)
+        throw new KvError('OVERLOADED', `too many watches are starting on ${nodeId}`);
+      const plans = this.#plansFor(call.partitions);
+      const scan = new ScanOperation(
+        this.context,
+        plans,
+        { ...request, token },
+        deadlineMs,
+        (answer) => this.reads.checked(answer),
+      );
+      scan.start();
+      const page = await scan.answer;
+      if (page.kind === 'failure') throw new KvError(page.code, page.message);
+      for (const entry of page.entries) call.entries.push(entry);
+      return page.token;
+    } finally {
+      this.#window.leave(ticket, clock.monotonicMs());
+    }
+  }
+
+  #plansFor(partitions: PartitionSet): ScanPlans {
+    const table = this.context.routes();
+    const name = nameOfKey(partitions);
+    let plans = this.#plans.get(name);
+    if (plans?.table !== table) {
+      if (this.#plans.size >= MAX_PLANNED_SETS) this.#plans.clear();
+      plans = new ScanPlans(table, new Uint8Array(partitions));
+      this.#plans.set(name, plans);
+    }
+    return plans;
+  }
+}

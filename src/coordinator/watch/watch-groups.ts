@@ -1,0 +1,142 @@
+import { emptyPartitionSet, hasPartition, union } from '../../core/cluster/partition-set.js';
+import type { PartitionSet } from '../../core/cluster/partition-set.js';
+import { KvError } from '../../core/errors.js';
+import type { Epoch } from '../../core/watch/epoch.js';
+import { nameOfKey, RangeTable, type NamedRange } from '../../core/watch/range-table.js';
+import type { GroupRange, NodeGroupPoll } from '../../io/messages/link.js';
+import type { CancelTimer, Timers } from '../../io/ports/timers.js';
+
+/** The memory for all groups of a node: about 100,000 ranges with short bounds. */
+const MAX_BYTES = 64 * 1024 * 1024;
+/** The approximate memory of a group, and of a range without its bounds. */
+const ENTRY_BYTES = 640;
+/** A group that is not polled for this long is dropped, because its client may be gone. */
+const KEEP_MS = 10_000;
+
+export interface RegisteredRange extends NamedRange, Pick<GroupRange, 'partitions' | 'position'> {
+  readonly group: WatchGroup;
+  /** The sequence number of the poll that added the range. */
+  readonly addedIn: number;
+}
+
+/** The ranges that one connection watches through a single poll. */
+export class WatchGroup {
+  readonly byId = new Map<number, RegisteredRange>();
+  readonly table = new RangeTable<RegisteredRange>();
+  /** Includes the partitions of every range. It does not shrink when ranges are removed. */
+  partitions: PartitionSet = emptyPartitionSet();
+  /** The sequence number and the position of the latest poll. */
+  sequence = 0;
+  position = 0;
+  /** Polls up to this sequence number must not wait. An interrupt may overtake its poll. */
+  interruptedUpTo = 0;
+  isPolled = false;
+  cancelExpiry: CancelTimer | undefined;
+
+  constructor(
+    readonly id: string,
+    readonly epoch: Epoch,
+    readonly role: object | undefined,
+  ) {}
+
+  /** Whether a range needs the entry at `position`. Only new ranges can be behind the group. */
+  needs(name: string, partition: number, position: number): boolean {
+    return this.table.some(
+      name,
+      (range) =>
+        position >= range.position &&
+        (position >= this.position || range.addedIn === this.sequence) &&
+        hasPartition(range.partitions, partition),
+    );
+  }
+}
+
+/** The watch groups of a node. Losing one is safe: every watch keeps its own cursor in the client. */
+export class WatchGroups {
+  /** The ranges of all groups, so that one lookup finds the groups that a change wakes. */
+  readonly ranges = new RangeTable<RegisteredRange>();
+  readonly #groups = new Map<string, WatchGroup>();
+  #bytes = 0;
+
+  constructor(private readonly timers: Timers) {}
+
+  get polled(): WatchGroup[] {
+    return [...this.#groups.values()].filter(({ isPolled }) => isPolled);
+  }
+
+  /** Finds a group only for the role that was allowed to read its ranges. */
+  find({ group: { id }, role }: NodeGroupPoll): WatchGroup | undefined {
+    const group = this.#groups.get(id);
+    return group?.role === role ? group : undefined;
+  }
+
+  /**
+   * Begins a poll, which {@link endPoll} or {@link drop} must follow. Throws STALE if the node may
+   * have other ranges than the client assumes. The latest poll may be repeated.
+   */
+  beginPoll(request: NodeGroupPoll, epoch: Epoch): WatchGroup {
+    const { id, sequence, position, removed } = request.group;
+    if (sequence === 1 && !this.#groups.has(id)) {
+      if (!this.#reserve(ENTRY_BYTES))
+        throw new KvError('OVERLOADED', 'the node has no memory for another watch group');
+      this.#groups.set(id, new WatchGroup(id, epoch, request.role));
+    }
+    const group = this.find(request);
+    if (group?.epoch !== epoch || group.isPolled || ![0, 1].includes(sequence - group.sequence))
+      throw new KvError('STALE', 'the node cannot continue this watch group; begin a new one');
+    group.cancelExpiry?.();
+    group.isPolled = true;
+    group.sequence = sequence;
+    group.position = sequence === 1 ? epoch.position : position;
+    for (const rangeId of removed) this.#remove(group, rangeId);
+    return group;
+  }
+
+  /** Returns false if the node has no memory for the range. */
+  add(group: WatchGroup, { id, gte, lt, partitions, position }: GroupRange): boolean {
+    this.#remove(group, id);
+    if (!this.#reserve(ENTRY_BYTES + gte.length + lt.length)) return false;
+    const range = {
+      gte: nameOfKey(gte),
+      lt: nameOfKey(lt),
+      // Copied, because a view would keep the whole frame in memory.
+      partitions: new Uint8Array(partitions),
+      position,
+      group,
+      addedIn: group.sequence,
+    };
+    group.partitions = union(group.partitions, partitions);
+    group.byId.set(id, range);
+    group.table.add(range);
+    this.ranges.add(range);
+    return true;
+  }
+
+  endPoll(group: WatchGroup): void {
+    group.isPolled = false;
+    // Unlike `after`, `every` does not keep the process of a stopped node alive.
+    group.cancelExpiry = this.timers.every(KEEP_MS, () => this.drop(group));
+  }
+
+  drop(group: WatchGroup): void {
+    group.cancelExpiry?.();
+    for (const id of group.byId.keys()) this.#remove(group, id);
+    this.#groups.delete(group.id);
+    this.#bytes -= ENTRY_BYTES;
+  }
+
+  #remove(group: WatchGroup, id: number): void {
+    const range = group.byId.get(id);
+    if (range === undefined) return;
+    group.byId.delete(id);
+    group.table.delete(range);
+    this.ranges.delete(range);
+    this.#bytes -= ENTRY_BYTES + range.gte.length + range.lt.length;
+  }
+
+  #reserve(bytes: number): boolean {
+    if (this.#bytes + bytes > MAX_BYTES) return false;
+    this.#bytes += bytes;
+    return true;
+  }
+}

@@ -1,0 +1,70 @@
+import { clusterIdOf } from '../core/cluster/cluster-id.js';
+import type { Member } from '../core/cluster/placement.js';
+import type { Roster } from '../core/members/member-list.js';
+import type { NodeSettings } from '../maintenance/node-ports.js';
+import type { IgnoredSetting } from '../wire/messages/reports.js';
+
+/** The settings about the whole cluster that the operator has given, without defaults. */
+export interface ExplicitSettings {
+  readonly cluster?: string | undefined;
+  readonly replication?: number | undefined;
+  readonly members?: readonly Member[] | undefined;
+  /** The `--zone` of kvctl, which is easily mistaken for a setting of the node. */
+  readonly zone?: string | undefined;
+}
+
+type Settings = Pick<NodeSettings, 'node' | 'cluster' | 'members' | 'replication'> & {
+  readonly explicit?: ExplicitSettings;
+};
+
+/** The settings of a node that have no effect, because the cluster has agreed on other values. */
+export function findIgnoredSettings(
+  settings: Settings,
+  actual: Roster & { readonly clusterName: string; readonly clusterId: string },
+): IgnoredSetting[] {
+  const { cluster, replication, members = [], zone } = settings.explicit ?? {};
+  const isOriginal =
+    clusterIdOf(settings.cluster, settings.members, settings.replication) === actual.clusterId;
+  const ignored: IgnoredSetting[] = [];
+  const add = (name: string, given: string, fact: string, command: string): void => {
+    ignored.push({ name, given, actual: fact, command, original: isOriginal && name !== 'zone' });
+  };
+  const zoneOf = (id: string) => actual.members.find((member) => member.id === id)?.zone;
+  const compareZone = (name: string, given: string, id: string, wanted: string): void => {
+    if ((zoneOf(id) ?? wanted) === wanted) return;
+    add(name, given, `${id} is in zone ${zoneOf(id)}`, `kvctl cluster zone ${id} ${wanted}`);
+  };
+
+  if (cluster !== undefined && cluster !== actual.clusterName)
+    add('cluster', cluster, `the cluster is named ${actual.clusterName}`, '');
+  if (replication !== undefined && replication !== actual.replication) {
+    // The factor can be lowered only by one at a time.
+    const next = Math.max(replication, actual.replication - 1);
+    const fact = `the cluster's replication factor is ${actual.replication}`;
+    add('replication', String(replication), fact, `kvctl cluster replication ${next}`);
+  }
+  if (zone !== undefined) compareZone('zone', zone, settings.node, zone);
+  // A node that waits to be added is expected to name nodes that are not members yet.
+  if (zoneOf(settings.node) === undefined) return ignored;
+  for (const { id, address, zone: wanted } of members) {
+    // An entry without a zone only gives an address.
+    const hasZone = wanted !== 'default';
+    const entry = `${id}=${address}${hasZone ? `/${wanted}` : ''}`;
+    if (zoneOf(id) === undefined)
+      add('members', entry, `${id} is not a member`, `kvctl cluster add ${entry}`);
+    else if (hasZone) compareZone('members', entry, id, wanted);
+  }
+  return ignored;
+}
+
+export function describeIgnored({ name, given, actual }: IgnoredSetting): string {
+  return `--${name} ${given} has no effect: ${actual}`;
+}
+
+export function adviseOnIgnored({ command, original }: IgnoredSetting): string {
+  if (command === '') return 'That cannot be changed. Correct the setting, or check --seeds.';
+  const otherwise = original
+    ? 'The cluster was created with this setting, so it may also stay.'
+    : 'Otherwise correct the setting.';
+  return `To change the cluster, run \`${command}\`. ${otherwise}`;
+}

@@ -1,0 +1,65 @@
+import { hash32 } from '../../core/records/hash.js';
+import { isIntact } from '../../core/records/record.js';
+import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
+import type { LostBlock, StoreEntry, StoreRange } from '../../io/ports/store.js';
+import * as layout from './layout.js';
+import { isPlaceholder } from './lost-record.js';
+import { unseal } from './meta.js';
+
+/** What the checksums of single entries prove about a bad block. */
+export interface BlockRemains {
+  /** Each is intact, and the newest entry of its key in the block. */
+  readonly proven: StoreEntry[];
+  /** The ranges in which the block may have had other keys. */
+  readonly gaps: StoreRange[];
+}
+
+/**
+ * A block is sorted by key, and the newest entry of a key comes first. So if two adjacent entries are
+ * intact, the block has no key between them, and the second one is the newest of its key.
+ */
+export function examineBlock({ gte, lt, runs }: LostBlock): BlockRemains {
+  const spans: { from: Uint8Array; entry: StoreEntry }[] = [];
+  for (const { startsBlock, entries } of runs) {
+    let from = startsBlock ? gte : undefined;
+    for (const entry of entries) {
+      const isSound = has({ gte, lt }, entry[0]) && passesChecksum(entry);
+      if (isSound && from && compareKeys(from, entry[0]) <= 0) spans.push({ from, entry });
+      from = isSound ? keyAfter(entry[0]) : undefined;
+    }
+  }
+  const remains: BlockRemains = { proven: [], gaps: [] };
+  let next = gte;
+  for (const { from, entry } of spans.sort((a, b) => compareKeys(a.from, b.from))) {
+    // Runs overlap, so a span can occur several times.
+    if (compareKeys(from, next) < 0) continue;
+    if (compareKeys(next, from) < 0) remains.gaps.push({ gte: next, lt: from });
+    remains.proven.push(entry);
+    next = keyAfter(entry[0]);
+  }
+  if (compareKeys(next, lt) < 0) remains.gaps.push({ gte: next, lt });
+  return remains;
+}
+
+/** Whether a node can have written this entry. Deletions and hints have no checksum to tell. */
+export function isPlausibleEntry(entry: StoreEntry): boolean {
+  const [key, value] = entry;
+  if (has(layout.ALL_SEGMENT_ENTRIES, key))
+    return segmentEntryOf(layout.userKeyOfEntry(key)).equals(key);
+  if (value.length === 0 || has(layout.ALL_HINTS, key)) return true;
+  return passesChecksum(entry) || (has(layout.ALL_RECORDS, key) && isPlaceholder(value));
+}
+
+function passesChecksum([key, value]: StoreEntry): boolean {
+  return has(layout.ALL_RECORDS, key)
+    ? isIntact(hash32(layout.userKeyOf(key)), value)
+    : unseal(key, value) !== undefined;
+}
+
+export function segmentEntryOf(userKey: Uint8Array): Buffer {
+  return layout.segmentEntryKey(hash32(userKey), userKey);
+}
+
+export function has({ gte, lt }: StoreRange, key: Uint8Array): boolean {
+  return compareKeys(gte, key) <= 0 && compareKeys(key, lt) < 0;
+}

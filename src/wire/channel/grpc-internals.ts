@@ -1,0 +1,25 @@
+import type { ServerHttp2Stream } from 'node:http2';
+import { PassThrough } from 'node:stream';
+import { Metadata, ServerInterceptingCall } from '@grpc/grpc-js';
+import { http2OfServer } from './http2-streams.js';
+
+/**
+ * Throws if grpc-js no longer has the private fields that http2-streams.ts reads. It wraps a
+ * stand-in stream in calls as a server would, and looks for the stream in them.
+ */
+export async function checkGrpcInternals(): Promise<void> {
+  // Imported here, so that a module that has moved fails this check and not the whole program.
+  const calls = await import('@grpc/grpc-js/build/src/server-call.js');
+  const interceptors = await import('@grpc/grpc-js/build/src/server-interceptors.js');
+  const stream = new PassThrough() as unknown as ServerHttp2Stream;
+  const handler = { path: '/check', type: 'bidi' } as never;
+  const call = new ServerInterceptingCall(
+    interceptors.getServerInterceptingCall([], stream, {}, null, handler, {}),
+  );
+  const givenToHandlers = [
+    new calls.ServerUnaryCallImpl('/check', call, new Metadata(), {}),
+    new calls.ServerDuplexStreamImpl('/check', call, new Metadata()),
+  ];
+  if (givenToHandlers.some((given) => http2OfServer(given) !== stream))
+    throw new Error('a call keeps its HTTP/2 stream or its encoding in other fields');
+}

@@ -1,0 +1,187 @@
+import { describe, expect, test } from 'vitest';
+import { circleViolations } from './circles.js';
+import { determinismViolations } from './determinism.js';
+import { layerViolations } from './layers.js';
+import { fileNameViolations, linkViolations } from './pages.js';
+import { listFiles, parseSource, readPages, readSources, type SourceFile } from './source-tree.js';
+import { sharedTypeNames } from './type-names.js';
+
+const src = readSources('src');
+const cli = readSources('cli');
+const cluster = readSources('cluster');
+const all = [...src, ...cli, ...cluster, ...readSources('test')];
+
+type Rule = (file: SourceFile) => string[];
+
+/** The violations that the rule finds in a file with this path and text. */
+function complaints(rule: Rule, path: string, text: string): string[] {
+  return rule(parseSource(path, text));
+}
+
+test('the checks read the source tree', () => {
+  expect(src.map(({ path }) => path)).toContain('src/core/records/version.ts');
+  expect(cluster.map(({ path }) => path)).toContain('cluster/build/prepare.cjs');
+  expect(all.map(({ path }) => path)).toContain('test/conventions/conventions.test.ts');
+  expect(all.some(({ path }) => path.includes('generated'))).toBe(false);
+});
+
+describe('the layers', () => {
+  test('hold', () => {
+    expect([...src, ...cli, ...cluster].flatMap(layerViolations)).toEqual([]);
+  });
+
+  test.each([
+    ['src/core/a.ts', "import { x } from '../io/clock.js';"],
+    ['src/core/a.ts', "import type { X } from '../io/clock.js';"],
+    ['src/core/a.ts', "export * from '../io/clock.js';"],
+    ['src/core/a.ts', "export { x } from '../io/clock.js';"],
+    ['src/core/a.ts', "type X = import('../io/clock.js').Clock;"],
+    ['src/core/a.ts', "const x = await import('../io/clock.js');"],
+    ['src/core/a.ts', "import x = require('../io/clock.js');"],
+    ['src/core/a.ts', 'const x = await import(name);'],
+    ['src/core/a.ts', 'const x = await import(`../io/clock.js`);'],
+    ['src/core/a.ts', "import { readFile } from 'node:fs/promises';"],
+    ['src/core/a.cjs', "const x = require('../io/clock.js');"],
+    ['src/core/a.cjs', 'const x = require(name);'],
+    ['src/io/a.ts', "import { x } from '../wire/codec.js';"],
+    ['src/io/a.ts', "import { x } from '@grpc/grpc-js';"],
+    ['src/wire/a.ts', "import { x } from '../replica/replica.js';"],
+    ['src/replica/a.ts', "import { x } from '../coordinator/operation.js';"],
+    ['src/replica/a.ts', "import { Level } from 'level';"],
+    ['src/coordinator/a.ts', "import { x } from '../maintenance/clocks.js';"],
+    ['src/coordinator/a.ts', "import { x } from '../wire/codec.js';"],
+    ['src/maintenance/a.ts', "import { x } from '../coordinator/operation.js';"],
+    ['src/client/a.ts', "import { x } from '../replica/replica.js';"],
+    ['src/client/a.ts', "import { x } from '../node.js';"],
+    ['src/client/a.ts', "import protobuf from 'protobufjs/minimal.js';"],
+    ['src/index.ts', "export { x } from './wire/codec.js';"],
+    ['src/node/create-node.ts', "import { x } from '../wire/codec.js';"],
+    ['src/node/server.ts', "import { x } from '@grpc/grpc-js';"],
+    ['src/node/server.ts', "import { x } from '../../cli/serve.js';"],
+    ['cli/a.ts', "import { x } from '@grpc/grpc-js';"],
+    ['cli/a.ts', "import { x } from 'protobufjs';"],
+    ['cli/a.ts', "import { x } from '../cluster/state.js';"],
+    ['cli/a.ts', "import { x } from '../test/virtual-time.js';"],
+    ['cluster/a.ts', "import { x } from '@grpc/reflection';"],
+    ['src/elsewhere/a.ts', 'export {};'],
+    ['src/core/a.ts', 'import { from;'],
+  ])('notice, in %s: %s', (path, text) => {
+    expect(complaints(layerViolations, path, text)).not.toEqual([]);
+  });
+
+  test.each([
+    ['src/core/a.ts', "import { x } from './version.js'; import { isUtf8 } from 'node:buffer';"],
+    ['src/io/a.ts', "import { x } from '../core/version.js'; import { Level } from 'level';"],
+    ['src/wire/a.ts', "import { x } from '../io/link.js'; import { y } from '@grpc/grpc-js';"],
+    ['src/coordinator/a.ts', "import { x } from '../replica/replica.js';"],
+    ['src/client/a.ts', "import { x } from '../wire/channel-client.js';"],
+    ['src/node/server.ts', "import { x } from '../wire/services.js';"],
+    ['cli/serve/serve.ts', "import { x } from '../src/server.js'; import { y } from 'commander';"],
+    ['cluster/main.ts', "import { x } from '../cli/config.js';"],
+  ])('let pass, in %s: %s', (path, text) => {
+    expect(complaints(layerViolations, path, text)).toEqual([]);
+  });
+});
+
+describe('real time and randomness', () => {
+  test('are touched by src/io alone', () => {
+    expect(src.flatMap(determinismViolations)).toEqual([]);
+  });
+
+  test.each([
+    'Date.now();',
+    'new Date();',
+    'Date();',
+    'const { now } = Date;',
+    'const D = Date; new D();',
+    "Date['now']();",
+    'globalThis.Date.now();',
+    'performance.now();',
+    'globalThis.performance.now();',
+    "import { performance as p } from 'node:perf_hooks';",
+    'process.hrtime();',
+    'process.hrtime.bigint();',
+    'process.nextTick(f);',
+    'process.uptime();',
+    "require('node:timers');",
+    "process['nextTick'](f);",
+    'const { nextTick } = process;',
+    'setTimeout(f, 1);',
+    "globalThis['setTimeout'](f, 1);",
+    'setInterval(f, 1);',
+    'setImmediate(f);',
+    'run(setImmediate);',
+    'AbortSignal.timeout(1);',
+    "import { setTimeout as sleep } from 'node:timers/promises';",
+    "import * as timers from 'node:timers';",
+    "const t = await import('node:timers/promises');",
+    'Math.random();',
+    'const { random } = Math;',
+    'const M = Math;',
+    "import { randomUUID } from 'node:crypto';",
+    'crypto.randomUUID();',
+    'randomBytes(8);',
+    'crypto.getRandomValues(x);',
+    'const { from;',
+  ])('are noticed in: %s', (text) => {
+    expect(complaints(determinismViolations, 'src/core/a.ts', text)).not.toEqual([]);
+    expect(complaints(determinismViolations, 'src/io/a.ts', text)).toEqual([]);
+  });
+
+  test.each([
+    'new Date(wallMs).toISOString();',
+    'Math.max(1, 2);',
+    'let d: Date; AbortSignal.any([a]);',
+    'function f(signal: AbortSignal) { return signal instanceof AbortSignal; }',
+    'clock.wallMs(); timers.after(5, f); random.bytes(8);',
+  ])('are not seen in: %s', (text) => {
+    expect(complaints(determinismViolations, 'src/core/a.ts', text)).toEqual([]);
+  });
+});
+
+describe('imports', () => {
+  test('make no circles', () => {
+    expect(circleViolations([...src, ...cli, ...cluster])).toEqual([]);
+    const circle = [
+      parseSource('src/a.ts', "import { b } from './b.js';"),
+      parseSource('src/b.ts', "export * from './c/c.js';"),
+      parseSource('src/c/c.ts', "import type { A } from '../a.js';"),
+      parseSource('src/d.ts', "import { b } from './b.js';"),
+    ];
+    expect(circleViolations(circle)).toEqual(['src/a.ts <-> src/b.ts <-> src/c/c.ts']);
+  });
+});
+
+test('no two exported classes or types share a name', () => {
+  expect(sharedTypeNames([...src, ...cli, ...cluster])).toEqual([]);
+  const twins = [
+    parseSource('src/a.ts', 'export class A {} export class B {}'),
+    parseSource('src/b.ts', 'export interface A {} class B {}'),
+  ];
+  expect(sharedTypeNames(twins)).toEqual(['A: src/a.ts, src/b.ts']);
+});
+
+const files = ['src', 'cli', 'cluster', 'test', 'proto'].flatMap(listFiles);
+
+describe('the pages', () => {
+  const pages = readPages(['README.md', ...files]);
+
+  test('link to files and headings that exist', () => {
+    expect(linkViolations(pages, files.concat('README.md'))).toEqual([]);
+    const page = {
+      path: 'a/b.md',
+      text: '# Of *you* & me\n[1](#of-you--me) [2](c.md) [3](../d.md#e)',
+    };
+    expect(linkViolations([page], ['a/b.md', 'a/c.md', 'd.md'])).toEqual([
+      'a/b.md: links to ../d.md#e, which does not exist',
+    ]);
+  });
+
+  test('name files that exist', () => {
+    expect(fileNameViolations(pages, files.concat('README.md'))).toEqual([]);
+    const page = { path: 'a/b.md', text: '`c.ts`, `d/e.ts`, `f.ts`\n```\n`g.ts`\n```' };
+    expect(fileNameViolations([page], ['a/c.ts', 'a/d/e.ts', 'a/of.ts'])).toEqual([
+      'a/b.md: names f.ts, which does not exist',
+    ]);
+  });
+});

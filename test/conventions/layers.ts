@@ -1,0 +1,101 @@
+import { posix } from 'node:path';
+import { requestOf } from './imports.js';
+import { place, walk, type SourceFile } from './source-tree.js';
+
+interface Layer {
+  /** The folders and files it may import. */
+  readonly imports: readonly string[];
+  /** What it may import that is not ours. */
+  readonly packages: RegExp;
+}
+
+// Pure code may use Node's buffers, hashes and utilities. The determinism rule bans the random part
+// of node:crypto.
+const PURE = /^node:(buffer|crypto|util)$/;
+const GRPC = /^(@grpc\/|protobufjs|grpc-health-check(\/|$)|@protobufjs\/)/;
+const NO_GRPC = /^(?!@grpc\/|protobufjs|grpc-health-check|@protobufjs\/)/;
+const ANY = /^/;
+
+/**
+ * The table of `src/README.md`. A file belongs to the first entry that its path starts with.
+ */
+const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
+  ['src/core/', { imports: ['src/core/'], packages: PURE }],
+  ['src/io/', { imports: ['src/core/', 'src/io/'], packages: NO_GRPC }],
+  ['src/wire/', { imports: ['src/core/', 'src/io/', 'src/wire/'], packages: ANY }],
+  ['src/replica/', { imports: ['src/core/', 'src/io/', 'src/replica/'], packages: PURE }],
+  [
+    'src/coordinator/',
+    { imports: ['src/core/', 'src/io/', 'src/replica/', 'src/coordinator/'], packages: PURE },
+  ],
+  [
+    'src/maintenance/',
+    { imports: ['src/core/', 'src/io/', 'src/replica/', 'src/maintenance/'], packages: PURE },
+  ],
+  // The examples are applications, so they reach the SDK only through the package's exports.
+  ['src/client/examples/', { imports: ['src/client/examples/'], packages: NO_GRPC }],
+  [
+    'src/client/',
+    {
+      imports: ['src/core/', 'src/io/', 'src/wire/', 'src/client/'],
+      packages: /^node:(async_hooks|buffer|crypto|util)$/,
+    },
+  ],
+  [
+    'src/observe/',
+    { imports: ['src/core/', 'src/io/', 'src/wire/', 'src/observe/'], packages: PURE },
+  ],
+  ['src/index.ts', { imports: ['src/client/', 'src/core/'], packages: /^(?!)/ }],
+  // A node is put together without the wire, so that a simulation can put it on a network of its
+  // own.
+  [
+    'src/node/create-node.ts',
+    {
+      imports: ['src/core/', 'src/io/', 'src/replica/', 'src/coordinator/', 'src/maintenance/'],
+      packages: PURE,
+    },
+  ],
+  [
+    'src/adapters/',
+    { imports: ['src/core/', 'src/io/ports/', 'src/client/', 'src/adapters/'], packages: PURE },
+  ],
+  ['src/testing/', { imports: ['src/'], packages: NO_GRPC }],
+  // The rest of src/node binds a node to the wire, the disk and the real clock.
+  ['src/node/', { imports: ['src/'], packages: NO_GRPC }],
+  ['src/release.ts', { imports: [], packages: NO_GRPC }],
+  ['cli/', { imports: ['src/', 'cli/'], packages: NO_GRPC }],
+  ['cluster/', { imports: ['src/', 'cli/', 'cluster/'], packages: NO_GRPC }],
+];
+
+/**
+ * Imports that go up or sideways where they must not, packages in the wrong layer, and imports that
+ * cannot be read.
+ */
+export function layerViolations(file: SourceFile): string[] {
+  const layer = LAYERS.find(([prefix]) => file.path.startsWith(prefix))?.[1];
+  if (layer === undefined) return [`${file.path}: belongs to no layer`];
+  const complaints = [...file.unreadable];
+  walk(file.program, (node) => {
+    const request = requestOf(node);
+    if (request === undefined) return;
+    const complaint =
+      request === null ? 'imports what cannot be read' : problemWith(request, file.path, layer);
+    if (complaint !== undefined) complaints.push(`${place(file, node)}: ${complaint}`);
+  });
+  return complaints;
+}
+
+function problemWith(request: string, from: string, layer: Layer): string | undefined {
+  if (!request.startsWith('.')) {
+    if (layer.packages.test(request)) return undefined;
+    return GRPC.test(request)
+      ? `imports ${request}, and only src/wire knows gRPC and protobuf`
+      : `imports ${request}, which has no place in this layer`;
+  }
+  const target = posix.join(posix.dirname(from), request);
+  if (layer.imports.some((prefix) => target.startsWith(prefix))) {
+    return undefined;
+  }
+  // A file may describe itself by its own manifest.
+  return target === 'package.json' ? undefined : `imports ${target}, which is above or beside it`;
+}

@@ -1,0 +1,28 @@
+import { describe, expect, test } from 'vitest';
+import { readPages, readSources } from './source-tree.js';
+
+const DECLARATION = 'src/io/log-events.ts';
+const sources = ['src', 'cli'].flatMap(readSources);
+
+/** The names are a type, so they are read from its text: `disk: 'full' | 'slow';`. */
+function declaredEvents(): string[] {
+  const text = sources.find(({ path }) => path === DECLARATION)?.text ?? '';
+  const named = [...text.matchAll(/^ {2}(\w+):([^;]+);/gm)].flatMap(([, subject, names = '']) =>
+    [...names.matchAll(/'([\w-]+)'/g)].map(([, name]) => `${subject}.${name}`),
+  );
+  return [...named, 'audit'];
+}
+
+describe('the log events', () => {
+  test('are those that cluster/docs/log-events.md lists, each once', () => {
+    const [page] = readPages(['cluster/docs/log-events.md']);
+    const listed = page?.text.match(/(?<=^\| `)[^`]+/gm);
+    expect(listed?.toSorted()).toEqual(declaredEvents().sort());
+  });
+
+  test('are all written somewhere', () => {
+    const writers = sources.filter(({ path }) => path !== DECLARATION);
+    const isWritten = (event: string) => writers.some(({ text }) => text.includes(`'${event}'`));
+    expect(declaredEvents().filter((event) => !isWritten(event))).toEqual([]);
+  });
+});

@@ -1,0 +1,43 @@
+import { readFileSync, writeFileSync } from 'node:fs';
+import { describe, expect, test } from 'vitest';
+import { membersOf } from './declarations.js';
+import { kvctlPage } from './kvctl-page.js';
+import { isMethod, isOptional, readChapters, sdkPage } from './sdk-page.js';
+
+test.each([
+  ['src/client/docs/reference.md', sdkPage],
+  ['cli/reference.md', kvctlPage],
+])('%s is what the code gives', (path, generate) => {
+  if (process.env['UPDATE_GOLDEN'] === '1') writeFileSync(path, generate());
+  const advice = 'To update it: UPDATE_GOLDEN=1 npm test test/conventions/reference';
+  expect(readFileSync(path, 'utf8'), advice).toBe(generate());
+});
+
+describe('the doc comments of the SDK', () => {
+  const exported = [...readChapters().values()].flat().map(([first]) => first);
+  const members = exported.flatMap((owner) =>
+    membersOf(owner).map((member) => ({ owner: owner.name, member })),
+  );
+  const namesOf = (found: typeof members) =>
+    found.map(({ owner, member }) => `${owner}.${member.name}`);
+
+  test('give the default of each option', () => {
+    const options = members.filter(
+      ({ owner, member }) => /Options$|Defaults$/.test(owner) && isOptional(member),
+    );
+    expect(options.length).toBeGreaterThan(100);
+    expect(namesOf(options.filter(({ member }) => !/default/i.test(member.doc)))).toEqual([]);
+  });
+
+  test('describe each method', () => {
+    // Keyv describes the methods of its adapters, and JsonKv only narrows the types of Kv.
+    const methods = members.filter(
+      ({ owner, member }) =>
+        isMethod(member) &&
+        member.name !== 'constructor' &&
+        !/^(?:KeyvQuorate|JsonKv)$/.test(owner),
+    );
+    const described = new Set(namesOf(methods.filter(({ member }) => member.doc !== '')));
+    expect(namesOf(methods).filter((name) => !described.has(name))).toEqual([]);
+  });
+});

@@ -1,0 +1,117 @@
+import { expect, test } from 'vitest';
+import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
+import { Revocations } from '../../../src/core/access/revocations.js';
+import { encodeRecord } from '../../../src/core/records/record.js';
+import { SUCCEEDED, type NodeAnswer } from '../../../src/io/messages/link.js';
+import { silentLog } from '../../../src/io/ports/log.js';
+import { AccessWatch } from '../../../src/maintenance/access-watch.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+import { text, version } from '../../support/fake-node.js';
+
+const NO_QUORUM: NodeAnswer = { ...SUCCEEDED, code: 'NO_QUORUM' };
+
+function found(wallMs: number, value: string): NodeAnswer {
+  const fields = { version: version(wallMs), tombstone: value === '', value: text(value) };
+  return { ...SUCCEEDED, record: encodeRecord(ACCESS_KEY, fields) };
+}
+
+function revoking(wallMs: number, name: string): NodeAnswer {
+  return found(wallMs, `{"format":1,"revoked":{"${name}":"2020-01-01T00:00:00Z"}}`);
+}
+
+class Machine {
+  readonly time = createVirtualTime();
+  readonly replica = { incarnation: Uint8Array.of(1) };
+  disk: 'works' | 'fails' | 'hangs' = 'works';
+  #answer = NO_QUORUM;
+  #saved: Uint8Array | undefined;
+  #revocations = new Revocations();
+  watch = this.#start();
+
+  get revoked(): string[] {
+    return ['a', 'b'].filter((name) => this.#revocations.refusalOf({ name, notBeforeMs: 0 }));
+  }
+
+  reads(answer: NodeAnswer): Promise<void> {
+    this.#answer = answer;
+    return this.time.advance(1_000);
+  }
+
+  async restart(): Promise<void> {
+    await this.watch.stop();
+    this.#revocations = new Revocations();
+    this.watch = this.#start();
+  }
+
+  #start(): AccessWatch {
+    const watch = new AccessWatch({
+      read: async () => this.#answer,
+      saved: this.#saved,
+      save: async (bytes) => {
+        if (this.disk === 'fails') throw new Error('full');
+        if (this.disk === 'hangs') await new Promise(() => {});
+        this.#saved = bytes;
+      },
+      replica: this.replica,
+      revocations: this.#revocations,
+      timers: this.time.timers,
+      log: silentLog,
+    });
+    watch.start();
+    return watch;
+  }
+}
+
+test('a record that is absent, older, deleted or invalid never replaces the rules', async () => {
+  const node = new Machine();
+  await node.reads(revoking(5, 'a'));
+  for (const answer of [NO_QUORUM, SUCCEEDED, revoking(4, 'b'), found(6, ''), found(7, '{')]) {
+    await node.reads(answer);
+    await node.restart();
+    expect([node.revoked, node.watch.roles?.has('admin')]).toEqual([['a'], true]);
+  }
+  await node.reads(revoking(8, 'b'));
+  expect(node.revoked).toEqual(['b']);
+});
+
+test.each([
+  ['no record', SUCCEEDED],
+  ['an invalid record, which an admin must be able to replace', found(1, '{')],
+])('a new node has roles once a quorum has shown it %s', async (_, answer) => {
+  const node = new Machine();
+  await node.reads(NO_QUORUM);
+  expect(node.watch.roles).toBeUndefined();
+  await node.reads(answer);
+  await node.restart();
+  expect(node.watch.roles?.has('admin')).toBe(true);
+});
+
+test('a node that has lost data has no roles until it has read the record again', async () => {
+  const node = new Machine();
+  await node.reads(revoking(5, 'a'));
+  node.replica.incarnation = Uint8Array.of(2);
+  expect(node.watch.roles).toBeUndefined();
+  await node.reads(NO_QUORUM);
+  await node.restart();
+  expect([node.revoked, node.watch.roles]).toEqual([['a'], undefined]);
+  await node.reads(revoking(5, 'a'));
+  expect(node.watch.roles?.has('admin')).toBe(true);
+});
+
+test.each(['fails', 'hangs'] as const)('a disk that %s holds up no revocation', async (disk) => {
+  const node = new Machine();
+  node.disk = disk;
+  await node.reads(revoking(5, 'a'));
+  await node.reads(revoking(6, 'b'));
+  expect([node.revoked, node.watch.savedVersion]).toEqual([['b'], '']);
+});
+
+test('a record that could not be saved is saved later', async () => {
+  const node = new Machine();
+  node.disk = 'fails';
+  await node.reads(revoking(5, 'a'));
+  node.disk = 'works';
+  await node.reads(NO_QUORUM);
+  await node.restart();
+  expect(node.revoked).toEqual(['a']);
+});

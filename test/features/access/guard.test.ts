@@ -1,0 +1,117 @@
+import { status } from '@grpc/grpc-js';
+import { expect, test, vi } from 'vitest';
+import { Revocations } from '../../../src/core/access/revocations.js';
+import { rolesOf, type Roles } from '../../../src/core/access/roles.js';
+import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
+import { AuditLog } from '../../../src/io/audit-log.js';
+import { PLAIN, type NodeGroupPoll, type NodeScan } from '../../../src/io/messages/link.js';
+import { silentLog } from '../../../src/io/ports/log.js';
+import { checkAccessChange } from '../../../src/wire/access/access-change.js';
+import { Gate } from '../../../src/wire/access/gate.js';
+import { Guard } from '../../../src/wire/access/guard.js';
+import { GuardedBackend } from '../../../src/wire/access/guarded-backend.js';
+import { KV_RIGHTS } from '../../../src/wire/access/method-rules.js';
+import { KV_SERVICE } from '../../../src/wire/messages/services.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+import { FakeCoordinator, recordOf, text, welcomeOf } from '../../support/fake-node.js';
+
+const { clock, timers } = createVirtualTime();
+const reading = (prefix: string): Roles =>
+  rolesOf(new Map([['orders', { read: [prefix], write: [] }]]));
+
+function guardOf(role: string, roles: () => Roles | undefined): Guard {
+  const principal = { role, name: 'shop', serial: '1', notBeforeMs: 0 };
+  const audit = new AuditLog(silentLog, timers);
+  const access = { roles, revocations: new Revocations(), membersWithoutRoles: () => [], audit };
+  return new Guard({ from: 'a:1', principal }, access, clock);
+}
+
+test('a call on a connection that the node does not know reaches no handler', () => {
+  const [get, callback] = [vi.fn(), vi.fn()];
+  const gate = new Gate(
+    {
+      nodeId: 'n1',
+      callerOf: () => undefined,
+      access: undefined,
+      servicesFor: () => ({ get }),
+      clock,
+    },
+    {} as never,
+  );
+  const handlers = gate.before(KV_SERVICE, KV_RIGHTS, (kv) => kv);
+  handlers['get']?.({ getPeer: () => 'a:1' } as never, callback);
+  expect(callback.mock.calls).toMatchObject([[{ code: status.UNAUTHENTICATED }]]);
+  expect(get).not.toHaveBeenCalled();
+});
+
+test('until it has read the record, a node admits other nodes and serves no key', () => {
+  const guard = guardOf('node', () => undefined);
+  expect(guard.checkMethod('Peer.Channel', 'node')).toBeUndefined();
+  expect(guard.checkMethod('Cluster.Repair', 'audited')?.code).toBe('UNAVAILABLE');
+  expect(guard.checkKey('get', text('a'), 'read')?.code).toBe('UNAVAILABLE');
+  expect(guard.checkRange('scan', text(''), text(''))?.code).toBe('UNAVAILABLE');
+});
+
+test('a call that comes after the revocation is refused, even if its connection is still open', () => {
+  const guard = guardOf('admin', () => reading(''));
+  expect(guard.checkKey('get', text('a'), 'read')).toBeUndefined();
+  guard.access?.revocations.replace(new Map([['shop', 1]]));
+  expect(guard.checkKey('get', text('a'), 'read')?.code).toBe('UNAUTHENTICATED');
+});
+
+test('a page is withheld if the right was lost while it was waited for', async () => {
+  let roles = reading('a');
+  const coordinator = new FakeCoordinator();
+  const backend = new GuardedBackend(
+    coordinator,
+    guardOf('orders', () => roles),
+    welcomeOf,
+  );
+  const page = backend.page({ gte: text('a'), lt: text('b'), token: text('') } as NodeScan, 1_000);
+  expect(coordinator.scans).toHaveLength(1);
+  roles = reading('b');
+  expect(await page).toMatchObject({ code: 'FORBIDDEN' });
+});
+
+test('each range of a watch group is checked, and a change of the rules withholds its page', async () => {
+  let roles = reading('a');
+  const coordinator = new FakeCoordinator();
+  const backend = new GuardedBackend(
+    coordinator,
+    guardOf('orders', () => roles),
+    welcomeOf,
+  );
+  const poll = (...prefixes: string[]) => {
+    const added = prefixes.map((prefix, id) => ({ id, gte: text(prefix), lt: text(`${prefix}z`) }));
+    return backend.page({ kind: 'group-poll', group: { added } } as NodeGroupPoll, 1_000);
+  };
+  expect(await poll('a1', 'b', 'a2')).toMatchObject({ kind: 'page' });
+  expect(coordinator.scans).toMatchObject([
+    { group: { added: [{ id: 0 }, { id: 2 }] }, forbidden: [1] },
+  ]);
+  const page = poll();
+  roles = reading('b');
+  expect(await page).toMatchObject({ code: 'STALE' });
+});
+
+test('a revocation that was stored while clocks were ahead blocks no later change', () => {
+  const revoked = { shop: new Date(3_600_000) };
+  const value = text(JSON.stringify({ format: 1, revoked }));
+  const after = JSON.stringify({ format: 1, revoked: { ...revoked, till: new Date(0) } });
+  const options = {
+    ...PLAIN,
+    level: 'LINEARIZABLE' as const,
+    expect: encodeExpectation({ kind: 'value', value }),
+  };
+  const put = { record: recordOf('access', after, 1), options };
+  expect(checkAccessChange(put, { wallMs: 0, maxDriftMs: 500 }, [])).toEqual([
+    'revoked till at 1970-01-01T00:00:00.000Z',
+  ]);
+});
+
+test('the record cannot be changed while a member would ignore it', () => {
+  const put = { record: text(''), options: { ...PLAIN, level: 'LINEARIZABLE' as const } };
+  expect(() => checkAccessChange(put, welcomeOf(), ['n2'])).toThrow(
+    'the release on n2 would ignore',
+  );
+});

@@ -1,0 +1,109 @@
+import fc from 'fast-check';
+import { expect, test } from 'vitest';
+import {
+  decodeAccess,
+  describeChanges,
+  encodeAccess,
+} from '../../../src/core/access/access-record.js';
+import { Grant } from '../../../src/core/access/grant.js';
+import { Revocations } from '../../../src/core/access/revocations.js';
+import { rolesOf } from '../../../src/core/access/roles.js';
+import { isReserved, reservedKey } from '../../../src/core/reserved-keys.js';
+
+const decode = (fields: object) =>
+  decodeAccess(Buffer.from(JSON.stringify({ format: 1, ...fields })));
+const many = (count: number, value: unknown) =>
+  Object.fromEntries(Array.from({ length: count }, (_, i) => [`n${i}`, value]));
+const limitedTo = (perSecond: number) => decode({ roles: { a: { perSecond } } }).roles;
+const TIME = '2026-12-18T15:00:00Z';
+
+test('only keys under the whole prefix of the store are reserved', () => {
+  const keys = [
+    reservedKey(''),
+    reservedKey('tx/1'),
+    reservedKey('').subarray(0, -1),
+    Buffer.from('ÿquorate/'),
+  ];
+  expect(keys.map(isReserved)).toEqual([true, true, false, false]);
+});
+
+test('every key in a range that may be scanned may be read', () => {
+  const text = fc.string({ unit: fc.constantFrom('a', 'b', 'c'), maxLength: 3 });
+  let inside = 0;
+  fc.assert(
+    fc.property(fc.array(text, { maxLength: 3 }), text, text, text, (read, gte, lt, key) => {
+      const grant = new Grant({ read, write: [] });
+      const mayRead = read.some((prefix) => key.startsWith(prefix));
+      expect([grant.mayRead(Buffer.from(key)), grant.mayWrite(Buffer.from(key))]).toEqual([
+        mayRead,
+        false,
+      ]);
+      if (!grant.mayScan(Buffer.from(gte), Buffer.from(lt))) return;
+      if (key < gte || (lt !== '' && key >= lt)) return;
+      inside += 1;
+      expect(mayRead).toBe(true);
+    }),
+    { seed: 20, numRuns: 2_000 },
+  );
+  expect(inside).toBeGreaterThan(100);
+});
+
+test('a record survives encoding, also with names that objects inherit', () => {
+  const names = ['__proto__', 'constructor', 'shop'];
+  const record = {
+    roles: new Map(names.map((name) => [name, { read: ['é/😀'], write: [''], perSecond: 5 }])),
+    revoked: new Map(names.map((name, i) => [name, 1_700_000_000_000 + i])),
+  };
+  expect(decodeAccess(encodeAccess(record))).toEqual(record);
+});
+
+test.each([
+  ['format: must be 1', { format: 2 }],
+  ['access record: may have only', { revokd: {} }],
+  ['roles: must be a JSON object', { roles: [] }],
+  ['roles: 257 names', { roles: many(257, {}) }],
+  ['roles: a name must be', { roles: { 'a/b': {} } }],
+  ['roles.admin: is built in', { roles: { admin: {} } }],
+  ['roles.a: 17 prefixes', { roles: { a: { read: Object.keys(many(16, 0)), write: ['b'] } } }],
+  ['roles.a.read: must be a list', { roles: { a: { read: 'b' } } }],
+  ['roles.a.read: each prefix must be text', { roles: { a: { read: ['\ud800'] } } }],
+  ['roles.a.write: a prefix of 257 bytes', { roles: { a: { write: ['b'.repeat(257)] } } }],
+  ['roles.a.perSecond: must be', { roles: { a: { perSecond: 0 } } }],
+  ['revoked: 4097 names', { revoked: many(4_097, TIME) }],
+  ['revoked.local: must be a time in UTC', { revoked: { local: TIME.slice(0, -1) } }],
+  ['revoked.never: must be a time in UTC', { revoked: { never: '2026-02-30T00:00:00Z' } }],
+])('a record is refused with "%s"', (message, fields) => {
+  expect(() => decode(fields)).toThrow(message);
+});
+
+test('each change of a record is described, and nothing else', () => {
+  const before = decode({ roles: { a: {}, b: {}, c: {} }, revoked: { x: TIME, y: TIME } });
+  const after = decode({ roles: { a: {}, b: { read: ['p'] } }, revoked: { x: TIME, z: TIME } });
+  expect(describeChanges(before, after)).toEqual([
+    'set role b to {"read":["p"],"write":[]}',
+    'deleted role c',
+    'revoked z at 2026-12-18T15:00:00.000Z',
+    'lifted the revocation of y',
+  ]);
+});
+
+test('a revocation refuses the earlier certificates of its name only', () => {
+  const revocations = new Revocations();
+  revocations.replace(new Map([['shop', 2_000]]));
+  expect(revocations.refusalOf({ name: 'shop', notBeforeMs: 1_000 })).toMatch(
+    /:02\.000Z.*:01\.000Z/,
+  );
+  expect(revocations.refusalOf({ name: 'shop', notBeforeMs: 2_000 })).toBeUndefined();
+  expect(revocations.refusalOf({ name: 'other', notBeforeMs: 1_000 })).toBeUndefined();
+});
+
+test('at twice its rate for 5 s a role gets its rate and one burst, however often the record changes', () => {
+  let roles = rolesOf(limitedTo(100));
+  let allowed = 0;
+  for (let nowMs = 0; nowMs <= 5_000; nowMs += 5) {
+    roles = rolesOf(limitedTo(100), roles);
+    if (roles.get('a')?.rate?.take(nowMs) === true) allowed += 1;
+  }
+  expect(allowed).toBe(600);
+  expect(rolesOf(limitedTo(7), roles).get('a')?.rate?.perSecond).toBe(7);
+});

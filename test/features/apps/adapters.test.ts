@@ -1,0 +1,306 @@
+import { EventEmitter } from 'node:events';
+import { promisify } from 'node:util';
+import session from 'express-session';
+import fc from 'fast-check';
+import { describe, expect, test, vi } from 'vitest';
+import { quorateStore } from '../../../src/adapters/express-session.js';
+import { KeyvQuorate } from '../../../src/adapters/keyv.js';
+import { quorateDriver } from '../../../src/adapters/unstorage.js';
+import { all, HOUR_MS, INVALID, sharedStore } from '../../support/shared-store.js';
+
+const at = sharedStore();
+
+function sessionStore(prefix: string) {
+  const store = quorateStore({ Store: EventEmitter }, at.kv, { prefix });
+  return (method: string, ...args: unknown[]) =>
+    promisify(Reflect.get(store, method) as Function)(...args) as Promise<unknown>;
+}
+
+interface BulkMethods {
+  setMany(entries: { key: string; value: unknown }[]): Promise<boolean[]>;
+  deleteMany(keys: string[]): Promise<boolean[]>;
+}
+
+/** Does what the constructor of keyv 6 does. That release needs a newer Node.js. */
+function takenByKeyv6(adapter: KeyvQuorate) {
+  expect(adapter.capabilities).toBeUndefined();
+  // If an adapter has this too, keyv 6 puts no namespace into the keys.
+  expect(adapter).not.toHaveProperty('hasMany');
+  return adapter as KeyvQuorate & BulkMethods;
+}
+
+/** Does what `clear` of keyv 6 does in a namespace. */
+async function clearAsKeyv6(adapter: KeyvQuorate, namespace: string): Promise<void> {
+  const keys = (await all(adapter.iterator(namespace))).map((entry) => entry[0]);
+  for (const key of keys) if (key.startsWith(`${namespace}::`)) await adapter.delete(key);
+}
+
+async function keyv6With(prefix: string, keys: string[], kv = at.kv) {
+  const adapter = takenByKeyv6(new KeyvQuorate(kv, { prefix }));
+  await adapter.setMany(keys.map((key) => ({ key, value: 1 })));
+  return adapter;
+}
+
+test('keyv: values expire in the store, and clear spares other namespaces', async () => {
+  const one = Object.assign(new KeyvQuorate(at.kv), { namespace: 'a' });
+  const other = Object.assign(new KeyvQuorate(at.kv), { namespace: 'a/b' });
+  await Promise.all([one.set('k', 1), other.set('k', 2), other.set('short', 3, HOUR_MS + 0.5)]);
+  await one.clear();
+  await at.store.advance(2 * HOUR_MS);
+  expect([await one.has('k'), await all(other.iterator())]).toEqual([false, [['k', 2]]]);
+});
+
+test('keyv: stored keys have the forms that earlier releases gave them', async () => {
+  const adapter = () => new KeyvQuorate(at.kv, { prefix: 'forms/' });
+  await Object.assign(adapter(), { namespace: 'five' }).set('five:k', 1);
+  await takenByKeyv6(adapter()).setMany([{ key: 'six::k', value: 1 }]);
+  await takenByKeyv6(adapter()).set('k', 1);
+  const keys = (await all(at.kv.scan({ prefix: 'forms/' }))).map(({ keyText }) => keyText);
+  expect(keys).toEqual(['forms//k', 'forms//six::k', 'forms/five/five:k']);
+});
+
+test('keyv 6: namespaces share an adapter, and clear takes only its own keys', async () => {
+  const adapter = await keyv6With('shared/', ['a::1', 'a::2', 'ab::1', 'b::1', 'b::2', 'k']);
+  await Promise.all([clearAsKeyv6(adapter, 'a'), clearAsKeyv6(adapter, 'b')]);
+  expect((await all(adapter.iterator())).map(([key]) => key)).toEqual(['ab::1', 'k']);
+  expect(await adapter.delete('a::1')).toBe(false);
+});
+
+test('keyv 6: the deletes of a clear travel together, and it fails if they do', async () => {
+  const kv = await at.connect({ nodes: ['n1'] });
+  const adapter = await keyv6With('together/', ['a::1', 'a::2', 'a::3'], kv);
+  await all(adapter.iterator('a'));
+  await kv.close();
+  expect([await adapter.delete('a::1'), await adapter.delete('a::2')]).toEqual([true, true]);
+  await expect(adapter.delete('a::3')).rejects.toThrow('has been closed');
+});
+
+test('keyv 6: a delete after an iteration is waited for', async () => {
+  const kv = await at.connect({ nodes: ['n1'] });
+  const adapter = await keyv6With('iterated/', ['a::1', 'a::2'], kv);
+  for await (const [, value] of adapter.iterator('a')) expect(value).toBe(1);
+  await kv.close();
+  await expect(adapter.delete('a::1')).rejects.toThrow('has been closed');
+});
+
+test('keyv 6: deleteMany counts a key once, and a bad key keeps no other', async () => {
+  const adapter = await keyv6With('many/', ['a', 'b']);
+  expect(await adapter.deleteMany(['a', 'c', 'a'])).toEqual([true, false, false]);
+  await expect(adapter.deleteMany(['x'.repeat(9_999), 'b'])).rejects.toMatchObject(INVALID);
+  expect(await adapter.has('b')).toBe(false);
+});
+
+test('keyv: deletes of one key do not wait for each other', async () => {
+  const adapter = new KeyvQuorate(at.kv, { prefix: 'hot/' });
+  await adapter.set('k', 1);
+  expect(await Promise.all([adapter.delete('k'), adapter.delete('k')])).toEqual([true, true]);
+});
+
+test('express-session: clear tells how many sessions it has deleted', async () => {
+  const call = sessionStore('counted/');
+  for (const id of ['a', 'b']) await call('set', id, {});
+  expect(await call('clear')).toBe(2);
+});
+
+test('unstorage: a binary item can be read as text', async () => {
+  const driver = quorateDriver(at.kv, { prefix: 'binary/' });
+  await driver.setItemRaw('k', Uint8Array.of(104, 255));
+  expect(await driver.getItem('k')).toBe('h\uFFFD');
+});
+
+test('unstorage: ttl is in seconds, and raw items are bytes', async () => {
+  const driver = quorateDriver(at.kv, { ttl: 3_600 });
+  await driver.setItem('short', 'v');
+  await driver.setItemRaw('long', Uint8Array.of(255), { ttl: 3 * 3_600 });
+  await at.store.advance(2 * HOUR_MS);
+  expect([await driver.getKeys(), await driver.getItemRaw('long')]).toEqual([
+    ['long'],
+    Buffer.of(255),
+  ]);
+});
+
+test.each<[unknown, string]>([
+  ['text', 'text'],
+  [Uint8Array.of(104, 105).buffer, 'hi'],
+  [new DataView(Uint8Array.of(0, 104, 105).buffer, 1), 'hi'],
+  [new Blob(['hi']), 'hi'],
+  [{ n: [1] }, '{"n":[1]}'],
+  [7, '7'],
+  [null, 'null'],
+])('unstorage: setItemRaw takes %o', async (value, stored) => {
+  const driver = quorateDriver(at.kv, { prefix: 'raw/' });
+  await driver.setItemRaw('k', value);
+  expect(await driver.getItemRaw('k')).toStrictEqual(Buffer.from(stored));
+});
+
+test('unstorage: a watch outlives a listener that fails, and ends with dispose', async () => {
+  const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
+  const driver = quorateDriver(at.kv, { prefix: 'watched/' });
+  const other = quorateDriver(at.kv, { prefix: 'watched/' });
+  let calls = 0;
+  driver.watch(() => {
+    if (++calls % 2 === 0) return Promise.reject(new Error('async'));
+    throw new Error('sync');
+  });
+  const hasWarned = () => warn.mock.calls.length >= 3;
+  while (!hasWarned()) await driver.setItem('k', 'v');
+  driver.dispose();
+  const callsBefore = calls;
+  const seen: string[] = [];
+  other.watch((_, key) => seen.push(key));
+  while (seen.length < 3) await other.setItem('k', 'v');
+  other.dispose();
+  expect(calls).toBe(callsBefore);
+  warn.mockRestore();
+}, 20_000);
+
+test('express-session: touch stores the cookie, and a cookie without an end gets the default', async () => {
+  const call = sessionStore('rolling/');
+  await call('set', 'id', { user: 'u', cookie: { maxAge: HOUR_MS, expires: 'first' } });
+  await at.store.advance(HOUR_MS / 2);
+  await call('touch', 'id', { cookie: { maxAge: HOUR_MS, expires: 'later' } });
+  expect(await call('get', 'id')).toMatchObject({ user: 'u', cookie: { expires: 'later' } });
+  await call('set', 'id', { user: 'u', cookie: { maxAge: false, originalMaxAge: false } });
+  await at.store.advance(2 * HOUR_MS);
+  expect(await call('get', 'id')).toMatchObject({ user: 'u' });
+});
+
+test('express-session: touch prolongs a session, but undoes neither a change nor a logout', async () => {
+  const call = sessionStore('sess/');
+  const stale = { user: 'old', cookie: { maxAge: 3 * HOUR_MS } };
+  await call('set', 'id', { user: 'new', cookie: { maxAge: HOUR_MS } });
+  await call('touch', 'id', stale);
+  await at.store.advance(2 * HOUR_MS);
+  expect(await call('get', 'id')).toMatchObject({ user: 'new' });
+  await call('destroy', 'id');
+  await call('touch', 'id', stale);
+  expect(await call('length')).toBe(0);
+});
+
+describe.each<[string, (expires: Date) => object]>([
+  ['a date', (expires) => ({ expires })],
+  ['JSON', (expires) => ({ expires: expires.toJSON(), originalMaxAge: 24 * HOUR_MS })],
+  ['a Cookie', (expires) => Object.assign(new session.Cookie(), { expires })],
+])('express-session: cookie.expires in %s', (name, cookieOf) => {
+  const endingIn = (ms: number) => ({ cookie: cookieOf(new Date(Date.now() + ms)) });
+
+  test.each(['set', 'touch'])('says how long %s keeps a session', async (method) => {
+    const call = sessionStore(`${name}/${method}/`);
+    for (const id of ['living', 'over']) await call('set', id, {});
+    await call(method, 'living', endingIn(HOUR_MS));
+    await call(method, 'over', endingIn(-1));
+    expect(await call('get', 'over')).toBeUndefined();
+    await at.store.advance(HOUR_MS / 2);
+    expect(await call('length')).toBe(1);
+    await at.store.advance(HOUR_MS);
+    expect(await call('length')).toBe(0);
+  });
+});
+
+test.each<object>([
+  { expires: new Date(NaN) },
+  { expires: 'soon' },
+  Object.assign(new session.Cookie(), { expires: new Date(NaN) }),
+])('express-session: an invalid date is refused by its name (%#)', async (cookie) => {
+  const refusal = { ...INVALID, message: expect.stringContaining('cookie.expires') as string };
+  await expect(sessionStore('invalid/')('set', 'id', { cookie })).rejects.toMatchObject(refusal);
+});
+
+const cookie = (n: number) => ({ maxAge: n * HOUR_MS, originalMaxAge: n * HOUR_MS });
+
+/** Each makes the calls of an adapter under a prefix. A write stores `n`, or lives for `n` hours. */
+type Calls = Record<string, (key: string, n: number) => Promise<unknown>>;
+const ADAPTERS: Record<string, (prefix: string) => { writes: Calls; reads: Calls }> = {
+  keyv(prefix) {
+    const adapter = takenByKeyv6(new KeyvQuorate(at.kv, { prefix }));
+    return {
+      writes: {
+        set: (key, n) => adapter.set(key, n),
+        setMany: (key, value) => adapter.setMany([key, 'c'].map((one) => ({ key: one, value }))),
+        delete: async (key) => void (await adapter.delete(key)),
+        deleteMany: (key) => adapter.deleteMany([key, 'c']),
+        clear: () => adapter.clear(),
+      },
+      reads: { get: (key) => adapter.get(key), iterator: () => all(adapter.iterator()) },
+    };
+  },
+  unstorage(prefix) {
+    const driver = quorateDriver(at.kv, { prefix });
+    return {
+      writes: {
+        setItem: (key, n) => driver.setItem(key, n),
+        setBlob: (key, n) => driver.setItemRaw(key, new Blob([`${n}`])),
+        removeItem: (key) => driver.removeItem(key),
+        clearPrefix: (key) => driver.clear(key),
+      },
+      reads: { getItem: (key) => driver.getItem(key), getKeys: () => driver.getKeys() },
+    };
+  },
+  'express-session'(prefix) {
+    const call = sessionStore(prefix);
+    const tell = async (...args: [string, ...unknown[]]) => void (await call(...args));
+    return {
+      writes: {
+        set: (id, n) => tell('set', id, { n, cookie: cookie(n) }),
+        touch: (id, n) => tell('touch', id, { cookie: cookie(n) }),
+        destroy: (id) => tell('destroy', id),
+        clear: () => tell('clear'),
+      },
+      reads: { get: (id) => call('get', id), all: () => call('all') },
+    };
+  },
+};
+
+test.each(Object.entries(ADAPTERS))(
+  '%s: calls that are not awaited give what awaited ones give',
+  async (name, callsUnder) => {
+    const { writes, reads } = callsUnder('names/');
+    const keys = ['a', 'b'];
+    const step = fc.tuple(
+      fc.constantFrom(...Object.keys(writes)),
+      fc.constantFrom(...keys),
+      fc.integer({ min: 1, max: 3 }),
+    );
+    const lastSteps = Object.keys(reads).flatMap((read) =>
+      keys.map((key) => [read, key, 0] as const),
+    );
+    let runs = 0;
+    const resultsOf = async (steps: (readonly [string, string, number])[], isAwaited: boolean) => {
+      const calls = callsUnder(`order/${name}/${runs++}/`);
+      const results: Promise<unknown>[] = [];
+      for (const [method, key, n] of [...steps, ...lastSteps]) {
+        const call = (calls.writes[method] ?? calls.reads[method]) as Calls[string];
+        results.push(call(key, n));
+        if (isAwaited) await results.at(-1);
+      }
+      return Promise.all(results);
+    };
+    const law = fc.asyncProperty(fc.array(step, { minLength: 2, maxLength: 8 }), async (steps) => {
+      const [atOnce, inTurn] = await Promise.all([resultsOf(steps, false), resultsOf(steps, true)]);
+      expect(atOnce).toEqual(inTurn);
+    });
+    await fc.assert(law, { seed: 1, numRuns: 15, endOnFailure: true });
+  },
+  60_000,
+);
+
+test('while the cluster is away, calls in a line do not each wait a timeout longer', async () => {
+  const kv = await at.connect({ nodes: ['n1'], timeoutMs: 100 });
+  const adapter = new KeyvQuorate(kv);
+  at.store.partition('n1');
+  const deletes = Array.from({ length: 20 }, () =>
+    takenByKeyv6(adapter).deleteMany(['k']).catch(String),
+  );
+  expect((await Promise.all(deletes)).at(-1)).toContain('earlier calls of its key had not ended');
+});
+
+test.each([
+  [Promise.resolve(), 'a promise'],
+  ['127.0.0.1:7101', 'string'],
+])('an adapter that is given %s in place of a Kv says what it needs', (given, got) => {
+  const kv = given as never;
+  const message = `must come from createClient(…) or await connect(…), got ${got}`;
+  expect(() => new KeyvQuorate(kv)).toThrow(message);
+  expect(() => quorateDriver(kv)).toThrow(message);
+  expect(() => quorateStore({ Store: EventEmitter }, kv)).toThrow(message);
+});

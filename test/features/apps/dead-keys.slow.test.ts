@@ -1,0 +1,67 @@
+import { expect, test } from 'vitest';
+import { prefixOf } from '../../../src/client/pattern-context.js';
+import type { Kv, ScanOptions } from '../../../src/index.js';
+import { connectTo } from '../watch/sim-watcher.js';
+import { onStage } from '../../sim/stage.js';
+import { all, upTo } from '../../support/shared-store.js';
+
+type Pages = (work: () => Promise<unknown>) => Promise<number[]>;
+
+/** `pages` tells how many entries each request of a scan has asked for. */
+function withPages(scene: (kv: Kv<string>, pages: Pages) => Promise<void>): Promise<void> {
+  return onStage(3, { longestRequestMs: 600_000 }, async (stage) => {
+    const limits: number[] = [];
+    const kv = await connectTo(stage.world, 'scanner', (link, request, signal) => {
+      if (request.kind === 'scan') limits.push(request.limit);
+      return link.page(request, signal);
+    });
+    await scene(kv, async (work) => {
+      await stage.sleep(100);
+      limits.length = 0;
+      await work();
+      return [...limits];
+    });
+  });
+}
+
+const isLive = (n: number) => n >= 2_000 && n < 2_900 && n % 3 === 0;
+const nameOf = (n: number) => String(n).padStart(5, '0');
+
+test('behind deleted and expired keys, a limit costs at most one small request more', () =>
+  withPages(async (kv, pages) => {
+    await kv.batch(
+      upTo(4_000).map((n) => {
+        const key = nameOf(n);
+        if (isLive(n)) return { type: 'put', key, value: 'v' };
+        return n % 2 === 0 ? { type: 'delete', key } : { type: 'put', key, value: 'v', ttlMs: 1 };
+      }),
+    );
+    const live = upTo(4_000).filter(isLive).map(nameOf);
+    const unlimited = await pages(() => all(kv.scan()));
+    const cases: ScanOptions[] = [
+      { limit: 1 },
+      { limit: 7, keysOnly: true },
+      { limit: 1, reverse: true },
+      { limit: 100, gte: nameOf(2_000) },
+    ];
+    for (const options of cases) {
+      const wanted = (options.reverse ? live.toReversed() : live).slice(0, options.limit);
+      const asked = await pages(async () => {
+        expect((await all(kv.scan(options))).map(({ keyText }) => keyText)).toEqual(wanted);
+      });
+      expect(asked.length).toBeLessThanOrEqual(unlimited.length + 1);
+    }
+    const given = await pages(() => all(kv.scan({ limit: 1, pageSize: 500 })));
+    expect(given).toEqual([1, 500, 500, 500, 500, 500]);
+  }));
+
+test('a new worker and stats pass finished jobs in few requests', () =>
+  withPages(async (kv, pages) => {
+    const jobs = kv.namespace(`${prefixOf('queue', 'q')}job/`);
+    await jobs.batch(upTo(11_000).map((n) => ({ type: 'delete', key: `00000000${nameOf(n)}` })));
+    const queue = kv.queue<string>('q');
+    await queue.add('last');
+    expect(await pages(() => queue.stats())).toEqual([1_000, 2_000, 4_000, 4_000, 4_000, 1_000]);
+    const ofWorker = await pages(() => new Promise((resolve) => void queue.work(resolve)));
+    expect(ofWorker.length).toBeLessThan(10);
+  }));

@@ -1,0 +1,154 @@
+import { cpSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { createRequire } from 'node:module';
+import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { runInNewContext } from 'node:vm';
+import { afterAll, afterEach, describe, expect, test, vi } from 'vitest';
+import { quorateDriver } from '../../../src/adapters/unstorage.js';
+import * as own from '../../../src/index.js';
+import { all, INVALID, sharedStore } from '../../support/shared-store.js';
+
+const at = sharedStore();
+const { bytesCodec, json, jsonCodec, KvError, SagaAbort } = own;
+
+// A second copy of the package. It lies beside the first, so that it finds the dependencies.
+const DIST = fileURLToPath(new URL('../../..', import.meta.url));
+const folder = mkdtempSync(join(DIST, '../node_modules/.quorate-copy-'));
+afterAll(() => rmSync(folder, { recursive: true }));
+for (const part of ['src', 'proto'])
+  cpSync(join(DIST, part), join(folder, 'dist', part), { recursive: true });
+writeFileSync(join(folder, 'package.json'), '{ "type": "module" }');
+const load = createRequire(join(folder, 'dist/src/index.js'));
+const other = load('./index.js') as typeof own;
+
+afterEach(() => void vi.restoreAllMocks());
+
+describe('with two copies of the SDK', () => {
+  test('errors are instances of the classes of both, and of no others', async () => {
+    class Declined extends other.SagaAbort {}
+    const error: unknown = await at.kv.get('').catch((thrown: unknown) => thrown);
+    const things = [error, new Declined(), new SagaAbort(), new Error('x'), 'KvError', null];
+    const instancesOf = (kind: abstract new (...given: never[]) => unknown) =>
+      things.flatMap((thing, index) => (thing instanceof kind ? [index] : []));
+    expect(other.KvError).not.toBe(KvError);
+    expect([other.KvError, SagaAbort, Declined].map(instancesOf)).toEqual([[0], [1, 2], [1]]);
+  });
+
+  test('a step that throws the SagaAbort of the other runs once', async () => {
+    const run = vi.fn<() => never>(() => {
+      throw new other.SagaAbort('declined');
+    });
+    const saga = at.kv.saga('s', [{ name: 'pay', run }], { retries: 1 });
+    expect(await saga.run('1', 1)).toMatchObject({ state: 'undone', error: 'declined' });
+    expect(run).toHaveBeenCalledOnce();
+  });
+
+  test("a codec's errors keep their advice, and an adapter takes the other's Kv", async () => {
+    const refused = at.kv.withCodec(other.bytesCodec).put('k', 1 as never);
+    await expect(refused).rejects.toThrow(/^value: must be a Uint8Array/);
+    const { quorateStore } = load('./adapters/express-session.js') as {
+      quorateStore: (library: object, kv: object) => object;
+    };
+    expect(quorateStore({ Store: Object }, at.kv)).toHaveProperty('touch');
+  });
+
+  test('a transaction notices that an entry of the other is of another key', async () => {
+    await using theirs = await other.connect(at.store.endpoints);
+    await at.kv.put('a/k', 'v');
+    const entry = await theirs.namespace('a/').getEntry('k');
+    expect(() => at.kv.namespace('b/').transaction().check('k', entry)).toThrow(
+      /of the key "a\/k"/,
+    );
+  });
+});
+
+describe('of another realm', () => {
+  test('bytes are keys and values, also from a codec, and are copied from options', async () => {
+    const bytes = runInNewContext('Uint8Array.of(1, 2)') as Uint8Array;
+    const kv = at.kv.namespace('realm/').withCodec(bytesCodec);
+    await kv.put(bytes, bytes);
+    await kv.withCodec({ name: 'own', encode: () => bytes, decode: () => 0 }).put('coded', 0);
+    const options = runInNewContext('({ prefix: Uint8Array.of(1) })') as { prefix: Uint8Array };
+    const scan = kv.scan(options);
+    options.prefix[0] = 9;
+    expect(await all(scan)).toMatchObject([{ value: Uint8Array.of(1, 2) }]);
+    await expect(kv.put('k', new Int8Array(1) as never)).rejects.toMatchObject(INVALID);
+  });
+
+  test('an ArrayBuffer is a raw item of unstorage', async () => {
+    const driver = quorateDriver(at.kv);
+    await driver.setItemRaw('raw', runInNewContext('Uint8Array.of(7).buffer'));
+    expect(await driver.getItemRaw('raw')).toEqual(Buffer.of(7));
+  });
+
+  test('a signal cancels', async () => {
+    const signal = Object.assign(new EventTarget(), { aborted: false, reason: undefined });
+    const taking = at.kv.lock('l').then(() => at.kv.lock('l', { signal: signal as AbortSignal }));
+    await at.kv.get('lock/l', { signal: signal as AbortSignal });
+    signal.aborted = true;
+    signal.dispatchEvent(new Event('abort'));
+    await expect(taking).rejects.toMatchObject({ code: 'CANCELLED' });
+  });
+});
+
+describe('a value that JSON would lose', () => {
+  test.each([
+    [{ tags: new Set(['a']) }, 'value.tags is a Set'],
+    [{ a: [1, { 'b c': new Map() }] }, 'value.a[1]["b c"] is a Map'],
+    [{ cause: Object.assign(new TypeError('x'), { code: 1 }) }, 'value.cause is a TypeError'],
+    [{ far: runInNewContext('new Set()') as unknown }, 'value.far is a Set'],
+    [{ stock: NaN }, 'value.stock is NaN'],
+    [-Infinity, 'value is -Infinity'],
+    [[1, undefined], 'value[1] is undefined'],
+    [{ at: new Date(NaN) }, 'value.at is an invalid Date'],
+    [{ match: /x/ }, 'value.match is a RegExp'],
+    [{ bytes: Uint8Array.of(1) }, 'value.bytes is a Uint8Array'],
+    [{ own: { toJSON: () => ({ n: NaN }) } }, 'value.own.n is NaN'],
+  ])('is stored with one warning, or refused if strict: %#', async (value, problem) => {
+    const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
+    const kv = at.kv.withCodec(jsonCodec);
+    for (const key of ['j', 'k']) await kv.put(key, value);
+    expect(await kv.get('k')).toEqual(JSON.parse(JSON.stringify(value)));
+    expect(warn.mock.calls).toMatchObject([
+      [expect.stringContaining(problem), { code: 'QUORATE_LOSSY_JSON' }],
+    ]);
+    await using strict = await at.connect({ strict: true });
+    await expect(strict.withCodec(other.jsonCodec).put('k', value)).rejects.toThrow(problem);
+  });
+
+  test('is refused on every way into a strict store', async () => {
+    await using strict = await at.connect({ strict: true });
+    const kv = strict.namespace('strict/').withCodec(json<number>());
+    const schema = {
+      '~standard': { version: 1, validate: (value: unknown) => ({ value }) },
+    } as const;
+    const ways = [
+      () => kv.atomic('k', (stock) => (stock as number) - 1),
+      () => kv.atomic(['j', 'k'], () => [1, NaN]),
+      () => kv.cas('k', { expect: 'absent' }, NaN),
+      () => kv.putMany([['k', NaN]]),
+      () => kv.withCodec(json(schema)).put('k', NaN),
+      () => kv.session().put('k', NaN),
+      () => kv.transaction().put('k', NaN).commit(),
+      () => kv.transaction().append(kv.stream('s'), [NaN]).commit(),
+      () => kv.queue('q').add(NaN),
+      () => kv.stream('s').append([NaN]),
+      () => kv.stream('s').saveSnapshot({ state: NaN, length: 0 }),
+      () => kv.mergingMap('m').set('f', NaN),
+      () => kv.saga('s', [{ name: 'one', run() {} }]).run('r', NaN),
+      () => quorateDriver(kv).setItemRaw('k', [NaN]),
+    ];
+    for (const way of ways) await expect(async () => way()).rejects.toThrow(/is NaN/);
+    expect(await kv.count('')).toBe(0);
+  });
+
+  test('is not a null, an empty object, a Date, a Buffer, an instance or an undefined field', async () => {
+    await using strict = await at.connect({ strict: true });
+    class Point {
+      x = 1;
+    }
+    const plain = [null, {}, [], Object.create(null), new Date(), Buffer.of(1), new Point()];
+    const put = strict.withCodec(jsonCodec).put('k', { plain, absent: undefined, method() {} });
+    await expect(put).resolves.toHaveProperty('version');
+  });
+});

@@ -1,0 +1,21 @@
+import { expect, test } from 'vitest';
+import { NO_BYTES } from '../../../src/core/bytes.js';
+import { callLike } from '../../sim/wrap.js';
+import { checkQueue } from './queue-law.js';
+
+test('without faults each job runs once, or until it is a dead letter', async () => {
+  expect(await checkQueue({ seed: 1, faults: 0 })).toEqual([]);
+});
+
+test.each([1, 2])('through faults each job is handled or dead: seed %i', async (seed) => {
+  expect(await checkQueue({ seed, faults: 5 })).toEqual([]);
+});
+
+test('the law sees workers that claim without a condition', async () => {
+  const violations = await checkQueue({
+    seed: 1,
+    faults: 0,
+    send: (call, link) => link.send(callLike(call, { options: { expect: NO_BYTES } })),
+  });
+  expect(violations.map(({ problem }) => problem)).toContain('has run 2 times');
+});

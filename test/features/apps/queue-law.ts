@@ -1,0 +1,119 @@
+import type { Link, NodeCall } from '../../../src/io/messages/link.js';
+import type { Violation } from '../../sim/check/evidence.js';
+import { createStream, type Stream } from '../../sim/seed.js';
+import { onStage, type Stage } from '../../sim/stage.js';
+import { all, upTo } from '../../support/shared-store.js';
+import { clientOn, type Client } from './sim-client.js';
+
+export interface QueueRun {
+  readonly seed: number;
+  readonly faults: number;
+  /** A deliberate defect: the calls of the workers go through it. */
+  readonly send?: (call: NodeCall, link: Link) => void;
+}
+
+/** What has become of one job. */
+interface Fate {
+  isAdded: boolean;
+  runs: number;
+  isHandled: boolean;
+}
+
+const BACKLOG = 300;
+const LATER_JOBS = 30;
+const WORKERS = 4;
+const RETRIES = 2;
+/** One job in this many always fails. */
+const FAILING = 97;
+/** The seconds after healing within which the queue must be empty. */
+const SETTLE_S = 30;
+
+/**
+ * Law `jobs-handled`. Workers of different speeds do a backlog, and jobs that come meanwhile. Nodes
+ * and workers crash, stand still and are cut off.
+ */
+export function checkQueue({ seed, faults, send }: QueueRun): Promise<Violation[]> {
+  return onStage(3, {}, async (stage) => {
+    const stream = createStream(seed, 'queue');
+    const queue = (await stage.connect()).queue<number>('q');
+    const fates = upTo(BACKLOG + LATER_JOBS).map((): Fate => ({
+      isAdded: false,
+      runs: 0,
+      isHandled: false,
+    }));
+    const add = (n: number) =>
+      queue.add(n, n % 10 === 0 ? { id: `${n}`, delayMs: n } : {}).then(
+        () => ((fates[n] as Fate).isAdded = true),
+        () => false,
+      );
+    const workers: Client[] = [];
+    const hire = async (): Promise<void> => {
+      const client = await clientOn(stage, `w${seed}-${workers.length}`, send);
+      const [concurrency, takesMs] = [stream.pick([1, 4, 16]), stream.pick([0, 2, 40])];
+      const handler = async (n: number): Promise<void> => {
+        const fate = fates[n] as Fate;
+        fate.runs += 1;
+        await new Promise<void>((resolve) => void client.process.timers.after(takesMs, resolve));
+        if (n % FAILING === 0) throw new Error('always');
+        fate.isHandled = true;
+      };
+      const options = { concurrency, retries: RETRIES, backoffMs: 20, leaseMs: 500 };
+      client.kv.queue<number>('q').work(handler, { ...options, onError() {} });
+      workers.push(client);
+    };
+
+    await Promise.all(upTo(BACKLOG).map(add));
+    for (const _ of upTo(WORKERS)) await hire();
+    const later = upTo(LATER_JOBS).map((n) => stage.sleep(20 * n).then(() => add(BACKLOG + n)));
+    for (const _ of upTo(faults)) {
+      await stage.sleep(stream.below(30));
+      const heal = strike(stage, stream, stream.pick(workers), hire);
+      await stage.sleep(stream.pick([10, 100, 700]));
+      await heal();
+    }
+    await Promise.all(later);
+    for (const _ of upTo(2 * SETTLE_S)) {
+      const { waiting, delayed, running } = await queue.stats();
+      if (waiting + delayed + running === 0) break;
+      await stage.sleep(500);
+    }
+
+    const dead = new Set((await all(queue.deadLetters())).map(({ data }) => data));
+    return fates.flatMap(({ isAdded, runs, isHandled }, n) => {
+      const broken = (problem: string): Violation[] => [
+        { law: 'jobs-handled', key: `job ${n}`, problem, entries: [] },
+      ];
+      if (isAdded && !isHandled && !dead.has(n)) return broken('is neither handled nor dead');
+      const expected = n % FAILING === 0 ? RETRIES + 1 : 1;
+      const isRight = faults === 0 ? runs === expected : runs <= RETRIES + 1;
+      return isRight ? [] : broken(`has run ${runs} times`);
+    });
+  });
+}
+
+/** Begins a fault, and returns what ends it. */
+function strike(
+  { world }: Stage,
+  stream: Stream,
+  { process }: Client,
+  hire: () => Promise<void>,
+): () => unknown {
+  const node = stream.pick(world.nodes);
+  switch (stream.below(5)) {
+    case 0:
+      process.kill(stream.chance(0.5));
+      return hire;
+    case 1:
+      process.pause();
+      return () => process.resume();
+    case 2:
+      node.crash(stream.chance(0.5));
+      return () => node.start();
+    case 3:
+      node.pause();
+      return () => node.resume();
+    default:
+      world.network.cut(node.host, process.host);
+      return () => world.network.heal();
+  }
+}

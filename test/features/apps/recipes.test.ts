@@ -1,0 +1,117 @@
+import { readdirSync, readFileSync } from 'node:fs';
+import { beforeEach, expect, expectTypeOf, test, vi } from 'vitest';
+import { json } from '../../../src/index.js';
+import { eventually } from '../../support/processes.js';
+import { account } from '../../../src/client/examples/recipes/account.js';
+import { remember } from '../../../src/client/examples/recipes/cache.js';
+import { featureFlags } from '../../../src/client/examples/recipes/flags.js';
+import { inventory } from '../../../src/client/examples/recipes/inventory.js';
+import { logins } from '../../../src/client/examples/recipes/logins.js';
+import { mailer } from '../../../src/client/examples/recipes/mailer.js';
+import { isAllowed } from '../../../src/client/examples/recipes/rate-limiter.js';
+import { users } from '../../../src/client/examples/recipes/users.js';
+import { HOUR_MS, sharedStore, upTo } from '../../support/shared-store.js';
+
+// All recipes run with one of three nodes down.
+const at = sharedStore({ heals: false });
+beforeEach(() => at.store.kill('n2'));
+
+test('the page shows exactly the files that are run here', () => {
+  const shown = readFileSync('src/client/docs/recipes.md', 'utf8').matchAll(/```ts\n(.*?)```/gs);
+  const files = readdirSync('src/client/examples/recipes').filter((name) => name !== 'demo.ts');
+  const texts = files.map((name) => readFileSync(`src/client/examples/recipes/${name}`, 'utf8'));
+  expect(new Set([...shown].map(([, code]) => code))).toEqual(new Set(texts));
+});
+
+test('a login lasts while it is used, until the user logs out', async () => {
+  const app = logins(at.kv, 3 * HOUR_MS);
+  const [used, unused] = [await app.logIn('ada'), await app.logIn('ada')];
+  await at.store.advance(2 * HOUR_MS);
+  await app.userOf(used);
+  await at.store.advance(2 * HOUR_MS);
+  expect([await app.userOf(used), await app.userOf(unused)]).toEqual(['ada', undefined]);
+  expect(await app.logOutEverywhere('ada')).toBe(1);
+  expect(await app.userOf(used)).toBeUndefined();
+});
+
+test('an address belongs to one user, and moves with the record', async () => {
+  const app = users(at.kv);
+  const tries = await Promise.allSettled(['1', '2'].map((id) => app.register(id, id, 'a@x.test')));
+  expect(tries.map(({ status }) => status)).toEqual(['fulfilled', 'rejected']);
+  await app.register('2', 'bo', 'b@x.test');
+  await expect(app.changeEmail('1', 'a@x.test', 'b@x.test')).rejects.toThrow('is taken');
+  await app.changeEmail('1', 'a@x.test', 'c@x.test');
+  const found = await Promise.all(['a@x.test', 'c@x.test'].map((email) => app.find(email)));
+  expect(found).toEqual([undefined, { name: '1', email: 'c@x.test' }]);
+  expect(await at.kv.count('user-by-email/')).toBe(2);
+});
+
+test('atomic takes keys of several views, each with its type, and refuses what is none', async () => {
+  const counts = at.kv.namespace('count/').withCodec(json<number>());
+  const { values } = await at.kv.atomic(['name', [counts, 'name']], ([name = 'a', count = 0]) => [
+    name,
+    count + 1,
+  ]);
+  expectTypeOf(values).toEqualTypeOf<[string | undefined, number | undefined]>();
+  expect([values, await at.kv.getMany(['name', 'count/name'])]).toEqual([
+    ['a', 1],
+    ['a', '1'],
+  ]);
+  await using other = await at.connect();
+  const refusals = [
+    [[[other, 'k']], /keys\[0\].kv: must be made from the same connection/],
+    [['count/k', [counts, 'k']], /must all be different, but keys\[1\] repeats/],
+    [[[counts]], /keys\[0\].key: must be a key, or a pair/],
+  ] as const;
+  for (const [keys, message] of refusals)
+    await expect(at.kv.atomic(keys as unknown as string[], (same) => same)).rejects.toThrow(
+      message,
+    );
+});
+
+test('no more is reserved than there is, and a repeated order counts once', async () => {
+  const app = inventory(at.kv);
+  await app.create('lamp', 2);
+  const got = await Promise.all(['a', 'a', 'b', 'c'].map((order) => app.reserve('lamp', order)));
+  expect(got).toEqual([true, true, true, false]);
+});
+
+test('a reminder is sent on the next day', async () => {
+  const app = mailer(at.kv);
+  const send = vi.fn(async () => {});
+  const id = await app.remindTomorrow('ada');
+  await at.store.advance(24 * HOUR_MS + 2_000);
+  await using _ = app.start(send);
+  await eventually('it is sent', () => send.mock.calls.length > 0);
+  expect(send.mock.calls).toEqual([['ada', id]]);
+});
+
+test('a flag reaches the copy in the process', async () => {
+  const lines: string[] = [];
+  const flags = await featureFlags(at.kv, (line) => void lines.push(line));
+  expect(flags.isOn('dark')).toBe(false);
+  await flags.set('dark', true);
+  await eventually('it is on', () => flags.isOn('dark'));
+  await flags.close();
+  expect(lines).toEqual(['flag dark is now true', expect.stringContaining('flags have ended')]);
+});
+
+test('the rate limiter lets a fixed number through in each minute', async () => {
+  const burst = () => Promise.all(upTo(20).map(() => isAllowed(at.kv, 'ada', 5)));
+  expect((await burst()).filter(Boolean)).toHaveLength(5);
+  await at.store.advance(62_000);
+  expect((await burst()).filter(Boolean)).toHaveLength(5);
+});
+
+test('concurrent withdrawals do not overdraw an account', async () => {
+  const ada = account(at.kv, 'ada');
+  await at.kv.stream('account/ada').append(upTo(100).map(() => ({ amount: 1 })));
+  const booked = await Promise.all(upTo(4).map(() => ada.book(-40)));
+  expect([booked.filter(Boolean).length, await ada.balance()]).toEqual([2, 20]);
+});
+
+test('concurrent misses of the cache compute once', async () => {
+  const compute = vi.fn(async () => 'page');
+  const pages = await Promise.all(upTo(2).map(() => remember(at.kv, 'home', compute)));
+  expect([pages, compute.mock.calls.length]).toEqual([['page', 'page'], 1]);
+});

@@ -1,0 +1,43 @@
+import { connectThrough, type createClientThrough } from '../../../src/client/connect-through.js';
+import type { Kv } from '../../../src/index.js';
+import type { Link, NodeCall } from '../../../src/io/messages/link.js';
+import type { SystemPorts } from '../../../src/io/ports/system-ports.js';
+import { createSimLinker } from '../../sim/link-port.js';
+import { SimProcess } from '../../sim/process.js';
+import { createStream } from '../../sim/seed.js';
+import { wrapLinker } from '../../sim/wrap.js';
+import type { Stage } from '../../sim/stage.js';
+
+export type Time = Pick<SystemPorts, 'clock' | 'timers'>;
+
+export interface Client {
+  readonly kv: Kv<string>;
+  readonly process: SimProcess;
+}
+
+/** A client in a simulated process of its own, whose calls go through `send`. */
+export async function clientOn(
+  { world }: Stage,
+  name: string,
+  send: (call: NodeCall, link: Link) => void = (call, link) => link.send(call),
+  host = world.shape.nodes,
+  timeOf = (time: Time) => time,
+  through: typeof connectThrough | typeof createClientThrough = connectThrough,
+): Promise<Client> {
+  const process = new SimProcess(
+    world.kernel,
+    name,
+    host,
+    world.clockOf(host),
+    createStream(1, name),
+  );
+  const sound = createSimLinker(world.network, process, (at) => world.hostOf(at), {
+    sent() {},
+    answered() {},
+  });
+  const { random } = process;
+  const { clock, timers } = timeOf(process);
+  const endpoints = world.shape.members.map(({ address }) => address);
+  const linker = wrapLinker(sound, send);
+  return { kv: await through({ endpoints }, { clock, timers, random, linker }), process };
+}

@@ -1,0 +1,63 @@
+import { expect, test, vi } from 'vitest';
+import { connect } from '../../../src/index.js';
+import { startTestStore } from '../../../src/testing/test-store.js';
+import { HOUR_MS, INVALID, sharedStore } from '../../support/shared-store.js';
+
+const at = sharedStore();
+
+test('advancing the clock expires values at once, and keeps locks and all nodes working', async () => {
+  const { kv, store } = at;
+  await using lock = await kv.lock('held', { ttlMs: HOUR_MS });
+  await kv.put('short', 'v', { ttlMs: HOUR_MS });
+  await store.advance(30 * 24 * HOUR_MS);
+  await kv.put('long', 'v', { ttlMs: HOUR_MS, consistency: 'ALL' });
+  expect([await kv.getMany(['short', 'long']), lock.held]).toEqual([[undefined, 'v'], true]);
+});
+
+test('a killed node answers nothing, and comes back with its data', async () => {
+  const { kv, store } = at;
+  await kv.put('kept', 'v', { consistency: 'ALL' });
+  await store.kill('n2');
+  await expect(kv.get('kept', { consistency: 'ALL', timeoutMs: 100 })).rejects.toThrow();
+  expect(await kv.get('kept')).toBe('v');
+  await store.restart('n2');
+  expect(await kv.get('kept', { consistency: 'LOCAL_ONE', zone: 'z2' })).toBe('v');
+});
+
+test.each(['n1', 'n3'])('a new store commits transactions right after %s is killed', async (id) => {
+  await using store = await startTestStore({ nodes: 3 });
+  await store.kill(id);
+  expect(await store.kv.transaction().put('k', 'v').commit()).toMatchObject({ committed: true });
+});
+
+test('only the larger side of a partition has a quorum', async () => {
+  const [few, many] = [await at.connect({ nodes: ['n1'] }), await at.connect({ nodes: ['n2'] })];
+  at.store.partition('n1');
+  await many.put('side', 'many');
+  expect(await few.get('side', { consistency: 'ONE' })).toBeUndefined();
+  await expect(few.get('side', { timeoutMs: 100 })).rejects.toThrow();
+  await at.store.heal();
+  expect(await few.get('side')).toBe('many');
+});
+
+test('a store starts, serves ordinary connections and closes under fake timers', async () => {
+  vi.useFakeTimers({
+    now: 0,
+    toFake: ['Date', 'setTimeout', 'clearTimeout', 'setInterval', 'clearInterval', 'performance'],
+  });
+  try {
+    await using store = await startTestStore();
+    await using kv = await connect({ endpoints: store.endpoints, connectTimeoutMs: 40_000 });
+    await kv.put('k', 'v', { timeoutMs: 40_000 });
+    expect(await store.kv.get('k')).toBe('v');
+  } finally {
+    vi.useRealTimers();
+  }
+});
+
+test('wrong arguments are refused', async () => {
+  await expect(startTestStore({ nodes: 0 })).rejects.toMatchObject(INVALID);
+  await expect(at.store.advance(-1)).rejects.toMatchObject(INVALID);
+  expect(() => at.store.partition('n4')).toThrow('not one of n1, n2, n3');
+  expect(() => at.store.partition('n1', ['n1', 'n2'])).toThrow('twice');
+});

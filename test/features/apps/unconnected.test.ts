@@ -1,0 +1,173 @@
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { describe, expect, onTestFinished, test } from 'vitest';
+import { KeyvQuorate } from '../../../src/adapters/keyv.js';
+import { quorateDriver } from '../../../src/adapters/unstorage.js';
+import { createClientThrough } from '../../../src/client/connect-through.js';
+import { createClient, json, type Kv } from '../../../src/index.js';
+import { startNode } from '../../../src/node/embedded.js';
+import { onStage, type Stage } from '../../sim/stage.js';
+import { freePorts } from '../../support/processes.js';
+import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
+import { clientOn } from './sim-client.js';
+
+/** A client of `createClient`, whose wall clock is off by `aheadMs`. */
+async function clientOf(stage: Stage, aheadMs: number, name = 'unconnected'): Promise<Kv<string>> {
+  const { kv } = await clientOn(
+    stage,
+    name,
+    undefined,
+    undefined,
+    ({ clock, timers }) => ({
+      clock: { wallMs: () => clock.wallMs() + aheadMs, monotonicMs: () => clock.monotonicMs() },
+      timers,
+    }),
+    createClientThrough,
+  );
+  return kv;
+}
+
+async function first<T>(items: AsyncIterable<T>): Promise<T | undefined> {
+  for await (const item of items) return item;
+  return undefined;
+}
+
+async function nextJob(kv: Kv<string>): Promise<string> {
+  let tell: (data: string) => void;
+  const told = new Promise<string>((resolve) => (tell = resolve));
+  const worker = kv.queue<string>('q').work((data) => tell(data));
+  await told;
+  await worker.stop();
+  return told;
+}
+
+/** Each finds `old` under the key `k`, and gives `true` if all went right. */
+const FIRST_CALLS: Record<string, (kv: Kv<string>, other: Kv<string>) => Promise<boolean>> = {
+  get: async (kv) => (await kv.get('k')) === 'old',
+  put: async (kv, other) => (
+    await kv.put('k', 'v', { ttlMs: 9_000 }),
+    (await other.get('k')) === 'v'
+  ),
+  scan: async (kv) => (await all(kv.scan({ prefix: 'k' }))).length === 1,
+  cas: async (kv) => (await kv.cas('k', { expect: { value: 'old' } }, 'v')).swapped,
+  atomic: async (kv) => (await kv.atomic('k', (held) => `${held}!`)).value === 'old!',
+  counter: async (kv) => (await kv.counter('c').add(2, { ttlMs: 9_000 })) === 2,
+  transaction: async (kv) => (await kv.transaction().put('k', 'v').commit()).committed,
+  snapshot: async (kv) => (await kv.snapshot(['k']))[0]?.value === 'old',
+  lock: async (kv, other) => (await kv.lock('l')).held && (await other.tryLock('l')) === undefined,
+  campaign: async (kv) => (await kv.election('e').campaign('me')).resign(),
+  watch: async (kv) => (await first(kv.watch({ key: 'k' })))?.type === 'reset',
+  cached: async (kv) => (await kv.cached({ key: 'k' })).get('k') === 'old',
+  'queue.add': async (kv, other) => (await kv.queue('q').add('a'), (await nextJob(other)) === 'a'),
+  'transaction.add': async (kv, other) => {
+    await kv.transaction().add(kv.queue('q'), 'a').commit();
+    return (await nextJob(other)) === 'a';
+  },
+  'queue.work': async (kv, other) => {
+    await other.queue('q').add('later', { delayMs: HOUR_MS / 2 });
+    await other.queue('q').add('now');
+    return (await nextJob(kv)) === 'now';
+  },
+  stream: async (kv) => (
+    await kv.stream('s').append([1]),
+    (await all(kv.stream('s').read())).length === 1
+  ),
+  saga: async (kv) => (await kv.saga('s', [{ name: 'a', run() {} }]).run('1', 0)).state === 'done',
+  session: async (kv, other) => {
+    const earlier = other.session();
+    await earlier.put('k', 'v');
+    return (await kv.session(await earlier.token()).get('k')) === 'v';
+  },
+  mergingCounter: async (kv, other) => {
+    await kv.mergingCounter('m').add(2);
+    return (await other.mergingCounter('m').get()) === 2;
+  },
+  keyv: (kv) => new KeyvQuorate(kv).set('k', 1),
+  unstorage: async (kv) => (await quorateDriver(kv).getItem('k')) === null,
+};
+
+describe.each([0, HOUR_MS, -300])('a client whose clock is %i ms ahead', (aheadMs) => {
+  test('can begin with any call', () =>
+    onStage(3, {}, async (stage) => {
+      const { kv: connected } = await clientOn(stage, 'connected');
+      for (const [name, call] of Object.entries(FIRST_CALLS)) {
+        const other = connected.namespace(`${name}/`);
+        await other.put('k', 'old');
+        await stage.sleep(50);
+        await using kv = await clientOf(stage, aheadMs, name);
+        const beganMs = stage.world.kernel.nowMs;
+        expect(await call(kv.namespace(`${name}/`), other), name).toBe(true);
+        expect(stage.world.kernel.nowMs - beganMs, name).toBeLessThan(5_000);
+      }
+    }));
+});
+
+test('calls before the first answer keep their order, and the values that they were given', () =>
+  onStage(3, {}, async (stage) => {
+    const kv = (await clientOf(stage, -300)).withCodec(json<{ n: number }>());
+    const value = { n: 0 };
+    const puts = upTo(300).map((n) => kv.put(`k${n % 3}`, Object.assign(value, { n })));
+    const read = kv.getMany(['k0', 'k1', 'k2']);
+    await Promise.all(puts);
+    expect(await read).toEqual([{ n: 297 }, { n: 298 }, { n: 299 }]);
+  }));
+
+test('close lets the calls finish that began before the first answer, and no later ones', () =>
+  onStage(3, {}, async (stage) => {
+    const { kv: other } = await clientOn(stage, 'connected');
+    const token = await other.session().token();
+    const writes: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
+      put: (kv) => kv.put('put', 'v'),
+      add: (kv) => kv.queue('q').add(1),
+      transaction: (kv) => kv.transaction().add(kv.queue('q'), 2).commit(),
+      session: (kv) => kv.session().put('session', 'v'),
+      token: (kv) => kv.session(token).put('token', 'v'),
+    };
+    for (const [name, write] of Object.entries(writes)) {
+      const kv = await clientOf(stage, 0, name);
+      const [early, closing] = [write(kv), kv.close()];
+      await Promise.all([early, closing, expect(write(kv)).rejects.toThrow('has been closed')]);
+    }
+    expect(await other.getMany(['put', 'session', 'token'])).toEqual(['v', 'v', 'v']);
+    expect(await other.queue('q').stats()).toMatchObject({ waiting: 2 });
+  }));
+
+test('a new session keeps its place in the order of calls before the first answer', () =>
+  onStage(3, {}, async (stage) => {
+    const kv = await clientOf(stage, 0);
+    await Promise.all([kv.session().put('k', 'first'), kv.put('k', 'last')]);
+    expect(await kv.get('k')).toBe('last');
+  }));
+
+describe('while no node answers', () => {
+  test('wrong options are refused at once', () => {
+    expect(() => createClient('no port')).toThrow(expect.objectContaining(INVALID));
+  });
+
+  test('close ends a watch, and later calls are refused', async () => {
+    const kv = createClient(`127.0.0.1:${(await freePorts(1))[0]}`);
+    const watching = expect(first(kv.watch())).rejects.toThrow('has been closed');
+    expect(() => kv.cluster()).toThrow('No node has answered');
+    await kv.close();
+    await watching;
+    await expect(kv.get('k')).rejects.toThrow('has been closed');
+  });
+
+  test('calls fail and name the endpoint, and succeed once a node is there', async () => {
+    const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
+    await using kv = createClient({ endpoints: endpoint, timeoutMs: 50 });
+    const failure = {
+      code: 'UNAVAILABLE',
+      outcome: 'none',
+      message: expect.stringContaining(endpoint) as string,
+    };
+    const calls = [kv.put('k', 'v'), all(kv.scan()), kv.queue('q').add(1), kv.session().get('k')];
+    await Promise.all(calls.map((call) => expect(call).rejects.toMatchObject(failure)));
+    const data = mkdtempSync(join(tmpdir(), 'quorate-unconnected-'));
+    onTestFinished(() => rmSync(data, { recursive: true }));
+    await using node = await startNode({ node: 'n1', members: `n1=${endpoint}`, data });
+    await node.ready();
+    expect(await kv.get('k', { timeoutMs: 40_000 })).toBeUndefined();
+  });
+});

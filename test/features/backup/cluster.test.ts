@@ -1,0 +1,400 @@
+import { expect, test } from 'vitest';
+import { backUpToPipe } from '../../../cli/backup/back-up.js';
+import { checkRestore, restore, Tally } from '../../../cli/backup/restore.js';
+import { select, selectKeys } from '../../../cli/backup/selection.js';
+import { connectionOf } from '../../../src/client/connect-through.js';
+import type { Kv } from '../../../src/client/kv.js';
+import type { Snapshot } from '../../../src/client/snapshots/snapshot.js';
+import { recordKey } from '../../../src/replica/store/layout.js';
+import { collect } from '../../support/set-access.js';
+import type { Defect } from '../../sim/defect.js';
+import { wrapPeer, wrapStore } from '../../sim/wrap.js';
+import { NO_BYTES, type Stage } from '../../sim/stage.js';
+import { contentsOf, holdOn, jobFor, onQuietCluster, restoreInto } from './quiet-cluster.js';
+import { SimBackups } from './sim-backups.js';
+
+const close = async (): Promise<void> => {};
+
+function fill(kv: Kv<string>, count: number): Promise<unknown> {
+  return kv.putMany(Array.from({ length: count }, (_, i) => [`k${100 + i}`, 'old'] as const));
+}
+
+async function read(snapshot: Snapshot): Promise<string[]> {
+  const pages = await collect(snapshot.scan(NO_BYTES, NO_BYTES, () => 0));
+  return pages
+    .flat()
+    .map(({ keyText, value = NO_BYTES }) => `${keyText}=${Buffer.from(value).toString()}`);
+}
+
+function heldOn({ world }: Stage): unknown[] {
+  return world.nodes.map(({ node }) => node?.replica.snapshots.count);
+}
+
+test('a snapshot of five nodes outlasts writes, expiry, tombstone GC and a dead node', () =>
+  onQuietCluster({ nodes: 5 }, async (stage, kv) => {
+    await fill(kv, 40);
+    await kv.put('expires-before', 'v', { ttlMs: 1_000 });
+    await kv.put('expires-after', 'v', { ttlMs: 2_000 });
+    await stage.store(['n1', 'n2', 'n3', 'n4', 'n5'], '\u00ffquorate/probe/n1', 'reserved');
+    const snapshot = await holdOn(kv, 5_000);
+    const then = await read(snapshot);
+    expect([then.length, ...then.slice(0, 2)]).toEqual([41, 'expires-after=v', 'k100=old']);
+    await Promise.all([kv.delete('k100'), kv.put('k101', 'new'), kv.put('later', 'v')]);
+    await stage.sleep(200_000);
+    stage.machine('n2').crash(false);
+    expect(await read(snapshot)).toEqual(then);
+  }));
+
+test('writes take no longer while a snapshot is taken and read', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    const slowestOf = async (count: number): Promise<number> => {
+      let slowestMs = 0;
+      for (let i = 0; i < count; i++) {
+        const beganMs = stage.world.kernel.nowMs;
+        await kv.put(`k${i % 50}`, 'v');
+        slowestMs = Math.max(slowestMs, stage.world.kernel.nowMs - beganMs);
+        await stage.sleep(20);
+      }
+      return slowestMs;
+    };
+    const withoutMs = await slowestOf(200);
+    const backups = new SimBackups(stage.world);
+    void backups.take(kv);
+    expect(await slowestOf(200)).toBeLessThan(2 * withoutMs);
+    expect(backups.taken).toHaveLength(1);
+  }));
+
+test('a replica holds four snapshots at most, until they are let go or their client is gone', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    const first = await holdOn(kv);
+    for (let i = 0; i < 3; i++) await holdOn(kv);
+    await expect(holdOn(kv)).rejects.toThrow('holds 4 snapshots, the limit');
+    await first.letGo();
+    await stage.sleep(100);
+    expect(heldOn(stage)).toEqual([3, 3, 3]);
+    await expect(read(first)).rejects.toMatchObject({ code: 'STALE' });
+    await kv.close();
+    await stage.sleep(61_000);
+    expect(heldOn(stage)).toEqual([0, 0, 0]);
+  }));
+
+test('a node with a wrong clock holds no snapshot, and a minority is not enough', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    stage.world.clockOf(2).setSkew(1_200);
+    await stage.until(() => stage.node('n3').watch.quarantined());
+    const snapshot = await holdOn(kv, 5_000);
+    expect(snapshot.holders).toEqual(['n1', 'n2']);
+    stage.machine('n2').crash(false);
+    await stage.sleep(100);
+    await expect(read(snapshot)).rejects.toMatchObject({ code: 'STALE' });
+    stage.machine('n3').crash(false);
+    await expect(holdOn(kv, 5_000)).rejects.toMatchObject({ code: 'NO_QUORUM' });
+  }));
+
+test('a snapshot turns from a node that fails to the others, and stays away from it', () =>
+  onQuietCluster({}, async (_, kv) => {
+    const snapshot = await holdOn(kv, 5_000);
+    const failed: string[] = [];
+    const [, ...broken] = connectionOf(kv).map.nodes;
+    for (const { link, name } of broken) {
+      link.page = async () => {
+        failed.push(name);
+        return { kind: 'failure', code: 'UNAVAILABLE', outcome: 'none', message: 'down' };
+      };
+    }
+    for (let i = 0; i < 3; i++) await read(snapshot);
+    expect(failed).toEqual([...new Set(failed)]);
+  }));
+
+test('the page of a release that ignores the moment does not count', () => {
+  const defect: Defect = {
+    name: 'an earlier release',
+    peer: (peer) =>
+      wrapPeer(peer, {
+        scan: (request, byMs) => peer.scan({ ...request, momentMs: undefined }, byMs),
+      }),
+  };
+  return onQuietCluster({ defect }, async (_, kv) => {
+    await expect(read(await holdOn(kv))).rejects.toThrow('runs a release without snapshots');
+  });
+});
+
+test('the page of a coordinator that ignores the moment is refused', () =>
+  onQuietCluster({}, async (_, kv) => {
+    const snapshot = await holdOn(kv);
+    for (const { link } of connectionOf(kv).map.nodes) {
+      link.page = async () => ({ kind: 'page', entries: [], token: NO_BYTES });
+    }
+    await expect(read(snapshot)).rejects.toMatchObject({ code: 'STALE' });
+  }));
+
+test('each replica of a majority reads a large value of a snapshot for one page only', () => {
+  let sent = 0;
+  const defect: Defect = {
+    name: 'counts entries',
+    peer: (peer) =>
+      wrapPeer(peer, {
+        async scan(request, byMs) {
+          const page = await peer.scan(request, byMs);
+          if (page.kind === 'page') sent = Math.max(sent, page.entries.length);
+          return page;
+        },
+      }),
+  };
+  return onQuietCluster({ defect }, async (_, kv) => {
+    for (const key of 'abcd') await kv.put(key, 'v'.repeat(600_000));
+    expect(await read(await holdOn(kv))).toHaveLength(4);
+    expect(sent).toBe(1);
+  });
+});
+
+test.each([1, 2])(
+  'a record that is damaged on %i of 3 replicas is never just left out',
+  (count) => {
+    const entry = [recordKey(Buffer.from('k100')), Buffer.alloc(30)] as const;
+    const cursor = (_: unknown, left = [entry]) => ({ next: async () => left.splice(0), close });
+    // The damage comes after the start, at which a node reads all its records through a view too.
+    let isDamaged = false;
+    const defect: Defect = {
+      name: 'damage',
+      store: (opener, { host }) =>
+        host < count
+          ? wrapStore(opener, (store) => ({
+              view: () => (isDamaged ? { cursor, close } : store.view()),
+            }))
+          : opener,
+    };
+    return onQuietCluster({ defect }, async (_, kv) => {
+      await fill(kv, 1);
+      isDamaged = true;
+      const found = await read(await holdOn(kv)).then(String, String);
+      expect(found).toMatch(count === 1 ? /^k100=old$/ : /has a damaged record/);
+    });
+  },
+);
+
+test('after a restart of all nodes a backup resumes, and all of it is of the new moment', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    await fill(kv, 70);
+    const backups = new SimBackups(stage.world);
+    let restarts = 0;
+    await backups.take(kv, {
+      async onKeys(keys) {
+        if (keys < 50 || restarts++ > 0) return;
+        await Promise.all([kv.put('k100', 'new'), kv.delete('k101')]);
+        for (const node of stage.world.nodes) node.crash(false);
+        for (const node of stage.world.nodes) node.start();
+        await stage.sleep(10_000);
+      },
+    });
+    expect(backups.fetched).toBeLessThan(85);
+    expect(await backups.folder.names()).toEqual([
+      expect.stringMatching(/-full\.jsonl\.gz$/),
+      expect.stringMatching(/^latest-/),
+    ]);
+    expect(await restoreInto(kv, backups.chain)).toMatchObject({ unchanged: 69, written: 0 });
+    backups.fetched = 0;
+    await kv.put('k150', 'new');
+    await backups.take(kv);
+    expect([backups.fetched, backups.chain[1]?.summary?.lines]).toEqual([1, 1]);
+  }));
+
+test('a restore refuses, keeps or replaces other data, and only under the prefix of its backup', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    await kv.putMany(Object.entries({ 'u/a': '1', 'u/b': '2', 'u/c': '3', z: 'outside' }));
+    await kv.put('u/brief', 'v', { ttlMs: 2_000 });
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv, { origin: { cluster: 'c', identity: '', prefix: 'u/' } });
+    const { chain } = backups;
+    await Promise.all([kv.delete('u/a'), kv.put('u/b', 'new'), kv.put('u/d', 'new')]);
+    await expect(restoreInto(kv, chain)).rejects.toThrow('has 2 keys that the backup lacks');
+    await expect(restoreInto(kv, chain, select(chain, 'u/', 'x'.repeat(4_093)))).rejects.toThrow(
+      '1 to 4096 bytes',
+    );
+    await expect(
+      restoreInto(kv, chain, { ...select(chain, 'u/typo', 'u/'), others: 'replace' }),
+    ).rejects.toThrow('has no key under "u/typo"');
+    expect(() => select(chain, 'z')).toThrow('only keys that begin with "u/"');
+    expect(await contentsOf(kv)).toEqual({ 'u/b': 'new', 'u/c': '3', 'u/d': 'new', z: 'outside' });
+    expect(await restoreInto(kv, chain, { others: 'keep' })).toEqual({
+      written: 1,
+      deleted: 0,
+      unchanged: 1,
+      kept: 2,
+      expired: 1,
+    });
+    await restoreInto(kv, chain, { ...select(chain, ''), others: 'replace' });
+    await restoreInto(kv, chain, select(chain, 'u/c', 'copy'));
+    expect(await contentsOf(kv)).toEqual({
+      copy: '3',
+      'u/a': '1',
+      'u/b': '2',
+      'u/c': '3',
+      z: 'outside',
+    });
+  }));
+
+test('a restore of single keys leaves alone those that begin with them, and needs each in the backup', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    await kv.putMany(Object.entries({ 'u/7': 'old', 'u/70': 'old', 'u/8': 'old' }));
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv);
+    const { chain } = backups;
+    await kv.putMany(Object.entries({ 'u/7': 'new', 'u/70': 'new', 'u/700': 'new' }));
+    await kv.delete('u/8');
+    const replace = (keys: string[], to?: string) =>
+      restoreInto(kv, chain, { ...selectKeys(chain, keys, to), others: 'replace' });
+    await expect(replace(['u/7', 'u/700'])).rejects.toThrow('has no key "u/700"');
+    expect(await kv.get('u/7')).toBe('new');
+    expect(await replace(['u/8', 'u/7'])).toMatchObject({ written: 2, deleted: 0 });
+    await replace(['u/70'], 'u/');
+    expect(await contentsOf(kv)).toEqual({
+      'u/': 'old',
+      'u/7': 'old',
+      'u/70': 'new',
+      'u/700': 'new',
+      'u/8': 'old',
+    });
+  }));
+
+test('a restore that has no key to put deletes none', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv);
+    const empty = backups.chain;
+    await kv.put('session/1', 'v', { ttlMs: 10_000 });
+    await backups.take(kv);
+    await stage.sleep(10_000);
+    await kv.put('session/2', 'v');
+    await expect(restoreInto(kv, empty, { others: 'replace' })).rejects.toThrow('has no key');
+    await expect(restoreInto(kv, backups.chain, { others: 'replace' })).rejects.toThrow('expired');
+    expect(await contentsOf(kv)).toEqual({ 'session/2': 'v' });
+    await kv.delete('session/2');
+    for (const chain of [empty, backups.chain])
+      expect(await restoreInto(kv, chain, { others: 'replace' })).toMatchObject({ written: 0 });
+  }));
+
+test('a restore of single keys does not delete one whose saved value has expired', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    await kv.put('a', 'old');
+    await kv.put('b', 'old', { ttlMs: 10_000 });
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv);
+    await stage.sleep(10_000);
+    await kv.put('b', 'new');
+    const { chain } = backups;
+    await expect(
+      restoreInto(kv, chain, { ...selectKeys(chain, ['a', 'b']), others: 'replace' }),
+    ).rejects.toThrow('1 key ("b") expired');
+    expect(await kv.get('b')).toBe('new');
+  }));
+
+test.each(['keep', 'replace', 'refuse'] as const)(
+  'a restored key expires at its original time (other keys: %s)',
+  (others) =>
+    onQuietCluster({}, async (stage, kv) => {
+      const expiresAtMs = Math.floor(connectionOf(kv).wallMs()) + 30_000;
+      await kv.put('session', 'v', { expiresAtMs });
+      const backups = new SimBackups(stage.world);
+      await backups.take(kv);
+      await kv.delete('session');
+      await restoreInto(kv, backups.chain, { others });
+      expect(await collect(kv.scan())).toMatchObject([{ value: 'v', expiresAtMs }]);
+      await stage.sleep(30_000);
+      expect(await kv.get('session')).toBeUndefined();
+    }),
+);
+
+test('every holder records a completed backup, and none records a failed one', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    const backUp = async (append: () => Promise<void>) => {
+      const snapshot = await holdOn(kv);
+      const origin = { cluster: 'c', identity: '', prefix: '' };
+      await backUpToPipe(
+        { origin, hold: async () => snapshot, note() {}, async onKeys() {} },
+        append,
+      );
+      return snapshot.momentMs;
+    };
+    const momentMs = await backUp(async () => {});
+    await expect(backUp(() => Promise.reject(new Error('disk full')))).rejects.toThrow('disk full');
+    await stage.sleep(100);
+    for (const { node } of stage.world.nodes)
+      expect(node?.replica.snapshots.lastBackupMs).toBe(momentMs);
+  }));
+
+test('a restore fails with 4 if a program writes one of its keys after the check', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    await kv.putMany(Object.entries({ counter: '1000', user: 'old' }));
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv);
+    await Promise.all([kv.delete('counter'), kv.delete('user')]);
+    const [job, tally] = [jobFor(kv, backups.chain, {}), new Tally()];
+    await checkRestore(job);
+    await kv.put('counter', '1');
+    await expect(restore(job, tally)).rejects.toMatchObject({
+      exitCode: 4,
+      message: expect.stringContaining('1 key ("counter")') as unknown,
+    });
+    expect(tally.counts).toMatchObject({ written: 1, kept: 1 });
+    expect(await contentsOf(kv)).toEqual({ counter: '1', user: 'old' });
+  }));
+
+test('a restore that is stopped has counted every key that it wrote', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    await fill(kv, 60);
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv);
+    const tally = new Tally();
+    const job = jobFor(kv, backups.chain, {
+      to: 'copy/',
+      onKeys(keys) {
+        if (keys > 20) throw new Error('stopped');
+      },
+    });
+    await expect(restore(job, tally)).rejects.toThrow('stopped');
+    const { written } = tally.counts;
+    await stage.sleep(1_000);
+    expect(written).toBeGreaterThan(20);
+    expect(Object.keys(await contentsOf(kv.namespace('copy/')))).toHaveLength(written);
+  }));
+
+test('a restore waits out a lost quorum, wins over a delete that is ahead, and is seen by a watch', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    await fill(kv, 1);
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv);
+    const other = await stage.connect();
+    await other.delete('k100', {
+      version: { wallMs: stage.wallMs + 400, logical: 0, writerHi: 1, writerLo: 1 },
+    });
+    await restoreInto(kv, backups.chain);
+    expect(await kv.get('k100')).toBe('old');
+    await kv.delete('k100');
+    const cached = await other.cached();
+    const down = stage.world.nodes.slice(1);
+    for (const node of down) node.crash(false);
+    const restoring = restoreInto(kv, backups.chain);
+    await stage.sleep(8_000);
+    for (const node of down) node.start();
+    expect(await restoring).toMatchObject({ written: 1 });
+    await stage.until(() => cached.get('k100') === 'old');
+  }));
+
+test('a snapshot can be taken after all clocks were ahead and have been set back', () =>
+  onQuietCluster({}, async (stage, kv) => {
+    for (const { clock } of stage.world.nodes) clock.setSkew(3_600_000);
+    await stage.store(['n1', 'n2', 'n3'], 'key', 'from the future');
+    for (const { clock } of stage.world.nodes) clock.setSkew(0);
+    await stage.sleep(5_000);
+    expect(await read(await holdOn(kv))).toEqual(['key=from the future']);
+  }));
+
+test('a damaged record of the store itself fails neither a scan nor a snapshot', () =>
+  onQuietCluster({ nodes: 1 }, async (stage, kv) => {
+    await kv.put('key', 'value');
+    await stage.store(['n1'], '\u00ffquorate/probe/n1', 'reserved');
+    stage.damage('n1', '\u00ffquorate/probe/n1');
+    expect(await contentsOf(kv)).toEqual({ key: 'value' });
+    expect(await read(await holdOn(kv))).toEqual(['key=value']);
+  }));

@@ -1,0 +1,122 @@
+import { cpSync, readdirSync, statSync, truncateSync } from 'node:fs';
+import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { bytesCodec, connect, type Kv } from '../../../src/index.js';
+import { collect, setAccess } from '../../support/set-access.js';
+import { SecureNodes } from '../../support/secure-nodes.js';
+import { resultOf, startKvctl } from './kvctl.js';
+import { contentsOf } from './quiet-cluster.js';
+import { latin1Of } from '../../../src/core/bytes.js';
+
+const FORMAT_1 = fileURLToPath(
+  new URL('../../../../test/features/backup/format-1', import.meta.url),
+);
+
+let nodes: SecureNodes;
+let kv: Kv<string>;
+
+beforeAll(async () => {
+  nodes = await SecureNodes.start(1, { 'max-drift-ms': 200 });
+  for (const role of ['reader', 'writer', 'shop'])
+    nodes.write(role, await nodes.ca.identity(role, role));
+  await setAccess(nodes, { roles: { shop: { read: ['user/'] } } });
+  kv = await connect({
+    endpoints: nodes.endpoints,
+    identity: nodes.fileOf('writer'),
+    timeoutMs: 20_000,
+  });
+});
+
+afterAll(async () => {
+  await kv.close();
+  await nodes[Symbol.asyncDispose]();
+});
+
+function kvctl(role: string, ...args: string[]) {
+  const to = ['--endpoints', nodes.endpoints.join(), '--identity', nodes.fileOf(role)];
+  return startKvctl([...args, ...to, '--timeout', '20s', '-o', 'json']);
+}
+
+test('a reader saves private files, and a writer restores them', async () => {
+  const folder = join(nodes.folder, 'backups');
+  await kv.putMany(Object.entries({ 'user/1': 'Ada', 'user/2': 'Bob' }));
+  const full = await resultOf(kvctl('reader', 'backup', folder));
+  expect(full).toMatchObject({ kind: 'full', keys: 2 });
+  expect(statSync(String(full['file'])).mode & 0o777).toBe(0o600);
+  await Promise.all([kv.delete('user/2'), kv.put('user/3', 'Cy')]);
+  expect(await resultOf(kvctl('reader', 'backup', folder))).toMatchObject({
+    kind: 'changes',
+    changed: 1,
+    deleted: 1,
+  });
+  expect((await nodes.node().status()).snapshots).toMatchObject({ held: 0 });
+  expect(await resultOf(kvctl('reader', 'backup', folder, '--check-latest', '26h'))).toMatchObject({
+    keys: 2,
+  });
+
+  const earlier = ['restore', folder, '--at', String(full['at'])];
+  expect((await kvctl('writer', ...earlier).ended).code).toBe(4);
+  expect(await resultOf(kvctl('writer', ...earlier, '--replace'))).toMatchObject({
+    written: 1,
+    deleted: 1,
+    unchanged: 1,
+  });
+  expect(await contentsOf(kv)).toEqual({ 'user/1': 'Ada', 'user/2': 'Bob' });
+});
+
+test('a role that may read only a prefix can have no snapshot held', async () => {
+  expect(await kvctl('shop', 'backup', '-', '--prefix', 'user/').ended).toMatchObject({
+    code: 7,
+    out: '',
+  });
+});
+
+test.each(['--prefix', '--to'])('--replace refuses an empty %s', async (flag) => {
+  const { code, err } = await kvctl('writer', 'restore', FORMAT_1, '--replace', flag, '').ended;
+  expect(`${code} ${err}`).toMatch(/^2 .*with an empty --prefix or --to/s);
+});
+
+test('a backup goes through a pipe into a restore', async () => {
+  await kv.put('pipe/a', '1');
+  const restore = kvctl('writer', 'restore', '-', '--to', 'piped/', '--missing');
+  kvctl('reader', 'backup', '-', '--prefix', 'pipe/').child.stdout.pipe(restore.child.stdin);
+  expect(await resultOf(restore)).toMatchObject({ written: 1 });
+  expect(await kv.get('piped/a')).toBe('1');
+});
+
+test('a backup of format 1 is listed, printed and restored', async () => {
+  expect(await resultOf(kvctl('reader', 'restore', FORMAT_1, '--list'))).toMatchObject([
+    { kind: 'full', keys: 5 },
+    { kind: 'changes', keys: 5 },
+  ]);
+  expect(
+    await resultOf(kvctl('reader', 'restore', FORMAT_1, '--print', '--prefix', 'session')),
+  ).toMatchObject({
+    key: 'session',
+    value: 'brief',
+    expiresAt: expect.stringMatching(/Z$/) as unknown,
+  });
+  await resultOf(kvctl('writer', 'restore', FORMAT_1, '--to', 'old/'));
+  const entries = await collect(kv.namespace('old/').withCodec(bytesCodec).scan());
+  // Whether the session has expired depends on the clock of this machine.
+  const lasting = entries.filter(({ expiresAtMs }) => expiresAtMs === undefined);
+  expect(lasting.map(({ key, value }) => [latin1Of(key), latin1Of(value)])).toEqual([
+    ['changed', 'second'],
+    ['empty', ''],
+    [latin1Of(Buffer.from('größe')), 'two\nlines'],
+    ['\u00ff\0', '\u0080\0'],
+  ]);
+});
+
+test('nothing is restored from a damaged chain, and a monitor is told of an old one', async () => {
+  const folder = join(nodes.folder, 'damaged');
+  cpSync(FORMAT_1, folder, { recursive: true });
+  const monitor = await kvctl('reader', 'backup', folder, '--check-latest', '1s').ended;
+  expect(`${monitor.code} ${monitor.err}`).toMatch(/^1 .*BACKUP_TOO_OLD/s);
+  const file = join(folder, readdirSync(folder).sort()[1] as string);
+  truncateSync(file, statSync(file).size - 20);
+  const { code, err } = await kvctl('writer', 'restore', folder, '--to', 'none/').ended;
+  expect(`${code} ${err}`).toMatch(/^1 .*BACKUP_DAMAGED/s);
+  expect(await contentsOf(kv.namespace('none/'))).toEqual({});
+});

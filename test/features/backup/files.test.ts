@@ -1,0 +1,286 @@
+import fc from 'fast-check';
+import { expect, test } from 'vitest';
+import { backUp } from '../../../cli/backup/back-up.js';
+import { backupNames, readChain, removeOldChains } from '../../../cli/backup/chain.js';
+import { allChains, chainAt } from '../../../cli/backup/inspect.js';
+import { keyOf, mergeKeys } from '../../../cli/backup/key-merge.js';
+import { timeArgument } from '../../../cli/backup/restore-command.js';
+import { findSavedAccess } from '../../../cli/backup/saved-access.js';
+import { select, selectedLines, selectKeys } from '../../../cli/backup/selection.js';
+import type { CommandFailure } from '../../../cli/failure.js';
+import { jsonToBytes } from '../../../cli/output/byte-text.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { collect } from '../../support/set-access.js';
+import { MemoryFolder } from './memory-folder.js';
+import { latin1Of } from '../../../src/core/bytes.js';
+
+type State = Record<string, string>;
+
+const START_MS = Date.parse('2026-01-01T00:00:00.500Z');
+const ACCESS = { roles: new Map(), revoked: new Map([['former', START_MS]]) };
+const SEEDED = { seed: 24, numRuns: 100 };
+
+/** Backs up these states, one a second. Keys and values are bytes as latin1. */
+async function folderOf(
+  states: State[],
+  {
+    folder = new MemoryFolder(),
+    fullEvery = 9,
+    identity = 'a',
+    fromMs = START_MS,
+    hasAccess = true,
+  } = {},
+): Promise<MemoryFolder> {
+  for (const [at, state] of states.entries()) {
+    const entries = Object.keys(state)
+      .sort()
+      .map((keyText) => {
+        const value = keyOf(state[keyText] as string);
+        return {
+          key: keyOf(keyText),
+          keyText,
+          value,
+          version: { wallMs: 1, logical: 0, writerHi: 0, writerLo: hash32(value) },
+        };
+      });
+    await backUp({
+      folder,
+      fullEvery,
+      origin: { cluster: 'c', identity, prefix: '' },
+      pieceCharacters: 100,
+      note() {},
+      async onKeys() {},
+      fetchAccess: async () => (hasAccess ? ACCESS : undefined),
+      hold: async () => ({
+        momentMs: fromMs + at * 1_000,
+        holders: [],
+        async letGo() {},
+        async *scan(_gte, _lt, valuesAfterMs) {
+          yield valuesAfterMs() === 0
+            ? entries
+            : entries.map((entry) => ({ ...entry, value: undefined }));
+        },
+      }),
+    });
+  }
+  return folder;
+}
+
+async function stateOf(folder: MemoryFolder, atMs?: number): Promise<State> {
+  const lines = (await collect(readChain(await chainAt(folder, atMs)))).flat();
+  return Object.fromEntries(
+    lines.map(({ name, value }) => [name, latin1Of(jsonToBytes(value) as Uint8Array)]),
+  );
+}
+
+/** Each way to cut the bytes short, or to flip the lowest bit of one. */
+function* spoiled(bytes: Buffer): Generator<Buffer> {
+  for (const [at, byte] of bytes.entries()) {
+    yield bytes.subarray(0, at);
+    yield Buffer.from(bytes).fill(byte ^ 1, at, at + 1);
+  }
+}
+
+test('the merge gives each key once and in order, however the lists are cut', () => {
+  const list = fc
+    .tuple(fc.subarray('abcdefgh'.split('')), fc.nat(8), fc.nat(8))
+    .map(([names, a, b]) =>
+      [names.slice(0, a), names.slice(a, a + b), names.slice(a + b)].map((batch) =>
+        batch.map((name) => ({ name })),
+      ),
+    );
+  return fc.assert(
+    fc.asyncProperty(list, list, async (lefts, rights) => {
+      const pairs = (await collect(mergeKeys(lefts, rights))).flat();
+      const names = pairs.map(({ name }) => name);
+      expect(names).toEqual([...new Set(names)].sort());
+      expect(pairs.flatMap(({ left }) => left ?? [])).toEqual(lefts.flat());
+      expect(pairs.flatMap(({ right }) => right ?? [])).toEqual(rights.flat());
+    }),
+    SEEDED,
+  );
+});
+
+test('a folder gives back each of its snapshots, for any bytes', () => {
+  const odd = fc.constantFrom(
+    'a',
+    'b',
+    '\0',
+    '\n{"sha256":',
+    '\u00c3\u00a4',
+    '\u00ff',
+    '\u00ef\u00bb\u00bf',
+  );
+  const state = fc.dictionary(odd, fc.oneof(odd, fc.uint8Array().map(latin1Of)));
+  return fc.assert(
+    fc.asyncProperty(fc.array(state, { maxLength: 6 }), async (states) => {
+      const folder = await folderOf(states, { fullEvery: 4 });
+      for (const [at, one] of states.entries())
+        expect(await stateOf(folder, START_MS + at * 1_000 + 999)).toEqual(one);
+    }),
+    SEEDED,
+  );
+});
+
+test('a file is refused wherever it is cut or changed', async () => {
+  const folder = await folderOf([{ a: '1', b: '2' }, { b: '3' }]);
+  const name = (await backupNames(folder))[1] as string;
+  const whole = folder.get(name);
+  for (const bytes of [...spoiled(whole), Buffer.concat([whole, whole])]) {
+    folder.files.set(name, bytes);
+    await expect(stateOf(folder)).rejects.toMatchObject({ exitCode: 1 });
+  }
+});
+
+test('a resumed backup is right wherever its part is cut or changed', async () => {
+  const state = { a: '1', b: '2' };
+  const [name, whole] = [...(await folderOf([state])).files][0] as [string, Buffer];
+  for (const bytes of spoiled(whole)) {
+    const folder = new MemoryFolder();
+    folder.files.set(`${name}.1.part`, bytes);
+    expect(await stateOf(await folderOf([state], { folder }))).toEqual(state);
+    expect(folder.files.size).toBe(2);
+  }
+});
+
+test('a file that is missing, swapped, of another chain or of a later format is named', async () => {
+  const folder = await folderOf([{ a: '1' }, { a: '2' }, { a: '2', b: '1' }]);
+  const [, second = '', third = ''] = await backupNames(folder);
+  for (const [bytes, problem] of [
+    [folder.get(third), `${second} has the contents of ${third}`],
+    [(await folderOf([{ a: '1' }, { a: '3' }])).get(second), 'of another chain'],
+    [(await folderOf([{ a: '1' }, { a: '2' }], { identity: 'b' })).get(second), 'cluster c (b)'],
+    [Buffer.from('{"backup":2}\n'), 'has format 2'],
+  ] as const) {
+    folder.files.set(second, bytes);
+    await expect(stateOf(folder)).rejects.toThrow(problem);
+  }
+  await folder.remove(second);
+  await expect(stateOf(folder)).rejects.toThrow(`${second} is missing`);
+  expect(await stateOf(folder, START_MS)).toEqual({ a: '1' });
+});
+
+test.each(['missing', 'cut'])(
+  'a chain with a %s file is not built on, and does not count for --keep',
+  async (how) => {
+    const folder = await folderOf(
+      '23456789'.split('').map((a) => ({ a })),
+      { fullEvery: 3 },
+    );
+    const names = await backupNames(folder);
+    const name = names[6] as string;
+    if (how === 'cut') folder.files.set(name, folder.get(name).subarray(0, -9));
+    else await folder.remove(name);
+    await folderOf([{ c: '1' }], { folder, fromMs: START_MS + 9_000 });
+    expect(await stateOf(folder)).toEqual({ c: '1' });
+    const notes: string[] = [];
+    await removeOldChains(folder, 2, (line) => notes.push(line));
+    expect(notes).toEqual([expect.stringContaining(name)]);
+    expect(await stateOf(folder, START_MS + 5_000)).toEqual({ a: '7' });
+  },
+);
+
+test.each([1, 2, 3, 4])(
+  'no older snapshot silently stands in for the missing file %i',
+  async (at) => {
+    const folder = await folderOf(
+      '01234'.split('').map((a) => ({ a })),
+      { fullEvery: 3 },
+    );
+    const name = (await backupNames(folder))[at] as string;
+    const atMs = START_MS + at * 1_000;
+    await folder.remove(name);
+    await expect(stateOf(folder, atMs)).rejects.toThrow(`${name} is missing`);
+    await folderOf([{ a: 'new' }], { folder, fromMs: START_MS + 9_000 });
+    await expect(stateOf(folder, atMs)).rejects.toThrow(`${name} is missing`);
+    expect(await stateOf(folder, atMs - 1_000)).toEqual({ a: `${at - 1}` });
+    expect(await stateOf(folder)).toEqual({ a: 'new' });
+  },
+);
+
+test('a folder takes no backup of another cluster, and none from before its newest', async () => {
+  const folder = await folderOf([{ a: '1' }]);
+  await expect(folderOf([{}], { folder, identity: 'b' })).rejects.toMatchObject({
+    code: 'OTHER_BACKUPS',
+  });
+  await expect(folderOf([{}], { folder, fromMs: START_MS - 1_000 })).rejects.toMatchObject({
+    code: 'CLOCK_DRIFT',
+  });
+});
+
+test('removing old chains leaves whole chains at every step, and other files alone', async () => {
+  const folder = await folderOf(
+    Array.from({ length: 7 }, (_, i) => ({ a: `${i}` })),
+    { fullEvery: 3 },
+  );
+  folder.files.set('0-notes.txt', Buffer.alloc(0));
+  const lengths: string[] = [];
+  folder.remove = async (name) => {
+    folder.files.delete(name);
+    lengths.push((await allChains(folder)).map(({ length }) => length).join());
+  };
+  expect(await removeOldChains(folder, 4)).toEqual([]);
+  await removeOldChains(folder, 2);
+  expect(lengths).toEqual(['2,3,1', '1,3,1', '3,1']);
+  expect(folder.files.size).toBe(6);
+});
+
+test('--at needs a real day and a zone, and takes the time in the name of a file', () => {
+  expect(timeArgument('2026-01-01T01:00+01:00')).toBe(START_MS - 500);
+  expect(timeArgument('20260101T000000Z')).toBe(START_MS + 499);
+  for (const text of ['2026-01-01T00:00', '2026-02-30T00:00Z', '2026-13-01T00:00Z', '1']) {
+    expect(() => timeArgument(text)).toThrow('with its zone');
+  }
+});
+
+async function linesOf(...states: State[]) {
+  const folder = await folderOf(states);
+  return (await collect(selectedLines({ ...select(await chainAt(folder)), folder }))).flat();
+}
+
+test('a whole backup without keys fails only if an earlier one has some', async () => {
+  expect(await linesOf({}, {})).toEqual([]);
+  await expect(linesOf({ a: '1' }, {})).rejects.toThrow('has no key');
+});
+
+test('a selection without keys fails, and names the newest snapshot of the folder that has some', async () => {
+  const state = fc.dictionary(fc.constantFrom('a', 'a1', 'a2', 'b'), fc.constantFrom('1', '2'));
+  const states = fc.array(state, { minLength: 1, maxLength: 7 });
+  await fc.assert(
+    fc.asyncProperty(states, fc.nat(6), fc.boolean(), async (all, wish, isKey) => {
+      const folder = await folderOf(all, { fullEvery: 3 });
+      const at = wish % all.length;
+      const chain = await chainAt(folder, START_MS + at * 1_000);
+      const selection = { ...(isKey ? selectKeys(chain, ['a']) : select(chain, 'a')), folder };
+      const wanted = all.map((one) =>
+        Object.keys(one).filter((name) => (isKey ? name === 'a' : name.startsWith('a'))),
+      );
+      const found = await collect(selectedLines(selection)).then(
+        (lines) => lines.flat().map(({ name }) => name),
+        (error: CommandFailure) => /--at (.*)/.exec(error.advice)?.[1] ?? 'nowhere',
+      );
+      const newest = wanted.findLastIndex(({ length }) => length > 0);
+      const moment = newest === -1 ? 'nowhere' : new Date(START_MS + newest * 1_000).toISOString();
+      expect(found).toEqual(wanted[at]?.length ? wanted[at].sort() : moment);
+    }),
+    SEEDED,
+  );
+});
+
+test.each([
+  ['a later', 0],
+  ['an earlier', 1],
+])('a snapshot without revocations takes them from %s file, and warns', async (_, lacking) => {
+  const folder = new MemoryFolder();
+  for (const at of [0, 1])
+    await folderOf([{ a: '1' }], {
+      folder,
+      fromMs: START_MS + at * 1_000,
+      hasAccess: at !== lacking,
+    });
+  const chain = await chainAt(folder, START_MS + lacking * 1_000);
+  await collect(readChain(chain));
+  const notes: string[] = [];
+  expect(await findSavedAccess(chain, folder, (line) => void notes.push(line))).toEqual(ACCESS);
+  expect(notes.join()).toContain(`using those of ${(await backupNames(folder))[1 - lacking]}`);
+});

@@ -1,0 +1,248 @@
+import { expect, test } from 'vitest';
+import type { Kv } from '../../../src/client/kv.js';
+import type { Entry } from '../../../src/client/options.js';
+import { compareRecords, versionOf } from '../../../src/core/records/record.js';
+import { formatVersion, parseVersion, type Version } from '../../../src/core/records/version.js';
+import { isAfter } from '../../../src/core/scans/moment.js';
+import type { ApplyCall } from '../../../src/io/messages/peer.js';
+import type { Store, StoreView } from '../../../src/io/ports/store.js';
+import type { Node } from '../../../src/node/create-node.js';
+import type { HistoryEntry } from '../../sim/history.js';
+import type { SimProcess } from '../../sim/process.js';
+import { wrapPeer, wrapStore } from '../../sim/wrap.js';
+import type { Stage } from '../../sim/stage.js';
+import { onQuietCluster } from './quiet-cluster.js';
+import { SimBackups, type BackupDefect } from './sim-backups.js';
+import { lawsOf, type Law } from '../../sim/check/laws.js';
+import { latin1Of } from '../../../src/core/bytes.js';
+
+type Wraps = Omit<BackupDefect, 'name'>;
+type Scanned = Entry<Uint8Array | undefined>;
+
+/** Two backups, with every kind of write that they could get wrong. */
+async function play(stage: Stage, kv: Kv<string>, backups: SimBackups): Promise<HistoryEntry[]> {
+  const { kernel, nodes } = stage.world;
+  const history: HistoryEntry[] = [];
+  const record = (
+    process: string,
+    key: string,
+    value: string | undefined,
+    version: Version,
+  ): void => {
+    const index = history.length;
+    const times = {
+      index,
+      call: index,
+      return: index,
+      callMs: kernel.nowMs,
+      returnMs: kernel.nowMs,
+    };
+    const what = value === undefined ? { op: 'delete' as const } : { op: 'put' as const, value };
+    history.push({
+      ...times,
+      ...what,
+      process,
+      key,
+      level: 'QUORUM',
+      zone: '',
+      status: 'ok',
+      version: formatVersion(version),
+    });
+  };
+  const put = async (process: string, key: string, wallMs = stage.wallMs): Promise<void> => {
+    const value = stage.world.nextToken();
+    const version = { wallMs, logical: history.length, writerHi: 7, writerLo: 7 };
+    await kv.put(key, value, { version });
+    record(process, key, value, version);
+  };
+  for (const key of ['deleted', 'overwritten', 'very-late']) await put('setup', key);
+  for (const { id } of nodes) {
+    const others = nodes.map((node) => node.id).filter((other) => other !== id);
+    record('setup', `not-on-${id}`, 'v', versionOf(await stage.store(others, `not-on-${id}`, 'v')));
+  }
+
+  const momentMs = stage.wallMs + 1_500;
+  const first = backups.take(kv, { onHeld: () => put('ahead', 'overwritten') });
+  await stage.sleep(500);
+  await put('behind', 'cause');
+  await stage.sleep(1_100);
+  await put('ahead', 'beaten');
+  await put('behind', 'beaten', momentMs - 50);
+  await put('behind', 'effect', momentMs - 40);
+  await first;
+
+  await put('retrying', 'very-late', momentMs - 10);
+  record('ahead', 'deleted', undefined, (await kv.delete('deleted')).version);
+  let holds = 0;
+  await backups.take(kv, {
+    async onHeld() {
+      if (holds++ > 0) return;
+      await put('ahead', 'overwritten');
+      for (const { id, disk, node } of nodes) {
+        disk.full = true;
+        await stage.store([id], 'fails', undefined);
+        disk.full = false;
+        await stage.until(() => node?.replica.problem === undefined);
+      }
+    },
+  });
+  return history;
+}
+
+async function brokenLaws(wraps: Wraps): Promise<string[]> {
+  const defect = { name: 'of backups', ...wraps };
+  const judge = await onQuietCluster({ defect }, async (stage, kv) => {
+    const backups = new SimBackups(stage.world, defect);
+    const history = await play(stage, kv, backups);
+    return () => backups.judge(history, stage.world.evidence());
+  });
+  return lawsOf(await judge());
+}
+
+function onHold({ replica }: Node, see: (momentMs: number) => void): void {
+  const ask = replica.ask.bind(replica);
+  replica.ask = (kind, request, deadlineMs) => {
+    if ('isNew' in request && 'momentMs' in request) see(request.momentMs);
+    return ask(kind, request, deadlineMs);
+  };
+}
+
+/** Snapshots see only the calls that `sees` lets through. */
+function hiding(
+  sees: (call: ApplyCall, now: { momentMs: number; wallMs: number; wins: boolean }) => boolean,
+): Wraps {
+  return {
+    node(node, { clock }) {
+      const { snapshots } = node.replica;
+      const beforeBatch = snapshots.beforeBatch.bind(snapshots);
+      const newest = new Map<string, Uint8Array>();
+      let momentMs = 0;
+      onHold(node, (ms) => void (momentMs = ms));
+      snapshots.beforeBatch = (group) => {
+        const calls = group.accepted().filter((call) => {
+          const wins =
+            compareRecords(call.record, newest.get(latin1Of(call.key)) ?? call.record) >= 0;
+          if (wins) newest.set(latin1Of(call.key), call.record);
+          return sees(call, { momentMs, wallMs: clock.wallMs(), wins });
+        });
+        beforeBatch({ accepted: () => calls });
+      };
+    },
+  };
+}
+
+/** Replaces each view. `early` was taken at the hold; `open` returns the store that is open now. */
+function viewing(view: (early: StoreView, open: () => Store) => StoreView): Wraps {
+  const stores = new Map<SimProcess, Store>();
+  const early = new Map<SimProcess, StoreView | undefined>();
+  return {
+    node: (node, process) => onHold(node, () => early.set(process, stores.get(process)?.view())),
+    store: (opener, process) =>
+      wrapStore(opener, (store) => {
+        stores.set(process, store);
+        return {
+          view() {
+            // A replica also walks a view whenever it opens its store, and no hold precedes that.
+            const taken = early.get(process) ?? store.view();
+            early.delete(process);
+            return view(taken, () => stores.get(process) as Store);
+          },
+        };
+      }),
+  };
+}
+
+function afterReopening(): Wraps {
+  const wraps = viewing((_, open) => {
+    const [store, view] = [open(), open().view()];
+    return { ...view, cursor: (range) => (open() === store ? view : open()).cursor(range) };
+  });
+  return { ...wraps, node: ({ replica }) => void (replica.snapshots.letGoAll = () => {}) };
+}
+
+function oneShort(): Wraps {
+  const nodes = new Map<SimProcess, Node>();
+  return {
+    node: (node, process) => void nodes.set(process, node),
+    peer: (peer, process) =>
+      wrapPeer(peer, { scan: (...call) => (nodes.get(process) as Node).replica.scan(...call) }),
+  };
+}
+
+/** A backup takes for each key what `choose` makes of its entries in this snapshot and the first. */
+function choosing(choose: (now?: Scanned, before?: Scanned) => Scanned | undefined): Wraps {
+  let first: Map<string, Scanned> | undefined;
+  return {
+    snapshot: (held) => ({
+      ...held,
+      async *scan(...range) {
+        const now = new Map<string, Scanned>();
+        for await (const page of held.scan(...range))
+          for (const one of page) now.set(one.keyText, one);
+        const before = (first ??= now);
+        const keys = [...new Set([...now.keys(), ...before.keys()])].sort();
+        yield keys.flatMap((key) => choose(now.get(key), before.get(key)) ?? []);
+      },
+    }),
+  };
+}
+
+const OLD_STAMPS: Wraps = {
+  target(kv, lines) {
+    const target = kv.with({});
+    target.put = async (key, value) => {
+      const line = lines.find(({ name }) => name === latin1Of(key as Uint8Array));
+      const { version } = await kv.put(key, value, { version: parseVersion(line?.version ?? '') });
+      return { version };
+    };
+    return target;
+  },
+};
+
+test('backups keep all laws with late, beaten and missed writes, and with failing disks', async () => {
+  expect(await brokenLaws({})).toEqual([]);
+});
+
+test.each<[defect: string, laws: Law[], wraps: Wraps]>([
+  [
+    'the view is taken as soon as the hold comes',
+    ['snapshot-complete', 'snapshot-causal'],
+    viewing((early) => early),
+  ],
+  [
+    'no late records are kept',
+    ['snapshot-complete'],
+    hiding(({ record }, { momentMs }) => isAfter(record, momentMs)),
+  ],
+  [
+    'only late records that win on disk are kept',
+    ['snapshot-complete', 'snapshot-causal'],
+    hiding((_, { wins }) => wins),
+  ],
+  [
+    'a replica closes when its clock shows the moment',
+    ['snapshot-complete'],
+    hiding((_, now) => now.wallMs <= now.momentMs),
+  ],
+  [
+    'a page is filled from live records',
+    ['snapshot-not-later'],
+    viewing((early, open) => ({ ...early, cursor: (range) => open().cursor(range) })),
+  ],
+  ['a reopened store goes on with a new view', ['snapshot-not-later'], afterReopening()],
+  ['one replica short of a majority is enough', ['snapshot-complete'], oneShort()],
+  [
+    'increments go by version alone',
+    ['backup-chain'],
+    choosing((now, before) => (now && !now.value ? before : now)),
+  ],
+  [
+    'deletes are left out',
+    ['backup-chain', 'restore-equal'],
+    choosing((now, before) => now ?? before),
+  ],
+  ['the older file of a chain decides', ['backup-chain'], { chain: (chain) => chain.toReversed() }],
+  ['a restore keeps the old stamps', ['restore-equal'], OLD_STAMPS],
+])('if %s, these laws are broken: %j', async (_, laws, wraps) => {
+  expect(await brokenLaws(wraps)).toEqual(expect.arrayContaining(laws));
+});

@@ -1,0 +1,21 @@
+import { expect, test } from 'vitest';
+import { onChangeStage } from '../membership/change-stage.js';
+import { restoreInto } from './quiet-cluster.js';
+import { SimBackups } from './sim-backups.js';
+
+test('a backup resumes after a member was removed halfway through it', () =>
+  onChangeStage({ zones: ['a', 'b', 'c', 'd'], spares: 0 }, async (stage) => {
+    const kv = await stage.connect();
+    await kv.putMany(Array.from({ length: 40 }, (_, i) => [`k${i}`, 'v'] as const));
+    const backups = new SimBackups(stage.world);
+    const notes: string[] = [];
+    let change: Promise<void> | undefined;
+    await backups.take(kv, {
+      note: (line) => void notes.push(line),
+      async onKeys(keys) {
+        if (keys > 20) await (change ??= stage.change({ kind: 'remove', id: 'n4', absent: [] }));
+      },
+    });
+    expect(notes.join()).toContain('resuming from');
+    expect(await restoreInto(kv, backups.chain)).toMatchObject({ unchanged: 40, written: 0 });
+  }));

@@ -1,0 +1,36 @@
+import type { Append, Folder } from '../../../cli/backup/folder.js';
+
+export class MemoryFolder implements Folder {
+  readonly files = new Map<string, Buffer>();
+
+  async names(): Promise<string[]> {
+    return [...this.files.keys()];
+  }
+
+  async bytesOf(name: string): Promise<number> {
+    return this.get(name).length;
+  }
+
+  get(name: string): Buffer {
+    return this.files.get(name) as Buffer;
+  }
+
+  /** In small chunks, so that lines and checksums span them. */
+  *read(name: string): Generator<Uint8Array> {
+    const bytes = this.get(name);
+    for (let at = 0; at < bytes.length; at += 257) yield bytes.subarray(at, at + 257);
+  }
+
+  write<T>(name: string, fill: (append: Append) => Promise<T>): Promise<T> {
+    this.files.set(name, Buffer.alloc(0));
+    return fill((piece) => void this.files.set(name, Buffer.concat([this.get(name), piece])));
+  }
+
+  async rename(from: string, to: string): Promise<void> {
+    this.files.set(to, this.get(from)).delete(from);
+  }
+
+  async remove(name: string): Promise<void> {
+    this.files.delete(name);
+  }
+}

@@ -1,0 +1,66 @@
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { gzipSync } from 'node:zlib';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { backUpToPipe } from '../../../cli/backup/back-up.js';
+import { readChain } from '../../../cli/backup/chain.js';
+import { ABANDONED } from '../../../cli/backup/file-format.js';
+import { withSingleFile } from '../../../cli/backup/single-file.js';
+import { collect } from '../../support/set-access.js';
+import { contentsOf, holdOn, onQuietCluster } from './quiet-cluster.js';
+
+const folder = mkdtempSync(join(tmpdir(), 'quorate-pipe-'));
+let sent = '';
+let contents: Record<string, string>;
+
+beforeAll(() =>
+  onQuietCluster({}, async (stage, kv) => {
+    const value = `größe 🔑\r\n\n${ABANDONED}`.repeat(200);
+    await kv.putMany(Array.from({ length: 27 }, (_, i) => [`k${i}`, value] as const));
+    let restarts = 0;
+    const onKeys = async (keys: number): Promise<void> => {
+      if (keys < 10 || keys > 14 || restarts++ > 1) return;
+      await kv.delete(`k${restarts}`);
+      for (const node of stage.world.nodes) node.crash(false);
+      for (const node of stage.world.nodes) node.start();
+      await stage.sleep(10_000);
+    };
+    const origin = { cluster: 'c', identity: '', prefix: '' };
+    await backUpToPipe(
+      { origin, onKeys, note() {}, hold: () => holdOn(kv, 5_000) },
+      (piece) => void (sent += Buffer.from(piece).toString()),
+    );
+    contents = await contentsOf(kv);
+  }),
+);
+
+afterAll(() => rmSync(folder, { recursive: true }));
+
+async function read(bytes: string | Buffer): Promise<object> {
+  const found: Record<string, unknown> = {};
+  writeFileSync(join(folder, 'backup'), bytes);
+  await withSingleFile(join(folder, 'backup'), true, async (file) => {
+    for (const { name, value } of (await collect(readChain([file]))).flat()) found[name] = value;
+  });
+  return found;
+}
+
+test('a backup into a pipe outlasts restarts of all nodes, and is of its last moment', async () => {
+  expect(sent.split(ABANDONED)).toHaveLength(3);
+  expect(await read(sent)).toEqual(contents);
+});
+
+test('it is read after gzip, a terminal or a shell of Windows', async () => {
+  const windows = `\ufeff${sent.replaceAll('\n', '\r\n')}`;
+  for (const bytes of [gzipSync(sent), windows, Buffer.from(windows, 'utf16le'), sent.trimEnd()]) {
+    expect(await read(bytes)).toEqual(contents);
+  }
+});
+
+test('it is refused if it ends with what was abandoned, or letters have changed', async () => {
+  const start = sent.slice(0, sent.lastIndexOf(ABANDONED));
+  for (const bytes of [start, start + ABANDONED, Buffer.from(sent, 'latin1')]) {
+    await expect(read(bytes)).rejects.toMatchObject({ code: 'BACKUP_DAMAGED' });
+  }
+});

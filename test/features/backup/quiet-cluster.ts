@@ -1,0 +1,76 @@
+import type { Chain } from '../../../cli/backup/chain.js';
+import { checkRestore, restore, Tally, type RestoreJob } from '../../../cli/backup/restore.js';
+import { select } from '../../../cli/backup/selection.js';
+import { bytesCodec } from '../../../src/client/codec.js';
+import { connectionOf } from '../../../src/client/connect-through.js';
+import type { Kv } from '../../../src/client/kv.js';
+import { holdSnapshot, type Snapshot } from '../../../src/client/snapshots/snapshot.js';
+import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
+import type { Defect } from '../../sim/defect.js';
+import { drawShape } from '../../sim/shape.js';
+import { Trace } from '../../sim/trace.js';
+import { World } from '../../sim/world.js';
+import { Stage } from '../../sim/stage.js';
+
+interface Wish {
+  readonly nodes?: number;
+  readonly replication?: number;
+  /** How much later than other runs this one begins. */
+  readonly laterMs?: number;
+  readonly defect?: Defect;
+}
+
+/** Plays a scene on simulated nodes without faults. Anti-entropy does not come between. */
+export function onQuietCluster<T>(
+  { nodes = 3, replication = 3, laterMs = 0, defect }: Wish,
+  scene: (stage: Stage, kv: Kv<string>) => Promise<T>,
+): Promise<T> {
+  const shape = {
+    ...drawShape({ seed: 1, nodes, clients: 1 }),
+    replication,
+    tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0 },
+    disk: { syncMs: 1, readMs: 0.05, walkMs: 0.2, openMs: 20 },
+    skewMs: 0,
+    driftRate: 0,
+    upkeep: { ...DEFAULT_TEMPO, antiEntropyMs: 3_600_000, longestRequestMs: 5_000 },
+  };
+  const world = new World(shape, new Trace(0), [], defect);
+  return world.kernel.run(async () => {
+    const stage = new Stage(world);
+    await stage.sleep(laterMs);
+    for (const node of world.nodes) node.start();
+    await stage.until(() => world.nodes.every(({ node }) => node?.replica.connected));
+    await stage.sleep(2_000);
+    return scene(stage, await stage.connect());
+  });
+}
+
+export function holdOn(kv: object, giveUpMs = 0): Promise<Snapshot> {
+  return holdSnapshot(connectionOf(kv), { timeoutMs: 2_000, giveUpMs, pageSize: 7 });
+}
+
+export function jobFor(kv: Kv<string>, chain: Chain, wish: Partial<RestoreJob>): RestoreJob {
+  return {
+    ...select(chain),
+    kv: kv.withCodec(bytesCodec),
+    others: 'refuse',
+    time: connectionOf(kv),
+    giveUpMs: 20_000,
+    onKeys() {},
+    ...wish,
+  };
+}
+
+export async function restoreInto(kv: Kv<string>, chain: Chain, wish: Partial<RestoreJob> = {}) {
+  const job = jobFor(kv, chain, wish);
+  await checkRestore(job);
+  const tally = new Tally();
+  await restore(job, tally);
+  return tally.counts;
+}
+
+export async function contentsOf(kv: Kv<string>): Promise<Record<string, string>> {
+  const contents: Record<string, string> = {};
+  for await (const { keyText, value } of kv.scan()) contents[keyText] = value;
+  return contents;
+}

@@ -1,0 +1,139 @@
+import { expect, test, vi } from 'vitest';
+import {
+  changesOf,
+  checkRestore,
+  restore,
+  Tally,
+  type RestoreJob,
+} from '../../../cli/backup/restore.js';
+import { asPartlyDone } from '../../../cli/backup/restore-command.js';
+import { selectKeys } from '../../../cli/backup/selection.js';
+import type { Kv } from '../../../src/client/kv.js';
+import { latin1Of } from '../../../src/core/bytes.js';
+import { KvError } from '../../../src/core/errors.js';
+import { reservedKey } from '../../../src/core/reserved-keys.js';
+import { collect } from '../../support/set-access.js';
+import { contentsOf, jobFor, onQuietCluster } from './quiet-cluster.js';
+import { SimBackups } from './sim-backups.js';
+
+const TTL_MS = 60_000;
+
+/** Backs up the key `a`, which expires, and `b`. Then deletes `a`. */
+function withBackup(play: (job: RestoreJob, kv: Kv<string>, expiresAtMs: number) => Promise<void>) {
+  return onQuietCluster({ nodes: 1 }, async (stage, kv) => {
+    const expiresAtMs = stage.wallMs + TTL_MS;
+    await kv.put('a', 'old', { expiresAtMs });
+    await kv.put('b', 'old');
+    const backups = new SimBackups(stage.world);
+    await backups.take(kv);
+    await kv.delete('a');
+    await play(jobFor(kv, backups.chain, {}), kv, expiresAtMs);
+  });
+}
+
+async function countResults(job: RestoreJob): Promise<Tally['counts']> {
+  const tally = new Tally();
+  await restore(job, tally);
+  return tally.counts;
+}
+
+test('a refused put counts as expired only if its value is about to expire', () =>
+  withBackup(async (job, kv, expiresAtMs) => {
+    const restoreAt = (wallMs: number) =>
+      countResults({
+        ...job,
+        time: { nowMs: () => 0, wallMs: () => wallMs, pause: async () => {} },
+      });
+    expect(await restoreAt(expiresAtMs)).toMatchObject({ expired: 1, written: 0 });
+    const put = vi.spyOn(job.kv, 'put').mockRejectedValue(new KvError('INVALID_ARGUMENT', 'bad'));
+    const nearMs = expiresAtMs - 3 * kv.cluster().maxDriftMs;
+    expect(await restoreAt(nearMs)).toMatchObject({ expired: 1, unchanged: 1 });
+    await expect(restoreAt(nearMs - 1)).rejects.toThrow('bad');
+    put.mockRejectedValue(new KvError('NOT_SUPPORTED', 'other'));
+    await expect(restoreAt(nearMs)).rejects.toThrow('other');
+  }));
+
+test('a restore of missing keys keeps one that is written after the scan', () =>
+  withBackup(async (job, kv) => {
+    const cas = job.kv.cas.bind(job.kv);
+    job.kv.cas = (...given) => kv.put('a', 'new').then(() => cas(...given));
+    expect(await countResults({ ...job, others: 'keep' })).toMatchObject({ kept: 1, written: 0 });
+    expect(await kv.get('a')).toBe('new');
+  }));
+
+test('a preview lists a key that differs only in its expiry, and changes nothing', () =>
+  withBackup(async (job, kv) => {
+    await kv.put('b', 'old', { ttlMs: TTL_MS });
+    await kv.put('c', 'new');
+    const onKeys = vi.fn<RestoreJob['onKeys']>();
+    const changes = await collect(changesOf({ ...job, others: 'replace', onKeys }, new Tally()));
+    expect(changes.flat().map((change) => Object.values(change))).toEqual(
+      ['create', 'overwrite', 'delete'].map((kind) => expect.arrayContaining([kind])),
+    );
+    expect(onKeys).toHaveBeenLastCalledWith(2);
+    expect(await contentsOf(kv)).toEqual({ b: 'old', c: 'new' });
+  }));
+
+test('keys and values that the cluster would refuse are found before the first write', () =>
+  withBackup(async (job, kv) => {
+    const cluster = kv.cluster();
+    const check = (to: string, maxValueBytes = 3) => {
+      job.kv.cluster = () => ({
+        ...cluster,
+        limits: { ...cluster.limits, maxKeyBytes: 20, maxValueBytes },
+      });
+      return checkRestore({ ...job, ...selectKeys(job.chain, ['a'], to), others: 'keep' });
+    };
+    expect(await check('k'.repeat(20))).toBe(1);
+    for (const to of ['', 'k'.repeat(21)]) await expect(check(to)).rejects.toThrow('1 to 20 bytes');
+    await expect(check(latin1Of(reservedKey('x')))).rejects.toThrow('store itself');
+    await expect(check('k', 2)).rejects.toThrow('a value of 3 bytes');
+    expect(() => selectKeys(job.chain, ['a', 'b'], 'c')).toThrow('takes one --key');
+  }));
+
+test('a scan that keeps failing is resumed for as long as it makes progress', () =>
+  withBackup(async (job, kv) => {
+    await kv.putMany(['c', 'd', 'e'].map((key) => [key, '']));
+    const scan = job.kv.scan.bind(job.kv);
+    Object.assign(job.kv, {
+      async *scan(range: { gte: Uint8Array }) {
+        const [first] = await collect(scan(range));
+        if (first === undefined) return;
+        yield first;
+        throw new KvError('UNAVAILABLE', 'interrupted');
+      },
+    });
+    expect(await countResults({ ...job, giveUpMs: 100 })).toMatchObject({ unchanged: 1, kept: 3 });
+  }));
+
+test.each([
+  [300, 0, 256],
+  [3, 512 * 1024, 2],
+])('%i keys of %i bytes are compared %i at a time', (length, bytes, batchKeys) =>
+  withBackup(async (job, kv) => {
+    await kv.putMany(Array.from({ length }, (_, at) => [`${at}`, 'x'.repeat(bytes)]));
+    const [first] = await collect(changesOf({ ...job, others: 'replace' }, new Tally()));
+    expect(first).toHaveLength(batchKeys);
+  }),
+);
+
+test.each([
+  ['is refused', 'none', new KvError('FORBIDDEN', 'no')],
+  ['times out', 'unknown', new KvError('TIMED_OUT', 'late', { outcome: 'unknown' })],
+  ['succeeds', 'unknown', undefined],
+])('a forbidden restore whose first write %s has the outcome %s', (_, outcome, first) =>
+  withBackup(async (job, kv) => {
+    await kv.delete('b');
+    const put = job.kv.put.bind(job.kv);
+    vi.spyOn(job.kv, 'put')
+      .mockRejectedValue(new KvError('FORBIDDEN', 'no'))
+      .mockImplementationOnce(first ? () => Promise.reject(first) : put);
+    const tally = new Tally();
+    const failure = await restore(job, tally).catch((error: unknown) => asPartlyDone(error, tally));
+    expect(failure).toMatchObject({
+      code: 'FORBIDDEN',
+      outcome,
+      advice: expect.not.stringContaining('same command'),
+    });
+  }),
+);

@@ -1,0 +1,203 @@
+import { backUp, type BackupJob } from '../../../cli/backup/back-up.js';
+import { openChain, readChain, removeOldChains, type Chain } from '../../../cli/backup/chain.js';
+import type { Line } from '../../../cli/backup/file-format.js';
+import { keyOf } from '../../../cli/backup/key-merge.js';
+import { CommandFailure } from '../../../cli/failure.js';
+import { jsonToBytes } from '../../../cli/output/byte-text.js';
+import { bytesCodec } from '../../../src/client/codec.js';
+import type { Kv } from '../../../src/client/kv.js';
+import type { Snapshot } from '../../../src/client/snapshots/snapshot.js';
+import { KvError } from '../../../src/core/errors.js';
+import { formatVersion } from '../../../src/core/records/version.js';
+import { checkBackup, type Saved, type Taken } from '../../sim/check/backups.js';
+import type { Evidence, Violation } from '../../sim/check/evidence.js';
+import type { Defect } from '../../sim/defect.js';
+import type { History } from '../../sim/history.js';
+import { tokenOf } from '../../sim/recorded-client.js';
+import { createStream } from '../../sim/seed.js';
+import type { World } from '../../sim/world.js';
+import { connectTo } from '../watch/sim-watcher.js';
+import { MemoryFolder } from './memory-folder.js';
+import { holdOn, onQuietCluster, restoreInto } from './quiet-cluster.js';
+import type { Law } from '../../sim/check/laws.js';
+import { latin1Of } from '../../../src/core/bytes.js';
+
+/** Also wraps what `kvctl` works with. */
+export interface BackupDefect extends Defect {
+  snapshot?(snapshot: Snapshot): Snapshot;
+  chain?(chain: Chain): Chain;
+  target?(kv: Kv<Uint8Array>, lines: readonly Line[]): Kv<Uint8Array>;
+}
+
+const KILLED = new Error('kvctl was killed');
+const DONE_WITHIN_MS = 60_000;
+
+/** Makes backups of a simulated cluster with the code of `kvctl`, and keeps what the laws need. */
+export class SimBackups {
+  readonly folder = new MemoryFolder();
+  readonly taken: Taken[] = [];
+  chain: Chain = [];
+  /** How many values the cluster has sent. */
+  fetched = 0;
+  #lines: Line[] = [];
+  readonly #violations: Violation[] = [];
+
+  constructor(
+    private readonly world: World,
+    private readonly defect?: BackupDefect,
+  ) {}
+
+  /** Makes one backup after another, and kills some. Resolves when one is done after the healing. */
+  async run(): Promise<void> {
+    const { world } = this;
+    const { kernel } = world;
+    const stream = createStream(world.shape.seed, 'backups');
+    const kv = await connectTo(world, 'backup', (link, ...call) => link.page(...call));
+    const isHealed = (): boolean => kernel.nowMs >= world.healedMs;
+    const onKeys = async (): Promise<void> => {
+      if (isHealed()) return;
+      if (stream.chance(0.03)) throw KILLED;
+      await kernel.sleep(stream.exponential(40));
+    };
+    for (;;) {
+      try {
+        await this.take(kv, { onKeys });
+        if (isHealed()) break;
+      } catch (error) {
+        const isOfClocks = error instanceof CommandFailure && !world.clocksSane;
+        if (error !== KILLED && !isOfClocks && !(error instanceof KvError && error.retryable)) {
+          world.problem(`a backup failed: ${String(error)}`);
+        }
+        // A file may be from the future, and a damaged record without a copy stays damaged.
+        if (isHealed() && (isOfClocks || world.isAbstaining())) break;
+        if (kernel.nowMs > world.healedMs + DONE_WITHIN_MS) {
+          world.problem(`no backup succeeds after the healing: ${String(error)}`);
+          break;
+        }
+        await kernel.sleep(stream.between(100, 500));
+      }
+    }
+    await kv.close();
+  }
+
+  async take(
+    kv: Kv<string>,
+    wish: Partial<BackupJob> & { onHeld?: () => Promise<unknown> } = {},
+  ): Promise<void> {
+    const { folder, defect } = this;
+    const scanned = new Map<string, string>();
+    const again = new Map<string, string>();
+    const { name, header } = await backUp({
+      folder,
+      origin: { cluster: 'simulated', identity: '', prefix: '' },
+      fullEvery: 4,
+      pieceCharacters: 200,
+      note() {},
+      async onKeys() {},
+      hold: async () => {
+        scanned.clear();
+        again.clear();
+        const held = await holdOn(kv, 1_000);
+        await wish.onHeld?.();
+        const snapshot = this.#tapped(held, scanned, again);
+        return defect?.snapshot?.(snapshot) ?? snapshot;
+      },
+      ...wish,
+    });
+    await removeOldChains(folder, 1);
+    this.chain = await openChain(folder, name);
+    this.#lines = [];
+    try {
+      for await (const lines of readChain(defect?.chain?.(this.chain) ?? this.chain))
+        this.#lines.push(...lines);
+    } catch (error) {
+      this.#broken('backup-chain', '', String(error));
+    }
+    const saved = new Map(this.#lines.map((line) => [line.name, savedOf(line)]));
+    // Two majorities may differ in writes that no majority had. The chain may follow either.
+    for (const [key, version] of again) {
+      if (version === '' && !saved.has(key)) scanned.delete(key);
+      else if (version === saved.get(key)?.version) scanned.set(key, version);
+    }
+    this.taken.push({ momentMs: Date.parse(header.at), scanned, saved });
+  }
+
+  /** The laws of snapshots and backups. Call it after the run. */
+  async judge(history: History, evidence: Evidence): Promise<Violation[]> {
+    const last = this.taken.at(-1);
+    if (last !== undefined)
+      await this.#restore(last).catch((error: unknown) =>
+        this.#broken('restore-equal', '', String(error)),
+      );
+    return [
+      ...this.taken.flatMap((one) => checkBackup(one, history, evidence)),
+      ...this.#violations,
+    ];
+  }
+
+  /** Notes what the cluster sends in the first scan, and in ranges that are read again. */
+  #tapped(held: Snapshot, scanned: Map<string, string>, again: Map<string, string>): Snapshot {
+    const count = (): number => this.fetched++;
+    let scans = 0;
+    return {
+      ...held,
+      async *scan(gte, lt, valuesAfterMs) {
+        const versions = scans++ === 0 ? scanned : again;
+        for (const name of scanned.keys())
+          if (name >= latin1Of(gte) && name < latin1Of(lt)) again.set(name, '');
+        for await (const entries of held.scan(gte, lt, valuesAfterMs)) {
+          for (const { key, version, value } of entries) {
+            versions.set(latin1Of(key), formatVersion(version));
+            if (value !== undefined) count();
+          }
+          yield entries;
+        }
+      },
+    };
+  }
+
+  /** Into a cluster of another shape, in which each key has been written or deleted since. */
+  #restore({ scanned }: Taken): Promise<void> {
+    const { shape, kernel } = this.world;
+    const stream = createStream(shape.seed, 'restore');
+    const nodes = stream.pick([1, 2, 3, 4].filter((count) => count !== shape.nodes));
+    const wish = { nodes, replication: stream.pick([1, 2, 3]), laterMs: kernel.nowMs };
+    return onQuietCluster(wish, async (stage, kv) => {
+      const lasts = ({ expiresAt }: Line) =>
+        expiresAt === undefined || Date.parse(expiresAt) > stage.wallMs + DONE_WITHIN_MS;
+      // A restore refuses a backup that has no key to put.
+      if (!this.#lines.some(lasts)) return;
+      const bytes = kv.withCodec(bytesCodec);
+      const names = new Set(this.taken.flatMap((one) => [...one.scanned.keys()]));
+      await Promise.all(
+        [...names]
+          .map(keyOf)
+          .map((key) => (stream.chance(0.5) ? kv.put(key, 'since') : kv.delete(key))),
+      );
+      const target = this.defect?.target?.(bytes, this.#lines) ?? bytes;
+      await restoreInto(kv, this.chain, { kv: target, others: 'replace' });
+      const { written } = await restoreInto(kv, this.chain);
+      if (written > 0) this.#broken('restore-equal', '', 'a second restore has written');
+      const found = new Map<string, string>();
+      for await (const { key, value, expiresAtMs } of bytes.scan()) {
+        found.set(latin1Of(key), `${latin1Of(value)} ${expiresAtMs ?? Infinity}`);
+        if (!scanned.has(latin1Of(key)))
+          this.#broken('restore-equal', latin1Of(key), 'a deleted key is back');
+      }
+      for (const { name, value, expiresAt } of this.#lines) {
+        const endMs = expiresAt === undefined ? Infinity : Date.parse(expiresAt);
+        const expected = `${latin1Of(jsonToBytes(value) as Uint8Array)} ${endMs}`;
+        if (endMs > stage.wallMs && found.get(name) !== expected)
+          this.#broken('restore-equal', name, 'it differs');
+      }
+    });
+  }
+
+  #broken(law: Law, key: string, problem: string): void {
+    this.#violations.push({ law, key, problem, entries: [] });
+  }
+}
+
+function savedOf({ version, value }: Line): Saved {
+  return { version, value: tokenOf(Buffer.from(jsonToBytes(value) as Uint8Array).toString()) };
+}

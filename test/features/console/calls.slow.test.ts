@@ -1,0 +1,292 @@
+import fc from 'fast-check';
+import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
+import { StalenessProbe } from '../../../cli/bench/staleness.js';
+import { readEvents, type KnownEvents } from '../../../cli/observe/events.js';
+import { reportNodes, withNode } from '../../../cli/output/node-reports.js';
+import type { KeyPage, SeenValue, Staleness } from '../../../cli/ui/api.js';
+import { ClusterWatch } from '../../../cli/ui/cluster-watch.js';
+import { listKeys } from '../../../cli/ui/key-list.js';
+import { putKey } from '../../../cli/ui/key-requests.js';
+import { fromTyped, KEY_TEXT, keyBytes, keyText, typedOf } from '../../../cli/ui/key-text.js';
+import { Explanation } from '../../../src/coordinator/explain.js';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import type { Consistency } from '../../../src/core/quorums/consistency.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { connect, type Kv } from '../../../src/index.js';
+import { eventually } from '../../support/processes.js';
+import { kvctl, startStage, type Stage } from '../../support/observed-cluster.js';
+import { openConsole, type ConsoleClient } from './console-client.js';
+
+const PATIENT = { timeout: 30_000 };
+
+let stage: Stage;
+let ui: ConsoleClient;
+let kv: Kv<string>;
+
+beforeAll(async () => {
+  stage = await startStage();
+  ui = await openConsole(stage.settings);
+  kv = await connect({ endpoints: stage.endpoints, consistency: 'ALL', timeoutMs: 20_000 });
+});
+
+afterAll(async () => {
+  await kv.close();
+  await ui[Symbol.asyncDispose]();
+  await stage[Symbol.asyncDispose]();
+});
+
+const put = (key: string, value: string, seen: SeenValue, level: Consistency, via = '') =>
+  ui.call('put', { key, seen, level, via, base64: btoa(value), ttl: '' });
+const list = (prefix: string, from = '') => ui.call('keys', { prefix, from, via: '' });
+
+async function pagesOf(prefix: string): Promise<KeyPage[]> {
+  const pages = [await list(prefix)];
+  for (let next; (next = pages.at(-1)?.next);) pages.push(await list(prefix, next));
+  return pages;
+}
+
+test('every key has one text, which leads back to it', () => {
+  const law = fc.property(fc.uint8Array(), (key) => {
+    expect(keyText(key)).toMatch(KEY_TEXT);
+    expect(keyBytes(keyText(key))).toEqual(key);
+  });
+  fc.assert(law, { seed: 1 });
+});
+
+test('every key can be read and typed, and text stays as it is', () => {
+  const parts = [
+    '\\',
+    'x',
+    '5c',
+    'F',
+    '%',
+    'é',
+    '😀',
+    '\n',
+    '\u202e',
+    [0xff],
+    [0xc3],
+    [0xed, 0xa0, 0x80],
+  ];
+  const law = fc.property(fc.array(fc.constantFrom(...parts)), (some) => {
+    const key = keyText(Buffer.concat(some.map((part) => Buffer.from(part))));
+    expect(fromTyped(typedOf(key))).toBe(key);
+  });
+  fc.assert(law, { seed: 1, numRuns: 500 });
+  expect(typedOf(keyText(Buffer.from([...Buffer.from('é 5% a\\b\n'), 0xff])))).toBe(
+    'é 5% a\\b\\x0a\\xff',
+  );
+});
+
+test.each([
+  ['a b', 'a b'],
+  [' a  b ', '\\x20a\\x20\\x20b\\x20'],
+  ['a /b/ c', 'a\\x20/b/\\x20c'],
+  ['a\u00a0b\u200b', 'a\\xc2\\xa0b\\xe2\\x80\\x8b'],
+])('blanks that could be overlooked are shown as bytes: %j', (name, shown) => {
+  const key = keyText(Buffer.from(name));
+  expect([typedOf(key), fromTyped(shown)]).toEqual([shown, key]);
+});
+
+test('the pages of a prefix show each key and each folder once, in order', async () => {
+  const names = Array.from({ length: 120 }, (_, at) => String(100 + at));
+  const folders = names.slice(0, 20);
+  const inFolders = folders.flatMap((name) => names.slice(0, 55).map((key) => `${name}/${key}`));
+  await kv.putMany([...names, ...inFolders].map((key) => [`list/${key}`, '']));
+  await kv.put('list0', 'beyond the prefix');
+  const pages = await pagesOf('list/');
+  expect(pages.flatMap(({ rows }) => rows.map(({ key }) => key.slice(5)))).toEqual(
+    [...names, ...folders.map((name) => `${name}/`)].sort(),
+  );
+  expect(Math.max(...pages.map(({ rows }) => rows.length))).toBe(50);
+});
+
+test('the pages lead past a long run of deleted keys', async () => {
+  const gone = Array.from({ length: 1_000 }, (_, at) => `gone/b${at}`);
+  await kv.putMany([
+    ['gone/a', ''],
+    ['gone/c', ''],
+  ]);
+  await Promise.all(gone.map((key) => kv.delete(key)));
+  const watch = new ClusterWatch(stage.settings);
+  const page = (from = '') => listKeys(watch, { prefix: 'gone/', from, via: '' }, 1);
+  const pages = [await page()];
+  for (let next; pages.length < 50 && (next = pages.at(-1)?.next);) pages.push(await page(next));
+  expect(pages.length).toBeGreaterThan(1);
+  expect(pages.flatMap(({ rows }) => rows.map(({ key }) => key.slice(5)))).toEqual(['a', 'c']);
+});
+
+test('a save keeps the moment of expiry, unless it is given another', async () => {
+  const key = 'brief';
+  const held = () => ui.call('value', { key, node: 'n1' });
+  const save = async (ttl: string, expiresAtMs?: number) => {
+    const { base64, ...seen } = await held();
+    const was = { ...seen, ...(expiresAtMs && { expiresAtMs }) };
+    await ui.call('put', { key, seen: was, base64, ttl, level: 'ALL', via: '' });
+    return (await held()).expiresAtMs;
+  };
+  await kv.put(key, 'x', { ttlMs: 3_600_000 });
+  const soonMs = Date.now() + 600_000;
+  expect(Math.abs(((await save('', soonMs)) ?? 0) - soonMs)).toBeLessThan(30_000);
+  await expect(save('', Date.now() - 1)).rejects.toThrow('has expired meanwhile');
+  expect(await save('1d')).toBeGreaterThan(Date.now() + 3_600_000);
+  expect(await save('never')).toBeUndefined();
+});
+
+test('a value that expires while it is edited can be saved at LINEARIZABLE', async () => {
+  await kv.put('over', 'x', { ttlMs: 500 });
+  await eventually('it has expired', async () => (await kv.get('over')) === undefined);
+  const { version } = await ui.call('value', { key: 'over', node: 'n1' });
+  const seen = { found: true, version };
+  expect(await put('over', 'y', seen, 'LINEARIZABLE')).not.toHaveProperty('failure');
+});
+
+test('the log is read on from its last line', async () => {
+  const look = await reportNodes(stage.settings);
+  const known: KnownEvents = new Map();
+  const first = await readEvents(stage.settings, look, known);
+  const second = await readEvents(stage.settings, look, known);
+  expect(second).toEqual(expect.arrayContaining(first));
+  expect(new Set(second.map(({ node, sequence }) => `${node} ${sequence}`)).size).toBe(
+    second.length,
+  );
+  const { events } = await withNode(stage.endpoints[0] ?? '', stage.settings, (node) =>
+    node.events(1),
+  );
+  expect(events[0]?.sequence).toBe(2);
+});
+
+describe.each(['ONE', 'ALL', 'LINEARIZABLE'] as const)('at %s', (level) => {
+  test('a write replaces only the version that was seen', async () => {
+    const key = `seen/${level}`;
+    const look = async () => {
+      const { version } = await ui.call('value', { key, node: 'n1' });
+      return { found: true, version };
+    };
+    const conflict = { code: 'CONFLICT', outcome: 'none' };
+    await kv.put(key, 'first');
+    await expect(put(key, 'blind', { found: false }, level)).rejects.toMatchObject(conflict);
+    const seen = await look();
+    await kv.put(key, 'second');
+    await expect(put(key, 'late', seen, level)).rejects.toMatchObject(conflict);
+    await expect(ui.call('delete', { key, seen, level, via: '' })).rejects.toMatchObject(conflict);
+    expect(await kv.get(key)).toBe('second');
+    expect(await put(key, 'third', await look(), level)).not.toHaveProperty('failure');
+    expect(await kv.get(key)).toBe('third');
+    expect(await put(key, 'fourth', await look(), level)).not.toHaveProperty('failure');
+    expect(await kv.get(key)).toBe('fourth');
+  });
+});
+
+test('a receipt tells how fast each replica was, and its trace spans all nodes', async () => {
+  const { receipt, traceId = '' } = await put('timed', 'x', { found: false }, 'ALL');
+  const timed = { result: 'ok', tookMs: expect.any(Number) as number };
+  expect(receipt?.replicas).toEqual(['n1', 'n2', 'n3'].map((node) => ({ node, ...timed })));
+  const { rows } = await ui.call('trace', { id: traceId });
+  expect(new Set(rows.map(({ node }) => node)).size).toBe(3);
+});
+
+test('bench --staleness finds no stale read where the levels overlap, and leaves no key', async () => {
+  const { code, stdout } = await kvctl(
+    stage.endpoints,
+    'bench --staleness --seconds 1 --prefix p/ -o json',
+  );
+  expect(code).toBe(0);
+  const { pairs } = JSON.parse(stdout) as Staleness;
+  const mayBeStale = pairs.filter(({ overlaps }) => !overlaps);
+  expect(mayBeStale.map(({ write, read }) => `${write} ${read}`)).toEqual([
+    'ONE ONE',
+    'ONE QUORUM',
+    'ONE LINEARIZABLE',
+    'QUORUM ONE',
+    'LINEARIZABLE ONE',
+  ]);
+  const promised = pairs.filter(({ overlaps }) => overlaps).flatMap(({ after }) => after);
+  expect(promised.filter(({ stale }) => stale > 0)).toEqual([]);
+  expect(await kv.scan({ prefix: 'p/' })[Symbol.asyncIterator]().next()).toMatchObject({
+    done: true,
+  });
+  expect(await kvctl(stage.endpoints, 'bench --staleness --rate 5')).toMatchObject({ code: 2 });
+});
+
+describe('while n3 is cut off', () => {
+  beforeAll(() => {
+    stage.nodes[2].inject({ dropTo: ['n1', 'n2'], dropFrom: ['n1', 'n2'] });
+    for (const node of stage.nodes.slice(0, 2)) node.inject({ dropTo: ['n3'], dropFrom: ['n3'] });
+  });
+
+  test('the very next look shows the cut, as one finding', async () => {
+    await ui.call('stopProbe', {});
+    const { verdict, findings, nodes } = await ui.call('cluster', {});
+    expect(verdict).toContain('2 of 3 replicas');
+    expect(findings.filter(({ fails }) => fails)).toMatchObject([
+      {
+        sentence: 'n3 is cut off from n1 and n2.',
+        advice: expect.stringContaining('injected') as string,
+      },
+    ]);
+    expect(nodes.map(({ links }) => Object.keys(links))).toEqual([['n2'], ['n1'], []]);
+    expect(nodes[2]?.faults).toEqual(['cut off from n1 and n2']);
+  });
+
+  test('the copies of both sides are shown, and their partition differs', async () => {
+    const { version } = await put('split', 'majority', { found: false }, 'QUORUM', 'n1');
+    await expect(put('split', 'blind', { found: false }, 'ONE', 'n3')).rejects.toThrow('exists');
+    await put('split', 'minority', { found: true, version: version?.text }, 'ONE', 'n3');
+    // A copy that is read late is shown as unknown, until the page asks again.
+    await expect
+      .poll(() => ui.call('copies', { key: 'split' }), PATIENT)
+      .toMatchObject({
+        differ: true,
+        why: 'The highest version wins: the value on n3.',
+        copies: [{ wins: false }, { wins: false }, { wins: true, node: 'n3' }],
+      });
+    const partition = partitionOf(hash32(Buffer.from('split')));
+    await expect
+      .poll(async () => (await ui.call('cluster', {})).partitions[partition], PATIENT)
+      .toMatchObject({ state: 'differs', groups: [['n1', 'n2'], ['n3']], silent: [] });
+  });
+
+  test('a machine that pauses while the copies are read causes no error', async () => {
+    vi.spyOn(Explanation.prototype, 'start').mockImplementationOnce(function (this: Explanation) {
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 700);
+      vi.restoreAllMocks();
+      this.start();
+    });
+    const { copies } = await ui.call('copies', { key: 'split' });
+    expect(copies.map(({ node }) => node)).toEqual(['n1', 'n2', 'n3']);
+  });
+
+  test('a write is refused also if only a replica that is behind answers the console', async () => {
+    await put('hidden', 'theirs', { found: false }, 'QUORUM', 'n1');
+    const watch = new ClusterWatch(stage.settings);
+    const look = await watch.look();
+    const nodes = look.nodes.map((node) =>
+      node.id === 'n3' ? node : { ...node, report: undefined },
+    );
+    watch.recent = () => Promise.resolve({ ...look, nodes });
+    const blind = { key: 'hidden', seen: { found: false }, base64: '', ttl: '' };
+    await expect(putKey(watch, { ...blind, level: 'QUORUM', via: 'n1' })).rejects.toThrow('exists');
+  });
+
+  test('the probe finds stale reads at ONE, and counts what fails', async () => {
+    for (const { running } of stage.nodes) {
+      const isNoticed = async () =>
+        (await running.status()).peers.some(({ state }) => state !== 'connected');
+      await eventually('the cut is noticed', isNoticed);
+    }
+    const probe = new StalenessProbe(stage.settings, await reportNodes(stage.settings), 'q/', 60);
+    const running = probe.run();
+    const pair = (write: Consistency) => probe.result().pairs.find((each) => each.write === write);
+    await expect.poll(() => pair('ONE')?.after.some(({ stale }) => stale > 0), PATIENT).toBe(true);
+    await expect.poll(() => pair('ALL')?.errors, PATIENT).toHaveProperty('NO_QUORUM');
+    probe.stop();
+    await running;
+    for (const via of ['n1', 'n3']) {
+      expect(await ui.call('keys', { prefix: 'q/', from: '', via })).toMatchObject({
+        via,
+        rows: [],
+      });
+    }
+  });
+});

@@ -1,0 +1,119 @@
+import { execFile } from 'node:child_process';
+import { once } from 'node:events';
+import { expect, onTestFinished, test } from 'vitest';
+import { kvctl, startStage } from '../../support/observed-cluster.js';
+import { eventually, KVCTL, ProcessCluster } from '../../support/processes.js';
+import { SecureNodes } from '../../support/secure-nodes.js';
+
+test('ok-to-stop refuses during a one-way cut, and waits until it has healed', async () => {
+  await using stage = await startStage();
+  const ask = (words: string) =>
+    kvctl(stage.endpoints, `cluster ok-to-stop --timeout 20s ${words}`);
+  expect((await ask('n9')).code).toBe(2);
+  expect((await ask('n1 n2 --wait 1h')).code).toBe(4);
+  stage.nodes[1].inject({ dropTo: ['n3'] });
+  const refused = await ask('n1 --wait 100ms -o json');
+  expect(refused.code).toBe(5);
+  expect(JSON.parse(refused.stdout)).toMatchObject({ ok: false, answer: 'not-now', nodes: ['n1'] });
+
+  const words = `cluster ok-to-stop n1 --wait 1m --endpoints ${stage.endpoints.join()}`;
+  const waiting = execFile(process.execPath, [KVCTL, ...words.split(' ')]);
+  onTestFinished(() => void waiting.kill());
+  const exited = once(waiting, 'exit');
+  let notes = '';
+  waiting.stderr?.on('data', (text: string) => (notes += text));
+  await eventually('it says why it waits', () => notes.includes('has no two-way connection'));
+  stage.nodes[1].inject({ dropTo: [] });
+  expect(await exited).toEqual([0, null]);
+});
+
+test('a reader and a node itself may ask ok-to-stop', async () => {
+  await using nodes = await SecureNodes.start(3);
+  const reader = nodes.write('reader', await nodes.ca.identity('reader', 'hook'));
+  for (const identity of [reader, nodes.fileOf('n1')]) {
+    const words = `--identity ${identity} cluster ok-to-stop n1 --wait 30s`;
+    expect(await kvctl(nodes.endpoints, words)).toMatchObject({
+      code: 0,
+      stdout: 'n1 can be stopped: all keys stay available at QUORUM.\n',
+    });
+  }
+});
+
+test('prepare-stop works with the identity of the node, and not with that of a reader', async () => {
+  await using nodes = await SecureNodes.start(3);
+  const reader = nodes.write('reader', await nodes.ca.identity('reader', 'hook'));
+  const askAs = (identity: string) =>
+    kvctl(nodes.endpoints, `--identity ${identity} cluster prepare-stop ${nodes.endpoints[0]}`);
+  expect((await askAs(nodes.fileOf('n1'))).code).toBe(0);
+  expect((await askAs(reader)).code).toBe(7);
+});
+
+test('prepare-stop holds back a second node, but not the shutdown of the whole cluster', async () => {
+  await using cluster = await ProcessCluster.start(3);
+  const ask = (words: string) =>
+    kvctl(cluster.endpoints, `cluster prepare-stop --timeout 20s ${words}`);
+  expect((await ask('n9')).code).toBe(2);
+  expect((await ask('n1')).stdout).toBe('n1 can be stopped: all keys stay available at QUORUM.\n');
+  await cluster.node('n1').stop();
+  expect(await ask('n1')).toMatchObject({
+    code: 5,
+    stderr: expect.stringContaining('is not running'),
+  });
+
+  const waiting = execFile(process.execPath, [
+    KVCTL,
+    'cluster',
+    'prepare-stop',
+    cluster.node('n2').endpoint,
+  ]);
+  onTestFinished(() => void waiting.kill());
+  let notes = '';
+  waiting.stderr?.on('data', (text: string) => (notes += text));
+  await eventually('it says why it waits', () => notes.includes('n1 does not answer'));
+  waiting.kill('SIGINT');
+  expect(await once(waiting, 'exit')).toEqual([130, null]);
+  // Callers that gave up must not look like a shutdown to the next one.
+  for (const id of ['n3', 'n2']) expect((await ask(`${id} --wait 0`)).code).toBe(5);
+
+  const terminate = async (id: string): Promise<void> => {
+    expect((await ask(id)).stdout).toContain('no other member is staying up');
+    await cluster.node(id).stop();
+  };
+  await Promise.all(['n2', 'n3'].map(terminate));
+});
+
+test('prepare-stop keeps asking a node that is slow to respond', async () => {
+  await using cluster = await ProcessCluster.start(1);
+  const n1 = cluster.node('n1');
+  n1.signal('SIGSTOP');
+  const words = ['cluster', 'prepare-stop', n1.endpoint, '--timeout', '1s'];
+  const waiting = execFile(process.execPath, [KVCTL, ...words]);
+  onTestFinished(() => void waiting.kill());
+  let notes = '';
+  waiting.stderr?.on('data', (text: string) => (notes += text));
+  await eventually('a call has timed out', () => notes.includes('waiting: '));
+  n1.signal('SIGCONT');
+  expect(await once(waiting, 'exit')).toEqual([0, null]);
+});
+
+test('a removal is previewed, and doctor and the log then report the layout and ignored settings', async () => {
+  await using cluster = await ProcessCluster.start(3);
+  const run = (words: string) => kvctl(cluster.endpoints, `--timeout 20s ${words}`);
+  await eventually('members can change', async () => (await run('cluster abort')).code === 0);
+  expect((await run('cluster status')).stdout).toMatch(/LINEARIZABLE +any +100 % +100 % +100 %/);
+  expect((await run('cluster remove n3')).stderr).toMatch(
+    /LINEARIZABLE +any +100 % +100 % -> 0 %.*n3 +256 -> 0.*only 2 replicas.*n3 leaves/s,
+  );
+  expect((await run('cluster ok-to-stop n3 --wait 30s')).code).toBe(0);
+  expect((await run(`cluster prepare-stop ${cluster.node('n3').endpoint}`)).code).toBe(0);
+
+  const n1 = cluster.node('n1');
+  await n1.stop();
+  n1.launch('exec "$@" --replication 5');
+  await eventually('n1 has restarted', () => /cluster replication 5.*node\.started/s.test(n1.log));
+  const { stdout, stderr } = await run('doctor');
+  expect(stdout).toMatch(/only 2 replicas.*On n1, --replication 5 has no effect/s);
+  // n2 still has the settings that the cluster was created with, which is only a note.
+  expect(stderr).toMatch(/On n2, --members n3=.* n3 is not a member/);
+  expect((await run('doctor --accept-layout')).stdout).not.toContain('only 2 replicas');
+});

@@ -1,0 +1,46 @@
+import { expect, test } from 'vitest';
+import { servedShare } from '../../../src/core/cluster/fault-tolerance.js';
+import { partitionOf, PARTITIONS } from '../../../src/core/cluster/placement.js';
+import { CONSISTENCY_LEVELS, isLocal } from '../../../src/core/quorums/consistency.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { onChangeStage } from '../membership/change-stage.js';
+
+function oneKeyPerPartition(prefix: string): string[] {
+  const keys = new Map<number, string>();
+  for (let n = 0; keys.size < PARTITIONS; n++)
+    keys.set(partitionOf(hash32(Buffer.from(`${prefix}/${n}`))), `${prefix}/${n}`);
+  return [...keys.values()];
+}
+
+test.each([
+  ['a b c', 1, ['n3']],
+  ['a a b b', 3, ['n3', 'n4']],
+  ['a b c d', 3, []],
+  ['a a a a a', 4, ['n1', 'n2']],
+  ['a a a b b b', 3, ['n2']],
+  ['a a a b b b', 6, ['n1', 'n4', 'n5']],
+])(
+  'zones %s, %i replicas, %j down: exactly the predicted share of requests succeeds',
+  (layout, replication, down) => {
+    const zones = layout.split(' ');
+    return onChangeStage({ zones, replication, spares: 0 }, async (stage) => {
+      await stage.sleep(2_000);
+      const kv = await stage.connect();
+      for (const id of down) stage.machine(id).crash(true);
+      await stage.sleep(5_000);
+      for (const level of CONSISTENCY_LEVELS) {
+        for (const zone of isLocal(level) ? new Set(zones) : ['a']) {
+          const options = { consistency: level, zone, timeoutMs: 100 };
+          const shareOf = async (request: (key: string) => Promise<unknown>): Promise<number> => {
+            const results = await Promise.allSettled(oneKeyPerPartition(level + zone).map(request));
+            return results.filter(({ status }) => status === 'fulfilled').length / PARTITIONS;
+          };
+          const puts = await shareOf((key) => kv.put(key, 'value', options));
+          const gets = await shareOf((key) => kv.get(key, options));
+          const share = servedShare(stage.world.members.layout.placement, down, { level, zone });
+          expect({ level, zone, puts, gets }).toEqual({ level, zone, puts: share, gets: share });
+        }
+      }
+    });
+  },
+);

@@ -1,0 +1,71 @@
+import { expect, test } from 'vitest';
+import { withNode } from '../../../cli/output/node-reports.js';
+import { waitForTurn } from '../../../cli/tolerance/prepare-stop.js';
+import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { STOP_INTENT_TTL_MS, StopAnnouncement } from '../../../src/node/stop-announcement.js';
+import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
+import { startStage, type Stage } from '../../support/observed-cluster.js';
+import { eventually } from '../../support/processes.js';
+
+type StageNode = Stage['nodes'][number];
+
+function prepareStop({ settings }: Stage, { running }: StageNode, waitMs: number) {
+  return withNode(running.endpoint, settings, (node) =>
+    waitForTurn(node, { ...settings, output: 'json' }, waitMs),
+  );
+}
+
+test('two nodes that both find it safe to stop take turns', async () => {
+  await using stage = await startStage();
+  const { settings } = stage;
+  const [n1, n2] = stage.nodes;
+  const claimants = new Set<StageNode>();
+  const granted: StageNode[] = [];
+  const ask = async (node: StageNode, client: UnaryClient): Promise<void> => {
+    // Neither announcement arrives until both callers have passed their first check.
+    const announceStop: UnaryClient['announceStop'] = async (intent) => {
+      if (intent === 'stopping') {
+        claimants.add(node);
+        await eventually('both claim the turn', () => claimants.size === 2);
+      }
+      return client.announceStop(intent);
+    };
+    await waitForTurn({ ...client, announceStop }, { ...settings, output: 'json' }, Infinity);
+    granted.push(node);
+  };
+  const calls = [n1, n2].map((node) =>
+    withNode(node.running.endpoint, settings, (client) => ask(node, client)),
+  );
+  await Promise.race(calls);
+  const [first, second] = granted[0] === n1 ? [n1, n2] : [n2, n1];
+  await first.running.stop();
+  await eventually(
+    'the second waits',
+    async () => (await second.running.status()).conditions?.stopIntent === 'waiting',
+  );
+  expect(granted).toHaveLength(1);
+  await first.start();
+  await Promise.all(calls);
+});
+
+test('a node that cannot finish its rebuild may stop, but its source may not', async () => {
+  await using stage = await startStage();
+  const [n1, n2, n3] = stage.nodes;
+  await Promise.all([n1.running.stop(), n3.running.stop()]);
+  n1.disk = memoryStoreOpener();
+  await n1.start();
+  expect((await prepareStop(stage, n2, 0)).answer).toBe('not-now');
+  expect((await prepareStop(stage, n1, 0)).answer).toBe('yes');
+});
+
+test('an announcement expires unless it is renewed', () => {
+  let nowMs = 0;
+  const announcement = new StopAnnouncement({ monotonicMs: () => nowMs });
+  expect(announcement.replace('waiting')).toBe('none');
+  nowMs += STOP_INTENT_TTL_MS - 1;
+  expect(announcement.replace('stopping')).toBe('waiting');
+  nowMs += STOP_INTENT_TTL_MS - 1;
+  expect(announcement.intent).toBe('stopping');
+  nowMs += 1;
+  expect(announcement.replace('stopping')).toBe('none');
+});

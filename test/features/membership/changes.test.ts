@@ -1,0 +1,174 @@
+import { expect, test } from 'vitest';
+import { allPartitions } from '../../../src/core/cluster/partition-set.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
+import { whyNotAtomic } from './atomic-register.js';
+import { adding, onChangeStage, removing, replacing } from './change-stage.js';
+import { RULES } from './rules.js';
+
+test.each(RULES)('$says', async (rule) => {
+  await expect(onChangeStage(rule, rule.scene)).resolves.toBeUndefined();
+});
+
+test('no request fails while one node grows to three, and the first two leave', () =>
+  onChangeStage({ zones: ['a'] }, async (stage) => {
+    const kv = await stage.connect();
+    const done = new AbortController();
+    const load = (['ONE', 'QUORUM', 'ALL', 'LINEARIZABLE'] as const).map(async (consistency) => {
+      let count = 0;
+      for (; !done.signal.aborted; await stage.sleep(10))
+        await kv.put(consistency, String(++count), { consistency });
+      expect(await kv.get(consistency)).toBe(String(count));
+    });
+    await stage.change(adding('n2 n3'));
+    await stage.change(removing('n1'));
+    await stage.change(removing('n2'), 'n2');
+    done.abort();
+    await Promise.all(load);
+    await stage.until(() => stage.node('n1').replica.trees.totals().records === 0);
+  }));
+
+test('a change waits for a dead member, refuses another change, and can be aborted', () =>
+  onChangeStage({}, async (stage) => {
+    stage.machine('n3').crash(true);
+    const begun = await stage.begin(adding('n4'));
+    await stage.sleep(5_000);
+    expect(await stage.node('n2').members.progress()).toMatchObject({
+      step: 'copying',
+      waits: expect.arrayContaining([
+        { node: 'n3', reason: 'it does not answer', silent: true },
+      ]) as unknown,
+    });
+    expect(await stage.begin(adding('n4'), 'n2')).toEqual(begun);
+    await expect(stage.begin(adding('n5'))).rejects.toThrow(
+      'another change is in progress: n4 joins',
+    );
+    await stage.change({ kind: 'abort', absent: [] });
+    expect(idsOf(stage.list.members)).toEqual(['n1', 'n2', 'n3']);
+  }));
+
+test('one node of three goes on after a rescue, and a lost one that returns keeps its data', () =>
+  onChangeStage({}, async (stage) => {
+    const kv = await stage.connect();
+    const rescue = { kind: 'rescue', lost: ['n2', 'n3'], absent: [] } as const;
+    await kv.put('key', 'before', { consistency: 'ALL' });
+    await expect(stage.begin(rescue)).rejects.toThrow('n2 is not lost');
+    for (const id of rescue.lost) stage.machine(id).crash(false);
+    await stage.sleep(3_000);
+    expect((await stage.begin(rescue)).endangered).toHaveLength(256);
+    await stage.over();
+    await stage.change(adding('n4 n5'));
+    stage.machine('n2').start();
+    await stage.sleep(5_000);
+    expect(await kv.get('key')).toBe('before');
+    expect(stage.serves('n2')).toBe(false);
+    expect(stage.has('n2')).toBe(true);
+  }));
+
+test('a node that is added again after its replacement gets a seat of its own', () =>
+  onChangeStage({}, async (stage) => {
+    await stage.change(replacing('n3', 'n4'));
+    await stage.change(adding('n3'));
+    expect(new Set(stage.list.members.map(({ id, seat = id }) => seat)).size).toBe(4);
+  }));
+
+test('a watch goes on without a reset while its nodes are replaced', () =>
+  onChangeStage({ antiEntropyMs: 500 }, async (stage) => {
+    const kv = await stage.connect();
+    const seen = new Set<string>();
+    void (async () => {
+      for await (const change of kv.watch({ from: 'now' }))
+        seen.add(change.type === 'put' ? change.keyText : change.type);
+    })();
+    for (const by of ['n4', 'n5']) {
+      await stage.sleep(4_000);
+      // Between two calls of the watch, no node has one.
+      expect(await stage.until(() => stage.feeders.length > 0)).toBeLessThan(50);
+      const id = stage.feeders[0]?.id ?? '';
+      await stage.begin(replacing(id, by), id);
+      await kv.put(`during ${by}`, '');
+      await stage.over();
+      await kv.put(`after ${by}`, '');
+      await stage.until(() => seen.has(`during ${by}`) && seen.has(`after ${by}`));
+    }
+    expect(seen).not.toContain('reset');
+  }));
+
+test('partitions that lack their data are filled even if the first list is still in force', () =>
+  onChangeStage({}, async (stage) => {
+    const { replica, reconfiguration } = stage.node('n1');
+    await stage.store(['n2', 'n3'], 'key', 'value');
+    await replica.list.recover(replica.list.layout, []);
+    expect(replica.gate.checkSet(allPartitions(), 1, 'read')).toBeDefined();
+    reconfiguration.restart();
+    await stage.until(() => stage.serves('n1'));
+    expect(stage.has('n1')).toBe(true);
+  }));
+
+test('scans pass over joining replicas that are not filled yet', () =>
+  onChangeStage({ zones: ['a', 'a', 'a', 'a'] }, async (stage) => {
+    const kv = await stage.connect();
+    await kv.put('key', 'value');
+    await stage.switchTo(removing('n4'), 'n4');
+    const keys = [];
+    for await (const { keyText } of kv.scan()) keys.push(keyText);
+    expect(keys).toEqual(['key']);
+  }));
+
+test.each([
+  ['one call of which is lost', (call: number) => (call === 0 ? 60_000 : 0), 3_000],
+  ['that is slow', () => 1_500, 30_000],
+])('a joining replica is filled in time from a source %s', (_, delayMsOf, withinMs) =>
+  onChangeStage({ zones: ['a'] }, async (stage) => {
+    const { replica } = stage.node('n1');
+    const ask = replica.ask.bind(replica);
+    let calls = 0;
+    replica.ask = async (kind, ...rest) => {
+      if (kind === 'promises' && stage.list.before) await stage.sleep(delayMsOf(calls++));
+      return ask(kind, ...rest);
+    };
+    await stage.begin(adding('n2'));
+    expect(await stage.over()).toBeLessThan(withinMs);
+    expect(calls).toBe(2);
+  }),
+);
+
+test('a command about a node that is leaving does not pass for the change under way', () =>
+  onChangeStage({}, async (stage) => {
+    stage.machine('n3').crash(true);
+    await stage.begin(removing('n3'));
+    const zone = { kind: 'zone', id: 'n3', zone: 'a', absent: [] } as const;
+    for (const change of [replacing('n3', 'n4'), zone])
+      await expect(stage.begin(change)).rejects.toThrow('another change is in progress');
+  }));
+
+test('a change without enough voters has no effect, and names those that are missing', () =>
+  onChangeStage({}, async (stage) => {
+    for (const id of ['n2', 'n3']) stage.machine(id).crash(false);
+    await expect(stage.begin(removing('n3', 'n3'))).rejects.toMatchObject({
+      outcome: 'none',
+      message: 'the change needs the votes of 2 members; no answer from n2, n3',
+    });
+    await expect(stage.begin({ kind: 'rescue', lost: ['n3'], absent: [] })).rejects.toThrow(
+      'no answer from n2',
+    );
+  }));
+
+test('the second checker refuses a stale read, and reads that go back and forth', () => {
+  const [a, b] = [
+    { isWrite: true, value: 'a', beganMs: 0, endedMs: 1 },
+    { isWrite: true, value: 'b', beganMs: 2, endedMs: 9 },
+  ];
+  const judge = (...reads: [string, number][]) =>
+    whyNotAtomic([
+      a,
+      b,
+      ...reads.map(([value, beganMs]) => ({
+        isWrite: false,
+        value,
+        beganMs,
+        endedMs: beganMs + 1,
+      })),
+    ]);
+  expect(judge(['a', 3], ['b', 5])).toBeUndefined();
+  expect([judge(['b', 3], ['a', 5]), judge(['a', 10]), judge(['b', 0])]).not.toContain(undefined);
+});

@@ -1,0 +1,196 @@
+import { clusterIdOf } from '../../../src/core/cluster/cluster-id.js';
+import { partitionOf, type Member } from '../../../src/core/cluster/placement.js';
+import { Layout } from '../../../src/core/members/layout.js';
+import { describeChange } from '../../../src/core/members/member-change.js';
+import {
+  EVERY_PARTITION,
+  firstList,
+  idsOf,
+  type MemberList,
+} from '../../../src/core/members/member-list.js';
+import { isSource } from '../../../src/core/members/partition-states.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { compareKeys } from '../../../src/core/scans/key-range.js';
+import type { LocalReplica } from '../../../src/replica/local-replica.js';
+import type { StoredList } from '../../../src/replica/membership/list-store.js';
+import { MEMBER_LIST_KEY, unseal } from '../../../src/replica/store/meta.js';
+import type { ReplicaPlace } from '../../sim/check/evidence.js';
+import type { SimNode } from '../../sim/node.js';
+import type { World } from '../../sim/world.js';
+import type { Law } from '../../sim/check/laws.js';
+
+/** Follows the member lists on all disks of a simulation, and checks the laws of member changes. */
+export class MemberWatch {
+  /** The first members, and then the spare machines. */
+  readonly machines: readonly Member[];
+  readonly clusterId: string;
+  /** The newest list that any node has recorded. */
+  layout: Layout;
+  hasDeclaredDead = false;
+  /** A change that leaves no replica to spare may have been proposed after this list. */
+  fragileAfter = 0;
+  readonly #chosen = new Map<number, string>();
+  readonly #stored = new Map<string, StoredList>();
+
+  constructor(private readonly world: World) {
+    const { members, spares, replication } = world.shape;
+    const numbers = Array.from({ length: spares }, (_, at) => members.length + at + 1);
+    this.machines = [
+      ...members,
+      ...numbers.map((n) => ({ id: `n${n}`, address: `127.0.0.1:${7100 + n}`, zone: '' })),
+    ];
+    this.clusterId = clusterIdOf('simulated', members, replication);
+    this.layout = new Layout(firstList(world.shape));
+  }
+
+  get hasChanged(): boolean {
+    return this.layout.list.version > 1;
+  }
+
+  /** The machines that the newest list names. */
+  get nodes(): SimNode[] {
+    return this.world.nodes.filter(({ id }) => this.layout.has(id));
+  }
+
+  /** Whether all nodes have the newest list, and all of its partitions. */
+  get isWhole(): boolean {
+    return (
+      !this.hasChanged ||
+      this.nodes.every(({ id }) => {
+        const stored = this.#stored.get(id);
+        const isRecent =
+          (stored?.list.version ?? 1) >= this.layout.list.version - Number(this.layout.isChanging);
+        return isRecent && stored?.places.includes('lacking') !== true;
+      })
+    );
+  }
+
+  /** Only the loss of one copy at a time is promised to be survived. */
+  get mayLoseData(): boolean {
+    if (this.world.shape.spares === 0) return true;
+    const { list } = this.layout;
+    return list.version > this.fragileAfter && !isFragile(list) && this.isWhole;
+  }
+
+  /** A replica that leaves is not rebuilt, so its loss lasts until the change is over. */
+  hasRecovered({ connected, list, nodeId }: LocalReplica): boolean {
+    const isBack = connected && list.isWhole && this.layout.list.before === undefined;
+    return isBack || !this.layout.has(nodeId);
+  }
+
+  replicasOf(key: string): readonly ReplicaPlace[] {
+    return this.layout.replicasOf(partitionOfKey(key)).map(({ id, zone }) => ({ node: id, zone }));
+  }
+
+  /** The replicas whose records a tombstone GC horizon must respect. */
+  holdersOf(key: string): readonly ReplicaPlace[] {
+    if (!this.hasChanged) return this.replicasOf(key);
+    const partition = partitionOfKey(key);
+    return this.layout.nodes
+      .filter(({ id }) => {
+        const stored = this.#stored.get(id);
+        return (
+          isSource(stored?.places[partition]) && stored?.list.version === this.layout.list.version
+        );
+      })
+      .map(({ id, zone }) => ({ node: id, zone }));
+  }
+
+  hasGivenUp(node: string, key: Uint8Array): boolean {
+    return this.#stored.get(node)?.places[partitionOf(hash32(key))] === 'none';
+  }
+
+  onStored(node: string, storeKey: Uint8Array, value: Uint8Array | undefined): void {
+    if (value === undefined || compareKeys(storeKey, MEMBER_LIST_KEY) !== 0) return;
+    const stored = JSON.parse(String(unseal(storeKey, value))) as StoredList;
+    const { list } = stored;
+    const text = JSON.stringify(list);
+    if ((this.#chosen.get(list.version) ?? text) !== text)
+      this.#broken('one-member-list', `${node} has another list ${list.version}`);
+    this.#chosen.set(list.version, text);
+    this.#stored.set(node, stored);
+    this.hasDeclaredDead ||= list.absent.length + list.lost.length > 0;
+    if (list.version > this.layout.list.version) this.#goBy(list);
+    if (list.lost.length === 0) this.#checkMajorities();
+  }
+
+  async untilOver(withinMs: number): Promise<void> {
+    const { kernel } = this.world;
+    const isCalm = ({ node }: SimNode): boolean => {
+      const own = node?.replica.list;
+      return (
+        own?.layout.list.version === this.layout.list.version &&
+        own.isWhole &&
+        own.votes.proposal === undefined
+      );
+    };
+    const endMs = kernel.nowMs + withinMs;
+    while (this.layout.isChanging || !this.nodes.every(isCalm)) {
+      if (kernel.nowMs > endMs) {
+        const { list } = this.layout;
+        const each = this.nodes.map(
+          ({ id, node }) =>
+            `${id} at ${node?.members.status().listVersion}: ${node?.reconfiguration.report().obstacle}`,
+        );
+        this.#broken(
+          'member-change-ends',
+          `list ${list.version} (${describeChange(list)}): ${each.join('; ')}`,
+        );
+        throw new Error('the member change did not end');
+      }
+      await kernel.sleep(20);
+    }
+  }
+
+  #goBy(list: MemberList): void {
+    this.layout = new Layout(list);
+    const { members, replication } = list;
+    // First members keep their outdated flags, unless these name no other replica.
+    for (const node of this.world.nodes) {
+      const isFirst = node.host < this.world.shape.nodes && this.layout.has(node.id);
+      if (isFirst && !isFragile(firstList(this.world.shape))) node.seeded = {};
+      else if (this.#stored.has(node.id) || !isFirst)
+        node.seeded = { members, replication, clusterId: this.clusterId };
+    }
+  }
+
+  /** A request needs a majority that answers. The old and the new replicas never both have one. */
+  #checkMajorities(): void {
+    const { layout } = this;
+    const both = EVERY_PARTITION.find((partition) => {
+      if (!layout.isMoving(partition)) return false;
+      const isClosed = (id: string): boolean =>
+        this.#stored.get(id)?.list.moved[partition] === layout.list.moved[partition];
+      const holds = (id: string): boolean => this.#stored.get(id)?.places[partition] === 'held';
+      return (
+        isMajority(
+          layout.formerOf(partition),
+          (id) => holds(id) && !isClosed(id) && id !== this.world.forgetting?.id,
+        ) && isMajority(layout.replicasOf(partition), (id) => holds(id) && isClosed(id))
+      );
+    });
+    if (both !== undefined) this.#broken('one-majority', `partition ${both} has two majorities`);
+  }
+
+  #broken(law: Law, problem: string): void {
+    if (!this.world.broken.some((known) => known.law === law))
+      this.world.broken.push({ law, key: '', problem, entries: [] });
+  }
+}
+
+/** Whether the loss of one more copy could be the loss of the last one. */
+export function isFragile(list: MemberList): boolean {
+  const rosters = [list, list.next ?? list.before ?? list];
+  return (
+    list.absent.length > 0 ||
+    rosters.some(({ members, replication }) => Math.min(members.length, replication) < 2)
+  );
+}
+
+function isMajority(replicas: readonly Member[], counts: (id: string) => boolean): boolean {
+  return 2 * idsOf(replicas).filter(counts).length > replicas.length;
+}
+
+function partitionOfKey(key: string): number {
+  return partitionOf(hash32(Buffer.from(key)));
+}

@@ -1,0 +1,57 @@
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterAll, expect, test } from 'vitest';
+import { CaFolder } from '../../../cli/cert/ca-folder.js';
+import { loadConfig } from '../../../cli/serve/config.js';
+import { silentLog } from '../../../src/io/ports/log.js';
+import { findOrigin } from '../../../src/node/origin.js';
+import { freePorts } from '../../support/processes.js';
+
+const folder = mkdtempSync(join(tmpdir(), 'quorate-origin-'));
+const configOf = (flags: object) =>
+  loadConfig({
+    flags: { data: join(folder, 'data'), ...flags },
+    environment: {},
+    file: undefined,
+    isTerminal: false,
+  });
+afterAll(() => rmSync(folder, { recursive: true, force: true }));
+
+test('a certificate for a new node does not change the first member list', async () => {
+  const ca = join(folder, 'ca');
+  const first = [{ id: 'n1', address: 'localhost:1', zone: 'a' }];
+  await CaFolder.init(ca, 'test', first);
+  await CaFolder.open(ca).add('n2', 'node', undefined, {
+    id: 'n2',
+    address: 'localhost:2',
+    zone: 'a',
+  });
+  await CaFolder.open(ca).renew('all');
+  expect(configOf({ identity: join(ca, 'n1.pem') }).members).toEqual(first);
+  expect(configOf({ identity: join(ca, 'n2.pem') })).toMatchObject({
+    members: first,
+    seeds: ['localhost:1'],
+    listen: { port: 2 },
+  });
+});
+
+test('an empty node that is alone in its list waits for its seeds, unless it is trusted', async () => {
+  const [own, seed] = await freePorts(2);
+  const flags = configOf({
+    node: 'n1',
+    members: `n1=127.0.0.1:${own}`,
+    seeds: `127.0.0.1:${seed}`,
+  });
+  // The warning ends the wait, which would go on for ever.
+  const log = {
+    ...silentLog,
+    warn(_: object, message: string) {
+      throw new Error(message);
+    },
+  };
+  await expect(findOrigin(flags, log)).rejects.toThrow('--trust-folder');
+  expect(await findOrigin({ ...flags, trustFolder: true }, log)).toMatchObject({
+    members: flags.members,
+  });
+});

@@ -1,0 +1,45 @@
+import { readFileSync } from 'node:fs';
+import { fileURLToPath } from 'node:url';
+import { logFile, type NodePlace } from '../../../cluster/state/layout.js';
+import { kill } from '../../../cluster/lifecycle.js';
+import { findTakenPort, startNodeProcess } from '../../../cluster/node-process.js';
+import { withClient } from '../../../cluster/node-view.js';
+import { withRecord, writeState } from '../../../cluster/state/state.js';
+import { existingState, type Workplace } from '../../../cluster/state/workplace.js';
+import { eventually } from '../../support/processes.js';
+
+const STANDBY = fileURLToPath(new URL('standby.js', import.meta.url));
+
+/**
+ * Returns a function that kills the node, starts it again, and resolves when it has met the others.
+ *
+ * On a busy machine, loading the code of a node can take as long as the timeout of a request, and
+ * then requests at ALL must fail. So the next process loads it before the kill. It opens the data
+ * folder only afterwards, as after any crash.
+ */
+export async function prepareRestart(
+  at: Workplace,
+  place: NodePlace,
+): Promise<() => Promise<void>> {
+  const { id } = place;
+  const { child, identity } = startNodeProcess(existingState(at), place, at.stateFolder, STANDBY);
+  await eventually(`the next process of ${id} is loaded`, () =>
+    readFileSync(logFile(at.stateFolder, id), 'utf8').includes(`${identity.pid} stands by`),
+  );
+  return async () => {
+    await kill(at, [id]);
+    // The last threads of a killed process may still hold its port.
+    await eventually(`the port of ${id} is free`, async () => !(await findTakenPort([place])));
+    writeState(
+      at.stateFolder,
+      withRecord(existingState(at), id, { process: identity, ended: null }),
+    );
+    child.kill('SIGUSR2');
+    await eventually(`${id} is back`, () =>
+      withClient(place, (client) => client.status()).then(
+        ({ reason }) => !reason.includes('just started'),
+        () => false,
+      ),
+    );
+  };
+}

@@ -1,0 +1,225 @@
+import { Client, credentials, Metadata } from '@grpc/grpc-js';
+import { context, propagation, trace } from '@opentelemetry/api';
+import {
+  InMemorySpanExporter,
+  NodeTracerProvider,
+  SimpleSpanProcessor,
+} from '@opentelemetry/sdk-trace-node';
+import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
+import { diagnose } from '../../../cli/observe/doctor.js';
+import { findingsOf } from '../../../cli/observe/findings.js';
+import { askEach } from '../../../cli/observe/look.js';
+import { reportNodes } from '../../../cli/output/node-reports.js';
+import { metricsText } from '../../../cli/serve/metrics.js';
+import { bufferOf } from '../../../src/core/bytes.js';
+import { connect, type Kv } from '../../../src/index.js';
+import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
+import { v1 } from '../../../src/wire/messages/messages.js';
+import type { LoadStatus, NodeStatusReport } from '../../../src/wire/messages/reports.js';
+import { asIs, KV_SERVICE } from '../../../src/wire/messages/services.js';
+import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
+import { eventually } from '../../support/processes.js';
+import { days } from '../../support/identities.js';
+import { SecureNodes } from '../../support/secure-nodes.js';
+import { startCollector } from './collector.js';
+import { kvctl, settingsFor, startStage, type Stage } from '../../support/observed-cluster.js';
+
+let collector: Awaited<ReturnType<typeof startCollector>>;
+let stage: Stage;
+let kv: Kv<string>;
+
+beforeAll(async () => {
+  collector = await startCollector();
+  stage = await startStage({ otlpEndpoint: collector.url });
+  kv = await connect({
+    endpoints: stage.endpoints,
+    trace,
+    consistency: 'ALL',
+    timeoutMs: 30_000,
+    connectTimeoutMs: 30_000,
+  });
+});
+
+afterAll(async () => {
+  await kv.close();
+  await stage[Symbol.asyncDispose]();
+  collector[Symbol.dispose]();
+});
+
+const run = (words: string) => kvctl(stage.endpoints, `--timeout 30s ${words}`);
+const scrape = async () => (await askAll((node) => node.status())).map(metricsText).join('');
+const spansOf = async (id: string) =>
+  (await askAll((node) => node.trace(id))).flatMap(({ spans }) => spans);
+const exported = () => collector.posts.map(({ body }) => body).join('');
+
+async function askAll<T>(ask: (node: UnaryClient) => Promise<T>): Promise<T[]> {
+  const { answers } = await askEach(stage.settings, await reportNodes(stage.settings), ask);
+  return [...answers.values()];
+}
+
+test('trace and slow lead to the replica whose sync a put waited for', async () => {
+  stage.nodes[2].syncMs = 400;
+  const { code, stderr } = await run('trace put k v --consistency ALL --all-spans');
+  stage.nodes[2].syncMs = 0;
+  expect(code).toBe(0);
+  expect(Number(/sync +n3 +([\d.]+) ms/.exec(stderr)?.[1])).toBeGreaterThan(300);
+  const id = /trace (\w{32})/.exec(stderr)?.[1];
+  const [slow, shown] = await Promise.all([run('slow'), run(`trace show ${id}`)]);
+  expect(slow.stdout).toMatch(new RegExp(`put +ALL +k +n\\d +n\\d .*trace ${id}`));
+  expect(new Set(shown.stdout.match(/(?<=apply +)n\d/g))).toEqual(new Set(['n1', 'n2', 'n3']));
+});
+
+test("requests join the application's trace, whose spans have neither keys nor values", async () => {
+  const own = new InMemorySpanExporter();
+  new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(own)] }).register();
+  onTestFinished(() => [trace, context, propagation].forEach((api) => api.disable()));
+  await kv.put('untraced', 'v');
+  expect(own.getFinishedSpans()).toEqual([]);
+  const traceId = await trace.getTracer('app').startActiveSpan('checkout', async (span) => {
+    expect((await kv.put('MARKED-KEY', 'MARKED-VALUE')).receipt).toBeUndefined();
+    await kv.get('MARKED-KEY');
+    await kv.put('MARKED-KEY', 'MARKED-VALUE', { consistency: 'LINEARIZABLE' });
+    for await (const { value } of kv.scan({ prefix: 'MARKED' })) expect(value).toBe('MARKED-VALUE');
+    span.end();
+    return span.spanContext().traceId;
+  });
+  await eventually('every span has its parent, and is exported', async () => {
+    const spans = await spansOf(traceId);
+    const ids = new Set(
+      [...spans, ...own.getFinishedSpans().map((span) => span.spanContext())].map(
+        ({ spanId }) => spanId,
+      ),
+    );
+    return spans.every(({ spanId, parentId }) => ids.has(parentId) && exported().includes(spanId));
+  });
+  for (const method of ['Apply', 'Read', 'Prepare', 'Accept', 'Scan'])
+    expect(exported()).toContain(`Peer/${method}`);
+  expect(own.getFinishedSpans().map(({ name }) => name)).toContain('put test');
+  const events = JSON.stringify(await askAll((node) => node.events()));
+  expect(exported() + events + (await scrape())).not.toContain('MARKED');
+});
+
+test('a unary call is traced by its metadata', async () => {
+  const client = new Client(stage.endpoints[0] as string, credentials.createInsecure());
+  onTestFinished(() => client.close());
+  const metadata = new Metadata();
+  metadata.set('traceparent', `00-${'a'.repeat(32)}-${'b'.repeat(16)}-01`);
+  const request = bufferOf(v1.GetRequest.encode({ key: Buffer.from('k') }).finish());
+  await new Promise((resolve) =>
+    client.makeUnaryRequest(KV_SERVICE.get.path, asIs, asIs, request, metadata, resolve),
+  );
+  expect(await spansOf('a'.repeat(32))).toContainEqual(
+    expect.objectContaining({ name: 'quorate.v1.Kv/Get', parentId: 'b'.repeat(16) }),
+  );
+});
+
+test('the pages of a watch are counted, but not timed', async () => {
+  await kv.put('watched', 'v');
+  const changes = kv.watch({ prefix: 'watched' })[Symbol.asyncIterator]();
+  await changes.next();
+  await changes.return?.();
+  const text = await scrape();
+  expect(text).toContain('requests_total{operation="changes"');
+  expect(text).toContain('request_duration_seconds_count{operation="put",level="ALL"');
+  expect(text).not.toContain('request_duration_seconds_count{operation="changes"');
+});
+
+test('top, events and doctor show a healthy cluster', async () => {
+  const [top, events, doctor] = await Promise.all([
+    run('top'),
+    run('events'),
+    run('doctor --probe'),
+  ]);
+  expect(top.stdout).toMatch(/n3 +serving +\d+ +0 /);
+  expect(events.stdout).toMatch(/n2 +info +peer\.connected +connected to n1/);
+  expect(doctor.stdout).toContain('work, also after one more failure: 3 of 3 replicas serve.');
+  // A busy machine, or its full disk, may cause warnings.
+  expect(doctor.code).toBe(doctor.stdout.includes('Nothing found.') ? 0 : 1);
+});
+
+type Change = (load: LoadStatus) => Partial<NodeStatusReport>;
+const having =
+  (more: Partial<LoadStatus['resources']>): Change =>
+  (load) => ({ load: { ...load, resources: { ...load.resources, ...more } } });
+
+test.each<[string, Change]>([
+  ['n1 runs 0.0.9', () => ({ release: '0.0.9' })],
+  ['of its 1.0 KiB of memory', having({ memoryLimitBytes: 1_024 })],
+  ['may take 2.0 TiB of memory', having({ memorySettingBytes: 2 ** 41 })],
+  ['has only 9 B of 100 B free', having({ diskFreeBytes: 9, diskSizeBytes: 100 })],
+  ['81 of 100 files', having({ openFiles: 81, maxFiles: 100 })],
+  [
+    'n1 and n3 have not been found equal for 12 min',
+    (load) => ({
+      load: { ...load, peers: load.peers.map((peer) => ({ ...peer, repairedAgoMs: 720_001 })) },
+    }),
+  ],
+])('doctor finds in a changed status: %s', async (sentence, change) => {
+  const look = await reportNodes(stage.settings);
+  const nodes = look.nodes.map((node) => {
+    const report = node.report as NodeStatusReport;
+    const changed = node.id === 'n1' ? change(report.load as LoadStatus) : {};
+    return { ...node, report: { ...report, uptimeMs: 4e6, ...changed } };
+  });
+  expect(JSON.stringify(findingsOf(look))).not.toContain(sentence);
+  expect(JSON.stringify(findingsOf({ ...look, nodes }))).toContain(sentence);
+});
+
+test('doctor names the memory that would index all keys, if the node reads its disk', async () => {
+  const look = await reportNodes(stage.settings);
+  const adviceAt = (records: number, reads: number) => {
+    const nodes = look.nodes.slice(0, 1).map((node) => {
+      const before = node.report as NodeStatusReport;
+      const more = {
+        contents: { keys: records, tombstones: 0 },
+        storeReads: before.storeReads + reads,
+      };
+      return { ...node, before, report: { ...before, ...more } };
+    });
+    return findingsOf({ ...look, nodes }).find(({ trouble }) => trouble === 'memory-small')?.advice;
+  };
+  expect(adviceAt(10_000_000, 1_000)).toBe('Start it with --memory 1024MiB.');
+  expect([adviceAt(10_000_000, 0), adviceAt(100_000, 1_000)]).toEqual([undefined, undefined]);
+});
+
+test('doctor names a node that is over its memory setting', async () => {
+  const look = await reportNodes(stage.settings);
+  const namedAt = (excessBytes: number) => {
+    const nodes = look.nodes.slice(0, 1).map((node) => {
+      const report = node.report as NodeStatusReport;
+      const { memorySettingBytes } = (report.load as LoadStatus).resources;
+      return { ...node, report: { ...report, memoryBytes: memorySettingBytes + excessBytes } };
+    });
+    return findingsOf({ ...look, nodes }).find(({ trouble }) => trouble === 'memory-over')?.node;
+  };
+  expect([namedAt(0), namedAt(1)]).toEqual([undefined, 'n1']);
+});
+
+test('a node among 100 has fewer than 2,000 series', async () => {
+  const report = await stage.nodes[0].running.status();
+  const series = metricsText(report)
+    .split('\n')
+    .filter((line) => /^\w/.test(line));
+  const forEachPeer = series.filter((line) => line.includes('"n2"')).length;
+  expect(series.length + 97 * forEachPeer).toBeLessThan(2_000);
+});
+
+test('doctor works for a reader, who may not probe, and names a certificate that ends', async () => {
+  await using nodes = await SecureNodes.start(1, { replication: 1 });
+  const identity = new IdentitySource(await nodes.ca.identity('reader', 'cron', days(-90, 2)));
+  const settings = { ...settingsFor(nodes.endpoints), identity };
+  const { notes, findings } = await diagnose(settings);
+  expect(notes.join()).toContain('need the role admin');
+  expect(findings.map(({ trouble }) => trouble)).toContain('certificate-ends');
+  // The node has read the access record by now.
+  expect((await nodes.node().status()).load?.requests.filter(({ count }) => count > 0)).toEqual([]);
+  await expect(diagnose(settings, true)).rejects.toMatchObject({ code: 'FORBIDDEN' });
+});
+
+test('doctor exits with 5 and names the nodes that are down', async () => {
+  await using own = await startStage();
+  await Promise.all(own.nodes.slice(1).map(({ running }) => running.stop()));
+  const { code, stdout } = await kvctl(own.endpoints, '--timeout 30s doctor --quiet');
+  expect(stdout).toMatch(/^Requests at QUORUM fail: 1 of 3 replicas serves.\n {2}n2 does not run/);
+  expect(code).toBe(5);
+});

@@ -1,0 +1,85 @@
+import { beforeAll, expect, test } from 'vitest';
+import { findingsOf } from '../../../cli/observe/findings.js';
+import type { Look, Running, SeenMember } from '../../../cli/observe/look.js';
+import { reportedAt } from '../../../cli/observe/next-step.js';
+import { verdictOf } from '../../../cli/observe/verdict.js';
+import { reportNodes } from '../../../cli/output/node-reports.js';
+import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
+import { REFUSED_COPY } from '../../../src/io/observations.js';
+import { startStage } from '../../support/observed-cluster.js';
+
+let real: Look;
+let n1: Running, n2: Running, n3: Running;
+
+beforeAll(async () => {
+  await using stage = await startStage();
+  real = await reportNodes(stage.settings);
+  [n1, n2, n3] = real.nodes as [Running, Running, Running];
+});
+
+function saying(node: Running, change: Partial<Running['report']>): Running {
+  return { ...node, report: { ...node.report, ...change } };
+}
+
+function down(node: Running): SeenMember {
+  return { ...node, report: undefined, reason: 'connection refused' };
+}
+
+function copyOf(node: Running): Running {
+  const reason = `n2 refuses it: it was elsewhere. ${REFUSED_COPY}`;
+  const peers = node.report.peers.map((peer) => ({ ...peer, state: 'refused' as const }));
+  return { ...saying(node, { state: 'waiting', reason, peers }), endpoint: `old:1/${node.id}` };
+}
+
+function failuresOf(...nodes: SeenMember[]) {
+  return findingsOf({ ...real, nodes }).filter(({ fails }) => fails);
+}
+
+test('a replaced machine that answers for its successor is one failure, at its own address', () => {
+  const copy = copyOf(n3);
+  expect([copy, n1].map(reportedAt)).toEqual(['old:1', n1.address]);
+  expect(failuresOf(n1, n2, copy)).toMatchObject([
+    {
+      sentence: expect.stringContaining('The process at old:1 '),
+      advice: expect.stringMatching(`^Stop it.* start n3 at ${n3.address} `),
+    },
+  ]);
+});
+
+test('the members whose addresses a copy withholds are not to be started', () => {
+  const nodes = [copyOf(n1), down(n2), down(n3)].map((node) => ({ ...node, address: NO_ADDRESS }));
+  expect(failuresOf(...nodes)).toMatchObject([{ advice: expect.stringMatching(/^Stop it/) }]);
+});
+
+test('the first step of a node with an empty folder is the one that it names', () => {
+  const reason = 'its data folder is empty. Check its volume';
+  const empty = [n2, n3].map((node) => saying(node, { state: 'waiting', reason, peers: [] }));
+  expect(failuresOf(down(n1), ...empty).filter(({ node }) => node === 'n2')).toMatchObject([
+    { because: 'n1', advice: 'Check its volume.' },
+  ]);
+});
+
+test('damaged records limit the verdict, and their repair comes before their loss', () => {
+  const damaged = saying(n1, { repair: { ...n1.report.repair, corruptKeys: 2 } });
+  const look = { ...real, nodes: [damaged, n2, n3] };
+  expect(verdictOf(look)).toContain('may fail for keys with damaged records');
+  expect(findingsOf(look).map(({ advice }) => advice)).toContainEqual(
+    expect.stringMatching(/wait for the repair.*--accept-loss/),
+  );
+});
+
+function findBlocked(tombstones: number) {
+  const others = [n1, n2].map((node) => {
+    const peers = node.report.peers.filter(({ nodeId }) => nodeId !== 'n3');
+    return saying(node, { peers, contents: { keys: 0, tombstones } });
+  });
+  const findings = findingsOf({ ...real, nodes: [...others, down(n3)] });
+  return findings.filter(({ trouble }) => trouble === 'gc-blocked');
+}
+
+test('an absent node is named as holding up garbage collection once tombstones wait for it', () => {
+  expect(findBlocked(0)).toEqual([]);
+  expect(findBlocked(40)).toMatchObject([
+    { node: 'n3', sentence: expect.stringMatching(/^n3 holds up .* n1 has 40 tombstones\.$/) },
+  ]);
+});

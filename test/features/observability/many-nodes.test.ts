@@ -1,0 +1,53 @@
+import { beforeAll, expect, test } from 'vitest';
+import { findingsOf } from '../../../cli/observe/findings.js';
+import type { Look, Running } from '../../../cli/observe/look.js';
+import { reportNodes } from '../../../cli/output/node-reports.js';
+import type { PeerStatusReport } from '../../../src/wire/messages/reports.js';
+import { startStage } from '../../support/observed-cluster.js';
+
+const IDS = Array.from({ length: 100 }, (_, at) => `n${100 + at}`);
+
+let real: Look;
+
+beforeAll(async () => {
+  await using stage = await startStage();
+  real = await reportNodes(stage.settings);
+});
+
+/** What fails among 100 nodes with the status of a real one, of which `silent` gives none. */
+function failuresOf(isCut: (a: string, b: string) => boolean, silent = '') {
+  const { load: _, ...report } = (real.nodes[0] as Running).report;
+  const members = IDS.map((id) => ({ id, address: id, zone: 'z' }));
+  const nodes = members.map((member) => {
+    const peers = IDS.filter((id) => id !== member.id).map((id) => ({
+      ...(report.peers[0] as PeerStatusReport),
+      nodeId: id,
+      address: id,
+      state:
+        isCut(member.id, id) || isCut(id, member.id)
+          ? ('tripped' as const)
+          : ('connected' as const),
+    }));
+    const said = member.id === silent ? undefined : { ...report, peers };
+    return { ...member, endpoint: member.id, roundTripMs: 1, reason: 'no answer', report: said };
+  });
+  return findingsOf({ cluster: { ...real.cluster, members }, nodes }).filter(({ fails }) => fails);
+}
+
+test('a node that is cut off from 99 others is one finding', () => {
+  expect(failuresOf((id) => id === 'n150')).toEqual([
+    {
+      trouble: 'link-cut',
+      node: 'n150',
+      fails: true,
+      sentence: 'n150 is cut off from n100, n101, n102 and 96 more.',
+      advice: 'Check firewall and routes between n150 and n100, n101, n102 and 96 more.',
+    },
+  ]);
+});
+
+test('a node that takes no connections is told with a few of its witnesses', () => {
+  expect(failuresOf(() => false, 'n150').map(({ sentence }) => sentence)).toEqual([
+    'n150 takes no new connections, but still works with n100, n101, n102 and 96 more (no answer).',
+  ]);
+});

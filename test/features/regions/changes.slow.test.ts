@@ -1,0 +1,85 @@
+import { expect, test, vi } from 'vitest';
+import { Rebuild } from '../../../src/maintenance/bootstrap/rebuild.js';
+import { adding, onChangeStage, removing, replicating } from '../membership/change-stage.js';
+import { inRegions, underLoad } from './stage.js';
+
+test.each(['QUORUM', 'LOCAL_QUORUM'] as const)(
+  'no request at %s fails on the way from three replicas to six and back',
+  (level) =>
+    inRegions(
+      2,
+      async (stage) => {
+        const { problems } = await underLoad(stage, level, async () => {
+          await stage.sleep(3_000);
+          for (const factor of [6, 5, 4, 3]) await stage.change(replicating(factor));
+        });
+
+        expect(problems).toEqual([]);
+      },
+      { replication: 3 },
+    ),
+);
+
+test('a region is added beside one of four nodes, and retired, one replica at a time', () =>
+  onChangeStage({ zones: ['east', 'east', 'east', 'east'], spares: 3 }, async (stage) => {
+    const west = ['n5', 'n6', 'n7'];
+    const { problems } = await underLoad(stage, 'LOCAL_QUORUM', async () => {
+      for (const id of west) {
+        await stage.change(replicating(stage.list.replication + 1));
+        await stage.change(adding(id, 'west'));
+      }
+      for (const id of west) {
+        await stage.change(removing(id));
+        await stage.change(replicating(stage.list.replication - 1));
+      }
+    });
+    expect(problems).toEqual([]);
+  }));
+
+test.each([6, 5])(
+  'a node is rebuilt from its own region first, in a cluster that began with %d replicas',
+  (replication) =>
+    inRegions(
+      2,
+      async (stage) => {
+        await stage.change(replicating(6));
+        using copy = vi.spyOn(Rebuild.prototype, 'from');
+        stage.wipe('n6');
+        await stage.until(() => stage.serves('n6'));
+        const sources = copy.mock.calls.map(([{ nodeId }]) => nodeId);
+        expect(sources.slice(0, 2).sort()).toEqual(['n4', 'n5']);
+      },
+      { replication },
+    ),
+);
+
+test('of three regions, a lost one is removed without a rescue', () =>
+  inRegions(3, async (stage) => {
+    const north = ['n7', 'n8', 'n9'];
+    for (const id of north) stage.machine(id).crash(true);
+    for (const [at, id] of north.entries()) await stage.change(removing(id, ...north.slice(at)));
+    expect(stage.list.members).toHaveLength(6);
+  }));
+
+const keysOf = (prefix: string) => Array.from({ length: 9 }, (_, i) => `${prefix}/${i}`);
+
+test('during the rescue of one of two regions, reads find a QUORUM write that has one copy left', () =>
+  inRegions(2, async (stage) => {
+    const kv = await stage.connect();
+    const lost = ['n4', 'n5', 'n6'];
+    for (const [at, key] of ['get', 'round', 'scan'].flatMap(keysOf).entries())
+      await stage.store([`n${1 + (at % 3)}`, ...lost], key, 'kept');
+    for (const id of lost) stage.machine(id).crash(true);
+    await stage.sleep(1_000);
+    for (const id of ['n2', 'n3'])
+      stage.node(id).reconfiguration.finalSync.run = async () => ({ blocked: 'it is slow' });
+    await stage.switchTo({ kind: 'rescue', lost, absent: [] });
+
+    for (const key of keysOf('get')) expect(await kv.get(key)).toBe('kept');
+    for (const key of keysOf('round')) await kv.cas(key, { expect: 'absent' }, 'overwritten');
+    for (const key of keysOf('round')) expect(await kv.get(key)).toBe('kept');
+    const scanned: string[] = [];
+    for await (const { key } of kv.scan({ prefix: 'scan/' }))
+      scanned.push(Buffer.from(key).toString());
+    expect(scanned).toEqual(keysOf('scan'));
+  }));

@@ -1,0 +1,43 @@
+import { execFile } from 'node:child_process';
+import { promisify } from 'node:util';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { TestCa } from '../../support/identities.js';
+import { SecureNodes } from '../../support/secure-nodes.js';
+
+const urlOf = (file: string) => JSON.stringify(new URL(`../../../src/${file}`, import.meta.url));
+
+/** Closes while the callback of the socket still runs, and collects garbage before that returns. */
+const PROGRAM = `
+  import { openUnaryClient } from ${urlOf('wire/client/unary-client.js')};
+  import { IdentitySource } from ${urlOf('wire/tls/identity-source.js')};
+  const [endpoint, file] = process.argv.slice(1);
+  for (let run = 0; run < 3; run++) {
+    const client = openUnaryClient(endpoint, { timeoutMs: 20000, identity: new IdentitySource(file) });
+    console.log(await client.status().then(({ nodeId }) => nodeId, ({ code }) => code));
+    client.close();
+    for (let tick = 0; tick < 5; tick++) await new Promise((next) => process.nextTick(next));
+    gc();
+  }`;
+
+let nodes: SecureNodes;
+beforeAll(async () => void (nodes = await SecureNodes.start(1)));
+afterAll(() => nodes[Symbol.asyncDispose]());
+
+test.each([
+  ['the node has answered', 'n1', () => nodes.ca.identity('admin', 'a')],
+  [
+    'it has refused the node',
+    'UNAUTHENTICATED',
+    async () => (await TestCa.create()).identity('admin', 'a'),
+  ],
+  [
+    'the node has refused it',
+    'UNAUTHENTICATED',
+    async () => (await TestCa.create()).identity('admin', 'a', { alsoTrusts: nodes.ca }),
+  ],
+])('a program does not crash if it closes as soon as %s', async (_, result, identity) => {
+  const given = [nodes.node().endpoint, nodes.write('a', await identity())];
+  const flags = ['--expose-gc', '--input-type=module', '-e', PROGRAM];
+  const { stdout } = await promisify(execFile)(process.execPath, [...flags, ...given]);
+  expect(stdout).toBe(`${result}\n`.repeat(3));
+});

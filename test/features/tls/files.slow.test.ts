@@ -1,0 +1,195 @@
+import {
+  chmodSync,
+  copyFileSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { inspect } from 'node:util';
+import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
+import { CaFolder } from '../../../cli/cert/ca-folder.js';
+import { loadConfig } from '../../../cli/serve/config.js';
+import { parseSetting } from '../../../src/node/settings.js';
+import { connect } from '../../../src/index.js';
+import { isSignedBy } from '../../../src/wire/tls/certificate.js';
+import { endpointsOf, parseIdentity, type Identity } from '../../../src/wire/tls/identity.js';
+import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
+import { DAY_MS, TestCa } from '../../support/identities.js';
+import { openIdentity } from '../../../cli/settings.js';
+
+const MEMBERS = parseSetting('members', 'n1=127.0.0.1:1/a,n2=[::1]:2/b,n3=localhost:3', 'members');
+let home: string;
+let prod: string;
+
+const fileOf = (name: string): string => join(prod, `${name}.pem`);
+const textOf = (name: string): string => readFileSync(fileOf(name), 'utf8');
+const read = (name: string): Identity => parseIdentity(textOf(name));
+const blocksOf = (name: string): string[] =>
+  textOf(name)
+    .split(/(?=-----BEGIN)/)
+    .slice(1);
+const trusts = (one: Identity, other: Identity): boolean =>
+  one.roots.some((root) => isSignedBy(other.certificate, root));
+
+beforeEach(async () => {
+  home = mkdtempSync(join(tmpdir(), 'quorate-cert-'));
+  prod = join(home, 'prod');
+  await CaFolder.init(prod, 'prod', MEMBERS);
+});
+
+afterEach(() => {
+  vi.restoreAllMocks();
+  vi.unstubAllEnvs();
+  rmSync(home, { recursive: true, force: true });
+});
+
+describe('the folder of a CA', () => {
+  test('has private files that tell a node all but its data folder', () => {
+    for (const name of ['ca', 'n1', 'admin'])
+      expect(statSync(fileOf(name)).mode & 0o777).toBe(0o600);
+    const config = loadConfig({
+      flags: { identity: fileOf('n2'), data: 'd' },
+      environment: {},
+      file: undefined,
+      isTerminal: false,
+    });
+    expect(config).toMatchObject({
+      cluster: 'prod',
+      node: 'n2',
+      members: MEMBERS,
+      listen: { port: 2 },
+    });
+    const { certificate, holder } = read('n2');
+    expect(certificate.subjectAltName).toBe(
+      'URI:quorate://prod/node/n2, DNS:n2, IP Address:0:0:0:0:0:0:0:1, DNS:localhost',
+    );
+    expect(holder.notAfterMs - holder.notBeforeMs).toBe(398 * DAY_MS);
+  });
+
+  test('never overwrites a key unless it is told to renew', async () => {
+    await expect(CaFolder.init(prod, 'prod', MEMBERS)).rejects.toThrow('exists already');
+    for (const name of ['ca', 'admin'])
+      await expect(CaFolder.open(prod).add(name, 'reader')).rejects.toThrow('exists already');
+    await expect(CaFolder.open(prod).renew(['ca'])).rejects.toThrow('file of a CA');
+    await expect(
+      CaFolder.init(join(home, 'b'), 'b', [{ id: 'CA', address: 'localhost:1', zone: 'a' }]),
+    ).rejects.toThrow('ca.pem');
+  });
+
+  test('gives a new node a member list with its address', async () => {
+    await expect(CaFolder.open(prod).add('n4', 'node')).rejects.toThrow('--address');
+    await CaFolder.open(prod).add('n4', 'node', undefined, {
+      id: 'n4',
+      address: 'localhost:4',
+      zone: 'a',
+    });
+    expect(endpointsOf(read('n4'))).toBe('127.0.0.1:1,[::1]:2,localhost:3,localhost:4');
+  });
+
+  test('renews what is in the last third of its life, and old and new files trust each other', async () => {
+    await CaFolder.open(prod).add('shop', 'writer', 30 * DAY_MS);
+    const [key] = blocksOf('shop');
+    const now = vi.spyOn(Date, 'now');
+    now.mockReturnValue(Date.now() + 19 * DAY_MS);
+    expect(await CaFolder.open(prod).renew('due')).toEqual([]);
+    now.mockReturnValue(Date.now() + 2 * DAY_MS);
+    expect(await CaFolder.open(prod).renew('due')).toMatchObject([
+      { name: 'shop', role: 'writer' },
+    ]);
+    const [shop, n1] = [read('shop'), read('n1')];
+    expect(blocksOf('shop')[0]).not.toBe(key);
+    expect(shop.holder.notAfterMs - shop.holder.notBeforeMs).toBe(30 * DAY_MS);
+    expect(shop.roots[0]?.validTo).not.toBe(n1.roots[0]?.validTo);
+    expect([trusts(shop, n1), trusts(n1, shop)]).toEqual([true, true]);
+  });
+
+  test('replaces the CA in three runs, each of which works together with the one before', async () => {
+    const first = read('n1');
+    for (const run of [1, 2, 3]) {
+      const before = read('n1');
+      expect((await CaFolder.open(prod).replaceCa()).run).toBe(run);
+      expect([trusts(before, read('n2')), trusts(read('n2'), before)]).toEqual([true, true]);
+    }
+    expect(trusts(read('n2'), first)).toBe(false);
+    expect(blocksOf('ca')).toHaveLength(2);
+  });
+
+  test('signs no file that another CA has issued', async () => {
+    writeFileSync(fileOf('x'), await (await TestCa.create()).identity('admin', 'x'));
+    const before = textOf('admin');
+    await expect(CaFolder.open(prod).renew('all')).rejects.toThrow('signed by another CA');
+    expect(textOf('admin')).toBe(before);
+  });
+});
+
+describe('an identity', () => {
+  test.each<[string, (text: string) => string | Buffer]>([
+    ['a byte order mark and CRLF', (text) => `\uFEFF${text.replaceAll('\n', '\r\n')}`],
+    ['UTF-16', (text) => Buffer.from(`\uFEFF${text}`, 'utf16le')],
+    ['indentation', (text) => text.replaceAll(/^/gm, '  ')],
+    ['spaces for line breaks', (text) => text.replaceAll('\n', ' ')],
+    [
+      'its blocks in another order',
+      (text) =>
+        text
+          .split(/(?=-----BEGIN)/)
+          .reverse()
+          .join(''),
+    ],
+  ])('is read from a file with %s', (_, change) => {
+    writeFileSync(fileOf('x'), change(textOf('admin')));
+    const { holder, members } = read('admin');
+    expect(new IdentitySource(fileOf('x')).identity).toMatchObject({ holder, members });
+  });
+
+  test('is read from a folder as cert-manager writes it, and from text with escaped line breaks', () => {
+    ['tls.key', 'tls.crt', 'ca.crt'].forEach((name, at) =>
+      writeFileSync(join(home, name), blocksOf('n1')[at] ?? ''),
+    );
+    for (const given of [home, textOf('n1').replaceAll('\n', '\\n')]) {
+      expect(new IdentitySource(given).identity.holder).toEqual(read('n1').holder);
+    }
+  });
+
+  test('that is cut off after any line is refused, also with two CAs', async () => {
+    await CaFolder.open(prod).replaceCa();
+    const lines = textOf('n1').trim().split('\n');
+    for (let count = 0; count < lines.length; count++) {
+      expect(() => parseIdentity(lines.slice(0, count).join('\n'))).toThrow(/^its? /);
+    }
+  });
+
+  test('never shows its key, when it is printed or refused', async () => {
+    const text = textOf('admin');
+    const encoded = Buffer.from(text).toString('base64');
+    const wrong = [
+      text.slice(0, 600),
+      text.replaceAll('-', ''),
+      encoded,
+      `${blocksOf('admin')[0]}${blocksOf('n1').slice(1).join('')}`,
+    ];
+    const errors = await Promise.all(
+      wrong.map((identity) => connect({ identity }).catch((error: unknown) => error)),
+    );
+    expect(errors).toMatchObject(wrong.map(() => ({ code: 'INVALID_ARGUMENT' })));
+    const shown = inspect([errors, new IdentitySource(text), read('admin')], { depth: 9 });
+    expect(shown).not.toContain(text.split('\n')[3]);
+    expect(shown).not.toContain(encoded.slice(200, 240));
+  });
+
+  test('in ~/.quorate is found by its name, and is refused if others can read it', () => {
+    vi.stubEnv('HOME', home);
+    const context = join(home, '.quorate', 'prod.pem');
+    mkdirSync(join(home, '.quorate'));
+    copyFileSync(fileOf('admin'), context);
+    expect(openIdentity('prod').identity.holder.name).toBe('admin');
+    for (const file of [context, fileOf('admin')]) chmodSync(file, 0o644);
+    expect(() => openIdentity('prod')).toThrow('other users can read');
+    expect(openIdentity(fileOf('admin')).exposedFile()).toBe(fileOf('admin'));
+  });
+});

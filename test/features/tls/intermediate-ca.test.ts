@@ -1,0 +1,45 @@
+import { expect, test } from 'vitest';
+import { parseIdentity, problemOf } from '../../../src/wire/tls/identity.js';
+import { days, TestCa } from '../../support/identities.js';
+import { askAs, SecureNodes } from '../../support/secure-nodes.js';
+
+test('identities of different intermediate CAs accept each other while their chain is valid', async () => {
+  const root = await TestCa.ofCompany();
+  await using nodes = await SecureNodes.start(1);
+  const forNodes = await TestCa.ofCompany(root, days(-100, 5));
+  nodes.write('n1', await forNodes.identity('node', 'n1'));
+  await nodes.restart('n1');
+  const statusAs = async (ca: TestCa) =>
+    askAs(await ca.identity('writer', 'shop', { alsoTrusts: root }), nodes.node().endpoint, (n1) =>
+      n1.status(),
+    );
+
+  const { identity } = await statusAs(await TestCa.ofCompany(await TestCa.ofCompany(root)));
+  expect(identity?.certificates[0]).toMatchObject({ role: 'ca', soon: true });
+
+  const expired = await TestCa.ofCompany(root, days(-100, -1));
+  await expect(statusAs(expired)).rejects.toThrow(/n1 refused.*CERT_HAS_EXPIRED/);
+  const foreign = await TestCa.ofCompany(await TestCa.ofCompany());
+  await expect(statusAs(foreign)).rejects.toThrow(/n1 refused.*not signed by a trusted/);
+});
+
+test('an identity needs every certificate of its chain', async () => {
+  const root = await TestCa.ofCompany();
+  const intermediate = await TestCa.ofCompany(root);
+  const pem = await intermediate.identity('writer', 'shop');
+  for (const { own } of [root, intermediate]) {
+    expect(() => parseIdentity(pem.replace(String(own.certificate), ''))).toThrow(
+      'does not lead to a root CA',
+    );
+  }
+});
+
+test('the expired certificate of a renewed CA does no harm in a bundle', async () => {
+  const root = await TestCa.ofCompany();
+  const expired = await TestCa.ofCompany(root, days(-100, -1));
+  const renewed = await TestCa.ofCompany(root, days(-2, 100), expired);
+  const parts = [String(expired.own.certificate), await renewed.identity('node', 'n1')];
+  for (const bundle of [parts, parts.toReversed()]) {
+    expect(problemOf(parseIdentity(bundle.join('')), Date.now())).toBeUndefined();
+  }
+});

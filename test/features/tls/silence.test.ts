@@ -1,0 +1,27 @@
+import { expect, onTestFinished, test } from 'vitest';
+import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
+import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
+import { SecureNodes } from '../../support/secure-nodes.js';
+import { TcpProxy } from '../../support/tcp-proxy.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+
+test('a connection with TLS stays while its node speaks, and is replaced when a NAT forgets it', async () => {
+  await using nodes = await SecureNodes.start(1);
+  using proxy = await TcpProxy.start(nodes.node().endpoint);
+  const identity = new IdentitySource(await nodes.ca.identity('admin', 'ada'));
+  const time = createVirtualTime();
+  const { clock, timers } = time;
+  const client = openUnaryClient(proxy.endpoint, { timeoutMs: 60_000, identity, clock, timers });
+  onTestFinished(() => client.close());
+  for (let i = 0; i < 80; i++) {
+    await client.describe();
+    await time.advance(125);
+  }
+  expect(proxy.dials).toBe(1);
+
+  proxy.forget();
+  const lost = client.describe().catch((error: unknown) => error);
+  await time.advance(4_000);
+  expect(await lost).toMatchObject({ message: expect.stringContaining('answered on a new one') });
+  expect(await client.describe()).toMatchObject({ nodeId: 'n1' });
+});

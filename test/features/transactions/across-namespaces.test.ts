@@ -1,0 +1,108 @@
+import { expect, expectTypeOf, test } from 'vitest';
+import { json, type Entry, type Kv } from '../../../src/index.js';
+import { all, upTo } from '../../support/shared-store.js';
+import { onStage, type Stage } from '../../sim/stage.js';
+
+function scene(play: (kv: Kv<string>, stage: Stage) => Promise<void>): () => Promise<void> {
+  return () => onStage(3, {}, async (stage) => play(await stage.connect(), stage));
+}
+
+test(
+  'an entry is checked only against its own key, however it was read',
+  scene(async (kv) => {
+    await kv.transaction().put('a/1', 'x').put('1', 'y').put('a/2', 'z').commit();
+    const a = kv.namespace('a/');
+    const read = (await a.getEntry('1')) as Entry<string>;
+    const others = [
+      await a.session().getEntry('1'),
+      (await a.snapshot(['1']))[0],
+      (await all(a.scan()))[0],
+    ];
+    for await (const change of a.watch())
+      if (change.type === 'put' && change.keyText === '1' && others.push(change)) break;
+    // oxlint-disable-next-line typescript/no-misused-spread
+    for (const entry of [read, { ...read }, ...others] as Entry<string>[]) {
+      expect(() => kv.transaction().check(entry)).toThrow('of the key "a/1", not of "1"');
+      expect(() => a.transaction().check('2', entry)).toThrow('not of "a/2"');
+      const tx = kv.transaction().check('a/1', entry).in(a).check(entry);
+      expect(await tx.commit()).toMatchObject({ committed: true });
+    }
+  }),
+);
+
+test(
+  'keys of several types, a job and an event commit together or not at all',
+  scene(async (kv, stage) => {
+    const stock = kv.namespace('stock/').withCodec(json<number>());
+    const [mails, sales] = [kv.queue<{ to: string }>('mail'), kv.stream<number>('sales')];
+    const mail = { to: 'ada' };
+    const tx = kv
+      .transaction()
+      .put('order', 'lamp')
+      .in(stock)
+      .check('7', 'absent')
+      .put('7', 4)
+      .add(mails, mail)
+      .append(sales, [1]);
+    mail.to = 'changed';
+    expect(await tx.commit()).toMatchObject({ committed: true });
+    const again = await tx.commit();
+    expect(again).toMatchObject({ committed: false, keyText: '7', found: { value: 4 } });
+    if (!again.committed)
+      expectTypeOf(again.found?.value).toEqualTypeOf<string | number | undefined>();
+    const sent: unknown[] = [];
+    mails.work((data) => sent.push(data));
+    await stage.sleep(500);
+    expect([await kv.get('order'), sent, await sales.length()]).toEqual([
+      'lamp',
+      [{ to: 'ada' }],
+      1,
+    ]);
+    const other = await stage.connect();
+    expect(() => tx.in(other)).toThrow('kv:');
+    expect(() => tx.add(other.queue('mail'), 1)).toThrow('another connection');
+    expect(() => tx.add('mail' as never, 1)).toThrow('kv.queue(name)');
+  }),
+);
+
+test(
+  'concurrent transactions all append, and add one job for each id',
+  scene(async (kv, stage) => {
+    const clients = [kv, await stage.connect(), await stage.connect()];
+    const results = await Promise.all(
+      upTo(30).map((n) => {
+        const one = clients[n % 3] as Kv<string>;
+        const [log, queue, id] = [one.stream('log'), one.queue('q'), `${n % 2}`];
+        return one
+          .transaction()
+          .append(log, [n, n])
+          .append(log, [n])
+          .add(queue, n, { id })
+          .add(queue, n, { id })
+          .commit();
+      }),
+    );
+    expect(results.filter(({ committed }) => committed)).toHaveLength(30);
+    const events = (await all(kv.stream<number>('log').read())).map(({ event }) => event);
+    expect(events).toEqual([...new Set(events)].flatMap((n) => [n, n, n]));
+    expect([events.length, (await kv.queue('q').stats()).waiting]).toEqual([90, 2]);
+  }),
+);
+
+test(
+  'an append at another length than expected fails its transaction',
+  scene(async (kv) => {
+    const log = kv.stream('log');
+    await log.append([1, 2]);
+    for (const expected of [0, 1, 3, 2]) {
+      const { committed } = await kv
+        .transaction()
+        .put('k', 'v')
+        .append(log, [3], { expected })
+        .commit();
+      expect([committed, await kv.count('k'), await log.length()]).toEqual(
+        expected === 2 ? [true, 1, 3] : [false, 0, 2],
+      );
+    }
+  }),
+);

@@ -1,0 +1,147 @@
+import { expect, test } from 'vitest';
+import type { Context } from '../../../src/coordinator/context.js';
+import { DEFAULT_IN_FLIGHT, InFlight } from '../../../src/coordinator/in-flight.js';
+import { CommitQueue } from '../../../src/coordinator/transactions/commit-queue.js';
+import { StepwiseRequest } from '../../../src/coordinator/transactions/stepwise-request.js';
+import { PARTITIONS } from '../../../src/core/cluster/placement.js';
+import type { Part } from '../../../src/core/transactions/transaction.js';
+import { SUCCEEDED } from '../../../src/io/messages/link.js';
+import { sleep } from '../../../src/io/ports/timers.js';
+import { getOf } from '../../unit/coordinator/fixture.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+
+function createQueue(timeoutMs: number, areSilent = false) {
+  const time = createVirtualTime();
+  const { clock, timers } = time;
+  const inFlight = new InFlight(clock, timers, DEFAULT_IN_FLIGHT);
+  const route = { peers: [{ local: true }, ...[0, 1].map(() => ({ isAvoided: () => areSilent }))] };
+  const members = [{ isAvoided: () => false }];
+  const routes = () => ({ members, routes: Array.from({ length: PARTITIONS }, () => route) });
+  const context = { clock, timers, inFlight, routes, counters: { shed: 0 } } as unknown as Context;
+  const queue = new CommitQueue(context);
+  const offer = (keys: string, commit: () => Promise<unknown>) => {
+    const operation = getOf(keys, { deadlineMs: clock.monotonicMs() + timeoutMs });
+    const parts = keys.split(' ').map((key) => ({ key: Buffer.from(key) }) as unknown as Part);
+    const request = new StepwiseRequest(context, operation);
+    void request.run(() => queue.run(request, parts, () => commit().then(() => SUCCEEDED)));
+    return { request, answers: operation.answers };
+  };
+  return { time, offer, members };
+}
+
+/** Offers commits at once, each as its keys and how long it takes. Tells when each began, or why not. */
+async function beginnings(timeoutMs: number, ...commits: [keys: string, takesMs: number][]) {
+  const { time, offer } = createQueue(timeoutMs);
+  const startMs = time.clock.monotonicMs();
+  const began: number[] = [];
+  const offered = commits.map(([keys, takesMs], at) =>
+    offer(keys, () => {
+      began[at] = time.clock.monotonicMs() - startMs;
+      return sleep(time.timers, takesMs);
+    }),
+  );
+  await time.advance(6_000);
+  return offered.map(({ answers }, at) => began[at] ?? answers[0]?.code);
+}
+
+test('commits that share a key take turns, and others do not wait', async () => {
+  const began = await beginnings(5_000, ['a b', 10], ['b c', 10], ['d', 10], ['b', 10]);
+  expect(began).toEqual([0, 10, 0, 20]);
+});
+
+test('a commit that is stuck holds up the next one for a second', async () => {
+  expect(await beginnings(5_000, ['a', 30_000], ['a', 10], ['a', 10])).toEqual([0, 1_000, 1_010]);
+});
+
+test('a burst of commits may use all its time', async () => {
+  const began = await beginnings(500, ['a', 200], ['a', 200], ['a', 200], ['a', 200]);
+  expect(began).toEqual([0, 200, 400, 'TIMED_OUT']);
+});
+
+test('a cancelled commit gives up its place, or its wait for one', async () => {
+  const { time, offer } = createQueue(5_000);
+  const stuck = Array.from({ length: 300 }, (_, n) => offer(`${n}`, () => new Promise(() => {})));
+  const last = offer('last', async () => {});
+  await time.advance(100);
+  expect(last.answers).toEqual([]);
+  for (const { request } of stuck.toReversed()) request.cancel();
+  await time.runReady();
+  expect(last.answers).toEqual([SUCCEEDED]);
+});
+
+test('at five times its capacity a node keeps its rate of commits, and none times out', async () => {
+  const [perMs, stormMs] = [0.5, 12_000];
+  const { time, offer } = createQueue(5_000);
+  // The commits that run share one processor.
+  const running = new Map<() => void, number>();
+  const commit = () => new Promise<void>((resolve) => void running.set(resolve, 1));
+  const offered: ReturnType<typeof offer>[] = [];
+  const count = (code?: string): number =>
+    offered.filter(({ answers: [answer] }) => answer !== undefined && answer.code === code).length;
+  let halfway = 0;
+  for (let ms = 0; ms < stormMs; ms += 10) {
+    if (ms === stormMs / 2) halfway = count();
+    while (offered.length < 5 * perMs * ms) offered.push(offer(`${offered.length}`, commit));
+    const share = (10 * perMs) / running.size;
+    for (const [end, left] of running) {
+      if (left > share) running.set(end, left - share);
+      else if (running.delete(end)) end();
+    }
+    await time.advance(10);
+  }
+  expect(count() - halfway).toBeGreaterThan((0.9 * perMs * stormMs) / 2);
+  expect(count('TIMED_OUT')).toBe(0);
+});
+
+/** How many of a burst of commits begin at each of these times. */
+async function begunAt(timesMs: number[], takesMs: number): Promise<number[]> {
+  const burst = Array.from({ length: 200 }, (_, n): [string, number] => [`${n}`, takesMs]);
+  const began = await beginnings(5_000, ...burst);
+  return timesMs.map((ms) => began.filter((at) => at === ms).length);
+}
+
+test('a node runs few commits until some have ended in time', async () => {
+  expect(await begunAt([0, 100, 200], 100)).toEqual([16, 32, 64]);
+  expect(await begunAt([0, 1_000, 2_000], 1_200)).toEqual([16, 16, 16]);
+});
+
+test('a node runs fewer commits again when they run out of time', async () => {
+  const { time, offer } = createQueue(500);
+  let begun = 0;
+  const burst = async (name: string, takesMs: number): Promise<number> => {
+    begun = 0;
+    for (let n = 0; n < 100; n++)
+      offer(`${name}${n}`, () => (begun++, sleep(time.timers, takesMs)));
+    await time.runReady();
+    const atOnce = begun;
+    await time.advance(2_000);
+    return atOnce;
+  };
+  expect([await burst('a', 10), await burst('b', 600), await burst('c', 10)]).toEqual([
+    16, 100, 58,
+  ]);
+});
+
+test('commits whose replicas are silent make room for others', async () => {
+  const { time, offer } = createQueue(5_000, true);
+  for (let n = 0; n < 100; n++) offer(`${n}`, () => new Promise(() => {}));
+  const last = offer('last', async () => {});
+  await time.advance(600);
+  expect(last.answers).toEqual([SUCCEEDED]);
+});
+
+test('commits keep their permits if all peers are silent, because this node may be the cause', async () => {
+  const { time, offer, members } = createQueue(5_000, true);
+  members[0] = { isAvoided: () => true };
+  for (let n = 0; n < 16; n++) offer(`${n}`, () => new Promise(() => {}));
+  const last = offer('last', async () => {});
+  await time.advance(600);
+  expect(last.answers).toEqual([]);
+});
+
+test('the rounds of a cancelled commit go on for one second, not until its deadline', () => {
+  const { time, offer } = createQueue(5_000);
+  const { request } = offer('k', () => new Promise(() => {}));
+  request.cancel();
+  expect(request.abandonAtMs).toBe(time.clock.monotonicMs() + 1_000);
+});

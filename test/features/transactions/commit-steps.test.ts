@@ -1,0 +1,182 @@
+import { describe, expect, test } from 'vitest';
+import type { Context } from '../../../src/coordinator/context.js';
+import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
+import type { Operation } from '../../../src/coordinator/request.js';
+import { Commits } from '../../../src/coordinator/transactions/commits.js';
+import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
+import { KeyCalls } from '../../../src/coordinator/transactions/key-calls.js';
+import { StepwiseRequest } from '../../../src/coordinator/transactions/stepwise-request.js';
+import { KvError } from '../../../src/core/errors.js';
+import { DELETE_DECISIONS_MS } from '../../../src/core/load/tuning.js';
+import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
+import {
+  compareVersions,
+  encodeVersion,
+  readVersion,
+  ZERO_VERSION,
+} from '../../../src/core/records/version.js';
+import {
+  ABORTED,
+  isDeleted,
+  proposeDecision,
+  type Decision,
+} from '../../../src/core/transactions/decision.js';
+import { encodeIntent } from '../../../src/core/transactions/intent.js';
+import { decodeFound, type Part } from '../../../src/core/transactions/transaction.js';
+import { PLAIN, type NodeAnswer } from '../../../src/io/messages/link.js';
+import { bytes, NO_BYTES, recordAt, versionAt } from '../../unit/coordinator/fixture.js';
+import { ScriptedCluster } from '../../unit/coordinator/scripted-cluster.js';
+
+const PARTS: readonly Part[] = [
+  { key: bytes('a'), expect: NO_BYTES, write: { kind: 'delete' } },
+  { key: bytes('b'), expect: NO_BYTES, write: { kind: 'put', value: bytes('new') } },
+  { key: bytes('c'), expect: NO_BYTES, write: undefined },
+];
+
+interface Script {
+  /** By key: the time of the ballot that places its intent, or why it gets none. */
+  readonly keys?: Readonly<Record<string, number | 'check-failed' | 'error'>>;
+  readonly earlierDecision?: Decision;
+  readonly isRetry?: boolean;
+  readonly horizonMs?: number;
+  readonly clockJumpMs?: number;
+  readonly isCancelled?: boolean;
+}
+
+const MAX_DRIFT_MS = 500;
+
+/** Commits PARTS against scripted rounds, and returns the steps that follow the intents. */
+async function commit(script: Script) {
+  const cluster = await ScriptedCluster.start({ replicas: 1 });
+  const { clock } = cluster.context;
+  const horizon = script.horizonMs === undefined ? ZERO_VERSION : versionAt(script.horizonMs);
+  let jumpedMs = 0;
+  const context: Context = {
+    ...cluster.context,
+    maxDriftMs: MAX_DRIFT_MS,
+    clock: { monotonicMs: () => clock.monotonicMs(), wallMs: () => clock.wallMs() + jumpedMs },
+    horizonOf: () => encodeVersion(horizon),
+  };
+  const steps: string[] = [];
+  const calls = new KeyCalls(context, cluster.rounds);
+  calls.round = async (key, { step, resolved, firstBallot }: StepOptions, { deadlineMs }) => {
+    expect(deadlineMs).toBeGreaterThan(clock.monotonicMs());
+    const name = Buffer.from(key).toString();
+    const how = firstBallot ? '' : ' with prepare';
+    if (step.kind === 'place') {
+      jumpedMs = script.clockJumpMs ?? 0;
+      if (script.isCancelled) request.cancel();
+      const result = script.keys?.[name] ?? 0;
+      if (result === 'error') throw new KvError('NO_QUORUM', 'no replica answered');
+      if (result === 'check-failed') return recordAt(name, 'other', 0);
+      return recordAt(name, 'old', result, {
+        intent: encodeIntent(step.intent, versionAt(result)),
+      });
+    }
+    if (step.kind === 'decide') {
+      steps.push(isDeleted(step.proposed) ? 'delete' : `propose ${step.proposed.kind}${how}`);
+      const prepared = { record: undefined, horizon, ballot: versionAt(1), nowMs: 0, reachMs: 0 };
+      return proposeDecision(
+        key,
+        { ...step, proposed: script.earlierDecision ?? step.proposed },
+        prepared,
+      );
+    }
+    for (const { kind } of resolved?.values() ?? [])
+      steps.push(kind === 'committed' ? `apply ${name}${how}` : `drop ${name}`);
+    return undefined;
+  };
+  const answers: NodeAnswer[] = [];
+  const operation: Operation = {
+    kind: 'commit',
+    key: bytes('a'),
+    record: recordAt('a', '', -1),
+    options: { ...PLAIN, level: 'LINEARIZABLE' },
+    deadlineMs: clock.monotonicMs() + 1_000,
+    fresh: !script.isRetry,
+    onAnswer: (answer) => void answers.push(answer),
+  };
+  const request = new StepwiseRequest(context, operation);
+  const commits = new Commits(context, calls, new Decisions(context, calls));
+  await request.run(() => commits.commit(request, { parts: PARTS, startedWallMs: 0 }));
+  await cluster.time.advance(2 * DELETE_DECISIONS_MS);
+  expect(answers).toHaveLength(1);
+  return { answer: answers[0] as NodeAnswer, steps: steps.join(', '), counts: commits.counts };
+}
+
+describe('an attempt that places all its intents', () => {
+  test.each(['a', 'b', 'c'])(
+    'commits above the highest ballot, which is on key %s',
+    async (key) => {
+      const { answer } = await commit({ keys: { [key]: 300 } });
+      expect(answer).toMatchObject({ result: ANSWERED.applied });
+      const version = readVersion(answer.version as Uint8Array, 0);
+      expect(compareVersions(version, versionAt(300))).toBeGreaterThan(0);
+    },
+  );
+
+  test('needs no further prepare, and returns only the keys that it reads', async () => {
+    const { answer, steps, counts } = await commit({});
+    expect(steps).toBe('propose applied, apply a, apply b, apply c, delete');
+    expect(decodeFound(answer.record)).toEqual([undefined, undefined, recordAt('c', 'old', 0)]);
+    expect(counts).toEqual({ committed: 1, lost: 0, aborted: 0 });
+  });
+
+  test.each([ABORTED, { kind: 'aborted', isLost: true } as const])(
+    'drops them if the transaction is already decided as %j',
+    async (earlierDecision) => {
+      expect(await commit({ earlierDecision, isRetry: true })).toMatchObject({
+        answer: { result: ANSWERED.never },
+        steps: 'propose applied with prepare, drop a, drop b, drop c',
+        counts: { committed: 0, lost: 0, aborted: 1 },
+      });
+    },
+  );
+
+  test('aborts if the clock has jumped by more than the allowed drift', async () => {
+    expect((await commit({ clockJumpMs: MAX_DRIFT_MS })).answer.result).toBe(ANSWERED.applied);
+    expect((await commit({ clockJumpMs: MAX_DRIFT_MS + 1 })).answer.result).toBe(ANSWERED.never);
+  });
+
+  test('aborts if its caller has been told that it had no effect', async () => {
+    expect(await commit({ isCancelled: true })).toMatchObject({
+      answer: { code: 'CANCELLED', outcome: 'none' },
+      steps: 'drop a, drop b, drop c, propose aborted with prepare',
+    });
+  });
+
+  test('ignores a horizon above its id only if it is fresh and the horizon is in the future', async () => {
+    const horizonMs = MAX_DRIFT_MS + 1;
+    const forgotten = { code: 'REFUSED', outcome: 'unknown' };
+    expect((await commit({ horizonMs })).answer.result).toBe(ANSWERED.applied);
+    expect((await commit({ horizonMs, isRetry: true })).answer).toMatchObject(forgotten);
+    expect((await commit({ horizonMs: MAX_DRIFT_MS })).answer).toMatchObject(forgotten);
+  });
+});
+
+describe('an attempt that cannot place an intent', () => {
+  test('reports the first failed check, even if another round failed', async () => {
+    const { answer, steps, counts } = await commit({
+      keys: { a: 'error', b: 'check-failed', c: 'check-failed' },
+    });
+    expect(answer.result).toBe(ANSWERED.lost);
+    expect(decodeFound(answer.record)).toEqual([undefined, recordAt('b', 'other', 0), undefined]);
+    expect(steps).toBe('drop a, propose aborted with prepare');
+    expect(counts).toEqual({ committed: 0, lost: 1, aborted: 0 });
+  });
+
+  test('reports the error of a failed round, with no effect', async () => {
+    expect(await commit({ keys: { b: 'error' } })).toMatchObject({
+      answer: { code: 'NO_QUORUM', outcome: 'none' },
+      counts: { committed: 0, lost: 0, aborted: 1 },
+    });
+  });
+
+  test('reports success if an earlier attempt has committed', async () => {
+    const earlierDecision = { kind: 'applied', version: versionAt(7), keys: [] } as const;
+    expect(await commit({ keys: { a: 'check-failed' }, earlierDecision })).toMatchObject({
+      answer: { result: ANSWERED.applied, version: encodeVersion(versionAt(7)) },
+      steps: 'drop b, drop c, propose aborted with prepare',
+    });
+  });
+});

@@ -1,0 +1,151 @@
+import { expect, test } from 'vitest';
+import { encodeUint48 } from '../../../src/core/bytes.js';
+import { DEFAULT_LIMITS, MAX_TTL_MS } from '../../../src/core/limits.js';
+import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
+import { ZERO_VERSION } from '../../../src/core/records/version.js';
+import { reservedKey } from '../../../src/core/reserved-keys.js';
+import { joinList, splitList } from '../../../src/core/transactions/byte-lists.js';
+import {
+  ABORTED,
+  decisionKey,
+  decodeDecision,
+  isDecisionKey,
+  proposeDecision,
+  type Decision,
+} from '../../../src/core/transactions/decision.js';
+import {
+  checkParts,
+  decodeTransaction,
+  encodeTransaction,
+  MAX_TRANSACTION_BYTES,
+  MAX_TRANSACTION_KEYS,
+  type Part,
+  type PutWrite,
+} from '../../../src/core/transactions/transaction.js';
+import { bytes, NO_BYTES, recordAt, versionAt } from '../../unit/coordinator/fixture.js';
+
+const KEY = bytes('k');
+const TIME = encodeUint48(7);
+const read = (key: string): Part => ({ key: bytes(key), expect: NO_BYTES, write: undefined });
+const readMany = (length: number) => Array.from({ length }, (_, at) => read(`r${at}`));
+const put = (key: string, fields: Partial<PutWrite> = {}): Part => ({
+  ...read(key),
+  write: { kind: 'put', value: bytes('v'), ...fields },
+});
+const check = (key: string, length: number): Part => ({
+  ...read(key),
+  expect: encodeExpectation({ kind: 'value', value: Buffer.alloc(length) }),
+});
+
+test('a transaction of the most keys, with every kind of part, survives encoding', () => {
+  const parts: Part[] = [
+    put('k'),
+    put('empty', { value: NO_BYTES }),
+    put('ttl', { ttlMs: 5 }),
+    put('expiry', { expiresAtMs: 9 }),
+    { ...check('gone', 3), write: { kind: 'delete' } },
+    ...readMany(MAX_TRANSACTION_KEYS - 5),
+  ];
+  const body = { startedWallMs: 7, parts };
+  const record = encodeTransaction(versionAt(0), body);
+  expect(decodeTransaction(KEY, record)).toEqual(body);
+  record[0] = ~(record[0] as number);
+  expect(decodeTransaction(KEY, record)).toBeUndefined();
+});
+
+test.each([
+  ['no parts', [TIME]],
+  ['a short time', [KEY, KEY, NO_BYTES, NO_BYTES]],
+  ['another first key', [TIME, bytes('other'), NO_BYTES, NO_BYTES]],
+  ['an incomplete part', [TIME, KEY, NO_BYTES]],
+  ['an unknown check', [TIME, KEY, Uint8Array.of(99), NO_BYTES]],
+  ['a short write', [TIME, KEY, NO_BYTES, new Uint8Array(6)]],
+  ['an unknown write', [TIME, KEY, NO_BYTES, Buffer.alloc(7, 9)]],
+])('a transaction with %s is not decoded', (_, items) => {
+  expect(decodeTransaction(KEY, recordAt('k', '', 0, { value: joinList(items) }))).toBeUndefined();
+});
+
+test('a list that is too long or cut inside an item yields nothing', () => {
+  const list = joinList([KEY, KEY]);
+  expect([
+    splitList(list, 1),
+    splitList(list.subarray(0, -1), 2),
+    splitList(list.subarray(0, -2), 2),
+  ]).toEqual([[], [], []]);
+});
+
+test.each<[string, (excess: number) => Part[]]>([
+  ['0 keys', (excess) => readMany(1 - excess)],
+  ['33 keys', (excess) => readMany(MAX_TRANSACTION_KEYS + excess)],
+  ['key:', (excess) => [read('k'.repeat(DEFAULT_LIMITS.maxKeyBytes + excess))]],
+  [
+    'value:',
+    (excess) => [put('k', { value: Buffer.alloc(DEFAULT_LIMITS.maxValueBytes + excess) })],
+  ],
+  ['key 2 of', (excess) => [read('1'), read(`${excess}`)]],
+  ['store itself', (excess) => [{ ...read('k'), key: excess ? reservedKey('x') : KEY }]],
+  ['ttlMs', (excess) => [put('k', { ttlMs: 1 - excess })]],
+  ['ttlMs', (excess) => [put('k', { ttlMs: MAX_TTL_MS + excess })]],
+  ['ttlMs', (excess) => [put('k', { expiresAtMs: 7 + MAX_TTL_MS + excess })]],
+  [
+    'in all',
+    (excess) => [put('a'), put('b', { value: Buffer.alloc(MAX_TRANSACTION_BYTES - 1 + excess) })],
+  ],
+  ['in all', (excess) => [put('a'), check('b', excess), check('c', MAX_TRANSACTION_BYTES)]],
+])('parts are accepted at a limit, and refused beyond it with "%s"', (message, createParts) => {
+  expect(checkParts(createParts(0), 7, DEFAULT_LIMITS)).toBeUndefined();
+  expect(checkParts(createParts(1), 7, DEFAULT_LIMITS)?.message).toContain(message);
+});
+
+const DECISION_KEY = decisionKey(KEY, versionAt(0));
+const APPLIED: Decision = { kind: 'applied', version: versionAt(5), keys: [KEY] };
+const PREPARED = {
+  record: undefined,
+  horizon: ZERO_VERSION,
+  ballot: versionAt(20),
+  nowMs: 0,
+  reachMs: 0,
+};
+
+test('a decision key has both the prefix and the length', () => {
+  const keys = [DECISION_KEY, DECISION_KEY.subarray(0, -1), new Uint8Array(DECISION_KEY.length)];
+  expect(keys.map(isDecisionKey)).toEqual([true, false, false]);
+});
+
+test.each<Decision>([
+  APPLIED,
+  { kind: 'aborted', isLost: true },
+  { kind: 'aborted', isLost: false },
+])('a stored decision of the kind $kind outlasts any later proposal', (first) => {
+  const record = proposeDecision(DECISION_KEY, { kind: 'decide', proposed: first }, PREPARED);
+  expect(decodeDecision(DECISION_KEY, record)).toEqual(first);
+  for (const proposed of [APPLIED, ABORTED]) {
+    const later = proposeDecision(
+      DECISION_KEY,
+      { kind: 'decide', proposed },
+      { ...PREPARED, record },
+    );
+    expect(decodeDecision(DECISION_KEY, later)).toEqual(first);
+  }
+});
+
+test('a forgotten decision counts as aborted if its horizon predates the transaction', () => {
+  const horizon = versionAt(10);
+  const step = { kind: 'decide', proposed: APPLIED } as const;
+  const record = proposeDecision(DECISION_KEY, step, { ...PREPARED, horizon });
+  const decide = (earlierHorizon?: typeof horizon) =>
+    decodeDecision(
+      DECISION_KEY,
+      proposeDecision(DECISION_KEY, { ...step, earlierHorizon }, { ...PREPARED, record }),
+    );
+  expect([decide(), decide(horizon)]).toMatchObject([{ kind: 'forgotten', horizon }, ABORTED]);
+});
+
+test('the record that a read leaves under a decision key is no decision', () => {
+  const record = recordAt('', '', 0, {
+    tombstone: true,
+    dedupTable: encodeDedupTable(ZERO_VERSION),
+  });
+  expect(decodeDecision(DECISION_KEY, record)).toBeUndefined();
+});

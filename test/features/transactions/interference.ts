@@ -1,0 +1,110 @@
+import { onTestFinished, vi } from 'vitest';
+import { Hedging } from '../../../src/client/requests/hedging.js';
+import { Commits } from '../../../src/coordinator/transactions/commits.js';
+import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
+import { KvError } from '../../../src/core/errors.js';
+import { isDecisionKey } from '../../../src/core/transactions/decision.js';
+import { refused } from '../../../src/replica/failure.js';
+import { LocalReplica } from '../../../src/replica/local-replica.js';
+import { OpenRecords } from '../../../src/replica/paxos/open-records.js';
+import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
+
+// oxlint-disable-next-line typescript/no-explicit-any
+type Method = (...given: any[]) => unknown;
+
+/** Replaces a method of all instances until the test ends. `instead` gets the method as it was. */
+export function around<T extends Record<K, Method>, K extends keyof T>(
+  { prototype }: { readonly prototype: T },
+  name: K,
+  instead: (before: T[K], given: Parameters<T[K]>, self: T) => ReturnType<T[K]>,
+): void {
+  const before = prototype[name];
+  prototype[name] = function (this: T, ...given: Parameters<T[K]>) {
+    return instead(before.bind(this) as T[K], given, this);
+  } as Method as T[K];
+  onTestFinished(() => {
+    prototype[name] = before;
+    vi.restoreAllMocks();
+  });
+}
+
+/** Stops the first one who passes, until it is opened. */
+export class Gate {
+  open: () => void = () => {};
+  isReached = false;
+
+  async pass(): Promise<void> {
+    if (this.isReached) return;
+    this.isReached = true;
+    await new Promise<void>((resolve) => (this.open = resolve));
+  }
+}
+
+/** Stops the next commit when all its intents are placed. */
+export function beforeDecision(): Gate {
+  const gate = new Gate();
+  around(Decisions, 'decide', async (decide, given) => {
+    await gate.pass();
+    return decide(...given);
+  });
+  return gate;
+}
+
+/** Stops the next commit when only its first key has the new value. */
+export function halfApplied(): Gate {
+  const gate = new Gate();
+  around(Commits, 'resolveIntents', async (resolve, [keys, attempt, outcome, scope, placed]) => {
+    await resolve(keys.slice(0, 1), attempt, outcome, scope, placed);
+    await gate.pass();
+    await resolve(keys.slice(1), attempt, outcome, scope, placed?.slice(1));
+  });
+  return gate;
+}
+
+/** Stops the next commit at its end. Then its client learns only that the outcome is unknown. */
+export function losingAnswer(code: KvError['code'] = 'UNAVAILABLE'): Gate {
+  const gate = new Gate();
+  around(Commits, 'commit', async (commit, given) => {
+    if (gate.isReached) return commit(...given);
+    await commit(...given).catch(() => {});
+    await gate.pass();
+    throw new KvError(code, 'the answer was lost');
+  });
+  return gate;
+}
+
+/** A gate stops one attempt only. A hedge would pass it, and finish the stopped transaction. */
+export function withoutHedging(): void {
+  around(Hedging, 'second', () => undefined);
+}
+
+export function withoutSettling(): void {
+  around(OpenRecords, 'older', () => []);
+  around(PromisedBallots, 'unsettled', () => []);
+}
+
+/** Replicas refuse the calls for which the set has `NODE KEY`. Any decision has the key `decision`. */
+export function refusals(): { readonly all: Set<string>; readonly writes: Set<string> } {
+  const [all, writes] = [new Set<string>(), new Set<string>()];
+  const no = refused('OVERLOADED', 'is away');
+  around(LocalReplica, 'apply', (apply, [call, slot], self) =>
+    all.has(placeOf(self, call)) || writes.has(placeOf(self, call))
+      ? queueMicrotask(() => call.onApplied(slot, no))
+      : apply(call, slot),
+  );
+  around(LocalReplica, 'prepare', (prepare, [call, slot], self) =>
+    all.has(placeOf(self, call))
+      ? queueMicrotask(() => call.onPrepared(slot, no))
+      : prepare(call, slot),
+  );
+  around(LocalReplica, 'read', (read, [call, slot, part], self) =>
+    all.has(placeOf(self, call))
+      ? queueMicrotask(() => call.onRead(slot, no))
+      : read(call, slot, part),
+  );
+  return { all, writes };
+}
+
+function placeOf({ nodeId }: LocalReplica, { key }: { readonly key: Uint8Array }): string {
+  return `${nodeId} ${isDecisionKey(key) ? 'decision' : Buffer.from(key).toString()}`;
+}

@@ -1,0 +1,120 @@
+import { expect, test } from 'vitest';
+import { Commits } from '../../../src/coordinator/transactions/commits.js';
+import { allPartitions } from '../../../src/core/cluster/partition-set.js';
+import { PARTITIONS } from '../../../src/core/cluster/placement.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { encodeRecord, versionOf } from '../../../src/core/records/record.js';
+import { successorOf, ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
+import { decisionKey } from '../../../src/core/transactions/decision.js';
+import {
+  attemptOf,
+  encodeIntent,
+  withCoveredIntent,
+} from '../../../src/core/transactions/intent.js';
+import type { ApplyCall } from '../../../src/io/messages/peer.js';
+import type { StoreView } from '../../../src/io/ports/store.js';
+import { HeldMoment } from '../../../src/replica/snapshots/held-moment.js';
+import { recordKey } from '../../../src/replica/store/layout.js';
+import { contentsOf } from '../backup/quiet-cluster.js';
+import { textOf } from '../../sim/sorted-entries.js';
+import { NO_BYTES, onStage } from '../../sim/stage.js';
+import { around, beforeDecision, refusals, withoutSettling } from './interference.js';
+
+const KEY = Buffer.from('a');
+
+function at(wallMs: number, writerLo = 0): Version {
+  return { ...ZERO_VERSION, wallMs, writerLo };
+}
+
+test('an intent in a restored folder does not bring back a key that was deleted since', () =>
+  onStage(3, { horizonLagMs: 1_500, horizonEveryMs: 300 }, async (stage) => {
+    const kv = await stage.connect();
+    const [gate, refusing, n3] = [beforeDecision(), refusals(), stage.machine('n3')];
+    const holders = () => stage.world.nodes.filter(({ disk }) => disk.holds(recordKey(KEY)));
+    // The decision outlasts the key, as it does if one of its own replicas is away.
+    withoutSettling();
+    around(Commits, 'deleteDecision', async () => {});
+    const committing = kv.transaction().put('a', 'new').commit();
+    await stage.until(() => gate.isReached && holders().length === 3);
+    const folder = n3.disk.backup();
+    gate.open();
+    await committing;
+    await kv.delete('a');
+    await stage.until(() => holders().length === 0);
+
+    n3.crash(false);
+    n3.disk.restore(folder);
+    n3.start();
+    await stage.until(() => n3.node?.replica.connected === true);
+    refusing.all.add('n1 a');
+    expect(await kv.get('a', { consistency: 'LINEARIZABLE' })).toBeUndefined();
+  }));
+
+test('a scan does not show a plain write that covers the intent of a committed transaction', () =>
+  onStage(1, {}, async (stage) => {
+    const [kv, n1] = [await stage.connect(), stage.machine('n1')];
+    const gate = beforeDecision();
+    withoutSettling();
+    around(Commits, 'finish', () => new Promise(() => {}));
+    around(
+      Commits,
+      'placeIntent',
+      async (place, given) => (await Promise.all([place(...given), stage.sleep(10)]))[0],
+    );
+    const committing = kv.transaction().put('a', 'new').commit({ timeoutMs: 100 });
+    await stage.until(() => gate.isReached);
+    gate.open();
+    await expect(committing).rejects.toMatchObject({ outcome: 'unknown' });
+
+    // What a rebuild stores if one source has the intent, and another a plain write.
+    const placed = n1.disk.holds(recordKey(KEY)) as Uint8Array;
+    const version = successorOf(versionOf(placed));
+    const plain = encodeRecord(KEY, { version, tombstone: false, value: Buffer.from('never') });
+    n1.crash(false);
+    const folder = n1.disk.backup();
+    folder.set(textOf(recordKey(KEY)), withCoveredIntent(KEY, plain, [placed]) as Uint8Array);
+    n1.disk.restore(folder);
+    n1.start();
+    await stage.until(() => n1.node?.replica.connected === true);
+    expect(await contentsOf(kv)).toEqual({ a: 'new' });
+  }));
+
+test('an intent in a snapshot does not hide a write whose ballot is higher only by its writer', async () => {
+  const fate = at(20);
+  const intent = encodeIntent(
+    {
+      decisionKey: decisionKey(KEY, at(5)),
+      attempt: attemptOf(fate),
+      startedWallMs: 5,
+      write: { kind: 'put' as const, value: Buffer.from('transaction') },
+    },
+    at(10),
+  );
+  // A read and a write of two coordinators have both gone just above the lease of the intent.
+  const records = [
+    { version: at(128, 100), changed: at(1), value: Buffer.from('old'), intent },
+    { version: at(128, 200), value: Buffer.from('later') },
+  ].map((fields) => encodeRecord(KEY, { ...fields, tombstone: false }));
+  const empty = { cursor: () => ({ next: async () => [], close: async () => {} }) };
+  const served = Array.from({ length: PARTITIONS }, () => true);
+  const moment = new HeldMoment(200, served, () => empty as unknown as StoreView);
+  const calls = records.map((record): Partial<ApplyCall> => ({
+    key: KEY,
+    keyHash: hash32(KEY),
+    record,
+  }));
+  moment.beforeBatch(calls as ApplyCall[], 201);
+  moment.close();
+  await moment.complete([], async () => ({ kind: 'committed', version: fate }));
+
+  const range = { gte: NO_BYTES, lt: NO_BYTES, reverse: false, limit: 9, maxBytes: 999 };
+  const all = allPartitions();
+  const { entries } = await moment.page({
+    ...range,
+    partitions: all,
+    whole: all,
+    asDigest: false,
+    placementVersion: 1,
+  });
+  expect(entries.map(({ record }) => Buffer.from(record))).toEqual([records[1]]);
+});

@@ -1,0 +1,207 @@
+import { describe, expect, test, vi } from 'vitest';
+import { connectionOf } from '../../../src/client/connect-through.js';
+import type { Kv } from '../../../src/client/kv.js';
+import { Transactions } from '../../../src/coordinator/transactions/transactions.js';
+import { KvError } from '../../../src/core/errors.js';
+import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';
+import { parseRequestId } from '../../../src/core/paxos/request-id.js';
+import { ABORTED, decisionKey } from '../../../src/core/transactions/decision.js';
+import type { Intent } from '../../../src/core/transactions/intent.js';
+import { encodeTransaction } from '../../../src/core/transactions/transaction.js';
+import { onStage, type Stage } from '../../sim/stage.js';
+import { bytes, getOf, NO_BYTES, versionAt } from '../../unit/coordinator/fixture.js';
+import { around } from './interference.js';
+
+const onOneNode = (play: (kv: Kv<string>, stage: Stage) => Promise<void>) =>
+  onStage(1, {}, async (stage) => play(await stage.connect(), stage));
+const transactionsOn = (stage: Stage) => stage.node('n1').coordinator.transactions;
+
+describe('a built transaction', () => {
+  test('is identified by its first written key', () =>
+    onOneNode(async (kv) => {
+      const { requestId } = await kv
+        .transaction()
+        .check('a', 'absent')
+        .put('b', '')
+        .check('c', 'absent')
+        .put('d', '')
+        .commit();
+      expect(parseRequestId(requestId)).toMatchObject({ key: bytes('b'), isCommit: true });
+    }));
+
+  test('rejects a bad check or an expiry that has passed before anything is sent', () =>
+    onOneNode(async (kv) => {
+      const expiresAtMs = Math.floor(connectionOf(kv).wallMs());
+      const transaction = kv.transaction().check('a', 'absent').check('a', undefined);
+      expect(() => transaction.check('a', { value: 'x' })).toThrow('another check');
+      expect(() => transaction.put('a', '', { expiresAtMs })).toThrow('has passed, 0 ms ago');
+      for (const bad of [undefined, {}])
+        expect(() => transaction.check(bad as never)).toThrow('takes an entry');
+      await expect(kv.transaction().commit()).rejects.toThrow('0 keys');
+    }));
+
+  test('whose check went stale in the queue fails without a commit of its own', () =>
+    onOneNode(async (kv, stage) => {
+      const create = (value: string) =>
+        kv.transaction().check('k', 'absent').put('k', value).commit();
+      const [first, ...stale] = ['1', '2', '3', '4'].map(create);
+      const valid = kv.transaction().check('k', { value: '1' }).delete('k').commit();
+      expect(await Promise.all([first, valid, create('5')])).toMatchObject([
+        { committed: true },
+        { committed: true },
+        { committed: true },
+      ]);
+      for (const result of await Promise.all(stale)) {
+        expect(result).toMatchObject({ committed: false, keyText: 'k', found: { value: '1' } });
+        expect(parseRequestId(result.requestId)?.isCommit).toBe(true);
+      }
+      expect(transactionsOn(stage).commits.counts).toEqual({ committed: 3, lost: 1, aborted: 0 });
+    }));
+
+  test('waits for earlier appends to its stream instead of conflicting with them', () =>
+    onOneNode(async (kv, stage) => {
+      const log = kv.stream('log');
+      await Promise.all([1, 2, 3].map((event) => kv.transaction().append(log, [event]).commit()));
+      expect(transactionsOn(stage).commits.counts).toEqual({ committed: 3, lost: 0, aborted: 0 });
+    }));
+
+  test('on a full disk may delete, but a put is refused before it places an intent', () =>
+    onOneNode(async (kv, stage) => {
+      Object.defineProperty(stage.node('n1').replica, 'isFull', { value: true });
+      await expect(kv.transaction().delete('a').put('b', '').commit()).rejects.toMatchObject({
+        code: 'DISK_FULL',
+        outcome: 'none',
+      });
+      await kv.transaction().check('a', 'absent').delete('b').commit();
+      expect(transactionsOn(stage).commits.counts).toEqual({ committed: 1, lost: 0, aborted: 0 });
+    }));
+
+  test.each([
+    ['INVALID_ARGUMENT', 'kind: is unknown', 'n1 runs a release without transactions'],
+    ['NOT_SUPPORTED', 'not finalized', 'not finalized'],
+  ] as const)('that an old cluster refuses with %s advises an upgrade', (code, refusal, message) =>
+    onOneNode(async (kv) => {
+      around(Transactions, 'begin', () => new KvError(code, refusal));
+      await expect(kv.transaction().delete('a').commit()).rejects.toMatchObject({
+        code: 'NOT_SUPPORTED',
+        message: expect.stringContaining(message),
+        advice: expect.stringContaining('Upgrade all nodes'),
+      });
+    }),
+  );
+});
+
+const keep = (values: unknown) => values;
+
+describe('atomic on several keys', () => {
+  test('names the argument that is wrong', () =>
+    onOneNode(async (kv) => {
+      for (const [message, ...given] of [
+        ['0 keys', [], keep],
+        ['keys[1] repeats', ['a', 'a'], keep],
+        ['a pair', [[kv, 'a', 'b']], keep],
+        ['same connection', [[{}, 'a']], keep],
+        ['update:', ['a'], 5],
+        ['array of 2 values', ['a', 'b'], () => ['1']],
+        ['array of 2 values', ['a', 'b'], () => 'ab'],
+        ['keepTtl', ['a'], keep, { keepTtl: 1 }],
+        ['shareCommit', ['a'], keep, { shareCommit: 1 }],
+      ] as unknown as [string, never, never, never?][])
+        await expect(kv.atomic(...given)).rejects.toThrow(message);
+      await expect(kv.snapshot('a' as never)).rejects.toThrow('must be an array');
+    }));
+
+  test('rewrites an equal value only to change its expiry', () =>
+    onOneNode(async (kv) => {
+      await kv.put('a', 'v');
+      const ttlMs = 60_000;
+      const changes = [];
+      for (const options of [{}, { ttlMs, keepTtl: true }, { ttlMs, keepTtl: true }, { ttlMs }])
+        changes.push((await kv.atomic(['a', 'absent'], (values) => values, options)).changed);
+      expect(changes).toEqual([false, true, false, true]);
+    }));
+
+  test.each([
+    [true, 2],
+    [undefined, 40],
+  ])('with shareCommit %s takes %i commits for 40 calls on 41 keys', (shareCommit, commits) =>
+    onOneNode(async (kv, stage) => {
+      await Promise.all(
+        Array.from({ length: 40 }, (_, at) =>
+          kv.atomic(['log', `k${at}`], ([log = '']) => [`${log}x`, ''], { shareCommit }),
+        ),
+      );
+      expect(await kv.get('log')).toHaveLength(40);
+      expect(transactionsOn(stage).commits.counts.committed).toBe(commits);
+    }),
+  );
+});
+
+const createIntent = (startedWallMs: number, idMs: number): Intent => ({
+  decisionKey: decisionKey(bytes('k'), versionAt(idMs)),
+  startedWallMs,
+  attempt: '',
+  placedAt: versionAt(0),
+  write: undefined,
+});
+
+describe('a request that is blocked by an intent', () => {
+  const intent = createIntent(5, 5);
+  const scope = { deadlineMs: Infinity, traceparent: NO_BYTES };
+
+  /** Measures how long a request waits before it aborts a transaction that never decides. */
+  async function measureWait(stage: Stage, ownIntent?: Intent, commitMs = 40): Promise<number> {
+    const transactions = transactionsOn(stage);
+    vi.spyOn(transactions.decisions, 'read').mockResolvedValue(undefined);
+    vi.spyOn(transactions.decisions, 'decide').mockResolvedValue(ABORTED);
+    const { clock } = stage.machine('n1');
+    const beganMs = clock.monotonicMs();
+    await transactions.waitFor(intent, { blockedAtMs: beganMs - 50, ownIntent, commitMs }, scope);
+    return clock.monotonicMs() - beganMs;
+  }
+
+  test('waits unless it is an older transaction, and longer if commits are slow', () =>
+    onStage(3, {}, async (stage) => {
+      for (const older of [createIntent(4, 6), createIntent(5, 4)])
+        expect(await measureWait(stage, older)).toBe(0);
+      for (const other of [intent, createIntent(6, 4)])
+        expect(await measureWait(stage, other)).toBeCloseTo(INTENT_WAIT_MS, -1);
+      expect(await measureWait(stage)).toBeCloseTo(INTENT_WAIT_MS - 50, -1);
+      expect(await measureWait(stage, intent, 500)).toBeCloseTo(500, -1);
+    }));
+
+  test.each(['crashed', 'stopped answering'])('waits less if a member has %s', (fault) =>
+    onStage(3, {}, async (stage) => {
+      await (await stage.connect()).putMany(Array.from({ length: 20 }, (_, at) => [`k${at}`, '']));
+      if (fault === 'crashed') stage.machine('n3').crash(false);
+      else stage.node('n3').replica.read = () => {};
+      const waitedMs = await measureWait(stage, intent);
+      expect(waitedMs).toBeGreaterThanOrEqual(40);
+      expect(waitedMs).toBeLessThan(INTENT_WAIT_MS - 20);
+    }),
+  );
+
+  test('leaves its error in the status for as long as there are intents', () =>
+    onOneNode(async (_, stage) => {
+      const transactions = transactionsOn(stage);
+      const intents = [10, 30].map((ageMs) => ({ sinceMs: stage.deadlineOn('n1', -ageMs) }));
+      expect(transactions.status(intents)).toMatchObject({
+        intents: 2,
+        oldestIntentMs: 30,
+        obstacle: '',
+      });
+      vi.spyOn(transactions.decisions, 'read').mockRejectedValue(new KvError('NO_QUORUM', 'down'));
+      await expect(transactions.forceDecision(intent)).rejects.toThrow('of a transaction: down');
+      expect([intents, []].map((some) => transactions.status(some).obstacle)).toEqual(['down', '']);
+    }));
+});
+
+test('a coordinator refuses a transaction whose id is far ahead of its clock', () =>
+  onOneNode(async (_, stage) => {
+    const id = { ...versionAt(0), wallMs: stage.wallMs + 3_600_000 };
+    const parts = [{ key: bytes('k'), expect: NO_BYTES, write: undefined }];
+    const record = encodeTransaction(id, { startedWallMs: 0, parts });
+    expect(transactionsOn(stage).begin({ ...getOf('k'), kind: 'commit', record })?.code).toBe(
+      'CLOCK_DRIFT',
+    );
+  }));

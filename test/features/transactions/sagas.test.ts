@@ -1,0 +1,373 @@
+import { describe, expect, test, vi } from 'vitest';
+import { json, SagaAbort, type Kv, type SagaContext, type SagaStep } from '../../../src/index.js';
+import { ClusterIdentity } from '../../../src/replica/membership/cluster-identity.js';
+import { hotel, type Partner } from '../../../src/client/examples/recipes/hotel.js';
+import { contentsOf } from '../backup/quiet-cluster.js';
+import { clientOn, type Client } from '../apps/sim-client.js';
+import { callLike } from '../../sim/wrap.js';
+import { onStage, type Stage } from '../../sim/stage.js';
+import { Gate, losingAnswer } from './interference.js';
+
+function scene(
+  play: (kv: Kv<string>, stage: Stage) => Promise<void>,
+  nodes = 1,
+): () => Promise<void> {
+  return () => onStage(nodes, {}, async (stage) => play(await stage.connect(), stage));
+}
+
+/** A client that is killed at a point: 0 is before its first commit, 1 after it, and so on. */
+async function mortal(stage: Stage, point = Infinity) {
+  let passed = 0;
+  const unlessDead = (goOn: () => void): void =>
+    passed++ === point ? client.process.kill(false) : goOn();
+  const client: Client = await clientOn(stage, `m${point}`, (call, link) => {
+    if (call.kind !== 'commit') link.send(call);
+    else
+      unlessDead(() =>
+        link.send(
+          callLike(call, { onAnswer: (answer) => unlessDead(() => call.onAnswer(answer)) }),
+        ),
+      );
+  });
+  return client;
+}
+
+function partner(refuses = false): Partner & { readonly booked: Set<string> } {
+  const booked = new Set<string>();
+  return {
+    booked,
+    async book(id) {
+      if (refuses) throw new SagaAbort('no seat');
+      booked.add(id);
+    },
+    cancel: async (id) => void booked.delete(id),
+  };
+}
+
+const COUNT: SagaStep<unknown, string> = {
+  name: 'count',
+  run: ({ tx }) => tx.update('count', (count = '') => `${count}+`),
+  undo: ({ tx }) => tx.update('count', (count = '') => `${count}-`),
+};
+
+describe('a hotel booking whose process is killed before or after any of its commits', () => {
+  test.each([
+    { end: 'done once', isFull: false, commits: 5 },
+    { end: 'undone', isFull: true, commits: 6 },
+  ])('is $end by another process', ({ isFull, commits }) =>
+    scene(async (kv, stage) => {
+      await kv.putMany([
+        ['free/mon', '20'],
+        ['free/tue', '20'],
+      ]);
+      const [bank, airline] = [partner(), partner(isFull)];
+      const trip = { guest: 'ada', nights: ['mon', 'tue'] };
+      for (let point = 0; point < 2 * commits; point++) {
+        const dying = await mortal(stage, point);
+        void hotel(dying.kv, bank, airline).run(`${point}`, trip);
+        await stage.until(() => !dying.process.alive);
+      }
+      const resuming = hotel(kv, bank, airline).resume();
+      await stage.sleep(16_000);
+      await resuming.stop();
+      // The first one died before its run existed.
+      const trips = isFull ? 0 : 2 * commits - 1;
+      expect([await kv.count('saga/trip/open/'), await kv.count('saga/trip/run/')]).toEqual([
+        0,
+        2 * commits - 1,
+      ]);
+      expect(await contentsOf(kv.namespace('free/'))).toEqual({
+        mon: `${20 - trips}`,
+        tue: `${20 - trips}`,
+      });
+      expect([
+        bank.booked.size,
+        airline.booked.size,
+        Number((await kv.get('trips/ada')) ?? 0),
+      ]).toEqual([trips, trips, trips]);
+    }, 3)(),
+  );
+});
+
+describe('a saga', () => {
+  test(
+    'lets a step await the stop of the resume that runs it',
+    scene(async (kv, stage) => {
+      const dying = await mortal(stage, 1);
+      void dying.kv.saga('s', [{ name: 'a', run() {} }], { leaseMs: 500 }).run('1', 0);
+      let hasStopped = false;
+      const run = async (): Promise<void> => {
+        await resuming.stop();
+        hasStopped = true;
+      };
+      const resuming = kv.saga('s', [{ name: 'a', run }], { leaseMs: 500 }).resume();
+      await stage.sleep(5_000);
+      expect(hasStopped).toBe(true);
+    }),
+  );
+
+  test(
+    'fails a step whose update is asynchronous, and leaves no rejection unhandled',
+    scene(async (kv) => {
+      const update = (() => Promise.reject(new SagaAbort('sold out'))) as never;
+      const saga = kv.saga('s', [{ name: 'a', run: ({ tx }) => tx.update('k', update) }], {
+        retries: 0,
+      });
+      expect(await saga.run('1', 0)).toMatchObject({
+        error: expect.stringContaining('not a promise') as unknown,
+      });
+      await expect(kv.atomic('k', update)).rejects.toThrow('not a promise');
+      await expect(kv.atomic(['k'], update)).rejects.toThrow('not a promise');
+    }),
+  );
+
+  test(
+    'refunds a payment that was made although its step failed',
+    scene(async (kv) => {
+      await kv.put('free/mon', '1');
+      const bank = partner();
+      const book = (id: string) =>
+        bank.book(id, '').then(() => Promise.reject(new Error('timed out')));
+      const end = await hotel(kv, { ...bank, book }, partner()).run('1', {
+        guest: 'ada',
+        nights: ['mon'],
+      });
+      expect(end).toEqual({ state: 'undone', step: 'pay', error: 'timed out' });
+      expect([bank.booked.size, await kv.get('free/mon')]).toEqual([0, '1']);
+    }),
+  );
+
+  test(
+    'tells an undo its run and whether its own step has failed, and others how far it is',
+    scene(async (kv) => {
+      const seen: unknown[] = [];
+      const undo = async ({ runId, failed }: SagaContext<unknown, string>): Promise<unknown> =>
+        seen.push([runId, failed, await saga.status(runId)]);
+      const declined = new SagaAbort('declined', { cause: { status: 402 } });
+      const run = () => Promise.reject(declined);
+      const saga = kv.saga('s', [
+        { name: 'a', run: () => 7, undo },
+        { name: 'b', run, undo, undoOnFailure: true },
+      ]);
+      expect(await saga.status('r/1')).toBeUndefined();
+      await saga.run('r/1', 'ada');
+      const failed = { step: 'b', error: 'declined; caused by { status: 402 }' };
+      const undoing = { state: 'undoing', input: 'ada', done: ['a'], results: { a: 7 }, failed };
+      expect(seen).toMatchObject([
+        ['r/1', true, undoing],
+        ['r/1', false, undoing],
+      ]);
+      expect(await saga.status('r/1')).toMatchObject({ state: 'undone', done: [] });
+    }),
+  );
+
+  test.each([100, 200])(
+    'over a link of %i ms each way commits each step at the first try, and keeps its lease',
+    (delayMs) =>
+      scene(async (_, stage) => {
+        let commits = 0;
+        const { network, nodes, shape } = stage.world;
+        for (const { host } of nodes) {
+          network.delay(shape.nodes, host, delayMs);
+          network.delay(host, shape.nodes, delayMs);
+        }
+        // The rival for the lease runs on the machine of a node, so its link stays quick.
+        const { kv } = await clientOn(stage, 'near', undefined, stage.machine('n1').host);
+        const far = await clientOn(stage, 'far', (call, link) => {
+          if (call.kind === 'commit') commits++;
+          link.send(call);
+        });
+        const run = vi.fn((context: SagaContext<unknown, string>) =>
+          stage.sleep(700).then(() => COUNT.run(context)),
+        );
+        const steps = ['a', 'b', 'c'].map((name) => ({ name, run }));
+        const leaseMs = 500;
+        const onError = vi.fn();
+        kv.saga('s', steps, { leaseMs }).resume();
+        await far.kv.saga('s', steps, { leaseMs, onError }).run('1', 0);
+        expect([commits, run.mock.calls.length, await kv.get('count'), onError.mock.calls]).toEqual(
+          [4, 3, '+++', []],
+        );
+      }, 3)(),
+  );
+
+  test.each(['{', 'null', '{"done":[null]}'])(
+    'sets a run aside whose log is %s, replaces such a lease, and resumes the rest',
+    (junk) =>
+      scene(async (kv, stage) => {
+        for (const id of ['1', '2', '3']) {
+          const dying = await mortal(stage, 1);
+          void dying.kv.saga('s', [COUNT], { leaseMs: 200 }).run(id, 0);
+          await stage.until(() => !dying.process.alive);
+        }
+        const log = (await kv.get('saga/s/run/2')) as string;
+        await kv.putMany([
+          ['saga/s/open/1', junk],
+          ['saga/s/run/2', junk],
+        ]);
+        const errors: string[] = [];
+        const saga = kv.saga('s', [COUNT], {
+          leaseMs: 200,
+          onError: (error) => void errors.push(String(error)),
+        });
+        saga.resume();
+        await stage.sleep(3_000);
+        expect(await kv.get('count')).toBe('++');
+        expect(errors).toEqual([
+          expect.stringContaining('saga/s/open/1'),
+          expect.stringContaining('saga/s/run/2'),
+        ]);
+        await expect(saga.run('2', 0)).rejects.toThrow('saga/s/run/2');
+        await kv.put('saga/s/run/2', log);
+        expect(await saga.run('2', 0)).toMatchObject({ state: 'done' });
+      })(),
+  );
+
+  test(
+    'commits the job, the event and the keys of other types of a step once',
+    scene(async (kv) => {
+      const [mails, events] = [kv.queue<string>('mail'), kv.stream<string>('log')];
+      const stock = kv.namespace('stock/').withCodec(json<number>());
+      let tries = 0;
+      const run = ({ tx }: SagaContext<unknown, string>): void => {
+        tx.add(mails, 'hello');
+        tx.append(events, ['sold']);
+        tx.in(stock).update('7', (left = 5) => left - 1);
+        if (tries++ === 0) throw new Error('not yet');
+      };
+      await kv.saga('s', [{ name: 'a', run }]).run('1', 0);
+      expect([(await mails.stats()).waiting, await events.length(), await stock.get('7')]).toEqual([
+        1, 1, 4,
+      ]);
+    }),
+  );
+
+  test(
+    'counts a step as done whose result is not JSON',
+    scene(async (kv) => {
+      const response = { request: {} };
+      response.request = { response };
+      const [run, onError] = [vi.fn(() => response), vi.fn()];
+      const end = await kv.saga('s', [{ name: 'pay', run }], { onError }).run('1', 0);
+      expect([end, run.mock.calls.length]).toEqual([{ state: 'done', results: {} }, 1]);
+      expect(String(onError.mock.calls[0])).toContain('the result of step "pay" is left out');
+    }),
+  );
+
+  test(
+    'goes on if its hold is deleted by hand, under an id that has its namespace',
+    scene(async (all) => {
+      const kv = all.namespace('tenant/');
+      const ids: string[] = [];
+      const run = async ({ id }: { id: string }) =>
+        ids.push(id) === 1 && kv.delete('saga/s/open/1');
+      expect(await kv.saga('s', [{ name: 'a', run }]).run('1', 0)).toMatchObject({ state: 'done' });
+      expect(ids).toEqual(['tenant/s/1/a', 'tenant/s/1/a']);
+    }),
+  );
+
+  test(
+    'that is run twice under one id does its steps once, however long they take',
+    scene(async (kv, stage) => {
+      const run = vi.fn(() => stage.sleep(3_000).then(() => 7));
+      const saga = kv.saga('s', [COUNT, { name: 'slow', run }], { leaseMs: 500 });
+      const ends = [
+        ...(await Promise.all([saga.run('1', 0), saga.run('1', 0)])),
+        await saga.run('1', 0),
+      ];
+      for (const end of ends) expect(end).toEqual({ state: 'done', results: { slow: 7 } });
+      expect([run.mock.calls.length, await kv.get('count')]).toEqual([1, '+']);
+    }),
+  );
+
+  test(
+    'tries a step six times, and then undoes the others in reverse, for as long as it takes',
+    scene(async (kv) => {
+      const calls: string[] = [];
+      const step = (name: string, failures: number) => () => {
+        calls.push(name);
+        if (calls.filter((one) => one === name).length <= failures) throw new Error('closed');
+      };
+      const steps = [
+        { name: 'a', run: step('a', 0), undo: step('A', 0) },
+        { name: 'b', run: step('b', 1), undo: step('B', 7) },
+        { name: 'c', run: step('c', 99), undo: step('C', 0) },
+      ];
+      expect(await kv.saga('s', steps).run('1', 0)).toEqual({
+        state: 'undone',
+        step: 'c',
+        error: 'closed',
+      });
+      expect(calls.join('')).toBe('abbccccccBBBBBBBBA');
+    }),
+  );
+
+  test(
+    'changes nothing from a process that was paused and has lost the run',
+    scene(async (kv, stage) => {
+      const paused = await mortal(stage);
+      const gate = new Gate();
+      const steps: SagaStep<unknown, string>[] = [
+        { ...COUNT, run: (context) => gate.pass().then(() => COUNT.run(context)) },
+      ];
+      const first = paused.kv.saga('s', steps, { leaseMs: 500 }).run('1', 0);
+      await stage.until(() => gate.isReached);
+      paused.process.pause();
+      const end = await kv.saga('s', steps).run('1', 0);
+      gate.open();
+      paused.process.resume();
+      expect([await first, await kv.get('count')]).toEqual([end, '+']);
+    }),
+  );
+
+  test(
+    'counts a step once whose commit was never answered',
+    scene(async (kv, stage) => {
+      const onError = vi.fn();
+      const run = (context: SagaContext<unknown, string>): unknown => {
+        // The SDK does not retry after this code.
+        const gate = losingAnswer('REFUSED');
+        void stage.until(() => gate.isReached).then(() => gate.open());
+        return COUNT.run(context);
+      };
+      await kv.saga('s', [{ name: 'first', run }, COUNT], { onError }).run('1', 0);
+      expect(onError).toHaveBeenCalledWith(expect.objectContaining({ outcome: 'unknown' }));
+      expect(await kv.get('count')).toBe('++');
+    }),
+  );
+
+  test.each(['starter', 'resumer'])(
+    'is resumed although its %s connected before the cluster had an identity',
+    (who) =>
+      scene(async (kv, stage) => {
+        const unknown = vi.spyOn(ClusterIdentity.prototype, 'known', 'get').mockReturnValue('');
+        const early = await mortal(stage, who === 'starter' ? 1 : Infinity);
+        unknown.mockRestore();
+        expect(early.kv.cluster().identity).toBe('');
+        const dying = who === 'starter' ? early : await mortal(stage, 1);
+        void dying.kv.saga('s', [COUNT], { leaseMs: 200 }).run('1', 0);
+        await stage.until(() => !dying.process.alive);
+        (who === 'starter' ? kv : early.kv).saga('s', [COUNT], { leaseMs: 200 }).resume();
+        await stage.sleep(2_000);
+        expect(await kv.get('count')).toBe('+');
+      })(),
+  );
+
+  test(
+    'does not resume a run that was restored from another cluster',
+    scene(async (kv, stage) => {
+      const dying = await mortal(stage, 1);
+      void dying.kv.saga('s', [COUNT], { leaseMs: 200 }).run('1', 0);
+      await stage.until(() => !dying.process.alive);
+      await kv.put(
+        'saga/s/open/1',
+        (await kv.get('saga/s/open/1'))?.replace('"cluster":"', '$&other') ?? '',
+      );
+      const saga = kv.saga('s', [COUNT], { leaseMs: 200 });
+      saga.resume();
+      await stage.sleep(2_000);
+      expect(await kv.get('count')).toBeUndefined();
+      expect(await saga.run('1', 0)).toMatchObject({ state: 'done' });
+    }),
+  );
+});

@@ -1,0 +1,402 @@
+import { describe, expect, test } from 'vitest';
+import { jsonCodec } from '../../../src/client/codec.js';
+import type { Kv } from '../../../src/client/kv.js';
+import type { Transaction } from '../../../src/client/transactions/transaction-types.js';
+import { Round } from '../../../src/coordinator/paxos/round.js';
+import { ReadOperation } from '../../../src/coordinator/read-operation.js';
+import type { KvError } from '../../../src/core/errors.js';
+import { contentsOf } from '../backup/quiet-cluster.js';
+import { onStage, type Stage } from '../../sim/stage.js';
+import {
+  around,
+  beforeDecision,
+  halfApplied,
+  withoutHedging,
+  withoutSettling,
+  type Gate,
+} from './interference.js';
+import { openRecordsOf } from './transfers.js';
+import { Commits } from '../../../src/coordinator/transactions/commits.js';
+
+function scene(
+  play: (kv: Kv<string>, stage: Stage) => Promise<void>,
+  nodes = 3,
+): () => Promise<void> {
+  const tempo = { horizonLagMs: 1_500, horizonEveryMs: 500 };
+  return () => onStage(nodes, tempo, async (stage) => play(await stage.connect(), stage));
+}
+
+/** Puts `a` and `b`. The coordinator never passes the gate, and the client gives up. */
+async function abandoned(kv: Kv<string>, gate: Gate): Promise<KvError> {
+  const error = await kv
+    .transaction()
+    .put('a', 'new')
+    .put('b', 'new')
+    .commit({ timeoutMs: 50 })
+    .catch((thrown: unknown) => thrown);
+  expect(gate.isReached).toBe(true);
+  return error as KvError;
+}
+
+/** Collects the key of each prepare from now on. */
+function preparedKeys(): string[] {
+  const prepared: string[] = [];
+  around(Round, 'prepare', (prepare, _, { key }) => {
+    prepared.push(Buffer.from(key).toString());
+    prepare();
+  });
+  return prepared;
+}
+
+describe('a transaction', () => {
+  test(
+    'over large values is not aborted for being slow',
+    scene(async (kv, stage) => {
+      const keys = ['a', 'b', 'c', 'd', 'e', 'f'];
+      await kv.putMany(keys.map((key) => [key, 'x'.repeat(2 ** 20)]));
+      around(
+        Commits,
+        'placeIntent',
+        async (place, given) => (await Promise.all([place(...given), stage.sleep(3_000)]))[0],
+      );
+      const transaction = keys.reduce((all, key) => all.delete(key), kv.transaction());
+      expect(await transaction.commit()).toMatchObject({ committed: true });
+    }, 1),
+  );
+
+  test(
+    'that fails names the timeout of the whole call, and advises no lower consistency',
+    scene(async (kv, stage) => {
+      beforeDecision();
+      await expect(kv.atomic(['a', 'b'], () => ['1', '2'], { timeoutMs: 100 })).rejects.toThrow(
+        'within 100 ms',
+      );
+      for (const id of ['n2', 'n3']) stage.machine(id).crash(false);
+      await stage.sleep(1_000);
+      await expect(kv.transaction().put('c', '').commit()).rejects.toMatchObject({
+        code: 'NO_QUORUM',
+        advice: expect.stringContaining('needs a majority') as string,
+      });
+    }),
+  );
+
+  test(
+    'waits for a new cluster to finalize',
+    scene(async (kv, stage) => {
+      const { features } = stage.node('n1').replica;
+      const own = { ...features.own, final: [] as string[] };
+      Object.defineProperty(features, 'own', { value: own });
+      const committing = kv.transaction().put('a', '1').commit();
+      await stage.sleep(100);
+      own.final.push('transactions');
+      expect(await committing).toMatchObject({ committed: true });
+    }, 1),
+  );
+
+  test.each([1, 3, 5])('changes all its keys under one version, on %i nodes', (nodes) =>
+    scene(async (kv, stage) => {
+      await kv.putMany([
+        ['stock', '5'],
+        ['cart', 'full'],
+      ]);
+      const [stock, order] = await kv.snapshot(['stock', 'order']);
+      const result = await kv
+        .transaction()
+        .check('stock', stock)
+        .check('order', order)
+        .put('order', 'placed', { ttlMs: 500 })
+        .put('stock', '3')
+        .delete('cart')
+        .commit();
+      expect(await contentsOf(kv)).toEqual({ order: 'placed', stock: '3' });
+      const { version } = (await kv.getEntry('order')) ?? {};
+      expect([result, await kv.getEntry('stock')]).toMatchObject([
+        { committed: true, version },
+        { version },
+      ]);
+      expect(await kv.outcome(result.requestId)).toEqual({ result: 'applied', version });
+      await stage.sleep(4_000);
+      expect(await contentsOf(kv)).toEqual({ stock: '3' });
+      expect(await kv.outcome(result.requestId)).toEqual({ result: 'forgotten' });
+    }, nodes)(),
+  );
+
+  test(
+    'whose check fails changes nothing, and says what it found',
+    scene(async (all, stage) => {
+      const kv = all.namespace('shop/');
+      await kv.put('stock', '0');
+      const result = await kv
+        .transaction()
+        .check('stock', { value: '5' })
+        .put('order', 'placed')
+        .commit();
+      expect(result).toMatchObject({ committed: false, keyText: 'stock', found: { value: '0' } });
+      expect(await kv.outcome(result.requestId)).toMatchObject({ result: 'lost' });
+      expect(await contentsOf(kv)).toEqual({ stock: '0' });
+      expect(openRecordsOf(stage.world)).toEqual([]);
+    }),
+  );
+
+  test.each([0, 500])('prepares each key once, and its decision never, if it takes %i ms', (ms) =>
+    scene(async (kv, stage) => {
+      withoutHedging();
+      const [prepared, gate] = [preparedKeys(), beforeDecision()];
+      const committing = kv.transaction().put('a', '1').put('b', '1').check('c', 'absent').commit();
+      await stage.until(() => gate.isReached);
+      await stage.sleep(ms);
+      gate.open();
+      await committing;
+      await stage.until(() => openRecordsOf(stage.world).length === 0);
+      expect(prepared).toEqual(['a', 'b', 'c']);
+    })(),
+  );
+
+  test(
+    'leaves its decision to be deleted with others, and a node that stops waits for that',
+    scene(async (kv, stage) => {
+      const deletedAtMs: number[] = [];
+      around(
+        Commits,
+        'deleteDecision',
+        (remove, given) => (deletedAtMs.push(stage.wallMs), remove(...given)),
+      );
+      for (const key of ['a', 'b']) await kv.transaction().put(key, '').commit();
+      expect(deletedAtMs).toEqual([]);
+      await stage.node('n1').coordinator.drain(1_000);
+      expect(deletedAtMs).toEqual([deletedAtMs[0], deletedAtMs[0]]);
+      expect(openRecordsOf(stage.world)).toEqual([]);
+    }, 1),
+  );
+
+  test(
+    'is not preempted by a write that waits for it on the same node',
+    scene(async (kv, stage) => {
+      const [prepared, gate] = [preparedKeys(), beforeDecision()];
+      const committing = kv.transaction().put('a', 'first').commit();
+      await stage.until(() => gate.isReached);
+      const putting = (await stage.connect()).put('a', 'second', { consistency: 'LINEARIZABLE' });
+      await stage.sleep(20);
+      expect(prepared).toEqual(['a']);
+      gate.open();
+      expect(await committing).toMatchObject({ committed: true });
+      await putting;
+      expect(await contentsOf(kv)).toEqual({ a: 'second' });
+    }, 1),
+  );
+
+  test(
+    'that is out of bounds is refused with the bound',
+    scene(async (kv) => {
+      const large = 'x'.repeat(600_000);
+      const of = (count: number) =>
+        Array.from({ length: count }).reduce<Transaction<string>>(
+          (all, _, i) => all.put(`${i}`, ''),
+          kv.transaction(),
+        );
+      await expect(of(0).commit()).rejects.toThrow('must be 1 to 32');
+      await expect(of(33).commit()).rejects.toThrow('33 keys');
+      await expect(of(0).put('a', large).put('b', large).commit()).rejects.toThrow(
+        'the limit is 1048576',
+      );
+      expect(() => of(0).put('a', '', { ttlMs: 0 })).toThrow('ttlMs');
+      expect(() => of(0).check(undefined as never)).toThrow('check(key, entry)');
+      await expect(kv.atomic(['a', 'b'], () => ['1'])).rejects.toThrow('an array of 2 values');
+      await expect(kv.snapshot(['a', 'a'])).rejects.toThrow('different');
+      expect(await contentsOf(kv)).toEqual({});
+      expect(await of(32).commit()).toMatchObject({ committed: true });
+    }, 1),
+  );
+
+  test(
+    'is refused until the upgrade is finalized',
+    scene(async (kv, stage) => {
+      const { features } = stage.node('n1').replica;
+      Object.defineProperty(features, 'isNew', { value: false });
+      Object.defineProperty(features, 'own', { value: { ...features.own, final: [] } });
+      await expect(kv.transaction().put('a', '1').commit()).rejects.toMatchObject({
+        code: 'NOT_SUPPORTED',
+        outcome: 'none',
+        message: expect.stringContaining('kvctl cluster finalize') as string,
+      });
+    }, 1),
+  );
+
+  test(
+    'commits although wrong clocks have left the horizons an hour ahead',
+    scene(async (kv, stage) => {
+      const ahead = Buffer.alloc(16);
+      ahead.writeUIntBE(stage.wallMs + 3_600_000, 0, 6);
+      const { horizons } = stage.node('n1').replica;
+      await Promise.all(
+        Array.from({ length: 256 }, (_, at) =>
+          horizons.adopt(at, { promised: ahead, sealed: ahead, committed: ahead }),
+        ),
+      );
+      await kv.transaction().put('a', '1').put('b', '1').commit();
+      await kv.put('b', '2');
+      expect(await contentsOf(kv)).toEqual({ a: '1', b: '2' });
+    }, 1),
+  );
+});
+
+describe('if a coordinator dies before the decision', () => {
+  test(
+    'reads get the old values at once, and a write waits less than 300 ms',
+    scene(async (kv, stage) => {
+      await kv.put('a', 'old');
+      const { outcome, requestId = '' } = await abandoned(kv, beforeDecision());
+      const beganMs = stage.wallMs;
+      expect(await kv.snapshot(['a', 'b'])).toMatchObject([{ value: 'old' }, undefined]);
+      expect([await kv.get('a'), await contentsOf(kv), await kv.count('')]).toEqual([
+        'old',
+        { a: 'old' },
+        1,
+      ]);
+      expect(stage.wallMs - beganMs).toBeLessThan(50);
+      await kv.put('b', 'other');
+      expect(stage.wallMs - beganMs).toBeLessThan(300);
+      expect([outcome, await kv.outcome(requestId)]).toEqual(['unknown', { result: 'never' }]);
+    }),
+  );
+
+  test(
+    'a watch shows nothing of the transaction',
+    scene(async (kv, stage) => {
+      await kv.put('a', 'old');
+      const seen: string[] = [];
+      const watching = (async () => {
+        for await (const change of kv.watch()) {
+          if ('key' in change) seen.push(`${change.type} ${change.keyText}`);
+          if (seen.includes('put last')) return;
+        }
+      })();
+      await stage.until(() => seen.length > 0);
+      await abandoned(kv, beforeDecision());
+      await stage.until(() => openRecordsOf(stage.world).length === 0);
+      await kv.transaction().put('last', '').commit();
+      await watching;
+      expect(seen).toEqual(['put a', 'put last']);
+    }),
+  );
+
+  test(
+    'a value that expires under its check aborts it',
+    scene(async (kv, stage) => {
+      const { version } = await kv.put('a', 'old', { ttlMs: 100 });
+      const gate = beforeDecision();
+      const committing = kv.transaction().check('a', version).put('b', 'new').commit();
+      await stage.sleep(150);
+      expect(await kv.snapshot(['a', 'b'])).toEqual([undefined, undefined]);
+      gate.open();
+      expect(await committing).toMatchObject({ committed: false, found: undefined });
+    }),
+  );
+});
+
+describe('if a coordinator dies after the decision', () => {
+  test.each(['run on', 'lose power', 'are restarted'])(
+    'the replicas finish it, if all %s',
+    (fate) =>
+      scene(async (kv, stage) => {
+        const { nodes } = stage.world;
+        await abandoned(kv, halfApplied());
+        for (const node of nodes) {
+          if (fate === 'lose power') node.crash(true);
+          if (fate === 'are restarted') node.stop(100);
+          node.start();
+        }
+        expect(await stage.until(() => openRecordsOf(stage.world).length === 0)).toBeLessThan(
+          3_000,
+        );
+        expect(await contentsOf(kv)).toEqual({ a: 'new', b: 'new' });
+      })(),
+  );
+
+  test(
+    'no horizon drops the intent on an absent key',
+    scene(async (kv, stage) => {
+      withoutSettling();
+      const { requestId = '' } = await abandoned(kv, halfApplied());
+      await stage.sleep(5_000);
+      expect(await kv.outcome(requestId)).toMatchObject({ result: 'applied' });
+      expect(await contentsOf(kv)).toEqual({ a: 'new', b: 'new' });
+    }),
+  );
+});
+
+describe('atomic over several keys', () => {
+  test(
+    'keeps the sum while 16 clients transfer between 4 keys, and starves none',
+    scene(async (kv, stage) => {
+      const keys = ['a', 'b', 'c', 'd'];
+      const clients = await Promise.all(Array.from({ length: 16 }, () => stage.connect()));
+      const transfers = clients.map(async (client, at) => {
+        for (let i = 1; i <= 3; i++) {
+          const pair = [at, at + i].map((place) => keys[place % 4] as string);
+          await client.atomic(pair, ([from = '0', to = '0']) => [
+            `${Number(from) - at}`,
+            `${Number(to) + at}`,
+          ]);
+          expect(
+            (await client.snapshot(keys)).reduce(
+              (sum, entry) => sum + Number(entry?.value ?? 0),
+              0,
+            ),
+          ).toBe(0);
+        }
+      });
+      await Promise.all(transfers);
+      expect(await contentsOf(kv)).toEqual({ a: '24', b: '8', c: '-8', d: '-24' });
+    }),
+  );
+
+  test(
+    'writes an object that was changed in place, and only checks one that was not',
+    scene(async (text) => {
+      const kv = text.withCodec(jsonCodec);
+      const { expiresAtMs } = await kv.put('a', [], { ttlMs: 9_000 });
+      const { version } = await kv.put('b', []);
+      await kv.atomic(['a', 'b'], (lists) => ((lists[0] as number[]).push(1), lists), {
+        keepTtl: true,
+      });
+      expect(await kv.snapshot(['a', 'b'])).toMatchObject([
+        { value: [1], expiresAtMs },
+        { version },
+      ]);
+      expect(await kv.atomic(['a', 'b'], (same) => same)).toMatchObject({ changed: false });
+    }, 1),
+  );
+});
+
+test(
+  'a snapshot ends although a key changes between any two readings',
+  scene(async (kv) => {
+    let readings = 0;
+    around(ReadOperation, 'start', (start, _, { key }) => {
+      if (Buffer.from(key).toString() === 'hot') void kv.put('hot', `${++readings}`).then(start);
+      else start();
+    });
+    expect(await kv.snapshot(['none', 'hot'])).toMatchObject([undefined, { value: '4' }]);
+  }),
+);
+
+test(
+  'a put gets through while one transaction after another takes its key',
+  scene(async (kv, stage) => {
+    const busy = new AbortController();
+    const loops = Array.from({ length: 8 }, async (_, i) => {
+      while (!busy.signal.aborted) await kv.transaction().put(`k${i}`, '').put('hot', '').commit();
+    });
+    const tookMs: number[] = [];
+    for (let i = 0; i < 10; i++) {
+      await stage.sleep(20);
+      const beganMs = stage.wallMs;
+      await kv.put('hot', 'put', { consistency: i % 2 === 0 ? 'QUORUM' : 'LINEARIZABLE' });
+      tookMs.push(stage.wallMs - beganMs);
+    }
+    busy.abort();
+    await Promise.all(loops);
+    expect(tookMs.filter((ms) => ms > 1_000)).toEqual([]);
+  }),
+);

@@ -1,0 +1,68 @@
+import type { Kv } from '../../../src/client/kv.js';
+import { hasIntent, isTombstone } from '../../../src/core/records/record.js';
+import { isDecisionKey } from '../../../src/core/transactions/decision.js';
+import { ALL_RECORDS, userKeyOf } from '../../../src/replica/store/layout.js';
+import type { Stream } from '../../sim/seed.js';
+import type { World } from '../../sim/world.js';
+import { broken } from './laws.js';
+import { PAIRED, type RecordedTransactions } from './recorded-transactions.js';
+
+const LINEAR_KEYS = [PAIRED, 'lin/t1', 'lin/t2'];
+/** The keys that take plain writes too. */
+const MIXED_KEYS = ['mix/t3', 'mix/t4'];
+export const TRANSFER_KEYS = [...LINEAR_KEYS, ...MIXED_KEYS];
+const SETTLED_WITHIN_MS = 5_000;
+
+/** One turn of a client: a transaction over two to five keys, or a request that may meet one. */
+export async function transfer(
+  log: RecordedTransactions,
+  kv: Kv<string>,
+  stream: Stream,
+  withPlain: boolean,
+): Promise<void> {
+  const keys = stream
+    .shuffled(withPlain ? TRANSFER_KEYS : LINEAR_KEYS)
+    .slice(0, stream.pick([2, 2, 3, 5]));
+  if (withPlain && stream.chance(0.3))
+    return log.put(kv, stream.pick(MIXED_KEYS), stream.pick(['ONE', 'QUORUM']));
+  const choice = stream.fraction();
+  if (choice < 0.35)
+    return log.get(
+      kv,
+      stream.pick(keys),
+      stream.pick(['LINEARIZABLE', 'LINEARIZABLE', 'QUORUM', 'ONE']),
+    );
+  if (choice < 0.45)
+    return log.put(kv, stream.pick(keys.filter((key) => key !== PAIRED)), 'LINEARIZABLE');
+  const checks = choice < 0.65 ? new Map() : await log.snapshot(kv, keys);
+  if (checks !== undefined)
+    await log.commit(kv, checks, keys.slice(stream.pick([0, 0, 1])), stream.chance(0.5));
+}
+
+/**
+ * Law `no-leftover-intents`. Call it once all nodes serve. The time counts only while no record
+ * awaits repair.
+ */
+export async function untilSettled(world: World): Promise<void> {
+  for (let ms = 0, soundMs = 0; openRecordsOf(world).length > 0 && ms < 60_000; ms += 100) {
+    const isSound =
+      !world.isAbstaining() &&
+      world.members.nodes.every(({ node }) => node?.watch.quarantined() === false);
+    soundMs = isSound ? soundMs + 100 : 0;
+    if (soundMs > SETTLED_WITHIN_MS) {
+      world.broken.push(broken('no-leftover-intents', openRecordsOf(world).join(', ')));
+      return;
+    }
+    await world.kernel.sleep(100);
+  }
+}
+
+export function openRecordsOf(world: World): string[] {
+  return world.members.nodes.flatMap(({ id, disk }) =>
+    [...disk.entries(ALL_RECORDS)].flatMap(([storeKey, record]) => {
+      const key = userKeyOf(storeKey);
+      if (isDecisionKey(key)) return isTombstone(record) ? [] : [`${id} has a decision`];
+      return hasIntent(record) ? [`${id} has an intent on ${Buffer.from(key).toString()}`] : [];
+    }),
+  );
+}

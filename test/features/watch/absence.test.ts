@@ -1,0 +1,78 @@
+import { describe, expect, test } from 'vitest';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { encodeRecord } from '../../../src/core/records/record.js';
+import { encodeVersion, formatVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
+import { systemClock } from '../../../src/io/ports/clock.js';
+import { systemRandom } from '../../../src/io/ports/random.js';
+import { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
+import { checkWatch, type WatchEvent } from '../../sim/check/watches.js';
+import type { HistoryEntry } from '../../sim/history.js';
+
+// A round that finds no record stores a tombstone whose version is the tombstone GC horizon.
+
+const HORIZON_MS = 50;
+const at = (wallMs: number) => ({ ...ZERO_VERSION, wallMs });
+
+test.each([
+  ['no change if it has the version of the horizon', HORIZON_MS, 0],
+  ['no change if it has no version', 0, 0],
+  ['a change if it repeats a delete above the horizon', HORIZON_MS + 1, 1],
+  // This replica may have missed both value and delete, while another one fed the value.
+  ['a change if it repeats a delete below the horizon', HORIZON_MS - 1, 1],
+])("on a replica without the key, a round's tombstone is %s", (_, changedMs, entries) => {
+  const buffer = new ChangeBuffer(
+    { clock: systemClock, random: systemRandom },
+    {
+      isSound: () => true,
+      serves: () => true,
+      horizonOf: () => encodeVersion(at(HORIZON_MS)),
+      whenReported: () => Promise.resolve(),
+    },
+  );
+  const epoch = buffer.watch();
+  const key = Buffer.from('k');
+  const fields = { version: at(99), changed: at(changedMs), tombstone: true, value: Buffer.of() };
+  const absent = { next: undefined, stored: undefined, failure: undefined };
+  buffer.wrote([
+    { ...absent, key, storeKey: key, keyHash: hash32(key), winner: encodeRecord(key, fields) },
+  ]);
+  expect(epoch?.position).toBe(entries);
+});
+
+describe('after a read of a tombstone, law `watch-resolved`', () => {
+  const old = { key: 'k', version: formatVersion(at(10)) };
+  const read = { key: 'k', version: formatVersion(at(HORIZON_MS)) };
+  const get: HistoryEntry = {
+    ...read,
+    index: 0,
+    process: 'c',
+    op: 'get',
+    level: 'QUORUM',
+    zone: '',
+    status: 'ok',
+    call: 0,
+    return: 1,
+    callMs: 0,
+    returnMs: 1,
+  };
+
+  test.each([
+    ['holds with an older delete', true, 'delete', {}, false],
+    ['holds with a value that has expired', true, 'put', { expiresAtMs: HORIZON_MS }, false],
+    ['is broken by a value that expires later', true, 'put', { expiresAtMs: HORIZON_MS + 1 }, true],
+    ['is broken by a value that never expires', true, 'put', {}, true],
+    ['is broken by an older delete if a client wrote the tombstone', false, 'delete', {}, true],
+  ] as const)('%s', (_, isAbsence, type, expiry, isBroken) => {
+    const onDisk = { node: 'n1', digest: '', tombstone: true, value: undefined };
+    const stored = [
+      { ...onDisk, ...old, ...(type === 'put' && { tombstone: false, value: 'v', ...expiry }) },
+      { ...onDisk, ...read, isAbsence },
+    ];
+    const events: WatchEvent[] = [
+      { ...old, type, ...(type === 'put' && { value: 'v' }) },
+      { type: 'resolved', atMs: 2 },
+    ];
+    const found = checkWatch({ prefix: '', events }, [get], { stored, dropped: new Map() });
+    expect(found.some(({ law }) => law === 'watch-resolved')).toBe(isBroken);
+  });
+});

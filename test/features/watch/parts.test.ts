@@ -1,0 +1,158 @@
+import fc from 'fast-check';
+import { expect, test } from 'vitest';
+import { Delivered } from '../../../src/client/watch/delivered.js';
+import { Cancellation, type CallSignal } from '../../../src/core/cancellation.js';
+import { allPartitions } from '../../../src/core/cluster/partition-set.js';
+import { Comparisons } from '../../../src/core/watch/comparisons.js';
+import { Epoch } from '../../../src/core/watch/epoch.js';
+import {
+  isInRange,
+  nameOfKey,
+  RangeTable,
+  type NamedRange,
+} from '../../../src/core/watch/range-table.js';
+import { decodeResumeToken, encodeResumeToken } from '../../../src/core/watch/resume-token.js';
+import { checkWatch, type WatchEvent } from '../../sim/check/watches.js';
+import type { HistoryEntry } from '../../sim/history.js';
+
+const SEEDED = { seed: 22, numRuns: 300 };
+const bytesOf = (minLength: number, maxLength: number) =>
+  fc.uint8Array({ minLength, maxLength, size: 'max' }).map((bytes) => Buffer.from(bytes));
+
+test('an epoch returns each key that it claims to remember, the last one always', () => {
+  fc.assert(
+    fc.property(fc.array(bytesOf(1, 120), { minLength: 1, maxLength: 40, size: 'max' }), (keys) => {
+      const epoch = new Epoch('', 400);
+      for (const key of keys) epoch.add(key, 0, undefined);
+      const kept = [...keys.keys()].filter((at) => epoch.remembers(at));
+      expect(kept.map((at) => epoch.nameAt(at))).toEqual(keys.slice(-kept.length).map(nameOfKey));
+      expect(epoch.remembers(keys.length + 1)).toBe(false);
+    }),
+    SEEDED,
+  );
+});
+
+test('a table of ranges finds what a search of all ranges finds', () => {
+  const name = fc.string({ unit: fc.constantFrom('\0', 'a', 'b', '\xff'), maxLength: 3 });
+  fc.assert(
+    fc.property(
+      fc.array(fc.record({ gte: name, lt: name }), { minLength: 30 }),
+      name,
+      (ranges, key) => {
+        const table = new RangeTable<NamedRange>();
+        for (const range of ranges) table.add(range);
+        for (const range of ranges.slice(20)) table.delete(range);
+        const found: NamedRange[] = [];
+        table.forEachWith(key, (range) => found.push(range));
+        expect(new Set(found)).toEqual(
+          new Set(ranges.slice(0, 20).filter((one) => isInRange(key, one))),
+        );
+        for (const range of ranges) table.delete(range);
+        expect(table.isEmpty).toBe(true);
+      },
+    ),
+    SEEDED,
+  );
+});
+
+test('a resume token gives back its cursor, unless a bit or the range has changed', () => {
+  const number = fc.integer({ min: 0, max: 2 ** 48 - 1 });
+  const position = fc.record({
+    epoch: bytesOf(8, 8).map((id) => id.toString('hex')),
+    position: number,
+  });
+  const cursors = fc.record({
+    partitions: fc.oneof(bytesOf(32, 32), fc.constant(allPartitions())),
+    positions: fc.array(fc.tuple(fc.nat(), position)).map((pairs) => new Map(pairs)),
+    scan: fc.option(fc.record({ provesMs: number, token: bytesOf(0, 30) }), { nil: undefined }),
+  });
+  const scope = { clusterId: 'c', gte: Buffer.from('a'), lt: Buffer.from('b') };
+  fc.assert(
+    fc.property(cursors, fc.nat(), (cursor, at) => {
+      const token = encodeResumeToken(scope, cursor);
+      expect(decodeResumeToken(scope, token)).toEqual(cursor);
+      expect(decodeResumeToken({ ...scope, lt: Buffer.from('c') }, token)).toBeUndefined();
+      const changed = token.map((byte, i) => byte ^ Number(i === at % token.length));
+      expect(decodeResumeToken(scope, changed)).toBeUndefined();
+    }),
+    SEEDED,
+  );
+});
+
+test('a watch remembers the last delivery of each key', () => {
+  const [wallMs, half] = [fc.integer({ min: 0, max: 2 ** 48 - 1 }), fc.nat(2 ** 32 - 1)];
+  const delivery = fc.record({
+    type: fc.constantFrom('put', 'delete'),
+    version: fc.record({ wallMs, logical: fc.nat(0xffff), writerHi: half, writerLo: half }),
+  });
+  const names = ['a', 'b', 'c'];
+  fc.assert(
+    fc.property(fc.array(fc.tuple(fc.constantFrom(...names), delivery)), (all) => {
+      const delivered = new Delivered();
+      for (const [name, { type, version }] of all) delivered.set(name, type, version);
+      for (const name of names) expect(delivered.get(name)).toEqual(new Map(all).get(name));
+    }),
+    SEEDED,
+  );
+});
+
+function listenTo(signal: CallSignal, controller: { abort(): void }): unknown[] {
+  const heard: unknown[] = [signal.aborted];
+  const removed = (): unknown => heard.push('removed');
+  const first = (): void => {
+    heard.push('first', signal.aborted);
+    for (const one of [first, removed]) signal.removeEventListener('abort', one);
+  };
+  for (const one of [first, () => heard.push('second'), removed])
+    signal.addEventListener('abort', one);
+  controller.abort();
+  signal.addEventListener('abort', () => heard.push('late'));
+  controller.abort();
+  return heard;
+}
+
+test('a cancellation calls the listeners that an AbortSignal calls', () => {
+  const [real, own] = [new AbortController(), new Cancellation()];
+  expect(listenTo(own, own)).toEqual(listenTo(real.signal, real));
+});
+
+test('of five replicas, two others must have been compared', () => {
+  const groups = [{ partitions: allPartitions(), others: ['a', 'b', 'c', 'd'], zoneOthers: [] }];
+  const comparisons = new Comparisons();
+  for (const [i, id] of ['a', 'b', 'c'].entries())
+    comparisons.add(id, { beganMs: 100 + i, theirs: undefined, ownPosition: i });
+  expect([0, 1, 2].map((reached) => comparisons.resolvedMs(groups, reached, 999))).toEqual([
+    -Infinity,
+    100,
+    101,
+  ]);
+});
+
+const put = (n: number) => ({ type: 'put', key: 'k', value: `v${n}`, version: `${n}` }) as const;
+
+test.each<[string, WatchEvent[]]>([
+  ['', [put(1), { type: 'resolved', atMs: 1.5 }, put(2)]],
+  ['watch-complete', [put(1)]],
+  ['watch-monotonic', [put(2), put(1), put(2)]],
+  ['watch-resolved', [put(1), { type: 'resolved', atMs: 2.5 }, put(2)]],
+  ['watch-genuine', [put(0), put(2)]],
+])('the checker of watchers finds "%s"', (law, events) => {
+  const history = [1, 2].map((n): HistoryEntry => ({
+    ...put(n),
+    index: n,
+    process: 'c',
+    op: 'put',
+    level: 'QUORUM',
+    zone: '',
+    status: 'ok',
+    call: n,
+    return: n,
+    callMs: n,
+    returnMs: n,
+  }));
+  const found = checkWatch({ prefix: '', events, scanned: [put(2)] }, history, {
+    stored: [],
+    dropped: new Map(),
+  });
+  expect(found.map((violation) => violation.law).join()).toBe(law);
+});

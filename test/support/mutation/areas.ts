@@ -1,0 +1,49 @@
+/** A part of the product that is mutated, and the tests that must notice. Paths are under `dist/`. */
+interface Area {
+  readonly code: readonly RegExp[];
+  /** Simulated seeds, slow tests and real processes are left out, because they take too long. */
+  readonly tests: readonly RegExp[];
+}
+
+export const AREAS: Readonly<Record<string, Area>> = {
+  requests: {
+    code: [
+      /^src\/core\/(quorums|paxos|clocks|records)\//,
+      /^src\/coordinator\/(paxos\/|(read|write|plain)-operation|answers|keep-hints)/,
+      /^src\/(replica\/commit|replica\/hints|maintenance\/hints)\//,
+      /^src\/client\/requests\/operation\./,
+    ],
+    tests: [
+      /^test\/unit\/(core|coordinator|replica|maintenance|client)\//,
+      /^test\/features\/transactions\//,
+    ],
+  },
+  transactions: {
+    code: [/^src\/(core|coordinator|client)\/transactions\//],
+    tests: [
+      /^test\/features\/(transactions\/|apps\/wrong-clock)/,
+      /^test\/unit\/(coordinator\/round-intents|client\/(plain-use|unknown-options))/,
+      /^test\/released\/intents/,
+    ],
+  },
+  'anti-entropy': {
+    code: [/^src\/maintenance\/anti-entropy\//],
+    tests: [
+      /^test\/unit\/maintenance\/(anti-entropy|dialogue|exchange|golden|horizon|key-difference|rebuild|verify)/,
+    ],
+  },
+  tombstones: {
+    code: [/^src\/(maintenance|replica)\/tombstones\//],
+    tests: [
+      /^test\/unit\/(maintenance|replica)\/(cautious-clock|expir(ed|y)|golden|horizon|reclaim|sweep)/,
+    ],
+  },
+  membership: {
+    code: [/^src\/(core|maintenance)\/members\//],
+    tests: [/^test\/features\/membership\//, /^test\/unit\/maintenance\/address-book/],
+  },
+  restore: {
+    code: [/^cli\/backup\/(restore|chain|key-merge|selection)\./],
+    tests: [/^test\/features\/backup\/(cluster|files|restore)/],
+  },
+};

@@ -1,0 +1,109 @@
+import { once } from 'node:events';
+import { createServer, request } from 'node:http';
+import type { AddressInfo } from 'node:net';
+import type { Browser } from 'playwright-core';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { setAccess } from '../../support/set-access.js';
+import { KVCTL } from '../../support/processes.js';
+import { SecureNodes } from '../../support/secure-nodes.js';
+import { launchBrowser, openPage, runConsole, shows } from './browser.js';
+
+let browser: Browser;
+let nodes: SecureNodes;
+
+beforeAll(async () => {
+  browser = await launchBrowser();
+  nodes = await SecureNodes.start(1);
+  await setAccess(nodes, { roles: { orders: { write: ['orders/'] } } });
+});
+
+afterAll(async () => {
+  await browser.close();
+  await nodes[Symbol.asyncDispose]();
+});
+
+async function consoleAs(role: string, ...flags: string[]) {
+  const identity = nodes.write(role, await nodes.ca.identity(role, `a-${role}`));
+  return runConsole(
+    KVCTL,
+    'ui',
+    '--endpoints',
+    nodes.endpoints.join(),
+    '--identity',
+    identity,
+    ...flags,
+  );
+}
+
+test('a role sees what it may, and is told what it may not', async () => {
+  await using served = await consoleAs('orders');
+  await using tab = await openPage(browser, served.address);
+  await shows(tab.page, 'Partitions', '256 equal');
+  await shows(tab.page, 'Fault tolerance', /QUORUM, LINEARIZABLE\s*any\s*100 %\s*0 %\s*0 %/);
+  for (const place of ['requests', 'requests?tab=log', 'keys']) {
+    await tab.go(place);
+    await tab.page.getByText('Your role does not allow this').waitFor();
+  }
+  await tab.page.getByLabel('Prefix').fill('orders/');
+  await shows(tab.page, 'Keys', 'No keys here');
+  expect(tab.problems).toEqual([]);
+});
+
+test('behind a proxy that rewrites Host, the page says why it refuses and what to do', async () => {
+  await using served = await consoleAs('admin');
+  const { host, origin, hash } = new URL(served.address);
+  const proxy = createServer((asked, answer) => {
+    const options = { method: asked.method, path: asked.url, headers: { ...asked.headers, host } };
+    const passed = request(origin, options, (got) =>
+      got.pipe(answer.writeHead(got.statusCode as number, got.headers)),
+    );
+    asked.pipe(passed.on('error', () => answer.destroy()));
+  });
+  await once(proxy.listen(0, '127.0.0.1'), 'listening');
+  const { port } = proxy.address() as AddressInfo;
+  await using tab = await openPage(browser, `http://127.0.0.1:${port}/${hash}`);
+  await tab.page.getByText('The console does not work at this address').waitFor();
+  await tab.page.getByText('ssh -L').waitFor();
+  proxy.close();
+});
+
+test('a read-only page offers no change', async () => {
+  await using served = await consoleAs('admin', '--read-only');
+  await using tab = await openPage(browser, served.address);
+  await tab.go('keys?key=any');
+  await tab.page.getByText('This key does not exist').waitFor();
+  expect(await tab.page.getByText(/^(New key|Edit|Delete)$/).count()).toBe(0);
+  await tab.go('consistency');
+  await tab.page.getByText('This console is read-only').waitFor();
+});
+
+test('a page needs the token, drops it from the address, keeps it against a wrong one, and says when the console ends', async () => {
+  await using served = await consoleAs('admin');
+  await using tab = await openPage(browser, new URL(served.address).origin);
+  await tab.page.getByText('This page needs its token').waitFor();
+  await tab.page.goto(served.address);
+  await shows(tab.page, 'Nodes', 'serving');
+  expect(tab.page.url()).not.toContain('token');
+  const refused = tab.page.waitForResponse((response) => response.status() === 401);
+  await tab.go('cluster?token=wrong');
+  await refused;
+  await tab.page.reload();
+  await shows(tab.page, 'Nodes', 'serving');
+  await served[Symbol.asyncDispose]();
+  await tab.page.getByText('What you see below is out of date').waitFor();
+});
+
+test('a page recovers by itself when nodes come, go and come again', async () => {
+  await nodes.node().stop();
+  await using served = await consoleAs('admin');
+  await using tab = await openPage(browser, served.address);
+  await tab.page.getByText('No answer from the cluster').waitFor();
+  await nodes.restart('n1');
+  await shows(tab.page, 'Nodes', 'serving');
+  await tab.go('keys');
+  await nodes.node().stop();
+  await shows(tab.page, 'Keys', 'No answer from the cluster');
+  await nodes.restart('n1');
+  await shows(tab.page, 'Keys', 'No keys yet');
+  expect(tab.problems).toEqual([]);
+});

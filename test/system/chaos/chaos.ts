@@ -1,0 +1,345 @@
+import { setTimeout as sleep } from 'node:timers/promises';
+import { judge } from '../../sim/run.js';
+import type { Violation } from '../../sim/check/evidence.js';
+import type { HistoryEntry } from '../../sim/history.js';
+import type { Surroundings } from '../../sim/recorded-client.js';
+import { Recorder } from '../../sim/recorder.js';
+import { createStream } from '../../sim/seed.js';
+import { damageAllNodes } from './bad-blocks.js';
+import { writeBulk } from './bulk.js';
+import { ChaosClient } from './client.js';
+import { isPassing, recover, untilEqual, type ChaosCluster, type ClusterWish } from './cluster.js';
+import { evidenceOf } from './evidence.js';
+import type { Fault } from './faults.js';
+import { act, pickKey, type KeyKind, type KeyPlan } from './workload.js';
+import { ChaosWatcher } from './watcher.js';
+import { Bank } from './bank.js';
+
+export interface ChaosWish extends ClusterWish {
+  readonly seed: number;
+  /** The run has at least this many operations, and at least `rounds` faults of every kind. */
+  readonly operations: number;
+  readonly rounds: number;
+  /** At least so many more operations follow when all faults have ended. Default: 0. */
+  readonly calmOperations?: number;
+  readonly clients: number;
+  /** The mean pause of a client between two operations. */
+  readonly thinkMs: number;
+  /** Mean times: how long a fault lasts, and how long it is from one to the next. */
+  readonly faultMs: number;
+  readonly gapMs: number;
+  readonly keys: KeyPlan;
+  /** Faults end then, whatever has been reached. */
+  readonly withinMs: number;
+  /** After the other faults, every node gets a bad block. Needs `disks`. */
+  readonly endsWithBadBlocks?: boolean;
+  /** What happens to the cluster instead of faults. */
+  readonly play?: Play;
+}
+
+export type Play = (problem: (text: string) => void) => Promise<void>;
+
+export interface ChaosResult {
+  readonly history: readonly HistoryEntry[];
+  readonly violations: readonly Violation[];
+  /** Failures that no law covers, such as a node that exited or an unexpected error. */
+  readonly problems: readonly string[];
+  readonly faults: ReadonlyMap<string, number>;
+  /** In a run on hosts: how many there were. */
+  readonly sockets?: string | undefined;
+  /** Without the start and the end of the nodes. */
+  readonly elapsedMs: number;
+  readonly judgedMs: number;
+}
+
+const MOST_AT_ONCE = 2;
+const LOOK_MS = 25;
+const TELL_MS = 5_000;
+/** A node that has lost data waits for a minute before it is rebuilt. */
+const RECOVER_WITHIN_MS = 150_000;
+/** Load goes on for this long when everything is healed. */
+const CALM_MS = 1_000;
+/** After a clock is corrected, pages in flight may carry its wrong times for this long. */
+const SKEW_LINGERS_MS = 6_000;
+const READ_TIMES = 20;
+const KINDS: readonly KeyKind[] = ['lin', 'lin', 'mix', 'mix', 'key'];
+
+/**
+ * One run on real processes: load and faults, then recovery, then a last read of every key, and
+ * judgement.
+ */
+export function chaos(
+  wish: ChaosWish,
+  cluster: ChaosCluster,
+  signal: AbortSignal,
+  tell: (line: string) => void,
+): Promise<ChaosResult> {
+  return new Run(wish, cluster, signal, tell).live();
+}
+
+class Run implements Surroundings {
+  readonly recorder: Recorder;
+  readonly #wish: ChaosWish;
+  readonly #cluster: ChaosCluster;
+  readonly #signal: AbortSignal;
+  readonly #tell: (line: string) => void;
+  readonly #startMs = performance.now();
+  readonly #problems = new Set<string>();
+  readonly #counts = new Map<string, number>();
+  readonly #watchers: ChaosWatcher[] = [];
+  #clocksRightFromMs = 0;
+  #order = 0;
+  #tokens = 0;
+
+  constructor(
+    wish: ChaosWish,
+    cluster: ChaosCluster,
+    signal: AbortSignal,
+    tell: (line: string) => void,
+  ) {
+    this.#wish = wish;
+    this.#cluster = cluster;
+    this.#signal = signal;
+    this.#tell = tell;
+    for (const name of cluster.faults.keys()) this.#counts.set(name, 0);
+    const elapsedMs = (): number => this.#elapsedMs();
+    this.recorder = new Recorder({
+      get nowMs() {
+        return elapsedMs();
+      },
+      nextOrder: () => this.#order++,
+    });
+  }
+
+  nextToken(): string {
+    return `v${this.#tokens++}`;
+  }
+
+  problem(text: string): void {
+    this.#problems.add(text);
+  }
+
+  holders(): undefined {
+    return undefined;
+  }
+
+  async live(): Promise<ChaosResult> {
+    const { seed } = this.#wish;
+    const clients = Array.from({ length: this.#wish.clients }, (_, i) => {
+      const name = `c${i + 1}`;
+      return new ChaosClient(this, name, createStream(seed, name));
+    });
+    let bank: Bank | undefined;
+    try {
+      const { entrances } = this.#cluster;
+      await Promise.all(
+        clients.map((client, i) => client.connect(entrances[i % entrances.length]!)),
+      );
+      // An upgrade begins on a release without watches and transactions.
+      if (this.#wish.play === undefined) {
+        await this.#startWatchers();
+        bank = await Bank.open(this.#cluster.endpoints, (text) => this.problem(text));
+      }
+      const calm = new AbortController();
+      const loads = clients.map((client) => this.#load(client, calm.signal));
+      if (bank) loads.push(bank.run(seed, () => !calm.signal.aborted && !this.#signal.aborted));
+      if (this.#wish.disks)
+        loads.push(
+          writeBulk(this.#cluster.endpoints, AbortSignal.any([calm.signal, this.#signal])),
+        );
+      const { play } = this.#wish;
+      if (play === undefined) await this.#bringFaults();
+      else
+        await play((text) => this.problem(text)).catch((error: unknown) =>
+          this.problem(String(error)),
+        );
+      this.#tell(`${this.recorder.begun} operations; waiting for all nodes to be well`);
+      let isWell = await this.#note(recover(this.#cluster, RECOVER_WITHIN_MS));
+      this.#clocksRightFromMs = Math.min(
+        this.#clocksRightFromMs,
+        this.#elapsedMs() + SKEW_LINGERS_MS,
+      );
+      if (isWell && this.#wish.endsWithBadBlocks) {
+        this.#tell(`${this.recorder.begun} operations; damaging a block on every node`);
+        this.#counts.set('bad blocks on all', 1);
+        const stream = createStream(seed, 'blocks');
+        isWell = await this.#note(damageAllNodes(this.#cluster, stream, RECOVER_WITHIN_MS));
+      }
+      const enough = this.recorder.begun + (this.#wish.calmOperations ?? 0);
+      do await sleep(CALM_MS);
+      while (this.recorder.begun < enough && !this.#signal.aborted);
+      calm.abort();
+      await Promise.all(loads);
+      this.#signal.throwIfAborted();
+      // Each last read would fail only after all its timeouts. Without them, all writes look lost.
+      if (!isWell) return { ...this.#judged(), violations: [] };
+      await this.#readAll(clients);
+      await bank?.judge(this.#tell);
+      await this.#note(untilEqual(this.#cluster, RECOVER_WITHIN_MS));
+      await Promise.all(this.#watchers.map((watcher) => watcher.finish(RECOVER_WITHIN_MS))).catch(
+        (error: unknown) => this.problem(String(error)),
+      );
+      this.#watch();
+    } finally {
+      await bank?.close();
+      await Promise.all([...clients, ...this.#watchers].map((client) => client.close()));
+    }
+    // Beside the clients, there were two watchers, the bank and the writer of large values.
+    const judging = this.#cluster.judgeSockets?.(clients.length + 4);
+    const sockets = await judging?.catch((error: unknown) => {
+      this.problem(String(error));
+      return 'too many';
+    });
+    return { ...this.#judged(), sockets };
+  }
+
+  async #startWatchers(): Promise<void> {
+    const trusted = (): number => this.#clocksRightFromMs;
+    this.#watchers.push(
+      new ChaosWatcher('', Infinity, trusted),
+      new ChaosWatcher('mix/', 100, trusted),
+    );
+    // Rounded up, because `Date.now` cuts off parts of a millisecond.
+    const startWallMs = Date.now() + 1 - this.#elapsedMs();
+    for (const watcher of this.#watchers) await watcher.start(this.#cluster.endpoints, startWallMs);
+  }
+
+  /** Records a failure of the nodes for the verdict, and lets the run continue. False after one. */
+  async #note(action: Promise<void>): Promise<boolean> {
+    try {
+      await action;
+      return true;
+    } catch (error) {
+      if (!isPassing(error)) throw error;
+      this.problem(String(error));
+      return false;
+    }
+  }
+
+  async #load(client: ChaosClient, calm: AbortSignal): Promise<void> {
+    const { thinkMs, keys } = this.#wish;
+    while (!calm.aborted && !this.#signal.aborted) {
+      await client.think(thinkMs);
+      const kind = client.stream.pick(KINDS);
+      await act(client, kind, pickKey(client.stream, kind, this.recorder.begun, keys));
+    }
+  }
+
+  /** Draws faults from a shuffled deck, so that all kinds occur equally often. They may overlap. */
+  async #bringFaults(): Promise<void> {
+    const { seed, gapMs, faultMs } = this.#wish;
+    const stream = createStream(seed, 'faults');
+    let deck: string[] = [];
+    const skews = new Set<Fault>();
+    let underWay: { readonly fault: Fault; readonly endMs: number }[] = [];
+    let nextMs = this.#elapsedMs() + gapMs;
+    let tellMs = this.#elapsedMs() + TELL_MS;
+    while (this.#isGoing()) {
+      await sleep(LOOK_MS);
+      this.#watch();
+      const nowMs = this.#elapsedMs();
+      if (nowMs >= tellMs) {
+        tellMs = nowMs + TELL_MS;
+        const now = underWay.map(({ fault }) => fault.what).join('; ') || 'no fault';
+        const sum = [...this.#counts.values()].reduce((a, b) => a + b, 0);
+        this.#tell(`${this.recorder.begun} operations, ${sum} faults; now: ${now}`);
+      }
+      if (!underWay.some(({ fault }) => skews.has(fault))) {
+        this.#clocksRightFromMs = Math.min(this.#clocksRightFromMs, nowMs + SKEW_LINGERS_MS);
+      }
+      const over = underWay.filter(({ endMs }) => endMs <= nowMs);
+      underWay = underWay.filter(({ endMs }) => endMs > nowMs);
+      for (const { fault } of over) {
+        const ended = await unlessPassing(fault.end());
+        if (ended === FAILED) underWay.push({ fault, endMs: this.#elapsedMs() + LOOK_MS * 10 });
+      }
+      if (nowMs < nextMs || underWay.length >= MOST_AT_ONCE) continue;
+      nextMs = nowMs + stream.exponential(gapMs);
+      if (deck.length === 0) deck = stream.shuffled([...this.#counts.keys()]);
+      const name = deck.pop() as string;
+      if (name === 'skew') this.#clocksRightFromMs = Infinity;
+      const fault = await unlessPassing(this.#cluster.faults.get(name)!(stream));
+      if (fault === FAILED || fault === undefined) {
+        // Its turn comes again, after all others.
+        deck.unshift(name);
+        continue;
+      }
+      if (name === 'skew') skews.add(fault);
+      this.#counts.set(name, (this.#counts.get(name) ?? 0) + 1);
+      underWay.push({ fault, endMs: this.#elapsedMs() + stream.between(0.3, 1.7) * faultMs });
+    }
+  }
+
+  #isGoing(): boolean {
+    if (this.#signal.aborted || this.#elapsedMs() > this.#wish.withinMs) return false;
+    if (this.recorder.begun < this.#wish.operations) return true;
+    return [...this.#counts.values()].some((count) => count < this.#wish.rounds);
+  }
+
+  #watch(): void {
+    for (const id of this.#cluster.ids)
+      if (this.#cluster.conditionOf(id) === 'died') this.problem(`${id} ended by itself`);
+  }
+
+  /** Every key as it is in the end, each read until it succeeds. */
+  async #readAll(clients: readonly ChaosClient[]): Promise<void> {
+    const keys = [...new Set(this.recorder.history().map(({ key }) => key))];
+    this.#tell(`${this.recorder.begun} operations; reading ${keys.length} keys once more`);
+    const readNext = async (client: ChaosClient): Promise<void> => {
+      for (let key = keys.pop(); key !== undefined; key = keys.pop()) {
+        const level = key.startsWith('key/') ? 'QUORUM' : 'LINEARIZABLE';
+        if (!(await readAtLast(client, key, level))) this.problem(`${key} cannot be read any more`);
+      }
+    };
+    await Promise.all(clients.map(readNext));
+  }
+
+  #judged(): ChaosResult {
+    const elapsedMs = this.#elapsedMs();
+    const history = this.recorder.history();
+    const evidence = evidenceOf(history, this.#cluster.members);
+    const violations = [
+      ...judge(history, evidence),
+      ...this.#watchers.flatMap((watcher) => watcher.judge(history, evidence)),
+    ];
+    for (const { prefix, events } of this.#watchers) {
+      const resolved = events.filter(({ type }) => type === 'resolved').length;
+      this.#tell(
+        `watcher of "${prefix}": ${events.length} changes judged, ${resolved} of them resolved`,
+      );
+    }
+    const judgedMs = this.#elapsedMs() - elapsedMs;
+    const problems = [...this.#problems];
+    return { history, violations, problems, faults: this.#counts, elapsedMs, judgedMs };
+  }
+
+  #elapsedMs(): number {
+    return performance.now() - this.#startMs;
+  }
+}
+
+async function readAtLast(
+  client: ChaosClient,
+  key: string,
+  level: 'QUORUM' | 'LINEARIZABLE',
+): Promise<boolean> {
+  const ask = { level, timeoutMs: 3_000 };
+  for (let times = 0; times < READ_TIMES; times++) {
+    const isRead =
+      level === 'QUORUM' ? (await client.get(key, ask)) !== undefined : await client.look(key, ask);
+    if (isRead) return true;
+    await sleep(100);
+  }
+  return false;
+}
+
+const FAILED = Symbol('failed in a way that may pass');
+
+async function unlessPassing<T>(action: Promise<T>): Promise<T | typeof FAILED> {
+  try {
+    return await action;
+  } catch (error) {
+    if (isPassing(error)) return FAILED;
+    throw error;
+  }
+}

@@ -1,0 +1,207 @@
+import { appendFileSync, mkdirSync } from 'node:fs';
+import { resolve } from 'node:path';
+import { Problem } from '../../../cluster/problem.js';
+import { logFile } from '../../../cluster/state/layout.js';
+import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
+import { startHaproxy } from '../hosts/balancers.js';
+import { addNodes, issueIdentities, PORT, type HostedNode } from '../hosts/cluster.js';
+import type { Host } from '../hosts/host.js';
+import { Network, type Mend } from '../hosts/network.js';
+import {
+  clientIdentity,
+  faultsOf,
+  prepareDisks,
+  type ChaosCluster,
+  type ClusterWish,
+  type Faults,
+} from './cluster.js';
+import { DISK_FAULTS, NODE_FAULTS, type Begin, type Victims } from './faults.js';
+import { SocketCount } from './socket-count.js';
+
+const LOSS_PERCENT = [1, 5, 20];
+const READY_WITHIN_MS = 60_000;
+
+const NETWORK_FAULTS: Record<string, Begin<HostedCluster>> = {
+  /** Unlike a partition, it cuts off the clients too. */
+  'silent host': async (cluster, stream) => {
+    const { id, host } = stream.pick(cluster.nodes);
+    return { what: `${id} is silent`, end: await cluster.until(cluster.network.cut(host)) };
+  },
+
+  'lost packets': async (cluster, stream) => {
+    const [host, percent] = [stream.pick(cluster.hosts), stream.pick(LOSS_PERCENT)];
+    const end = await cluster.until(cluster.network.lose(host, percent));
+    return { what: `${host.name} loses ${percent} % of its packets`, end };
+  },
+
+  'changed address': async (cluster, stream) => {
+    const host = stream.pick(cluster.hosts);
+    await cluster.network.move(host);
+    return { what: `${host.name} has moved to ${host.address}`, end: async () => {} };
+  },
+
+  'forgotten connections': async (cluster, stream) => {
+    const host = stream.pick(cluster.hosts);
+    await cluster.network.forgetConnections(host);
+    return { what: `the connections of ${host.name} are forgotten`, end: async () => {} };
+  },
+
+  'only the balancer': async (cluster) => {
+    const hosts = cluster.nodes.map(({ host }) => host);
+    const end = await cluster.until(cluster.network.cut(cluster.clients, hosts));
+    return { what: 'the clients reach only the balancer', end };
+  },
+};
+
+/** Three nodes, haproxy and the clients of this process, each on a host of its own. */
+export class HostedCluster implements ChaosCluster {
+  readonly members;
+  readonly ids;
+  readonly endpoints;
+  readonly entrances;
+  readonly maxSkewMs;
+  readonly disks;
+  readonly faults: Faults;
+  readonly hosts: readonly Host[];
+  readonly #conditions = new Map<string, 'running' | 'paused' | 'killed'>();
+  readonly #mends = new Set<Mend>();
+  /** Where the nodes are told of their clocks. A lost answer would leave a skew unaccounted for. */
+  readonly #cables = new Map<string, string>();
+  readonly #sockets: SocketCount;
+
+  private constructor(
+    wish: ClusterWish,
+    readonly network: Network,
+    readonly nodes: readonly HostedNode[],
+    readonly clients: Host,
+    balancer: Host,
+    private readonly folder: string,
+  ) {
+    this.members = nodes.map(({ id }, index) => ({ id, zone: `z${index + 1}` }));
+    this.ids = nodes.map(({ id }) => id);
+    this.endpoints = nodes.map(({ endpoint }) => endpoint);
+    this.entrances = [this.endpoints, [`${balancer.name}:${PORT}`], [`nodes:${PORT}`]];
+    this.maxSkewMs = wish.maxSkewMs;
+    this.hosts = [...nodes.map(({ host }) => host), clients, balancer];
+    const { disks, env } = prepareDisks(wish, folder, this.ids);
+    this.disks = disks;
+    for (const node of nodes) Object.assign(node.env, env, { QUORATE_UNSAFE_FAULTS: 'true' });
+    const kinds = { ...NODE_FAULTS, ...NETWORK_FAULTS, ...(wish.disks && DISK_FAULTS) };
+    this.faults = faultsOf<HostedCluster>(this, kinds);
+    this.#sockets = new SocketCount(
+      clients,
+      nodes.map(({ host }) => host),
+    );
+  }
+
+  /** `clients`: the host of this process. */
+  static async start(wish: ClusterWish, clients: Host): Promise<HostedCluster> {
+    const network = await Network.create();
+    try {
+      const folder = wish.folder === undefined ? network.folder : resolve(wish.folder);
+      mkdirSync(folder, { recursive: true });
+      const nodes = await addNodes(network, folder);
+      const balancer = await network.add('balancer');
+      await network.plug(clients);
+      const cluster = new HostedCluster(wish, network, nodes, clients, balancer, folder);
+      process.env['QUORATE_IDENTITY'] = wish.tls ? await issueIdentities(nodes, folder) : '';
+      for (const { id, host } of nodes) cluster.#cables.set(id, await network.cable(clients, host));
+      await cluster.up();
+      await startHaproxy(network, balancer);
+      cluster.#sockets.begin();
+      return cluster;
+    } catch (error) {
+      await network[Symbol.asyncDispose]();
+      throw error;
+    }
+  }
+
+  conditionOf(id: string): ReturnType<Victims['conditionOf']> {
+    const condition = this.#conditions.get(id) ?? 'killed';
+    return condition === 'killed' || this.#node(id).program?.isRunning ? condition : 'died';
+  }
+
+  async isListening(id: string): Promise<boolean> {
+    return this.#node(id).isListening;
+  }
+
+  async kill(ids: readonly string[]): Promise<void> {
+    for (const id of ids) this.#conditions.set(id, 'killed');
+    await Promise.all(ids.map((id) => this.#node(id).stop('SIGKILL')));
+  }
+
+  async start(ids: readonly string[]): Promise<void> {
+    for (const id of ids) {
+      const program = this.#node(id).start();
+      this.#conditions.set(id, 'running');
+      void program.ended.then(() => appendFileSync(logFile(this.folder, id), program.output));
+    }
+  }
+
+  pause(id: string): void {
+    this.#node(id).program?.signal('SIGSTOP');
+    this.#conditions.set(id, 'paused');
+  }
+
+  resume(id: string): void {
+    this.#node(id).program?.signal('SIGCONT');
+    this.#conditions.set(id, 'running');
+  }
+
+  partition(id: string, from: readonly string[], oneWay: boolean): Promise<Mend> {
+    const { host } = this.#node(id);
+    const others = from.map((other) => this.#node(other).host);
+    return this.until(oneWay ? this.network.deafen(host, others) : this.network.cut(host, others));
+  }
+
+  delay(id: string, delayMs: number): Promise<Mend> {
+    return this.until(this.network.delay(this.#node(id).host, delayMs));
+  }
+
+  /** Keeps a fault of the network until it is mended, or all are healed. */
+  async until(fault: Promise<Mend>): Promise<Mend> {
+    const mend = await fault;
+    this.#mends.add(mend);
+    return async () => {
+      if (this.#mends.delete(mend)) await mend();
+    };
+  }
+
+  async heal(): Promise<void> {
+    for (const mend of this.#mends) await mend();
+    this.#mends.clear();
+  }
+
+  async skew(id: string, skewMs: number): Promise<void> {
+    const options = { timeoutMs: 5_000, identity: clientIdentity() };
+    const client = openUnaryClient(`${this.#cables.get(id)}:${PORT}`, options);
+    try {
+      await client.setFaults({ ...(await client.getFaults()), skewMs });
+    } finally {
+      client.close();
+    }
+  }
+
+  async up(): Promise<void> {
+    await this.start(this.ids.filter((id) => !this.#node(id).program?.isRunning));
+    for (const node of this.nodes) {
+      await node.ready(READY_WITHIN_MS).catch((error: unknown) => {
+        throw new Problem(String(error));
+      });
+    }
+  }
+
+  judgeSockets(connections: number): Promise<string> {
+    return this.#sockets.judge(connections);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#sockets.end();
+    await this.kill(this.ids);
+    await this.network[Symbol.asyncDispose]();
+  }
+
+  #node(id: string): HostedNode {
+    return this.nodes[this.ids.indexOf(id)] as HostedNode;
+  }
+}

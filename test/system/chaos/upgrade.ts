@@ -1,0 +1,85 @@
+import { execFile } from 'node:child_process';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import { Latencies, type LatencySummary } from '../../../cli/bench/latencies.js';
+import { restartRolling } from '../../../cluster/lifecycle.js';
+import * as today from '../../../src/index.js';
+import { kvctlOf } from '../../released/checkout.js';
+import { loadModule, ROOT } from '../../released/releases.js';
+import { createStream } from '../../sim/seed.js';
+import { chaos, type ChaosResult, type ChaosWish, type Play } from './chaos.js';
+import { startLocalCluster } from './local-cluster.js';
+import { SteadyLoad } from './steady-load.js';
+import { runClosedLoop } from '../../../cli/bench/load.js';
+
+export interface UpgradeWish extends ChaosWish {
+  /** The folder in which the earlier release is built. */
+  readonly checkout: string;
+  /** Operations a second of the steady load. */
+  readonly perSecond: number;
+}
+
+export interface UpgradeResult extends ChaosResult {
+  /** The steady load before the first restart, and from then until the upgrade is final. */
+  readonly quiet: LatencySummary;
+  readonly upgrading: LatencySummary;
+}
+
+/**
+ * Starts a cluster of an earlier release under load. Upgrades two nodes, takes the first of them
+ * back, upgrades the rest, and finalizes. Each mixture of releases serves for `gapMs`.
+ */
+export async function upgrade(
+  wish: UpgradeWish,
+  signal: AbortSignal,
+  tell: (line: string) => void,
+): Promise<UpgradeResult> {
+  const { checkout, gapMs } = wish;
+  const earlier = await loadModule<typeof today>(checkout, 'src/index.js');
+  const [quiet, upgrading] = [new Latencies(), new Latencies()];
+  const pause = () => sleep(gapMs, undefined, { signal });
+
+  await using cluster = await startLocalCluster(wish, kvctlOf(checkout));
+  const { at, ids, endpoints } = cluster;
+  const play: Play = async (problem) => {
+    await using oldSdk = await earlier.connect({ endpoints });
+    await using newSdk = await today.connect({ endpoints });
+    const load = new SteadyLoad([oldSdk, newSdk], problem);
+    // New nodes are several times slower until their code is compiled.
+    const warmUp = async () => {
+      await oldSdk.put('warm/old', '');
+      await newSdk.put('warm/new', '');
+      await Promise.all([oldSdk.get('warm/new'), newSdk.get('warm/old')]);
+    };
+    await runClosedLoop(warmUp, 64, { operations: wish.perSecond, durationMs: Infinity });
+    const over = new AbortController();
+    const running = load.run(wish.perSecond, over.signal);
+    try {
+      await pause();
+      load.latencies = quiet;
+      await pause();
+      load.latencies = upgrading;
+      const [a = '', b = '', c = ''] = createStream(wish.seed, 'upgrade').shuffled(ids);
+      const steps = [
+        [a, ROOT],
+        [b, ROOT],
+        [a, checkout],
+        [c, ROOT],
+        [a, ROOT],
+      ] as const;
+      for (const [id, release] of steps) {
+        tell(`${id} ${release === ROOT ? 'is upgraded' : 'goes back'}`);
+        await restartRolling({ ...at, kvctl: kvctlOf(release) }, [id], 0);
+        await pause();
+      }
+      const command = [kvctlOf(ROOT), 'cluster', 'finalize', '--endpoints', endpoints.join(',')];
+      tell((await promisify(execFile)(process.execPath, command)).stdout.trim());
+    } finally {
+      over.abort();
+      await running;
+    }
+  };
+
+  const result = await chaos({ ...wish, play }, cluster, signal, tell);
+  return { ...result, quiet: quiet.summary(), upgrading: upgrading.summary() };
+}

@@ -1,0 +1,81 @@
+import { spawnSync } from 'node:child_process';
+import { randomBytes } from 'node:crypto';
+import { statSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from 'vitest';
+import { KvError, type Kv } from '../../../src/index.js';
+import { eventually, KVCTL } from '../../support/processes.js';
+import { DiskCluster } from './disk-cluster.js';
+
+const MIB = 1024 * 1024;
+const FULL = { code: 'DISK_FULL', outcome: 'none', message: expect.stringContaining('disk') };
+
+function failureOf(write: Promise<unknown>): Promise<unknown> {
+  return write.then(
+    () => undefined,
+    (error: unknown) => error,
+  );
+}
+
+async function untilWritable(kv: Kv<Uint8Array>): Promise<void> {
+  const put = () => kv.put('again', randomBytes(10), { consistency: 'ALL' });
+  await eventually('a put succeeds', async () => !(await failureOf(put())), 120_000);
+}
+
+test('full disks refuse new data without effect, serve reads over a restart, and are freed by deletes', async () => {
+  await using cluster = await DiskCluster.start(3, (disk) =>
+    disk.set({ kind: 'capacity', value: 60 * MIB }),
+  );
+  await using kv = await cluster.connect();
+  let stored = 0;
+  let warning = '';
+  while (!(await failureOf(kv.put(`key/${stored}`, randomBytes(MIB / 4))))) {
+    if (++stored !== 64) continue;
+    const doctor = [KVCTL, 'doctor', '--endpoints', cluster.endpoints.join()];
+    warning = spawnSync(process.execPath, doctor, { encoding: 'utf8' }).stdout;
+  }
+  expect(warning).toMatch(/The disk of n1 has only .* free\. It takes no new data once/);
+  expect(stored / 4).toBeGreaterThan(20);
+
+  const value = randomBytes(10);
+  expect(await failureOf(kv.put('new', value))).toMatchObject(FULL);
+  expect(await failureOf(kv.put('new', value, { consistency: 'LINEARIZABLE' }))).toMatchObject(
+    FULL,
+  );
+  expect(await failureOf(kv.atomic(['a', 'b'], () => [value, value]))).toMatchObject(FULL);
+  for (const { process } of cluster.nodes) expect(process.log).not.toContain('disk.failed');
+
+  await Promise.all(cluster.nodes.map(({ process }) => process.stop('SIGKILL')));
+  for (const node of cluster.nodes) cluster.launch(node);
+  expect(await kv.get('key/0')).toHaveLength(MIB / 4);
+  expect(await kv.get('new')).toBeUndefined();
+
+  await kv.deletePrefix('key/1');
+  await kv.delete('key/2', { consistency: 'LINEARIZABLE' });
+  await untilWritable(kv);
+});
+
+test('a disk that another program has filled serves reads over a restart, and is freed by deletes', async () => {
+  await using cluster = await DiskCluster.start(1);
+  const [{ disk }] = cluster.nodes;
+  await using kv = await cluster.connect();
+  for (let i = 0; i < 28; i++) await kv.put(`key/${i}`, randomBytes(MIB));
+  const sizeOf = (name: string) =>
+    statSync(join(disk.folder, name), { throwIfNoEntry: false })?.size ?? 0;
+  await eventually(
+    'the ballast covers the log',
+    () => sizeOf('ballast') > sizeOf(disk.files('.log')[0] ?? ''),
+  );
+  await cluster.nodes[0].process.stop();
+  disk.set({ kind: 'capacity', value: disk.files().reduce((sum, name) => sum + sizeOf(name), 0) });
+
+  await cluster.start(cluster.nodes, 'read-only');
+  expect(await kv.count('key/')).toBe(28);
+  const refused = await failureOf(kv.put('new', randomBytes(10)));
+  expect(refused).toBeInstanceOf(KvError);
+  expect(refused).toMatchObject(FULL);
+  await kv.atomic(['key/0', 'key/1'], () => [undefined, undefined]);
+  expect(await kv.count('key/')).toBe(26);
+  await kv.deletePrefix('key/');
+  await untilWritable(kv);
+});

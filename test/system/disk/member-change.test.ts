@@ -1,0 +1,31 @@
+import { randomBytes } from 'node:crypto';
+import { expect, test } from 'vitest';
+import { kvctl } from '../../support/observed-cluster.js';
+import { eventually } from '../../support/processes.js';
+import { DiskCluster } from './disk-cluster.js';
+
+const MIB = 1024 * 1024;
+
+test('a removal whose data does not fit warns beforehand, and then names the full node', async () => {
+  await using cluster = await DiskCluster.start(2, (disk) =>
+    disk.set({ kind: 'capacity', value: 40 * MIB }),
+  );
+  const run = (words: string) => kvctl(cluster.endpoints, `--timeout 30s cluster ${words}`);
+  await eventually('keys have one replica', async () => (await run('replication 1')).code === 0);
+  expect((await run('remove n2 --dry-run')).stderr).not.toContain('will probably be full');
+  await using kv = await cluster.connect();
+  for (let key = 0; key < 384; key++) await kv.put(`key/${key}`, randomBytes(MIB / 16));
+
+  const dryRun = await run('remove n2 --dry-run');
+  expect(dryRun).toMatchObject({ code: 0, stdout: 'n2 leaves\n' });
+  expect(dryRun.stderr).toContain('warning: The disk of n1 will probably be full');
+
+  const removal = run('remove n2');
+  await eventually('the change names the full disk', async () =>
+    (await run('changes')).stdout.includes('waiting for n1: its own disk is too full'),
+  );
+  expect((await run('abort')).code).toBe(0);
+  const { stderr } = await removal;
+  expect(stderr).toMatch(/n1 will probably be full.*n2 leaves/s);
+  expect(stderr).not.toMatch(/n2: (n1: )?its disk/);
+});

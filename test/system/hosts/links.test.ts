@@ -1,0 +1,99 @@
+import { setTimeout as sleep } from 'node:timers/promises';
+import { expect, test } from 'vitest';
+import { eventually } from '../../support/processes.js';
+import { Client } from './client.js';
+import { startNodes } from './cluster.js';
+import type { Host } from './host.js';
+import { Network } from './network.js';
+
+const SDK = new URL('../../../src/index.js', import.meta.url).href;
+/** Far more than a busy machine needs, and less than any timeout that could end a program. */
+const AT_ONCE_MS = 3_000;
+
+/** Runs lines of a program with the SDK, and waits for its exit, which must follow at once. */
+async function exitsAfter(host: Host, lines: string): Promise<string> {
+  const text = `import { connect } from '${SDK}'; ${lines}; console.log('the end');`;
+  const program = await host
+    .start([process.execPath, '--input-type=module', '-e', text])
+    .says('the end');
+  await eventually('the program exits', () => !program.isRunning, AT_ONCE_MS);
+  return program.result();
+}
+
+test('a node that is down is dialled with backoff, and no longer once it is back', async () => {
+  await using network = await Network.create();
+  const [n1, n2, n3] = await startNodes(network);
+  const desk = await network.add('desk');
+  const client = await Client.start(desk, n1.endpoint);
+  await client.isLinkedTo('n1', 'n2', 'n3');
+  const callers = [n1.host, n2.host, desk];
+  const dialsWithin = async (ms: number): Promise<number[]> => {
+    const before = callers.map(({ connections }) => connections.dialled);
+    await sleep(ms);
+    return callers.map(({ connections }, at) => connections.dialled - (before[at] as number));
+  };
+  await n3.stop();
+  await dialsWithin(5_000);
+  expect(Math.max(...(await dialsWithin(10_000)))).toBeLessThan(25);
+  expect(Math.max(...callers.map(({ sockets }) => sockets))).toBeLessThanOrEqual(4);
+  n3.start();
+  await client.isLinkedTo('n1', 'n2', 'n3');
+  await eventually('all have their links', () => n3.host.sockets === 5);
+  expect(Math.max(...(await dialsWithin(5_000)))).toBeLessThanOrEqual(1);
+  expect(await client.failures()).toEqual([]);
+});
+
+test('a program exits at once, although an address drops its packets', async () => {
+  await using network = await Network.create();
+  const [n1, , n3] = await startNodes(network);
+  const desk = await network.add('desk');
+  await network.cut(desk, [n3.host]);
+  const uses = `const kv = await connect('${n1.endpoint}'); await kv.put('a', 'b'); await kv.close()`;
+  const fails = `await connect({ endpoints: 'n3:7101', timeoutMs: 500 }).catch((e) => console.log(e.code))`;
+  await exitsAfter(desk, uses);
+  expect(await exitsAfter(desk, fails)).toContain('UNAVAILABLE');
+});
+
+test('a client of one name for all nodes keeps a link to each, while they restart at new addresses', async () => {
+  await using network = await Network.create();
+  const nodes = await startNodes(network);
+  const client = await Client.start(await network.add('desk'), 'nodes:7101');
+  for (const node of nodes) {
+    await node.stop('SIGTERM');
+    await network.move(node.host);
+    node.start();
+    await node.ready();
+    await client.isLinkedTo('n1', 'n2', 'n3');
+  }
+  expect(await client.failures()).toEqual([]);
+});
+
+test('no request fails when a NAT forgets the connections of a client, running or frozen, or of a node', async () => {
+  await using network = await Network.create();
+  const [n1] = await startNodes(network);
+  const desk = await network.add('desk');
+  const client = await Client.start(desk, n1.endpoint, { timeoutMs: AT_ONCE_MS });
+  await client.isLinkedTo('n1', 'n2', 'n3');
+  await network.forgetConnections(desk);
+  expect(await client.failures()).toEqual([]);
+  client.program.signal('SIGSTOP');
+  await network.forgetConnections(desk);
+  client.program.signal('SIGCONT');
+  expect(await client.failures()).toEqual([]);
+  await network.forgetConnections(n1.host);
+  expect(await client.failures()).toEqual([]);
+});
+
+test('a node whose first name server is dead finds its peers', async () => {
+  await using network = await Network.create();
+  const [, , n3] = await startNodes(network);
+  await n3.stop('SIGTERM');
+  network.setResolver(
+    n3.host,
+    `nameserver ${network.deadNameServer}`,
+    `nameserver ${network.nameServer}`,
+  );
+  const program = n3.start();
+  await n3.ready();
+  expect(program.output).not.toContain('greeting');
+});

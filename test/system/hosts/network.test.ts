@@ -1,0 +1,75 @@
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { eventually } from '../../support/processes.js';
+import type { Host } from './host.js';
+import { Network } from './network.js';
+
+// The other tests of this folder prove nothing unless the faults are real.
+
+/** Answers each datagram and each piece of a stream with itself, and prints the datagrams. */
+const ECHO = `
+  const udp = require('dgram').createSocket('udp6').bind(7);
+  udp.on('message', (text, from) => udp.send(text, from.port, from.address, () => console.log(\`\${text}\`)));
+  require('net').createServer((socket) => socket.pipe(socket)).listen(7, () => console.log('ready'));`;
+
+describe.each([4, 6] as const)('on IPv%i', (family) => {
+  let network: Network;
+  let a: Host;
+  let b: Host;
+  let echo: ReturnType<Host['start']>;
+
+  beforeAll(async () => {
+    network = await Network.create(family);
+    [a, b] = [await network.add('a'), await network.add('b')];
+    echo = await b.start([process.execPath, '-e', ECHO]).says('ready');
+  });
+  afterAll(() => network[Symbol.asyncDispose]());
+
+  const bash = (script: string) => a.start(['bash', '-c', script]);
+  const echoOf = (text: string, protocol = 'udp') =>
+    bash(`exec 3<>/dev/${protocol}/b/7; echo ${text} >&3; timeout 0.5 head -1 <&3; true`).result();
+
+  test('a name follows its host to a new address', async () => {
+    const before = b.address;
+    await network.move(b);
+    expect(b.address).not.toBe(before);
+    expect(await a.sh('getent ahosts b')).toContain(b.address);
+    expect(await echoOf('moved', 'tcp')).toBe('moved\n');
+  });
+
+  test('a cut in one direction lets the other pass', async () => {
+    const mend = await network.deafen(a, [b]);
+    expect(await echoOf('one-way')).toBe('');
+    await echo.says('one-way');
+    await mend();
+    expect(await echoOf('mended')).toBe('mended\n');
+  });
+
+  test('loss takes some packets and leaves others', async () => {
+    const mend = await network.lose(b, 50);
+    await bash('exec 3>/dev/udp/b/7; for i in {1..100}; do echo lossy >&3; done').result();
+    await mend();
+    expect(await echoOf('last')).toBe('last\n');
+    expect(echo.stdout.match(/lossy/g)?.length).toSatisfy((count) => count > 10 && count < 90);
+  });
+
+  test('a delay lengthens the round trip', async () => {
+    const mend = await network.delay(b, 120);
+    const connect = `curl -s -m 1 -o /dev/null -w '%{time_connect}' http://b:7 || true`;
+    expect(Number(await a.sh(connect))).toBeGreaterThanOrEqual(0.12);
+    await mend();
+  });
+
+  test('a forgotten connection stays open and silent, and a new one works', async () => {
+    const { dialled } = a.connections;
+    const pipe = "process.stdin.pipe(require('net').connect(7, 'b')).pipe(process.stdout)";
+    const old = a.start([process.execPath, '-e', pipe]);
+    old.write('before\n');
+    await old.says('before');
+    await network.forgetConnections(a);
+    old.write('after\n');
+    expect(await echoOf('new', 'tcp')).toBe('new\n');
+    expect(old.stdout).toBe('before\n');
+    await eventually('only the old one is open', () => a.sockets === 1);
+    expect(a.connections.dialled).toBe(dialled + 2);
+  });
+});

@@ -1,0 +1,66 @@
+import { expect, test } from 'vitest';
+import { Network } from './network.js';
+import { ROUND_TRIP_MS, TwoRegions } from './regions.js';
+
+const STEADY = { consistency: 'LOCAL_QUORUM', pauseMs: 50 } as const;
+
+test('no local request fails during a rolling restart or a cut link, and the regions converge', async () => {
+  await using network = await Network.create();
+  const cluster = await TwoRegions.start(network);
+  const { east, west } = cluster;
+  const loads = [
+    await east.startLoad(STEADY),
+    await west.startLoad(STEADY),
+    await east.startLoad({ ...STEADY, consistency: 'LOCAL_ONE' }),
+  ];
+
+  // A request that needed the other region could never be faster than the link.
+  const { put, get, scan } = await east.runLoad('LOCAL_QUORUM', 30);
+  for (const timesMs of [put, get, scan]) expect(Math.min(...timesMs)).toBeLessThan(ROUND_TRIP_MS);
+  expect(Math.min(...(await east.runLoad('QUORUM', 3)).put)).toBeGreaterThan(ROUND_TRIP_MS);
+  let written = 33;
+
+  for (const node of cluster.nodes) {
+    await node.stop('SIGTERM');
+    node.start();
+    await node.ready();
+    await cluster.untilConnected();
+  }
+
+  const mend = await cluster.cut();
+  await cluster.untilConnected(2);
+  for (const node of cluster.nodes) await node.ready();
+  for (const region of [east, west]) {
+    loads.push(await region.startLoad({ consistency: 'LOCAL_QUORUM', keys: 50 }));
+    expect(await region.kvctl('put', 'global', 'x').ended).not.toBe(0);
+    await region
+      .kvctl('put', 'shared', region.zone, '--consistency', 'LOCAL_QUORUM', '--zone', region.zone)
+      .result();
+  }
+  for (const finish of loads) {
+    const result = await finish();
+    expect(result.failures).toEqual([]);
+    written += result.put.length;
+  }
+
+  await mend();
+  await cluster.untilConverged();
+  for (const region of [east, west]) {
+    const local = ['--consistency', 'LOCAL_ONE', '--zone', region.zone];
+    expect(await region.kvctl('get', 'shared', ...local).result()).toContain('west');
+    const exported = await region.kvctl('export', '-', ...local).result();
+    expect(exported.trim().split('\n')).toHaveLength(written + 1);
+  }
+});
+
+test('no request fails on the way from three replicas to six and back', async () => {
+  await using network = await Network.create();
+  const cluster = await TwoRegions.start(network, 3);
+  const { east, west } = cluster;
+  const loads = [await east.startLoad(STEADY), await west.startLoad({ consistency: 'QUORUM' })];
+  await east.runLoad('LOCAL_QUORUM', 300);
+  for (const factor of ['6', '5', '4', '3'])
+    await east.kvctl('cluster', 'replication', factor).result();
+  for (const finish of loads) expect((await finish()).failures).toEqual([]);
+  await cluster.untilConverged();
+});

@@ -1,0 +1,86 @@
+// Follows the systemd steps of cluster/docs/operating.md on three servers.
+import { readFileSync } from 'node:fs';
+import { expect, test } from 'vitest';
+import { shipped } from './container.js';
+import { Network } from './network.js';
+import { Program } from './program.js';
+import { SystemdServer } from './systemd.js';
+
+const PAGE = readFileSync('cluster/docs/operating.md', 'utf8').replaceAll(/^ +|(?<=^ *)\$ /gm, '');
+const UNIT = 'cluster/deploy/quorate.service';
+const READY = 'http://127.0.0.1:9101/health/ready';
+
+/** Makes a forbidden system call kill the node, so that none goes unnoticed. There is no journal. */
+const OVERRIDES = '[Service]\nSystemCallErrorNumber=\nStandardOutput=append:/node.log\n';
+
+function fromPage(pattern: RegExp): string {
+  const [found] = pattern.exec(PAGE) ?? [];
+  if (found === undefined) throw new Error(`operating.md has no ${pattern}`);
+  return found;
+}
+
+async function show(server: SystemdServer, property: string): Promise<string> {
+  return (await server.sh(`systemctl show quorate --value --property ${property}`)).trim();
+}
+
+async function installNode(server: SystemdServer, identity: string): Promise<void> {
+  const dropIns = '/etc/systemd/system/quorate.service.d';
+  await server.sh(`mkdir ${dropIns}; cat >${dropIns}/test.conf`, OVERRIDES);
+  await server.sh('cat >n1.pem', identity);
+  // The servers have no npm. install.test.ts checks the path of the unit.
+  await server.sh('cat >quorate.service', shipped('quorate.service'));
+  await server.sh(fromPage(/^useradd [^`]*/m).replace(/"\$\(npm .*?"/, 'quorate.service'));
+}
+
+test('systemd-analyze accepts the unit, and rates its exposure below 3', async () => {
+  await new Program(['systemd-analyze', 'verify', UNIT]).result();
+  const report = await new Program([
+    'systemd-analyze',
+    'security',
+    '--offline=true',
+    UNIT,
+  ]).result();
+  expect(Number(/Overall exposure level.*: ([\d.]+)/.exec(report)?.[1])).toBeLessThan(3);
+});
+
+test('systemd runs a cluster in the sandbox, restarts a node, and gives up on wrong settings', async () => {
+  await using network = await Network.create();
+  await using n1 = await SystemdServer.boot(network, 'n1');
+  await using n2 = await SystemdServer.boot(network, 'n2');
+  await using n3 = await SystemdServer.boot(network, 'n3');
+  const servers = [n1, n2, n3];
+  const kvctl = (line: string) => n1.sh(`kvctl ${line} --identity prod/admin.pem --timeout 60s`);
+
+  // Host names instead of addresses, so that name resolution runs in the sandbox too.
+  await n1.sh(fromPage(/^kvctl cert init .*/m).replaceAll('10.0.0.', 'n'));
+  for (const server of servers)
+    await installNode(server, await n1.sh(`cat prod/${server.host.name}.pem`));
+  for (const { host } of servers) await host.untilHttpOk(READY);
+  await n1.sh(fromPage(/^kvctl cluster status .*/m));
+  expect(await n1.sh(`cat /proc/${await show(n1, 'MainPID')}/status`)).toMatch(/^Seccomp:\s+2/m);
+  await kvctl('put greeting hello --consistency ALL');
+
+  // After a crash, LevelDB turns its log into a table, which the commands below read.
+  await n2.sh('systemctl kill --signal KILL quorate');
+  await n2.until('systemctl show quorate | grep NRestarts=1');
+  await n2.host.untilHttpOk(READY);
+  await kvctl('verify --deep');
+  await kvctl('backup /backups');
+  expect(await Promise.all(servers.map((each) => show(each, 'NRestarts')))).toEqual([
+    '0',
+    '1',
+    '0',
+  ]);
+
+  await n1.sh(fromPage(/^kvctl cluster prepare-stop .*/m));
+  await n1.host.untilHttpOk(READY);
+  expect(await kvctl('get greeting --consistency ALL')).toContain('hello');
+  for (const server of servers)
+    expect(await server.sh('cat /node.log')).not.toContain('"level":"error"');
+
+  await n3.sh('systemctl stop quorate');
+  expect(await show(n3, 'ExecMainStatus')).toBe('0');
+  await n3.sh('sed -i s/^data/date/ /etc/quorate/node.toml; systemctl start quorate');
+  await n3.until('systemctl is-failed quorate');
+  expect([await show(n3, 'ExecMainStatus'), await show(n3, 'NRestarts')]).toEqual(['2', '0']);
+});

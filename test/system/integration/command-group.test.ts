@@ -1,0 +1,188 @@
+import { spawn, type ChildProcessByStdio } from 'node:child_process';
+import { once } from 'node:events';
+import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import type { Readable, Writable } from 'node:stream';
+import { fileURLToPath } from 'node:url';
+import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { eventually } from '../../support/processes.js';
+
+// Tests how a command and all its processes end. No cluster is needed: `held-command.ts` fakes the
+// lock.
+
+const HELD_COMMAND = fileURLToPath(new URL('./held-command.js', import.meta.url));
+const LONG_MS = 60_000;
+
+let folder: string;
+
+beforeEach(() => {
+  folder = mkdtempSync(join(tmpdir(), 'quorate-command-'));
+});
+
+afterEach(() => {
+  rmSync(folder, { recursive: true, force: true });
+});
+
+type Running = ChildProcessByStdio<Writable, Readable, Readable>;
+
+class Program {
+  output = '';
+  readonly #child: Running;
+  readonly #ended: Promise<unknown[]>;
+
+  constructor(file: string, args: readonly string[]) {
+    this.#child = spawn(file, args, { cwd: folder, stdio: ['pipe', 'pipe', 'pipe'] });
+    for (const stream of [this.#child.stdout, this.#child.stderr]) {
+      stream.setEncoding('utf8').on('data', (text: string) => (this.output += text));
+    }
+    this.#ended = once(this.#child, 'close');
+  }
+
+  signal(signal: NodeJS.Signals): void {
+    this.#child.kill(signal);
+  }
+
+  type(text: string): void {
+    this.#child.stdin.write(text);
+  }
+
+  /** Waits for `text` in the output after the last text that was waited for. */
+  async said(text: string): Promise<void> {
+    await eventually(`"${text}" in ${this.output}`, () => this.output.includes(text));
+    this.output = this.output.slice(this.output.indexOf(text) + text.length);
+  }
+
+  async ended(): Promise<number | null> {
+    const [code] = await this.#ended;
+    return code as number | null;
+  }
+}
+
+function held(script: string, graceMs = LONG_MS, lostAfterMs = 0): Program {
+  const words = ['sh', '-c', script];
+  return new Program(process.execPath, [
+    HELD_COMMAND,
+    String(graceMs),
+    String(lostAfterMs),
+    ...words,
+  ]);
+}
+
+/** Starts an interactive shell on a terminal of its own. */
+async function shell(): Promise<Program> {
+  const program = new Program('script', ['-qfc', 'env PS1="$ " bash --norc -i', '/dev/null']);
+  await program.said('$ ');
+  return program;
+}
+
+/** Whether the process whose id is in this file still runs. */
+function runs(file: string): boolean {
+  try {
+    process.kill(Number(readFileSync(join(folder, file), 'utf8')), 0);
+    return !isZombie(file);
+  } catch {
+    return false;
+  }
+}
+
+function isZombie(file: string): boolean {
+  const id = readFileSync(join(folder, file), 'utf8').trim();
+  return existsSync('/proc') && /\) Z /.test(readFileSync(`/proc/${id}/stat`, 'latin1'));
+}
+
+const LEAVE_ONE = 'sleep 600 & echo $! > child;';
+
+describe('a command under a lock', () => {
+  test('is ended with all its processes, and only then the lock is released', async () => {
+    const program = held(`${LEAVE_ONE} echo ready; sleep 600; echo not reached`);
+    await program.said('ready');
+    program.signal('SIGTERM');
+    await program.said('released');
+    expect(runs('child')).toBe(false);
+    expect(await program.ended()).toBe(143);
+  });
+
+  test('is ended although SIGTERM comes at the moment of its start', async () => {
+    const program = held('echo $$ > child; kill $PPID; exec sleep 60 >&- 2>&-');
+    expect([await program.ended(), runs('child')]).toEqual([143, false]);
+    await program.said('released');
+  });
+
+  test('is ended with all its processes if kvctl is killed, even if they ignore SIGTERM', async () => {
+    const traps = `trap '' TERM USR2; ${LEAVE_ONE} trap 'echo passed on' USR2;`;
+    const program = held(`${traps} echo ready; while :; do sleep 0.1; done`, 200);
+    await program.said('ready');
+    // Once kvctl passes signals on, it has finished starting the command.
+    program.signal('SIGUSR2');
+    await program.said('passed on');
+    program.signal('SIGKILL');
+    await eventually('the processes have ended', () => !runs('child'));
+    expect(await program.ended()).toBe(null);
+  });
+
+  test('is killed if it does not end in time after the lock is lost', async () => {
+    const program = held(`trap "" TERM; ${LEAVE_ONE} while :; do sleep 1; done`, 200, 500);
+    await program.said('The lock is lost.');
+    await program.said('released');
+    expect(runs('child')).toBe(false);
+    expect(await program.ended()).toBe(9);
+  });
+
+  test('leaves no process running, and a warning says if some had to be ended', async () => {
+    const program = held(`${LEAVE_ONE} exit 3`);
+    await program.said('ended processes that sh had left running');
+    await program.said('released');
+    expect(runs('child')).toBe(false);
+    expect(await program.ended()).toBe(3);
+  });
+
+  test('that cannot be run gives the exit code of a shell', async () => {
+    for (const [word, code] of [
+      ['./none', 127],
+      ['/', 126],
+    ] as const) {
+      const program = new Program(process.execPath, [HELD_COMMAND, '1', '0', word]);
+      expect(await program.ended()).toBe(code);
+    }
+  });
+});
+
+describe.skipIf(process.platform !== 'linux')('at a terminal', () => {
+  const underLock = `'${process.execPath}' '${HELD_COMMAND}' ${LONG_MS} 0`;
+
+  test('a command gets Ctrl-C once, even if stdin is redirected', async () => {
+    const program = await shell();
+    for (const stdin of ['', '</dev/null']) {
+      const script = `trap "echo x >> caught" INT; echo re""ady; while ! test -e go; do sleep 0.1; done`;
+      program.type(`rm -f go caught; ${underLock} bash -c '${script}' ${stdin}; echo en""ded $?\n`);
+      await program.said('ready');
+      program.type('\u0003');
+      await eventually('it is caught', () => existsSync(join(folder, 'caught')));
+      program.type('\n');
+      writeFileSync(join(folder, 'go'), '');
+      await program.said('ended 0');
+      expect(readFileSync(join(folder, 'caught'), 'utf8')).toBe('x\n');
+    }
+    program.type('exit\n');
+    await program.ended();
+  });
+
+  test('a command can read, is stopped by Ctrl-Z, and is continued by fg', async () => {
+    const program = await shell();
+    const script = 'read one; echo got $one; read two </dev/tty; echo got $two';
+    program.type(`${underLock} sh -c '${script}'\n`);
+    program.type('first\n');
+    await program.said('got first');
+    program.type('\u001a');
+    await program.said('Stopped');
+    program.type('echo the shell is""" back"\n');
+    await program.said('the shell is back');
+    program.type('fg\n');
+    program.type('second\n');
+    await program.said('got second');
+    await program.said('released');
+    program.type('exit\n');
+    await program.ended();
+  });
+});

@@ -1,0 +1,39 @@
+import { spawnSync } from 'node:child_process';
+import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect, onTestFinished, test } from 'vitest';
+import { freePorts, KVCTL } from '../../support/processes.js';
+
+/** A script for `node --require` that rewrites the source of a package as it is loaded. */
+function rewriting(library: string, from: string, to: string): string {
+  return `
+    const { prototype } = require('node:module');
+    const compile = prototype._compile;
+    prototype._compile = function (code, file, ...rest) {
+      const isChanged = file.includes('node_modules/${library}/');
+      return compile.call(this, isChanged ? code.replaceAll('${from}', '${to}') : code, file, ...rest);
+    };`;
+}
+
+test.each([
+  ['classic-level', '_write (', '_commit ('],
+  ['classic-level', '_write (options)', '_write (options, callback)'],
+  ['abstract-level', 'unref', 'release'],
+  ['@grpc/grpc-js', 'nextCall', 'innerCall'],
+  ['@grpc/grpc-js', 'incomingEncoding', 'encoding'],
+])('a node refuses to start if %s has changed %s to %s', async (library, from, to) => {
+  const folder = mkdtempSync(join(tmpdir(), 'quorate-dependencies-'));
+  onTestFinished(() => rmSync(folder, { recursive: true }));
+  const [script, data] = [join(folder, 'rewrite.cjs'), join(folder, 'data')];
+  writeFileSync(script, rewriting(library, from, to));
+  const members = `n1=127.0.0.1:${(await freePorts(1))[0]}`;
+  const serve = [KVCTL, 'serve', '--node', 'n1', '--members', members, '--data', data];
+  const { status, stderr } = spawnSync(process.execPath, ['--require', script, ...serve], {
+    encoding: 'utf8',
+    timeout: 60_000,
+  });
+  expect(stderr).toMatch(new RegExp(`${library}.* does not work with Quorate`));
+  expect(status).toBeGreaterThan(0);
+  expect(existsSync(data)).toBe(false);
+});

@@ -1,0 +1,153 @@
+import { spawn, spawnSync } from 'node:child_process';
+import { once } from 'node:events';
+import {
+  chmodSync,
+  chownSync,
+  copyFileSync,
+  linkSync,
+  mkdtempSync,
+  readdirSync,
+  rmSync,
+  statSync,
+  utimesSync,
+  writeFileSync,
+} from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { Level } from 'level';
+import { afterAll, expect, test } from 'vitest';
+import { startNode } from '../../../src/node/embedded.js';
+import { connect } from '../../../src/index.js';
+import { silentLog } from '../../../src/io/ports/log.js';
+import { freePorts, KVCTL } from '../../support/processes.js';
+
+const folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+const PATIENT = { timeoutMs: 40_000, connectTimeoutMs: 40_000 };
+
+afterAll(() => rmSync(folder, { recursive: true, force: true }));
+
+test('three embedded nodes are a cluster, and a stopped one frees its port and folder', async () => {
+  const members = (await freePorts(3)).map((port, i) => `n${i + 1}=127.0.0.1:${port}`);
+  const lines: string[] = [];
+  const log = { ...silentLog, info: (_: object, line: string) => void lines.push(line) };
+  const start = (node: string) => startNode({ node, members, data: join(folder, node), log });
+  await using first = await start('n1');
+  await using second = await start('n2');
+  await using _ = await start('n3');
+  await first.ready();
+  const kv = await first.connect(PATIENT);
+  await kv.put('k', 'v', { consistency: 'ALL' });
+  await first.stop();
+  await expect(kv.get('k')).rejects.toThrow('closed');
+  expect(await (await second.connect(PATIENT)).get('k')).toBe('v');
+  await using again = await start('n1');
+  await again.ready();
+  expect(await again.status()).toMatchObject({ nodeId: 'n1', state: 'serving' });
+  expect(lines).toContain('listening');
+});
+
+test.each([
+  [{ maxDriftMs: 1 }, /^maxDriftMs: must be a whole number from 10/],
+  [{ data: undefined }, /^data: missing$/],
+  [{ unsafeFaults: true }, /^unsafeFaults: is not an option/],
+  [{ log: {} }, /^log: lacks the method debug/],
+])('startNode refuses %o by the name of the option', async (wrong, message) => {
+  const members = `n1=127.0.0.1:${(await freePorts(1))[0]}`;
+  const options = { node: 'n1', members, data: join(folder, 'wrong'), ...(wrong as object) };
+  await expect(startNode(options)).rejects.toThrow(message);
+});
+
+test('kvctl dev serves without configuration, and leaves no files', async () => {
+  const TMPDIR = mkdtempSync(join(folder, 'tmp-'));
+  const port = `${(await freePorts(1))[0]}`;
+  const env = { ...process.env, TMPDIR };
+  const dev = spawn(process.execPath, [KVCTL, 'dev', '--port', port], { env, stdio: 'ignore' });
+  const ended = once(dev, 'exit');
+  try {
+    await using kv = await connect({ endpoints: `127.0.0.1:${port}`, ...PATIENT });
+    expect(await kv.counter('c').add()).toBe(1);
+    expect(readdirSync(TMPDIR)).toHaveLength(1);
+  } finally {
+    dev.kill('SIGINT');
+  }
+  expect([await ended, readdirSync(TMPDIR)]).toEqual([[0, null], []]);
+});
+
+test('kvctl dev cluster passes on arguments and exit code, and names itself in advice', () => {
+  const args = [KVCTL, 'dev', 'cluster', 'status', '-o', 'json'];
+  const { status, stderr } = spawnSync(process.execPath, args, { cwd: folder, encoding: 'utf8' });
+  expect([status, stderr]).toEqual([5, expect.stringContaining('`npx kvctl dev cluster up`')]);
+});
+
+test('a second node for a folder is refused, and the first one loses nothing', async () => {
+  const [first, second] = (await freePorts(2)).map((port) => `127.0.0.1:${port}`);
+  const options = { node: 'n1', members: `n1=${first}`, data: join(folder, 'twice') };
+  await using node = await startNode(options);
+  for (const data of [options.data, `${options.data}/`])
+    await expect(startNode({ ...options, data, listen: second })).rejects.toMatchObject({
+      code: 'LOCKED',
+    });
+  await (await node.connect(PATIENT)).put('k', 'v');
+  await node.stop();
+  await using again = await startNode(options);
+  expect(await (await again.connect(PATIENT)).get('k')).toBe('v');
+});
+
+test('a node whose folder another program has opened acknowledges no more writes', async () => {
+  const members = `n1=127.0.0.1:${(await freePorts(1))[0]}`;
+  await using node = await startNode({ node: 'n1', members, data: join(folder, 'opened') });
+  const kv = await node.connect(PATIENT);
+  await kv.put('k', 'v');
+  const other = new Level(`${join(folder, 'opened')}/`);
+  await other.open();
+  await other.close();
+  await expect(kv.put('k', 'w', { timeoutMs: 500 })).rejects.toThrow();
+  expect(await node.status()).toMatchObject({
+    state: 'read-only',
+    reason: expect.stringContaining('opened by another program'),
+  });
+});
+
+test('a node goes on while tools touch, link, read and add to its files', async () => {
+  const members = `n1=127.0.0.1:${(await freePorts(1))[0]}`;
+  const data = join(folder, 'touched');
+  await using node = await startNode({ node: 'n1', members, data });
+  await node.ready();
+  const kv = await node.connect(PATIENT);
+  const tools: ((path: string, name: string) => unknown)[] = [
+    (path) => utimesSync(path, new Date(0), new Date(0)),
+    (path) => chmodSync(path, 0o600),
+    (path) => chownSync(path, statSync(path).uid, statSync(path).gid),
+    (path, name) => linkSync(path, join(folder, `backup-${name}`)),
+    (path) => copyFileSync(path, `${path}.bak`),
+  ];
+  for (const tool of tools) {
+    for (const file of readdirSync(data, { withFileTypes: true }))
+      if (file.isFile() && file.name !== 'ballast') tool(join(data, file.name), file.name);
+    await kv.put('k', 'v', { timeoutMs: 10_000 });
+    expect(await node.status()).toMatchObject({ state: 'serving' });
+  }
+  await node.stop();
+  await using again = await startNode({ node: 'n1', members, data });
+  expect(await (await again.connect(PATIENT)).get('k')).toBe('v');
+});
+
+test('of two workers of node:cluster with one address, only one becomes the node', async () => {
+  const program = join(folder, 'workers.mjs');
+  writeFileSync(
+    program,
+    `import cluster from 'node:cluster';
+    import { startNode } from '${new URL('../../../src/node/embedded.js', import.meta.url).href}';
+    if (cluster.isPrimary) {
+      const told = [cluster.fork(), cluster.fork()].map((worker) => new Promise((done) => worker.once('message', done)));
+      console.log((await Promise.all(told)).sort().join());
+      for (const worker of Object.values(cluster.workers)) worker.process.kill('SIGKILL');
+    } else {
+      const options = { node: 'n1', members: process.argv[2], data: 'worker-' + cluster.worker.id };
+      process.send(await startNode(options).then(() => 'listens', (error) => error.code));
+    }`,
+  );
+  const args = [program, `n1=127.0.0.1:${(await freePorts(1))[0]}`];
+  const { stdout } = spawnSync(process.execPath, args, { cwd: folder, encoding: 'utf8' });
+  expect(stdout).toBe('UNAVAILABLE,listens\n');
+});

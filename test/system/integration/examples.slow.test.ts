@@ -1,0 +1,100 @@
+import { execFile } from 'node:child_process';
+import { readdirSync, readFileSync } from 'node:fs';
+import { promisify } from 'node:util';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { ProcessCluster } from '../../support/processes.js';
+
+const EXAMPLES = 'src/client/examples';
+const run = promisify(execFile);
+
+describe('the examples of the SDK print what their README shows', () => {
+  let cluster: ProcessCluster;
+
+  beforeAll(async () => {
+    cluster = await ProcessCluster.start(3);
+  });
+
+  afterAll(async () => {
+    await cluster[Symbol.asyncDispose]();
+  });
+
+  const page = readFileSync(`${EXAMPLES}/README.md`, 'utf8');
+  const commands = [...page.matchAll(/^\$ node (.*)\n([^$`]*)/gm)].map(
+    ([, command = '', output = '']) => [command, output] as const,
+  );
+
+  test.each(commands)('%s, also when it is run again', async (command, stdout) => {
+    const args = [...command.split(' '), cluster.endpoints.join(',')];
+    const start = () => run(process.execPath, args, { env: { ...process.env, NO_COLOR: '1' } });
+    expect(await start()).toEqual({ stdout, stderr: '' });
+    expect(await start()).toEqual({ stdout, stderr: '' });
+  });
+
+  test('and it has a command for every program and recipe', () => {
+    const programs = [
+      'shop/demo.js',
+      ...namesIn(EXAMPLES).map((name) => `${name}.js`),
+      ...namesIn(`${EXAMPLES}/recipes`).map((name) => `recipes/demo.js ${name}`),
+    ];
+    expect(commands.map(([command]) => command).sort()).toEqual(
+      programs.map((program) => `dist/${EXAMPLES}/${program}`).sort(),
+    );
+  });
+
+  test('and the program of README.md prints what the page shows', async () => {
+    const blocks = /```js\n(.*?)```\s+```text\n(.*?)```/s.exec(readFileSync('README.md', 'utf8'));
+    const [, shown = '', output] = blocks ?? [];
+    const program = shown.replace(/127[\d.:,]+/, cluster.endpoints.join(','));
+    const printed = await run(process.execPath, ['--input-type=module', '--eval', program], {
+      env: { ...process.env, NO_COLOR: '1' },
+    });
+    expect(printed).toEqual({ stdout: output, stderr: '' });
+  });
+
+  test('and the code of the data modeling guide indexes and paginates', async () => {
+    const guide = readFileSync('src/client/docs/data-modeling.md', 'utf8');
+    const program = `
+      import { connect } from 'quorate';
+      const root = await connect({ endpoints: '${cluster.endpoints.join(',')}', strict: true });
+      const kv = root.namespace('modeling/');
+      ${[...guide.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code).join('')}
+      await kv.putMany(Array.from({ length: 22 }, (_, n) => ['order/42/' + (10 + n), '']));
+      const last = await listOrders('42', (await listOrders('42')).cursor);
+      console.log(JSON.parse(residents[0]).city, ...last.page.map((e) => e.keyText), last.cursor);
+      await root.close();`;
+    const printed = await run(process.execPath, ['--input-type=module', '--eval', program], {
+      env: { ...process.env, NO_COLOR: '1' },
+    });
+    expect(printed).toEqual({ stdout: 'true\nBern 11 10 undefined\n', stderr: '' });
+  });
+
+  test('and the guide of the SDK shows parts of them', () => {
+    const texts = readdirSync(EXAMPLES)
+      .filter((file) => file.endsWith('.ts'))
+      .map(exampleText);
+    const shown = shownIn('src/client/docs/guide.md');
+    expect(shown.length).toBeGreaterThan(5);
+    expect(shown.filter((part) => !texts.some((text) => text.includes(`\n${part}`)))).toEqual([]);
+  });
+});
+
+/** The blocks of TypeScript on a page. */
+function shownIn(page: string): string[] {
+  const blocks = readFileSync(page, 'utf8').matchAll(/```ts\n(.*?)```/gs);
+  return [...blocks].map(([, block = '']) => block);
+}
+
+/** An example as pages show it, from the end of its first line on. */
+function exampleText(file: string): string {
+  const source = readFileSync(`${EXAMPLES}/${file}`, 'utf8');
+  return source
+    .slice(source.indexOf('\n'))
+    .replace("process.argv[2] ?? '127.0.0.1:7101'", "'127.0.0.1:7101'");
+}
+
+/** Returns the names of the examples in a folder. */
+function namesIn(folder: string): string[] {
+  return readdirSync(folder)
+    .filter((file) => file.endsWith('.ts') && file !== 'demo.ts')
+    .map((file) => file.replace(/\.ts$/, ''));
+}

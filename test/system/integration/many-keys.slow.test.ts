@@ -1,0 +1,224 @@
+import { readFileSync, statSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
+import { identityOf, writeResumePoint } from '../../../cli/import/resume-point.js';
+import { connect, type Kv } from '../../../src/index.js';
+import { startKvctl } from '../../features/backup/kvctl.js';
+import { contentsOf } from '../../features/backup/quiet-cluster.js';
+import { eventually, ProcessCluster } from '../../support/processes.js';
+
+// The commands that write or delete many keys, run as people run them, on a real node.
+
+let cluster: ProcessCluster;
+let kv: Kv<string>;
+
+beforeAll(async () => {
+  cluster = await ProcessCluster.start(1);
+  kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
+});
+
+afterAll(async () => {
+  await kv.close();
+  await cluster[Symbol.asyncDispose]();
+});
+
+beforeEach(async () => {
+  await Promise.all(Object.keys(await contentsOf(kv)).map((key) => kv.delete(key)));
+});
+
+/** Starts the words after `kvctl` through a shell, in the folder of the test. */
+function start(words: string, { endpoints } = cluster) {
+  const args = ['--endpoints', endpoints.join(), '--timeout', '20s'];
+  return startKvctl(args, `cd '${cluster.folder}' && exec "$@" ${words}`);
+}
+
+function kvctl(words: string, to = cluster) {
+  return start(words, to).ended;
+}
+
+function save(name: string, ...records: unknown[]): void {
+  writeFileSync(join(cluster.folder, name), records.map((one) => JSON.stringify(one)).join('\n'));
+}
+
+const base64 = (text: string) => Buffer.from(text).toString('base64');
+
+async function lifetimeMs(key: string): Promise<number | undefined> {
+  const entry = await kv.getEntry(key);
+  return entry?.expiresAtMs && entry.expiresAtMs - entry.version.wallMs;
+}
+
+describe('--dry-run lists the changes and makes none, and the command then counts them', () => {
+  const BEFORE = { 'k/a': 'old', 'k/b': 'old' };
+  const AFTER = { 'k/a': 'new', 'k/c': 'new' };
+  const ALL_THREE = 'overwrite\tk/a\ndelete\tk/b\ncreate\tk/c\n';
+  const BOTH = 'delete\tk/a\ndelete\tk/b\n';
+
+  beforeAll(async () => {
+    const [a, c] = Object.entries(AFTER).map(([key, value]) => ({ key, value }));
+    save('entries', a, { key: 'k/b', value: 'late', expiresAt: '2020-01-01T00:00Z' }, c);
+    save('operations', { op: 'put', ...a }, { op: 'del', key: 'k/b' }, { op: 'put', ...c });
+    await kv.putMany(Object.entries(AFTER));
+    await kvctl('backup after');
+  });
+
+  test.each([
+    ['restore after --replace', ALL_THREE, /2 written, 1 deleted/, AFTER],
+    [
+      'restore after --missing',
+      'create\tk/c\n',
+      /1 written, 0 deleted.*warning.*"k\/a"/s,
+      { ...BEFORE, 'k/c': 'new' },
+    ],
+    [
+      'restore after --key k/a --replace',
+      'overwrite\tk/a\n',
+      /1 written, 0 deleted/,
+      { ...BEFORE, 'k/a': 'new' },
+    ],
+    ['batch operations', ALL_THREE, /2 keys written, 1 deleted/, AFTER],
+    ['transact operations', ALL_THREE, /written +2\ndeleted +1/, AFTER],
+    [
+      'import entries',
+      'overwrite\tk/a\ncreate\tk/c\n',
+      /stored +2\n.*had expired +1/s,
+      { ...BEFORE, ...AFTER },
+    ],
+    ['del --prefix k/', BOTH, /deleted +2/, {}],
+    ['del k/a k/b', BOTH, /2 keys deleted/, {}],
+  ])('kvctl %s', async (words, changes, counts, contents) => {
+    await kv.putMany(Object.entries(BEFORE));
+    expect(await kvctl(`${words} --dry-run -o raw`)).toMatchObject({ code: 0, out: changes });
+    expect(await contentsOf(kv)).toEqual(BEFORE);
+    const { code, out, err } = await kvctl(words);
+    expect([code, out + err]).toEqual([0, expect.stringMatching(counts)]);
+    expect(await contentsOf(kv)).toEqual(contents);
+  });
+});
+
+test('the dry run of an interrupted import lists what is left, and keeps its files', async () => {
+  const first = { key: 'done', value: '1' };
+  save('half', first, { key: 'left', value: '2' }, { key: 'bad' });
+  const [path, rejects] = [join(cluster.folder, 'half'), join(cluster.folder, 'rejects')];
+  const input = identityOf('half', statSync(path));
+  const byte = JSON.stringify(first).length + 1;
+  writeResumePoint(`${path}.quorate-resume`, {
+    input,
+    plan: 'entries',
+    records: 1,
+    byte,
+    rejected: 0,
+  });
+  writeFileSync(rejects, 'earlier\n');
+  const words = 'import half --rejects rejects';
+  expect(await kvctl(`${words} --dry-run -o raw`)).toMatchObject({
+    code: 1,
+    out: 'create\tleft\n',
+  });
+  expect(readFileSync(rejects, 'utf8')).toBe('earlier\n');
+  await kvctl(words);
+  expect(await contentsOf(kv)).toEqual({ left: '2' });
+});
+
+test('the dry run of a transaction that is too large fails as the transaction does', async () => {
+  save('large', ...['a', 'b'].map((key) => ({ op: 'put', key, value: 'x'.repeat(600_000) })));
+  const real = await kvctl('transact large');
+  expect([real.code, await kvctl('transact large --dry-run')]).toEqual([2, real]);
+});
+
+test('a batch that is interrupted while it waits for input says what it has done', async () => {
+  const { child, said, ended } = start('batch');
+  child.stdin.write('{"op":"put","key":"a","value":"1"}\n');
+  await eventually('the put is answered', async () => said.out !== '');
+  child.kill('SIGINT');
+  const { code, err } = await ended;
+  expect([code, err]).toEqual([130, expect.stringContaining('1 key written, 0 deleted')]);
+});
+
+test('a restore of keys that were deleted before the backup deletes nothing, and says where they are', async () => {
+  await kv.putMany(Object.entries({ 'order/1': 'a', other: 'b' }));
+  await kvctl('backup orders');
+  await kv.delete('order/1');
+  await kvctl('backup orders');
+  await kv.put('order/2', 'since');
+  const { code, err } = await kvctl('restore orders --prefix order/ --replace');
+  expect([code, await kv.get('order/2')]).toEqual([2, 'since']);
+  await kvctl(`restore orders --prefix order/ --missing ${/--at \S+/.exec(err)?.[0]}`);
+  expect(await kv.getMany(['order/1', 'order/2'])).toEqual(['a', 'since']);
+});
+
+test('a restore into a new cluster that programs have used says so, and what each choice costs', async () => {
+  await kv.put('counter', '1000');
+  await kvctl('backup counters');
+  await using anew = await ProcessCluster.start(1);
+  await using program = await connect({ endpoints: anew.endpoints, timeoutMs: 20_000 });
+  await program.putMany(Object.entries({ counter: '1', 'order/1': 'new' }));
+  const { code, err } = await kvctl('restore counters', anew);
+  expect(code).toBe(4);
+  expect(err).toMatch(/re-created, applications have written.*Stop the applications/s);
+  expect(err).toContain('sets back 1 key ("counter"), and deletes 1 key ("order/1")');
+  expect(err).toMatch(/--missing .*does not restore 1 key \("counter"\)/);
+});
+
+describe('the line of import.md', () => {
+  const page = readFileSync(new URL('../../../../cli/import.md', import.meta.url), 'utf8');
+
+  async function importAsShown(file: string, ...records: unknown[]) {
+    save(file, ...records);
+    const line = page.split('\n').find((one) => one.startsWith(`kvctl import ${file} `));
+    const { code, out, err } = await kvctl(`${line?.slice('kvctl '.length)} -o json`);
+    return { code, err, ...(JSON.parse(out) as object) };
+  }
+
+  test('imports a dump of Redis', async () => {
+    const string = { db: 0, type: 'string', value: 'v', size: 1 };
+    expect(
+      await importAsShown(
+        'redis.jsonl',
+        { ...string, key: 'stays', ttl: -1 },
+        { ...string, key: 'token', ttl: 600 },
+        { ...string, key: 'gone', ttl: -2 },
+        { db: 0, key: 'hash', ttl: 900, type: 'hash', value: { a: '1' }, size: 2 },
+      ),
+    ).toMatchObject({
+      code: 0,
+      stored: 3,
+      expired: 1,
+      err: expect.stringMatching(/^warning: the fields "db", "type", "size" .*\n$/) as unknown,
+    });
+    expect(await contentsOf(kv)).toEqual({ stays: 'v', token: 'v', hash: '{"a":"1"}' });
+    const lifetimes = await Promise.all(['stays', 'token', 'hash'].map(lifetimeMs));
+    expect(lifetimes).toEqual([undefined, 600_000, 900_000]);
+  });
+
+  test('imports a bulk file of Cloudflare KV', async () => {
+    const expiration = Math.floor(Date.now() / 1_000) + 3_600;
+    expect(
+      await importAsShown('cloudflare.json', [
+        { key: 'encoded', value: base64('ü'), base64: true, metadata: { a: 1 } },
+        { key: 'at', value: 'v', expiration, base64: false },
+        { key: 'after', value: 'v', expiration, expiration_ttl: 600 },
+        { key: 'gone', value: 'v', expiration: 1_578_435_000 },
+      ]),
+    ).toMatchObject({
+      code: 0,
+      stored: 3,
+      expired: 1,
+      err: expect.stringMatching(/^warning: the field "metadata" .*\n$/) as unknown,
+    });
+    expect(await contentsOf(kv)).toEqual({ encoded: 'ü', at: 'v', after: 'v' });
+    expect((await kv.getEntry('at'))?.expiresAtMs).toBe(expiration * 1_000);
+    expect(await lifetimeMs('after')).toBe(600_000);
+  });
+
+  test('imports the exports of etcd and Consul, and none gets a warning, as our own does not', async () => {
+    const kvs = [{ key: base64('etcd'), version: 1, value: base64('v') }];
+    const quiet = { code: 0, stored: 1, err: '' };
+    const etcd = { header: { revision: 2 }, kvs, count: 1 };
+    expect(await importAsShown('etcd.json', etcd)).toMatchObject(quiet);
+    const consul = [{ key: 'consul', flags: 0, value: base64('v') }];
+    expect(await importAsShown('consul.json', consul)).toMatchObject(quiet);
+    expect(await contentsOf(kv)).toEqual({ etcd: 'v', consul: 'v' });
+    await kvctl('export own.csv');
+    expect(await kvctl('import own.csv')).toMatchObject({ code: 0, err: '' });
+  });
+});

@@ -1,0 +1,64 @@
+import { existsSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect, onTestFinished, test } from 'vitest';
+import { connect } from '../../../src/index.js';
+import { memoryLimitBytes } from '../../../src/io/resources.js';
+import { eventually, freePorts, NodeProcess, ProcessCluster } from '../../support/processes.js';
+
+test('a node that waits for its seeds answers health checks, and stops on SIGTERM', async () => {
+  const data = mkdtempSync(join(tmpdir(), 'quorate-serve-'));
+  const [own, seed, metrics] = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
+  const args = `--node n4 --listen ${own} --seeds ${seed} --metrics-port ${metrics}`.split(' ');
+  const node = new NodeProcess('n4', `${own}`, [...args, '--data', data]);
+  onTestFinished(async () => {
+    await node.stop('SIGKILL');
+    rmSync(data, { recursive: true });
+  });
+  node.launch('QUORATE_DATA=elsewhere QUORATE_SEED=x QUORATE_MEMORY=64GiB exec "$@"');
+  await eventually('it seeks', () => node.log.includes('members.seeking'));
+
+  expect((await fetch(`http://${metrics}/health/live`)).status).toBe(200);
+  const ready = await fetch(`http://${metrics}/health/ready`);
+  expect([ready.status, await ready.text()]).toEqual([503, expect.stringContaining(`${seed}`)]);
+  expect(await node.stop()).toBe(0);
+  expect(node.log).toContain('node.stopped');
+  expect(node.log).toContain(`the data folder is ${data}`);
+  expect(node.log).toContain('may take 64.0 GiB of memory');
+  expect(node.log.includes('Lower --memory')).toBe(memoryLimitBytes() < 2 ** 36);
+  expect(node.log).toContain('--data overrides QUORATE_DATA');
+  expect(node.log).toContain('QUORATE_SEED is no setting');
+});
+
+test('if the metrics port is in use, a node says so, unless its folder is locked too', async () => {
+  const [port] = await freePorts(1);
+  await using cluster = await ProcessCluster.start(1, ['--metrics-port', `${port}`]);
+  const startOn = async (name: string) => {
+    const args = `--node n1 --members ${cluster.members} --metrics-port ${port}`.split(' ');
+    const node = new NodeProcess('n1', '', [...args, '--data', join(cluster.folder, name)]);
+    node.launch();
+    await eventually('it says why it ends', () => node.log.includes('error'));
+    return [await node.ended(), node.log];
+  };
+  expect(await startOn('n1')).toEqual([1, expect.stringContaining('LOCKED')]);
+  expect(await startOn('other')).toEqual([1, expect.stringContaining('metrics-port: ')]);
+  expect(existsSync(join(cluster.folder, 'other'))).toBe(false);
+});
+
+// Only a full collection frees a closed cursor. With so large a heap, V8 itself sees no need for one.
+test('a node collects its closed cursors', async () => {
+  await using cluster = await ProcessCluster.start(1);
+  const node = cluster.node('n1');
+  await node.stop();
+  node.launch('node=$1; shift; exec "$node" --initial-old-space-size=1024 --trace-gc "$@" >&2');
+  await cluster.connected();
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
+  await kv.put('key', 'value');
+  node.log = '';
+  // Each range differs, because a node answers a repeated scan from memory.
+  for (let round = 0; round < 100; round++) {
+    const ranges = Array.from({ length: 32 }, (_, at) => ({ gte: `${round} ${at}` }));
+    await Promise.all(ranges.map((range) => kv.scan(range)[Symbol.asyncIterator]().next()));
+  }
+  await eventually('a full collection', () => /Mark-(Compact|sweep)/.test(node.log));
+});

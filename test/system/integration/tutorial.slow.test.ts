@@ -1,0 +1,82 @@
+import { execFile } from 'node:child_process';
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect, onTestFinished, test } from 'vitest';
+import { findTakenPort } from '../../../cluster/node-process.js';
+import { placesOf } from '../../../cluster/state/layout.js';
+import { freePorts, KVCTL } from '../../support/processes.js';
+
+/** What differs between runs, and what stands for it when outputs are compared. */
+const VARYING: readonly (readonly [RegExp, string])[] = [
+  [/[\da-f]{12}-[\da-f]{4}-[\da-f]{16}/g, '<version>'],
+  [/\d{4}-\d\d-\d\dT[\d:.]+Z/g, '<time>'],
+  [/ in [\d.]+ m?s\b/g, ' in <duration>'],
+  [/ +/g, ' '],
+  // Either of the two nodes may begin the comparison, and may do so for one key at a time.
+  [
+    /n[23] (info repair.done repaired:) [12] (keys differed from) n[23]/g,
+    '<node> $1 <keys> $2 <node>',
+  ],
+];
+
+const steady = (text: string) =>
+  VARYING.reduce((so, [varying, name]) => so.replaceAll(varying, name), text.trim());
+
+/** Matches the whole of an output. In `shown`, `…` stands for any text. */
+function patternOf(shown: string): RegExp {
+  const parts = steady(shown).split(/\s*…\s*/);
+  return new RegExp(
+    `^${parts.map((part) => part.replaceAll(/[^\w\s<>]/g, '\\$&')).join('.*')}$`,
+    's',
+  );
+}
+
+async function freeBasePort(): Promise<number> {
+  const [basePort = 0] = await freePorts(1);
+  const taken = await findTakenPort(placesOf({ nodeCount: 3, basePort }));
+  return taken === undefined ? basePort : freeBasePort();
+}
+
+test('each command of the tutorial prints what the page shows', async () => {
+  const folder = mkdtempSync(join(tmpdir(), 'quorate-tutorial-'));
+  const basePort = await freeBasePort();
+  const moved = (text: string) =>
+    text.replaceAll(/:710([123])/g, (_, at: string) => `:${basePort + Number(at) - 1}`);
+  const env = {
+    ...process.env,
+    NO_COLOR: '1',
+    KVCTL_ENDPOINTS: moved('127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103'),
+  };
+  const run = (line: string) =>
+    new Promise<{ failure: string | undefined; output: string }>((resolve) => {
+      const command = line
+        .replace(/ up$/, ` up --base-port ${basePort}`)
+        .replace('npm run -s cluster --', `node dist/cluster/main.js --state-dir "${folder}"`)
+        .replace('npx kvctl', `node "${KVCTL}"`);
+      execFile('sh', ['-c', `exec 2>&1; ${command}`], { env }, (error, stdout) =>
+        resolve({ failure: error?.message, output: steady(stdout) }),
+      );
+    });
+  onTestFinished(async () => {
+    await run('npm run -s cluster -- wipe --yes');
+    rmSync(folder, { recursive: true, force: true });
+  });
+
+  const page = moved(readFileSync('src/client/docs/tutorial.md', 'utf8'));
+  const steps = [...page.matchAll(/^\$ (.*)\n([^]*?)(?=^\$ |^```)/gm)];
+  expect(steps.length).toBeGreaterThan(15);
+  for (const [, line = '', shown = ''] of steps) {
+    const expected = {
+      failure: undefined,
+      output: expect.stringMatching(patternOf(shown)) as unknown,
+    };
+    if (line.includes('# repeat until')) {
+      await expect
+        .poll(() => run(line), { timeout: 60_000, interval: 500, message: line })
+        .toEqual(expected);
+    } else {
+      expect(await run(line), line).toEqual(expected);
+    }
+  }
+});

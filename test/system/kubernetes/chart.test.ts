@@ -1,0 +1,319 @@
+// Renders the chart with Helm. These tests need no API server.
+
+import { execFile, execFileSync, spawnSync } from 'node:child_process';
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { dirname, join } from 'node:path';
+import { promisify } from 'node:util';
+import { expect, onTestFinished, test } from 'vitest';
+import { parse, parseAllDocuments } from 'yaml';
+import { loadConfig } from '../../../cli/serve/config.js';
+import { runNode, type RunningNode } from '../../../src/node/run-node.js';
+import { TestCa } from '../../support/identities.js';
+import { eventually, freePorts, KVCTL } from '../../support/processes.js';
+
+const CHART = 'cluster/deploy/chart';
+const IMAGE = 'image=registry.example/quorate';
+const JOBS = 'backup.enabled=true,restore.folder=first';
+const REMOTE_JOBS = `${JOBS},backup.upload.remote=s3:bucket,restore.download=true`;
+const MONITORING = 'monitoring.serviceMonitor=true,monitoring.prometheusRule=true';
+
+interface Container {
+  readonly command: string[];
+  readonly env: { name: string; value?: string }[];
+  readonly volumeMounts: { name: string }[];
+}
+
+interface SecretProjection {
+  readonly secret: { name: string; items: { key: string; path: string }[] };
+}
+
+interface Pod {
+  readonly initContainers?: Container[];
+  readonly containers: [Container];
+  readonly volumes: { name: string; projected?: { sources: SecretProjection[] } }[];
+}
+
+/** The fields that the tests read, from resources of all kinds. */
+interface Spec {
+  readonly template: { spec: Pod };
+  readonly jobTemplate?: { spec: Spec };
+  readonly secretName: string;
+  readonly uris: string[];
+  readonly dnsNames: string[];
+}
+
+/** Specs by `KIND/NAME`. */
+type Resources = Record<string, Spec>;
+
+const read = (path: string): string => readFileSync(path, 'utf8');
+const helm = (...args: string[]): string =>
+  execFileSync('helm', args, { encoding: 'utf8', stdio: 'pipe' });
+
+function template(values: string, ...flags: string[]): string {
+  return helm('template', 'quorate', CHART, '-n', 'db', '--set', IMAGE, '--set', values, ...flags);
+}
+
+function render(values = ''): Resources {
+  return Object.fromEntries(
+    parseAllDocuments(template(values)).map((document) => {
+      expect(document.errors).toEqual([]);
+      const { kind, metadata, spec } = document.toJS();
+      return [`${kind}/${metadata.name}`, spec];
+    }),
+  );
+}
+
+function podOf(resources: Resources, name: string): Pod {
+  const spec = resources[name] as Spec;
+  return (spec.jobTemplate?.spec ?? spec).template.spec;
+}
+
+const containersOf = (pod: Pod): Container[] => [...(pod.initContainers ?? []), ...pod.containers];
+
+function plainManifest(): string {
+  const header =
+    '# Generated from the Helm chart. Needs the Secret quorate-identities and your image: see README.md.';
+  // Helm releases differ in the blank lines between documents.
+  return `${header}\n${template('zones.required=false').replaceAll(/\n+/g, '\n')}`;
+}
+
+test.each([
+  ['cluster/deploy/kubernetes.yml', plainManifest],
+  [`${CHART}/alerts.yml`, () => read('cluster/deploy/alerts.yml')],
+])('%s matches its source', (path, generate) => {
+  if (process.env['UPDATE_GOLDEN'] === '1') writeFileSync(path, generate());
+  const advice = 'To update it: UPDATE_GOLDEN=1 npm test test/system/kubernetes/chart.test.ts';
+  expect(read(path), advice).toBe(generate());
+});
+
+test('the chart passes helm lint, and has the version of the package', () => {
+  const values = `${IMAGE},${REMOTE_JOBS},${MONITORING},certManager.enabled=true,networkPolicy.enabled=true`;
+  expect(helm('lint', '--strict', CHART, '--set', values)).toContain('0 chart(s) failed');
+  const { version } = JSON.parse(read('package.json'));
+  expect(parse(read(`${CHART}/Chart.yaml`))).toMatchObject({ version, appVersion: version });
+});
+
+test('names and immutable fields are those of 0.5.0', () => {
+  const resources = render();
+  expect(Object.keys(resources)).toEqual([
+    'PodDisruptionBudget/quorate',
+    'Service/quorate',
+    'StatefulSet/quorate',
+  ]);
+  expect(resources['StatefulSet/quorate']).toEqual(
+    expect.objectContaining({
+      serviceName: 'quorate',
+      podManagementPolicy: 'Parallel',
+      selector: { matchLabels: { app: 'quorate' } },
+      volumeClaimTemplates: [
+        {
+          apiVersion: 'v1',
+          kind: 'PersistentVolumeClaim',
+          metadata: { name: 'data' },
+          spec: { accessModes: ['ReadWriteOnce'], resources: { requests: { storage: '10Gi' } } },
+        },
+      ],
+    }),
+  );
+  expect(podOf(resources, 'StatefulSet/quorate').volumes).toMatchObject([
+    { secret: { secretName: 'quorate-identities' } },
+  ]);
+});
+
+test.each([JOBS, `${REMOTE_JOBS},certManager.enabled=true`])(
+  'every pod is restricted and defines its volumes, with %s',
+  (values) => {
+    const resources = render(`${values},imagePullSecrets[0].name=registry`);
+    for (const name of ['StatefulSet/quorate', 'CronJob/quorate-backup', 'Job/quorate-restore']) {
+      const pod = podOf(resources, name);
+      expect(pod).toMatchObject({
+        imagePullSecrets: [{ name: 'registry' }],
+        securityContext: { runAsNonRoot: true, seccompProfile: { type: 'RuntimeDefault' } },
+      });
+      const volumes = ['data', ...pod.volumes.map((volume) => volume.name)];
+      for (const container of containersOf(pod)) {
+        expect(container).toMatchObject({
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: ['ALL'] } },
+        });
+        for (const mount of container.volumeMounts) expect(volumes).toContain(mount.name);
+      }
+    }
+  },
+);
+
+test.each([
+  ['s3:bucket', 's3:bucket/first'],
+  ['s3:bucket/', 's3:bucket/first'],
+  ['vault:', 'vault:first'],
+])('with the remote %s, backups go to and come from %s', (remote, path) => {
+  const resources = render(`${REMOTE_JOBS},backup.upload.remote=${remote}`);
+  const commandsOf = (name: string): string[] =>
+    containersOf(podOf(resources, name)).map(({ command }) => command.join(' '));
+  expect(commandsOf('CronJob/quorate-backup')).toEqual([
+    'kvctl backup /backups/first --full-every=7 --keep=4',
+    `rclone copy --verbose --exclude=*.part /backups/first ${path}`,
+  ]);
+  expect(commandsOf('Job/quorate-restore')).toEqual([
+    `rclone copy --verbose ${path} /backups/first`,
+    'kvctl restore /backups/first',
+  ]);
+});
+
+test('zones are required by default, and can be racks', () => {
+  const pod = podOf(render('zones.label=rack,zones.names={r1,r2,r3}'), 'StatefulSet/quorate');
+  expect(pod).toMatchObject({
+    topologySpreadConstraints: [
+      { topologyKey: 'rack', minDomains: 3, whenUnsatisfiable: 'DoNotSchedule' },
+    ],
+  });
+  expect(pod).toHaveProperty(
+    'affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms',
+    [{ matchExpressions: [{ key: 'rack', operator: 'In', values: ['r1', 'r2', 'r3'] }] }],
+  );
+});
+
+test('the PrometheusRule contains the shipped alert rules', () => {
+  expect(render(MONITORING)['PrometheusRule/quorate']).toEqual(
+    parse(read('cluster/deploy/alerts.yml')),
+  );
+});
+
+test('an empty list of clients does not open the gRPC port to other namespaces', () => {
+  expect(render('networkPolicy.enabled=true')['NetworkPolicy/quorate']).toMatchObject({
+    ingress: [{ from: [{ podSelector: {} }] }, { ports: [{ port: 9101 }] }],
+  });
+});
+
+test.each([
+  ['image=', 'image'],
+  ['replicas=2', 'replicas'],
+  ['backup.enable=true', 'enable'],
+  ['storage.size=10GB', 'size'],
+  ['terminationGracePeriodSeconds=30', 'terminationGracePeriodSeconds'],
+  ['backup.upload.remote=s3:bucket', 'enabled'],
+  ['zones.names={a,b}', 'names'],
+  ['resources.limit.memory=2Gi', 'limit'],
+  ['backup.resources.limit.memory=2Gi', 'limit'],
+  ['backup.schedule=daily', 'schedule'],
+  ['backup.folder=..', 'folder'],
+  ['backup.upload.remote=bucket', 'remote'],
+  ['restore.folder=first,restore.download=true', 'needs backup.upload.remote'],
+  ['certManager.clients.shop=writer', 'need certManager.enabled'],
+  ['certManager.enabled=true,certManager.clients.ca=writer', 'reserved'],
+  ['certManager.enabled=true,certManager.clients.My_App=writer', 'My_App'],
+])('%s is rejected', (values, message) => {
+  expect(() => template(values)).toThrow(
+    expect.objectContaining({ stderr: expect.stringContaining(message) }),
+  );
+});
+
+test.each([
+  'restore.folder=first,restore.download=true,backup.upload.remote=s3:bucket',
+  'zones.required=false,zones.names={a,b}',
+  'backup.schedule=@daily',
+  'backup.schedule=*/30 1-5 * * MON',
+])('%s is accepted', (values) => {
+  expect(render(values)).toHaveProperty(['StatefulSet/quorate']);
+});
+
+test('an upgrade cannot start a restore', () => {
+  expect(() => template(JOBS, '--is-upgrade')).toThrow('must be empty in an upgrade');
+});
+
+test.each([
+  ['east', 0, 'east'],
+  ['west', 1, 'west, which also contains Quorate zone b'],
+  ['', 1, 'unknown'],
+])('check-zones.sh with a pod in real zone "%s" exits with %i', (zone, status, report) => {
+  const script = `
+    kubectl() {
+      case "$*" in
+        *status*) printf '%s\\n' 'NODE ADDRESS ZONE' 'p0 p0:7101 a' 'p1 p1:7101 b' 'p2 p2:7101 a';;
+        *'get pod'*) echo "machine-$5";;
+        *machine-p0*) echo east;;
+        *machine-p1*) echo west;;
+        *machine-p2*) echo ${zone};;
+      esac
+    }
+    . ${CHART}/check-zones.sh`;
+  expect(spawnSync('sh', ['-c', script, 'sh', 'db'], { encoding: 'utf8' })).toMatchObject({
+    status,
+    stdout: expect.stringContaining(`p2: Quorate zone a, real zone ${report}\n`),
+  });
+});
+
+/** Issues a Certificate as cert-manager would, and writes its Secret into a projected volume. */
+async function project(
+  ca: TestCa,
+  resources: Resources,
+  { secret }: SecretProjection,
+  volume: string,
+): Promise<void> {
+  const { uris, dnsNames } = Object.values(resources).find(
+    ({ secretName }) => secretName === secret.name,
+  ) as Spec;
+  const blocks = (await ca.identity('node', secret.name, { uris, hosts: dnsNames })).split(
+    /(?=-----BEGIN)/,
+  );
+  for (const { key, path } of secret.items) {
+    const file = join(volume, path);
+    mkdirSync(dirname(file), { recursive: true });
+    writeFileSync(file, blocks[['tls.key', 'tls.crt', 'ca.crt'].indexOf(key)] as string, {
+      mode: 0o600,
+    });
+  }
+}
+
+test('nodes with the cert-manager settings form a cluster, and a fourth can join', async () => {
+  const resources = render(
+    'certManager.enabled=true,certManager.clients.shop=writer,backup.enabled=true,replicas=4',
+  );
+  expect(resources['Certificate/quorate-shop']?.uris).toEqual(['quorate://prod/writer/shop']);
+  expect(resources['Certificate/quorate-backup']?.uris).toEqual(['quorate://prod/reader/backup']);
+
+  const folder = mkdtempSync(join(tmpdir(), 'quorate-chart-'));
+  const nodes: RunningNode[] = [];
+  onTestFinished(async () => {
+    await Promise.all(nodes.map((node) => node.stop()));
+    rmSync(folder, { recursive: true, force: true });
+  });
+  const { volumes, containers } = podOf(resources, 'StatefulSet/quorate');
+  const ca = await TestCa.create();
+  for (const source of volumes[0]?.projected?.sources ?? [])
+    await project(ca, resources, source, folder);
+
+  const addresses = (await freePorts(4)).map((port) => `127.0.0.1:${port}`);
+  const environmentOf = (pod: string): Record<string, string> =>
+    Object.fromEntries(
+      containers[0].env.map(({ name, value = pod }) => [
+        name,
+        value
+          .replace('/etc/quorate/$(POD)', join(folder, pod))
+          .replaceAll(
+            /quorate-(\d)\.quorate\.db\.svc:7101/g,
+            (_, ordinal) => addresses[Number(ordinal)] as string,
+          ),
+      ]),
+    );
+  for (const [ordinal, listen] of addresses.entries()) {
+    const flags = { listen, data: join(folder, `data-${ordinal}`) };
+    const environment = environmentOf(`quorate-${ordinal}`);
+    nodes.push(
+      await runNode(loadConfig({ flags, environment, file: undefined, isTerminal: false })),
+    );
+  }
+  const kvctl = (...args: string[]) =>
+    promisify(execFile)(process.execPath, [KVCTL, ...args], { env: environmentOf('quorate-0') });
+  await eventually('the cluster serves', () =>
+    kvctl('cluster', 'status').then(
+      () => true,
+      () => false,
+    ),
+  );
+  await kvctl('cluster', 'add', `quorate-3=${addresses[3]}/a`);
+  const { stdout } = await kvctl('cluster', 'status', '-o', 'json');
+  expect(JSON.parse(stdout)).toMatchObject(
+    ['a', 'b', 'c', 'a'].map((zone) => ({ zone, state: 'serving' })),
+  );
+});

@@ -1,0 +1,319 @@
+import { spawnSync } from 'node:child_process';
+import { mkdirSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { EXIT } from '../../../cli/failure.js';
+import type { Client } from '../hosts/client.js';
+import { REPOSITORY, shipped } from '../hosts/container.js';
+import { Network, type Mend } from '../hosts/network.js';
+import { issueCertificates } from './certificates.js';
+import { ZONES } from './control-plane.js';
+import { Kubernetes } from './kubernetes.js';
+import { guide, Operator } from './operator.js';
+import { stepsUnder, type Step } from './page.js';
+import { IMAGE_NAME } from './pod-container.js';
+import type { Pod } from './pod.js';
+
+const NODES = ['quorate-0', 'quorate-1', 'quorate-2'];
+const ROLLOUT = 'kubectl -n $NS rollout status statefulset/quorate';
+const RELEASE_0_5_0 = 'c7abb74c';
+
+let network: Network;
+let kubernetes: Kubernetes;
+
+beforeAll(async () => {
+  network = await Network.create();
+  kubernetes = await Kubernetes.start(network);
+});
+afterAll(() => network[Symbol.asyncDispose]());
+
+/** Runs a scenario in its own namespace. Deleting that afterwards must stop all pods cleanly. */
+async function inNamespace(
+  name: string,
+  scenario: (operator: Operator) => Promise<void>,
+): Promise<void> {
+  const operator = new Operator(kubernetes, name);
+  try {
+    await scenario(operator);
+    await operator.run('kubectl delete namespace $NS --wait=false');
+    await operator.until('all pods stop', () => operator.pods.every((pod) => pod.isFinished));
+  } catch (error) {
+    console.error(await operator.describe());
+    throw error;
+  }
+}
+
+async function install(operator: Operator): Promise<void> {
+  await operator.follow([...guide('Install'), ...guide('Check the installation')]);
+}
+
+async function stopWithoutFailures(load: Client): Promise<void> {
+  expect(await load.failures()).toEqual([]);
+  await load.program.stop();
+}
+
+function kvctlAs(identity: string, args: string): string {
+  return `kvctl ${args} --identity prod/${identity}.pem`;
+}
+
+function zoneOf({ object }: Pod): string | undefined {
+  return ZONES[object.spec.nodeName as string];
+}
+
+/** Splits a runbook before the first command that contains `text`. */
+function splitAt(steps: readonly Step[], text: string): [Step[], Step[]] {
+  const index = steps.findIndex(({ command }) => command.includes(text));
+  if (index < 0) throw new Error(`no command contains "${text}"`);
+  return [steps.slice(0, index), steps.slice(index)];
+}
+
+function expectUpdated(operator: Operator): void {
+  for (const pod of NODES.map((name) => operator.pod(name))) {
+    expect(pod.object.spec.containers[0].image).toBe(operator.variables['IMAGE']);
+    expect(pod.isReady).toBe(true);
+  }
+}
+
+/** Serves the S3 API from a folder, and writes the `rclone.conf` for it. */
+async function startObjectStore(operator: Operator): Promise<void> {
+  const { host, controlPlane } = kubernetes;
+  const folder = join(operator.folder, 'buckets');
+  const address = `${host.address}:9000`;
+  mkdirSync(join(folder, 'my-bucket'), { recursive: true });
+  host.start(
+    ['rclone', 'serve', 's3', folder, `--addr=${address}`, '--auth-key=test,test'],
+    controlPlane.env,
+  );
+  await operator.until('the object store listens', () => host.listensOn(9_000));
+  const settings = [
+    '[s3]',
+    'type = s3',
+    'provider = Rclone',
+    `endpoint = http://${address}`,
+    'access_key_id = test',
+    'secret_access_key = test',
+  ];
+  writeFileSync(join(operator.folder, 'rclone.conf'), settings.join('\n'));
+  operator.variables['REMOTE'] = 's3:my-bucket/quorate';
+}
+
+/** Empty if the clone does not have the release. */
+function shippedIn(commit: string, name: string): string {
+  const options = { cwd: REPOSITORY, encoding: 'utf8' } as const;
+  return spawnSync('git', ['show', `${commit}:cluster/deploy/${name}`], options).stdout;
+}
+
+test.concurrent(
+  'after the namespace is lost, a restore brings back keys, roles and revocations',
+  () =>
+    inNamespace('restore', async (operator) => {
+      await install(operator);
+      await operator.run('kvctl cert add billing --role orders --in prod');
+      await operator.run(kvctlAs('admin', 'role set orders --write orders/'));
+      await operator.run(kvctlAs('shop', 'put orders/1 paid'));
+      await operator.run(kvctlAs('admin', 'revoke shop'));
+      await startObjectStore(operator);
+      await operator.follow([...guide('Upload to object storage'), ...guide('Take a backup')]);
+      const [reinstall, restore] = splitAt(guide('Restore'), 'helm template');
+      const restoreWith = (values: string): Step[] =>
+        restore.map((step) => ({
+          ...step,
+          command: step.command.replace('--show-only', `--set ${values} --show-only`),
+        }));
+
+      // Repair one key from the backup volume.
+      await operator.run(kvctlAs('billing', 'put orders/1 damaged'));
+      for (const { command } of restoreWith(`'restore.args={--prefix=orders/,--replace}'`))
+        await operator.run(command);
+      expect(await operator.run(kvctlAs('admin', 'get orders/1'))).toContain('paid');
+
+      // Helm deletes the Service too. Make sure that the names are gone before the hooks start.
+      await operator.run('kubectl -n $NS delete service quorate');
+      await operator.run('while getent hosts quorate-0.quorate.$NS.svc; do sleep 0.1; done');
+      await operator.follow(guide('Uninstall'));
+      await operator.run('kubectl delete namespace $NS');
+
+      const recreate = [...guide('Install'), ...guide('Upload to object storage')].filter(
+        ({ command }) => command.includes('kubectl'),
+      );
+      await operator.follow([...recreate, ...reinstall]);
+      expect(await operator.exitCode(kvctlAs('shop', 'get orders/1'))).toBe(EXIT.notFound);
+      await operator.follow(restoreWith('restore.download=true,backup.upload.remote=$REMOTE'));
+      expect(await operator.exitCode(kvctlAs('shop', 'put orders/1 free'))).toBe(
+        EXIT.refusedIdentity,
+      );
+      expect(await operator.run(kvctlAs('admin', 'get orders/1'))).toContain('paid');
+      await operator.run(kvctlAs('billing', 'put orders/2 paid'));
+    }),
+);
+
+test.concurrent('a rolling update waits for a rebuild, and no request fails', () =>
+  inNamespace('rebuild', async (operator) => {
+    await install(operator);
+    await operator.run(kvctlAs('shop', 'put old value'));
+    const load = await operator.startLoad('shop');
+
+    // A rebuild needs both other replicas, so it lasts as long as one link is cut.
+    let reconnect: Mend | undefined;
+    kubernetes.beforeStart.set(operator.namespace, async ({ host }) => {
+      reconnect ??= await network.cut(host, [operator.pod('quorate-0').host]);
+    });
+    const [replace, verify] = splitAt(guide('Replace a volume'), ROLLOUT);
+    await operator.follow(replace);
+    await operator.until(
+      'quorate-1 is rebuilding',
+      () =>
+        operator.pods.length === 4 &&
+        /waiting|refilling/.test(operator.pod('quorate-1').probeFailure),
+    );
+
+    // The controller deletes quorate-2 although quorate-1 is not ready. Only the hook keeps it up.
+    const next = operator.pod('quorate-2');
+    operator.variables['IMAGE'] = `${IMAGE_NAME}:2`;
+    const [upgrade, finish] = splitAt(guide('Upgrade'), ROLLOUT);
+    // Skip the runbook's health check, which would tell the operator to wait.
+    await operator.follow(splitAt(upgrade, 'helm upgrade')[1]);
+    await operator.until(
+      'the hook waits or the pod stops',
+      () => next.isFinished || /quorate-1 is (waiting|refilling)/.test(next.preStop?.output ?? ''),
+    );
+    expect(await load.failures(50)).toEqual([]);
+    expect(next.preStop?.isRunning).toBe(true);
+
+    await reconnect?.();
+    await operator.follow(finish);
+    expectUpdated(operator);
+    await stopWithoutFailures(load);
+    // The pod that restarted last may still be receiving the writes that it missed.
+    await operator.until(
+      'the replicas converge',
+      async () => (await operator.exitCode(kvctlAs('admin', 'verify'))) !== EXIT.differs,
+    );
+    await operator.follow(verify);
+    expect(await operator.run(kvctlAs('shop', 'get old'))).toContain('value');
+  }),
+);
+
+test.concurrent('a rolling update waits for stale DNS records, and no request fails', () =>
+  inNamespace('update', async (operator) => {
+    await install(operator);
+    const load = await operator.startLoad('shop');
+    const expireCache = kubernetes.freezeName(`quorate-2.quorate.${operator.namespace}.svc`);
+    operator.variables['IMAGE'] = `${IMAGE_NAME}:2`;
+    const [upgrade, finish] = splitAt(guide('Upgrade'), ROLLOUT);
+    await operator.follow(upgrade);
+    await operator.until('quorate-2 is replaced', () => operator.pods.length > 3);
+    const moved = operator.pod('quorate-2');
+    await operator.until(
+      'quorate-2 reaches its peers',
+      () => moved.isReady || moved.probeFailure.includes('cannot reach this node yet'),
+    );
+    expect(await load.failures(50)).toEqual([]);
+    expect(moved.isReady).toBe(false);
+
+    await expireCache();
+    await operator.follow(finish);
+    expectUpdated(operator);
+    await stopWithoutFailures(load);
+  }),
+);
+
+test.concurrent(
+  'kubernetes.yml applies over that of 0.5.0, and Helm adopts the result',
+  async ({ skip }) => {
+    const manifest = shippedIn(RELEASE_0_5_0, 'kubernetes.yml');
+    skip(!manifest, 'the clone does not have release 0.5.0');
+    await inNamespace('adopt', async (operator) => {
+      writeFileSync(join(operator.folder, 'kubernetes.yml'), manifest);
+      const oldCommands = stepsUnder(shippedIn(RELEASE_0_5_0, 'README.md'), 'Kubernetes')
+        .map(({ command }) => command.replace('cluster/deploy/', ''))
+        .filter((command) => !/docker|doctor/.test(command));
+      await operator.run(['kubectl create namespace $NS', ...oldCommands, ROLLOUT].join('\n'));
+      await operator.run(kvctlAs('admin', 'put old value'));
+
+      operator.variables['IMAGE'] = `${IMAGE_NAME}:2`;
+      const [, apply] = splitAt(stepsUnder(shipped('README.md'), 'Kubernetes'), 'cert secrets');
+      await operator.follow(apply);
+      expectUpdated(operator);
+      await operator.follow(guide('Adopt an existing installation'));
+      expect(await operator.run(kvctlAs('backup', 'get old'))).toContain('value');
+    });
+  },
+);
+
+test.concurrent(
+  'five commands install a cluster in three zones, which scales up and down under load',
+  () =>
+    inNamespace('scale', async (operator) => {
+      expect(guide('Install')).toHaveLength(5);
+      await install(operator);
+      await operator.run(
+        'kubectl -n $NS get servicemonitor/quorate prometheusrule/quorate cronjob/quorate-backup secret/quorate-shop',
+      );
+      await expect(
+        operator.run('kubectl -n $NS run plain --image=$IMAGE --dry-run=server'),
+      ).rejects.toThrow('violates PodSecurity "restricted');
+      const zones = NODES.map((name) => zoneOf(operator.pod(name)));
+      expect(new Set(zones).size).toBe(3);
+
+      const load = await operator.startLoad('shop');
+      const [start, add] = splitAt(guide('Scale up'), '$ZONE');
+      await operator.follow([...guide('Zones'), ...start]);
+      operator.variables['ZONE'] = 'abc'.charAt(zones.indexOf(zoneOf(operator.pod('quorate-3'))));
+      await operator.follow(add);
+      await operator.until('quorate-3 is ready', () => operator.pod('quorate-3').isReady);
+      await operator.follow([...guide('Scale down'), ...guide('Renew certificates')]);
+      await stopWithoutFailures(load);
+      expect(operator.pods.map(({ isFinished }) => isFinished)).toEqual([
+        false,
+        false,
+        false,
+        true,
+      ]);
+    }),
+);
+
+test.concurrent(
+  'pods with certificates in the format of cert-manager take a backup, and take turns to stop',
+  () =>
+    inNamespace('issued', async (operator) => {
+      const [{ command }] = guide('Use cert-manager') as [Step];
+      await operator.run('kubectl create namespace $NS');
+      await issueCertificates(operator, await operator.run(command.replace('install', 'template')));
+      await operator.follow([
+        { command },
+        ...guide('Check the installation'),
+        ...guide('Take a backup'),
+      ]);
+
+      const deleted = [operator.pod('quorate-0'), operator.pod('quorate-1')];
+      await operator.run('kubectl -n $NS delete pod quorate-0 quorate-1 --wait=false');
+      await operator.until('both stop', () => deleted.every((pod) => pod.isFinished));
+      // The second may stop only after the first is back.
+      expect(deleted.some(({ name }) => operator.pod(name).processes[0]?.isRunning)).toBe(true);
+      expect(deleted.map(({ preStop }) => preStop?.output).join()).toContain('waiting: ');
+      await operator.run(ROLLOUT);
+    }),
+);
+
+test.concurrent('with three machines in two zones, the third pod is not scheduled', () =>
+  inNamespace('zones', async (operator) => {
+    const [prepare, [helm]] = splitAt(guide('Install'), 'helm install');
+    await operator.follow(prepare);
+    await operator.run(`${helm?.command} --set 'zones.names={east,north,nowhere}'`);
+    await operator.until(
+      'two pods have started',
+      () =>
+        operator.pods.filter((pod) => pod.isReady || pod.probeFailure.includes('waiting')).length >=
+        2,
+    );
+    const reasons = `kubectl -n $NS get pods -o jsonpath='{..conditions[*].message}'`;
+    await operator.until(
+      'the scheduler decides on the third',
+      async () =>
+        operator.pods.length > 2 ||
+        (await operator.run(reasons)).includes('topology spread constraints'),
+    );
+    expect(operator.pods).toHaveLength(2);
+  }),
+);

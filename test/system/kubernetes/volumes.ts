@@ -1,0 +1,76 @@
+import { chmodSync, chownSync, mkdirSync, writeFileSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import type { Api } from './api.js';
+import type { Claim, PodObject, Secret, Volume } from './objects.js';
+
+/** Stands in for a storage driver: creates a local volume on the machine that the scheduler selects. */
+export async function provisionVolumes(api: Api, folder: string): Promise<void> {
+  await api.send('POST', '/apis/storage.k8s.io/v1/storageclasses', {
+    metadata: {
+      name: 'local',
+      annotations: { 'storageclass.kubernetes.io/is-default-class': 'true' },
+    },
+    provisioner: 'quorate.test/local',
+    volumeBindingMode: 'WaitForFirstConsumer',
+  });
+  const provisioned = new Set<string>();
+  for await (const { object } of api.watch<Claim>('/api/v1/persistentvolumeclaims')) {
+    const { name, namespace, uid, annotations } = object.metadata;
+    const machine = annotations?.['volume.kubernetes.io/selected-node'];
+    if (machine === undefined || provisioned.has(uid)) continue;
+    provisioned.add(uid);
+    const matchExpressions = [{ key: 'kubernetes.io/hostname', operator: 'In', values: [machine] }];
+    await api.send('POST', '/api/v1/persistentvolumes', {
+      metadata: { name: uid },
+      spec: {
+        accessModes: object.spec.accessModes,
+        storageClassName: object.spec.storageClassName,
+        capacity: object.spec.resources.requests,
+        claimRef: { name, namespace, uid },
+        local: { path: join(folder, uid) },
+        nodeAffinity: { required: { nodeSelectorTerms: [{ matchExpressions }] } },
+      },
+    });
+  }
+}
+
+/** Returns the folder to mount. Root owns it, so the pod has access only through its `fsGroup`. */
+export async function prepareVolume(
+  api: Api,
+  parent: string,
+  pod: PodObject,
+  volume: Volume,
+): Promise<string> {
+  const { persistentVolumeClaim, secret, projected, ephemeral } = volume;
+  const claimName = ephemeral
+    ? `${pod.metadata.name}-${volume.name}`
+    : persistentVolumeClaim?.claimName;
+  if (!claimName && !secret && !projected)
+    throw new Error(`unsupported volume: ${JSON.stringify(volume)}`);
+  const namespace = `/api/v1/namespaces/${pod.metadata.namespace}`;
+  const setAccess = (path: string, mode: number): void => {
+    chownSync(path, 0, pod.spec.securityContext.fsGroup ?? 0);
+    chmodSync(path, mode);
+  };
+  const claim = claimName
+    ? await api.get<Claim>(`${namespace}/persistentvolumeclaims/${claimName}`)
+    : undefined;
+  const folder = join(parent, claim?.metadata.uid ?? `${pod.metadata.uid}-${volume.name}`);
+  mkdirSync(folder, { recursive: true });
+  setAccess(folder, 0o2775);
+  const { defaultMode = 0 } = secret ?? projected ?? {};
+  const sources = secret
+    ? [{ ...secret, name: secret.secretName }]
+    : projected?.sources.map((each) => each.secret);
+  for (const source of sources ?? []) {
+    const { data } = await api.get<Secret>(`${namespace}/secrets/${source.name}`);
+    const items = source.items ?? Object.keys(data).map((key) => ({ key, path: key }));
+    for (const { key, path } of items) {
+      const file = join(folder, path);
+      mkdirSync(dirname(file), { recursive: true });
+      writeFileSync(file, data[key] as string, 'base64');
+      setAccess(file, defaultMode);
+    }
+  }
+  return folder;
+}

@@ -1,0 +1,167 @@
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { appendFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { text } from 'node:stream/consumers';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { eventually, freePorts, KVCTL, NodeProcess } from '../../support/processes.js';
+
+// The tests tell one story, on one cluster.
+const MARK = 'hunter2marked';
+const folder = mkdtempSync(join(tmpdir(), 'quorate-access-'));
+const fileOf = (name: string): string => join(folder, 'prod', `${name}.pem`);
+let nodes: NodeProcess[] = [];
+let metricsPorts: number[];
+/** All that kvctl has printed, except for the data that its user asked for. */
+let printed = '';
+
+async function kvctl(name: string | undefined, line: string) {
+  const identity = name === undefined ? [] : ['--identity', fileOf(name), '--timeout', '20s'];
+  const child = spawn(process.execPath, [KVCTL, ...line.split(' '), ...identity], {
+    cwd: folder,
+    stdio: ['ignore', 'pipe', 'pipe'],
+  });
+  const [stdout, stderr] = await Promise.all([
+    text(child.stdout),
+    text(child.stderr),
+    once(child, 'exit'),
+  ]);
+  printed += /^(?:get|put) /.test(line) ? stderr : stdout + stderr;
+  return { code: child.exitCode, stdout, stderr };
+}
+
+async function succeeds(name: string | undefined, line: string): Promise<string> {
+  const { code, stdout, stderr } = await kvctl(name, line);
+  expect(code, `${line}\n${stderr}`).toBe(0);
+  return stdout;
+}
+
+async function fails(name: string, line: string, code: number, message: string): Promise<void> {
+  expect(await kvctl(name, line)).toMatchObject({ code, stderr: expect.stringContaining(message) });
+}
+
+beforeAll(async () => {
+  const ports = await freePorts(6);
+  metricsPorts = ports.splice(3);
+  nodes = ports.map((port, at) => {
+    const id = `n${at + 1}`;
+    const flags = `--log-format json --log-level ${at === 2 ? 'error' : 'debug'} --metrics-port ${metricsPorts[at]}`;
+    return new NodeProcess(id, `127.0.0.1:${port}`, [
+      '--identity',
+      fileOf(id),
+      '--data',
+      join(folder, id),
+      ...flags.split(' '),
+    ]);
+  });
+  await succeeds(
+    undefined,
+    `cert init prod --members ${nodes.map(({ id, endpoint }) => `${id}=${endpoint}`).join(',')}`,
+  );
+  await succeeds(undefined, 'cert add shop --role orders --in prod');
+  for (const name of ['n1', 'shop', 'admin']) appendFileSync(fileOf(name), `# ${MARK}\n`);
+  for (const node of nodes) node.launch();
+  await eventually(
+    'all nodes serve',
+    async () => (await kvctl('admin', 'put up 1 --consistency ALL')).code === 0,
+    120_000,
+  );
+});
+
+afterAll(async () => {
+  await Promise.all(nodes.map((node) => node.stop('SIGKILL')));
+  rmSync(folder, { recursive: true, force: true });
+});
+
+test('a role is in force on all nodes when kvctl role set ends', async () => {
+  expect(
+    await succeeds('admin', 'role set orders --write orders/ --read a/ --read b/ --per-second 50'),
+  ).toMatch(/in force on +n1, n2, n3/);
+  expect(await succeeds('admin', 'role')).toMatch(/^orders +"a\/" "b\/" +"orders\/" +50$/m);
+  await succeeds('shop', `put orders/${MARK} ${MARK}`);
+  expect(await succeeds('shop', `get orders/${MARK}`)).toContain(MARK);
+  await fails('shop', `put ${'x'.repeat(128)}${MARK} ${MARK}`, 7, 'keys that begin with "orders/"');
+  await fails('shop', 'scan', 7, 'must lie in one prefix');
+  await fails('shop', 'verify', 7, 'needs admin');
+  await fails('shop', 'role set orders --write x', 7, 'needs admin');
+  await succeeds('shop', 'cluster status -o json');
+  await succeeds('admin', 'repair');
+  await succeeds('admin', 'verify');
+});
+
+test('bad input is refused with what is wrong', async () => {
+  await fails('admin', 'role set writer --read a', 2, 'is built in');
+  await fails('admin', 'role set orders', 2, 'give --read or --write');
+  await fails('admin', 'role delete nobody', 3, 'no custom role');
+  await fails('admin', 'revoke orders/shop', 2, 'a name must be');
+  await fails('admin', 'role load prod/shop.pem', 2, 'is not JSON');
+});
+
+test('two admins at once lose no change', async () => {
+  await Promise.all(['a', 'b'].map((role) => succeeds('admin', `role set ${role} --read a`)));
+  const saved = await succeeds('admin', 'role -o json');
+  expect(JSON.parse(saved)).toMatchObject({ roles: { a: {}, b: {}, orders: {} } });
+  writeFileSync(join(folder, 'access.json'), saved);
+});
+
+test('a revocation outlasts the loading of an older file, unless it is lifted on purpose', async () => {
+  await succeeds('admin', 'revoke shop');
+  await succeeds('admin', 'role delete a');
+  expect(JSON.parse(await succeeds('admin', 'role load access.json -o json'))).toMatchObject({
+    changes: ['set role a to {"read":["a"],"write":[]}'],
+    pending: [],
+  });
+  await fails('shop', 'put orders/1 1', 7, 'shop was revoked');
+  await succeeds('admin', 'role load access.json --replace-revocations');
+  await succeeds('shop', 'put orders/1 1');
+});
+
+test('revoking a file name by mistake brings a warning', async () => {
+  expect(await kvctl('admin', 'revoke shop.pem')).toMatchObject({
+    code: 0,
+    stderr: expect.stringContaining('no node reports a connection of "shop.pem"'),
+  });
+});
+
+test('an admin can revoke its own name, and its next certificate works at once', async () => {
+  expect(await succeeds('admin', 'revoke admin')).toMatch(/in force on +n1, n2, n3/);
+  rmSync(fileOf('admin'));
+  await succeeds(undefined, 'cert add admin --role admin --in prod');
+  expect(await succeeds('admin', 'role')).toMatch(/^admin +\d{4}-/m);
+});
+
+test('a change names the node that does not follow it, and a dead node can be revoked', async () => {
+  await nodes[2]?.stop();
+  await fails('admin', 'role delete b', 5, '\n  n3: ');
+  expect(await succeeds('admin', 'revoke n3')).toMatch(/in force on +n1, n2\n/);
+});
+
+test('all kinds of events are logged at any level, and no output shows a secret', async () => {
+  const pems = ['ca', 'n1', 'n2', 'n3', 'shop', 'admin'].map((name) =>
+    readFileSync(fileOf(name), 'utf8'),
+  );
+  writeFileSync(fileOf('n1'), pems[1]?.replace('KEY-----\n', `KEY-----\n${MARK}`) ?? '');
+  await eventually(
+    'n1 has seen its broken file',
+    () => nodes[0]?.log.includes('"audit":"identity"') === true,
+  );
+  expect((await kvctl('n1', 'cluster status')).code).toBe(2);
+  await kvctl('shop', 'cluster status -o json');
+  for (const port of metricsPorts.slice(0, 2))
+    printed += await (await fetch(`http://127.0.0.1:${port}/metrics`)).text();
+  await Promise.all(nodes.map((node) => node.stop()));
+  const logs = nodes.map(({ log }) => log).join('');
+  expect(new Set(logs.match(/(?<="audit":")\w+/g))).toEqual(
+    new Set(['connected', 'refused', 'denied', 'admin', 'identity']),
+  );
+  expect(logs).toMatch(/"who":"admin\/admin".*revoked shop at /);
+  expect(nodes[2]?.log).toContain('"audit":"connected"');
+  const mark = Buffer.from(MARK);
+  // Base64 has three forms of a text, by where it begins.
+  const base64 = [0, 1, 2].map((at) => mark.subarray(at, at + 9).toString('base64'));
+  const pemLines = pems.flatMap((pem) => pem.match(/^[\w+/]{64}$/gm) ?? []);
+  expect(pemLines.length).toBeGreaterThan(pems.length);
+  const secrets = [MARK, mark.toString('hex'), mark.join(','), ...base64, ...pemLines];
+  expect(secrets.filter((secret) => (logs + printed).includes(secret))).toEqual([]);
+});

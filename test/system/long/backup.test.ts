@@ -1,0 +1,100 @@
+import { randomBytes } from 'node:crypto';
+import { once } from 'node:events';
+import { mkdirSync, readdirSync, statSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from 'vitest';
+import { connect } from '../../../src/index.js';
+import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
+import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
+import { resultOf, startKvctl } from '../../features/backup/kvctl.js';
+import { eventually, ProcessCluster } from '../../support/processes.js';
+
+const KEYS = 20_000;
+const PATIENCE_MS = 60_000;
+
+async function delay(endpoint: string, delayMs: number): Promise<void> {
+  const node = openUnaryClient(endpoint, { timeoutMs: PATIENCE_MS });
+  await node.setFaults({ ...NO_FAULT_SETTINGS, delayMs }).finally(() => node.close());
+}
+
+test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and killed nodes', async () => {
+  await using cluster = await ProcessCluster.start(3);
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: PATIENCE_MS });
+  await kv.putMany(
+    Array.from({ length: KEYS }, (_, i) => [`k${i}`, randomBytes(128).toString('hex')] as const),
+  );
+  const folder = join(cluster.folder, 'backups');
+  mkdirSync(folder);
+  const to = (endpoints: readonly string[]) => [
+    folder,
+    '--endpoints',
+    endpoints.join(),
+    '-o',
+    'json',
+  ];
+  const backup = ['backup', ...to(cluster.endpoints)];
+  const writing = async () => {
+    const before = readdirSync(folder);
+    const run = startKvctl(backup);
+    const isNew = (name: string) => !before.includes(name) && statSync(join(folder, name)).size > 0;
+    await eventually('a part is being written', () => readdirSync(folder).some(isNew), PATIENCE_MS);
+    return run;
+  };
+
+  // A limit on the size of files fails a write halfway, as a full disk does.
+  const full = await startKvctl(backup, 'ulimit -f 400; exec "$@"').ended;
+  expect(`${full.code} ${full.err}`).toMatch(/^1 .*EFBIG/s);
+  // Otherwise a backup could end before it is interrupted.
+  await Promise.all(cluster.endpoints.map((endpoint) => delay(endpoint, 100)));
+  for (const [signal, code] of [
+    ['SIGINT', 130],
+    ['SIGKILL', null],
+  ] as const) {
+    const { child, ended } = await writing();
+    child.kill(signal);
+    expect((await ended).code).toBe(code);
+  }
+  expect(readdirSync(folder).filter((name) => !name.endsWith('.part'))).toEqual([]);
+
+  const last = await writing();
+  await Promise.all(cluster.nodes.slice(1).map((node) => node.stop('SIGKILL')));
+  cluster.node('n2').launch();
+  await delay(cluster.node('n1').endpoint, 0);
+  expect(await resultOf(last)).toMatchObject({ keys: KEYS });
+  expect((await last.ended).err).toMatch(/with a new snapshot.*resuming from/s);
+  expect(readdirSync(folder)).toHaveLength(2);
+  expect(await resultOf(startKvctl(['restore', ...to(cluster.endpoints)]))).toMatchObject({
+    unchanged: KEYS,
+  });
+
+  // The pipe is full after the first pieces, so the backup is under way when n2 is killed.
+  const piped = startKvctl(['backup', '-', '--endpoints', cluster.endpoints.join()]);
+  await once(piped.child.stdout, 'data');
+  piped.child.stdout.pause();
+  await cluster.node('n2').stop('SIGKILL');
+  cluster.node('n2').launch();
+  await eventually('progress is shown', () => /backed up [\d,]+ keys/.test(piped.said.err));
+  piped.child.stdout.resume();
+  const { out } = await piped.ended;
+  expect(out).toContain('{"abandoned":true}');
+  const check = startKvctl(['restore', '-', '--endpoints', cluster.endpoints.join(), '-o', 'json']);
+  check.child.stdin.end(out);
+  expect(await resultOf(check)).toMatchObject({ unchanged: KEYS });
+  expect(await resultOf(startKvctl([...backup, '--full', '--keep', '1']))).toMatchObject({
+    removed: [expect.stringMatching(/-full/)],
+  });
+
+  await using other = await ProcessCluster.start(1);
+  await using target = await connect({ endpoints: other.endpoints, timeoutMs: PATIENCE_MS });
+  const restore = ['restore', ...to(other.endpoints)];
+  const killed = startKvctl(restore);
+  await eventually(
+    'the restore writes',
+    async () => (await target.get('k0')) !== undefined,
+    PATIENCE_MS,
+  );
+  killed.child.kill('SIGKILL');
+  await killed.ended;
+  expect((await resultOf(startKvctl(restore)))['written']).toBeLessThan(KEYS);
+  expect(await resultOf(startKvctl(restore))).toMatchObject({ written: 0, unchanged: KEYS });
+});

@@ -1,0 +1,132 @@
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { connect } from '../../../src/index.js';
+import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
+import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
+import { eventually, freePorts, NodeProcess } from '../../support/processes.js';
+
+let folder: string;
+let ports: number[];
+const running: NodeProcess[] = [];
+
+/** Two clusters that differ only in their addresses, as copied examples do. */
+const ours = [0, 1, 2];
+const theirs = [3, 4, 5];
+
+/** Six processes start at once, which takes long on a busy machine. */
+const START_MS = 100_000;
+const TIMEOUT_MS = 300_000;
+
+const at = (place: number): string => `127.0.0.1:${ports[place] ?? 0}`;
+
+/**
+ * Starts a node with the id `id`. `places` has the addresses of n1, n2 and n3 in its member list.
+ */
+function launch(data: string, id: string, places: readonly number[]): NodeProcess {
+  const list = places.map((place, i) => `n${i + 1}=${at(place)}`);
+  const args = ['--node', id, '--members', list.join(','), '--data', join(folder, data)];
+  const node = new NodeProcess(id, at(places[Number(id.slice(1)) - 1] ?? 0), args);
+  node.launch();
+  running.push(node);
+  return node;
+}
+
+async function statusOf({ endpoint }: NodeProcess): Promise<NodeStatusReport | undefined> {
+  const client = openUnaryClient(endpoint, { timeoutMs: 1_000 });
+  try {
+    return await client.status().catch(() => undefined);
+  } finally {
+    client.close();
+  }
+}
+
+async function serves(node: NodeProcess, peers = 2): Promise<void> {
+  const holds = async (): Promise<boolean> => {
+    const status = await statusOf(node);
+    const connected = status?.peers.filter(({ state }) => state === 'connected') ?? [];
+    return (
+      status?.state === 'serving' && status.clusterIdentity !== '' && connected.length === peers
+    );
+  };
+  await eventually(`${node.id} at ${node.endpoint} serves`, holds, START_MS);
+}
+
+async function startThree(name: string, places: readonly number[]): Promise<NodeProcess[]> {
+  const nodes = ['n1', 'n2', 'n3'].map((id) => launch(`${name}-${id}`, id, places));
+  for (const node of nodes) await serves(node);
+  await using kv = await connect({ endpoints: [at(places[0] ?? 0)] });
+  await kv.put('whose', name, { consistency: 'ALL' });
+  return nodes;
+}
+
+beforeAll(async () => {
+  folder = mkdtempSync(join(tmpdir(), 'quorate-identity-'));
+  ports = await freePorts(7);
+});
+
+afterAll(async () => {
+  await Promise.all(running.map((node) => node.stop('SIGKILL')));
+  rmSync(folder, { recursive: true, force: true });
+});
+
+describe('a node that is started with wrong addresses', { timeout: TIMEOUT_MS }, () => {
+  test('is refused by the other cluster, and both clusters keep their data', async () => {
+    const a = await startThree('ours', ours);
+    const b = await startThree('theirs', theirs);
+    const incarnations = async () => {
+      const states = await Promise.all([...a, ...b.slice(0, 2)].map(statusOf));
+      return states.map((status) => `${status?.state} ${status?.incarnation}`);
+    };
+    const before = await incarnations();
+
+    await b[2]?.stop('SIGTERM');
+    const crossed = launch('theirs-n3', 'n3', [0, 1, 5]);
+    // Nodes of the wrong cluster refuse it. Those of its own cluster tell it the right addresses.
+    await serves(crossed);
+    expect(crossed.log).toMatch(/belongs to another cluster than node n3, though both are called/);
+    expect(await incarnations()).toEqual(before);
+    for (const [place, name] of [
+      [0, 'ours'],
+      [2, 'ours'],
+      [3, 'theirs'],
+      [5, 'theirs'],
+    ] as const) {
+      await using kv = await connect({ endpoints: [at(place)] });
+      expect(await kv.get('whose', { consistency: 'ALL' })).toBe(name);
+    }
+
+    await using mixed = await connect({ endpoints: [at(0), at(4)] });
+    await eventually('the SDK refuses one of them', () => mixed.cluster().refused.length === 1);
+    expect(mixed.cluster().refused[0]?.code).toBe('WRONG_CLUSTER');
+  });
+
+  test('with the id of a running member is refused, logs that, and does no harm', async () => {
+    const [n1, n2] = running;
+    if (n1 === undefined || n2 === undefined) throw new Error('the first test has not run');
+    const incarnation = (await statusOf(n1))?.incarnation;
+    const twin = launch('copied-unit', 'n1', [6, 1, 2]);
+    await eventually('it says why it waits', async () => {
+      const status = await statusOf(twin);
+      return status?.reason.includes(`n1 serves at ${n1.endpoint} already`) === true;
+    });
+    expect((await statusOf(twin))?.state).toBe('waiting');
+    expect(n2.log.match(/a second process says that it is n1, and is refused/g)).toHaveLength(1);
+    // It must not take the place of the real member while that restarts.
+    await n1.stop('SIGTERM');
+    n1.launch();
+    await serves(n1);
+    expect((await statusOf(n1))?.incarnation).toBe(incarnation);
+    expect((await statusOf(twin))?.state).toBe('waiting');
+
+    // Once the real member is gone for good, it counts as that member, moved and with an empty
+    // disk.
+    await n1.stop('SIGTERM');
+    await twin.stop('SIGTERM');
+    twin.launch();
+    await serves(twin);
+    await using kv = await connect({ endpoints: [at(6)] });
+    expect(await kv.get('whose', { consistency: 'ALL' })).toBe('ours');
+  });
+});

@@ -1,0 +1,396 @@
+import { spawnSync } from 'node:child_process';
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { dirname, join } from 'node:path';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { freePorts } from '../../support/processes.js';
+import { ROOT } from '../../released/releases.js';
+
+// The packed package in a project of its own, with the libraries that its adapters are for, and
+// with the frameworks and test runners in which programs use it.
+
+const LIBRARIES = [
+  'keyv@5',
+  'keyv-6@npm:keyv@6',
+  '@keyv/test-suite@2',
+  'cache-manager@7',
+  'typescript@5',
+  'vitest@4',
+  'unstorage@1',
+  'express@5',
+  'express-session@1',
+  '@types/express-session@1',
+  'esbuild@0',
+  'next@16.5.3',
+  'react@19.3.1',
+  'react-dom@19.3.1',
+  'jest@30.5.2',
+  'jest-environment-jsdom@30.5.2',
+  'jsdom@26.1.0',
+];
+
+const KEYV = `
+import suite, { keyvIteratorTests } from '@keyv/test-suite';
+import Keyv from 'keyv';
+import { KeyvQuorate } from 'quorate/keyv';
+import { startTestStore } from 'quorate/testing';
+import * as vitest from 'vitest';
+
+const store = await startTestStore();
+vitest.afterAll(() => store.close());
+suite(vitest, Keyv, () => new KeyvQuorate(store.kv));
+keyvIteratorTests(vitest, Keyv, () => new KeyvQuorate(store.kv));
+`;
+
+const CACHES = `
+import { createCache } from 'cache-manager';
+import Keyv from 'keyv';
+import Keyv6 from 'keyv-6';
+import { jsonCodec } from 'quorate';
+import { KeyvQuorate } from 'quorate/keyv';
+import { startTestStore } from 'quorate/testing';
+import { afterAll, expect, test, vi } from 'vitest';
+
+const store = await startTestStore({ nodes: 3 });
+const kv = store.kv.with({ timeoutMs: 60_000 });
+afterAll(() => store.close());
+
+test('keyv 6 reads what earlier releases stored, and makes one call for many keys', async () => {
+  const stored = ['keyv//old::k', 'keyv//other::k'].map((key) => [key, '{"value":1}']);
+  await kv.withCodec(jsonCodec).putMany(stored);
+  const adapter = new KeyvQuorate(kv);
+  const cache = new Keyv6({ store: adapter, namespace: 'old' });
+  const singles = [vi.spyOn(adapter, 'set'), vi.spyOn(adapter, 'delete')];
+  await cache.setMany([{ key: 'a', value: 2 }, { key: 'b', value: 3, ttl: 3_600_000 }]);
+  expect(await cache.deleteMany(['a', 'c'])).toEqual([true, false]);
+  const entries = [];
+  for await (const entry of cache.iterator()) entries.push(entry);
+  expect(entries).toEqual([['b', 3], ['k', 1]]);
+  expect(await kv.getEntry('keyv//old::b')).toHaveProperty('expiresAtMs');
+  for (const single of singles) expect(single).not.toHaveBeenCalled();
+  await cache.clear();
+  expect([await kv.count('keyv//old'), await kv.count('keyv//other')]).toEqual([0, 1]);
+});
+
+test('namespaces of keyv 6 share an adapter, and the deletes of a clear travel together', async () => {
+  const adapter = new KeyvQuorate(kv, { prefix: 'shared/' });
+  const caches = ['a', 'ab', undefined].map((namespace) => new Keyv6({ store: adapter, namespace }));
+  const keys = Array.from({ length: 2_500 }, (_, n) => 'k' + n);
+  for (const [value, cache] of caches.entries()) await cache.setMany(keys.map((key) => ({ key, value })));
+  const reads = vi.spyOn(Object.getPrototypeOf(kv), 'get');
+  await caches[0].clear();
+  expect(reads).not.toHaveBeenCalled();
+  expect(await kv.count('shared/')).toBe(2 * keys.length);
+  expect(await Promise.all(caches.map((cache) => cache.get('k7')))).toEqual([undefined, 1, 2]);
+});
+
+test('cache-manager sees the writes that it does not wait for', async () => {
+  const cache = createCache({ stores: [new Keyv(new KeyvQuorate(kv))], nonBlocking: true });
+  for (let n = 0; n < 20; n++) {
+    await cache.set('k', 'old');
+    await (n % 2 === 0 ? cache.del('k') : cache.clear());
+    expect(await cache.get('k')).toBeUndefined();
+    await cache.del('k');
+    await cache.set('k', n);
+    expect(await cache.get('k')).toBe(n);
+  }
+});
+`;
+
+/** A module of a project with `module: commonjs`, which cannot await at its top. */
+const REQUIRING = `
+import session = require('express-session');
+import { createClient } from 'quorate';
+import { quorateStore } from 'quorate/express-session';
+import { KeyvQuorate } from 'quorate/keyv';
+import type { startNode } from 'quorate/node';
+import { startTestStore } from 'quorate/testing';
+import { quorateDriver } from 'quorate/unstorage';
+
+// A client that is never used does not keep the process running.
+new KeyvQuorate(createClient('127.0.0.1:7101'));
+
+startTestStore().then(async (store) => {
+  const kvs = [1, 2, 3].map(() => createClient({ endpoints: store.endpoints, timeoutMs: 60_000 }));
+  const sessions = quorateStore(session, kvs[0]);
+  sessions.set('id', { cookie: { originalMaxAge: 60_000 } });
+  console.log(await new Promise((resolve) => sessions.get('id', (_, found) => resolve(found))));
+  console.log(await new KeyvQuorate(kvs[1]).set('k', 1), await quorateDriver(kvs[2]).getItem('k'));
+  await Promise.all(kvs.map((kv) => kv.close()));
+  await store.close();
+});
+`;
+
+const APPLICATION = `
+import { once } from 'node:events';
+import express from 'express';
+import session from 'express-session';
+import Keyv, { type KeyvStoreAdapter } from 'keyv';
+import Keyv6 from 'keyv-6';
+import { quorateStore } from 'quorate/express-session';
+import { KeyvQuorate } from 'quorate/keyv';
+import { startTestStore } from 'quorate/testing';
+import { quorateDriver } from 'quorate/unstorage';
+import { createStorage } from 'unstorage';
+
+await using store = await startTestStore();
+const cache = new Keyv(new KeyvQuorate(store.kv) satisfies KeyvStoreAdapter);
+await cache.set('k', 'keyv');
+console.log(await cache.get('k'));
+
+const other = new Keyv6({ store: new KeyvQuorate(store.kv), namespace: 'other' });
+const named = new Keyv6({ store: new KeyvQuorate(store.kv), namespace: 'named' });
+await named.setMany([{ key: 'a', value: 1 }, { key: 'b', value: 2, ttl: 3_600_000 }]);
+await other.clear();
+console.log(await named.deleteMany(['a', 'c']), await named.getMany(['a', 'b']), await store.kv.count('keyv//named'));
+
+const storage = createStorage({ driver: quorateDriver(store.kv) });
+let told = '';
+await storage.watch((event, key) => (told ||= event + ' ' + key));
+while (told === '') await storage.setItem('a:b', { n: 1 });
+console.log(told, await storage.getKeys('a'), await storage.getItem('a:b'));
+await storage.clear();
+console.log(await storage.hasItem('a:b'));
+await storage.unwatch();
+
+const options = { secret: 's', resave: false, saveUninitialized: false, cookie: { maxAge: 60_000 } };
+const server = express()
+  .use(session({ ...options, store: quorateStore(session, store.kv) }))
+  .use(({ session }: any, response: any) => response.json((session.n = (session.n ?? 0) + 1)))
+  .listen(0, '127.0.0.1');
+await once(server, 'listening');
+let cookie = '';
+async function visit() {
+  const url = 'http://127.0.0.1:' + (server.address() as any).port;
+  const response = await fetch(url, { headers: { cookie } });
+  cookie = response.headers.get('set-cookie') ?? cookie;
+  return response.text();
+}
+console.log(await visit(), await visit(), await store.advance(62_000).then(visit));
+server.close();
+`;
+
+const COMMONJS = `
+const { startTestStore } = require('quorate/testing');
+startTestStore().then(async (store) => {
+  for (const file of ['./bundled.mjs', './bundled.cjs']) {
+    const kv = await (await import(file)).connect(store.endpoints);
+    console.log(await kv.counter('c').add(), 'require' in globalThis);
+    await kv.close();
+  }
+  await store.close();
+});
+`;
+
+const NODES = `
+import { spawn } from 'node:child_process';
+import { connect } from 'quorate';
+import { startNode } from 'quorate/node';
+
+const [own, port] = process.argv.slice(2);
+const patient = { timeoutMs: 60_000, connectTimeoutMs: 60_000 };
+const node = await startNode({ node: 'n1', members: 'n1=127.0.0.1:' + own, data: 'data' });
+await node.ready();
+console.log(await (await node.connect(patient)).counter('c').add(1));
+await node.stop();
+
+const dev = spawn('node_modules/.bin/kvctl', ['dev', '--port', port], { stdio: 'ignore' });
+try {
+  const kv = await connect({ ...patient, endpoints: '127.0.0.1:' + port });
+  console.log(await kv.counter('c').add(2));
+  await kv.close();
+} finally {
+  dev.kill();
+}
+`;
+
+const SUITE = `
+import { bytesCodec, connect, jsonCodec, KvError, SagaAbort } from 'quorate';
+import { startTestStore } from 'quorate/testing';
+
+let store, kv;
+beforeAll(async () => {
+  store = await startTestStore({ nodes: 3 });
+  kv = await connect({ endpoints: store.endpoints, timeoutMs: 60_000, connectTimeoutMs: 60_000, strict: true });
+}, 60_000);
+afterAll(async () => {
+  await kv.close();
+  await store.close();
+}, 60_000);
+
+test('text, JSON and bytes', async () => {
+  await kv.putMany([['a', 'text'], ['b', 'more']]);
+  expect(await kv.getMany(['a', 'b'])).toEqual(['text', 'more']);
+  await kv.withCodec(jsonCodec).atomic('json', () => ({ list: [1] }));
+  expect(await kv.withCodec(jsonCodec).get('json')).toStrictEqual({ list: [1] });
+  for (const bytes of [Buffer.of(1), Uint8Array.of(2)]) {
+    await kv.withCodec(bytesCodec).put(bytes, bytes);
+    expect(await kv.withCodec(bytesCodec).get(bytes)).toEqual(Uint8Array.from(bytes));
+  }
+  expect(await kv.count('')).toBe(5);
+});
+
+test('errors and signals', async () => {
+  await expect(kv.withCodec(jsonCodec).put('k', new Set())).rejects.toBeInstanceOf(KvError);
+  const lock = await kv.lock('l');
+  lock.signal.addEventListener('abort', () => {});
+  const controller = new AbortController();
+  const waiting = kv.lock('l', { signal: controller.signal });
+  controller.abort();
+  await expect(waiting).rejects.toMatchObject({ code: 'CANCELLED' });
+  expect(await lock.release()).toBe(true);
+});
+
+test('watches, jobs and sagas', async () => {
+  let tell;
+  const copy = await kv.cached({ key: 'w', onChange: (_, value) => tell(value) });
+  const told = new Promise((resolve) => (tell = resolve));
+  await kv.queue('q').add('job');
+  const worker = kv.queue('q').work((data) => kv.put('w', data));
+  expect(await told).toBe('job');
+  await Promise.all([worker.stop(), copy.close()]);
+  const run = ({ input }) => Promise.reject(new SagaAbort(input.why));
+  const result = await kv.saga('s', [{ name: 'pay', run }]).run('1', { why: 'declined' });
+  expect(result).toMatchObject({ state: 'undone', error: 'declined' });
+});
+`;
+
+/** Each router has its own copy of the SDK, and both use the connection of the first. */
+const NEXT = {
+  'web/visit.js': `
+import { connect, jsonCodec, KvError, SagaAbort } from 'quorate';
+
+const options = { timeoutMs: 60_000, connectTimeoutMs: 60_000, strict: true };
+
+export async function visit(id) {
+  const kv = await (globalThis.kv ??= connect({ ...options, endpoints: process.env.ENDPOINTS }));
+  (globalThis.copies ??= new Set()).add(KvError);
+  const error = await kv.withCodec(jsonCodec).put('k', new Set()).catch((thrown) => thrown);
+  let runs = 0;
+  const run = () => Promise.reject(new SagaAbort('declined ' + ++runs));
+  const result = await kv.saga('buy', [{ name: 'pay', run }]).run(id, 1);
+  return [globalThis.copies.size, error instanceof KvError, result.error];
+}
+`,
+  'web/app/router/route.js': `
+import { visit } from '../../visit.js';
+export const dynamic = 'force-dynamic';
+export const GET = async () => Response.json(await visit('app'));
+`,
+  'web/pages/api/router.js': `
+import { visit } from '../../visit.js';
+export default async (_, response) => response.json(await visit('pages'));
+`,
+  'web/next.config.js': `
+export default { experimental: { turbopackMinify: false, turbopackSourceMaps: false } };
+`,
+  'serve.js': `
+import { once } from 'node:events';
+import { createServer } from 'node:http';
+import next from 'next';
+import { startTestStore } from 'quorate/testing';
+
+const store = await startTestStore();
+process.env.ENDPOINTS = String(store.endpoints);
+const app = next({ dir: 'web' });
+await app.prepare();
+const server = createServer(app.getRequestHandler()).listen(0, '127.0.0.1');
+await once(server, 'listening');
+for (const path of ['/router', '/api/router'])
+  console.log(await (await fetch('http://127.0.0.1:' + server.address().port + path)).text());
+process.exit();
+`,
+};
+
+const app = mkdtempSync(join(tmpdir(), 'quorate-ecosystem-'));
+
+function run(command: string, ...args: string[]): string {
+  const env = { ...process.env, NO_COLOR: '1', NEXT_TELEMETRY_DISABLED: '1' };
+  const { status, stdout, stderr } = spawnSync(command, args, {
+    cwd: app,
+    env,
+    encoding: 'utf8',
+    timeout: 300_000,
+  });
+  expect(status, stdout + stderr).toBe(0);
+  return stdout;
+}
+
+beforeAll(() => {
+  writeFileSync(join(app, 'package.json'), '{ "type": "module" }');
+  const packed = run('npm', 'pack', '--silent', '--ignore-scripts', ROOT).trim();
+  const quietly = ['--prefer-offline', '--ignore-scripts', '--no-audit', '--no-fund'];
+  run('npm', 'install', ...quietly, `./${packed}`, ...LIBRARIES);
+});
+
+afterAll(() => rmSync(app, { recursive: true, force: true }));
+
+test("the adapter for keyv passes keyv's own tests", () => {
+  writeFileSync(join(app, 'keyv.test.js'), KEYV);
+  expect(run('npx', 'vitest', 'run', 'keyv')).toMatch(/Tests +\d\d+ passed/);
+});
+
+test('the adapter for keyv works in keyv 6 and cache-manager', () => {
+  writeFileSync(join(app, 'caches.test.js'), CACHES);
+  expect(run('npx', 'vitest', 'run', '--testTimeout=60000', 'caches')).toMatch(/Tests +3 passed/);
+});
+
+test('a project with module: commonjs finds all types, and needs no await to connect', () => {
+  const folder = join(app, 'commonjs');
+  mkdirSync(folder);
+  writeFileSync(join(folder, 'package.json'), '{}');
+  writeFileSync(join(folder, 'main.ts'), REQUIRING);
+  // Up to release 5 of TypeScript, such a project ignores `exports`.
+  const project = ['--strict', '--skipLibCheck', '--target', 'es2022', '--module', 'commonjs'];
+  run('npx', 'tsc', ...project, 'commonjs/main.ts');
+  expect(run(process.execPath, 'commonjs/main.js')).toBe(
+    '{ cookie: { originalMaxAge: 60000 } }\ntrue null\n',
+  );
+});
+
+test('the adapters fit the types of their libraries, and work in them', () => {
+  writeFileSync(join(app, 'app.ts'), APPLICATION);
+  const project = ['--strict', '--skipLibCheck', '--target', 'es2022', '--module', 'nodenext'];
+  run(join(ROOT, 'node_modules/.bin/tsc'), ...project, 'app.ts');
+  expect(run(process.execPath, 'app.js')).toBe(
+    "keyv\n[ true, false ] [ undefined, 2 ] 1\nupdate a:b [ 'a:b' ] { n: 1 }\nfalse\n1 2 1\n",
+  );
+});
+
+test('an embedded node and kvctl dev serve from the installed package', async () => {
+  writeFileSync(join(app, 'nodes.js'), NODES);
+  expect(run(process.execPath, 'nodes.js', ...(await freePorts(2)).map(String))).toBe('1\n2\n');
+});
+
+test('the package can be required, and esbuild bundles the SDK in both formats', () => {
+  writeFileSync(join(app, 'sdk.js'), "export { connect } from 'quorate';");
+  writeFileSync(join(app, 'main.cjs'), COMMONJS);
+  const bundle = ['esbuild', 'sdk.js', '--bundle', '--platform=node'];
+  run('npx', ...bundle, '--outfile=bundled.cjs');
+  run('npx', ...bundle, '--outfile=bundled.mjs', '--format=esm');
+  expect(run(process.execPath, 'main.cjs')).toBe('1 false\n2 false\n');
+});
+
+const JEST = ['--experimental-vm-modules', 'node_modules/jest/bin/jest.js', '--transform={}'];
+const VITEST = ['node_modules/vitest/vitest.mjs', 'run', '--globals'];
+
+test.each([
+  ['jest', [...JEST, '--env=node', '--json']],
+  ['jest in jsdom', [...JEST, '--env=jsdom', '--json']],
+  ['vitest in jsdom', [...VITEST, '--environment=jsdom', '--reporter=json']],
+])('a suite passes under %s', (_, runner) => {
+  writeFileSync(join(app, 'suite.test.js'), SUITE);
+  const report = run(process.execPath, ...runner, '--testTimeout=60000', 'suite.test.js');
+  expect(JSON.parse(report)).toMatchObject({ numPassedTests: 3, numFailedTests: 0 });
+});
+
+test('both routers of Next.js recognize the errors of a connection that they share', () => {
+  for (const [file, text] of Object.entries(NEXT)) {
+    mkdirSync(dirname(join(app, file)), { recursive: true });
+    writeFileSync(join(app, file), text);
+  }
+  run('npx', 'next', 'build', 'web');
+  expect(run(process.execPath, 'serve.js')).toContain(
+    '[1,true,"declined 1"]\n[2,true,"declined 1"]\n',
+  );
+});

@@ -1,0 +1,178 @@
+import { execFileSync, spawn, spawnSync } from 'node:child_process';
+import { once } from 'node:events';
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  realpathSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
+import { createRequire } from 'node:module';
+import { tmpdir } from 'node:os';
+import { delimiter, join } from 'node:path';
+import { pathToFileURL } from 'node:url';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { eventually, freePorts } from '../../support/processes.js';
+import { ROOT } from '../../released/releases.js';
+
+const PROGRAM = `
+import { connect } from 'quorate';
+const kv = await connect(process.argv[2]);
+await kv.put('greeting', 'hello');
+console.log(await kv.get('greeting'));
+await kv.close();
+`;
+
+function run(folder: string, command: string, ...args: string[]): string {
+  return execFileSync(command, args, {
+    cwd: folder,
+    encoding: 'utf8',
+    stdio: ['ignore', 'pipe', 'inherit'],
+  });
+}
+
+function succeeds(folder: string, command: string, ...args: string[]): boolean {
+  return spawnSync(command, args, { cwd: folder, stdio: 'ignore' }).status === 0;
+}
+
+/** The package has no source maps, and bundlers and test runners warn of each missing one. */
+function filesThatNameSourceMaps(folder: string): string[] {
+  return readdirSync(folder, { recursive: true, encoding: 'utf8' })
+    .filter((file) => /\.(?:c?[jt]s|css)$/.test(file))
+    .filter((file) => readFileSync(join(folder, file), 'utf8').includes('# sourceMappingURL='));
+}
+
+function findManifest(from: string, name: string): string {
+  return createRequire(from).resolve(`${name}/package.json`);
+}
+
+/** The manifests of the packages whose internals a node uses, as Quorate in `folder` loads them. */
+function pinnedPackagesOf(folder: string) {
+  const own = realpathSync(join(folder, 'package.json'));
+  const classic = findManifest(findManifest(own, 'level'), 'classic-level');
+  return [classic, findManifest(classic, 'abstract-level'), findManifest(own, '@grpc/grpc-js')].map(
+    (path) => {
+      const { version } = JSON.parse(readFileSync(path, 'utf8')) as { version: string };
+      return { path, version };
+    },
+  );
+}
+
+function expectTestedVersions(folder: string): void {
+  const [installed, tested] = [pinnedPackagesOf(folder), pinnedPackagesOf(ROOT)];
+  expect(installed.map(({ version }) => version)).toEqual(tested.map(({ version }) => version));
+  // The bundled copies are in use, so a newer release in the registry would change nothing.
+  for (const { path } of installed.slice(0, 2)) expect(path).toContain('/quorate/node_modules/');
+}
+
+/** A repository with the files of this one as they are now, committed or not. */
+function makeRepository(folder: string): void {
+  mkdirSync(folder);
+  const files = run(ROOT, 'git', 'ls-files', '-z').split('\0').filter(Boolean);
+  for (const file of files) {
+    if (existsSync(join(ROOT, file))) cpSync(join(ROOT, file), join(folder, file));
+  }
+  run(folder, 'git', 'init', '--quiet');
+  run(folder, 'git', 'add', '--all');
+  const author = ['-c', 'user.name=test', '-c', 'user.email=test@localhost'];
+  run(folder, 'git', ...author, 'commit', '--quiet', '--message', 'All files');
+}
+
+describe('installed into an empty folder', () => {
+  let folder: string;
+  let packed: string;
+
+  beforeAll(() => {
+    folder = mkdtempSync(join(tmpdir(), 'quorate-install-'));
+    packed = run(ROOT, 'npm', 'pack', '--silent', '--pack-destination', folder).trim();
+  });
+
+  afterAll(() => rmSync(folder, { recursive: true, force: true }));
+
+  test.each(['from a package', 'from a git URL'])('%s, it serves and is used', async (way) => {
+    const app = join(folder, way.replaceAll(' ', '-'));
+    mkdirSync(app);
+    let source: string;
+    if (way === 'from a package') {
+      source = join(folder, packed);
+    } else {
+      const repository = join(folder, 'repository');
+      makeRepository(repository);
+      source = `git+${pathToFileURL(repository).href}`;
+    }
+    run(app, 'npm', 'install', '--prefer-offline', '--no-audit', '--no-fund', source);
+    expect(filesThatNameSourceMaps(join(app, 'node_modules/quorate/dist'))).toEqual([]);
+    expectTestedVersions(join(app, 'node_modules/quorate'));
+
+    const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
+    const serve = ['kvctl', 'serve', '--node', 'n1', '--members', `n1=${endpoint}/z1`];
+    // npx starts the node as a child of its own: the group is what ends.
+    const node = spawn('npx', [...serve, '--data', join(app, 'data')], {
+      cwd: app,
+      detached: true,
+      stdio: ['ignore', 'inherit', 'inherit'],
+    });
+    const ended = once(node, 'exit');
+    try {
+      const put = ['kvctl', 'put', 'a', 'b', '--endpoints', endpoint];
+      await eventually('the node takes a put', () => succeeds(app, 'npx', ...put), 60_000);
+      writeFileSync(join(app, 'app.mjs'), PROGRAM);
+      expect(run(app, process.execPath, 'app.mjs', endpoint)).toBe('hello\n');
+    } finally {
+      process.kill(-(node.pid as number), 'SIGTERM');
+      await ended;
+    }
+  });
+
+  test('globally, as the operating guide says, it has kvctl, LevelDB and the systemd unit', () => {
+    const page = readFileSync(join(ROOT, 'cluster/docs/operating.md'), 'utf8');
+    const [install] = /^npm install --global .*/m.exec(page) ?? [];
+    const [unit] = /"\$\(npm root --global\).*?"/.exec(page) ?? [];
+    const prefix = join(folder, 'global');
+    const script = `${install} --prefer-offline --no-audit --no-fund; test -f ${unit}`;
+    run(folder, 'env', `npm_config_prefix=${prefix}`, 'sh', '-ec', script);
+    expectTestedVersions(join(prefix, 'lib/node_modules/quorate'));
+    run(prefix, 'bin/kvctl', 'cert', 'init', 'test', '--members', 'n1=127.0.0.1:7101');
+    expect(existsSync(join(prefix, 'test/n1.pem'))).toBe(true);
+    run(join(prefix, 'lib'), process.execPath, '--eval', "require('quorate/node')");
+  });
+
+  test('by the build command of the Dockerfile, it has the locked versions and runs', () => {
+    const [build, prefix] = [join(folder, 'image-source'), join(folder, 'image')];
+    makeRepository(build);
+    const dockerfile = readFileSync(join(ROOT, 'cluster/deploy/Dockerfile'), 'utf8');
+    const [, command = ''] = /^RUN (.*)$/m.exec(dockerfile.replaceAll('\\\n', '')) ?? [];
+    run(build, 'sh', '-c', command.replaceAll('/build', build).replaceAll('/opt/quorate', prefix));
+    expectTestedVersions(join(prefix, 'lib/node_modules/quorate'));
+    run(prefix, 'bin/kvctl', 'cert', 'init', 'test', '--members', 'n1=127.0.0.1:7101');
+    expect(existsSync(join(prefix, 'test/n1.pem'))).toBe(true);
+  });
+
+  const guide = readFileSync(join(ROOT, 'src/client/docs/guide.md'), 'utf8');
+  const lineOf = (manager: string) => new RegExp(`^${manager} .*\\.tgz$`, 'm').exec(guide)?.[0];
+
+  // Yarn 1 and --legacy-peer-deps install no peers. Only `cert` loads a library that has some.
+  test.each([
+    ['npm', `${lineOf('npm')} --legacy-peer-deps --prefer-offline --no-audit --no-fund`],
+    ['yarn@1', `${lineOf('yarn')} --prefer-offline --registry "$(npm config get registry)"`],
+    ['pnpm@12', `${lineOf('pnpm')} --prefer-offline`],
+  ])('by %s, as the guide says, all of it loads', (manager, line) => {
+    const [app, tools] = [join(folder, manager), join(folder, 'tools')];
+    mkdirSync(app);
+    writeFileSync(join(app, 'package.json'), '{ "private": true }');
+    cpSync(join(folder, packed), join(app, packed));
+    if (manager !== 'npm')
+      run(folder, 'npm', 'install', '--prefix', tools, '--no-audit', '--no-fund', manager);
+    const path = [join(tools, 'node_modules/.bin'), process.env['PATH']].join(delimiter);
+    run(app, 'env', `PATH=${path}`, 'sh', '-c', line);
+    expectTestedVersions(join(app, 'node_modules/quorate'));
+    run(app, 'node_modules/.bin/kvctl', 'cert', 'init', 'test', '--members', 'n1=127.0.0.1:7101');
+    expect(existsSync(join(app, 'test/n1.pem'))).toBe(true);
+    const start = "require('quorate/node'); console.log(typeof require('quorate').connect)";
+    expect(run(app, process.execPath, '--eval', start)).toBe('function\n');
+  });
+});

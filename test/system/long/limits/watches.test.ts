@@ -1,0 +1,146 @@
+import { setTimeout as sleep } from 'node:timers/promises';
+import { expect, test } from 'vitest';
+import { connect, type Kv } from '../../../../src/index.js';
+import { openUnaryClient } from '../../../../src/wire/client/unary-client.js';
+import { builtCheckout, kvctlOf } from '../../../released/checkout.js';
+import { loadModule, ROOT } from '../../../released/releases.js';
+import { eventually, ProcessCluster, type NodeProcess } from '../../../support/processes.js';
+
+const LIMIT = 8_192;
+const WITHIN_MS = 120_000;
+/** Release 0.5.0, the last one without watch groups. */
+const EARLIER = 'c7abb74c';
+
+/** One watch for each user, and the last value and token that it has delivered. */
+class Users {
+  readonly tokens: string[] = [];
+  readonly #values: (string | undefined)[];
+  readonly #resolvedMs: number[];
+  readonly #stop = new AbortController();
+  readonly #errors: unknown[] = [];
+  resets = 0;
+
+  constructor(kv: Kv<string>, from: readonly string[]) {
+    this.#values = from.map(() => undefined);
+    this.#resolvedMs = from.map(() => 0);
+    for (const [user, token] of from.entries())
+      this.#follow(kv, user, token).catch((error: unknown) => this.#errors.push(error));
+  }
+
+  static open(kv: Kv<string>, count: number): Users {
+    return new Users(
+      kv,
+      Array.from({ length: count }, () => 'everything'),
+    );
+  }
+
+  async catchUp(): Promise<void> {
+    const nowMs = Date.now();
+    const isDone = () => this.#errors.length > 0 || this.#resolvedMs.every((atMs) => atMs > nowMs);
+    await eventually('all watches have caught up', isDone, WITHIN_MS);
+    expect(this.#errors).toEqual([]);
+  }
+
+  async expectDelivery(writer: Kv<string>, value: string): Promise<void> {
+    await writer.putMany(
+      this.#values.map((_, user) => [`user/${user}/state`, value] as const),
+      { timeoutMs: 60_000 },
+    );
+    await this.catchUp();
+    expect(new Set(this.#values)).toEqual(new Set([value]));
+  }
+
+  close(): void {
+    this.#stop.abort();
+  }
+
+  async #follow(kv: Kv<string>, user: number, from: string): Promise<void> {
+    const { signal } = this.#stop;
+    for await (const change of kv.watch({ prefix: `user/${user}/`, from, signal })) {
+      if (change.type === 'put') this.#values[user] = change.value;
+      else if (change.type === 'resolved') this.#resolvedMs[user] = change.atMs;
+      else if (change.type === 'reset') this.resets++;
+      this.tokens[user] = change.token;
+    }
+  }
+}
+
+async function watchesOn({ endpoint }: NodeProcess): Promise<number> {
+  const client = openUnaryClient(endpoint, { timeoutMs: 10_000 });
+  const { watches } = await client.status().finally(() => client.close());
+  return watches?.calls ?? 0;
+}
+
+/** Rejects if a put, get or scan of `kv` fails before `work` is done. */
+async function keepWorking(kv: Kv<string>, work: Promise<void>): Promise<void> {
+  const done = work.then(
+    () => true,
+    () => true,
+  );
+  do {
+    await kv.put('other/key', 'value');
+    expect(await kv.get('other/key')).toBe('value');
+    expect(await kv.count('other/')).toBe(1);
+  } while (!(await Promise.race([done, sleep(20, false)])));
+  await work;
+}
+
+test('a connection has 8,192 watches, which survive a kill and a restart without hurting other clients', async () => {
+  await using cluster = await ProcessCluster.start(3);
+  const { endpoints, nodes } = cluster;
+  await using kv = await connect({ endpoints });
+  await using other = await connect({ endpoints });
+  const users = Users.open(kv, LIMIT);
+  await expect(kv.cached()).rejects.toMatchObject({
+    code: 'OVERLOADED',
+    message: expect.stringContaining('8192 watches, the limit'),
+  });
+  await keepWorking(other, users.catchUp());
+  await users.expectDelivery(other, 'opened');
+
+  let counts: number[] = [];
+  await eventually('the nodes report all watches', async () => {
+    counts = await Promise.all(nodes.map(watchesOn));
+    return counts.reduce((sum, count) => sum + count) === LIMIT;
+  });
+  await nodes[counts.indexOf(Math.max(...counts))]?.stop('SIGKILL');
+  await keepWorking(other, users.catchUp());
+  await users.expectDelivery(other, 'after a kill');
+  expect(users.resets).toBe(LIMIT);
+
+  await Promise.all(nodes.map((node) => node.stop('SIGKILL')));
+  for (const node of nodes) node.launch();
+  await cluster.connected();
+  await keepWorking(other, users.catchUp());
+  await users.expectDelivery(other, 'after a restart');
+
+  users.close();
+  for (const node of nodes)
+    await eventually(`${node.id} is idle`, async () => (await watchesOn(node)) === 0);
+  await using again = await kv.cached({ prefix: 'other/' });
+  expect(again.size).toBe(1);
+});
+
+test.each(['this', 'the earlier'])(
+  'on nodes of %s release, the SDKs of both continue from the tokens of each other',
+  async (release) => {
+    const checkout = builtCheckout(EARLIER);
+    const sdk = await loadModule<{ connect: typeof connect }>(checkout, 'src/index.js');
+    await using cluster = await ProcessCluster.start(
+      3,
+      [],
+      kvctlOf(release === 'this' ? ROOT : checkout),
+    );
+    await using present = await connect({ endpoints: cluster.endpoints });
+    await using earlier = await sdk.connect({ endpoints: cluster.endpoints });
+    let users = Users.open(present, 50);
+    await users.expectDelivery(present, 'first');
+    for (const [i, kv] of [earlier, present].entries()) {
+      await users.catchUp();
+      users.close();
+      users = new Users(kv, users.tokens);
+      await users.expectDelivery(present, `${i}`);
+      expect(users.resets).toBe(0);
+    }
+  },
+);

@@ -1,0 +1,25 @@
+import { spawnSync } from 'node:child_process';
+import { fileURLToPath } from 'node:url';
+import { expect, test } from 'vitest';
+
+const CHAOS = fileURLToPath(new URL('../chaos/main.js', import.meta.url));
+
+test('the chaos test fails on disks that ignore syncs', () => {
+  const flags = [
+    '--ignore-syncs',
+    '--operations',
+    '2000',
+    '--clients',
+    '8',
+    '--gap',
+    '1000',
+    '--skew',
+    '400',
+    // Once the nodes have lost their data, few operations end.
+    '--minutes',
+    '2',
+  ];
+  const { status, stdout } = spawnSync(process.execPath, [CHAOS, ...flags], { encoding: 'utf8' });
+  expect(stdout).toMatch(/no-lost-writes|linearizable \(|ha(s|ve) also lost data/);
+  expect(status).toBe(1);
+});

@@ -1,0 +1,259 @@
+import { cpSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { connect } from '../../../src/index.js';
+import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
+import { eventually, freePorts, NodeProcess } from '../../support/processes.js';
+import { kvctl } from '../../support/observed-cluster.js';
+
+let folder: string;
+let ports: number[];
+const running: NodeProcess[] = [];
+
+beforeEach(async () => {
+  folder = mkdtempSync(join(tmpdir(), 'quorate-moved-'));
+  ports = await freePorts(9);
+});
+
+afterEach(async () => {
+  await Promise.all(running.splice(0).map((node) => node.stop('SIGKILL')));
+  rmSync(folder, { recursive: true, force: true });
+});
+
+const at = (place: number): string => `127.0.0.1:${ports[place] ?? 0}`;
+
+/** Starts the node `id`. `places` has the addresses of n1, n2 and n3 in its member list. */
+function launch(id: string, places: readonly number[], ...extra: string[]): NodeProcess {
+  const list = places.map((place, i) => `n${i + 1}=${at(place)}/z${i + 1}`);
+  const args = ['--node', id, '--members', list.join(','), '--data', join(folder, id), ...extra];
+  const node = new NodeProcess(id, at(places[Number(id.slice(1)) - 1] ?? 0), args);
+  node.launch();
+  running.push(node);
+  return node;
+}
+
+/** Starts n4, which has no member list, but only a seed. */
+function launchAdded(place: number, seed: number): void {
+  const flags = ['--listen', at(place), '--seeds', at(seed), '--data', join(folder, 'n4')];
+  const node = new NodeProcess('n4', at(place), ['--node', 'n4', ...flags]);
+  node.launch();
+  running.push(node);
+}
+
+/** Waits until the node is connected to the others at these addresses. */
+async function isConnectedTo(node: NodeProcess, others: readonly number[]): Promise<void> {
+  const client = openUnaryClient(node.endpoint, { timeoutMs: 1_000 });
+  try {
+    const wanted = others.map(at).sort();
+    await eventually(
+      `${node.id} is connected to ${wanted.join(' and ')}\n${node.log}`,
+      async () => {
+        const status = await client.status().catch(() => undefined);
+        const connected = status?.peers.filter(({ state }) => state === 'connected') ?? [];
+        return (
+          connected
+            .map(({ address }) => address)
+            .sort()
+            .join() === wanted.join()
+        );
+      },
+    );
+  } finally {
+    client.close();
+  }
+}
+
+test('nodes with new addresses are found by the other nodes, through a seed, and by the SDK', async () => {
+  const n1 = launch('n1', [0, 1, 2]);
+  const n2 = launch('n2', [0, 1, 2]);
+  const n3 = launch('n3', [0, 1, 2]);
+  await isConnectedTo(n1, [1, 2]);
+  await using kv = await connect({ endpoints: [n1.endpoint] });
+  await kv.put('before', '1', { consistency: 'ALL' });
+
+  // n2 gets a new address, which only its own member list has.
+  await n2.stop('SIGTERM');
+  const moved = launch('n2', [0, 3, 2]);
+  await isConnectedTo(n1, [3, 2]);
+  await isConnectedTo(n3, [0, 3]);
+  await isConnectedTo(moved, [0, 2]);
+  await eventually('the SDK finds it', () =>
+    kv.cluster().members.some(({ address, connected }) => connected && address === at(3)),
+  );
+
+  // n3 gets a new address too. Its member list has wrong addresses of both others, so it needs a
+  // seed.
+  await n3.stop('SIGTERM');
+  const lost = launch('n3', [2, 1, 4], '--seeds', at(3));
+  await isConnectedTo(lost, [0, 3]);
+  await isConnectedTo(moved, [0, 4]);
+  await isConnectedTo(n1, [3, 4]);
+  await kv.put('after', '2', { consistency: 'ALL' });
+  expect(await kv.get('before')).toBe('1');
+});
+
+async function stopAll(): Promise<void> {
+  await Promise.all(running.splice(0).map((node) => node.stop()));
+}
+
+const launchAll = (places: readonly number[]): NodeProcess[] =>
+  ['n1', 'n2', 'n3'].map((id) => launch(id, places));
+
+async function untilDone(place: number, words: string): Promise<void> {
+  await eventually(words, async () => (await kvctl([at(place)], words)).code === 0);
+}
+
+test('after a member change all nodes can move at once, and remember where the others are', async () => {
+  launchAll([0, 1, 2]);
+  await untilDone(0, 'cluster zone n3 east');
+  await stopAll();
+  launchAll([3, 4, 5]);
+  await untilDone(3, 'put key value --consistency ALL');
+  await untilDone(3, 'cluster status');
+  await stopAll();
+  // Now the flags of each node are right only about itself.
+  const n1 = launch('n1', [3, 1, 2]);
+  launch('n2', [0, 4, 2]);
+  launch('n3', [0, 1, 5]);
+  await isConnectedTo(n1, [4, 5]);
+  await untilDone(3, 'get key --consistency ALL');
+});
+
+test('if nodes have moved and cannot find each other, status, readiness and doctor say so', async () => {
+  launchAll([0, 1, 2]);
+  await untilDone(0, 'put key value --consistency ALL');
+  await stopAll();
+  // Trusted nodes serve at once, and not only after they have waited for the others.
+  launch('n1', [3, 1, 2], '--trust-folder', '--metrics-port', String(ports[6]));
+  launch('n2', [0, 4, 2], '--trust-folder');
+  launch('n3', [0, 1, 5], '--trust-folder');
+  for (const place of [3, 4, 5]) await untilDone(place, 'cluster placement');
+  const endpoints = [3, 4, 5].map(at);
+  expect(await kvctl(endpoints, 'cluster status')).toMatchObject({
+    code: 5,
+    stderr: expect.stringContaining('no majority of the members can talk to each other'),
+  });
+  expect((await fetch(`http://${at(6)}/health/ready`)).status).toBe(503);
+  const { stdout } = await kvctl(endpoints, 'doctor');
+  expect(stdout).toContain(`n1 looks for n2 at ${at(1)}, but n2 answers at ${at(4)}`);
+  expect(stdout).not.toContain('firewall');
+});
+
+test('a new cluster that waits for a node does not ask to be finalized', async () => {
+  launch('n1', [0, 1, 2]);
+  launch('n2', [0, 1, 2]);
+  for (const place of [0, 1]) await untilDone(place, 'cluster placement');
+  const { stdout } = await kvctl([at(0)], 'cluster status');
+  expect(stdout).toContain('waiting');
+  expect(stdout).not.toContain('cluster finalize');
+});
+
+test('a node that was added, and has only seeds, can move together with the first members', async () => {
+  launchAll([0, 1, 2]);
+  launchAdded(6, 0);
+  await untilDone(0, 'cluster add n4');
+  await untilDone(0, 'put key value --consistency ALL');
+  await stopAll();
+  launchAll([3, 4, 5]);
+  launchAdded(7, 3);
+  await untilDone(7, 'cluster status');
+  await untilDone(7, 'get key --consistency ALL');
+});
+
+/** Starts a node of a cluster that began with n1 alone. The other nodes have n1 as their only seed. */
+function launchGrown(
+  id: string,
+  place: number,
+  { data = id, seeds = at(0), flags = [] as string[] } = {},
+): NodeProcess {
+  const own = id === 'n1' ? ['--members', `n1=${at(place)}`] : ['--listen', at(place)];
+  const seeding = id === 'n1' && seeds === at(0) ? [] : ['--seeds', seeds];
+  const args = ['--node', id, '--data', join(folder, data), ...own, ...seeding, ...flags];
+  const node = new NodeProcess(id, at(place), args);
+  node.launch();
+  running.push(node);
+  return node;
+}
+
+async function growToThree() {
+  const [n1, n2, n3] = [launchGrown('n1', 0), launchGrown('n2', 1), launchGrown('n3', 2)];
+  await untilDone(0, 'cluster add n2 n3');
+  await untilDone(0, 'put key original --consistency ALL');
+  return { n1, n2, n3 };
+}
+
+describe('in a cluster that has grown from one node', () => {
+  test('the first node rejoins from a new address', async () => {
+    const { n1 } = await growToThree();
+    await n1.stop();
+    await isConnectedTo(launchGrown('n1', 3), [1, 2]);
+    await untilDone(3, 'get key --consistency ALL');
+  });
+
+  test('a node rejoins from a new address while its only seed is down', async () => {
+    const { n1, n3 } = await growToThree();
+    await Promise.all([n1.stop(), n3.stop()]);
+    await isConnectedTo(launchGrown('n3', 3), [1]);
+    n1.launch();
+    await untilDone(3, 'cluster status');
+  });
+
+  test('a node that may be a copy does not serve, and rejoins with the setting that it prints', async () => {
+    await growToThree();
+    await stopAll();
+    const others = [launchGrown('n2', 1), launchGrown('n3', 2)];
+    const moved = launchGrown('n1', 3);
+    await eventually('it has asked a member', () => moved.log.includes('is ignored'));
+    const seeds = `${at(1)},${at(2)}`;
+    expect(moved.log).toContain(`--seeds ${seeds}`);
+    for (const command of ['cluster status', 'doctor']) {
+      const { stdout, stderr } = await kvctl([at(3)], command);
+      expect((stdout + stderr).replaceAll(/\s+/g, ' ')).toContain(`--seeds ${seeds}`);
+    }
+    expect(moved.log).not.toContain('replica.serving');
+    for (const { log } of others) expect(log).not.toContain(at(3));
+
+    await moved.stop();
+    launchGrown('n1', 3, { seeds });
+    await untilDone(3, 'cluster status');
+  });
+
+  test('a copy with --trust-folder does not take the place of its stopped original', async () => {
+    const { n1, n2, n3 } = await growToThree();
+    await n1.stop();
+    cpSync(join(folder, 'n1'), join(folder, 'copy'), { recursive: true });
+    n1.launch();
+    await untilDone(0, 'put key later --consistency ALL');
+    const copy = launchGrown('n1', 3, { data: 'copy', flags: ['--trust-folder'] });
+    await n1.stop();
+    await eventually(
+      'the copy has found the others, or given them up',
+      () => n2.log.includes(at(3)) || copy.log.includes('peer.dead'),
+    );
+
+    n1.launch();
+    await untilDone(1, 'cluster status');
+    for (const { log } of [n2, n3]) expect(log).not.toContain(at(3));
+    expect(copy.log).not.toContain('is ignored');
+  });
+
+  test('copies of all nodes find each other, and not the original', async () => {
+    await growToThree();
+    await stopAll();
+    for (const id of ['n1', 'n2', 'n3'])
+      cpSync(join(folder, id), join(folder, `copy-${id}`), { recursive: true });
+    const originals = [launchGrown('n2', 1), launchGrown('n3', 2)];
+    const early = launchGrown('n1', 3, { data: 'copy-n1' });
+    await eventually('it has asked a member', () => early.log.includes('is ignored'));
+    launchGrown('n2', 4, { data: 'copy-n2', seeds: at(3) });
+    launchGrown('n3', 5, { data: 'copy-n3', seeds: at(3) });
+    await isConnectedTo(early, [4, 5]);
+    await untilDone(3, 'put key copy --consistency ALL');
+
+    launchGrown('n1', 0);
+    await untilDone(0, 'cluster status');
+    expect((await kvctl([at(0)], 'get key --consistency ALL')).stdout.trim()).toBe('original');
+    for (const { log } of originals) expect(log).not.toContain(at(3));
+  });
+});

@@ -1,0 +1,79 @@
+import { spawnSync } from 'node:child_process';
+import { expect, test } from 'vitest';
+import type * as Sdk from '../../../src/index.js';
+import { builtCheckout, kvctlOf } from '../../released/checkout.js';
+import { loadModule, RELEASED, RELEASES } from '../../released/releases.js';
+import { eventually, KVCTL, ProcessCluster, type NodeProcess } from '../../support/processes.js';
+
+async function install(node: NodeProcess, program: string): Promise<void> {
+  await node.stop();
+  node.program = program;
+  node.launch();
+}
+
+/** The exit code, and all that the command printed. */
+function setReplication({ endpoint }: NodeProcess, factor: number): string {
+  const args = [KVCTL, 'cluster', 'replication', String(factor), '--endpoints', endpoint];
+  const { status, stdout, stderr } = spawnSync(process.execPath, args, { encoding: 'utf8' });
+  return `${status}: ${stdout}${stderr}`;
+}
+
+function untilFinalized({ nodes }: ProcessCluster): Promise<void> {
+  return eventually('the cluster is finalized', () =>
+    nodes.some(({ log }) => log.includes('cluster.finalized')),
+  );
+}
+
+test('a node can go back to 0.5.0 until the cluster has had more than five replicas', async () => {
+  const earlier = kvctlOf(builtCheckout('c7abb74c'));
+  await using cluster = await ProcessCluster.start(3);
+  const [n1, n3] = [cluster.node('n1'), cluster.node('n3')];
+  await untilFinalized(cluster);
+  await install(n3, earlier);
+  await cluster.connected();
+  expect(setReplication(n1, 6)).toContain('an earlier release still runs on n3');
+  expect(setReplication(n1, 5)).toMatch(/^0: /);
+
+  await install(n3, KVCTL);
+  await cluster.connected();
+  expect(setReplication(n1, 6)).toMatch(/^0: /);
+  await install(n3, earlier);
+  expect(await n3.ended()).not.toBe(0);
+  expect(n3.log).toContain('this release does not know (nine-replicas)');
+});
+
+test('the SDK of every release works with six and with nine replicas', async () => {
+  const checkouts = RELEASES.map((release) => builtCheckout(RELEASED[release].commit)).concat(
+    builtCheckout('c7abb74c'),
+  );
+  await using cluster = await ProcessCluster.start(9, ['--replication', '6']);
+  await untilFinalized(cluster);
+  const clients: Sdk.Kv<string>[] = [];
+  try {
+    for (const checkout of checkouts) {
+      const { connect } = await loadModule<typeof Sdk>(checkout, 'src/index.js');
+      clients.push(await connect({ endpoints: cluster.endpoints.join(), zone: 'z1' }));
+    }
+    for (const [at, kv] of clients.entries())
+      await exercise(kv, `six/${at}/`, ['QUORUM', 'ALL', 'LINEARIZABLE']);
+    expect(setReplication(cluster.node('n1'), 9)).toMatch(/^0: /);
+    for (const [at, kv] of clients.entries())
+      await exercise(kv, `nine/${at}/`, ['LOCAL_QUORUM', 'QUORUM', 'ALL', 'LINEARIZABLE']);
+  } finally {
+    await Promise.all(clients.map((kv) => kv.close()));
+  }
+});
+
+async function exercise(
+  kv: Sdk.Kv<string>,
+  prefix: string,
+  levels: readonly Sdk.Consistency[],
+): Promise<void> {
+  for (const consistency of levels) {
+    await kv.put(prefix + consistency, consistency, { consistency });
+    expect(await kv.get(prefix + consistency, { consistency })).toBe(consistency);
+  }
+  const scanned: string[] = [];
+  for await (const { value } of kv.scan({ prefix, consistency: 'ALL' })) scanned.push(value);
+  expect(scanned).toEqual(levels.toSorted());
+}

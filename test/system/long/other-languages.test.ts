@@ -1,0 +1,123 @@
+import { execFile, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { copyFileSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
+import { eventually, freePorts, KVCTL, NodeProcess } from '../../support/processes.js';
+
+// Runs the programs of proto/examples with Debian's packages, which .ci/run names.
+
+const PYTHON = process.env['PYTHON'] ?? '/usr/bin/python3';
+const top = mkdtempSync(join(tmpdir(), 'quorate-languages-'));
+const folder = join(top, 'src/example');
+const env = {
+  ...process.env,
+  PATH: `${join(top, 'bin')}:${process.env['PATH']}`,
+  GO111MODULE: 'off',
+  GOPATH: [top, process.env['GOPATH'], '/usr/share/gocode'].filter(Boolean).join(':'),
+  CGO_ENABLED: '0',
+  no_proxy: '127.0.0.1',
+};
+const run = (file: string, ...args: string[]) =>
+  promisify(execFile)(file, args, { cwd: folder, env });
+const kvctl = (line: string) => run(process.execPath, KVCTL, ...line.split(' '));
+
+beforeAll(async () => {
+  mkdirSync(folder, { recursive: true });
+  copyFileSync('proto/quorate.proto', join(folder, 'quorate.proto'));
+  for (const name of ['client.py', 'client.go']) {
+    copyFileSync(`proto/examples/${name}`, join(folder, name));
+  }
+  // Debian's package of this program conflicts with others, so it is built from the library.
+  const plugin = 'google.golang.org/protobuf/cmd/protoc-gen-go';
+  await run('go', 'build', '-o', join(top, 'bin/protoc-gen-go'), plugin);
+  for (const [line] of readFileSync('proto/README.md', 'utf8').matchAll(/^protoc .*/gm)) {
+    await run('sh', '-c', line);
+  }
+  await run('go', 'build', '-o', 'client');
+});
+afterAll(() => rmSync(top, { recursive: true, force: true }));
+
+/** Three nodes that end with the test. Resolves when all of them take writes. */
+async function startNodes(security: 'TLS' | 'no TLS') {
+  const data = mkdtempSync(join(top, 'nodes-'));
+  const endpoints = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
+  const members = endpoints.map((endpoint, at) => `n${at + 1}=${endpoint}`).join(',');
+  const identityOf = (name: string) => (security === 'TLS' ? `${data}/ca/${name}.pem` : '');
+  const flagOf = (name: string) => (security === 'TLS' ? ` --identity ${identityOf(name)}` : '');
+  if (security === 'TLS') {
+    await kvctl(`cert init quorate --in ${data}/ca --members ${members}`);
+    await kvctl(`cert add shop --role writer --in ${data}/ca`);
+  }
+  const nodes = endpoints.map((endpoint, at) => {
+    const id = `n${at + 1}`;
+    const flags = `--node ${id} --members ${members} --data ${data}/${id}${flagOf(id)}`;
+    return new NodeProcess(id, endpoint, flags.split(' '));
+  });
+  onTestFinished(async () => void (await Promise.all(nodes.map((node) => node.stop('SIGKILL')))));
+
+  const put = `put ready yes --consistency ALL --endpoints ${endpoints.join(',')}${flagOf('shop')}`;
+  const launch = async () => {
+    for (const node of nodes) node.launch();
+    await eventually('all nodes take writes', () => kvctl(put).then(Boolean, () => false));
+  };
+  await launch();
+  return { nodes, launch, endpoints, identity: identityOf('shop') };
+}
+
+describe.each([
+  { language: 'Python', file: PYTHON, args: ['client.py'] },
+  { language: 'Go', file: './client', args: [] },
+])('the example in $language', ({ file, args }) => {
+  /** More than a page of the scan. */
+  const words = Array.from({ length: 120 }, (_, at) => `w${1_000 + at}`);
+
+  /** Lets the example count the words twice. `fault` meets the first time under way. */
+  async function countTwice(
+    cluster: Awaited<ReturnType<typeof startNodes>>,
+    fault: (printed: () => string) => unknown,
+  ) {
+    const client = spawn(file, [...args, cluster.endpoints.join(',')], {
+      cwd: folder,
+      env: { ...env, QUORATE_IDENTITY: cluster.identity },
+      stdio: ['pipe', 'pipe', 'inherit'],
+    });
+    onTestFinished(() => void client.kill('SIGKILL'));
+    const closed = once(client, 'close');
+    let printed = '';
+    client.stdout.setEncoding('utf8').on('data', (text: string) => (printed += text));
+
+    client.stdin.write(`${words.join('\n')}\n`);
+    await eventually('the watch shows a word', () => {
+      expect(client.exitCode).toBeNull();
+      return printed.includes('watch: w');
+    });
+    await fault(() => printed);
+    client.stdin.end(`${words.join('\n')}\n`);
+    const [code] = (await closed) as [number | null];
+    return { code, scanned: printed.split('watch: the end\n')[1] };
+  }
+  const eachTwice = { code: 0, scanned: words.map((word) => `count/${word} 2\n`).join('') };
+
+  test.each([
+    { security: 'TLS', signal: 'SIGKILL' },
+    { security: 'no TLS', signal: 'SIGSTOP' },
+  ] as const)('counts exactly with $security, while its node gets $signal', async (how) => {
+    const cluster = await startNodes(how.security);
+    expect(await countTwice(cluster, () => cluster.nodes[0]?.signal(how.signal))).toEqual(
+      eachTwice,
+    );
+  });
+
+  test('begins its watch anew when all nodes have forgotten the token', async () => {
+    const cluster = await startNodes('no TLS');
+    const result = await countTwice(cluster, async (printed) => {
+      await eventually('no write is under way', () => printed().includes(`watch: ${words.at(-1)}`));
+      await Promise.all(cluster.nodes.map((node) => node.stop('SIGKILL')));
+      await cluster.launch();
+    });
+    expect(result).toEqual(eachTwice);
+  });
+});

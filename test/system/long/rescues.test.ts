@@ -1,0 +1,61 @@
+import { expect, test } from 'vitest';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import {
+  adding,
+  onChangeStage,
+  removing,
+  replacing,
+} from '../../features/membership/change-stage.js';
+import { createStream } from '../../sim/seed.js';
+
+const SEEDS = Array.from({ length: 40 }, (_, at) => at + 1);
+const KEYS = Array.from({ length: 20 }, (_, at) => `key/${at}`);
+
+test.each(SEEDS)('nodes that are lost during a change can be given up: seed %i', (seed) => {
+  const stream = createStream(seed, 'rescue');
+  const zones = Array.from({ length: 3 + stream.below(3) }, () => stream.pick(['a', 'b', 'c']));
+  const spare = `n${zones.length + 1}`;
+  return onChangeStage({ zones }, async (stage) => {
+    const kv = await stage.connect();
+    for (const key of KEYS) await kv.put(key, key, { consistency: 'ALL' });
+    await stage.begin(stream.pick([adding(spare, 'a'), removing('n2'), replacing('n2', spare)]));
+    if (stream.chance(0.6)) await stage.until(() => stage.list.version > 2);
+    await stage.sleep(stream.below(40));
+    const others = idsOf(stage.world.members.layout.nodes).filter((id) => id !== 'n1');
+    const dead = stream.shuffled(others).slice(0, 2 + stream.below(2));
+    for (const id of dead) stage.machine(id).crash(true);
+    await stage.sleep(4_000);
+
+    const { layout } = stage.world.members;
+    // The operator does what the refusals advise.
+    const { list } = stage.node('n1').replica;
+    const lost = (): string[] => dead.filter((id) => list.layout.has(id));
+    const over = () => stage.until(() => !list.layout.isChanging);
+    const mayBeGone = await stage.begin({ kind: 'rescue', lost: lost(), absent: [] }).then(
+      ({ endangered }) => endangered,
+      async (error: unknown): Promise<number[]> => {
+        if (!String(error).includes('no rescue is needed')) throw error;
+        for (let [id] = lost(); id !== undefined; [id] = lost()) {
+          await stage.begin(removing(id, ...lost()));
+          await over();
+        }
+        return [];
+      },
+    );
+    await over();
+    expect(lost()).toEqual([]);
+    const missing: string[] = [];
+    for (const key of KEYS) {
+      const partition = partitionOf(hash32(Buffer.from(key)));
+      const holders = layout.isMoving(partition)
+        ? layout.formerOf(partition)
+        : layout.replicasOf(partition);
+      const isGone = mayBeGone.includes(partition) && holders.every(({ id }) => dead.includes(id));
+      if ((await kv.get(key)) !== key && !isGone) missing.push(key);
+      await kv.put(key, 'after', { consistency: 'ALL' });
+    }
+    expect(missing).toEqual([]);
+  });
+});

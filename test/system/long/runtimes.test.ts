@@ -1,0 +1,49 @@
+import { execFile } from 'node:child_process';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { ROOT } from '../../released/releases.js';
+import { ProcessCluster } from '../../support/processes.js';
+import { SecureNodes } from '../../support/secure-nodes.js';
+
+const PROGRAM = join(ROOT, 'dist/test/system/long/basic-calls.js');
+
+async function run([command = '', ...args]: readonly string[], identity = ''): Promise<string> {
+  const env = { ...process.env, QUORATE_IDENTITY: identity, DENO_NO_UPDATE_CHECK: '1' };
+  return (await promisify(execFile)(command, args, { env, timeout: 120_000 })).stdout;
+}
+
+let plain: ProcessCluster;
+let secure: SecureNodes;
+
+beforeAll(async () => {
+  [plain, secure] = await Promise.all([ProcessCluster.start(3), SecureNodes.start(1)]);
+});
+afterAll(() => Promise.all([plain, secure].map((nodes) => nodes[Symbol.asyncDispose]())));
+
+describe.each([
+  ['Bun', 'bun', ['--no-install']],
+  ['Deno', 'deno', ['run', '-A', '--no-lock']],
+])('in %s', (name, runtime, flags) => {
+  const program = [runtime, ...flags, PROGRAM];
+
+  test('the release that runs here is the one that the manual names', async () => {
+    const release = /\d+\.\d+/.exec(await run([runtime, '--version']))?.[0];
+    const page = readFileSync(join(ROOT, 'src/client/docs/testing.md'), 'utf8');
+    expect(page).toContain(`${name} ${release} `);
+  });
+
+  test('the basic calls work on a test store', async () => {
+    expect(await run(program)).toBe('done\n');
+  });
+
+  test('they work on real nodes', async () => {
+    expect(await run([...program, plain.endpoints.join(',')])).toBe('done\n');
+  });
+
+  test('they work with TLS', async () => {
+    const identity = secure.write('app', await secure.ca.identity('admin', 'app'));
+    expect(await run([...program, secure.endpoints.join(',')], identity)).toBe('done\n');
+  });
+});

@@ -1,0 +1,80 @@
+import { execFile } from 'node:child_process';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { expect, test } from 'vitest';
+import { CaFolder } from '../../../cli/cert/ca-folder.js';
+import { parseSetting } from '../../../src/node/settings.js';
+import * as today from '../../../src/index.js';
+import { eventually, KVCTL, ProcessCluster, type NodeProcess } from '../../support/processes.js';
+import { builtCheckout, kvctlOf } from '../../released/checkout.js';
+import { loadModule } from '../../released/releases.js';
+import { Load } from '../../features/tls/load.js';
+import { askAs } from '../../support/secure-nodes.js';
+
+type Stage = 'released' | 'mixed' | 'secure';
+
+test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no request fails', async () => {
+  const checkout = builtCheckout('4bc9043');
+  const released = await loadModule<typeof today>(checkout, 'src/index.js');
+  await using cluster = await ProcessCluster.start(3, [], kvctlOf(checkout));
+  const folder = join(cluster.folder, 'identities');
+  await CaFolder.init(folder, 'test', parseSetting('members', cluster.members, 'members'));
+  const admin = join(folder, 'admin.pem');
+  const statusOf = ({ program, endpoint }: NodeProcess) =>
+    askAs(program === KVCTL ? admin : '', endpoint, (client) => client.status()).catch(
+      () => undefined,
+    );
+
+  async function restart(stage: Stage, load: Load, nodes = cluster.nodes): Promise<void> {
+    for (const node of nodes) {
+      expect(await node.stop()).toBe(0);
+      node.program = stage === 'released' ? kvctlOf(checkout) : KVCTL;
+      const secure = `--identity '${join(folder, `${node.id}.pem`)}'`;
+      node.launch(`exec "$@" ${{ released: '', mixed: `${secure} --insecure`, secure }[stage]}`);
+      for (const each of cluster.nodes) {
+        await eventually(
+          `${each.id} serves after ${node.id} became ${stage}`,
+          async () => {
+            const status = await statusOf(each);
+            return (
+              status?.state === 'serving' &&
+              status.peers.every(({ state }) => state === 'connected')
+            );
+          },
+          90_000,
+        );
+      }
+      await load.goesOn();
+    }
+  }
+
+  await using plain = new Load(await released.connect({ endpoints: cluster.endpoints }), 'plain');
+  await restart('mixed', plain, cluster.nodes.slice(0, 2));
+  for (const line of ['role set orders --read orders/', 'revoke admin']) {
+    const flags = ['--identity', admin, '--endpoints', cluster.endpoints.join(',')];
+    await expect(
+      promisify(execFile)(process.execPath, [KVCTL, ...line.split(' '), ...flags]),
+    ).rejects.toThrow('the release on n3 would ignore roles and revocations');
+  }
+  await restart('mixed', plain, cluster.nodes.slice(2));
+  await using trial = new Load(await today.connect({ identity: admin }), 'trial');
+  await trial.goesOn();
+  await trial[Symbol.asyncDispose]();
+  await restart('released', plain);
+
+  await restart('mixed', plain);
+  await using secured = new Load(await today.connect({ identity: admin }), 'secured');
+  await plain[Symbol.asyncDispose]();
+  for (const node of cluster.nodes) {
+    await eventually(
+      `all connections to ${node.id} have TLS`,
+      async () => (await statusOf(node))?.identity?.plainClients.length === 0,
+    );
+  }
+  await restart('secure', secured);
+
+  expect([plain, trial, secured].flatMap(({ failures }) => failures)).toEqual([]);
+  await expect(
+    released.connect({ endpoints: cluster.endpoints, connectTimeoutMs: 500 }),
+  ).rejects.toMatchObject({ code: 'UNAVAILABLE' });
+});

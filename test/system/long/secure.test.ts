@@ -1,0 +1,185 @@
+import { execFile } from 'node:child_process';
+import { copyFileSync, existsSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { placesOf } from '../../../cluster/state/layout.js';
+import { findTakenPort } from '../../../cluster/node-process.js';
+import { connect } from '../../../src/index.js';
+import { eventually, freePorts, KVCTL, NodeProcess } from '../../support/processes.js';
+import { ROOT } from '../../released/releases.js';
+import { Load } from '../../features/tls/load.js';
+import { openTcp } from '../../features/tls/raw-sockets.js';
+import { askAs, SecureNodes } from '../../support/secure-nodes.js';
+
+const PYTHON = process.env['PYTHON'] ?? '/usr/bin/python3';
+const PYTHON_CLIENT = String.raw`
+import grpc, sys
+endpoint, trusted, own = sys.argv[1], *(open(f, 'rb').read() if f else None for f in sys.argv[2:])
+credentials = grpc.ssl_channel_credentials(trusted, own, own)
+channel = grpc.secure_channel(endpoint, credentials, [('grpc.enable_http_proxy', 0)])
+try:
+    print(channel.unary_unary('/quorate.v1.Kv/Get')(b'\x0a\x08greeting', timeout=30))
+except grpc.RpcError as error:
+    print(error.code())
+`;
+const PROGRAM = `
+const { connect } = await import(${JSON.stringify(join(ROOT, 'dist/src/index.js'))});
+const kv = await connect();
+await kv.put('greeting', 'hello');
+await kv.close();`;
+
+let folder: string;
+
+beforeAll(() => {
+  folder = mkdtempSync(join(tmpdir(), 'quorate-secure-'));
+});
+afterAll(() => rmSync(folder, { recursive: true, force: true }));
+
+async function run(command: string, args: readonly string[], identity = ''): Promise<string> {
+  const env = { ...process.env, QUORATE_IDENTITY: identity };
+  return (await promisify(execFile)(command, args, { cwd: folder, env })).stdout;
+}
+
+const kvctl = (line: string, identity?: string) =>
+  run(process.execPath, [KVCTL, ...line.split(' ')], identity);
+
+describe('a cluster that is set up as its manual says', () => {
+  let nodes: NodeProcess[] = [];
+  let n1: string;
+
+  beforeAll(async () => {
+    nodes = (await freePorts(3)).map((port, at) => {
+      const id = `n${at + 1}`;
+      return new NodeProcess(id, `127.0.0.1:${port}`, [
+        '--identity',
+        join(folder, `${id}.pem`),
+        '--data',
+        join(folder, id),
+      ]);
+    });
+    n1 = nodes[0]?.endpoint ?? '';
+    await kvctl(
+      `cert init prod --members ${nodes.map(({ id, endpoint }) => `${id}=${endpoint}/${id}`).join(',')}`,
+    );
+    for (const node of nodes) {
+      copyFileSync(join(folder, 'prod', `${node.id}.pem`), join(folder, `${node.id}.pem`));
+      node.launch();
+    }
+    await kvctl('cert add shop --role writer --in prod');
+    await eventually(
+      'all serve',
+      () =>
+        kvctl('cluster status --identity prod/admin.pem').then(
+          () => true,
+          () => false,
+        ),
+      120_000,
+    );
+  });
+  afterAll(() => Promise.all(nodes.map((node) => node.stop())));
+
+  test('serves a program and kvctl that have only their file, and tells others what they lack', async () => {
+    await run(process.execPath, ['--input-type=module', '-e', PROGRAM], 'prod/shop.pem');
+    expect(await kvctl('get greeting', 'prod/admin.pem')).toContain('hello');
+    await expect(kvctl(`get greeting --endpoints ${n1}`)).rejects.toMatchObject({
+      code: 7,
+      stderr: expect.stringContaining('QUORATE_IDENTITY') as unknown,
+    });
+  });
+
+  test('serves a Python client with a certificate, and none with a foreign one or without', async () => {
+    const python = (own: string) => run(PYTHON, ['-c', PYTHON_CLIENT, n1, 'prod/shop.pem', own]);
+    await kvctl(`cert init prod --in foreign --members n1=${n1}`);
+    expect(await python('prod/shop.pem')).toContain('hello');
+    expect(await python('foreign/admin.pem')).toContain('UNAVAILABLE');
+    expect(await python('')).toContain('UNAVAILABLE');
+  });
+
+  test('shows and checks its certificates', async () => {
+    expect(await kvctl('cert show prod/shop.pem')).toMatch(/^role +writer$/m);
+    expect(await kvctl('cert check --within 30d', 'prod/admin.pem')).toMatch(
+      /^n2 +node .* in 398 days$/m,
+    );
+    await expect(kvctl('cert check --within 400d', 'prod/admin.pem')).rejects.toMatchObject({
+      code: 1,
+    });
+  });
+
+  test('has certificates that pass the strict checks of OpenSSL, also after each renewal', async () => {
+    for (const how of ['--all', '--new-ca', '--new-ca', '--new-ca']) {
+      await kvctl(`cert renew ${how} --in foreign`);
+      for (const [name, purpose] of [
+        ['n1', 'sslserver'],
+        ['admin', 'sslclient'],
+      ]) {
+        const line = `verify -x509_strict -purpose ${purpose} -CAfile foreign/ca.pem foreign/${name}.pem`;
+        expect(await run('openssl', line.split(' '))).toContain('OK');
+      }
+    }
+  });
+});
+
+test('more SDKs at once than one address has places all get in, and half a preface of HTTP/2 is cut off', async () => {
+  await using nodes = await SecureNodes.start(1, { insecure: true });
+  const identity = await nodes.ca.identity('writer', 'shop');
+  const options = {
+    endpoints: nodes.endpoints,
+    identity,
+    connectTimeoutMs: 60_000,
+    timeoutMs: 60_000,
+  };
+  await using load = new Load(await connect(options), 'load');
+  const stalled = openTcp(nodes.node().endpoint).resume();
+  stalled.write('PRI * HTTP/2');
+  await load.goesOn();
+  const crowd = await Promise.all(Array.from({ length: 100 }, () => connect(options)));
+  await Promise.all(crowd.map((kv) => kv.close()));
+  await eventually('the stalled connection is closed', () => stalled.closed);
+  expect(load.failures).toEqual([]);
+});
+
+test('a client whose certificate expires goes on with its renewed file, and is out without one', async () => {
+  await using nodes = await SecureNodes.start(1, {}, { lookMs: 100, retireWithinMs: 100 });
+  const brief = await nodes.ca.identity('writer', 'shop', { notAfterMs: Date.now() + 6_000 });
+  const identity = nodes.write('shop', brief);
+  await using load = new Load(await connect({ endpoints: nodes.endpoints, identity }), 'load');
+  nodes.write('shop', await nodes.ca.identity('writer', 'shop'));
+  await askAs(brief, nodes.node().endpoint, (client) =>
+    eventually('it is refused', () =>
+      client.describe().then(
+        () => false,
+        ({ message }: Error) => message.includes('ended at'),
+      ),
+    ),
+  );
+  await eventually(
+    'only the new one is in use',
+    async () =>
+      (await nodes.node().status()).identity?.certificates.some(({ soon }) => soon) === false,
+  );
+  await load.goesOn();
+  expect(load.failures).toEqual([]);
+});
+
+test('the local cluster does everything with --secure too', async () => {
+  const main = [join(ROOT, 'dist/cluster/main.js'), '--state-dir', 'local'];
+  const admin = join(folder, 'local/identities/admin.pem');
+  const script = (line: string) => run(process.execPath, [...main, ...line.split(' ')], admin);
+  let basePort: number;
+  do [basePort = 0] = await freePorts(1);
+  while (await findTakenPort(placesOf({ nodeCount: 3, basePort })));
+  try {
+    await script(`up --secure --base-port ${basePort}`);
+    expect(await script('env')).toMatch(/^export QUORATE_IDENTITY='.*admin\.pem'$/m);
+    expect(await script('demo')).toContain('300 of 300');
+    await script('kill n2');
+    await kvctl('put greeting hello', admin);
+    for (const line of ['start n2', 'partition n3', 'heal', 'skew n1 +50ms']) await script(line);
+    expect(await script('logs')).toContain('admin has connected');
+  } finally {
+    await script('wipe --yes');
+  }
+  expect(existsSync(admin)).toBe(false);
+});

@@ -1,0 +1,50 @@
+import { expect, test } from 'vitest';
+import { SUCCEEDED } from '../../../src/io/messages/link.js';
+import type { Defect } from '../../sim/defect.js';
+import { run } from '../../sim/run.js';
+
+async function problemsOf(seed: number, defect: Defect): Promise<string> {
+  const { violations } = await run({
+    seed,
+    nodes: 3,
+    clients: 1,
+    faultsMs: 12_000,
+    defect,
+    faults: ['crash', 'isolate', 'skew', 'empty-disk'],
+    shape: { hasAccess: true, replication: 3, faultGapMs: 400, faultLastsMs: [300, 1_500] },
+  });
+  return violations.map(({ law, problem }) => `${law}: ${problem}`).join('\n');
+}
+
+test('all nodes reach the newest access record under faults, and none goes back', async () => {
+  for (const seed of [1, 2]) expect(await problemsOf(seed, { name: 'none' })).toBe('');
+});
+
+const DEFECTS: readonly (readonly [
+  name: string,
+  seen: string,
+  change: NonNullable<Defect['node']>,
+])[] = [
+  [
+    'never finds the record',
+    'lacks',
+    ({ coordinator }) => {
+      coordinator.readOwn = async () => SUCCEEDED;
+    },
+  ],
+  [
+    'serves before it has read the record',
+    'went back',
+    ({ access }) => {
+      Object.defineProperty(access, 'roles', { value: new Map() });
+    },
+  ],
+];
+
+test.each(DEFECTS)('a node that %s breaks law `access-converges`', async (name, seen, node) => {
+  let problems = '';
+  for (let seed = 1; seed <= 20 && !problems.includes(seen); seed++) {
+    problems = await problemsOf(seed, { name, node });
+  }
+  expect(problems).toMatch(new RegExp(`^access-converges: .* ${seen} `, 'm'));
+});

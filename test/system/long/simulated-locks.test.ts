@@ -1,0 +1,27 @@
+import { expect, test } from 'vitest';
+import type { Defect } from '../../sim/defect.js';
+import { run } from '../../sim/run.js';
+import { retold } from '../../sim/wrap.js';
+
+const WISH = { nodes: 3, faultsMs: 10_000, workloads: ['locks', 'locks', 'linear'] } as const;
+
+async function problemsOf(seed: number, defect?: Defect): Promise<string[]> {
+  const { violations } = await run({ ...WISH, seed, ...(defect === undefined ? {} : { defect }) });
+  return violations.map(({ law, problem }) => `${seed} ${law}: ${problem}`);
+}
+
+test('a lock has one holder at a time under every fault, whoever dies and whoever asks', async () => {
+  for (const seed of [1, 2, 3, 4]) expect(await problemsOf(seed)).toEqual([]);
+});
+
+test('a replica that takes a lock for older than it is gives it a second holder', async () => {
+  const defect: Defect = {
+    name: 'locks look older than they are',
+    peer: (peer) =>
+      retold(peer, (_call, answer) =>
+        answer.kind === 'applied' ? { ...answer, lockAgeMs: 2_000 } : answer,
+      ),
+  };
+  const problems = await Promise.all([1, 2, 3].map((seed) => problemsOf(seed, defect)));
+  expect(problems.flat().join('\n')).toContain('counts on');
+});

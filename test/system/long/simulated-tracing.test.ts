@@ -1,0 +1,69 @@
+import { expect, test } from 'vitest';
+import { TraceRecorder } from '../../../cli/observe/trace-recorder.js';
+import { ObservedBackend } from '../../../src/observe/observed-backend.js';
+import type { Observer } from '../../../src/observe/observer.js';
+import type { Span } from '../../../src/wire/messages/reports.js';
+import { idleObserver } from '../../features/observability/idle-observer.js';
+import type { Defect } from '../../sim/defect.js';
+import type { SimProcess } from '../../sim/process.js';
+import { run, type RunWish } from '../../sim/run.js';
+
+/** Traces every operation: the SDK traces only some below one and the same span. */
+class EveryOperation extends TraceRecorder {
+  override getActiveSpan() {
+    return { ...super.getActiveSpan() };
+  }
+}
+
+/** Runs a seed with every request traced, and expects the same of it as without. */
+async function spansOf(wish: RunWish): Promise<Span[]> {
+  const trace = new EveryOperation();
+  const observers = new Map<SimProcess, Observer>();
+  const of = (process: SimProcess): Observer => {
+    const observer =
+      observers.get(process) ?? idleObserver({ nodeId: process.name, clock: process.clock });
+    observers.set(process, observer);
+    return observer;
+  };
+  const tracing: Defect = {
+    name: 'tracing',
+    trace,
+    observer: of,
+    replica: (replica, process) => of(process).served(replica),
+    coordinator(coordinator, process) {
+      const backend = new ObservedBackend(coordinator, of(process));
+      return {
+        ...coordinator,
+        execute: (operation) => backend.execute(operation),
+        cancel: (operation) => backend.cancel(operation),
+        page: (...call) => backend.page(...call),
+      };
+    },
+  };
+  const plain = await run({ ...wish, defect: { name: 'none' } });
+  const traced = await run({ ...wish, defect: tracing });
+  expect(traced.violations).toEqual([]);
+  expect(traced.history).toEqual(plain.history);
+  expect(traced.traceHash).toBe(plain.traceHash);
+  return [...trace.spans, ...[...observers.values()].flatMap((one) => one.trace(trace.traceId))];
+}
+
+test.each([1, 3])('seed %i gives the same history with and without tracing', async (seed) => {
+  expect((await spansOf({ seed, faultsMs: 3_000 })).length).toBeGreaterThan(1_000);
+});
+
+test('while no process ends, every span has its parent, in retries, hedges and repairs too', async () => {
+  const faults = ['pause', 'cut', 'delay', 'reset'] as const;
+  const shape = { replication: 3, upgrades: false, spares: 0, faultGapMs: 300 };
+  const spans = await spansOf({ seed: 2, nodes: 3, faultsMs: 3_000, faults, shape });
+  const ids = new Set(['', ...spans.map(({ spanId }) => spanId)]);
+  const ofNodes = spans.filter(({ node }) => node !== 'kvctl');
+  // The run ends while the last answers are on their way.
+  const untilMs = Math.max(...ofNodes.map(({ atMs }) => atMs)) - 1_000;
+  expect(ofNodes.filter(({ parentId, atMs }) => atMs < untilMs && !ids.has(parentId))).toEqual([]);
+  expect(new Set(spans.flatMap(({ texts }) => texts['quorate.reason'] ?? []))).toEqual(
+    new Set(['hedge', 'repair']),
+  );
+  const attempts = spans.filter(({ texts }) => 'server.port' in texts);
+  expect(new Set(attempts.map(({ parentId }) => parentId)).size).toBeLessThan(attempts.length);
+});

@@ -1,0 +1,125 @@
+import { execFile } from 'node:child_process';
+import { fileURLToPath } from 'node:url';
+import { Client, credentials, type MethodDefinition, type ServiceDefinition } from '@grpc/grpc-js';
+import { loadSync } from '@grpc/proto-loader';
+import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
+import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
+import { connect, KvError, SagaAbort, type Kv } from '../../../src/index.js';
+import { eventually } from '../../support/processes.js';
+import { SecureNodes } from '../../support/secure-nodes.js';
+import { around } from '../../features/transactions/interference.js';
+
+// Transactions as scripts, operators and other languages see them, on a real node in this process.
+
+const KVCTL = fileURLToPath(new URL('../../../cli/kvctl.js', import.meta.url));
+const PROTO = fileURLToPath(new URL('../../../proto/quorate.proto', import.meta.url));
+let nodes: SecureNodes;
+let kv: Kv<string>;
+
+beforeAll(async () => {
+  nodes = await SecureNodes.start(1, { insecure: true });
+  kv = await connect({ endpoints: nodes.endpoints, identity: '', timeoutMs: 30_000 });
+});
+
+afterAll(async () => {
+  await kv.close();
+  await nodes[Symbol.asyncDispose]();
+});
+
+function kvctl(
+  words: string,
+  ...lines: object[]
+): Promise<{ code: unknown; stdout: string; stderr: string }> {
+  const args = [KVCTL, ...words.split(' '), '--endpoints', nodes.endpoints.join()];
+  return new Promise((resolve) => {
+    const child = execFile(process.execPath, args, (error, stdout, stderr) =>
+      resolve({ code: error?.code ?? 0, stdout, stderr }),
+    );
+    child.stdin?.end(lines.map((line) => JSON.stringify(line)).join('\n'));
+  });
+}
+
+function unary(name: string, request: object): Promise<unknown> {
+  const method = (loadSync(PROTO, { enums: String })['quorate.v1.Kv'] as ServiceDefinition)[
+    name
+  ] as MethodDefinition<object, object>;
+  const client = new Client(nodes.node().endpoint, credentials.createInsecure());
+  onTestFinished(() => client.close());
+  return new Promise((resolve) => {
+    client.makeUnaryRequest(
+      method.path,
+      method.requestSerialize,
+      method.responseDeserialize,
+      request,
+      (error, answer) => resolve(error?.details ?? answer),
+    );
+  });
+}
+
+test('kvctl transact writes all lines or none', async () => {
+  const order = [
+    { op: 'check', key: 'order', absent: true },
+    { op: 'put', key: 'order', value: 'placed', ttl: '1h' },
+    { op: 'del', key: 'cart' },
+  ];
+  const bad = await kvctl('transact', ...order, { op: 'check', key: 'a' });
+  expect([bad.code, bad.stderr]).toEqual([2, expect.stringContaining('line 4')]);
+  const { requestId, version } = JSON.parse(
+    (await kvctl('transact -o json', ...order)).stdout,
+  ) as Record<string, string>;
+  expect((await kvctl(`outcome ${requestId}`)).stdout).toContain(version);
+  const again = await kvctl('transact -o json', ...order);
+  expect([again.code, JSON.parse(again.stdout)]).toMatchObject([
+    4,
+    { committed: false, key: 'order', found: { version } },
+  ]);
+});
+
+test('a unary Commit that is sent twice with one id applies once', async () => {
+  const key = Buffer.from('unary');
+  const items = [{ key, expect: { absent: true }, put: Buffer.alloc(0) }];
+  const requestId = { wallMs: Date.now(), writer: Buffer.alloc(8, 7) };
+  const first = await unary('Commit', { items, requestId });
+  expect(first).toMatchObject({ committed: true });
+  expect(await unary('Commit', { items, requestId })).toEqual(first);
+  expect(await unary('Outcome', { key, requestId, ofCommit: true })).toMatchObject({
+    result: 'APPLIED',
+  });
+  expect(await unary('Commit', { items })).toMatchObject({ key, found: { found: true } });
+  expect(await unary('Commit', {})).toContain('must be 1 to 32');
+  expect(await kv.get('unary')).toBe('');
+});
+
+test('kvctl saga shows a run whose undo fails as stuck', async () => {
+  let failures = 0;
+  const steps = [
+    { name: 'pay', run: () => 7, undo: () => Promise.reject(new Error('the bank is closed')) },
+    { name: 'fly', run: () => Promise.reject(new SagaAbort('no seat')) },
+  ];
+  const stopping = new AbortController();
+  const running = kv.saga('trip', steps, { onError: () => failures++ }).run('a/1', 'ada', stopping);
+  await eventually('the undo has failed twice', () => failures > 2);
+  expect((await kvctl('saga list')).stdout).toMatch(/trip +a\/1 +stuck .*the bank is closed/);
+  expect(JSON.parse((await kvctl('saga show trip a/1 -o json')).stdout)).toMatchObject({
+    input: 'ada',
+    results: { pay: 7 },
+  });
+  stopping.abort();
+  await expect(running).rejects.toMatchObject({ code: 'CANCELLED', outcome: 'unknown' });
+  await kv.put('saga/trip/run/a/1', 'null');
+  expect((await kvctl('saga list')).stdout).toMatch(/unreadable .*saga\/trip\/run\/a\/1/);
+});
+
+test('while a decision cannot be reached, writes, explain and doctor say so', async () => {
+  around(Decisions, 'decide', () => Promise.reject(new KvError('NO_QUORUM', 'n4 unreachable')));
+  await expect(
+    kv.transaction().put('held', '1').commit({ timeoutMs: 2_000 }),
+  ).rejects.toMatchObject({ outcome: 'unknown' });
+  await expect(kv.put('held', '2', { timeoutMs: 3_000 })).rejects.toThrow('transaction');
+  expect((await kvctl('explain held')).stdout).toMatch(/intent of the transaction .* not decided/s);
+  await eventually(
+    'doctor names it',
+    async () => (await kvctl('doctor')).stdout.includes('n4 unreachable'),
+    60_000,
+  );
+});

@@ -1,0 +1,330 @@
+import { readFileSync, rmSync } from 'node:fs';
+import { connect as dial } from 'node:net';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { expect, onTestFinished, test } from 'vitest';
+import { diagnose } from '../../../cli/observe/doctor.js';
+import { lookAgain, running } from '../../../cli/observe/look.js';
+import { readSlow } from '../../../cli/observe/slow.js';
+import { reportNodes } from '../../../cli/output/node-reports.js';
+import { metricsText } from '../../../cli/serve/metrics.js';
+import type { Settings } from '../../../cli/settings.js';
+import { connect } from '../../../src/index.js';
+import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
+import {
+  eventually,
+  freePorts,
+  KVCTL,
+  NodeProcess,
+  ProcessCluster,
+} from '../../support/processes.js';
+import {
+  DEPLOY,
+  emptyQueries,
+  panelQueries,
+  promtool,
+} from '../../features/observability/promtool.js';
+import { kvctl, settingsFor, startStage, type Stage } from '../../support/observed-cluster.js';
+import { builtCheckout, kvctlOf } from '../../released/checkout.js';
+import { days } from '../../support/identities.js';
+import { askAs, SecureNodes } from '../../support/secure-nodes.js';
+
+/** These also depend on how busy the machine is. */
+const BY_TIMING = ['Slow', 'DiskSlow', 'Overloaded'];
+const KEY = Buffer.from('k');
+const HARDSHIP = new URL('../../features/observability/hardship.js', import.meta.url).href;
+
+const firing = (name: string) => `ALERTS{alertstate="firing",alertname="Quorate${name}"}`;
+
+/** Waits until the alert would fire if the cluster went on as in the last second. */
+async function alertFires(settings: Settings, name: string): Promise<void> {
+  const look = () => reportNodes(settings, () => sleep(1_000));
+  await expect
+    .poll(async () => emptyQueries(await look(), [firing(name)]), { timeout: 40_000 })
+    .toBe('');
+}
+
+/** Whether a probe of the Kubernetes manifest passes on this metrics port. */
+function probe(kind: string, port: number | undefined): Promise<boolean> {
+  const manifest = readFileSync(join(DEPLOY, 'kubernetes.yml'), 'utf8');
+  const path = new RegExp(`${kind}Probe:\\s+httpGet: . path: ([^,]+)`).exec(manifest)?.[1];
+  return fetch(`http://127.0.0.1:${port}${path}`).then(
+    ({ ok }) => ok,
+    () => false,
+  );
+}
+
+/** Waits until one run of doctor names all these troubles, given by name or sentence. */
+async function doctorNames(settings: Settings, ...troubles: string[]): Promise<void> {
+  const found = async () => JSON.stringify(await diagnose(settings));
+  const all = new RegExp(troubles.map((trouble) => `(?=.*${trouble})`).join(''));
+  await expect.poll(found, { timeout: 40_000 }).toMatch(all);
+}
+
+/** Does `act` again and again until the test ends, whether it fails or not. */
+function repeat(act: (count: number) => Promise<unknown>): void {
+  const ended = new AbortController();
+  const loop = async (): Promise<void> => {
+    for (let i = 0; !ended.signal.aborted; i++) await Promise.allSettled([act(i), sleep(50)]);
+  };
+  onTestFinished(() => ended.abort());
+  void loop();
+}
+
+function put({ endpoints }: Pick<Settings, 'endpoints'>, key = KEY): Promise<unknown> {
+  return askAs('', endpoints[0] as string, (node) => node.put(key, KEY));
+}
+
+type Scene = [
+  name: string,
+  provoke: (nodes: Stage['nodes']) => unknown,
+  found: string[],
+  alerts: string[],
+];
+
+test.each<Scene>([
+  ['nothing', () => {}, [], []],
+  [
+    'a node that is down',
+    ([, , n3]) => n3.running.stop(),
+    ['n3 does not run', 'n1 owes n3'],
+    ['NodeDown'],
+  ],
+  [
+    'two nodes down',
+    ([, n2, n3]) => Promise.all([n2.running.stop(), n3.running.stop()]),
+    ['n2 does not run', 'n3 does not run'],
+    ['NodeDown', 'NoMajority', 'Errors'],
+  ],
+  [
+    'a one-way cut',
+    async ([, n2]) => {
+      n2.inject({ dropTo: ['n3'] });
+      // Doctor knows of an injected cut at once, but the metrics only when a node has noticed it.
+      const states = async () => (await n2.running.status()).peers.map(({ state }) => state);
+      await expect.poll(states, { timeout: 40_000 }).not.toEqual(['connected', 'connected']);
+    },
+    ['n3 hears nothing from n2'],
+    ['LinkDown'],
+  ],
+  ['a slow network', ([, , n3]) => n3.inject({ delayMs: 80 }), ['network-slow'], []],
+  [
+    'a wrong clock',
+    ([, , n3]) => n3.inject({ skewMs: 2_000 }),
+    ['n3 is 2 s ahead. It coordinates no'],
+    ['ClockOff', 'NotServing'],
+  ],
+  ['a full disk', ([, , n3]) => (n3.isFull = true), ['disk of n3 takes no writes'], ['NotServing']],
+  [
+    'a disk that hangs',
+    ([, , n3]) => (n3.isHung = true),
+    ['"disk-hangs","node":"n3","fails":true', '2 of 3 replicas'],
+    ['DiskHangs'],
+  ],
+  [
+    'slow disks',
+    ([, n2, n3]) => (n2.syncMs = n3.syncMs = 300),
+    ['A sync takes n3'],
+    ['Slow', 'DiskSlow'],
+  ],
+  [
+    'a rebuild that is stuck',
+    async ([, n2, n3]) => {
+      await Promise.all([n2.running.stop(), n3.running.stop()]);
+      n3.disk = memoryStoreOpener();
+      await n3.start();
+    },
+    ['n3 cannot serve before n2 runs'],
+    ['NodeDown', 'NotServing', 'Errors'],
+  ],
+  [
+    'a stranger at the address of a member',
+    async ([, , n3]) => {
+      await n3.running.stop();
+      n3.disk = memoryStoreOpener();
+      await n3.start({ cluster: 'other' });
+    },
+    ['wrong-address'],
+    ['NodeDown'],
+  ],
+])('doctor and the alerts report %s', async (_, provoke, found, alerts) => {
+  await using stage = await startStage();
+  const settings = settingsFor(stage.endpoints.slice(0, 1));
+  await put(stage);
+  await provoke(stage.nodes);
+  repeat((count) => put(stage, Buffer.from(`k${count}`)));
+  await doctorNames(settings, ...found);
+  const first = await reportNodes(settings);
+  await Promise.allSettled([put(stage)]);
+  const allowed = [...alerts, ...BY_TIMING].join('|');
+  const queries = [
+    ...alerts.map(firing),
+    `absent(ALERTS{alertname!~"Quorate(${allowed})"})`,
+    ...(found.length === 0 ? panelQueries() : []),
+  ];
+  expect(await emptyQueries(await lookAgain(settings, first), queries)).toBe('');
+});
+
+test('slow explains an untraced put by its commit, and promtool accepts the metrics', async () => {
+  await using stage = await startStage();
+  await using kv = await connect({ endpoints: stage.endpoints, timeoutMs: 30_000 });
+  stage.nodes[2].syncMs = 1_000;
+  await kv.put('k', 'v', { consistency: 'ALL' });
+  stage.nodes[2].syncMs = 0;
+  const { rows } = await readSlow(stage.settings, await reportNodes(stage.settings), { limit: 1 });
+  expect(rows).toMatchObject([{ waitedFor: ['n3'] }]);
+  // A put that waits so long is hedged, and its attempts may share the commit.
+  expect(rows[0]?.commit?.writes).toBeGreaterThan(0);
+  expect(rows[0]?.events.map(({ event }) => event)).toContain('disk.slow');
+  const text = metricsText(await stage.nodes[2].running.status());
+  expect(await promtool(['check', 'metrics'], text)).toBe('');
+});
+
+test('doctor names a hot key, and a client that overloads a node', async () => {
+  await using stage = await startStage();
+  const closing = new AbortController();
+  const options = { signal: closing.signal, consistency: 'ONE', timeoutMs: 60_000 } as const;
+  for (const node of stage.nodes) node.syncMs = 1_000;
+  for (let client = 0; client < 12; client++) {
+    const kv = await connect({ endpoints: stage.endpoints });
+    onTestFinished(() => kv.close());
+    repeat(() =>
+      Promise.allSettled(Array.from({ length: 1_000 }, () => kv.put('k', 'v', options))),
+    );
+  }
+  await doctorNames(stage.settings, 'requests are for k', 'has the most requests in flight')
+    .then(() => alertFires(stage.settings, 'Overloaded'))
+    .finally(() => closing.abort());
+  for (const node of stage.nodes) node.syncMs = 0;
+});
+
+test('doctor names a process that hangs, its pause afterwards, and a lack of file handles', async () => {
+  await using cluster = await ProcessCluster.start(3);
+  const settings = settingsFor(cluster.endpoints, 1_500);
+  const n3 = cluster.node('n3');
+  await n3.stop();
+  n3.launch('ulimit -n 300; exec "$@"');
+  await cluster.connected();
+  n3.signal('SIGSTOP');
+  await doctorNames(settings, 'n3 answers nobody');
+  n3.signal('SIGCONT');
+  await doctorNames(settings, 'n3 answered nothing for');
+  await cluster.connected();
+  for (let i = 0; i < 300; i++) {
+    const socket = dial(Number(n3.endpoint.split(':')[1]), '127.0.0.1').on('error', () => {});
+    onTestFinished(() => void socket.destroy());
+  }
+  await doctorNames(settings, 'n3 takes no new connections');
+});
+
+test('doctor and an alert report a heap that is nearly full', async () => {
+  await using cluster = await ProcessCluster.start(1);
+  const settings = settingsFor(cluster.endpoints);
+  await cluster.node('n1').stop();
+  const options = `--max-old-space-size=400 --max-semi-space-size=1 --import=${HARDSHIP}`;
+  cluster.node('n1').launch(`NODE_OPTIONS='${options}' exec "$@"`);
+  await cluster.connected();
+  cluster.node('n1').signal('SIGWINCH');
+  await doctorNames(settings, 'memory-low');
+  await alertFires(settings, 'Resources');
+});
+
+test('an hour later, doctor names a stalled upgrade, and replicas that were not repaired', async () => {
+  await using cluster = await ProcessCluster.start(2, [], kvctlOf(builtCheckout('4bc9043')));
+  const settings = settingsFor(cluster.endpoints);
+  cluster.node('n1').program = KVCTL;
+  for (const node of cluster.nodes) {
+    await node.stop();
+    node.launch(`NODE_OPTIONS=--import=${HARDSHIP} exec "$@"`);
+  }
+  await cluster.connected();
+  expect(JSON.stringify(await diagnose(settings))).not.toMatch(/mixed-releases|replicas-differ/);
+  for (const node of cluster.nodes) node.signal('SIGUSR2');
+  await doctorNames(settings, 'mixed-releases', 'n2 runs 0.1.0, which cannot tell');
+  await cluster.node('n2').stop();
+  cluster.node('n1').signal('SIGUSR2');
+  await doctorNames(settings, 'n1 and n2 have not been found equal');
+  await alertFires(settings, 'NotRepaired');
+});
+
+test('alerts report a certificate that ends, and a status in which the disk fills', async () => {
+  await using nodes = await SecureNodes.start(1, { replication: 1 });
+  const identity = new IdentitySource(await nodes.ca.identity('reader', 'cron', days(-90, 2)));
+  const settings = { ...settingsFor(nodes.endpoints), identity };
+  await alertFires(settings, 'CertificateEnds');
+  const look = await reportNodes(settings, () => sleep(1_000));
+  for (const [written, query] of [
+    [0, `absent(${firing('DiskFills')})`],
+    [1e7, firing('DiskFills')],
+  ] as const) {
+    for (const { before, report } of running(look)) {
+      Object.assign(before?.load?.resources ?? {}, { diskFreeBytes: 5e10 + written });
+      Object.assign(report.load?.resources ?? {}, { diskFreeBytes: 5e10, diskSizeBytes: 1e12 });
+    }
+    expect(await emptyQueries(look, [query], /disk_free/)).toBe('');
+  }
+});
+
+test('the probes of Kubernetes follow a node that joins and leaves', async () => {
+  await using cluster = await ProcessCluster.start(3);
+  const [port, own, ...ports] = await freePorts(5);
+  await Promise.all(cluster.nodes.map((node) => node.stop()));
+  cluster.nodes.forEach((node, at) => node.launch(`exec "$@" --metrics-port ${ports[at]}`));
+  const flags = `--cluster test --node n4 --listen 127.0.0.1:${port} --metrics-port ${own} --seeds ${cluster.endpoints[0]}`;
+  const n4 = new NodeProcess('n4', `127.0.0.1:${port}`, [
+    ...flags.split(' '),
+    '--data',
+    join(cluster.folder, 'n4'),
+  ]);
+  await using _ = { [Symbol.asyncDispose]: async () => void (await n4.stop('SIGKILL')) };
+  n4.launch();
+  for (const at of ports) await eventually('a member is ready', () => probe('readiness', at));
+  await eventually('n4 has started', () => probe('startup', own));
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
+  await kv.putMany(Array.from({ length: 500 }, (__, i) => [`k${i}`, 'v'] as const));
+  const seen = new Set<string>();
+  repeat(async () =>
+    seen.add(
+      (
+        await Promise.all([probe('liveness', own), ...ports.map((at) => probe('readiness', at))])
+      ).join(),
+    ),
+  );
+  const change = async (words: string) => {
+    const { code, stderr } = await kvctl(cluster.endpoints, `--timeout 30s cluster ${words}`);
+    expect(`${String(code)} ${stderr}`).toMatch(/^0 /);
+  };
+  expect(await probe('readiness', own)).toBe(false);
+  await change(`add n4=${n4.endpoint}/z4`);
+  await eventually('n4 is ready', () => probe('readiness', own));
+  expect([...seen]).toEqual(['true,true,true,true']);
+  await change('remove n4');
+  await eventually('n4 is not ready', async () => !(await probe('readiness', own)));
+  // The others gain partitions now, and are not ready while they fill them.
+  for (const at of ports) await eventually('a member is ready again', () => probe('readiness', at));
+  expect([...seen].filter((passed) => passed.startsWith('false'))).toEqual([]);
+});
+
+test('the probes of Kubernetes hold through a rolling restart and a rebuild', async () => {
+  await using cluster = await ProcessCluster.start(3);
+  const ports = await freePorts(3);
+  const launch = (at: number) => cluster.nodes[at]?.launch(`exec "$@" --metrics-port ${ports[at]}`);
+  const passes = (kind: string, at: number) => probe(kind, ports[at]);
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
+  for (const [at, node] of cluster.nodes.entries()) {
+    await node.stop();
+    await kv.put('last', node.id);
+    launch(at);
+    await eventually(`${node.id} is ready`, () => passes('readiness', at));
+  }
+  await Promise.all([cluster.node('n2').stop(), cluster.node('n3').stop()]);
+  rmSync(join(cluster.folder, 'n3'), { recursive: true });
+  launch(2);
+  await eventually('n3 has started', () => passes('startup', 2));
+  expect([await passes('liveness', 2), await passes('readiness', 2)]).toEqual([true, false]);
+  launch(1);
+  await eventually('n3 is rebuilt', () => passes('readiness', 2), 90_000);
+  await cluster.node('n1').stop();
+  expect(await kv.get('last')).toBe('n3');
+});

@@ -1,0 +1,76 @@
+// What V8 does to a node and to the SDK, as its own traces tell.
+
+import { execFile, spawn, type ChildProcess } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { promisify } from 'node:util';
+import { expect, onTestFinished, test } from 'vitest';
+import { eventually, freePorts } from '../../support/processes.js';
+
+/** A node that is started by `entry`. Only `kvctl.js` tunes V8. */
+async function serve(entry: 'kvctl.js' | 'command-line.js', v8Flags: readonly string[]) {
+  const folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+  const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
+  const script = fileURLToPath(new URL(`../../../cli/${entry}`, import.meta.url));
+  const settings = ['--node', 'n1', '--members', `n1=${endpoint}`, '--data', join(folder, 'n1')];
+  const child = spawn(process.execPath, [...v8Flags, script, 'serve', ...settings]);
+  onTestFinished(async () => {
+    await stop(child);
+    rmSync(folder, { recursive: true, force: true });
+  });
+  const node = { endpoint, output: '', stop: () => stop(child) };
+  for (const stream of [child.stdout, child.stderr]) {
+    stream.setEncoding('utf8').on('data', (text: string) => (node.output += text));
+  }
+  await eventually(`${entry} serves`, () => node.output.includes('serves cluster'));
+  return node;
+}
+
+async function stop(child: ChildProcess): Promise<void> {
+  if (child.kill()) await once(child, 'close');
+}
+
+/** Makes 100,000 gets and then as many puts in a process of their own, and returns its output. */
+async function getsThenPuts(endpoint: string, v8Flags: readonly string[]): Promise<string> {
+  const program = `
+    import { connect } from '${new URL('../../../src/index.js', import.meta.url).href}';
+    const kv = await connect({ endpoints: ['${endpoint}'], timeoutMs: 60_000 });
+    for (const call of [(key) => kv.get(key), (key) => kv.put(key, 'value')]) {
+      let made = 0;
+      const caller = async () => { while (made < 100_000) await call('key/' + made++); };
+      await Promise.all(Array.from({ length: 1_000 }, caller));
+    }
+    await kv.close();`;
+  const args = [...v8Flags, '--input-type=module', '--eval', program];
+  return (await promisify(execFile)(process.execPath, args, { maxBuffer: 2 ** 26 })).stdout;
+}
+
+test('the memory reducer, which drops compiled code, does not run in a node', async () => {
+  // The reducer would start after 100 ms, not 8 s.
+  const traced = ['--trace-gc', '--trace-gc-verbose', '--gc-memory-reducer-start-delay-ms=100'];
+  const node = await serve('kvctl.js', traced);
+  const untuned = await serve('command-line.js', traced);
+  await eventually('it runs in an untuned one', () => untuned.output.includes('Memory reducer'));
+  await eventually('the node collects otherwise', () => node.output.includes('Mark-Compact'));
+  expect(node.output).not.toContain('Memory reducer');
+});
+
+test('a node does not learn from a burst that its requests live long', async () => {
+  for (const entry of ['command-line.js', 'kvctl.js'] as const) {
+    const node = await serve(entry, ['--trace-pretenuring-statistics']);
+    await getsThenPuts(node.endpoint, []);
+    await node.stop();
+    expect(node.output.includes('pretenuring:'), entry).toBe(entry !== 'kvctl.js');
+  }
+});
+
+test('the SDK gets compiled when a program turns from gets to puts', async () => {
+  const { endpoint } = await serve('kvctl.js', []);
+  const trace = await getsThenPuts(endpoint, ['--trace-opt']);
+  expect(trace).toMatch(/completed optimizing .*ClientOperation/);
+  // A layout that changes while V8 compiles ends that one attempt.
+  expect(trace.match(/aborted optimizing .*ClientOperation/g)?.length ?? 0).toBeLessThan(5);
+});

@@ -1,0 +1,97 @@
+import { spawnSync } from 'node:child_process';
+import { rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { describe, expect, test } from 'vitest';
+import { eventually, KVCTL, ProcessCluster, type NodeProcess } from '../../support/processes.js';
+import { openTunnel } from '../../features/observability/tunnel.js';
+import { builtCheckout, kvctlOf } from '../../released/checkout.js';
+import { RELEASED, RELEASES, ROOT } from '../../released/releases.js';
+
+/** The exit code, and all that the program printed. */
+function run(...args: string[]): string {
+  const { status, stdout, stderr } = spawnSync(process.execPath, args, { encoding: 'utf8' });
+  return `${status}: ${stdout}${stderr}`;
+}
+
+async function install(node: NodeProcess, program: string): Promise<void> {
+  await node.stop();
+  node.program = program;
+  node.launch();
+}
+
+describe.each(RELEASES)('a cluster of release %s', (release) => {
+  const { commit } = RELEASED[release];
+
+  test.runIf(release < '0.4.0')(
+    'cannot forward calls, and through one tunnel the tools say so',
+    async () => {
+      await using cluster = await ProcessCluster.start(3, [], kvctlOf(builtCheckout(commit)));
+      using tunnel = await openTunnel(cluster.endpoints);
+      const { stdout, stderr } = await tunnel.kvctl('doctor');
+      expect(stdout).toContain('3 of 3 replicas serve');
+      expect(stdout).not.toMatch(/n[23]/);
+      expect(stderr).toMatch(/n2 was not examined: .* nodes before 0.4.0 cannot forward/);
+    },
+  );
+
+  test('is upgraded under load from clients of both releases, and no request fails', () => {
+    const chaos = join(ROOT, 'dist/test/system/chaos/main.js');
+    expect(run(chaos, '--upgrade', commit, '--rate', '1000', '--gap', '1000')).toMatch(/^0: /);
+  });
+});
+
+describe('a cluster of an earlier folder format', () => {
+  test('shuts out nodes of that release once it is finalized, and serves its clients', async () => {
+    const earlier = kvctlOf(builtCheckout(RELEASED['0.1.0'].commit));
+    await using cluster = await ProcessCluster.start(3, [], earlier);
+    const [n1, n2, n3] = [cluster.node('n1'), cluster.node('n2'), cluster.node('n3')];
+    const endpoints = ['--endpoints', n1.endpoint];
+    const kvctl = (...args: string[]) => run(KVCTL, 'cluster', ...args, ...endpoints);
+    expect(run(earlier, 'put', 'k', 'before', ...endpoints)).toMatch(/^0: /);
+    expect(kvctl('finalize')).toContain('Upgrade all nodes first');
+    for (const node of [n1, n2]) {
+      await install(node, KVCTL);
+      await cluster.connected();
+    }
+    expect(kvctl('status')).toContain('waits for the new release on n3');
+    expect(kvctl('finalize')).toContain('an earlier release still runs on n3');
+
+    await eventually('both know the identity of the cluster', () =>
+      [n1, n2].every(({ log }) => log.includes('the cluster has an identity')),
+    );
+    await n3.stop();
+    expect(kvctl('finalize', '--dead', 'n3')).toMatch(/^0: The upgrade is final/);
+    rmSync(join(cluster.folder, 'n3'), { recursive: true });
+    n3.launch();
+    await eventually('n3 is told what to do', () => n3.log.includes('upgrade n3'));
+    await install(n3, KVCTL);
+    await cluster.connected();
+
+    await install(n3, earlier);
+    expect(await n3.ended()).not.toBe(0);
+    expect(n3.log).toContain('the data folder has format 5');
+    await install(n3, KVCTL);
+    await cluster.connected();
+    expect(kvctl('status')).not.toContain('Upgrade:');
+    expect(run(earlier, 'get', 'k', '--consistency', 'ALL', ...endpoints)).toMatch(/^0: before/);
+  });
+});
+
+test('nodes of 0.3.0 and of today are healthy together, to the kvctl of either', async () => {
+  const earlier = kvctlOf(builtCheckout(RELEASED['0.3.0'].commit));
+  await using cluster = await ProcessCluster.start(3, [], earlier);
+  const endpoints = ['--endpoints', cluster.endpoints.join()];
+  await eventually('the new cluster has finalized itself', () =>
+    cluster.nodes.some(({ log }) => log.includes('the cluster is finalized')),
+  );
+  await install(cluster.node('n1'), KVCTL);
+  await cluster.connected();
+  for (const kvctl of [earlier, KVCTL]) {
+    const status = run(kvctl, 'cluster', 'status', ...endpoints);
+    expect(status).toMatch(/^0: /);
+    expect(status).toMatch(/^n2 .* 0\.3\.0/m);
+    expect(run(kvctl, 'cluster', 'finalize', ...endpoints)).toMatch(/^0: /);
+    expect(run(kvctl, 'verify', ...endpoints)).toMatch(/^0: /);
+    expect(run(kvctl, 'doctor', '--probe', ...endpoints)).toContain('3 of 3 replicas serve');
+  }
+});

@@ -1,0 +1,315 @@
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
+import { environmentName, loadConfig, type ConfigSources } from '../../../cli/serve/config.js';
+import { KvError } from '../../../src/core/errors.js';
+import { defaultMemoryBytes, planMemory } from '../../../src/core/memory-plan.js';
+import { memoryLimitBytes } from '../../../src/io/resources.js';
+import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
+import { TestCa } from '../../support/identities.js';
+import { SETTINGS } from '../../../src/node/settings.js';
+
+const MEMBERS = 'n1=127.0.0.1:7101/z1,n2=127.0.0.1:7102/z2';
+const COMPLETE = { node: 'n1', members: MEMBERS, data: 'data' };
+
+let folder: string;
+beforeAll(() => {
+  folder = mkdtempSync(join(tmpdir(), 'quorate-config-'));
+});
+afterAll(() => {
+  rmSync(folder, { recursive: true });
+});
+
+function load(sources: Partial<ConfigSources>) {
+  return loadConfig({ flags: {}, environment: {}, file: undefined, isTerminal: false, ...sources });
+}
+
+function refusal(sources: Partial<ConfigSources>): string {
+  try {
+    load(sources);
+  } catch (error) {
+    expect(error).toBeInstanceOf(KvError);
+    expect((error as KvError).code).toBe('INVALID_ARGUMENT');
+    return (error as KvError).message;
+  }
+  throw new Error('it was accepted');
+}
+
+function tomlFile(text: string | Uint8Array): string {
+  const path = join(folder, 'node.toml');
+  writeFileSync(path, text);
+  return path;
+}
+
+describe('the configuration of a node', () => {
+  test('accepts seeds as text or as a list, and names an invalid address', () => {
+    const seeds = ['10.0.0.1:7101', 'node-2:7101'];
+    expect(load({ flags: { ...COMPLETE, seeds: seeds.join(', ') } }).seeds).toEqual(seeds);
+    expect(
+      load({ flags: COMPLETE, file: tomlFile(`seeds = ["${seeds.join('","')}"]`) }).seeds,
+    ).toEqual(seeds);
+    const message = refusal({ flags: { ...COMPLETE, seeds: '10.0.0.1:7101,node-2' } });
+    expect(message).toBe('--seeds: "node-2" is not HOST:PORT with a port of 1 to 65535');
+  });
+
+  test.each([
+    ['256MB', 256e6],
+    ['256m', 256e6],
+    ['512Mi', 2 ** 29],
+    ['1GiB', 2 ** 30],
+    ['1.5 gb', 1.5e9],
+    ['300000000', 3e8],
+  ])('takes %s as a size of memory', (memory, bytes) => {
+    expect(load({ flags: { ...COMPLETE, memory } }).memory.totalBytes).toBe(bytes);
+  });
+
+  test.each(['512', '100MB', '65GiB', 'much', '-1GB', '1iB', '1e9'])(
+    'refuses %s as memory',
+    (memory) => {
+      expect(refusal({ flags: { ...COMPLETE, memory } })).toMatch(/^--memory: must be a size from/);
+    },
+  );
+
+  test('takes by default half of the memory that there is, within bounds', () => {
+    const defaults = [256, 1_024, 65_536].map((mib) => defaultMemoryBytes(mib * 2 ** 20) / 2 ** 20);
+    expect(defaults).toEqual([192, 512, 1_024]);
+  });
+
+  test('needs only the node id, the member list and a data folder', () => {
+    const members = [
+      { id: 'n1', address: '127.0.0.1:7101', zone: 'z1' },
+      { id: 'n2', address: '127.0.0.1:7102', zone: 'z2' },
+    ];
+    expect(load({ flags: COMPLETE })).toEqual({
+      cluster: 'quorate',
+      node: 'n1',
+      listen: { host: '127.0.0.1', port: 7101 },
+      members,
+      given: members,
+      explicit: { members },
+      seeds: [],
+      replication: 3,
+      data: 'data',
+      memory: planMemory(defaultMemoryBytes(memoryLimitBytes())),
+      maxDriftMs: 500,
+      maxValueBytes: 1_048_576,
+      tempo: DEFAULT_TEMPO,
+      graceMs: 10_000,
+      insecure: false,
+      trustFolder: false,
+      unsafeFaults: false,
+      logLevel: 'info',
+      logFormat: 'json',
+    });
+  });
+
+  test('a flag wins over the environment, the environment over the file', () => {
+    const file = tomlFile('replication = 1\nmax-drift-ms = 100\ncluster = "file"\n');
+    const config = load({
+      flags: { ...COMPLETE, replication: '5' },
+      environment: { QUORATE_REPLICATION: '4', QUORATE_MAX_DRIFT_MS: '200' },
+      file,
+    });
+    expect([config.replication, config.maxDriftMs, config.cluster]).toEqual([5, 200, 'file']);
+  });
+
+  test('every setting can come from every source', async () => {
+    const ca = await TestCa.create();
+    const identity = await ca.identity('node', 'n1');
+    const values: Record<string, string> = {
+      identity,
+      insecure: 'true',
+      cluster: 'c',
+      node: 'n1',
+      listen: '0.0.0.0:9',
+      members: MEMBERS,
+      seeds: '10.0.0.1:7101,10.0.0.2:7101',
+      replication: '2',
+      data: '/d',
+      memory: '300MB',
+      'max-drift-ms': '11',
+      'max-value-bytes': '12',
+      'anti-entropy-ms': '1000',
+      'grace-ms': '13',
+      'metrics-port': '9101',
+      'otlp-endpoint': 'http://127.0.0.1:27318',
+      'trust-folder': 'true',
+      'unsafe-faults': 'true',
+      'log-level': 'warn',
+      'log-format': 'pretty',
+    };
+    expect(Object.keys(values)).toEqual(SETTINGS.map(({ name }) => name));
+    const environment = Object.fromEntries(
+      Object.entries(values).map(([name, value]) => [environmentName(name), value]),
+    );
+    expect(Object.keys(environment)).toContain('QUORATE_MAX_DRIFT_MS');
+    const toml = Object.entries(values).map(
+      ([name, value]) => `${name} = ${JSON.stringify(value)}`,
+    );
+    const fromFlags = load({ flags: values });
+    expect(load({ environment })).toEqual(fromFlags);
+    expect(load({ file: tomlFile(toml.join('\n')) })).toEqual(fromFlags);
+    expect(fromFlags.unsafeFaults).toBe(true);
+  });
+
+  test('metrics are served on loopback unless a host is given', () => {
+    const [alone, withHost] = [9101, '[::]:9101'].map((given) =>
+      load({ flags: { ...COMPLETE, 'metrics-port': given } }),
+    );
+    expect(alone).toMatchObject({ metricsHost: '127.0.0.1', metricsPort: 9101 });
+    expect(withHost).toMatchObject({ metricsHost: '[::]', metricsPort: 9101 });
+    expect(refusal({ flags: { ...COMPLETE, 'metrics-port': 'host:0' } })).toContain('1 to 65535');
+  });
+
+  test('a file with an unknown key is refused, naming the key', () => {
+    const file = tomlFile('replicas = 3\n');
+    expect(refusal({ flags: COMPLETE, file })).toMatch(
+      /unknown key "replicas"; known are .*cluster,/,
+    );
+  });
+
+  test('a file that is not TOML is refused, naming the line', () => {
+    expect(refusal({ flags: COMPLETE, file: tomlFile('node = "n1"\n= 3\n') })).toMatch(/line 2/);
+  });
+
+  test('a file may have Windows line ends and UTF-16; other encodings are refused with the line', () => {
+    const text = '# für alle\r\nreplication = 5\r\ncluster = "file"\r\n';
+    for (const bytes of [Buffer.from(`\ufeff${text}`), Buffer.from(`\ufeff${text}`, 'utf16le')]) {
+      const file = tomlFile(bytes);
+      expect(load({ flags: COMPLETE, file })).toMatchObject({ replication: 5, cluster: 'file' });
+    }
+    const message = refusal({ flags: COMPLETE, file: tomlFile(Buffer.from(text, 'latin1')) });
+    expect(message).toMatch(/^config file .*: line 1 is not utf-8$/);
+  });
+
+  test('a file that is missing is refused, naming it', () => {
+    expect(refusal({ file: join(folder, 'none.toml') })).toMatch(/none\.toml/);
+  });
+
+  test.each([
+    ['--replication', { replication: '10' }, 'whole number from 1 to 9'],
+    ['--replication', { replication: '1.5' }, 'whole number from 1 to 9'],
+    ['--listen', { listen: '127.0.0.1:70000' }, 'port of 1 to 65535'],
+    ['--cluster', { cluster: 'a b' }, '1 to 64 characters'],
+    ['--anti-entropy-ms', { 'anti-entropy-ms': '99' }, 'whole number from 100 to 86400000'],
+    ['--members', { members: 'n1' }, 'is not ID=HOST:PORT'],
+    ['--members', { members: `${MEMBERS},n1=127.0.0.1:1` }, 'names a node id twice'],
+    ['--members', { members: `${MEMBERS},n9=127.0.0.1:7101` }, 'names an address twice'],
+    ['--max-value-bytes', { 'max-value-bytes': '9999999' }, '1 to 2097152'],
+    ['--log-level', { 'log-level': 'loud' }, 'debug, info, warn or error'],
+  ])('%s %j is refused with its bound', (origin, flags, bound) => {
+    const message = refusal({ flags: { ...COMPLETE, ...flags } });
+    expect(message).toContain(`${origin}: `);
+    expect(message).toContain(bound);
+  });
+
+  test('a node that is not in the member list is refused, and the error names the members', () => {
+    expect(refusal({ flags: { ...COMPLETE, node: 'n7' } })).toBe(
+      'node: "n7" is not in the member list (n1, n2)',
+    );
+  });
+
+  test('the error for a missing setting names the three ways to set it', () => {
+    expect(refusal({ flags: { node: 'n1', members: MEMBERS } })).toBe(
+      'data: missing; set --data, QUORATE_DATA, or data in the config file',
+    );
+  });
+});
+
+function storeIn(path: string): void {
+  mkdirSync(join(folder, path), { recursive: true });
+  writeFileSync(join(folder, path, 'CURRENT'), '');
+}
+
+describe('paths in the settings', () => {
+  let warnings: string[];
+  const flags = { node: 'n1', members: MEMBERS };
+
+  /** Sources with a config file in `etc`, for a node that is started in `work`. */
+  function started(toml: string, more: Partial<ConfigSources> = {}): Partial<ConfigSources> {
+    for (const name of ['etc', 'work', 'home']) {
+      rmSync(join(folder, name), { recursive: true, force: true });
+      mkdirSync(join(folder, name));
+    }
+    vi.spyOn(process, 'cwd').mockReturnValue(join(folder, 'work'));
+    vi.stubEnv('HOME', join(folder, 'home'));
+    onTestFinished(() => void vi.restoreAllMocks().unstubAllEnvs());
+    writeFileSync(join(folder, 'etc/node.toml'), toml);
+    warnings = [];
+    return {
+      flags,
+      file: join(folder, 'etc/node.toml'),
+      warn: (line) => warnings.push(line),
+      ...more,
+    };
+  }
+
+  test.each([
+    ['data', 'etc/data'],
+    ['../data', 'data'],
+    ['~/data', 'home/data'],
+    ['~', 'home'],
+  ])('data = "%s" is %s', (given, path) => {
+    expect(load(started(`data = "${given}"`)).data).toBe(join(folder, path));
+    expect(warnings).toEqual([]);
+  });
+
+  test('~ is expanded in the environment too, and a relative flag stays as it is', () => {
+    const environment = { QUORATE_DATA: '~/data' };
+    expect(load(started('', { environment })).data).toBe(join(folder, 'home/data'));
+    expect(load(started('', { flags: COMPLETE })).data).toBe('data');
+    expect(refusal(started('data = "~other/data"'))).toContain('only ~ and ~/');
+  });
+
+  test.each(['data', '~/data'])('a store at %s in the working folder is still found', (given) => {
+    const sources = started(`data = "${given}"`);
+    storeIn(`work/${given}`);
+    expect(load(sources).data).toBe(join(folder, 'work', given));
+    expect(warnings).toEqual([expect.stringContaining(join(folder, 'work', given))]);
+  });
+
+  test('with a store in both places, the node does not guess', () => {
+    const sources = started('data = "data"');
+    storeIn('work/data');
+    storeIn('etc/data');
+    expect(refusal(sources)).toMatch(/etc.data and .*work.data/);
+  });
+
+  test.each([
+    ['n1.pem', 'etc/n1.pem', 0],
+    ['n1.pem', 'work/n1.pem', 1],
+    ['n1', 'etc/n1', 0],
+    ['n1', 'home/.quorate/n1.pem', 0],
+  ])('identity = "%s" finds %s', async (given, path, warned) => {
+    const identity = await (await TestCa.create()).identity('node', 'n1');
+    const sources = started(`data = "data"\nidentity = "${given}"`);
+    mkdirSync(join(folder, 'home/.quorate'));
+    writeFileSync(join(folder, path), identity, { mode: 0o600 });
+    expect(load(sources).identity?.given).toBe(join(folder, path));
+    expect(warnings).toHaveLength(warned);
+  });
+
+  test.each(['data', 'identity'])('a URL is refused as %s, from every source', (setting) => {
+    const url = 'gs://bucket/x';
+    const rest = setting === 'data' ? '' : 'data = "data"';
+    expect(refusal(started(`${rest}\n${setting} = "${url}"`))).toContain('is a URL');
+    const environment = { [environmentName(setting)]: url };
+    expect(refusal(started(rest, { environment }))).toContain('is a URL');
+  });
+
+  test('overridden settings and unknown variables are named, but not their values', () => {
+    const environment = {
+      QUORATE_DATA: '/b',
+      QUORATE_REPLICATION: '3',
+      QUORATE_REPLICAS: '5',
+      QUORATE_TOKEN: 'set by kvctl lock',
+      QUORATE_SERVICE_HOST: 'set by Kubernetes',
+    };
+    load(started('data = "/a"\nreplication = 3', { environment }));
+    expect(warnings).toEqual([
+      expect.stringContaining('QUORATE_REPLICAS is no setting'),
+      `QUORATE_DATA overrides data in ${join(folder, 'etc/node.toml')}`,
+    ]);
+  });
+});

@@ -1,0 +1,56 @@
+import { expect, test } from 'vitest';
+import { deleteUnder } from '../../../cli/commands/del.js';
+import { KvError } from '../../../src/core/errors.js';
+
+type Cluster = Parameters<typeof deleteUnder>[0];
+
+const DONE = { ok: true, type: 'delete', written: {} };
+const failed = (outcome: 'none' | 'unknown') => ({
+  ok: false,
+  error: new KvError('NO_QUORUM', 'too few replicas', { outcome }),
+});
+
+/** Deletes 2,500 keys. `answer` gets the number of each delete. */
+function deleteWith(answer: (at: number) => unknown, signal = new AbortController().signal) {
+  let sent = 0;
+  const kv = {
+    async *scan() {
+      for (let at = 0; at < 2_500; at++) yield { key: Buffer.from(`k/${at}`) };
+    },
+    batch: async (operations: unknown[]) => operations.map(() => answer(sent++)),
+  };
+  return deleteUnder(kv as unknown as Cluster, Buffer.from('k/'), signal);
+}
+
+test('del --prefix ends its page after a signal, and says how many keys it has deleted', async () => {
+  const stop = new AbortController();
+  const answer = (at: number) => {
+    if (at === 1_200) stop.abort('SIGINT');
+    return DONE;
+  };
+  await expect(deleteWith(answer, stop.signal)).rejects.toMatchObject({
+    exitCode: 130,
+    message: 'SIGINT: 2,000 keys deleted',
+  });
+});
+
+test.each([
+  [
+    'one delete of many',
+    (at: number) => (at === 1_200 ? failed('none') : DONE),
+    '1,999 keys deleted, then: ',
+    'unknown',
+  ],
+  [
+    'all, and one may have landed',
+    (at: number) => failed(at === 7 ? 'unknown' : 'none'),
+    '0 keys deleted, then: ',
+    'unknown',
+  ],
+  ['all without effect', () => failed('none'), '', 'none'],
+])('del --prefix that fails at %s says what it may have done', async (_, answer, done, outcome) => {
+  await expect(deleteWith(answer)).rejects.toMatchObject({
+    message: `${done}too few replicas`,
+    outcome,
+  });
+});

@@ -1,0 +1,26 @@
+import { expect, test, vi } from 'vitest';
+import { gatherCopies } from '../../../cli/commands/explain.js';
+import type { Settings } from '../../../cli/settings.js';
+import { KvError } from '../../../src/core/errors.js';
+
+test('behind a frozen replica, the waits of explain add up to no more than its timeout', async () => {
+  let nowMs = 0;
+  using clock = vi.spyOn(performance, 'now');
+  clock.mockImplementation(() => nowMs);
+  const kept = (_: string, timeoutMs: number) => ({
+    describe: () => Promise.resolve({ nodeId: 'n1', members: [{ id: 'n2', address: 'n2:1' }] }),
+    status: () => Promise.resolve({ nodeId: 'n2', peers: [] }),
+    explain(_key: Uint8Array, waitMs = timeoutMs) {
+      nowMs += waitMs;
+      return Promise.resolve({ replicas: [{ node: 'n2', result: 'failed' }] });
+    },
+    explainLocal() {
+      nowMs += timeoutMs;
+      return Promise.reject(new KvError('TIMED_OUT', 'frozen'));
+    },
+  });
+  const settings = { endpoints: ['n1:1'], timeoutMs: 40, statusTimeoutMs: 40, kept };
+  const { states } = await gatherCopies(Buffer.from('k'), settings as unknown as Settings);
+  expect(states).toMatchObject([{ node: 'n2', reason: 'frozen' }]);
+  expect(nowMs).toBe(40);
+});

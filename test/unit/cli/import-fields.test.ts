@@ -1,0 +1,148 @@
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { describe, expect, onTestFinished, test } from 'vitest';
+import { entryOf, type ImportPlan } from '../../../cli/import/import-entry.js';
+import { rejectionLines } from '../../../cli/import/import-progress.js';
+import { checkExpiryFields } from '../../../cli/import/import-run.js';
+import type { SourceOptions } from '../../../cli/import/import-source.js';
+import { parseKeyTemplate } from '../../../cli/import/key-template.js';
+import { expiryFieldArgument, expiryIn } from '../../../cli/import/record-expiry.js';
+import { UnusedFields } from '../../../cli/import/unused-fields.js';
+import { openInput } from '../../../cli/input.js';
+import { readInput } from './read-input.js';
+
+const [ttl, expires] = [expiryFieldArgument('ttl'), expiryFieldArgument('expires')];
+const ENTRIES: ImportPlan = { key: undefined, valueField: undefined, ttlMs: undefined };
+const WHOLE: ImportPlan = { ...ENTRIES, key: parseKeyTemplate('u/{id}') };
+const EXPIRED = { expiresAtMs: 1 };
+
+function warnings(plan: ImportPlan, ...records: unknown[]): string[] {
+  const unused = new UnusedFields(plan);
+  return [...records.flatMap((record) => unused.see(record)), ...unused.end()];
+}
+
+describe('the expiry in a field', () => {
+  test.each([
+    [ttl('f:s'), 30, { ttlMs: 30_000 }],
+    [ttl('f:h'), '1.5', { ttlMs: 5_400_000 }],
+    [ttl('f'), '30s', { ttlMs: 30_000 }],
+    [ttl('f:s'), -1, undefined],
+    [ttl('f:ms'), '-1', undefined],
+    [ttl('f:s'), '', undefined],
+    [ttl('f:s'), 0, expect.stringContaining('never or already')],
+    [ttl('f:s'), -2, EXPIRED],
+    [ttl('f:s'), 1_800_000_000, expect.stringContaining('more than ten years')],
+    [ttl('f:s'), '3,600', expect.stringContaining('neither a plain number')],
+    [ttl('f:s'), true, expect.stringContaining('neither a plain number')],
+    [expires('f:s'), 1_800_000_000.25, { expiresAtMs: 1_800_000_000_250 }],
+    [expires('f'), '2027-01-15T08:00Z', { expiresAtMs: 1.8e12 }],
+    [expires('f:s'), null, undefined],
+    [expires('f:s'), 0, expect.stringContaining('never or already')],
+    [expires('f:ms'), 1_800_000_000, expect.stringContaining('a time in 1970')],
+    [expires('f:s'), 1.8e12, expect.stringMatching(/^has in "f" .* --expires-field f:ms/)],
+    [expires('f'), 1.8e12, expect.stringContaining('--expires-field f:ms')],
+  ])('%j reads %j as %j', (field, value, expiry: unknown) => {
+    expect(expiryIn({ f: value }, field)).toEqual(expiry);
+  });
+
+  test('is that of the first option whose field the record has, and else --ttl', () => {
+    const plan = { ...WHOLE, ttlMs: 7, expiryFields: [ttl('in.t:s'), expires('at:s')] };
+    const records = [{ in: { t: 1 }, at: 2e9 }, { in: { t: -1 }, at: 2e9 }, {}];
+    expect(
+      records.map((one) =>
+        entryOf(plan, { line: 1, endByte: 0, value: { id: 1, ...one }, json: '' }),
+      ),
+    ).toMatchObject(
+      [{ ttlMs: 1_000 }, { expiresAtMs: 2e12 }, { ttlMs: 7 }].map((expiry) => ({ expiry })),
+    );
+  });
+
+  test.each(['', ':s', 'ttl:', 'ttl:seconds'])('cannot be named as "%s"', (text) => {
+    expect(() => ttl(text)).toThrow('FIELD:UNIT');
+  });
+});
+
+describe('a field that is not used', () => {
+  test.each([
+    ['expiration', 1_800_000_000, '--expires-field expiration:s'],
+    ['expiration_ttl', 600, '--ttl-field expiration_ttl:s'],
+    ['ttl', -1, '--ttl-field ttl:s'],
+    ['ttl', 1_800_000_000, '--expires-field ttl:s'],
+    ['pttl', 600, '--ttl-field pttl:ms'],
+    ['ttlMs', 2_592_000_000, '--ttl-field ttlMs:ms'],
+    ['expiresAtMs', 1.8e12, '--expires-field expiresAtMs:ms'],
+    ['Valid Until', '2027-01-15T08:00Z', "--expires-field 'Valid Until'"],
+  ])('and is called %s, with %j, is named once with %s', (name, value, option) => {
+    const record = { id: 1, [name]: value };
+    expect(warnings(WHOLE, { id: 0 }, record, record)).toEqual([expect.stringContaining(option)]);
+  });
+
+  test('is named if it is not stored, also inside a field of which a part is', () => {
+    const record = { id: 1, a: { b: 1, c: 2 }, d: [], empty: null };
+    expect(warnings({ ...WHOLE, valueField: ['a', 'b'] }, record, record)).toEqual([
+      'the fields "a.c", "d" are not stored. To store whole records, leave out --value',
+    ]);
+    expect(warnings(ENTRIES, { key: 'k', value: 'v', version: 3 })).toEqual([
+      expect.stringContaining('"version" is not stored'),
+    ]);
+  });
+
+  test('may be a "base64" that is no mark, or a "version" of any shape', () => {
+    const marked = [true, 'false', 0].map((base64) => ({ key: 'k', value: 'aGk=', base64 }));
+    expect(warnings(ENTRIES, ...marked)).toEqual([]);
+    expect(warnings(ENTRIES, ...marked, { base64: 'aGk=', version: { toString: 1 } })).toEqual([
+      expect.stringContaining('"base64", "version" are not stored'),
+    ]);
+  });
+
+  test('is not one of a record that is stored whole, or a column under another spelling', async () => {
+    expect(warnings(WHOLE, { id: 1, bottles: 2, title: 'x', expired: false })).toEqual([]);
+    const { records } = await readInput('Key,Value,TTL\na,b,5\n');
+    const values = records.map((record) => 'value' in record && record.value);
+    expect(warnings(ENTRIES, ...values)).toEqual([expect.stringContaining('--ttl-field TTL:s')]);
+  });
+
+  test('is not named beyond the first hundred', () => {
+    const records = Array.from({ length: 500 }, (_, at) => ({ [`f${at}`]: 1 }));
+    expect(warnings(ENTRIES, ...records).slice(100)).toEqual([expect.stringMatching(/^more/)]);
+  });
+});
+
+describe('an option whose field no record has', () => {
+  const MISSING = '--ttl-field tll:s: no record has that field';
+  const misspelt = { ...WHOLE, expiryFields: [ttl('tll:s')] };
+
+  test('fails the import', () => {
+    expect(() => warnings(misspelt, { id: 1 })).toThrow(MISSING);
+  });
+
+  test('is a warning if the other option finds its field, and no expiry is left unused', () => {
+    const both = { ...WHOLE, expiryFields: [ttl('tll:s'), expires('at:s')] };
+    expect(warnings(both, { id: 1, at: 2e9 })).toEqual([MISSING]);
+    expect(() => warnings(both, { id: 1, at: 2e9 }, { id: 2, ttl: 5 })).toThrow(MISSING);
+  });
+
+  test('is found in a file before the import, but not if the last record has the field', async () => {
+    const folder = mkdtempSync(join(tmpdir(), 'quorate-'));
+    onTestFinished(() => rmSync(folder, { recursive: true }));
+    const check = async (text: string): Promise<void> => {
+      const path = join(folder, 'in.jsonl');
+      writeFileSync(path, text);
+      const input = openInput(path, '');
+      const source = { fields: [] as readonly string[] } as SourceOptions;
+      await checkExpiryFields(input, misspelt, source).finally(() => input.chunks.destroy());
+    };
+    const many = `{"id":1,"text":"${'x'.repeat(1_000)}"}\n`.repeat(600);
+    await expect(check(many)).rejects.toThrow(MISSING);
+    await expect(check(`${many}{"id":2,"tll":5}`)).resolves.toBeUndefined();
+    await expect(check('')).resolves.toBeUndefined();
+  });
+});
+
+test('a rejected record is named by its number too if records share a line', () => {
+  expect(rejectionLines([{ index: 4, line: 5, reason: 'bad' }])).toEqual(['rejected: line 5: bad']);
+  expect(rejectionLines([{ index: 4, line: 1, reason: 'bad' }])).toEqual([
+    'rejected: line 1, record 5: bad',
+  ]);
+});

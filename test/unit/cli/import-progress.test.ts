@@ -1,0 +1,109 @@
+import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { DuplicateKeys, ImportProgress } from '../../../cli/import/import-progress.js';
+
+function begin(dedupTable: ImportProgress, ...indexes: number[]): void {
+  for (const index of indexes) {
+    dedupTable.begin(index, { line: index + 1, endByte: (index + 1) * 10, text: `text ${index}` });
+  }
+}
+
+describe('the progress of an import', () => {
+  let folder: string;
+
+  beforeEach(() => {
+    folder = mkdtempSync(join(tmpdir(), 'quorate-'));
+  });
+
+  afterEach(() => rmSync(folder, { recursive: true }));
+
+  const open = () =>
+    new ImportProgress({
+      input: { path: 'x', bytes: 9, modifiedMs: 1 },
+      plan: 'p',
+      resumeFile: join(folder, 'resume'),
+      rejectsFile: join(folder, 'rejects'),
+      isRestart: false,
+    });
+
+  test('continues at the first unfinished record, and keeps earlier rejections', () => {
+    const first = open();
+    begin(first, 0, 1, 2, 3);
+    first.recordStored(0);
+    first.recordStored(3);
+    first.recordRejected(1, 'bad');
+    first.save();
+    first.close();
+
+    const second = open();
+    expect([second.resumedAfter, second.byte, second.rejected]).toEqual([2, 20, 1]);
+    begin(second, 2, 3);
+    second.recordRejected(2, 'worse');
+    second.recordStored(3);
+    second.finish();
+    second.close();
+
+    expect(second.records).toBe(4);
+    expect([second.stored, second.rejected]).toEqual([1, 2]);
+    expect(existsSync(join(folder, 'resume'))).toBe(false);
+    expect(readFileSync(join(folder, 'rejects'), 'utf8')).toBe(
+      '{"line":2,"reason":"bad","text":"text 1"}\n{"line":3,"reason":"worse","text":"text 2"}\n',
+    );
+  });
+
+  test('counts a record only once if two runs reject it', () => {
+    const first = open();
+    begin(first, 0, 1, 2);
+    first.recordStored(0);
+    first.recordRejected(2, 'bad');
+    expect(first.rejected).toBe(1);
+    first.save();
+    expect(first.isSaved).toBe(true);
+    first.close();
+
+    const second = open();
+    expect([second.resumedAfter, second.rejected]).toEqual([1, 0]);
+    begin(second, 1, 2);
+    second.recordStored(1);
+    second.recordRejected(2, 'bad');
+    expect(second.rejected).toBe(1);
+    second.close();
+  });
+
+  test('is not saved before the first record is done', () => {
+    const dedupTable = open();
+    begin(dedupTable, 0, 1);
+    dedupTable.recordStored(1);
+    dedupTable.save();
+    dedupTable.close();
+    expect(existsSync(join(folder, 'resume'))).toBe(false);
+  });
+});
+
+describe('duplicate keys', () => {
+  test('are counted, and the first ones are named', () => {
+    const keys = new DuplicateKeys();
+    ['a', 'b', 'a', 'a', 'c', 'b'].forEach((key, at) => keys.see(Buffer.from(key), at + 1));
+    expect(keys.count).toBe(3);
+    expect(keys.first).toEqual([
+      { line: 3, key: 'a' },
+      { line: 4, key: 'a' },
+      { line: 6, key: 'b' },
+    ]);
+    expect(keys.isFull).toBe(false);
+  });
+
+  test('may be undercounted if there are too many keys to remember', () => {
+    const keys = new DuplicateKeys(2);
+    for (const key of ['a', 'b', 'c', 'c', 'a']) keys.see(Buffer.from(key), 1);
+    expect([keys.count, keys.isFull]).toEqual([1, true]);
+  });
+
+  test('are not reported among fifty thousand different keys', () => {
+    const keys = new DuplicateKeys();
+    for (let i = 0; i < 50_000; i++) keys.see(Buffer.from(`user${i}`), i);
+    expect(keys.count).toBe(0);
+  });
+});

@@ -1,0 +1,69 @@
+import fc from 'fast-check';
+import { describe, expect, test } from 'vitest';
+import { parseKeyTemplate, renderKey } from '../../../cli/import/key-template.js';
+
+function keyOf(template: string, record: unknown): string {
+  const rendered = renderKey(parseKeyTemplate(template), record, JSON.stringify(record));
+  return rendered.ok ? rendered.key : `rejected: ${rendered.reason}`;
+}
+
+describe('a key template', () => {
+  const city = { name: 'Vila', lat: '42.5', lng: '1.5', country: 'AD', area: { code: 7 } };
+
+  test('replaces names by fields', () => {
+    expect(keyOf('city/{country}/{name}/{lat},{lng}', city)).toBe('city/AD/Vila/42.5,1.5');
+  });
+
+  test('finds nested fields by dots, unless a field has the whole name', () => {
+    expect(keyOf('{area.code}', city)).toBe('7');
+    expect(keyOf('{area.code}', { ...city, 'area.code': 'whole' })).toBe('whole');
+  });
+
+  test('turns doubled braces into single ones', () => {
+    expect(keyOf('{{{name}}}', city)).toBe('{Vila}');
+  });
+
+  test('rejects a record if a field is missing, null, an object or an array, and names the field', () => {
+    expect(keyOf('{nmae}', city)).toBe('rejected: has no field "nmae"');
+    expect(keyOf('{area.x}', city)).toBe('rejected: has no field "area.x"');
+    expect(keyOf('{area}', city)).toBe('rejected: field "area" is an object, not part of a key');
+    expect(keyOf('{a}', { a: null })).toBe('rejected: field "a" is null, not part of a key');
+    expect(keyOf('{a}', 'text')).toBe('rejected: has no field "a"');
+    expect(keyOf('{toString}', {})).toBe('rejected: has no field "toString"');
+  });
+
+  test('warns once of a field that is empty', () => {
+    const warnings: string[] = [];
+    const template = parseKeyTemplate('{a}/{b}', (line) => warnings.push(line));
+    for (const a of ['x', 'y'])
+      expect(renderKey(template, { a, b: '' }, '')).toEqual({ ok: true, key: `${a}/` });
+    expect(warnings).toEqual([expect.stringMatching(/field "b" is empty.*"x\/"/)]);
+  });
+
+  test('keeps all digits of a number, and gives equal numbers the same text', () => {
+    const template = parseKeyTemplate('{id}');
+    for (const [number, text] of [
+      ['12345678901234567890', '12345678901234567890'],
+      ['0.12345678901234567891', '0.12345678901234567891'],
+      ['1.50', '1.5'],
+      ['true', 'true'],
+    ]) {
+      const json = `{"id":${number},"x":[{"id":1}]}`;
+      expect(renderKey(template, JSON.parse(json), json)).toEqual({ ok: true, key: text });
+    }
+  });
+
+  test.each(['{', 'a}', '{}', '{a', 'no fields', ''])('refuses %j', (text) => {
+    expect(() => parseKeyTemplate(text)).toThrow(/^--key/);
+  });
+
+  test('can produce any text by doubling its braces', () => {
+    fc.assert(
+      fc.property(fc.string(), (text) => {
+        const escaped = text.replaceAll('{', '{{').replaceAll('}', '}}');
+        expect(keyOf(`{f}/${escaped}`, { f: 'x' })).toBe(`x/${text}`);
+      }),
+      { seed: 1, numRuns: 300 },
+    );
+  });
+});

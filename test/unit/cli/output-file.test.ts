@@ -1,0 +1,96 @@
+import { execFileSync } from 'node:child_process';
+import {
+  chmodSync,
+  closeSync,
+  constants,
+  lstatSync,
+  mkdtempSync,
+  openSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { OutputFile } from '../../../cli/output/output-file.js';
+
+let folder: string;
+beforeEach(() => (folder = mkdtempSync(join(tmpdir(), 'quorate-output-'))));
+afterEach(() => rmSync(folder, { recursive: true, force: true }));
+
+/**
+ * The mode of a written file. `before` is the mode of the file that it replaces, if there is one.
+ */
+async function modeAfter(before: number | undefined): Promise<number> {
+  const path = join(folder, `out-${before}`);
+  if (before !== undefined) {
+    writeFileSync(path, 'old');
+    chmodSync(path, before);
+  }
+  await (await OutputFile.open(path)).commit();
+  return statSync(path).mode & 0o777;
+}
+
+describe('an output file', () => {
+  test('appears once it is committed, and not before', async () => {
+    const path = join(folder, 'out');
+    writeFileSync(path, 'old');
+    const file = await OutputFile.open(path);
+    await file.write('new');
+    expect(readFileSync(path, 'utf8')).toBe('old');
+    await file.commit();
+    expect(readFileSync(path, 'utf8')).toBe('new');
+    expect(readdirSync(folder)).toEqual(['out']);
+  });
+
+  test('leaves the old file unchanged if it is abandoned', async () => {
+    const path = join(folder, 'out');
+    writeFileSync(path, 'old');
+    const file = await OutputFile.open(path);
+    await file.write('new');
+    await file.abandon();
+    expect(readFileSync(path, 'utf8')).toBe('old');
+    expect(readdirSync(folder)).toEqual(['out']);
+  });
+
+  test.skipIf(process.platform === 'win32')(
+    'is readable only by its owner, or has the mode of the file that it replaces',
+    async () => {
+      expect(await modeAfter(undefined)).toBe(0o600);
+      for (const mode of [0o600, 0o640, 0o666]) expect(await modeAfter(mode)).toBe(mode);
+    },
+  );
+
+  test('at a symbolic link replaces the target, and not the link', async () => {
+    writeFileSync(join(folder, 'real'), 'old');
+    symlinkSync('real', join(folder, 'link'));
+    const file = await OutputFile.open(join(folder, 'link'));
+    await file.write('new');
+    await file.commit();
+    expect(lstatSync(join(folder, 'link')).isSymbolicLink()).toBe(true);
+    expect(readFileSync(join(folder, 'real'), 'utf8')).toBe('new');
+  });
+
+  test.skipIf(process.platform === 'win32')(
+    'does not replace pipes and devices, but writes to them',
+    async () => {
+      const path = join(folder, 'pipe');
+      execFileSync('sh', ['-c', 'mkfifo "$0"', path]);
+      const reader = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK);
+      const file = await OutputFile.open(path);
+      await file.write('new');
+      await file.commit();
+      expect(lstatSync(path).isFIFO()).toBe(true);
+      expect(readFileSync(reader, 'utf8')).toBe('new');
+      closeSync(reader);
+    },
+  );
+
+  test('is refused if a folder has its name', async () => {
+    await expect(OutputFile.open(folder)).rejects.toThrow('is a directory');
+  });
+});

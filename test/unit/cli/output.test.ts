@@ -1,0 +1,27 @@
+import { describe, expect, test } from 'vitest';
+import { renderTable } from '../../../cli/output/output.js';
+
+describe('a table', () => {
+  test('aligns columns, numbers to the right, without trailing spaces', () => {
+    const table = renderTable<{ name: string; size: number }>(
+      [
+        { title: 'NAME', cell: ({ name }) => name },
+        { title: 'SIZE', align: 'right', cell: ({ size }) => String(size) },
+        { title: 'NOTE', cell: () => '' },
+      ],
+      [
+        { name: 'Zu\u0308rich', size: 5 },
+        { name: 'a', size: 12_345 },
+      ],
+    );
+    expect(table.normalize('NFC')).toBe(
+      ['NAME     SIZE  NOTE', 'Zürich      5', 'a       12345', ''].join('\n'),
+    );
+  });
+
+  test('escapes control characters', () => {
+    expect(renderTable([{ title: 'A', cell: (text: string) => text }], ['\u001b[31m\n'])).toBe(
+      'A\n\\u001b[31m\\n\n',
+    );
+  });
+});

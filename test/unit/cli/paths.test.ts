@@ -1,0 +1,59 @@
+import { beforeAll, expect, test } from 'vitest';
+import { createProgram } from '../../../cli/program.js';
+import { clusterProgram } from '../../../cluster/commands.js';
+import { freePorts } from '../../support/processes.js';
+
+const URL = 's3://key:secret@bucket/x';
+let port: string;
+
+beforeAll(async () => {
+  port = String((await freePorts(1))[0]);
+});
+
+function kvctl(line: string): Promise<unknown> {
+  const words = `--endpoints 127.0.0.1:PORT --timeout 100ms ${line}`.split(' ');
+  const args = words.map((word) => word.replace('URL', URL).replace('PORT', port));
+  return createProgram().parseAsync(args, { from: 'user' });
+}
+
+test.each([
+  ['backup URL', 'kvctl backup - | '],
+  ['backup URL --check-latest 1h', 'kvctl backup - | '],
+  ['restore URL', ' | kvctl restore -'],
+  ['export URL', 'kvctl export - | '],
+  ['import URL', ' | kvctl import -'],
+  ['batch URL', ' | kvctl batch -'],
+  ['transact URL', ' | kvctl transact -'],
+  ['role load URL', ' | kvctl role load -'],
+  ['put key --file URL', ' | kvctl put KEY -'],
+  ['import --rejects URL', 'on this machine'],
+  ['import --resume-file URL', 'on this machine'],
+  ['watch --resume URL', 'on this machine'],
+  ['cert init prod --members n1=127.0.0.1:PORT --in URL', 'on this machine'],
+  ['cert show URL', 'on this machine'],
+  ['get key --identity URL', 'on this machine'],
+  ['serve --config URL', 'on this machine'],
+  ['dev --port PORT --data URL', 'on this machine'],
+])('kvctl %s is refused, without repeating the URL', async (line, advice) => {
+  await expect(kvctl(line)).rejects.toMatchObject({
+    message: expect.stringMatching(/^[\w-]+: s3:\/\/\.\.\. is a URL, not a path$/) as string,
+    advice: expect.stringContaining(advice) as string,
+  });
+});
+
+test('the local cluster refuses a URL as its folder', async () => {
+  const parsed = clusterProgram().parseAsync(['status', '--state-dir', URL], { from: 'user' });
+  await expect(parsed).rejects.toThrow('is a URL');
+});
+
+test.each(['s3:/bucket/x', 'ada@host:/backups'])('%s is no local folder either', async (path) => {
+  await expect(kvctl(`restore ${path} --list`)).rejects.toThrow('is a URL');
+});
+
+test.each(['./s3:/bucket', 'C:/backups', 'at-10:30/x'])('%s is a path', async (path) => {
+  await expect(kvctl(`restore ${path} --list`)).rejects.not.toThrow('is a URL');
+});
+
+test('keys and values may be URLs', async () => {
+  await expect(kvctl('put URL URL')).rejects.toMatchObject({ retryable: true });
+});

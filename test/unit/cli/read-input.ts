@@ -1,0 +1,73 @@
+import { Readable } from 'node:stream';
+import { entryOf, neededFields, type ImportPlan } from '../../../cli/import/import-entry.js';
+import { openRecords, type SourceOptions } from '../../../cli/import/import-source.js';
+import { parseKeyTemplate } from '../../../cli/import/key-template.js';
+import type { InputRecord } from '../../../cli/import/record-assembler.js';
+
+export interface ReadOptions extends Partial<Omit<SourceOptions, 'fields'>> {
+  /** Name of the file. */
+  readonly name?: string;
+  readonly key?: string;
+  readonly value?: string;
+  /** Size of the chunks in which the input arrives. */
+  readonly chunkBytes?: number;
+}
+
+function planOf({ key, value }: ReadOptions): ImportPlan {
+  return {
+    key: key === undefined ? undefined : parseKeyTemplate(key),
+    valueField: value?.split('.'),
+    ttlMs: undefined,
+  };
+}
+
+/** Reads records from standard input. Also returns the notes for people. */
+export async function readInput(
+  content: string | Uint8Array,
+  options: ReadOptions = {},
+): Promise<{ readonly records: readonly InputRecord[]; readonly notes: readonly string[] }> {
+  const { name = '-', chunkBytes = 7 } = options;
+  const bytes = Buffer.from(content as string);
+  const pieces = Array.from({ length: Math.ceil(bytes.length / chunkBytes) }, (_, at) =>
+    bytes.subarray(at * chunkBytes, (at + 1) * chunkBytes),
+  );
+  const source = {
+    format: undefined,
+    encoding: undefined,
+    separator: undefined,
+    from: undefined,
+    ...options,
+    fields: neededFields(planOf(options)),
+  };
+  const notes: string[] = [];
+  const input = { path: name, stats: undefined, chunks: Readable.from(pieces) };
+  const { batches } = await openRecords(input, source, (text) => notes.push(text));
+  const records: InputRecord[] = [];
+  for await (const batch of batches) records.push(...batch);
+  return { records, notes };
+}
+
+/** `line: JSON`, or `line: problem`, of each record. */
+export async function told(
+  content: string | Uint8Array,
+  options?: ReadOptions,
+): Promise<readonly string[]> {
+  const { records } = await readInput(content, options);
+  return records.map((record) =>
+    'json' in record ? `${record.line}: ${record.json}` : `${record.line}: ${record.problem}`,
+  );
+}
+
+/** `key = value` of each record as it would be stored, or why it is rejected. */
+export async function stored(
+  content: string | Uint8Array,
+  options: ReadOptions = {},
+): Promise<readonly string[]> {
+  const { records } = await readInput(content, options);
+  return records.map((record) => {
+    const entry = entryOf(planOf(options), record);
+    return entry.ok
+      ? `${Buffer.from(entry.key).toString()} = ${Buffer.from(entry.value).toString()}`
+      : `rejected: ${entry.reason}`;
+  });
+}

@@ -1,0 +1,88 @@
+import { describe, expect, test } from 'vitest';
+import { decodeFile, encodingName } from '../../../cli/import/text-encoding.js';
+import { readInput, stored, told } from './read-input.js';
+
+const key = 'u/{id}';
+const CSV = 'id,name\n1,Zürich\n2,Ōsaka 大阪\n';
+const JSONL = '{"id":1,"name":"Zürich"}\n{"id":2,"name":"Ōsaka 大阪"}\n';
+
+function utf16(text: string, order: 'LE' | 'BE', mark: string): Buffer {
+  const bytes = Buffer.from(mark + text, 'utf16le');
+  return order === 'LE' ? bytes : bytes.swap16();
+}
+
+describe('a file in UTF-16', () => {
+  test.each([
+    ['LE', '\ufeff'],
+    ['LE', ''],
+    ['BE', '\ufeff'],
+    ['BE', ''],
+  ] as const)('%s, beginning with %j, is read like one in UTF-8', async (order, mark) => {
+    for (const [text, name] of [
+      [CSV, 'x.csv'],
+      [JSONL, '-'],
+      [`[${JSONL.replace('}\n{', '},\n{')}]`, '-'],
+    ] as const) {
+      const clean = await told(text, { key, name });
+      expect(clean).toHaveLength(2);
+      for (const chunkBytes of [3, 1_000]) {
+        expect(await told(utf16(text, order, mark), { key, name, chunkBytes })).toEqual(clean);
+      }
+    }
+  });
+
+  test('that ends inside a character is refused', async () => {
+    const cut = utf16(CSV, 'LE', '\ufeff').subarray(0, -1);
+    await expect(readInput(cut, { key })).rejects.toThrow('not utf-16le, from about line 3 on');
+  });
+});
+
+describe('a file in Windows-1252', () => {
+  const bytes = Buffer.from('id,name\n1,Z\u00fcrich\n2,5 \u0080 \u0096 \u0093x\u0094\n', 'latin1');
+
+  test('is refused, and the error names the line and the option', async () => {
+    await expect(readInput(bytes, { key })).rejects.toThrow(
+      /^line 2 is not UTF-8; if it is Windows-1252, give --encoding windows-1252$/,
+    );
+  });
+
+  test('is read with --encoding, including the euro sign and quotation marks', async () => {
+    const encoding = encodingName('CP1252');
+    expect(encoding).toBe('windows-1252');
+    expect(await stored(bytes, { key, value: 'name', encoding })).toEqual([
+      'u/1 = Zürich',
+      'u/2 = 5 € – “x”',
+    ]);
+  });
+
+  test('loses only the lines that are not UTF-8, with --encoding utf-8', async () => {
+    const records = await told(Buffer.concat([bytes, Buffer.from('3,ü\n')]), {
+      key,
+      encoding: 'utf-8',
+    });
+    expect(records.map((record) => record.slice(0, 15))).toEqual([
+      '2: is not UTF-8',
+      '3: is not UTF-8',
+      '4: {"id":"3","n',
+    ]);
+  });
+});
+
+test('all encodings of TextDecoder work', async () => {
+  const bytes = Buffer.concat([Buffer.from('id,name\n1,'), Buffer.from([0x93, 0x8c, 0x8b, 0x9e])]);
+  const options = { key, value: 'name', encoding: encodingName('shift_jis'), chunkBytes: 11 };
+  expect(await stored(bytes, options)).toEqual(['u/1 = 東京']);
+  expect(encodingName('nope')).toBeUndefined();
+});
+
+test('decodeFile reads UTF-8 and UTF-16, and otherwise names the wrong line', () => {
+  for (const bytes of [
+    Buffer.from(CSV),
+    Buffer.from(`\ufeff${CSV}`),
+    utf16(CSV, 'LE', '\ufeff'),
+    utf16(CSV, 'BE', ''),
+  ]) {
+    expect(decodeFile(bytes)).toBe(CSV);
+  }
+  expect(() => decodeFile(Buffer.from('a\nb\xfc\n', 'latin1'))).toThrow(/^line 2 is not utf-8$/);
+});

@@ -1,0 +1,33 @@
+import { expect, test } from 'vitest';
+import { upgradeLines } from '../../../cli/output/upgrade-view.js';
+import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
+import { STATUS as OLD } from '../../support/fake-node.js';
+
+const NAMES = ['finalize'];
+const OPEN = { ...OLD, upgrade: { knows: NAMES, needs: [], final: [], pending: NAMES } };
+const NEEDED = { ...OLD, upgrade: { ...OPEN.upgrade, needs: NAMES } };
+const FINAL = { ...OLD, upgrade: { ...NEEDED.upgrade, final: NAMES, pending: [] } };
+
+function shown(...reports: (NodeStatusReport | undefined)[]): string {
+  return upgradeLines(reports.map((report, at) => ({ id: `n${at + 1}`, report }))).join('\n');
+}
+
+test('the status of a cluster names the next step of an upgrade, and whom it waits for', () => {
+  expect(shown(OLD, OLD)).toBe('Features of all nodes: those of release 0.1.0');
+  expect(shown(OPEN, OLD, OLD)).toContain('waits for the new release on n2, n3 (for finalize)');
+  expect(shown(OPEN, OPEN)).toContain('nodes can still go back');
+  expect(shown(OPEN, undefined)).toContain('`kvctl cluster finalize` when n2 can be reached');
+  expect(shown(NEEDED, OPEN)).toContain('no way back');
+  expect(shown(FINAL, OPEN)).toContain('no way back');
+  expect(shown(FINAL, FINAL)).toBe('Features of all nodes: finalize');
+});
+
+test('the status promises no way back while a node is silent, which may have begun to finalize', () => {
+  expect(shown(OPEN, OPEN, undefined)).not.toContain('can still go back');
+});
+
+test('the status says that there is no way back even while a node runs the earlier release', () => {
+  expect(shown(NEEDED, NEEDED, OLD)).toMatch(/new release on n3.*no way back/);
+  expect(shown(FINAL, FINAL, OLD)).toMatch(/new release on n3.*no way back/);
+  expect(shown(OPEN, OPEN, OLD)).not.toContain('no way back');
+});

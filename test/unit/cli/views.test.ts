@@ -1,0 +1,127 @@
+import { describe, expect, test } from 'vitest';
+import { notServingFailure, sharesOf } from '../../../cli/commands/cluster.js';
+import { warnOfFewReplicas } from '../../../src/node/settings.js';
+import { verdictOnCopies } from '../../../cli/commands/explain.js';
+import { RateMeter } from '../../../cli/output/progress.js';
+import { parseEndpoints } from '../../../cli/settings.js';
+import { createPlacement } from '../../../src/core/cluster/placement.js';
+import type { ExplainedReplica, NodeStatusReport } from '../../../src/wire/messages/reports.js';
+import { STATUS } from '../../support/fake-node.js';
+
+function replica(node: string, rest: Partial<ExplainedReplica>): ExplainedReplica {
+  return {
+    node,
+    result: 'found',
+    version: { wallMs: 1, logical: 0, writerHi: 0, writerLo: 0 },
+    digest: 'd',
+    recordBytes: 1,
+    valueBytes: 1,
+    tombstone: false,
+    expired: false,
+    hidden: false,
+    reason: '',
+    ...rest,
+  };
+}
+
+function verdictOn(...replicas: ExplainedReplica[]): number | undefined {
+  return verdictOnCopies({ partition: 0, replicas, winner: '', why: '' })?.exitCode;
+}
+
+describe('the verdict of explain', () => {
+  test('is a success if all replicas are equal', () => {
+    expect(verdictOn(replica('a', {}), replica('b', {}))).toBeUndefined();
+    expect(
+      verdictOn(replica('a', { result: 'absent' }), replica('b', { result: 'absent' })),
+    ).toBeUndefined();
+  });
+
+  test('is 8 if versions or bytes differ, or if only some replicas have the key', () => {
+    const newer = { version: { wallMs: 2, logical: 0, writerHi: 0, writerLo: 0 } };
+    expect(verdictOn(replica('a', {}), replica('b', newer))).toBe(8);
+    expect(verdictOn(replica('a', {}), replica('b', { digest: 'e' }))).toBe(8);
+    expect(verdictOn(replica('a', {}), replica('b', { result: 'absent' }))).toBe(8);
+    expect(
+      verdictOn(replica('a', { hidden: true }), replica('b', { result: 'absent' })),
+    ).toBeUndefined();
+  });
+
+  test('is 5 if a replica did not answer and the others are equal', () => {
+    const silent = replica('c', { result: 'unreachable', reason: 'down' });
+    expect(verdictOn(replica('a', {}), replica('b', {}), silent)).toBe(5);
+    expect(verdictOn(replica('a', {}), replica('b', { digest: 'e' }), silent)).toBe(8);
+  });
+});
+
+test('the shares of all nodes add up to all replicas of all partitions', () => {
+  const members = ['a', 'b', 'c', 'd'].map((id) => ({ id, address: `${id}:1`, zone: 'z' }));
+  const shares = sharesOf(createPlacement(members, 3));
+  expect(shares.reduce((sum, { partitions }) => sum + partitions, 0)).toBe(3 * 256);
+  expect(shares.reduce((sum, { first }) => sum + first, 0)).toBe(256);
+});
+
+describe('progress', () => {
+  test('computes rate and time left only from the work of this run', () => {
+    const meter = new RateMeter(
+      {
+        verb: 'stored',
+        items: 'records',
+        total: 1_000,
+        startDone: 500,
+        startItems: 50,
+      },
+      0,
+    );
+    meter.update(750, 75);
+    expect(meter.line(10_000)).toBe('stored 75 records (75 %), 3/s, 10 s left');
+  });
+
+  test('shows no more than 100 % if the total was estimated too low', () => {
+    const meter = new RateMeter({ verb: 'copied', items: 'records', total: 100 }, 0);
+    meter.update(104, 104);
+    expect(meter.line(104_000)).toMatch(/^copied 104 records \(100 %\), 1\/s, 0 m?s left$/);
+  });
+
+  test('shows no time left if the total is unknown', () => {
+    const meter = new RateMeter({ verb: 'exported', items: 'keys', total: undefined }, 0);
+    meter.update(2_000, 2_000);
+    expect(meter.line(2_000)).toBe('exported 2,000 keys, 1,000/s');
+  });
+});
+
+describe('endpoints', () => {
+  test('are a list of HOST:PORT, from which duplicates are removed', () => {
+    expect(parseEndpoints(' a:1,[::1]:2 ,a:1,')).toEqual(['a:1', '[::1]:2']);
+  });
+
+  test.each(['', ',', 'a', 'a:0', 'a:65536', 'a:b', 'http://a:1', '::1:2'])(
+    'are refused if the list is %j',
+    (list) => {
+      expect(() => parseEndpoints(list)).toThrow(/^--endpoints/);
+    },
+  );
+});
+
+const nodeIn = (id: string, state: NodeStatusReport['state']) => ({
+  id,
+  report: { ...STATUS, state },
+});
+
+test('a status exits with 5 unless every node serves', () => {
+  expect(notServingFailure([nodeIn('n1', 'serving')])).toBeUndefined();
+  const nodes = [nodeIn('n1', 'refilling'), nodeIn('n2', 'serving'), nodeIn('n3', 'waiting')];
+  expect(notServingFailure(nodes)).toMatchObject({
+    exitCode: 5,
+    message: 'n1 is refilling, n3 is waiting: some requests to such a node fail',
+  });
+});
+
+test.each([
+  [1, 3, false],
+  [2, 3, true],
+  [3, 2, true],
+  [3, 3, false],
+  [5, 5, false],
+])('%i nodes with %i replicas of a key cause a warning: %s', (members, replication, isWarned) => {
+  expect(warnOfFewReplicas(members, replication) !== undefined).toBe(isWarned);
+});

@@ -1,0 +1,252 @@
+import fc from 'fast-check';
+import { describe, expect, test } from 'vitest';
+import type { Kv } from '../../../src/client/kv.js';
+import { KvError } from '../../../src/core/errors.js';
+import { KNOWS } from '../../../src/io/messages/link.js';
+import { FakeCluster, type Behaviour } from './fake-cluster.js';
+import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+
+const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
+const STORE_AND_HANG: Behaviour = { kind: 'hang', stores: true };
+const HANG: Behaviour = { kind: 'hang', stores: false };
+
+/** What can happen to a call: it is lost on the way there or back, refused, or slow. */
+const anyTrouble = fc.constantFrom<Behaviour>(
+  { kind: 'serve' },
+  { kind: 'serve', delayMs: 30 },
+  HANG,
+  STORE_AND_HANG,
+  { kind: 'refuse', code: 'UNAVAILABLE', outcome: 'unknown', stores: true },
+  { kind: 'refuse', code: 'OVERLOADED', outcome: 'none' },
+);
+
+describe.each([
+  { nodes: 'nodes that add', adds: true },
+  { nodes: 'nodes of the first release', adds: false },
+])('a counter on $nodes', ({ adds }) => {
+  function clusterOf(): FakeCluster {
+    const cluster = new FakeCluster();
+    cluster.knows = adds ? KNOWS : [];
+    cluster.adds = adds;
+    return cluster;
+  }
+
+  test('counts every addition once, whatever happens to its calls', async () => {
+    await fc.assert(
+      fc.asyncProperty(fc.array(anyTrouble, { maxLength: 40 }), async (script) => {
+        const cluster = clusterOf();
+        const kvs = await Promise.all([0, 1, 2].map(() => cluster.connect()));
+        cluster.script = [...script];
+        const given = kvs.flatMap((kv) =>
+          [1, 10, -100, 1_000].map((delta, at) => {
+            const add = kv.counter('n').add(delta, { timeoutMs: at % 2 === 0 ? 1_000 : 300 });
+            return { delta, add: outcomeUnderTime(cluster, add) };
+          }),
+        );
+        const ended = await Promise.all(
+          given.map(async ({ delta, add }) => ({ delta, result: await add })),
+        );
+        cluster.script = [];
+        const kv = kvs[0] as Kv<string>;
+        let sum = 0;
+        for (const { delta, result } of ended) {
+          if (!(result instanceof KvError)) {
+            sum += delta;
+          } else if (result.outcome === 'unknown') {
+            const { requestId = '' } = result;
+            const became = await resultUnderTime(cluster, kv.outcome(requestId));
+            expect(became.result).toMatch(/applied|never|lost/);
+            if (became.result === 'applied') sum += delta;
+          }
+        }
+        expect(await resultUnderTime(cluster, kv.counter('n').get())).toBe(sum);
+      }),
+      { seed: 11, numRuns: 100 },
+    );
+  });
+
+  test('gives concurrent callers their partial sums, in the order of their calls', async () => {
+    const cluster = clusterOf();
+    const counter = (await cluster.connect()).counter('n');
+    const deltas = [1, 2, 3, -1, -5, 10];
+    const sums = await resultUnderTime(cluster, Promise.all(deltas.map((n) => counter.add(n))));
+    expect(sums).toEqual([1, 3, 6, 5, 0, 10]);
+  });
+
+  test('lets none of many connections wait for long', async () => {
+    const cluster = clusterOf();
+    const untilMs = cluster.time.clock.monotonicMs() + 3_000;
+    const counting = Array.from({ length: 4 }, async () => {
+      const counter = (await cluster.connect()).counter('hits');
+      let added = 0;
+      while (cluster.time.clock.monotonicMs() < untilMs) {
+        await counter.add(1, { timeoutMs: 20_000 });
+        added++;
+      }
+      return added;
+    });
+    const added = await resultUnderTime(cluster, Promise.all(counting));
+    expect(Math.min(...added)).toBeGreaterThan(10);
+  });
+
+  test('applies the timeout of each addition, also behind a slower one', async () => {
+    const cluster = clusterOf();
+    const counter = (await cluster.connect()).counter('n');
+    for (const node of cluster.nodes) node.behaviour = HANG;
+    const first = counter.add(1, { timeoutMs: 5_000 });
+    await cluster.time.advance(5);
+    const startMs = cluster.time.clock.monotonicMs();
+    const late = await outcomeUnderTime(cluster, counter.add(1, { timeoutMs: 300 }));
+    expect(late).toMatchObject({ code: 'TIMED_OUT', outcome: 'none' });
+    expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(400);
+    for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
+    const both = Promise.all([first, counter.add(1)]);
+    expect(await outcomeUnderTime(cluster, both)).toEqual([1, 2]);
+  });
+
+  test('refuses keys with other values, and sums beyond the safe integers', async () => {
+    const cluster = clusterOf();
+    const kv = await cluster.connect();
+    await resultUnderTime(cluster, kv.put('n', 'twelve', LINEARIZABLE));
+    const error = await outcomeUnderTime(cluster, kv.counter('n').add(1));
+    expect(error).toMatchObject({
+      code: 'INVALID_ARGUMENT',
+      message: 'The key holds a value that is not a counter. (key "n")',
+    });
+    expect(await resultUnderTime(cluster, kv.get('n'))).toBe('twelve');
+    const most = kv.counter('most');
+    const deltas = [Number.MAX_SAFE_INTEGER - 1, 1, 1];
+    const ended = deltas.map((delta) => outcomeUnderTime(cluster, most.add(delta)));
+    const [, , beyond] = await Promise.all(ended);
+    expect(beyond).toMatchObject({ code: 'INVALID_ARGUMENT', outcome: 'none' });
+    expect((beyond as KvError).message).toMatch(/^delta: 9007199254740991 plus 1 is beyond/);
+    expect(await resultUnderTime(cluster, most.add(-1))).toBe(Number.MAX_SAFE_INTEGER - 1);
+  });
+
+  test('stays absent when 0 is added', async () => {
+    const cluster = clusterOf();
+    const kv = await cluster.connect();
+    expect(await resultUnderTime(cluster, kv.counter('n').add(0))).toBe(0);
+    expect(await resultUnderTime(cluster, kv.get('n'))).toBeUndefined();
+  });
+});
+
+describe('additions of one connection to one key', () => {
+  test('share one request if they are made at the same time', async () => {
+    const cluster = new FakeCluster();
+    const counter = (await cluster.connect()).counter('n');
+    const adds = Array.from({ length: 20 }, () => counter.add());
+    expect(await resultUnderTime(cluster, Promise.all(adds))).toEqual(adds.map((_, i) => i + 1));
+    expect(cluster.sent).toHaveLength(1);
+  });
+
+  test.each<[string, (kv: Kv<string>, n: number) => Promise<unknown>, number]>([
+    ['a time to live', (kv, n) => kv.counter('n').add(1, n % 2 ? { ttlMs: 60_000 + n } : {}), 200],
+    ['adding nothing', (kv, n) => kv.counter('n').add(n % 2), 100],
+    [
+      'the method',
+      (kv, n) => (n % 2 ? kv.touch('n', { ttlMs: 60_000 }) : kv.counter('n').add()),
+      100,
+    ],
+    [
+      'timeout and signal',
+      (kv, n) =>
+        kv.counter('n').add(1, { timeoutMs: 1_000 + n, signal: new AbortController().signal }),
+      200,
+    ],
+  ])('share one write if every other one differs in %s', async (_, call, sum) => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    await resultUnderTime(
+      cluster,
+      Promise.all(Array.from({ length: 200 }, (__, n) => call(kv, n))),
+    );
+    expect(cluster.sent.filter(({ kind }) => kind === 'put')).toHaveLength(1);
+    expect(await resultUnderTime(cluster, kv.counter('n').get())).toBe(sum);
+  });
+
+  test('of both signs need no read, and get their own sums', async () => {
+    const cluster = new FakeCluster();
+    const counter = (await cluster.connect()).counter('n');
+    const adds = Array.from({ length: 201 }, (_, n) => counter.add(n % 2 ? -1 : 1));
+    const sums = await resultUnderTime(cluster, Promise.all(adds));
+    expect(sums).toEqual(adds.map((_, n) => (n % 2 ? 0 : 1)));
+    expect(cluster.sent.map(({ kind }) => kind)).toEqual(['put', 'put', 'put']);
+  });
+
+  test('of both signs do not pass beyond the safe integers on their way', async () => {
+    const cluster = new FakeCluster();
+    const counter = (await cluster.connect()).counter('n');
+    const most = Number.MAX_SAFE_INTEGER;
+    const ends = [most, -1, 2, -5].map((delta) => outcomeUnderTime(cluster, counter.add(delta)));
+    const refused = { code: 'INVALID_ARGUMENT', outcome: 'none' };
+    expect(await Promise.all(ends)).toMatchObject([most, most - 1, refused, most - 6]);
+  });
+
+  test('get their own sums in a shared write, and the first time to live counts', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const adds = [undefined, 60_000, undefined, 1_000].map((ttlMs) =>
+      kv.counter('n').add(2, { ttlMs }),
+    );
+    expect(await resultUnderTime(cluster, Promise.all(adds))).toEqual([2, 4, 6, 8]);
+    const { expiresAtMs = 0 } = (await resultUnderTime(cluster, kv.getEntry('n'))) ?? {};
+    expect(expiresAtMs - cluster.time.clock.wallMs()).toBeGreaterThan(59_000);
+  });
+
+  test('go on without one that timed out, whose outcome can be asked for later', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const counter = kv.counter('n');
+    for (const node of cluster.nodes) node.script = [{ kind: 'serve', delayMs: 500 }];
+    const short = outcomeUnderTime(cluster, counter.add(1, { timeoutMs: 100 }));
+    const long = outcomeUnderTime(cluster, counter.add(10));
+    const error = await short;
+    expect(error).toMatchObject({ code: 'TIMED_OUT', outcome: 'unknown' });
+    expect(await long).toBe(11);
+    expect(await resultUnderTime(cluster, counter.add(100))).toBe(111);
+    const { requestId = '' } = error as KvError;
+    expect(await resultUnderTime(cluster, kv.outcome(requestId))).toMatchObject({
+      result: 'applied',
+    });
+  });
+
+  test('are sent again if their version was refused, and have no effect if every node refuses them', async () => {
+    const cluster = new FakeCluster();
+    const counter = (await cluster.connect()).counter('n');
+    for (const code of ['REFUSED', 'CLOCK_DRIFT'] as const) {
+      const refused: Behaviour = { kind: 'refuse', code, outcome: 'none' };
+      cluster.script = [refused, refused, refused];
+      expect(await resultUnderTime(cluster, counter.add(1, { timeoutMs: 5_000 }))).toBeGreaterThan(
+        0,
+      );
+      expect(cluster.script).toEqual([]);
+    }
+    expect(await resultUnderTime(cluster, counter.get())).toBe(2);
+    for (const node of cluster.nodes) {
+      node.behaviour = { kind: 'refuse', code: 'OVERLOADED', outcome: 'none' };
+    }
+    const error = await outcomeUnderTime(cluster, counter.add(1, { timeoutMs: 300 }));
+    expect(error).toMatchObject({ outcome: 'none' });
+  });
+
+  test('fall back to compare-and-set if a node cannot add', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    cluster.adds = false;
+    await resultUnderTime(cluster, kv.put('n', '5', LINEARIZABLE));
+    expect(await resultUnderTime(cluster, kv.counter('n').add(2))).toBe(7);
+  });
+
+  test('end with the connection, after its grace period', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const done = kv.counter('n').add(1);
+    const closing = kv.close();
+    expect(await resultUnderTime(cluster, done)).toBe(1);
+    await resultUnderTime(cluster, closing);
+    expect(await outcomeUnderTime(cluster, kv.counter('n').add(1))).toMatchObject({
+      code: 'UNAVAILABLE',
+    });
+  });
+});

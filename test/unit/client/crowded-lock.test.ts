@@ -1,0 +1,22 @@
+import { expect, onTestFinished, test, vi } from 'vitest';
+import { KvError } from '../../../src/core/errors.js';
+import type { Kv } from '../../../src/index.js';
+import { startTestStore } from '../../../src/testing/test-store.js';
+
+test('a lock is taken and released although rivals made its key forget these requests', async () => {
+  await using store = await startTestStore();
+  const keyspaces = Object.getPrototypeOf(store.kv) as { cas: Kv<unknown>['cas'] };
+  const { cas } = keyspaces;
+  const spy = vi.spyOn(keyspaces, 'cas');
+  onTestFinished(() => spy.mockRestore());
+  const forgetNext = () =>
+    spy.mockImplementationOnce(async function (this: Kv<unknown>, ...args) {
+      await cas.apply(this, args);
+      throw new KvError('REFUSED', 'it came too late', { outcome: 'unknown' });
+    });
+  forgetNext();
+  const lock = await store.kv.lock('x');
+  forgetNext();
+  expect(await lock.release()).toBe(true);
+  expect(await store.kv.tryLock('x')).toBeDefined();
+});

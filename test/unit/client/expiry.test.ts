@@ -1,0 +1,157 @@
+import { describe, expect, test } from 'vitest';
+import type { Entry } from '../../../src/client/options.js';
+import type { KvError } from '../../../src/core/errors.js';
+import { decodeRecord, type RecordFields } from '../../../src/core/records/record.js';
+import { FakeCluster } from './fake-cluster.js';
+import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+
+function recordsSent(cluster: FakeCluster): RecordFields[] {
+  return cluster.sent
+    .filter(({ kind }) => kind === 'put')
+    .map(({ record }) => decodeRecord(record) as RecordFields);
+}
+
+async function gather<T>(items: AsyncIterable<T>): Promise<T[]> {
+  const found: T[] = [];
+  for await (const item of items) found.push(item);
+  return found;
+}
+
+describe('a value that is put with ttlMs', () => {
+  test('can be read, with its expiry, until it expires', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const written = await resultUnderTime(cluster, kv.put('k', 'v', { ttlMs: 60_000 }));
+    const expiresAtMs = written.version.wallMs + 60_000;
+    expect(written.expiresAtMs).toBe(expiresAtMs);
+    const found = (keysOnly: boolean): Promise<Entry<string | undefined>[]> =>
+      resultUnderTime(cluster, gather(kv.scan({ keysOnly })));
+    expect(await resultUnderTime(cluster, kv.getEntry('k'))).toMatchObject({ expiresAtMs });
+    expect(await found(false)).toMatchObject([{ keyText: 'k', value: 'v', expiresAtMs }]);
+    expect(await found(true)).toMatchObject([{ keyText: 'k', expiresAtMs }]);
+    await cluster.time.advance(60_000);
+    expect(await resultUnderTime(cluster, kv.getEntry('k'))).toBeUndefined();
+    expect(await found(false)).toEqual([]);
+    expect(await found(true)).toEqual([]);
+  });
+
+  test('is the same bytes on every attempt', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    cluster.script = [{ kind: 'hang', stores: false }];
+    await resultUnderTime(cluster, kv.put('k', 'v', { ttlMs: 5 }));
+    const [first, ...rest] = cluster.sent.map(({ record }) => record);
+    expect(rest.length).toBeGreaterThan(0);
+    for (const record of rest) expect(record).toEqual(first);
+  });
+
+  test('that gets a new version keeps its ttlMs, counted from that version, or its expiresAtMs', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const refuse = { kind: 'refuse', code: 'CLOCK_DRIFT', outcome: 'none' } as const;
+    cluster.script = [refuse];
+    await resultUnderTime(cluster, kv.put('k', 'v', { ttlMs: 1_000 }));
+    const [before, after] = recordsSent(cluster) as [RecordFields, RecordFields];
+    expect(after.version.wallMs).toBeGreaterThan(before.version.wallMs);
+    expect(after.expiresAtMs).toBe(after.version.wallMs + 1_000);
+    const expiresAtMs = after.version.wallMs + 9_999;
+    cluster.script = [refuse];
+    await resultUnderTime(cluster, kv.put('k', 'v', { expiresAtMs }));
+    const absolute = recordsSent(cluster).slice(2);
+    expect(absolute.map((record) => record.expiresAtMs)).toEqual([expiresAtMs, expiresAtMs]);
+  });
+
+  test('may be part of a batch, where each item has its own ttlMs', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    await resultUnderTime(cluster, kv.putMany([['a', '1']], { ttlMs: 10 }));
+    const results = await resultUnderTime(
+      cluster,
+      kv.batch([
+        { type: 'put', key: 'b', value: '2', ttlMs: 20 },
+        { type: 'put', key: 'c', value: '3' },
+        { type: 'put', key: 'd', value: '4', expiresAtMs: 1 },
+        { type: 'put', key: 'e', value: '5', ttlMs: 0 },
+      ]),
+    );
+    const incarnations = recordsSent(cluster).map(
+      ({ expiresAtMs, version }) => expiresAtMs && expiresAtMs - version.wallMs,
+    );
+    expect(incarnations).toEqual([10, 20, undefined]);
+    expect(results.map((result) => result.ok || result.error.message)).toEqual([
+      true,
+      true,
+      expect.stringMatching(/^expiresAtMs: has passed/),
+      'operations[3].ttlMs: must be a whole number from 1 to 315360000000, got 0',
+    ]);
+  });
+
+  test.each([
+    [{ ttlMs: 0 }, /^ttlMs: must be a whole number from 1 to 315360000000, got 0/],
+    [{ ttlMs: 1.5 }, /^ttlMs: must be a whole number/],
+    [{ ttlMs: 315_360_000_001 }, /^ttlMs: must be a whole number/],
+    [{ ttlMs: 1, expiresAtMs: 2 ** 47 }, /^ttlMs: cannot be combined with expiresAtMs/],
+    [{ expiresAtMs: 1 }, /^expiresAtMs: has passed, \d+ ms before the stamp/],
+    [{ expiresAtMs: 2 ** 47 }, /^expiresAtMs: \d+ ms after the stamp of the write, the limit is/],
+  ])('%j is refused before anything is sent', async (options, problem) => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const error = (await outcomeUnderTime(cluster, kv.put('k', 'v', options))) as KvError;
+    expect(error).toMatchObject({ code: 'INVALID_ARGUMENT', outcome: 'none' });
+    expect(error.message).toMatch(problem);
+    expect(cluster.sent).toEqual([]);
+  });
+
+  test('cannot be a delete', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const options: object = { ttlMs: 1 };
+    const error = (await outcomeUnderTime(cluster, kv.delete('k', options))) as KvError;
+    expect(error.message).toBe('ttlMs: is only for puts: a delete does not expire');
+  });
+});
+
+async function expiring() {
+  const cluster = new FakeCluster();
+  const kv = await cluster.connect();
+  const { expiresAtMs } = await resultUnderTime(cluster, kv.put('n', '5', { ttlMs: 60_000 }));
+  const expiryNow = async () => (await resultUnderTime(cluster, kv.getEntry('n')))?.expiresAtMs;
+  return { cluster, kv, expiresAtMs, expiryNow };
+}
+
+describe('a value that expires and is changed in place', () => {
+  test('keeps its expiry when a counter is added to', async () => {
+    const { cluster, kv, expiresAtMs, expiryNow } = await expiring();
+    expect(await resultUnderTime(cluster, kv.counter('n').add(2))).toBe(7);
+    expect(await expiryNow()).toBe(expiresAtMs);
+    await cluster.time.advance(60_000);
+    expect(await resultUnderTime(cluster, kv.counter('n').add())).toBe(1);
+    expect(await expiryNow()).toBeUndefined();
+  });
+
+  test('gets the ttlMs of atomic, even if the value stays the same', async () => {
+    const { cluster, kv, expiresAtMs, expiryNow } = await expiring();
+    await cluster.time.advance(1_000);
+    const touch = kv.atomic('n', (value) => value, { ttlMs: 60_000 });
+    expect(await resultUnderTime(cluster, touch)).toMatchObject({ value: '5', changed: true });
+    expect(await expiryNow()).toBeGreaterThanOrEqual((expiresAtMs ?? 0) + 1_000);
+    const removed = kv.atomic('n', () => undefined, { ttlMs: 1_000 });
+    expect(await resultUnderTime(cluster, removed)).toMatchObject({ changed: true });
+    const absent = kv.atomic('n', (value) => value, { ttlMs: 1_000 });
+    expect(await resultUnderTime(cluster, absent)).toMatchObject({ changed: false });
+  });
+
+  test('no longer expires after an atomic without ttlMs, if that changed the value', async () => {
+    const { cluster, kv, expiresAtMs, expiryNow } = await expiring();
+    await resultUnderTime(
+      cluster,
+      kv.atomic('n', (value) => value),
+    );
+    expect(await expiryNow()).toBe(expiresAtMs);
+    await resultUnderTime(
+      cluster,
+      kv.atomic('n', (value) => `${value}0`),
+    );
+    expect(await expiryNow()).toBeUndefined();
+  });
+});

@@ -1,0 +1,190 @@
+import { describe, expect, test } from 'vitest';
+import type { Kv } from '../../../src/client/kv.js';
+import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
+import { versionOf } from '../../../src/core/records/record.js';
+import { SUCCEEDED } from '../../../src/io/messages/link.js';
+import { FakeCluster, SERVE, type Behaviour } from './fake-cluster.js';
+import { refusal } from './fake-register.js';
+import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+
+const HANG: Behaviour = { kind: 'hang', stores: false };
+const KEYS = Array.from({ length: 300 }, (_, i) => `key ${i}`);
+const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
+
+/** A connection that knows how fast the nodes usually are. */
+async function warm(cluster = new FakeCluster()) {
+  const kv = await cluster.connect({ timeoutMs: 60_000 });
+  const getAll = () => resultUnderTime(cluster, Promise.all(KEYS.map((key) => kv.get(key))));
+  await getAll();
+  cluster.sent.length = 0;
+  return { cluster, kv, getAll };
+}
+
+function lagging(kv: Kv<string>): string[] {
+  return kv.cluster().members.flatMap((member) => (member.lagging ? [member.id] : []));
+}
+
+describe('a node that falls silent', () => {
+  test('loses its requests to other nodes, and gets only probes until it answers them quickly', async () => {
+    const { cluster, kv, getAll } = await warm();
+    const keysAtN1 = () =>
+      cluster.sent.splice(0).filter(({ node, key }) => node === 'n1' && KEYS.includes(key));
+    cluster.node('n1').behaviour = HANG;
+    const gets = Promise.all(KEYS.map((key) => kv.get(key)));
+    await cluster.time.advance(100);
+    expect(await Promise.race([gets, Promise.resolve('waiting')])).toHaveLength(KEYS.length);
+    expect(kv.cluster().hedgedRequests).toBe(keysAtN1().length);
+    for (const behaviour of [HANG, { kind: 'serve', delayMs: 200 } as const]) {
+      cluster.node('n1').behaviour = behaviour;
+      for (const link of cluster.node('n1').links)
+        link.answerPending(refusal('TIMED_OUT', 'none', 'no answer'));
+      await cluster.time.advance(10_000);
+      await getAll();
+      expect([lagging(kv), keysAtN1()]).toEqual([['n1'], []]);
+    }
+    cluster.node('n1').behaviour = SERVE;
+    await cluster.time.advance(3_000);
+    await getAll();
+    expect(lagging(kv)).toEqual([]);
+    expect(keysAtN1().length).toBeGreaterThan(50);
+  });
+
+  test('loses a request to another node while the connection closes', async () => {
+    const { cluster, kv } = await warm();
+    cluster.script = [HANG];
+    const [written] = await resultUnderTime(cluster, Promise.all([kv.put('k', 'v'), kv.close()]));
+    expect(written).toHaveProperty('version');
+  });
+
+  test('is probed with a reserved key itself, because no role may read the next one', async () => {
+    const { cluster, kv } = await warm();
+    cluster.script = [HANG];
+    await resultUnderTime(cluster, kv.get(ACCESS_KEY));
+    expect(cluster.sent.length).toBeGreaterThan(2);
+    for (const { key } of cluster.sent) expect(key).toMatch(/access$/);
+  });
+
+  test('is passed over even if the next replica is silent too', async () => {
+    const { cluster, kv } = await warm(new FakeCluster(5, 5));
+    const silent = kv.preferenceOf('k').slice(0, 2);
+    for (const id of silent) cluster.node(id).behaviour = HANG;
+    await resultUnderTime(cluster, kv.get('k'));
+    expect(lagging(kv)).toEqual(silent.toSorted());
+  });
+
+  test('loses the page of a scan to another node', async () => {
+    const { cluster, kv } = await warm();
+    await resultUnderTime(cluster, kv.put('k', 'v'));
+    cluster.node('n1').behaviour = HANG;
+    const startMs = cluster.time.clock.monotonicMs();
+    while (lagging(kv).length === 0) {
+      const first = await resultUnderTime(cluster, kv.scan()[Symbol.asyncIterator]().next());
+      expect(first.value).toMatchObject({ value: 'v' });
+    }
+    expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(500);
+    expect([lagging(kv), kv.cluster().hedgedRequests]).toEqual([['n1'], 1]);
+  });
+});
+
+describe.each([
+  ['a get', (kv: Kv<string>) => kv.get('k')],
+  ['a page', (kv: Kv<string>) => kv.scan()[Symbol.asyncIterator]().next()],
+])('a node that refuses %s', (_, ask) => {
+  test.each([
+    ['is avoided after UNAVAILABLE', 'UNAVAILABLE', false],
+    ['is still asked by other calls after TIMED_OUT', 'TIMED_OUT', true],
+  ] as const)('%s', async (__, code, isAsked) => {
+    const { cluster, kv, getAll } = await warm();
+    const node = cluster.node(kv.preferenceOf('k')[0] ?? '');
+    node.script = [{ kind: 'refuse', code, outcome: 'none' }];
+    while (node.script.length > 0) await resultUnderTime<unknown>(cluster, ask(kv));
+    cluster.sent.length = 0;
+    await getAll();
+    expect(cluster.route.includes(node.member.id)).toBe(isAsked);
+  });
+});
+
+describe('a probe that is refused for good', () => {
+  const REFUSE: Behaviour = { kind: 'refuse', code: 'FORBIDDEN', outcome: 'none' };
+
+  test('does not show that a silent node is well', async () => {
+    const { cluster, kv } = await warm();
+    const [first = ''] = kv.preferenceOf('k');
+    Object.assign(cluster.node(first), {
+      script: [{ kind: 'serve', delayMs: 900 }],
+      behaviour: REFUSE,
+    });
+    void kv.get('k');
+    await cluster.time.advance(150);
+    expect(lagging(kv)).toEqual([first]);
+  });
+
+  test('does not show that another node is quicker', async () => {
+    const { cluster, kv } = await warm();
+    for (const node of cluster.nodes) node.behaviour = REFUSE;
+    cluster.node(kv.preferenceOf('k')[0] as string).behaviour = { kind: 'serve', delayMs: 200 };
+    await resultUnderTime(cluster, kv.get('k'));
+    expect(kv.cluster().hedgedRequests).toBe(0);
+  });
+});
+
+test('when all nodes are slow, nothing is sent twice, and no node is left out', async () => {
+  const { cluster, kv, getAll } = await warm();
+  for (const node of cluster.nodes) node.behaviour = { kind: 'serve', delayMs: 200 };
+  for (let i = 0; i < 5; i++) await getAll();
+  expect([kv.cluster().hedgedRequests, lagging(kv)]).toEqual([0, []]);
+});
+
+test('a node that was silent for long is left as quickly the next time', async () => {
+  const { cluster, kv, getAll } = await warm();
+  for (let times = 0; times < 3; times++) {
+    cluster.node('n1').behaviour = HANG;
+    const gets = Promise.all(KEYS.map((key) => kv.get(key)));
+    await cluster.time.advance(100);
+    expect(await Promise.race([gets, Promise.resolve('waiting')])).toHaveLength(KEYS.length);
+    await cluster.time.advance(2_000);
+    cluster.node('n1').behaviour = SERVE;
+    for (const link of cluster.node('n1').links)
+      link.answerPending(refusal('TIMED_OUT', 'none', 'no answer'));
+    await cluster.time.advance(6_000);
+    await getAll();
+  }
+});
+
+async function refused() {
+  const { cluster, kv } = await warm();
+  cluster.script = [HANG, { kind: 'refuse', code: 'REFUSED', outcome: 'none' }];
+  const put = kv.put('k', 'v', { ...LINEARIZABLE, timeoutMs: 8_000 });
+  put.catch(() => {});
+  await cluster.time.advance(300);
+  expect(cluster.sent).toHaveLength(2);
+  const [link] = cluster.node(cluster.route[0] as string).links;
+  return { cluster, put, link: link as NonNullable<typeof link> };
+}
+
+describe('a write whose hedge is refused for good', () => {
+  test('succeeds if the first attempt does, at any time before the deadline', async () => {
+    const { cluster, put, link } = await refused();
+    await cluster.time.advance(7_000);
+    link.answerPending({ ...SUCCEEDED, result: 1, version: new Uint8Array(16) });
+    expect(await outcomeUnderTime(cluster, put)).toHaveProperty('version');
+  });
+
+  test('keeps its request id and ends as unknown if the first attempt stays open', async () => {
+    const { cluster, put } = await refused();
+    expect(await outcomeUnderTime(cluster, put)).toMatchObject({
+      code: 'REFUSED',
+      outcome: 'unknown',
+    });
+    expect(cluster.sent).toHaveLength(2);
+  });
+
+  test('gets a new request id once the first attempt is refused too', async () => {
+    const { cluster, put, link } = await refused();
+    link.answerPending(refusal('REFUSED', 'none', 'as told'));
+    await resultUnderTime(cluster, put);
+    const [first, second, third] = cluster.sent.map(({ record }) => versionOf(record));
+    expect(second).toEqual(first);
+    expect(third).not.toEqual(first);
+  });
+});

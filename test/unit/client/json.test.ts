@@ -1,0 +1,125 @@
+import * as v from 'valibot';
+import { describe, expect, test } from 'vitest';
+import { bytesCodec, jsonCodec, textCodec, type Codec } from '../../../src/client/codec.js';
+import { json } from '../../../src/client/json.js';
+import type { KvError } from '../../../src/core/errors.js';
+import { FakeCluster } from './fake-cluster.js';
+import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+
+interface User {
+  readonly name: string;
+  readonly visits?: number;
+}
+
+async function connected() {
+  const cluster = new FakeCluster();
+  const kv = (await cluster.connect()).withCodec(jsonCodec);
+  await resultUnderTime(cluster, kv.put('k', { name: 'Eve' }));
+  return { cluster, kv };
+}
+
+describe('a promise instead of a value is refused before anything is written:', () => {
+  const ada = Promise.resolve({ name: 'Ada' });
+  const lazy: Codec<unknown> = {
+    name: 'lazy',
+    encode: (value) => textCodec.encode(String(value)),
+    decode: (bytes) => Promise.resolve(textCodec.decode(bytes)),
+  };
+
+  test.each([
+    // @ts-expect-error
+    ['put', (kv) => kv.put('k', ada)],
+    // @ts-expect-error
+    ['compare-and-set', (kv) => kv.cas('k', { expect: { value: { name: 'Eve' } } }, ada)],
+    ['expectation', (kv) => kv.cas('k', { expect: { value: ada } }, 1)],
+    // @ts-expect-error
+    ['atomic', (kv) => kv.atomic('k', async () => ada)],
+    // @ts-expect-error
+    ['namespace', (kv) => kv.namespace('k').put('k', ada)],
+    ['field of a value', (kv) => kv.put('k', { id: 1, users: [ada] })],
+    ['many', (kv) => kv.putMany([['k', ada]])],
+    ['codec of a user', (kv) => kv.withCodec(lazy).put('k', ada)],
+    ['codec that answers later', (kv) => kv.withCodec(lazy).atomic('k', (found) => [found])],
+  ] satisfies [string, (kv: Awaited<ReturnType<typeof connected>>['kv']) => unknown][])(
+    '%s',
+    async (_name, write) => {
+      const { cluster, kv } = await connected();
+      const error = await outcomeUnderTime(cluster, write(kv) as Promise<unknown>);
+      expect(error).toMatchObject({ code: 'INVALID_ARGUMENT', outcome: 'none' });
+      expect((error as KvError).message).toContain('promise');
+      expect(cluster.sent.filter(({ kind }) => kind === 'put')).toHaveLength(1);
+      expect(await resultUnderTime(cluster, kv.get('k'))).toEqual({ name: 'Eve' });
+    },
+  );
+
+  test('batch', async () => {
+    const { cluster, kv } = await connected();
+    const [result] = await resultUnderTime(
+      cluster,
+      kv.batch([{ type: 'put', key: 'k', value: ada }]),
+    );
+    expect(result).toMatchObject({ ok: false, error: { code: 'INVALID_ARGUMENT' } });
+    expect(await resultUnderTime(cluster, kv.get('k'))).toEqual({ name: 'Eve' });
+  });
+});
+
+describe('typed JSON', () => {
+  const Person = v.object({
+    name: v.pipe(v.string(), v.minLength(1)),
+    born: v.pipe(
+      v.string(),
+      v.transform((text) => new Date(text)),
+    ),
+  });
+
+  test('has the type that it is given, without casts', async () => {
+    const cluster = new FakeCluster();
+    const users = (await cluster.connect()).withCodec(json<User>());
+    await resultUnderTime(cluster, users.put('ada', { name: 'Ada' }));
+    const visit = users.atomic('ada', (user) => ({
+      name: user?.name ?? 'nobody',
+      visits: (user?.visits ?? 0) + 1,
+    }));
+    const { value } = await resultUnderTime(cluster, visit);
+    const visits: number | undefined = value?.visits;
+    expect(visits).toBe(1);
+    // @ts-expect-error
+    const misspelt = () => users.put('ada', { nmae: 'Ada' });
+    expect(misspelt).toBeTypeOf('function');
+  });
+
+  test("with a schema has the schema's type, and reads return the schema's output", async () => {
+    const cluster = new FakeCluster();
+    const people = (await cluster.connect()).withCodec(json(Person));
+    const born = new Date('1815-12-10');
+    await resultUnderTime(cluster, people.put('ada', { name: 'Ada', born }));
+    const ada = await resultUnderTime(cluster, people.get('ada'));
+    expect(ada?.born.getUTCFullYear()).toBe(1815);
+  });
+
+  test('with a schema is checked by writes and reads, and the error names what does not fit', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const people = kv.withCodec(json(Person));
+    const put = people.put('ada', { name: '', born: new Date(0) });
+    expect(await outcomeUnderTime(cluster, put)).toMatchObject({
+      code: 'INVALID_ARGUMENT',
+      message: expect.stringMatching(/^value: does not fit the schema: name: /) as string,
+    });
+    expect(cluster.sent).toEqual([]);
+    await resultUnderTime(cluster, kv.put('ada', '{"name":"Ada"}'));
+    const error = (await outcomeUnderTime(cluster, people.get('ada'))) as KvError;
+    expect(error.message).toMatch(/^value: does not fit the schema: born: /);
+  });
+
+  test('refuses asynchronous schemas, and objects that are not schemas', () => {
+    const later = v.objectAsync({
+      name: v.pipeAsync(
+        v.string(),
+        v.checkAsync(async () => true),
+      ),
+    });
+    expect(() => json(later).encode({ name: 'Ada' })).toThrow(/^schema: is asynchronous/);
+    expect(() => json(bytesCodec as never)).toThrow(/^schema: must be a Standard Schema/);
+  });
+});

@@ -1,0 +1,261 @@
+import { describe, expect, test } from 'vitest';
+import type { KvError } from '../../../src/core/errors.js';
+import { decodeRecord, encodeRecord, versionOf } from '../../../src/core/records/record.js';
+import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
+import { FakeCluster, type Behaviour } from './fake-cluster.js';
+import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+
+const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
+const STORE_AND_HANG: Behaviour = { kind: 'hang', stores: true };
+const HANG: Behaviour = { kind: 'hang', stores: false };
+
+describe('a LINEARIZABLE write', () => {
+  test('returns the version at which it took effect, which is above the one it was sent with', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const put = await resultUnderTime(cluster, kv.put('k', 'v', { ...LINEARIZABLE, ttlMs: 1_000 }));
+    const stamp = versionOf(cluster.sent[0]?.record as Uint8Array);
+    expect(compareVersions(put.version, stamp)).toBeGreaterThan(0);
+    expect(put).toMatchObject({
+      requestId: `${formatVersion(stamp)}@k`,
+      expiresAtMs: stamp.wallMs + 1_000,
+    });
+    const entry = await resultUnderTime(cluster, kv.getEntry('k', LINEARIZABLE));
+    expect(entry).toMatchObject({ value: 'v', version: put.version });
+    const deleted = await resultUnderTime(cluster, kv.delete('k', LINEARIZABLE));
+    expect(compareVersions(deleted.version, put.version)).toBeGreaterThan(0);
+    expect(await resultUnderTime(cluster, kv.get('k', LINEARIZABLE))).toBeUndefined();
+  });
+
+  test('whose version is too low for the key gets a higher one', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const version = {
+      wallMs: cluster.time.clock.wallMs() + 400,
+      logical: 7,
+      writerHi: 1,
+      writerLo: 1,
+    };
+    const ahead = { version, tombstone: false, value: Buffer.from('ahead') };
+    cluster.records.set(Buffer.from('k').toString('hex'), encodeRecord(Buffer.from('k'), ahead));
+    const put = await resultUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
+    expect(compareVersions(put.version, version)).toBeGreaterThan(0);
+    expect(cluster.sent).toHaveLength(2);
+  });
+
+  test('that its key has forgotten goes to the same coordinator again', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    cluster.script = [{ kind: 'refuse', code: 'REFUSED', outcome: 'none' }];
+    await resultUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
+    const [first, second] = cluster.sent;
+    expect([cluster.sent.length, second?.node]).toEqual([2, first?.node]);
+  });
+
+  test('whose version is too low keeps it if an earlier attempt may have taken effect', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    cluster.script = [
+      { kind: 'refuse', code: 'TIMED_OUT', outcome: 'unknown' },
+      { kind: 'refuse', code: 'REFUSED', outcome: 'none' },
+    ];
+    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
+    expect(error).toMatchObject({ code: 'REFUSED', outcome: 'unknown' });
+    const stamps = new Set(cluster.sent.map(({ record }) => formatVersion(versionOf(record))));
+    expect([...stamps]).toEqual([(error as KvError).requestId?.replace('@k', '')]);
+  });
+
+  test('has a requestId in its error, and never takes effect once its outcome was asked for', async () => {
+    const cluster = new FakeCluster();
+    const kv = (await cluster.connect()).namespace('app/');
+    for (const node of cluster.nodes) node.behaviour = HANG;
+    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
+    const { requestId = '', version, outcome } = error as KvError;
+    expect({ requestId, outcome }).toEqual({
+      requestId: `${version && formatVersion(version)}@app/k`,
+      outcome: 'unknown',
+    });
+    for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
+    expect(await resultUnderTime(cluster, kv.outcome(requestId))).toEqual({ result: 'never' });
+    const again = kv.put('k', 'v', { ...LINEARIZABLE, ...(version && { version }) });
+    expect(await outcomeUnderTime(cluster, again)).toMatchObject({
+      code: 'REFUSED',
+      outcome: 'none',
+    });
+    expect(await resultUnderTime(cluster, kv.get('k'))).toBeUndefined();
+  });
+
+  test('that took effect without an answer is reported as applied, until a plain write replaces it', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    for (const node of cluster.nodes) node.behaviour = STORE_AND_HANG;
+    const error = await outcomeUnderTime(cluster, kv.cas('k', { expect: 'absent' }, 'v'));
+    for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
+    const { requestId = '' } = error as KvError;
+    const applied = await resultUnderTime(cluster, kv.outcome(requestId));
+    const entry = await resultUnderTime(cluster, kv.getEntry('k', LINEARIZABLE));
+    expect(applied).toEqual({ result: 'applied', version: entry?.version });
+    const plain = await resultUnderTime(cluster, kv.put('p', 'v'));
+    const ask = () => resultUnderTime(cluster, kv.outcome(`${formatVersion(plain.version)}@p`));
+    expect(await ask()).toEqual({ result: 'applied', version: plain.version });
+    await resultUnderTime(cluster, kv.put('p', 'other'));
+    expect(await ask()).toEqual({ result: 'forgotten' });
+  });
+});
+
+describe('a write that is sent again with its version', () => {
+  test('is never reported as `none` because its key has forgotten it', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const other = await cluster.connect();
+    const writes: readonly ((options?: object) => Promise<unknown>)[] = [
+      (options = {}) => kv.put('k', 'v', { ...LINEARIZABLE, ...options }),
+      (options = {}) => kv.cas('k', { expect: 'absent', ...options }, 'v'),
+    ];
+    const forgets: readonly (() => Promise<unknown>)[] = [
+      () => other.put('k', 'plain'),
+      async () => {
+        for (let i = 0; i < 140; i++) await other.put('k', `${i}`, LINEARIZABLE);
+        // Until its writer makes another request, the key would keep it.
+        await kv.put('k', 'later', LINEARIZABLE);
+      },
+    ];
+    for (const write of writes) {
+      for (const forget of forgets) {
+        await resultUnderTime(cluster, kv.delete('k', LINEARIZABLE));
+        for (const node of cluster.nodes) node.behaviour = STORE_AND_HANG;
+        const stamp = stampOf(await outcomeUnderTime(cluster, write()));
+        for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
+        expect(await resultUnderTime(cluster, kv.get('k'))).toBe('v');
+        await resultUnderTime(cluster, forget());
+        const again = await outcomeUnderTime(cluster, write(stamp));
+        expect(again).toMatchObject({ code: 'REFUSED', outcome: 'unknown', ...stamp });
+      }
+    }
+  });
+
+  test('at LINEARIZABLE finds that it took effect at another level', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const { version } = await resultUnderTime(cluster, kv.put('k', 'v'));
+    const again = kv.put('k', 'v', { ...LINEARIZABLE, version });
+    expect(await resultUnderTime(cluster, again)).toMatchObject({ version });
+  });
+
+  test('has an unknown outcome, even if it was not sent this time', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const { version } = await resultUnderTime(cluster, kv.put('k', 'v'));
+    const signal = AbortSignal.abort();
+    const unknown = { outcome: 'unknown', version };
+    expect(await outcomeUnderTime(cluster, kv.put('k', 'v', { version, signal }))).toMatchObject({
+      code: 'CANCELLED',
+      ...unknown,
+    });
+    await resultUnderTime(cluster, kv.close());
+    expect(await outcomeUnderTime(cluster, kv.put('k', 'v', { version }))).toMatchObject(unknown);
+  });
+});
+
+describe('a compare-and-set', () => {
+  test('writes if the version, value or absence is as expected, and else returns what it found', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const cas = (options: Parameters<typeof kv.cas>[1], next?: string) =>
+      resultUnderTime(cluster, kv.cas('k', options, next));
+    const first = await cas({ expect: 'absent' }, 'a');
+    expect(first).toMatchObject({ swapped: true });
+    const lost = await cas({ expect: 'absent' }, 'b');
+    expect(lost).toMatchObject({ swapped: false, found: { value: 'a', keyText: 'k' } });
+    if (first.swapped === lost.swapped || !first.swapped) throw new Error('one of them is lost');
+    expect(lost).toMatchObject({ found: { version: first.version } });
+    expect(await cas({ expect: { value: 'x' } }, 'b')).toMatchObject({ swapped: false });
+    expect(await cas({ expect: { value: 'a' } }, 'b')).toMatchObject({ swapped: true });
+    const { version } = first;
+    expect(await cas({ expect: { version } }, 'c')).toMatchObject({ found: { value: 'b' } });
+    expect(await cas({ expect: { value: 'b' } })).toMatchObject({ swapped: true });
+    expect(await cas({ expect: { version } })).toMatchObject({ swapped: false, found: undefined });
+    const outcome = await resultUnderTime(cluster, kv.outcome(lost.requestId));
+    expect(outcome).toEqual({ result: 'lost', version });
+  });
+
+  test('that is sent again returns the result of the first attempt', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    cluster.script = [STORE_AND_HANG];
+    const result = await resultUnderTime(cluster, kv.cas('k', { expect: 'absent' }, 'v'));
+    expect(result).toMatchObject({ swapped: true });
+    expect(cluster.sent).toHaveLength(2);
+  });
+
+  test.each([
+    [{}, 'expect'],
+    [{ expect: {} }, 'expect'],
+    [{ expect: { version: 'x' } }, 'expect.version'],
+    [{ expect: { value: 'a', version: {} } }, 'expect'],
+    [{ expect: 'absent', consistency: 'ALL' }, 'consistency'],
+    [{ expect: '3' }, 'expect'],
+  ])('is refused with %j', async (options, field) => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const cas = kv.cas('k', options as Parameters<typeof kv.cas>[1], 'v');
+    const error = await outcomeUnderTime(cluster, cas);
+    expect(error).toMatchObject({ code: 'INVALID_ARGUMENT' });
+    expect((error as KvError).message).toContain(`${field}: `);
+    expect(cluster.sent).toEqual([]);
+  });
+});
+
+describe('changes on top of compare-and-set', () => {
+  test('write nothing if the value stays the same, and pass on what the function throws', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const same = await resultUnderTime(
+      cluster,
+      kv.atomic('k', (value) => value),
+    );
+    expect(same).toEqual({ value: undefined, version: undefined, changed: false });
+    const fault = new RangeError('mine');
+    const thrown = kv.atomic('k', () => {
+      throw fault;
+    });
+    thrown.catch(() => undefined);
+    await cluster.time.advance(50);
+    await expect(thrown).rejects.toBe(fault);
+    expect(cluster.sent.every(({ kind }) => kind === 'get')).toBe(true);
+  });
+
+  test('time out if other clients are always faster', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    let times = 0;
+    const update = (): string => {
+      // Another client writes between the read of the key and the compare-and-set.
+      const value = `other ${times++}`;
+      const version = {
+        wallMs: cluster.time.clock.wallMs() + times,
+        logical: 0,
+        writerHi: 1,
+        writerLo: 1,
+      };
+      const record = encodeRecord(Buffer.from('k'), {
+        version,
+        tombstone: false,
+        value: Buffer.from(value),
+      });
+      cluster.records.set(Buffer.from('k').toString('hex'), record);
+      return 'mine';
+    };
+    const error = await outcomeUnderTime(cluster, kv.atomic('k', update, { timeoutMs: 500 }));
+    expect(error).toMatchObject({ code: 'TIMED_OUT' });
+    const held = decodeRecord(cluster.records.values().next().value as Uint8Array);
+    expect(Buffer.from(held?.value ?? []).toString()).toMatch(/^other/);
+  });
+});
+
+/** The version with which a write of unknown outcome can be sent again. */
+function stampOf(error: unknown): { readonly version: Version } {
+  const { outcome, version } = error as KvError;
+  if (outcome !== 'unknown' || version === undefined) throw new Error('its outcome is known');
+  return { version };
+}

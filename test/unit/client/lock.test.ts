@@ -1,0 +1,318 @@
+import fc from 'fast-check';
+import { describe, expect, test } from 'vitest';
+import { KvError } from '../../../src/core/errors.js';
+import type { Leader, Leadership, Lock } from '../../../src/client/linearizable.js';
+import type { Kv } from '../../../src/client/kv.js';
+import { FakeCluster, SERVE, type Behaviour } from './fake-cluster.js';
+import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+
+const LEAVE_MS = 20;
+const HANG: Behaviour = { kind: 'hang', stores: false };
+
+function allNodes(cluster: FakeCluster, behaviour: Behaviour): void {
+  for (const node of cluster.nodes) node.behaviour = behaviour;
+}
+
+/** The result of a promise, and how long it took in virtual time. */
+async function timed<T>(cluster: FakeCluster, promise: Promise<T>) {
+  const startMs = cluster.time.clock.monotonicMs();
+  const ended = await outcomeUnderTime(cluster, promise, 100_000);
+  return { ended, tookMs: cluster.time.clock.monotonicMs() - startMs };
+}
+
+describe('a lock', () => {
+  test('stays taken for its ttlMs after its holder died, however often others ask', async () => {
+    const cluster = new FakeCluster();
+    const [dead, other] = [await cluster.connect(), await cluster.connect()];
+    await resultUnderTime(cluster, dead.lock('jobs', { ttlMs: 3_000 }));
+    const ofDead = dead.election('chief', { ttlMs: 3_000 });
+    await resultUnderTime(cluster, ofDead.campaign('dead'));
+    cluster.kill(dead);
+    await cluster.time.advance(2_900);
+    const early = await outcomeUnderTime(cluster, other.lock('jobs', { waitMs: 0 }));
+    expect(early).toMatchObject({ code: 'TIMED_OUT' });
+    await cluster.time.advance(200);
+    const observed = other.election('chief').observe()[Symbol.asyncIterator]();
+    expect(await resultUnderTime(cluster, observed.next())).toEqual({
+      done: false,
+      value: undefined,
+    });
+    for (const taking of [
+      other.lock('jobs', { waitMs: 0 }),
+      other.election('chief').campaign('other', { waitMs: 0 }),
+    ]) {
+      const { ended, tookMs } = await timed<Lock | Leadership>(cluster, taking);
+      expect(ended).toHaveProperty('held', true);
+      expect(tookMs).toBeLessThan(LEAVE_MS);
+    }
+  });
+
+  test("is taken over from a dead holder, even if nodes do not report the lock's age", async () => {
+    const cluster = new FakeCluster();
+    cluster.tellsLockAges = false;
+    const [dead, other] = [await cluster.connect(), await cluster.connect()];
+    await resultUnderTime(cluster, dead.lock('jobs', { ttlMs: 1_000 }));
+    cluster.kill(dead);
+    await cluster.time.advance(5_000);
+    const { ended, tookMs } = await timed(cluster, other.lock('jobs'));
+    expect(ended).toHaveProperty('held', true);
+    expect(tookMs).toBeGreaterThanOrEqual(1_000);
+  });
+
+  test('is waited for until waitMs has passed, even if no majority answers', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const noMajority = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' } as const;
+    for (const behaviour of [HANG, noMajority]) {
+      allNodes(cluster, behaviour);
+      for (const ttlMs of [1_000, 10_000, 3_600_000]) {
+        const { ended, tookMs } = await timed(cluster, kv.lock('jobs', { ttlMs, waitMs: 700 }));
+        expect(ended).toBeInstanceOf(KvError);
+        expect(tookMs).toBeGreaterThanOrEqual(690);
+        expect(tookMs).toBeLessThan(700 + LEAVE_MS);
+      }
+    }
+    allNodes(cluster, SERVE);
+    await resultUnderTime(cluster, kv.lock('held'));
+    for (const waitMs of [0, 1, 250, 1_000]) {
+      const { tookMs } = await timed(cluster, kv.lock('held', { waitMs }));
+      expect(tookMs).toBeLessThan(waitMs + LEAVE_MS);
+    }
+  });
+
+  test('has one holder at a time, with growing tokens, whatever happens to calls and holders', async () => {
+    const trouble = fc.constantFrom<Behaviour>(
+      SERVE,
+      SERVE,
+      { kind: 'serve', delayMs: 150 },
+      HANG,
+      { kind: 'hang', stores: true },
+      { kind: 'refuse', code: 'UNAVAILABLE', outcome: 'unknown', stores: true },
+      { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' },
+    );
+    const leaving = fc.constantFrom('releases', 'dies');
+    await fc.assert(
+      fc.asyncProperty(
+        fc.array(trouble, { maxLength: 60 }),
+        fc.array(leaving, { minLength: 4, maxLength: 4 }),
+        async (script, ways) => {
+          const cluster = new FakeCluster();
+          const tokens: string[] = [];
+          let holders = 0;
+          let most = 0;
+          const hold = async (kv: Kv<string>, way: string): Promise<void> => {
+            const lock = await kv.lock('jobs', { ttlMs: 1_000 });
+            tokens.push(lock.token);
+            most = Math.max(most, ++holders);
+            // Works until it is done or the lock is lost.
+            await new Promise<void>((resolve) => {
+              cluster.time.timers.after(1_700, resolve);
+              lock.signal.addEventListener('abort', () => resolve());
+            });
+            holders--;
+            if (way === 'releases') await lock.release().catch(() => undefined);
+            else cluster.kill(kv);
+          };
+          const kvs = await Promise.all(ways.map(() => cluster.connect()));
+          cluster.script = [...script];
+          const all = Promise.all(ways.map((way, at) => hold(kvs[at] as Kv<string>, way)));
+          await resultUnderTime(cluster, all, 120_000);
+          expect(most).toBe(1);
+          expect(tokens).toHaveLength(4);
+          expect([...tokens].sort()).toEqual(tokens);
+          expect(new Set(tokens).size).toBe(4);
+        },
+      ),
+      { seed: 21, numRuns: 40 },
+    );
+  });
+
+  test('is renewed while it is held, and lost in time if it cannot be renewed', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const lock = await resultUnderTime(cluster, kv.lock('jobs', { ttlMs: 1_000 }));
+    await cluster.time.advance(5_000);
+    expect(lock.held).toBe(true);
+    const other = await cluster.connect();
+    const heldByTwo: boolean[] = [];
+    const waiting = other.lock('jobs').then((taken) => {
+      heldByTwo.push(lock.held, !lock.signal.aborted);
+      return taken;
+    });
+    // Cut off only the holder.
+    allNodes(cluster, HANG);
+    await cluster.time.until(() => lock.signal.aborted, 1_000);
+    expect(lock.held).toBe(false);
+    expect(lock.signal.reason).toMatchObject({ code: 'TIMED_OUT' });
+    allNodes(cluster, SERVE);
+    const taken = await resultUnderTime(cluster, waiting);
+    expect(heldByTwo).toEqual([false, false]);
+    expect(taken.token > lock.token).toBe(true);
+    // Too late: another holder has the lock now.
+    expect(await resultUnderTime(cluster, lock.release())).toBe(false);
+    await cluster.time.advance(3_000);
+    expect(taken.held).toBe(true);
+  });
+
+  test('is free at once after its release, which does not fire its signal', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const lock = await resultUnderTime(cluster, kv.lock('jobs', { ttlMs: 60_000 }));
+    expect(await resultUnderTime(cluster, lock.release())).toBe(true);
+    expect({ held: lock.held, aborted: lock.signal.aborted }).toEqual({
+      held: false,
+      aborted: false,
+    });
+    const startMs = cluster.time.clock.monotonicMs();
+    await resultUnderTime(cluster, kv.lock('jobs'));
+    expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(20);
+  });
+
+  test('reports on release that it was lost, if its time had run out', async () => {
+    const cluster = new FakeCluster();
+    const { clock } = cluster.time;
+    let stoppedMs = 0;
+    const ofProcess = {
+      skewMs: 0,
+      wallMs: () => clock.wallMs(),
+      monotonicMs: () => clock.monotonicMs() + stoppedMs,
+    };
+    const kv = await cluster.connect({}, ofProcess);
+    const lock = await resultUnderTime(cluster, kv.lock('jobs', { ttlMs: 1_000 }));
+    // As if the process had been paused: no timer has fired yet.
+    stoppedMs = 1_000;
+    expect(lock.held).toBe(false);
+    expect(await resultUnderTime(cluster, lock.release())).toBe(false);
+    expect(await resultUnderTime(cluster, kv.get('lock/jobs'))).toBeUndefined();
+  });
+
+  test('shows the description of its holder while it is held', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    await resultUnderTime(cluster, kv.lock('jobs', { as: 'db1:4711', ttlMs: 1_000 }));
+    await cluster.time.advance(3_000);
+    const record = await resultUnderTime(cluster, kv.get('lock/jobs'));
+    expect(JSON.parse(record ?? '')).toMatchObject({ value: 'db1:4711', ttlMs: 1_000 });
+  });
+
+  test('is lost when its record is removed, and is not taken again', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    const lock = await resultUnderTime(cluster, kv.lock('jobs', { ttlMs: 3_000 }));
+    await resultUnderTime(cluster, kv.delete('lock/jobs', { consistency: 'LINEARIZABLE' }));
+    await cluster.time.until(() => lock.signal.aborted, 1_100);
+    expect(await resultUnderTime(cluster, kv.get('lock/jobs'))).toBeUndefined();
+  });
+
+  test('is waited for until waitMs has passed or the signal fires', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    await resultUnderTime(cluster, kv.lock('jobs'));
+    const waited = await outcomeUnderTime(cluster, kv.lock('jobs', { waitMs: 1_000 }));
+    expect(waited).toMatchObject({ code: 'TIMED_OUT', outcome: 'none' });
+    const controller = new AbortController();
+    cluster.time.timers.after(500, () => controller.abort('enough'));
+    const left = kv.lock('jobs', { signal: controller.signal });
+    expect(await outcomeUnderTime(cluster, left)).toMatchObject({
+      code: 'CANCELLED',
+      cause: 'enough',
+    });
+  });
+
+  test('that was taken after its caller stopped waiting is released', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    allNodes(cluster, { kind: 'hang', stores: true });
+    const controller = new AbortController();
+    cluster.time.timers.after(50, () => controller.abort('enough'));
+    const left = kv.lock('jobs', { ttlMs: 60_000, signal: controller.signal });
+    expect(await outcomeUnderTime(cluster, left)).toMatchObject({ code: 'CANCELLED' });
+    allNodes(cluster, SERVE);
+    // A node loses a call only together with its connection.
+    for (const isUp of [false, true]) for (const node of cluster.nodes) node.setUp(isUp);
+    const startMs = cluster.time.clock.monotonicMs();
+    await resultUnderTime(cluster, kv.lock('jobs'));
+    expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(10_000);
+  });
+
+  test.each([
+    ['', {}],
+    ['jobs', { ttlMs: 99 }],
+    ['jobs', { waitMs: -1 }],
+    ['jobs', { signal: 'stop' as never }],
+  ] as const)('is refused with %j %j', async (name, options) => {
+    const kv = await new FakeCluster().connect();
+    const error = await kv.lock(name, options).catch((thrown: unknown) => thrown);
+    expect(error).toBeInstanceOf(KvError);
+    expect(error).toMatchObject({ code: 'INVALID_ARGUMENT' });
+  });
+
+  test('refuses a key that holds another value', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    await resultUnderTime(cluster, kv.put('lock/jobs', 'mine'));
+    const error = await outcomeUnderTime<Lock>(cluster, kv.lock('jobs'));
+    expect(error).toMatchObject({ code: 'INVALID_ARGUMENT' });
+  });
+});
+
+describe('an election', () => {
+  test('goes to another candidate when its leader resigns, or to the same one if there is no other', async () => {
+    const cluster = new FakeCluster();
+    const [a, b] = [await cluster.connect(), await cluster.connect()];
+    const ofA = a.election('chief');
+    for (let term = 0; term < 20; term++) {
+      const led = await resultUnderTime(cluster, ofA.campaign('a'));
+      const next = b.election('chief').campaign('b');
+      await cluster.time.advance(100);
+      await resultUnderTime(cluster, led.resign());
+      const again = ofA.campaign('a');
+      const ledByB = await resultUnderTime(cluster, next);
+      await resultUnderTime(cluster, ledByB.resign());
+      await resultUnderTime(cluster, (await resultUnderTime(cluster, again)).resign());
+    }
+    const { tookMs } = await timed(cluster, ofA.campaign('a'));
+    expect(tookMs).toBeLessThan(200 + LEAVE_MS);
+  });
+
+  test.each([null, 'stop', { signal: 'stop' }])('is not observed with %j', async (options) => {
+    const kv = await new FakeCluster().connect();
+    expect(() => kv.election('chief').observe(options as never)).toThrow(KvError);
+  });
+
+  test('hands over when its leader resigns or dies, and every observer sees each leader once', async () => {
+    const cluster = new FakeCluster();
+    const [a, b, c] = await Promise.all([0, 1, 2].map(() => cluster.connect()));
+    if (a === undefined || b === undefined || c === undefined) throw new Error('not connected');
+    const seen: (Leader | undefined)[] = [];
+    const stop = new AbortController();
+    const observing = (async () => {
+      for await (const leader of c.election('chief').observe({ signal: stop.signal })) {
+        seen.push(leader);
+      }
+    })();
+    await cluster.time.advance(500);
+    const ofA = a.election('chief', { ttlMs: 1_000 });
+    const first = await resultUnderTime(cluster, ofA.campaign('a'));
+    await cluster.time.advance(2_000);
+    const campaignOfB = b.election('chief', { ttlMs: 1_000 }).campaign('b');
+    await cluster.time.advance(2_000);
+    expect(await resultUnderTime(cluster, first.resign())).toBe(true);
+    const second = await resultUnderTime(cluster, campaignOfB);
+    await cluster.time.advance(1_000);
+    cluster.kill(b);
+    const third = await resultUnderTime(cluster, ofA.campaign('a'));
+    await cluster.time.advance(500);
+    stop.abort();
+    await resultUnderTime(cluster, observing);
+    expect(second.signal.aborted).toBe(true);
+    expect(first.token < second.token && second.token < third.token).toBe(true);
+    const leaders = seen.filter((leader) => leader !== undefined);
+    expect(seen[0]).toBeUndefined();
+    expect(leaders).toEqual([
+      { value: 'a', token: first.token },
+      { value: 'b', token: second.token },
+      { value: 'a', token: third.token },
+    ]);
+  });
+});

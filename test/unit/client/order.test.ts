@@ -1,0 +1,381 @@
+import { describe, expect, test } from 'vitest';
+import { KeyOrder, type OrderedWrite } from '../../../src/client/requests/key-order.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { compareVersions } from '../../../src/core/records/version.js';
+import type { Consistency, Kv, KvError } from '../../../src/index.js';
+import { onStage, type Stage } from '../../sim/stage.js';
+import { FakeCluster, type Behaviour } from './fake-cluster.js';
+
+const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
+const SLOW: Behaviour = { kind: 'serve', delayMs: 20 };
+const HANG: Behaviour = { kind: 'hang', stores: false };
+const NO_QUORUM: Behaviour = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' };
+const DRIFT: Behaviour = { kind: 'refuse', code: 'CLOCK_DRIFT', outcome: 'none' };
+
+const upTo = (length: number) => Array.from({ length }, (_, n) => n);
+const codeOf = (call: Promise<unknown>) =>
+  call.then(
+    () => 'ok',
+    ({ code, outcome }: KvError) => `${code} ${outcome}`,
+  );
+
+/** Runs a scene to its end in virtual time. */
+async function play(scene: (kv: Kv<string>, cluster: FakeCluster) => Promise<void>): Promise<void> {
+  const cluster = new FakeCluster();
+  let hasEnded = false;
+  const playing = scene(await cluster.connect(), cluster).finally(() => (hasEnded = true));
+  playing.catch(() => undefined);
+  for (let ms = 0; ms < 20_000; ms += 10) if (!hasEnded) await cluster.time.advance(10);
+  await playing;
+}
+
+describe('a read', () => {
+  test.each(['QUORUM', 'LINEARIZABLE', 'ONE'] as const)(
+    'at %s sees the put and the delete before it, without a further request',
+    (consistency) =>
+      play(async (base, cluster) => {
+        const kv = base.with({ consistency });
+        cluster.script = [SLOW];
+        const putting = kv.put('k', 'v', { ttlMs: 60_000 });
+        const entry = await kv.getEntry('k');
+        const { version, expiresAtMs } = await putting;
+        expect(entry).toMatchObject({ value: 'v', version, expiresAtMs });
+        cluster.script = [SLOW];
+        void kv.delete('k');
+        expect(await kv.get('k')).toBeUndefined();
+        expect(cluster.sent).toHaveLength(4);
+      }),
+  );
+
+  test('sees the writes of other views, of batches and of sessions', () =>
+    play(async (kv, cluster) => {
+      cluster.script = [SLOW, SLOW, SLOW, SLOW];
+      void kv.namespace('a/').put('k', '1');
+      void kv.putMany([['b', '2']]);
+      void kv.session().put('c', '3');
+      void kv.cas('d', { expect: 'absent' }, '4');
+      const keys = ['a/k', 'b', 'c', 'd'];
+      const reads = [kv.getMany(keys), Promise.all(keys.map((key) => kv.session().get(key)))];
+      for (const values of await Promise.all(reads)) expect(values).toEqual(['1', '2', '3', '4']);
+    }));
+
+  test('sees the write of a session that has to make room', () =>
+    play(async (kv, cluster) => {
+      const session = kv.session();
+      await Promise.all(upTo(1_024).map((n) => session.put(`${n}`, '')));
+      cluster.script = [SLOW];
+      const putting = session.put('k', 'v');
+      expect(await kv.get('k')).toBe('v');
+      await putting;
+    }));
+
+  test('does not return a write that has failed, lost or expired', () =>
+    play(async (kv, cluster) => {
+      await kv.put('k', 'old');
+      cluster.script = [{ kind: 'refuse', code: 'INVALID_ARGUMENT', outcome: 'none' }, SLOW];
+      void codeOf(kv.put('k', 'refused'));
+      void kv.cas('k', { expect: 'absent' }, 'lost');
+      expect(await kv.get('k')).toBe('old');
+      cluster.script = [SLOW];
+      void kv.put('k', 'brief', { ttlMs: 10 });
+      expect(await kv.get('k')).toBeUndefined();
+    }));
+
+  test('at QUORUM does not go back to its first answer if asking for a write at ONE fails', () =>
+    play(async (kv, cluster) => {
+      cluster.script = [SLOW, SLOW];
+      void kv.put('k', 'on a majority');
+      void kv.put('k', 'on one', { consistency: 'ONE' });
+      const reading = kv.get('k');
+      cluster.script = [{ kind: 'refuse', code: 'REFUSED', outcome: 'none' }];
+      expect(await reading).toMatch(/^on /);
+    }));
+
+  test('waits for no write that began after it', () =>
+    play(async (kv, cluster) => {
+      cluster.script = [SLOW, SLOW];
+      void kv.put('k', 'before');
+      const reading = kv.get('k');
+      for (const node of cluster.nodes) node.behaviour = HANG;
+      void codeOf(kv.put('k', 'after'));
+      expect(await reading).toBe('before');
+      expect(cluster.time.clock.monotonicMs() - (cluster.sent[0]?.atMs ?? 0)).toBe(20);
+    }));
+
+  test('waits for no write of another key, even if their hashes are equal', () =>
+    play(async (kv, cluster) => {
+      const [one, other] = keysOfOneHash();
+      cluster.script = [HANG];
+      void codeOf(kv.put(one, 'v', LINEARIZABLE));
+      expect(await kv.get(other)).toBeUndefined();
+      await kv.put(other, 'v');
+      expect(cluster.time.clock.monotonicMs() - (cluster.sent[0]?.atMs ?? 0)).toBe(2);
+    }));
+
+  test('ends by its own timeout and signal', () =>
+    play(async (kv, cluster) => {
+      cluster.script = [{ kind: 'serve', delayMs: 900 }];
+      let isWritten = false;
+      void kv.put('k', 'v').then(() => (isWritten = true));
+      const abort = new AbortController();
+      const cancelled = codeOf(kv.get('k', { signal: abort.signal }));
+      const weak = kv.get('k', { timeoutMs: 20, consistency: 'ONE' });
+      await expect(kv.get('k', { timeoutMs: 20 })).rejects.toThrow(/an earlier write of the key/);
+      abort.abort();
+      expect([await cancelled, await weak, isWritten]).toEqual([
+        'CANCELLED none',
+        undefined,
+        false,
+      ]);
+    }));
+
+  test('that has passed a stuck write is not kept in the line of its key', () => {
+    const order = new KeyOrder();
+    const key = Buffer.from('k');
+    const write = { key, keyHash: 1, isStuck: true } as Partial<OrderedWrite> as OrderedWrite;
+    order.addWrite(write);
+    let told = 0;
+    for (let n = 0; n < 100; n++) {
+      const place = order.follow(key, 1, { onWritesEnded: () => void told++ });
+      place?.line.passStuckWrites(place, false);
+    }
+    expect([told, write.place?.next?.number]).toEqual([100, 100]);
+  });
+
+  test('leaves its place in the window to the writes that it waits for', () =>
+    play(async (kv, cluster) => {
+      cluster.script = [SLOW];
+      void kv.put('k', '1', LINEARIZABLE);
+      void kv.put('k', '2');
+      const values = await Promise.all(upTo(2_100).map(() => kv.get('k')));
+      expect(new Set(values)).toEqual(new Set(['2']));
+    }));
+});
+
+test('a session that could not make room takes no further key until it can', () =>
+  play(async (kv, cluster) => {
+    const session = kv.with({ timeoutMs: 100 }).session();
+    await Promise.all(upTo(1_024).map((n) => session.put(`${n}`, '')));
+    for (const node of cluster.nodes) node.behaviour = NO_QUORUM;
+    await codeOf(session.put('a', '', { timeoutMs: 300 }));
+    const sent = cluster.sent.length;
+    expect(await codeOf(session.put('b', ''))).toBe('NO_QUORUM none');
+    expect(cluster.sent.slice(sent).filter(({ kind }) => kind === 'put')).toEqual([]);
+    for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
+    expect(await codeOf(session.put('b', ''))).toBe('ok');
+  }));
+
+describe('writes of one key', () => {
+  test('are all in flight at once if their stamps order them', () =>
+    play(async (kv, cluster) => {
+      await Promise.all(upTo(500).map((n) => kv.put('k', `${n}`)));
+      expect([cluster.mostUnderWay, await kv.get('k')]).toEqual([500, '499']);
+    }));
+
+  test('at LINEARIZABLE take two requests, and each gets a version and is seen in its turn', () =>
+    play(async (base, cluster) => {
+      const kv = base.with(LINEARIZABLE);
+      cluster.script = [SLOW];
+      const calls = upTo(100).map((n) => Promise.all([kv.put('k', `${n}`), kv.getEntry('k')]));
+      const results = await Promise.all(calls);
+      const versions = results.map(([{ version }]) => version);
+      expect(
+        versions.slice(1).every((one, n) => compareVersions(one, versions[n] ?? one) > 0),
+      ).toBe(true);
+      expect(results.map(([, entry]) => [entry?.value, entry?.version])).toEqual(
+        versions.map((version, n) => [`${n}`, version]),
+      );
+      expect(cluster.sent.filter(({ kind }) => kind === 'put')).toHaveLength(2);
+      const requestId = results[50]?.[0].requestId ?? '';
+      expect(await kv.outcome(requestId)).toMatchObject({ result: 'applied' });
+      expect(await kv.get('k')).toBe('99');
+    }));
+
+  test('at LINEARIZABLE do not fail with the one that would have overwritten them', () =>
+    play(async (base, cluster) => {
+      const kv = base.with(LINEARIZABLE);
+      cluster.script = [SLOW, HANG];
+      const calls = [kv.put('k', '1'), kv.put('k', '2'), kv.put('k', '3', { timeoutMs: 50 })];
+      expect(await Promise.all(calls.map(codeOf))).toEqual(['ok', 'ok', 'TIMED_OUT unknown']);
+      expect(await kv.get('k')).toBe('3');
+      cluster.script = [SLOW, { kind: 'refuse', code: 'INVALID_ARGUMENT', outcome: 'none' }];
+      const later = ['4', '5', '6'].map((value) => codeOf(kv.put('k', value)));
+      expect(await Promise.all(later)).toEqual(['ok', 'ok', 'INVALID_ARGUMENT none']);
+      expect(await kv.get('k')).toBe('5');
+    }));
+
+  test.each([
+    { stores: true, result: 'applied', value: undefined },
+    { stores: false, result: 'never', value: '2' },
+  ])('at LINEARIZABLE agree with the outcome $result of a later one', ({ stores, result, value }) =>
+    play(async (base, cluster) => {
+      const kv = base.with(LINEARIZABLE);
+      cluster.script = [SLOW, { kind: 'hang', stores }, NO_QUORUM];
+      const earlier = [kv.put('k', '1'), kv.put('k', '2')].map(codeOf);
+      const error = await kv.delete('k', { timeoutMs: 50 }).catch((failure: KvError) => failure);
+      expect(await kv.outcome(error.requestId ?? '')).toMatchObject({ result });
+      expect([await Promise.all(earlier), await kv.get('k')]).toEqual([['ok', 'ok'], value]);
+    }),
+  );
+
+  test('at LINEARIZABLE are not sent when the signal of all has fired', () =>
+    play(async (base, cluster) => {
+      const kv = base.with(LINEARIZABLE);
+      const abort = new AbortController();
+      cluster.script = [SLOW, HANG];
+      const calls = upTo(5).map((n) => codeOf(kv.put('k', `${n}`, { signal: abort.signal })));
+      await calls[0];
+      abort.abort();
+      const leftOut = upTo(3).map(() => 'CANCELLED none');
+      expect(await Promise.all(calls)).toEqual(['ok', ...leftOut, 'CANCELLED unknown']);
+      expect(cluster.sent).toHaveLength(2);
+    }));
+
+  test('have no effect if their time passes while they wait', () =>
+    play(async (kv, cluster) => {
+      cluster.script = [{ kind: 'serve', delayMs: 60 }];
+      const calls = [kv.put('k', '1', LINEARIZABLE), kv.put('k', '2', { timeoutMs: 20 })];
+      expect(await Promise.all(calls.map(codeOf))).toEqual(['ok', 'TIMED_OUT none']);
+      expect(await kv.get('k')).toBe('1');
+    }));
+
+  const WRITES = {
+    plain: (kv, value) => kv.put('k', value),
+    linear: (kv, value) => kv.put('k', value, LINEARIZABLE),
+    cas: (kv, value, before) => kv.cas('k', { expect: { value: before } }, value),
+    atomic: (kv, value, before) => kv.atomic('k', (held) => (held === before ? value : held)),
+  } satisfies Record<string, (kv: Kv<string>, value: string, before: string) => Promise<unknown>>;
+
+  test.each([
+    ['plain', 'plain'],
+    ['plain', 'linear'],
+    ['plain', 'cas'],
+    ['plain', 'atomic'],
+    ['linear', 'plain'],
+    ['linear', 'linear'],
+    ['linear', 'cas'],
+    ['linear', 'atomic'],
+    ['cas', 'plain'],
+    ['cas', 'linear'],
+  ] as const)('keep their order if the first must be sent again: %s, then %s', (first, second) =>
+    play(async (kv, cluster) => {
+      await kv.put('k', '0');
+      for (const [round, trouble] of [NO_QUORUM, DRIFT].entries()) {
+        const [before, between, after] = upTo(3).map((n) => `${2 * round + n}`) as [
+          string,
+          string,
+          string,
+        ];
+        cluster.script = [trouble];
+        await Promise.all([WRITES[first](kv, between, before), WRITES[second](kv, after, between)]);
+        expect(await kv.get('k', LINEARIZABLE)).toBe(after);
+      }
+    }),
+  );
+
+  test('keep their order if all their stamps are refused', () =>
+    play(async (kv, cluster) => {
+      for (const round of upTo(5)) {
+        cluster.script = upTo(4).map(() => DRIFT);
+        const written = await Promise.all(upTo(4).map((n) => kv.put('k', `${round} ${n}`)));
+        const versions = written.map(({ version }) => version);
+        expect(versions.toSorted(compareVersions)).toEqual(versions);
+      }
+    }));
+
+  test('come before an addition that is called after them', () =>
+    play(async (kv, cluster) => {
+      await kv.counter('k').add(5);
+      cluster.script = [NO_QUORUM];
+      void kv.delete('k', LINEARIZABLE);
+      expect(await kv.counter('k').add(1)).toBe(1);
+    }));
+});
+
+const entries = (value: string) => upTo(700).map((n) => [`k${n}`, value] as const);
+
+describe('the items of a large batch', () => {
+  test('come before later calls of their keys', () =>
+    play(async (kv, cluster) => {
+      const putting = kv.putMany(entries('batch'));
+      const later = [kv.put('k699', 'later'), kv.atomic('k697', (held) => `${held}!`)];
+      expect(await kv.get('k698')).toBe('batch');
+      await Promise.all([putting, ...later]);
+      expect(await kv.getMany(['k697', 'k699'])).toEqual(['batch!', 'later']);
+      expect(cluster.sent.filter(({ kind }) => kind === 'put')).toHaveLength(702);
+    }));
+
+  test('come before those of later batches', () =>
+    play(async (kv) => {
+      const keys = entries('').map(([key]) => key);
+      void kv.putMany(entries('first'));
+      void kv.putMany(entries('second').reverse());
+      expect(new Set(await kv.getMany(keys))).toEqual(new Set(['second']));
+    }));
+
+  test('are not started by a later call once the batch is cancelled', () =>
+    play(async (kv) => {
+      const abort = new AbortController();
+      const putting = codeOf(kv.putMany(entries('batch'), { signal: abort.signal }));
+      void kv.get('other');
+      abort.abort();
+      expect([await putting, await kv.get('k699')]).toEqual(['CANCELLED unknown', undefined]);
+    }));
+});
+
+/** The zone and the node that reads of the key ask first. */
+function firstReplica({ world }: Stage, kv: Kv<string>, key: string) {
+  const host = world.shape.members.findIndex(({ id }) => id === kv.preferenceOf(key)[0]);
+  return { host, zone: world.shape.members[host]?.zone as string };
+}
+
+describe('with real replicas', () => {
+  const LEVELS: readonly Consistency[] = ['ONE', 'LOCAL_ONE', 'QUORUM', 'ALL', 'LINEARIZABLE'];
+
+  test('a read at any level sees a write at any level, awaited or not, while one replica lags', () =>
+    onStage(3, {}, async (stage) => {
+      const base = await stage.connect();
+      const { host, zone } = firstReplica(stage, base, 'k');
+      const others = upTo(3).filter((one) => one !== host);
+      const kv = base.with({ zone: stage.world.shape.members[others[0] ?? 0]?.zone });
+      for (const from of others) stage.world.network.delay(from, host, 15);
+      for (const write of LEVELS)
+        for (const read of LEVELS)
+          for (const isAwaited of [false, true]) {
+            const value = `${write} ${read} ${isAwaited}`;
+            const putting = kv.put('k', value, { consistency: write });
+            if (isAwaited) await putting;
+            expect(await kv.get('k', { consistency: read, zone })).toBe(value);
+          }
+    }));
+
+  test.each(['pause', 'crash'] as const)(
+    'a read at ONE does not wait for writes without a majority: %s',
+    (fault) =>
+      onStage(3, {}, async (stage) => {
+        const kv = await stage.connect();
+        await kv.put('k', 'old', { consistency: 'ALL' });
+        const { host } = firstReplica(stage, kv, 'k');
+        for (const node of stage.world.nodes.filter((_, at) => at !== host))
+          if (fault === 'pause') node.pause();
+          else node.crash(false);
+        const writes = [kv.put('k', 'new'), kv.put('k', 'new', LINEARIZABLE)].map(codeOf);
+        const startMs = stage.world.kernel.nowMs;
+        expect(['old', 'new']).toContain(await kv.get('k', { consistency: 'ONE' }));
+        expect(stage.world.kernel.nowMs - startMs).toBeLessThan(fault === 'pause' ? 600 : 100);
+        expect(await Promise.all(writes)).not.toContain('ok');
+      }),
+  );
+});
+
+/** Two keys with the same hash, found by search. */
+function keysOfOneHash(): [string, string] {
+  const seen = new Map<number, string>();
+  for (let n = 0; ; n++) {
+    const key = `key/${n}`;
+    const hash = hash32(Buffer.from(key));
+    const other = seen.get(hash);
+    if (other !== undefined) return [other, key];
+    seen.set(hash, key);
+  }
+}

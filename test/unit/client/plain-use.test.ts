@@ -1,0 +1,359 @@
+import { readFileSync } from 'node:fs';
+import * as v from 'valibot';
+import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
+import { bytesCodec, ERROR_CODES, json, type Kv, type ScanOptions } from '../../../src/index.js';
+import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
+import { all } from '../../support/shared-store.js';
+import { onStage } from '../../sim/stage.js';
+
+let store: TestStore;
+let spaces = 0;
+beforeAll(async () => {
+  store = await startTestStore({ strict: true });
+});
+afterAll(() => store.close());
+afterEach(() => void vi.restoreAllMocks());
+
+const fresh = (): Kv<string> => store.kv.with({ timeoutMs: 40_000 }).namespace(`${spaces++}/`);
+const first = <T>(items: AsyncIterable<T>) => items[Symbol.asyncIterator]().next();
+const accounts = (kv: Kv<string>) => kv.withCodec(json<{ balance: number }>());
+
+describe('atomic', () => {
+  test('stores an object or bytes that were changed in place', async () => {
+    const kv = fresh();
+    await accounts(kv).put('a', { balance: 100 });
+    const { changed } = await accounts(kv).atomic(
+      'a',
+      (held) => held && Object.assign(held, { balance: 70 }),
+    );
+    expect([changed, await kv.get('a')]).toEqual([true, '{"balance":70}']);
+    await kv.withCodec(bytesCodec).atomic('a', (bytes) => bytes?.fill(0x78));
+    expect(await kv.get('a')).toBe('x'.repeat(14));
+  });
+
+  test('writes nothing for an equal value, nor for an untouched one that a schema has converted', async () => {
+    const kv = fresh();
+    await kv.put('a', '{"balance":1}');
+    expect((await accounts(kv).atomic('a', () => ({ balance: 1 }))).changed).toBe(false);
+    await kv.put('a', '{ "n": "1", "more": true }');
+    for (const n of [v.string(), v.pipe(v.string(), v.transform(Number))]) {
+      const checked = kv.withCodec(json(v.object({ n })));
+      expect((await checked.atomic('a', (held) => held)).changed).toBe(false);
+    }
+  });
+
+  test('drops the expiry for a new object that is equal, but not for the one that it gave', async () => {
+    const kv = accounts(fresh());
+    const { expiresAtMs } = await kv.put('a', { balance: 1 }, { ttlMs: 3_600_000 });
+    await kv.atomic('a', (held) => held);
+    expect((await kv.atomic('a', () => ({ balance: 1 }), { keepTtl: true })).changed).toBe(false);
+    expect((await kv.getEntry('a'))?.expiresAtMs).toBe(expiresAtMs);
+    expect((await kv.atomic('a', () => ({ balance: 1 }))).changed).toBe(true);
+    expect((await kv.getEntry('a'))?.expiresAtMs).toBeUndefined();
+  });
+
+  test.each<[string, (kv: Kv<string>, value: string) => Promise<unknown>]>([
+    ['one key', (kv, value) => kv.atomic('k', () => value, { timeoutMs: 1 })],
+    ['several keys', (kv, value) => kv.atomic(['k', 'l'], () => [value, value], { timeoutMs: 1 })],
+  ])('of %s does not blame other clients if its time ran out without any', (_name, update) =>
+    onStage(1, {}, async (stage) => {
+      const kv = await stage.connect();
+      void kv.atomic('k', () => 'ahead');
+      await stage.sleep(0.1);
+      const calls = Array.from({ length: 40 }, (_, n) => update(kv, `${n}`).catch(String));
+      const messages = (await Promise.all(calls)).filter((end) => typeof end === 'string').join();
+      expect(messages).toContain('behind other calls of this connection');
+      expect(messages).not.toContain('0 times');
+    }),
+  );
+});
+
+test('a value that is changed after the call is stored as it was at the call', async () => {
+  const kv = fresh();
+  const value = { n: 1 };
+  const bytes = Buffer.from('1');
+  const stream = kv.stream('s');
+  const saga = kv.saga('s', [{ name: 'a', run: ({ input }) => input }]);
+  const calls = Promise.all([
+    saga.run('1', value),
+    stream.append([value]),
+    stream.saveSnapshot({ state: value, length: 0 }),
+    kv.mergingMap('m').set('f', value),
+    kv.withCodec(bytesCodec).put('put', bytes),
+    kv.withCodec(bytesCodec).session().put('session', bytes),
+  ]);
+  value.n = 2;
+  bytes.fill('2');
+  expect((await calls)[0]).toEqual({ state: 'done', results: { a: { n: 1 } } });
+  expect(await all(stream.read())).toEqual([{ position: 0, event: { n: 1 } }]);
+  expect((await stream.loadSnapshot())?.state).toEqual({ n: 1 });
+  expect(await kv.mergingMap('m').get('f')).toEqual({ n: 1 });
+  expect(await kv.getMany(['put', 'session'])).toEqual(['1', '1']);
+});
+
+test('keyText survives a spread and JSON, and a key that is no text breaks neither', async () => {
+  const kv = fresh();
+  await kv.putMany([
+    ['a', ''],
+    ['ü', ''],
+    [Uint8Array.of(0xff), ''],
+  ]);
+  const entries: object[] = await all(kv.scan());
+  for await (const change of kv.watch({ key: 'a' })) {
+    if (change.type === 'put' && entries.push(change)) break;
+  }
+  const texts = entries.map(
+    (entry) => JSON.parse(JSON.stringify({ ...entry })) as { keyText?: string },
+  );
+  expect(texts.map(({ keyText }) => keyText)).toEqual(['a', 'ü', undefined, 'a']);
+  expect(() => (entries[2] as { keyText: string }).keyText).toThrow('UTF-8');
+});
+
+test('the fencing token of a lock or leadership survives a spread and JSON', async () => {
+  await using lock = await fresh().lock('l');
+  await using term = await fresh().election('e').campaign('me');
+  expect(JSON.parse(JSON.stringify([{ ...lock }, term]))).toEqual([
+    { name: 'l', token: lock.token },
+    { value: 'me', token: term.token },
+  ]);
+});
+
+test.each<[string, (kv: Kv<number>) => Promise<unknown>]>([
+  ['get', (kv) => kv.get('bad')],
+  ['getMany', (kv) => kv.getMany(['bad'])],
+  ['scan', (kv) => all(kv.scan())],
+  ['cas', (kv) => kv.cas('bad', { expect: 'absent' }, 1)],
+  ['atomic', (kv) => kv.atomic('bad', () => 1)],
+  ['atomic of several keys', (kv) => kv.atomic(['bad'], () => [1])],
+  ['snapshot', (kv) => kv.snapshot(['bad'])],
+  ['commit', (kv) => kv.transaction().check('bad', 'absent').put('k', 1).commit()],
+  ['a counter', (kv) => kv.counter('bad').add()],
+  ['a session', (kv) => kv.session().get('bad')],
+  ['cached', async (kv) => (await kv.cached()).get('bad')],
+])('%s names the key of a value that does not decode', async (_name, call) => {
+  const kv = fresh();
+  await kv.put('bad', '{');
+  await expect(call(kv.withCodec(json<number>()))).rejects.toThrow(/key "\d+\/bad"/);
+});
+
+describe('a scan', () => {
+  test.each<[ScanOptions, string]>([
+    [{ prefix: 'b', after: 'b1', limit: 1 }, 'b2'],
+    [{ prefix: 'b', after: 'b3', reverse: true }, 'b2 b1'],
+    [{ prefix: 'b', after: 'b3' }, ''],
+    [{ prefix: 'b', after: 'a' }, 'b1 b2 b3'],
+    [{ prefix: 'b', after: 'z' }, ''],
+    [{ prefix: 'b', after: 'z', reverse: true }, 'b3 b2 b1'],
+    [{ prefix: 'b', after: 'a', reverse: true }, ''],
+    [{ prefix: 'b', after: '', reverse: true }, 'b3 b2 b1'],
+    [{ gte: 'b2', lt: 'c', after: 'b25' }, 'b3'],
+  ])('with %j gives "%s"', async (options, keys) => {
+    const kv = fresh();
+    await kv.putMany(['a', 'a1', 'b1', 'b2', 'b3', 'c'].map((key) => [key, '']));
+    const reused = { ...options };
+    const scan = kv.scan(reused);
+    reused.after = 'changed';
+    expect((await all(scan)).map(({ keyText }) => keyText).join(' ')).toBe(keys);
+  });
+
+  test('works where the default is LINEARIZABLE, but not if it asks for that level', async () => {
+    const kv = fresh().with({ consistency: 'LINEARIZABLE' });
+    await kv.mergingSet('s').add('a');
+    await kv.mergingCounter('c').add(2);
+    expect([await kv.mergingSet('s').has('a'), await kv.mergingCounter('c').get()]).toEqual([
+      true,
+      2,
+    ]);
+    expect([(await all(kv.scan())).length, await kv.count('')]).toEqual([2, 2]);
+    await expect(first(kv.scan({ consistency: 'LINEARIZABLE' }))).rejects.toThrow('LINEARIZABLE');
+  });
+});
+
+describe('a cached copy', () => {
+  test('is not changed through a value that it has returned', async () => {
+    const kv = accounts(fresh());
+    await kv.put('a', { balance: 1 });
+    await using copy = await kv.cached();
+    Object.assign(copy.get('a') ?? {}, { balance: 2 });
+    expect([...copy]).toEqual([['a', { balance: 1 }]]);
+  });
+
+  test('has a timeout for its start alone', () =>
+    onStage(1, {}, async (stage) => {
+      const kv = await stage.connect();
+      await using copy = await kv.cached({ timeoutMs: 2_000 });
+      await stage.sleep(3_000);
+      await kv.put('a', '1');
+      await stage.until(() => copy.has('a'));
+      stage.machine('n1').crash(false);
+      await expect(kv.cached({ timeoutMs: 2_000 })).rejects.toMatchObject({ code: 'TIMED_OUT' });
+    }));
+
+  test('throws once its signal or its connection has ended it, but not after its own close', () =>
+    onStage(1, {}, async (stage) => {
+      const kv = await stage.connect();
+      const ending = new AbortController();
+      const [signalled, closed, left] = [
+        await kv.cached({ signal: ending.signal }),
+        await kv.cached(),
+        await kv.cached(),
+      ];
+      ending.abort();
+      await closed.close();
+      await stage.until(() => signalled.signal.aborted);
+      expect(() => signalled.get('a')).toThrow('has ended');
+      await kv.close();
+      expect(() => left.has('a')).toThrow('has ended');
+      expect(closed.size).toBe(0);
+    }));
+
+  test('tells of each later change, although the callback fails', () =>
+    onStage(1, {}, async (stage) => {
+      const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
+      const kv = await stage.connect();
+      await kv.putMany([
+        ['a', '1'],
+        ['b', '1'],
+      ]);
+      const told: string[] = [];
+      await using copy = await kv.cached({
+        onChange(key, value) {
+          if (told.push(`${key}=${value}`) === 1) throw new Error('thrown');
+          return Promise.reject(new Error('rejected'));
+        },
+      });
+      await kv.put('a', '2');
+      await stage.until(() => copy.get('a') === '2');
+      stage.machine('n1').crash(false);
+      stage.machine('n1').start();
+      await stage.sleep(3_000);
+      await kv.delete('a');
+      await stage.until(() => warn.mock.calls.length === 2);
+      expect(told).toEqual(['a=2', 'a=undefined']);
+    }));
+
+  test('tells onChange once of each value that expires, and of none that was never shown', () =>
+    onStage(3, {}, async (stage) => {
+      const kv = await stage.connect();
+      await kv.put('early', 'v', { ttlMs: 1_000 });
+      const told: string[] = [];
+      await using copy = await kv.cached({
+        onChange: (key, value) => told.push(`${key}=${value}`),
+      });
+      await kv.put('renewed', 'v', { ttlMs: 500 });
+      await kv.put('renewed', 'v', { ttlMs: 2_000 });
+      await kv.put('brief', 'v', { ttlMs: 1 });
+      await stage.until(() => copy.size === 1 && !copy.has('early'));
+      expect(await stage.until(() => told.length === 2)).toBeLessThanOrEqual(100);
+      await kv.delete('early');
+      await stage.until(() => !copy.has('renewed'));
+      await kv.put('renewed', 'v');
+      await stage.sleep(1_000);
+      expect(told).toEqual(['renewed=v', 'early=undefined', 'renewed=undefined', 'renewed=v']);
+    }));
+});
+
+async function followed() {
+  const kv = fresh();
+  const stream = kv.stream<string>('s');
+  for (const event of 'abc') await stream.append([event]);
+  const follower = stream.watch()[Symbol.asyncIterator]();
+  for (const event of 'abc') expect((await follower.next()).value).toMatchObject({ event });
+  const keys = (await all(kv.scan())).map(({ key }) => key);
+  const remove = (from: number, to: number) =>
+    Promise.all(keys.slice(from, to).map((key) => kv.delete(key, { consistency: 'LINEARIZABLE' })));
+  return { stream, follower, remove };
+}
+
+describe('the follower of a stream', () => {
+  test.each([
+    [1, ''],
+    [0, ''],
+    [1, 'bcd'],
+    [0, 'wxyz'],
+  ])('is told that it was set back to %i events, and then got "%s"', async (kept, added) => {
+    const { stream, follower, remove } = await followed();
+    await remove(kept, 3);
+    for (const event of added) await stream.append([event]);
+    await expect(follower.next()).rejects.toThrow('set back');
+  });
+
+  test('is told so too if it resumes beyond the end', async () => {
+    const { stream, follower, remove } = await followed();
+    await follower.return?.();
+    await remove(1, 3);
+    await expect(first(stream.watch({ from: 3 }))).rejects.toThrow('set back');
+  });
+
+  test('goes on if only old events were deleted', async () => {
+    const { stream, follower, remove } = await followed();
+    await stream.append(['d', 'e']);
+    await remove(0, 3);
+    expect((await follower.next()).value).toEqual({ position: 3, event: 'd' });
+    expect((await first(stream.watch({ from: 4 }))).value).toEqual({ position: 4, event: 'e' });
+  });
+});
+
+test('the guide lists every error code, and whether it is retryable', () => {
+  const rows = readFileSync('src/client/docs/guide.md', 'utf8').matchAll(
+    /^\| `([A-Z_]+)` +\| (yes|no) /gm,
+  );
+  expect(Object.fromEntries([...rows].map(([, code, word]) => [code, word === 'yes']))).toEqual(
+    Object.fromEntries(
+      Object.entries(ERROR_CODES).map(([code, { retryable }]) => [code, retryable]),
+    ),
+  );
+});
+
+test('an AbortController may stand for the options of a call that takes a signal', async () => {
+  const kv = fresh();
+  const fired = new AbortController();
+  fired.abort();
+  const calls = [
+    kv.get('k', fired),
+    kv.session().get('k', fired),
+    kv.counter('n').add(1, fired),
+    kv.counter('n').get(fired),
+    kv.tryLock('l', fired),
+    kv.count('k', fired),
+    kv.saga('s', [{ name: 'a', run() {} }]).run('1', 0, fired),
+  ];
+  const codes = calls.map((call) => call.then(String, ({ code }: { code: string }) => code));
+  expect(await Promise.all(codes)).toEqual(calls.map(() => 'CANCELLED'));
+});
+
+test('stop works as the listener of SIGTERM, which passes its name', async () => {
+  const worker = fresh()
+    .queue('q')
+    .work(() => {});
+  await expect(worker.stop('SIGTERM' as never)).resolves.toBeUndefined();
+});
+
+test('a listener that fails on a signal of the SDK only gives a warning', () =>
+  onStage(1, {}, async (stage) => {
+    const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
+    const kv = await stage.connect();
+    const removed = vi.fn();
+    let signals = 0;
+    const listenTo = ({ signal }: { signal: AbortSignal }): Promise<void> => {
+      signals++;
+      signal.addEventListener('abort', vi.fn().mockRejectedValue(new Error('async')));
+      signal.addEventListener('abort', { handleEvent: () => signal.throwIfAborted() });
+      // oxlint-disable-next-line unicorn/prefer-add-event-listener
+      signal.onabort = () => signal.throwIfAborted();
+      signal.addEventListener('abort', removed);
+      signal.removeEventListener('abort', removed);
+      return stage.sleep(1_000);
+    };
+    await kv.queue('q').add('job');
+    kv.queue('q').work((_, job) => listenTo(job));
+    void listenTo(await kv.lock('l'));
+    void listenTo(await kv.cached({ prefix: 'c/' }));
+    const saga = kv.saga('s', [{ name: 'a', run: listenTo }]);
+    saga.run('1', 0).catch(() => {});
+    await stage.until(() => signals === 4);
+    await kv.close();
+    await stage.sleep(2_000);
+    const failures = warn.mock.calls.filter(([text]) => String(text).includes('A listener'));
+    expect([failures.length, removed.mock.calls]).toEqual([12, []]);
+  }));

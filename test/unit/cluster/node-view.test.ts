@@ -1,0 +1,102 @@
+import { describe, expect, test } from 'vitest';
+import { placesOf } from '../../../cluster/state/layout.js';
+import { notServing, unreadyReason, type NodeView } from '../../../cluster/node-view.js';
+import { ZERO_VERSION } from '../../../src/core/records/version.js';
+import type { NodeStatusReport, PeerStatusReport } from '../../../src/wire/messages/reports.js';
+
+const report: NodeStatusReport = {
+  nodeId: 'n1',
+  clusterName: 'local',
+  clusterId: '0011223344556677',
+  clusterIdentity: '',
+  release: '0.1.0',
+  state: 'serving',
+  reason: '',
+  uptimeMs: 1,
+  wallMs: 1,
+  hlc: ZERO_VERSION,
+  offsetMs: 0,
+  driftRefusals: 0,
+  commitCounter: 0,
+  storeBytes: 0,
+  storeReads: 0,
+  digest: '',
+  inFlight: 0,
+  memoryBytes: 0,
+  setAside: [],
+  contents: undefined,
+  peers: [],
+  faults: [],
+  writes: 0,
+  reads: 0,
+  repairs: 0,
+  shed: 0,
+  writer: '0011223344556677',
+  incarnation: '0011223344556677',
+  hints: { owed: [], delivered: 0, dropped: 0 },
+  repair: {
+    treesReady: true,
+    partitionsDiffering: 0,
+    keys: 0,
+    bytes: 0,
+    corruptKeys: 0,
+    rounds: [],
+  },
+  members: [],
+};
+
+function peer(nodeId: string, state: PeerStatusReport['state'], reason = ''): PeerStatusReport {
+  const address = '127.0.0.1:1';
+  return { nodeId, address, state, reason, roundTripMs: 0, offsetMs: 0, quarantined: false };
+}
+
+function view(index: number, changes: Partial<NodeView>): NodeView {
+  const [place] = placesOf({ nodeCount: 3, basePort: 7101 }).slice(index);
+  if (place === undefined) throw new Error('no such place');
+  return { place, process: 'running', pid: 1, isHealthy: true, report, ...changes };
+}
+
+describe('a node is ready', () => {
+  const others = [view(1, {}), view(2, { process: 'killed', isHealthy: false, report: undefined })];
+  const of = (
+    changes: Partial<NodeView>,
+    more: readonly NodeView[] = others,
+  ): string | undefined => {
+    const it = view(0, changes);
+    return unreadyReason(it, [it, ...more]);
+  };
+
+  test('if it is healthy and connected to all running nodes', () => {
+    const peers = [peer('n2', 'connected'), peer('n3', 'connecting', 'connection refused')];
+    expect(of({ report: { ...report, peers } })).toBeUndefined();
+  });
+
+  test('or else there is a reason', () => {
+    expect(of({ report: undefined, isHealthy: false })).toBe('starting');
+    expect(of({ process: 'paused' })).toBe('paused');
+    expect(of({ isHealthy: false, report: { ...report, state: 'stopping' } })).toBe('stopping');
+    const connecting = { ...report, peers: [peer('n2', 'connecting', 'no answer yet')] };
+    expect(of({ report: connecting })).toBe('waits for n2');
+    const refused = { ...report, peers: [peer('n2', 'refused', 'another cluster')] };
+    expect(of({ report: refused })).toBe('waits for n2 (another cluster)');
+  });
+
+  test('only after its rebuild, if all other nodes are running', () => {
+    const rebuilding = { ...report, state: 'refilling' as const };
+    expect(of({ report: rebuilding }, [view(1, {})])).toBe('refilling');
+    expect(of({ report: rebuilding })).toBeUndefined();
+  });
+
+  test('if its rebuild must wait for a node that is not running, which is then reported', () => {
+    const rebuilding = { ...report, state: 'refilling' as const, reason: 'it needs n3' };
+    expect(notServing(view(0, { report: rebuilding }))).toBe('refilling: it needs n3');
+    expect(notServing(view(0, {}))).toBeUndefined();
+    expect(notServing(view(0, { process: 'killed', report: undefined }))).toBeUndefined();
+  });
+
+  test('without connections while faults are injected', () => {
+    const apart = { ...report, peers: [peer('n2', 'connecting')] };
+    const cut = view(1, { report: { ...report, faults: ['hears nothing of n1'] } });
+    expect(of({ report: apart }, [cut])).toBeUndefined();
+  });
+});

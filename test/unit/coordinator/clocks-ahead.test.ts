@@ -1,0 +1,203 @@
+import { describe, expect, test } from 'vitest';
+import { NO_HORIZON } from '../../../src/core/records/horizon.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { ANSWERED, MAX_REMEMBERED } from '../../../src/core/paxos/dedup-table.js';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import { encodeRecord } from '../../../src/core/records/record.js';
+import {
+  compareVersions,
+  encodeVersion,
+  readVersion,
+  type Version,
+} from '../../../src/core/records/version.js';
+import type { NodeAnswer } from '../../../src/io/messages/link.js';
+import { getOf, NO_BYTES, putOf } from './fixture.js';
+import { Cluster, KEY, recordFor, valueOf } from './rounds-cluster.js';
+
+const HOUR_MS = 3_600_000;
+
+/** A cluster whose clocks were an hour ahead while `meanwhile` ran, and are right now. */
+async function afterwards(meanwhile: (cluster: Cluster) => Promise<unknown>): Promise<Cluster> {
+  const cluster = await Cluster.start();
+  for (const clock of cluster.clocks) clock.skewMs = HOUR_MS;
+  await meanwhile(cluster);
+  for (const clock of cluster.clocks) clock.skewMs = 0;
+  return cluster;
+}
+
+function ahead(cluster: Cluster): Version {
+  const id = cluster.id();
+  return { ...id, wallMs: id.wallMs + HOUR_MS };
+}
+
+/** A plain write, as the SDK first sends it. */
+function put(cluster: Cluster, node: number, value: string, id = cluster.id()) {
+  return cluster.run(node, putOf('k', recordFor(value, id), { fresh: true }));
+}
+
+function versionIn(answer: NodeAnswer): Version {
+  return readVersion(answer.version as Uint8Array, 0);
+}
+
+describe('a key that was written while all clocks were ahead', () => {
+  test.each([
+    ['a plain write', (cluster: Cluster) => cluster.plain(0, 'wrong', ahead(cluster))],
+    ['a LINEARIZABLE one', (cluster: Cluster) => cluster.put(0, 'wrong', NO_BYTES, ahead(cluster))],
+    [
+      'a delete',
+      (cluster: Cluster) => {
+        const tombstone = { version: ahead(cluster), tombstone: true, value: NO_BYTES };
+        return cluster.run(0, putOf('k', encodeRecord(KEY, tombstone)));
+      },
+    ],
+  ])('by %s takes writes at once, each above the one before', async (_, meanwhile) => {
+    const cluster = await afterwards(meanwhile);
+    let last = ahead(cluster);
+    for (const [node, value] of ['a', 'b', 'c', 'd'].entries()) {
+      const isPlain = node % 2 === 0;
+      const answer = isPlain
+        ? await put(cluster, node % 3, value)
+        : await cluster.run(
+            node % 3,
+            putOf('k', recordFor(value, cluster.id()), { fresh: true, level: 'LINEARIZABLE' }),
+          );
+      expect(answer.code).toBeUndefined();
+      expect(answer.shadow).toBeUndefined();
+      expect(compareVersions(versionIn(answer), last)).toBeGreaterThan(0);
+      last = versionIn(answer);
+      expect(await cluster.get((node + 1) % 3)).toBe(value);
+    }
+    // A millisecond has room for 65,536 writes.
+    expect(last.wallMs - cluster.time.clock.wallMs()).toBeLessThanOrEqual(HOUR_MS + 1);
+  });
+
+  test('accepts more writes than it remembers', async () => {
+    const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
+    for (let i = 0; i < MAX_REMEMBERED + 10; i++) {
+      const level = i % 4 === 0 ? 'QUORUM' : 'LINEARIZABLE';
+      const terms = { fresh: true, level, deadlineMs: 60_000 } as const;
+      const answer = await cluster.run(i % 3, putOf('k', recordFor(`${i}`, cluster.id()), terms));
+      expect(answer).toMatchObject({ code: undefined, shadow: undefined });
+    }
+  });
+
+  test('applies a write once, whichever of its attempts is answered', async () => {
+    const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
+    const id = cluster.id();
+    const first = await put(cluster, 0, 'a', id);
+    expect(versionIn(await cluster.plain(1, 'a', id))).toEqual(versionIn(first));
+    await put(cluster, 2, 'b');
+    const late = await cluster.plain(1, 'a', id);
+    expect(late.shadow).toBeDefined();
+    expect(await cluster.get(0)).toBe('b');
+  });
+
+  test('refuses what may be a retry from that time, and still takes the first attempt', async () => {
+    const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
+    const id = cluster.id();
+    expect((await cluster.plain(1, 'a', id)).code).toBe('REFUSED');
+    expect(await cluster.get(2)).toBe('wrong');
+    expect(await put(cluster, 0, 'a', id)).toMatchObject({ code: undefined, shadow: undefined });
+    expect(await cluster.get(2)).toBe('a');
+  });
+
+  test('accepts writes at once, also if the clocks were only a little ahead', async () => {
+    const cluster = await Cluster.start();
+    for (const clock of cluster.clocks) clock.skewMs = 900;
+    const id = cluster.id();
+    await cluster.plain(0, 'wrong', { ...id, wallMs: id.wallMs + 900 });
+    for (const clock of cluster.clocks) clock.skewMs = 0;
+    expect((await put(cluster, 1, 'a')).shadow).toBeUndefined();
+    expect(await cluster.get(2)).toBe('a');
+  });
+
+  test('never applies a write that has lost, however much it has forgotten since', async () => {
+    const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
+    const late = cluster.id();
+    await put(cluster, 0, 'first');
+    expect((await cluster.plain(1, 'a', late)).shadow).toBeDefined();
+    for (let i = 0; i < 2 * MAX_REMEMBERED; i++) {
+      expect((await put(cluster, i % 3, 'later')).shadow).toBeUndefined();
+    }
+    expect((await put(cluster, 0, 'a', late)).shadow).toBeDefined();
+    expect(await cluster.get(2)).toBe('later');
+  });
+
+  test.each([
+    ['a plain write', 0],
+    ['more LINEARIZABLE ones than it remembers', 2 * MAX_REMEMBERED],
+  ])('by %s takes those of a hundred clients at once', async (_name, linear) => {
+    const cluster = await afterwards(async (one) => {
+      await one.plain(0, 'wrong', ahead(one));
+      for (let i = 0; i < linear; i++) await one.put(0, 'wrong', NO_BYTES, ahead(one));
+    });
+    const terms = { fresh: true, level: 'LINEARIZABLE', deadlineMs: 60_000 } as const;
+    const writes = Array.from({ length: 100 }, (_, i) =>
+      putOf('k', recordFor(`${i}`, cluster.id()), terms),
+    );
+    for (const [i, write] of writes.entries()) cluster.begin(i % 3, write);
+    await cluster.time.until(() => writes.every(({ answers }) => answers.length > 0), 60_000);
+    const results = writes.flatMap(({ answers }) => answers);
+    expect(results.filter(({ result }) => result !== ANSWERED.applied)).toEqual([]);
+  });
+
+  test('never applies a request after its outcome was asked for', async () => {
+    const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
+    const id = cluster.id();
+    expect((await cluster.outcome(1, id)).code).toBe('REFUSED');
+    const fresh = { fresh: true, level: 'LINEARIZABLE' } as const;
+    const answer = await cluster.run(0, putOf('k', recordFor('a', id), fresh));
+    expect(answer).toMatchObject({ code: 'REFUSED', outcome: 'none' });
+    expect(await cluster.get(2)).toBe('wrong');
+  });
+
+  test('accepts writes if one clock was always right, and one replica had missed the key', async () => {
+    const cluster = await Cluster.start();
+    const [first, second] = cluster.clocks;
+    for (const clock of [first, second]) if (clock !== undefined) clock.skewMs = HOUR_MS;
+    cluster.cut.add('n3');
+    await cluster.plain(0, 'wrong', ahead(cluster));
+    for (const clock of cluster.clocks) clock.skewMs = 0;
+    cluster.cut.clear();
+    expect((await put(cluster, 2, 'a')).shadow).toBeUndefined();
+    expect(await cluster.get(1)).toBe('a');
+    expect((await cluster.put(1, 'b')).code).toBe('REFUSED');
+    const fresh = { fresh: true, level: 'LINEARIZABLE' } as const;
+    const { result } = await cluster.run(0, putOf('k', recordFor('b', cluster.id()), fresh));
+    expect(result).toBe(ANSWERED.applied);
+  });
+
+  test('on one replica only, does not hide later writes that were acknowledged', async () => {
+    const cluster = await Cluster.start();
+    for (const clock of cluster.clocks) clock.skewMs = HOUR_MS;
+    for (const node of ['n2', 'n3']) cluster.cut.add(node);
+    await cluster.run(0, putOf('k', recordFor('wrong', ahead(cluster)), { level: 'ONE' }));
+    for (const clock of cluster.clocks) clock.skewMs = 0;
+    cluster.cut.clear();
+    for (const node of [0, 1, 2]) {
+      expect(await put(cluster, node, `${node}`)).toMatchObject({ code: undefined });
+      expect(valueOf((await cluster.run(0, getOf('k', {}))).record)).toBe(`${node}`);
+    }
+  });
+
+  test('or was not, accepts writes even if a tombstone GC horizon came from those clocks', async () => {
+    const cluster = await Cluster.start();
+    const horizon = encodeVersion(ahead(cluster));
+    const states = [
+      { promised: horizon, sealed: horizon, committed: horizon },
+      { promised: horizon, sealed: horizon, committed: NO_HORIZON },
+      { promised: horizon, sealed: NO_HORIZON, committed: NO_HORIZON },
+    ];
+    for (const [node, state] of states.entries()) {
+      const adopted = cluster.replicas[node]?.horizons.adopt(partitionOf(hash32(KEY)), state);
+      await cluster.time.runReady();
+      await adopted;
+    }
+    for (const [node, value] of ['a', 'b', 'c'].entries()) {
+      expect(await put(cluster, node, value)).toMatchObject({ code: undefined, shadow: undefined });
+      expect(await cluster.get(node)).toBe(value);
+    }
+    // Nobody can tell whether this write was a retry from before.
+    expect((await cluster.plain(0, 'd')).code).toBe('REFUSED');
+  });
+});

@@ -1,0 +1,112 @@
+import { readFileSync } from 'node:fs';
+import { expect, test } from 'vitest';
+import { LockQueues } from '../../../src/coordinator/watch/lock-queues.js';
+import type { Kv } from '../../../src/index.js';
+import { onStage, type Stage } from '../../sim/stage.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+
+const PAGE = new URL('../../../../cluster/docs/networks.md', import.meta.url);
+const ROUND_TRIP_MS = 120;
+const NODES = [0, 1, 2];
+const CLIENT = 3;
+const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
+
+/** By the first cell of their row on the page. `a` and `b` have values, and are not contended. */
+const OPERATIONS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
+  '`get` at `ONE`': (kv) => kv.get('a', { consistency: 'ONE' }),
+  '`put` at `ONE`': (kv) => kv.put('a', '', { consistency: 'ONE' }),
+  '`get`': (kv) => kv.get('a'),
+  '`put`': (kv) => kv.put('a', ''),
+  '`delete`': (kv) => kv.delete('a'),
+  '`getMany`': (kv) => kv.getMany(['a', 'b']),
+  'a page of `scan`': (kv) => kv.scan()[Symbol.asyncIterator]().next(),
+  '`LINEARIZABLE` `get`': (kv) => kv.get('a', LINEARIZABLE),
+  '`LINEARIZABLE` `put`': (kv) => kv.put('a', '', LINEARIZABLE),
+  '`cas`': (kv) => kv.cas('a', { expect: { value: 'old' } }, ''),
+  '`atomic` of one key': (kv) => kv.atomic('a', () => ''),
+  '`lock`, if it is free': (kv) => kv.lock('c'),
+  'a transaction': (kv) => kv.transaction().put('a', '').put('b', '').commit(),
+  '`atomic` of two keys': (kv) => kv.atomic(['a', 'b'], () => ['', '']),
+};
+
+function setApart(
+  { world }: Stage,
+  some: readonly number[],
+  others: readonly number[],
+  roundTripMs = ROUND_TRIP_MS,
+): void {
+  for (const one of some) {
+    for (const other of others.filter((each) => each !== one)) {
+      world.network.delay(one, other, roundTripMs / 2);
+      world.network.delay(other, one, roundTripMs / 2);
+    }
+  }
+}
+
+/** How often each operation crosses between these machines and the nodes, and back. */
+function roundTripsFrom(far: readonly number[]): Promise<number[]> {
+  return onStage(3, {}, async (stage) => {
+    setApart(stage, far, NODES);
+    const connected = await stage.connect();
+    const counts = [];
+    for (const [name, operation] of Object.entries(OPERATIONS)) {
+      const kv = connected.namespace(name);
+      await kv.putMany(['a', 'b'].map((key) => [key, 'old'] as const));
+      await stage.sleep(2_000);
+      const { wallMs } = stage;
+      await operation(kv);
+      counts.push(Math.round((stage.wallMs - wallMs) / ROUND_TRIP_MS));
+    }
+    return counts;
+  });
+}
+
+test('each operation takes as many round trips as the page on networks says', async () => {
+  const rows = readFileSync(PAGE, 'utf8').matchAll(/^\| (.+?) +\| (\d) +\| (\d) +\|$/gm);
+  const stated = [...rows].map(([, name, client, nodes]) => [name, Number(client), Number(nodes)]);
+  const [client, nodes] = [await roundTripsFrom([CLIENT]), await roundTripsFrom(NODES)];
+  expect(stated).toEqual(Object.keys(OPERATIONS).map((name, at) => [name, client[at], nodes[at]]));
+});
+
+test('a scan of a distant cluster takes larger pages', () =>
+  onStage(3, {}, async (stage) => {
+    const near = await stage.connect();
+    await near.putMany(Array.from({ length: 8_000 }, (_, i) => [`k${i}`, ''] as const));
+    setApart(stage, [CLIENT], NODES);
+    const far = await stage.connect();
+    const { wallMs } = stage;
+    let keys = 0;
+    for await (const _ of far.scan()) keys++;
+    expect([keys, Math.round((stage.wallMs - wallMs) / ROUND_TRIP_MS)]).toEqual([8_000, 2]);
+  }));
+
+test('a write does not abort a transaction that only waits for distant nodes', () =>
+  onStage(3, {}, async (stage) => {
+    setApart(stage, NODES, NODES, 400);
+    const [one, other] = [await stage.connect(), await stage.connect()];
+    for (let i = 0; i < 60; i++) await other.put(`warm ${i}`, '', LINEARIZABLE);
+    const commit = one.transaction().put('a', '').put('b', '').commit();
+    await stage.sleep(450);
+    await Promise.all([
+      commit,
+      other.put('a', 'later', LINEARIZABLE),
+      other.put('b', 'later', LINEARIZABLE),
+    ]);
+    expect(await one.getMany(['a', 'b'], LINEARIZABLE)).toEqual(['later', 'later']);
+  }));
+
+test('a waiter for a lock that was passed only because it is far away gets longer turns', async () => {
+  const time = createVirtualTime(0);
+  const queues = new LockQueues(time, { listeners: new Set() });
+  const [key, far] = [Buffer.from('lock'), Uint8Array.of(1)];
+  const turnsMs: number[] = [];
+  for (let round = 0; round < 3; round++) {
+    await queues.wait(key, far, 5_000);
+    const sinceMs = time.clock.monotonicMs();
+    void queues
+      .wait(key, Uint8Array.of(2, round), 5_000)
+      .then(() => turnsMs.push(time.clock.monotonicMs() - sinceMs));
+    await time.advance(900);
+  }
+  expect(turnsMs).toEqual([100, 200, 400]);
+});

@@ -1,0 +1,154 @@
+import type { IncarnationChanges } from '../../../src/coordinator/incarnations.js';
+import { seededRandom } from '../../support/seeded-random.js';
+import { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
+import type { InFlightBounds } from '../../../src/coordinator/in-flight.js';
+import type { Operation } from '../../../src/coordinator/request.js';
+import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
+import { PARTITIONS, type Placement } from '../../../src/core/cluster/placement.js';
+import { encodeRecord, type RecordFields } from '../../../src/core/records/record.js';
+import type { Version } from '../../../src/core/records/version.js';
+import {
+  type CallKind,
+  type NodeAnswer,
+  PLAIN,
+  type CallOptions,
+} from '../../../src/io/messages/link.js';
+import type { Peer } from '../../../src/io/messages/peer.js';
+import { createVirtualTime, type VirtualTime } from '../../support/virtual-time.js';
+
+export const START_MS = 1_700_000_000_000;
+export const NO_BYTES = new Uint8Array(0);
+
+export function bytes(text: string): Uint8Array {
+  return Buffer.from(text, 'utf8');
+}
+
+/** The version `atMs` after the start of virtual time. */
+export function versionAt(atMs: number, writer = 1): Version {
+  return { wallMs: START_MS + atMs, logical: 0, writerHi: 0, writerLo: writer };
+}
+
+export function recordAt(
+  key: string,
+  value: string,
+  atMs: number,
+  fields: Partial<RecordFields> = {},
+): Uint8Array {
+  return encodeRecord(bytes(key), {
+    version: versionAt(atMs),
+    tombstone: false,
+    value: bytes(value),
+    ...fields,
+  });
+}
+
+/** A placement in which every key has the preference list that `lists` gives its partition. */
+export function placementOf(
+  nodes: readonly { readonly id: string; readonly zone: string }[],
+  listOf: (partition: number) => readonly number[],
+): Placement {
+  const preference = Array.from({ length: PARTITIONS }, (_, partition) => listOf(partition));
+  return {
+    version: 1,
+    members: nodes.map(({ id, zone }) => ({ id, zone, address: `${id}:1` })),
+    replicas: preference[0]?.length ?? 0,
+    preference,
+  };
+}
+
+export interface World {
+  readonly time: VirtualTime;
+  readonly coordinator: NodeCoordinator;
+  /** Hints in order, such as `n2 owed k`. */
+  readonly hinted: string[];
+  readonly observed: Version[];
+  /** Nodes that answered while they were suspected or believed dead. */
+  readonly alive: string[];
+  quarantined: boolean;
+}
+
+export interface WorldOptions {
+  readonly placement: Placement;
+  readonly self?: string;
+  readonly peerOf: (nodeId: string) => Peer;
+  readonly time?: VirtualTime;
+  readonly inFlight?: InFlightBounds;
+  readonly incarnations?: IncarnationChanges;
+  readonly stamp?: () => Promise<Version>;
+  readonly observe?: (version: Version) => void;
+}
+
+export function createWorld(options: WorldOptions): World {
+  const time = options.time ?? createVirtualTime(START_MS);
+  const hinted: string[] = [];
+  const observed: Version[] = [];
+  const alive: string[] = [];
+  const world: World = {
+    time,
+    hinted,
+    observed,
+    alive,
+    quarantined: false,
+    coordinator: new NodeCoordinator({
+      nodeId: options.self ?? 'n1',
+      clusterId: 'test',
+      placement: () => options.placement,
+      peerOf: options.peerOf,
+      clock: time.clock,
+      timers: time.timers,
+      random: seededRandom(1),
+      limits: DEFAULT_LIMITS,
+      maxDriftMs: 500,
+      stamp: options.stamp ?? (() => Promise.resolve(versionAt(time.clock.monotonicMs()))),
+      observe: options.observe ?? ((version) => observed.push(version)),
+      quarantined: () => world.quarantined,
+      keepHint: (nodeId, key) => hinted.push(`${nodeId} ${Buffer.from(key).toString('utf8')}`),
+      onAlive: (nodeId) => alive.push(nodeId),
+      ...(options.inFlight === undefined ? {} : { inFlight: options.inFlight }),
+      ...(options.incarnations === undefined ? {} : { incarnations: options.incarnations }),
+    }),
+  };
+  return world;
+}
+
+/** An operation at QUORUM, with these changes. */
+export interface OperationInput extends Partial<CallOptions> {
+  readonly deadlineMs?: number;
+  readonly fresh?: boolean;
+}
+
+/** An operation and its answers. There must be exactly one. */
+export interface TestOperation extends Operation {
+  readonly answers: NodeAnswer[];
+}
+
+export function getOf(key: string, input: OperationInput = {}): TestOperation {
+  return operationOf('get', bytes(key), NO_BYTES, input);
+}
+
+export function putOf(key: string, record: Uint8Array, input: OperationInput = {}): TestOperation {
+  return operationOf('put', bytes(key), record, input);
+}
+
+export function operationOf(
+  kind: CallKind,
+  key: Uint8Array,
+  record: Uint8Array,
+  input: OperationInput = {},
+): TestOperation {
+  const answers: NodeAnswer[] = [];
+  const { deadlineMs = 1_000, fresh = false, ...said } = input;
+  const options = { ...PLAIN, level: 'QUORUM' as const, ...said };
+  return {
+    kind,
+    key,
+    record,
+    options,
+    deadlineMs,
+    fresh,
+    answers,
+    onAnswer: (answer) => {
+      answers.push(answer);
+    },
+  };
+}

@@ -1,0 +1,288 @@
+import { describe, expect, test } from 'vitest';
+import { NO_ROOM } from '../../../src/coordinator/in-flight.js';
+import { readKey } from '../../../src/coordinator/read-operation.js';
+import { MAX_REREADS } from '../../../src/core/load/tuning.js';
+import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { versionOf } from '../../../src/core/records/record.js';
+import { encodeVersion, formatVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
+import { SUCCEEDED, type NodeAnswer } from '../../../src/io/messages/link.js';
+import { bytes, NO_BYTES, recordAt, START_MS, versionAt } from './fixture.js';
+import {
+  ABSENT,
+  APPLIED,
+  BUSY,
+  damaged,
+  found,
+  kept,
+  LOST,
+  preempted,
+  PROMISED,
+  ScriptedCluster,
+} from './scripted-cluster.js';
+
+const RECORD = recordAt('k', 'v', -100);
+const minVersion = encodeVersion(versionAt(-50));
+
+describe('a read', () => {
+  test('repairs a replica that is behind, and says so in its receipt', async () => {
+    const cluster = await ScriptedCluster.start();
+    const get = cluster.get({ receipt: true });
+    await cluster.answer(found(RECORD), 'n1');
+    await cluster.answer(ABSENT, 'n2');
+    await cluster.answer(BUSY, 'n2');
+    await cluster.answer(APPLIED, 'n3');
+    expect(await cluster.calls()).toBe('record n1, header n2, copy n2 n3');
+    const version = versionOf(RECORD);
+    const replicas = [
+      { node: 'n1', result: 'ok', version },
+      { node: 'n2', result: 'refused', reason: 'busy' },
+      { node: 'n3', result: 'repaired', version },
+    ];
+    const receipt = { coordinator: 'n1', needed: 2, answered: 2, replicas };
+    expect(get.answers).toEqual([{ ...SUCCEEDED, record: RECORD, receipt }]);
+    expect(cluster.observed).toEqual([version]);
+    expect(cluster.context.counters).toMatchObject({ repairs: 1, hedges: 0 });
+    expect(cluster.context.inFlight.count).toBe(0);
+  });
+
+  test('measures each call from when it was sent', async () => {
+    const cluster = await ScriptedCluster.start();
+    cluster.get();
+    await cluster.time.advance(6);
+    await cluster.answer(LOST, 'n2');
+    await cluster.time.advance(3);
+    await cluster.answer(found(RECORD), 'n1');
+    await cluster.answer(ABSENT, 'n3');
+    await cluster.time.advance(2);
+    await cluster.answer(APPLIED, 'n3');
+    const [n1, n3] = [cluster.peer('n1'), cluster.peer('n3')];
+    expect([n1.reads, n3.reads, n3.writes].map(({ typicalMs }) => typicalMs)).toEqual([9, 3, 2]);
+  });
+
+  test('takes a damaged record for a refusal', async () => {
+    const cluster = await ScriptedCluster.start({ replicas: 1, self: 'n9' });
+    const get = cluster.get();
+    await cluster.answer(found(damaged(RECORD)), 'n1');
+    expect(get.answers).toMatchObject([{ code: 'RECORD_CORRUPT', outcome: 'none' }]);
+  });
+
+  test('is not begun if too few replicas can be reached', async () => {
+    const cluster = await ScriptedCluster.start();
+    cluster.down.add('n2').add('n3');
+    const get = cluster.get();
+    const message =
+      'QUORUM needs 2 of 3 replicas, 0 answered: n1 not asked, n2 unreachable, n3 unreachable';
+    expect(get.answers).toMatchObject([{ code: 'NO_QUORUM', outcome: 'none', message }]);
+    expect([await cluster.calls(), cluster.context.inFlight.count]).toEqual(['', 0]);
+  });
+
+  test('that fails says why it did not turn to the replica that is left', async () => {
+    const cluster = await ScriptedCluster.start();
+    cluster.down.add('n3');
+    const get = cluster.get();
+    await cluster.answer(found(RECORD), 'n1');
+    await cluster.answer(BUSY, 'n2');
+    expect(get.answers[0]?.message).toMatch(/n1 ok, n2 refused \(busy\), n3 unreachable$/);
+  });
+
+  test('whose last replica refuses at the deadline has timed out', async () => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    const get = cluster.get();
+    cluster.reachDeadline(get);
+    await cluster.answer(BUSY, 'n1');
+    expect([get.answers, cluster.context.inFlight.count]).toMatchObject([
+      [{ code: 'TIMED_OUT' }],
+      0,
+    ]);
+  });
+
+  test('ends if the coordinator has no room for its record', async () => {
+    const cluster = await ScriptedCluster.start({ maxBytes: 70_000 });
+    const get = cluster.get();
+    await cluster.answer(found(recordAt('k', 'x'.repeat(70_000), -100)), 'n1');
+    await cluster.answer(ABSENT, 'n2');
+    expect(get.answers).toMatchObject([{ code: 'OVERLOADED', outcome: 'none', message: NO_ROOM }]);
+    expect(cluster.context.inFlight.count).toBe(0);
+  });
+
+  test.each([
+    ['read', [], ABSENT],
+    ['repair', [ABSENT], APPLIED],
+  ])('that is cancelled ignores the answer to its %s', async (_, before, after) => {
+    const cluster = await ScriptedCluster.start();
+    const get = cluster.get();
+    await cluster.answer(found(RECORD), 'n1');
+    for (const answer of before) await cluster.answer(answer, 'n2');
+    await cluster.calls();
+    cluster.cancel(get);
+    await cluster.answer(after, 'n2');
+    expect(get.answers).toMatchObject([{ code: 'CANCELLED', outcome: 'none' }]);
+    expect([await cluster.calls(), cluster.context.inFlight.count]).toEqual(['', 0]);
+  });
+
+  test.each([
+    [ABSENT, 'no value was found, but minVersion is'],
+    [
+      found(RECORD),
+      `the newest version found is ${formatVersion(versionAt(-100))}, below minVersion`,
+    ],
+  ])('below its minVersion says what it found (%#)', async (answer, said) => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    const get = cluster.get({ minVersion });
+    await cluster.answer(answer, 'n1');
+    const message = `${said} ${formatVersion(versionAt(-50))}`;
+    expect(get.answers).toMatchObject([{ code: 'STALE', outcome: 'none', message }]);
+    expect(cluster.context.inFlight.count).toBe(0);
+  });
+});
+
+describe('a read asks another replica', () => {
+  test('as a hedge if one is silent, but not as a hedge if one fails', async () => {
+    const cluster = await ScriptedCluster.start({ replicas: 5 });
+    cluster.get();
+    await cluster.answer(ABSENT, 'n1', 'n2');
+    expect(await cluster.nextCalls()).toBe('20 ms: hedged record n4');
+    await cluster.answer(LOST, 'n4');
+    expect([await cluster.calls(), cluster.context.counters.hedges]).toEqual(['record n5', 1]);
+  });
+
+  test('if one is stuck on its call while it answers later ones', async () => {
+    const cluster = await ScriptedCluster.start();
+    cluster.get();
+    cluster.get();
+    await cluster.answer(found(RECORD), 'n1', 'n1');
+    cluster.answerNewest(found(RECORD), 'n2');
+    expect(await cluster.nextCalls()).toBe('100 ms: hedged header n3');
+  });
+
+  test('for a repair that is stuck, counted from when that was sent', async () => {
+    const cluster = await ScriptedCluster.start();
+    cluster.get();
+    await cluster.answer(found(RECORD), 'n1');
+    await cluster.time.advance(15);
+    await cluster.answer(ABSENT, 'n2');
+    cluster.write(RECORD);
+    cluster.answerNewest(APPLIED, 'n2');
+    expect(await cluster.nextCalls()).toBe('100 ms: copy n3');
+  });
+
+  test('at once beside one that is suspected', async () => {
+    const cluster = await ScriptedCluster.start({ replicas: 5 });
+    for (const node of ['n4', 'n5']) cluster.peer(node).believed = 'suspect';
+    cluster.get();
+    await cluster.answer(LOST, 'n2');
+    expect(await cluster.calls()).toBe('record n1, header n2 n3 n4 n5');
+  });
+});
+
+describe('a read goes on as a round', () => {
+  const expired = recordAt('k', 'v', -100, { expiresAtMs: START_MS });
+  const deleted = recordAt('k', '', -100, { tombstone: true });
+  const covering = recordAt('k', 'v', -100, { intent: bytes('any') });
+
+  test.each([
+    ['an expired value', 'LINEARIZABLE', false, expired, 1],
+    ['an expired value', 'QUORUM', true, expired, 0],
+    ['a value', 'LINEARIZABLE', false, RECORD, 0],
+    ['a value', 'LINEARIZABLE', true, RECORD, 1],
+    ['a tombstone', 'LINEARIZABLE', true, deleted, 0],
+    ['a write over an intent', 'ONE', false, covering, 1],
+  ] as const)('only if it must: %s at %s, lock age: %s', async (_, level, lockAge, record, n) => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    const get = cluster.get({ level, lockAge });
+    await cluster.answer(found(record), 'n1');
+    expect([cluster.context.counters.rounds, get.answers.length]).toEqual([n, 1 - n]);
+    expect(cluster.context.inFlight.count).toBe(n);
+  });
+
+  test.each([
+    ['its read', [preempted(5)], 'header'],
+    ['its repair', [ABSENT, preempted(5)], 'copy'],
+  ])('if a promise refuses %s, and no other replica helps', async (_, answers, kind) => {
+    for (const isSilent of [false, true]) {
+      const cluster = await ScriptedCluster.start();
+      cluster.get();
+      await cluster.answer(found(RECORD), 'n1');
+      for (const answer of answers) await cluster.answer(answer, 'n2');
+      expect(await cluster.calls()).toMatch(new RegExp(`${kind} n2 n3$`));
+      if (!isSilent) await cluster.answer(LOST, 'n3');
+      const calls = isSilent ? await cluster.nextCalls() : await cluster.calls();
+      expect(calls).toBe(`${isSilent ? '20 ms: ' : ''}prepare n1 n2`);
+    }
+  });
+
+  test('if rounds keep replacing the record that it repairs', async () => {
+    const cluster = await ScriptedCluster.start();
+    const proposal = recordAt('k', 'v', -50, { dedupTable: encodeDedupTable(ZERO_VERSION) });
+    cluster.get();
+    for (let reads = 0; reads <= MAX_REREADS; reads++) {
+      await cluster.answer(found(RECORD), 'n1');
+      await cluster.answer(ABSENT, 'n2');
+      expect(await cluster.calls()).toBe('record n1, header n2, copy n2');
+      await cluster.answer(kept(proposal), 'n2');
+    }
+    expect([await cluster.calls(), cluster.context.inFlight.count]).toEqual(['prepare n1 n2', 1]);
+  });
+});
+
+describe('a read below its minVersion, with one silent replica,', () => {
+  const QUORUM = { level: 'QUORUM', zone: '', traceparent: NO_BYTES } as const;
+
+  test('waits for it if a client has asked', async () => {
+    const cluster = await ScriptedCluster.start();
+    const get = cluster.get({ minVersion });
+    await cluster.answer(found(RECORD), 'n1', 'n2');
+    await cluster.time.advance(50);
+    expect(get.answers).toEqual([]);
+  });
+
+  test.each([
+    ['is STALE if the node itself has asked', ['n1', 'n2'], ['STALE']],
+    ['waits for the replica of that node', ['n2', 'n3'], []],
+    ['waits if too few have answered', ['n1'], []],
+  ])('%s', async (_, answering, codes) => {
+    const cluster = await ScriptedCluster.start();
+    const answers: NodeAnswer[] = [];
+    const read = readKey(cluster.context, QUORUM, Infinity, bytes('k'), minVersion);
+    void read.then((answer) => answers.push(answer));
+    for (const node of answering) {
+      await cluster.answer(found(RECORD), node);
+      await cluster.time.advance(25);
+    }
+    await cluster.time.advance(50);
+    expect(answers.map(({ code }) => code)).toEqual(codes);
+  });
+
+  test('is refused if its level is invalid', async () => {
+    const { context } = await ScriptedCluster.start({ replicas: 1 });
+    const read = readKey(context, { ...QUORUM, level: 'TWO' }, Infinity, bytes('k'), minVersion);
+    expect(await read).toMatchObject({ code: 'INVALID_ARGUMENT' });
+  });
+});
+
+test.each<[string, (cluster: ScriptedCluster) => Promise<unknown>]>([
+  ['write', async (cluster) => cluster.write(RECORD)],
+  [
+    'repair',
+    async (cluster) => {
+      cluster.get();
+      await cluster.answer(found(RECORD), 'n1');
+      await cluster.answer(ABSENT, 'n2');
+    },
+  ],
+  [
+    'proposal',
+    async (cluster) => {
+      cluster.round();
+      await cluster.answer(PROMISED, 'n1', 'n2');
+    },
+  ],
+])('a %s counts towards the backlog of a replica until it is answered', async (_, send) => {
+  const cluster = await ScriptedCluster.start({ backlogBytes: 'k'.length + RECORD.length });
+  for (let times = 0; times < 2; times++) {
+    await send(cluster);
+    expect(cluster.peer('n2').obstacle(cluster.nowMs)?.code).toBe('OVERLOADED');
+    await cluster.serve();
+    expect(cluster.peer('n2').obstacle(cluster.nowMs)).toBeUndefined();
+  }
+});

@@ -1,0 +1,218 @@
+import { describe, expect, test } from 'vitest';
+import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
+import { KvError } from '../../../src/core/errors.js';
+import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';
+import { ANSWERED, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
+import { versionOf } from '../../../src/core/records/record.js';
+import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
+import { ABORTED, decisionKey } from '../../../src/core/transactions/decision.js';
+import { attemptOf, decodeIntent, encodeIntent } from '../../../src/core/transactions/intent.js';
+import { bytes, NO_BYTES, recordAt, versionAt } from './fixture.js';
+import { valueOf } from './rounds-cluster.js';
+import { preempted, ScriptedCluster, UPTIME_MS } from './scripted-cluster.js';
+
+const COMMITTED_AT = versionAt(50, 5);
+const SUCCESS = { code: undefined, result: ANSWERED.applied };
+const above = versionAt(-1);
+
+/** The intent of a transaction that writes `new`, and commits with this writer id if it does. */
+function intentOf(writer: number) {
+  return {
+    decisionKey: decisionKey(bytes('k'), versionAt(-20)),
+    attempt: attemptOf(versionAt(0, writer)),
+    startedWallMs: 0,
+    write: { kind: 'put', value: bytes('new') } as const,
+  };
+}
+
+const INTENT = intentOf(COMMITTED_AT.writerLo);
+const OTHER_INTENT = intentOf(6);
+
+function recordWith(intent: typeof INTENT, placedAtMs = -10): Uint8Array {
+  return recordAt('k', 'old', -10, {
+    dedupTable: encodeDedupTable(ZERO_VERSION),
+    intent: encodeIntent(intent, versionAt(placedAtMs)),
+  });
+}
+
+async function clusterWith(record: Uint8Array): Promise<ScriptedCluster> {
+  const cluster = await ScriptedCluster.start({ replicas: 1 });
+  cluster.held = record;
+  return cluster;
+}
+
+describe('a write that finds an intent', () => {
+  test.each([
+    ['commits', { kind: 'applied', version: COMMITTED_AT, keys: [] }, 'new', COMMITTED_AT],
+    ['aborts', ABORTED, 'old', undefined],
+  ] as const)('goes on when its transaction %s', async (_, decision, value, least) => {
+    const cluster = await clusterWith(recordWith(INTENT));
+    const expected = encodeExpectation({ kind: 'value', value: bytes(value) });
+    const put = cluster.put('v', { expect: expected });
+    await cluster.serve();
+    expect(await cluster.calls()).toBe('prepare n1');
+    expect(cluster.waits).toMatchObject([
+      {
+        waiter: { blockedAtMs: UPTIME_MS, ownIntent: undefined, commitMs: 40 },
+        scope: { deadlineMs: put.deadlineMs },
+      },
+    ]);
+    cluster.waits[0]?.decide(decision);
+    await cluster.serve();
+    expect(cluster.lastPrepare?.above).toEqual(least ? encodeVersion(least) : NO_BYTES);
+    expect(put.answers).toMatchObject([SUCCESS]);
+  });
+
+  test('lets others have the key meanwhile, and then waits for them', async () => {
+    const cluster = await clusterWith(recordWith(INTENT));
+    const put = cluster.put('v');
+    await cluster.serve();
+    const get = cluster.round();
+    cluster.waits[0]?.decide(ABORTED);
+    expect(await cluster.calls()).toBe('prepare n1 n1');
+    await cluster.serve();
+    expect([valueOf(get.answers[0]?.record), put.answers]).toMatchObject(['old', [SUCCESS]]);
+    expect(cluster.waits).toHaveLength(1);
+  });
+
+  test('behind a read leaves that round, and waits when its own turn comes', async () => {
+    const cluster = await clusterWith(recordWith(INTENT));
+    const [get, put] = [cluster.round(), cluster.put('v')];
+    await cluster.serve();
+    expect([get.answers.length, put.answers.length, cluster.waits.length]).toEqual([1, 0, 1]);
+  });
+
+  const place: StepOptions = {
+    step: { kind: 'place', intent: intentOf(4), expect: undefined },
+    above,
+  };
+
+  test.each([
+    ['a put, before', undefined, INTENT_WAIT_MS - 1, 1],
+    ['a put, after', undefined, INTENT_WAIT_MS, 0],
+    ['a transaction, after', place, INTENT_WAIT_MS, 1],
+  ])('keeps the key only if it could starve: %s that time', async (_, step, waitMs, reads) => {
+    const cluster = await clusterWith(recordWith(INTENT));
+    const write = step ? cluster.round(step) : cluster.put('v');
+    await cluster.serve();
+    await cluster.time.advance(waitMs);
+    cluster.held = recordWith(OTHER_INTENT);
+    cluster.waits[0]?.decide(ABORTED);
+    await cluster.serve();
+    const ownIntent = step?.step.kind === 'place' ? step.step.intent : undefined;
+    expect(cluster.waits[1]?.waiter).toMatchObject({ blockedAtMs: UPTIME_MS, ownIntent });
+    const get = cluster.round();
+    await cluster.serve();
+    expect(get.answers).toHaveLength(reads);
+    cluster.waits[1]?.decide(ABORTED);
+    await cluster.serve();
+    expect([...write.answers, ...get.answers].map(({ code }) => code ?? 'ok')).toEqual([
+      'ok',
+      'ok',
+    ]);
+  });
+
+  test('fails if the decision cannot be learnt', async () => {
+    const cluster = await clusterWith(recordWith(INTENT));
+    const put = cluster.put('v');
+    await cluster.serve();
+    cluster.waits[0]?.fail(new KvError('NO_QUORUM', 'no decision'));
+    await cluster.time.runReady();
+    expect(put.answers).toMatchObject([
+      { code: 'NO_QUORUM', outcome: 'none', message: 'no decision', receipt: { answered: 0 } },
+    ]);
+  });
+
+  test.each(['decide', 'fail'])('and is cancelled ignores a later %s', async (end) => {
+    const cluster = await clusterWith(recordWith(INTENT));
+    const put = cluster.put('v');
+    await cluster.serve();
+    cluster.cancel(put);
+    if (end === 'decide') cluster.waits[0]?.decide(ABORTED);
+    else cluster.waits[0]?.fail(new KvError('NO_QUORUM', 'no decision'));
+    await cluster.time.runReady();
+    const get = cluster.round();
+    await cluster.serve();
+    expect([put.answers, get.answers]).toMatchObject([
+      [{ code: 'CANCELLED' }],
+      [{ code: undefined }],
+    ]);
+  });
+});
+
+test.each([
+  [1 - INTENT_WAIT_MS, ''],
+  [-INTENT_WAIT_MS, 'prepare n1'],
+  [INTENT_WAIT_MS, 'prepare n1'],
+])('only a recent intent of the last round spares a write its prepare (%i)', async (ms, calls) => {
+  const cluster = await clusterWith(recordWith(INTENT, ms));
+  for (const reads of [1, 2]) {
+    cluster.round();
+    await cluster.serve();
+    expect([cluster.context.counters.rounds, cluster.waits]).toEqual([reads, []]);
+  }
+  await cluster.calls();
+  const put = cluster.put('v');
+  await cluster.serve();
+  expect([await cluster.calls(), cluster.waits.length]).toEqual([calls, 1]);
+  cluster.waits[0]?.fail(new KvError('NO_QUORUM', 'no decision'));
+  await cluster.time.runReady();
+  expect(put.answers).toMatchObject([{ code: 'NO_QUORUM' }]);
+});
+
+describe('a step of a transaction', () => {
+  const step = { kind: 'resolve' } as const;
+
+  test('resolves an intent whose outcome it is given', async () => {
+    const cluster = await clusterWith(recordWith(INTENT));
+    const resolved = new Map([
+      [INTENT.attempt, { kind: 'committed', version: COMMITTED_AT } as const],
+    ]);
+    const get = cluster.round({ step, resolved, above: COMMITTED_AT });
+    await cluster.serve();
+    expect(valueOf(get.answers[0]?.record)).toBe('new');
+  });
+
+  test('places its intent in the same round that resolves an earlier one', async () => {
+    const cluster = await clusterWith(recordWith(INTENT));
+    const resolved = new Map([[INTENT.attempt, { kind: 'aborted' } as const]]);
+    const get = cluster.round({
+      step: { kind: 'place', intent: OTHER_INTENT, expect: undefined },
+      resolved,
+      above,
+    });
+    await cluster.serve();
+    expect(decodeIntent(get.answers[0]?.record)?.attempt).toBe(OTHER_INTENT.attempt);
+  });
+
+  test('proposes its first ballot without a prepare, but no later one', async () => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    const firstBallot = versionAt(-5);
+    cluster.round({ step, above, firstBallot, base: recordAt('k', 'base', -10) });
+    expect(await cluster.calls()).toBe('accept n1');
+    const proposed = cluster.held as Uint8Array;
+    expect([versionOf(proposed), valueOf(proposed)]).toEqual([firstBallot, 'base']);
+    await cluster.answer(preempted(5), 'n1');
+    expect(await cluster.nextCalls()).toBe('2 ms: prepare n1');
+  });
+
+  test('that decides is not kept for a next round, which its key rarely has', async () => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    cluster.round({ step: { kind: 'decide', proposed: ABORTED }, above });
+    await cluster.serve();
+    cluster.round();
+    await cluster.serve();
+    expect([cluster.context.counters.rounds, cluster.lastPrepare?.known]).toEqual([2, NO_BYTES]);
+  });
+
+  test('ends when the transaction abandons its rounds', async () => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    const scope = { deadlineMs: Infinity, traceparent: NO_BYTES, abandonAtMs: UPTIME_MS + 10 };
+    const get = cluster.round({ step, above }, {}, scope);
+    await cluster.time.advance(5);
+    expect(get.answers).toEqual([]);
+    await cluster.time.advance(5);
+    expect(get.answers).toMatchObject([{ code: 'CANCELLED' }]);
+  });
+});

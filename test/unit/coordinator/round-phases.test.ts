@@ -1,0 +1,371 @@
+import { describe, expect, test } from 'vitest';
+import { NO_ROOM } from '../../../src/coordinator/in-flight.js';
+import { ANSWERED, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { headerOf, versionOf } from '../../../src/core/records/record.js';
+import { encodeVersion } from '../../../src/core/records/version.js';
+import { SUCCEEDED } from '../../../src/io/messages/link.js';
+import { bytes, NO_BYTES, recordAt, versionAt } from './fixture.js';
+import { valueOf } from './rounds-cluster.js';
+import {
+  APPLIED,
+  BUSY,
+  damaged,
+  kept,
+  LOST,
+  OWN_WRITER,
+  preempted,
+  PROMISED,
+  ScriptedCluster,
+  UNSENT,
+  type Answer,
+} from './scripted-cluster.js';
+
+const OLD = recordAt('k', 'old', -100);
+const BALLOT = versionAt(0, OWN_WRITER);
+const SUCCESS = { code: undefined, result: ANSWERED.applied };
+const CORRUPT = 'refused (sent a record that fails its checksum)';
+
+describe('a round', () => {
+  test('asks a majority for promises, proposes to all, and answers once a majority has accepted', async () => {
+    const cluster = await ScriptedCluster.start();
+    const traceparent = new Uint8Array(25).fill(1);
+    const put = cluster.put('v', { receipt: true, traceparent });
+    expect(await cluster.calls()).toBe('prepare n1 n2');
+    expect(cluster.lastPrepare).toMatchObject({
+      key: bytes('k'),
+      keyHash: hash32(bytes('k')),
+      ballot: encodeVersion(BALLOT),
+      above: NO_BYTES,
+      known: NO_BYTES,
+      deadlineMs: put.deadlineMs,
+      placementVersion: 1,
+      traceparent,
+    });
+    await cluster.answer(PROMISED, 'n1');
+    expect(await cluster.calls()).toBe('');
+    await cluster.answer(PROMISED, 'n2');
+    expect(await cluster.calls()).toBe('accept n1 n2 n3');
+    await cluster.answer(APPLIED, 'n1');
+    expect(put.answers).toEqual([]);
+    await cluster.answer({ kind: 'applied', lockAgeMs: 5 }, 'n2');
+    const replicas = [
+      { node: 'n1', result: 'ok', version: BALLOT },
+      { node: 'n2', result: 'ok', version: BALLOT },
+      { node: 'n3', result: 'pending' },
+    ];
+    const receipt = { coordinator: 'n1', needed: 2, answered: 2, replicas };
+    const version = encodeVersion(BALLOT);
+    expect(put.answers).toStrictEqual([{ ...SUCCEEDED, ...SUCCESS, version, receipt }]);
+    expect(cluster.observed).toEqual([BALLOT]);
+    expect([cluster.context.counters.rounds, cluster.context.inFlight.count]).toEqual([1, 0]);
+  });
+
+  test.each([
+    ['is chosen', APPLIED, ['n3 at n1']],
+    ['is not chosen', LOST, []],
+  ])('leaves hints only if its record is chosen: it %s', async (_, second, hints) => {
+    const cluster = await ScriptedCluster.start();
+    cluster.put('v');
+    await cluster.answer(PROMISED, 'n1', 'n2');
+    await cluster.answer(APPLIED, 'n1');
+    await cluster.answer(second, 'n2');
+    expect(cluster.hints).toEqual([]);
+    await cluster.answer(LOST, 'n3');
+    expect(cluster.hints).toEqual(hints);
+  });
+
+  test.each<[string, Answer]>([
+    ['refused (busy)', BUSY],
+    ['refused (promised)', { ...preempted(5), promised: Uint8Array.of(1) }],
+    ['failed (broken)', LOST],
+    ['timed out', { ...LOST, code: 'TIMED_OUT' }],
+    ['unreachable', UNSENT],
+    [CORRUPT, { kind: 'promised', record: damaged(OLD) }],
+    [CORRUPT, { kind: 'promised', header: headerOf(OLD) }],
+  ])('asks another replica for one that is %s, and fails if none is left', async (said, answer) => {
+    const cluster = await ScriptedCluster.start();
+    const put = cluster.put('v');
+    await cluster.answer({ kind: 'promised', record: OLD }, 'n1');
+    await cluster.answer(answer, 'n2', 'n3');
+    expect(await cluster.calls()).toBe('prepare n1 n2 n3');
+    const message = `LINEARIZABLE needs 2 of 3 replicas, 1 answered: n1 ok, n2 ${said}, n3 ${said}`;
+    expect(put.answers).toMatchObject([{ code: 'NO_QUORUM', outcome: 'none', message }]);
+    expect(put.answers[0]?.receipt?.replicas[0]?.version).toEqual(versionOf(OLD));
+  });
+
+  test('leaves out a replica that is down', async () => {
+    const cluster = await ScriptedCluster.start();
+    cluster.down.add('n2');
+    const put = cluster.put('v');
+    await cluster.serve();
+    expect(await cluster.calls()).toBe('prepare n1 n3, accept n1 n3');
+    expect([put.answers, cluster.hints]).toMatchObject([[SUCCESS], ['n2 at n1']]);
+  });
+
+  test('fails at once if a majority is down', async () => {
+    const cluster = await ScriptedCluster.start();
+    cluster.down.add('n2').add('n3');
+    const put = cluster.put('v');
+    await cluster.time.runReady();
+    expect(put.answers).toMatchObject([{ code: 'NO_QUORUM', outcome: 'none' }]);
+    expect(put.answers[0]?.message).toMatch(/0 answered: n1 no answer yet, n2 unreachable, n3 un/);
+  });
+
+  test('proposes nothing if a majority has gone down since its promises', async () => {
+    const cluster = await ScriptedCluster.start();
+    const put = cluster.put('v');
+    expect(await cluster.calls()).toBe('prepare n1 n2');
+    cluster.down.add('n2').add('n3');
+    await cluster.answer(PROMISED, 'n1', 'n2');
+    expect(await cluster.calls()).toBe('');
+    expect(put.answers).toMatchObject([{ code: 'NO_QUORUM', outcome: 'none' }]);
+    expect(put.answers[0]?.message).toMatch(/n1 not asked, n2 unreachable, n3 unreachable$/);
+  });
+
+  test.each([
+    ['put', BUSY, 'OVERLOADED', 'none'],
+    ['put', UNSENT, 'NO_QUORUM', 'none'],
+    ['put', LOST, 'NO_QUORUM', 'unknown'],
+    ['read', LOST, 'NO_QUORUM', 'none'],
+  ])('of a %s whose accept gets %j fails with %s, %s', async (kind, answer, code, outcome) => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    const request = kind === 'put' ? cluster.put('v') : cluster.round();
+    await cluster.answer(PROMISED, 'n1');
+    await cluster.answer(answer, 'n1');
+    expect(request.answers).toMatchObject([{ code, outcome }]);
+  });
+
+  test('answers once, whatever comes after the answer', async () => {
+    const cluster = await ScriptedCluster.start();
+    const put = cluster.put('v');
+    await cluster.answer(PROMISED, 'n1', 'n2');
+    await cluster.answer(BUSY, 'n1', 'n2', 'n3');
+    expect(put.answers).toMatchObject([{ code: 'NO_QUORUM', outcome: 'unknown' }]);
+  });
+
+  test('counts a replica that has the proposal already', async () => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    const put = cluster.put('v');
+    await cluster.answer(PROMISED, 'n1');
+    await cluster.answer(kept(cluster.held as Uint8Array), 'n1');
+    expect(put.answers).toMatchObject([SUCCESS]);
+  });
+
+  test('builds on its last record if replicas answer only with the header', async () => {
+    const cluster = await ScriptedCluster.start();
+    cluster.put('v');
+    await cluster.serve();
+    const header = headerOf(cluster.held as Uint8Array);
+    const get = cluster.round();
+    await cluster.answer({ kind: 'promised', header }, 'n1', 'n2');
+    expect(cluster.lastPrepare?.known).toEqual(header);
+    await cluster.serve();
+    expect(valueOf(get.answers[0]?.record)).toBe('v');
+  });
+
+  test.each([
+    [[3, 9], 9],
+    [[9, undefined], 9],
+    [[undefined, undefined], undefined],
+  ])('whose replicas report the lock ages %j reads the age %s', async (ages, highest) => {
+    const cluster = await ScriptedCluster.start();
+    const get = cluster.round();
+    await cluster.answer({ kind: 'promised', record: OLD }, 'n1', 'n2');
+    for (const [i, lockAgeMs] of ages.entries())
+      await cluster.answer(lockAgeMs ? { kind: 'applied', lockAgeMs } : APPLIED, `n${i + 1}`);
+    expect(get.answers.map(({ lockAgeMs }) => lockAgeMs)).toEqual([highest]);
+  });
+
+  test.each([
+    [BALLOT, undefined],
+    [{ ...BALLOT, logical: 1 }, 'STALE'],
+  ])('reads only at or above minVersion (%#)', async (least, code) => {
+    const cluster = await ScriptedCluster.start();
+    const minVersion = encodeVersion(least);
+    const get = cluster.round(undefined, { minVersion });
+    const put = cluster.put('v', { minVersion: encodeVersion(versionAt(99)) });
+    await cluster.serve();
+    expect([get.answers, put.answers]).toMatchObject([[{ code, receipt: code && {} }], [SUCCESS]]);
+  });
+
+  test.each([
+    ['a plain write', { record: recordAt('k', 'later', -1, { version: versionAt(-1, 10) }) }],
+    ['a tombstone GC horizon', { horizon: encodeVersion(versionAt(-1, 10)) }],
+  ])('refuses a request below %s, and names the floor', async (_, held) => {
+    const cluster = await ScriptedCluster.start();
+    const put = cluster.put('v');
+    await cluster.answer({ kind: 'promised', ...held }, 'n1', 'n2');
+    expect(await cluster.calls()).toBe('prepare n1 n2');
+    const version = encodeVersion(versionAt(-1, 10));
+    expect(put.answers).toMatchObject([{ code: 'REFUSED', outcome: 'none', version }]);
+  });
+});
+
+test('a compare-and-set that loses is told what it found, and is not shadowed', async () => {
+  const cluster = await ScriptedCluster.start({ replicas: 1 });
+  cluster.held = OLD;
+  const put = cluster.put('v', { receipt: true, expect: encodeExpectation({ kind: 'absent' }) });
+  await cluster.serve();
+  const [{ result, record, receipt } = SUCCEEDED] = put.answers;
+  expect([result, valueOf(record), receipt?.shadowedBy]).toEqual([ANSWERED.lost, 'old', undefined]);
+});
+
+test('a coordinator that keeps writing skips the prepare, until a replica loses data', async () => {
+  const cluster = await ScriptedCluster.start({ replicas: 1 });
+  const prepared = [];
+  for (const value of ['a', 'b', 'c', 'd']) {
+    if (value === 'd') cluster.forget('n1');
+    cluster.put(value);
+    await cluster.serve();
+    if ((await cluster.calls()) !== 'accept n1') prepared.push(value);
+  }
+  expect(prepared).toEqual(['a', 'b', 'd']);
+});
+
+describe('under a floor that a wrong clock has set ahead', () => {
+  const later = { id: versionAt(-50), result: ANSWERED.applied, version: versionAt(-50) };
+  const dedupTable = encodeDedupTable(versionAt(5_000), [later]);
+  const ahead = recordAt('k', 'ahead', 5_000, { dedupTable });
+
+  test.each([
+    ['is let in if it is fresh', true, [], undefined],
+    ['is refused if it is not', false, [], 'REFUSED'],
+    ['is let in again after it was preempted there', true, [ahead], undefined],
+    ['is refused if it was proposed before that floor', true, [OLD], 'REFUSED'],
+  ])('a put %s', async (_, fresh, foundBefore, code) => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    const put = cluster.put('v', { fresh });
+    for (const record of foundBefore) {
+      await cluster.answer({ kind: 'promised', record }, 'n1');
+      await cluster.answer(preempted(5_001), 'n1');
+      await cluster.nextCalls();
+    }
+    cluster.held = ahead;
+    await cluster.serve();
+    expect(put.answers).toMatchObject([{ code }]);
+  });
+
+  test.each([
+    ['is applied if no replica can have it', ['n1'], 'v'],
+    ['loses to a later change if one may', ['n1', 'n2'], 'ahead'],
+  ])('a plain write %s', async (_, refusing, value) => {
+    const cluster = await ScriptedCluster.start({ replicas: 2 * refusing.length - 1 });
+    cluster.held = ahead;
+    cluster.write(recordAt('k', 'v', -100), { fresh: true });
+    await cluster.answer(preempted(5_000), ...refusing);
+    await cluster.serve();
+    expect(valueOf(cluster.held)).toBe(value);
+  });
+});
+
+describe('a replica that has lost its data since it answered', () => {
+  test('no longer counts with its promise', async () => {
+    const cluster = await ScriptedCluster.start();
+    cluster.put('v');
+    await cluster.answer(PROMISED, 'n2');
+    cluster.forget('n2');
+    await cluster.answer(PROMISED, 'n1');
+    expect(await cluster.calls()).toBe('prepare n1 n2 n3');
+  });
+
+  test('no longer counts with its accept', async () => {
+    const cluster = await ScriptedCluster.start();
+    const put = cluster.put('v');
+    await cluster.answer(PROMISED, 'n1', 'n2');
+    await cluster.answer(APPLIED, 'n2');
+    cluster.forget('n2');
+    await cluster.answer(APPLIED, 'n1');
+    expect(put.answers).toEqual([]);
+    await cluster.answer(BUSY, 'n3');
+    expect(put.answers).toMatchObject([{ outcome: 'unknown', receipt: { answered: 1 } }]);
+  });
+
+  test('counts in rounds that begin later', async () => {
+    const cluster = await ScriptedCluster.start();
+    cluster.forget('n2');
+    cluster.put('v');
+    await cluster.serve();
+    expect(await cluster.calls()).toBe('prepare n1 n2, accept n1 n2 n3');
+  });
+});
+
+describe('an answer at the deadline', () => {
+  test.each([
+    ['promise', [], PROMISED, 'none'],
+    ['refusal', [], BUSY, 'none'],
+    ['accept', [PROMISED], APPLIED, 'unknown'],
+  ])('does not count if it is a %s', async (_, before, late, outcome) => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    const put = cluster.put('v');
+    for (const answer of before) await cluster.answer(answer, 'n1');
+    await cluster.calls();
+    cluster.reachDeadline(put);
+    await cluster.answer(late, 'n1');
+    expect(put.answers).toMatchObject([{ code: 'TIMED_OUT', outcome }]);
+    expect([await cluster.calls(), cluster.observed]).toEqual(['', []]);
+  });
+
+  test('of one request still counts for the others of its round', async () => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    const patient = cluster.put('', { add: 1 });
+    const hasty = cluster.put('', { add: 1, timeoutMs: 100 });
+    await cluster.answer(PROMISED, 'n1');
+    cluster.reachDeadline(hasty);
+    await cluster.answer(APPLIED, 'n1');
+    expect(patient.answers).toMatchObject([{ result: ANSWERED.added }]);
+    expect(hasty.answers).toMatchObject([{ code: 'TIMED_OUT', outcome: 'unknown' }]);
+  });
+});
+
+const promiseOf = (size: number): Answer => ({
+  kind: 'promised',
+  record: recordAt('k', 'x'.repeat(size), -100),
+});
+
+describe('the memory of a coordinator', () => {
+  const maxBytes = 150_000;
+
+  test('counts the key and the record of a request', async () => {
+    const cluster = await ScriptedCluster.start({ maxBytes });
+    const { key, record } = cluster.put('v');
+    const room = maxBytes - key.length - record.length;
+    const { inFlight } = cluster.context;
+    expect([inFlight.hasRoom(room), inFlight.hasRoom(room + 1)]).toEqual([true, false]);
+  });
+
+  test('counts a record once, however many promises bring it', async () => {
+    const cluster = await ScriptedCluster.start({ maxBytes });
+    cluster.put('v');
+    await cluster.answer(promiseOf(100_000), 'n1', 'n2');
+    expect(await cluster.calls()).toBe('prepare n1 n2, accept n1 n2 n3');
+  });
+
+  test('that has no room for a promised record ends the request', async () => {
+    const cluster = await ScriptedCluster.start({ maxBytes });
+    const put = cluster.put('v');
+    await cluster.answer(PROMISED, 'n1');
+    await cluster.answer(promiseOf(maxBytes), 'n2');
+    expect(await cluster.calls()).toBe('prepare n1 n2');
+    expect(put.answers).toMatchObject([{ code: 'OVERLOADED', outcome: 'none', message: NO_ROOM }]);
+  });
+
+  test('does not limit the steps of a transaction', async () => {
+    const cluster = await ScriptedCluster.start({ maxBytes });
+    cluster.round({ step: { kind: 'resolve' }, above: versionAt(-1) });
+    await cluster.answer(promiseOf(maxBytes), 'n1', 'n2');
+    expect(await cluster.calls()).toBe('prepare n1 n2, accept n1 n2 n3');
+  });
+
+  test('does not count a promise that comes after the proposal', async () => {
+    const cluster = await ScriptedCluster.start({ maxBytes });
+    const put = cluster.put('v');
+    await cluster.answer(PROMISED, 'n1');
+    await cluster.nextCalls();
+    await cluster.answer(PROMISED, 'n3');
+    await cluster.answer(promiseOf(maxBytes), 'n2');
+    await cluster.serve();
+    expect(put.answers).toMatchObject([SUCCESS]);
+  });
+});

@@ -1,0 +1,443 @@
+import { describe, expect, test } from 'vitest';
+import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
+import { lastVersionOf } from '../../../src/core/clocks/hlc.js';
+import { LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
+import { DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import { ANSWERED, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { decodeRecord, encodeRecord, versionOf } from '../../../src/core/records/record.js';
+import { encodeVersion, readVersion, type Version } from '../../../src/core/records/version.js';
+import type { NodeAnswer } from '../../../src/io/messages/link.js';
+import type { LocalReplica } from '../../../src/replica/local-replica.js';
+import { applyCall, applyOne } from '../replica/fixtures.js';
+import { type VirtualClock } from '../../support/virtual-time.js';
+import { bytes, getOf, NO_BYTES, operationOf, putOf } from './fixture.js';
+import { Cluster, KEY, NODES, recordFor, valueOf } from './rounds-cluster.js';
+
+const expectValue = (value: string): Uint8Array =>
+  encodeExpectation({ kind: 'value', value: bytes(value) });
+const ABSENT = encodeExpectation({ kind: 'absent' });
+
+describe('LINEARIZABLE requests', () => {
+  test('work through any node', async () => {
+    const cluster = await Cluster.start();
+    expect(await cluster.get(0)).toBeUndefined();
+    expect((await cluster.put(0, 'a', ABSENT)).result).toBe(ANSWERED.applied);
+    const lost = await cluster.put(1, 'b', ABSENT);
+    expect(lost.result).toBe(ANSWERED.lost);
+    expect(valueOf(lost.record)).toBe('a');
+    expect((await cluster.put(2, 'b', expectValue('a'))).result).toBe(ANSWERED.applied);
+    for (const node of [0, 1, 2]) expect(await cluster.get(node)).toBe('b');
+  });
+
+  test('compare with the version that users see', async () => {
+    const cluster = await Cluster.start();
+    const { version } = await cluster.put(0, 'a');
+    await cluster.put(1, 'x', ABSENT);
+    const expect0 = encodeExpectation({
+      kind: 'version',
+      version: readVersion(version as Uint8Array, 0),
+    });
+    expect((await cluster.put(2, 'b', expect0)).result).toBe(ANSWERED.applied);
+    expect((await cluster.put(2, 'c', expect0)).result).toBe(ANSWERED.lost);
+  });
+
+  test('read in one round trip if a majority holds the same record', async () => {
+    const cluster = await Cluster.start();
+    await cluster.put(0, 'a');
+    cluster.prepares = 0;
+    cluster.reads = 0;
+    expect(await cluster.get(1)).toBe('a');
+    expect([cluster.prepares, cluster.reads]).toEqual([0, 2]);
+  });
+
+  test('report the highest lock age that any replica knows', async () => {
+    const cluster = await Cluster.start();
+    const ask = (node: number) =>
+      cluster.run(node, getOf('k', { level: 'LINEARIZABLE', lockAge: true, deadlineMs: Infinity }));
+    expect((await ask(0)).record).toBeUndefined();
+    // n3 receives the record late.
+    cluster.cut.add('n3');
+    await cluster.put(0, '{"holder":"a"}');
+    await cluster.time.advance(1_000);
+    cluster.cut.clear();
+    const lost = await cluster.put(1, '{"holder":"b"}', ABSENT);
+    expect(lost).toMatchObject({ result: ANSWERED.lost, lockAgeMs: expect.any(Number) as number });
+    expect(lost.lockAgeMs).toBeGreaterThanOrEqual(990);
+    expect(lost.lockAgeMs).toBeLessThanOrEqual(cluster.time.clock.monotonicMs());
+    await cluster.time.advance(1_000);
+    expect((await ask(2)).lockAgeMs).toBeGreaterThanOrEqual(1_990);
+    await cluster.put(0, '{"holder":"a"}');
+    expect((await ask(2)).lockAgeMs ?? 0).toBeLessThan(20);
+    await cluster.put(0, 'no lock');
+    await cluster.time.advance(1_000);
+    expect((await ask(2)).lockAgeMs).toBeUndefined();
+  });
+
+  test('take effect once, whichever node a retry reaches', async () => {
+    const cluster = await Cluster.start();
+    const id = cluster.id();
+    const first = await cluster.put(0, 'a', ABSENT, id);
+    const second = await cluster.put(1, 'a', ABSENT, id);
+    expect([second.result, second.version]).toEqual([first.result, first.version]);
+    await cluster.put(2, 'b', expectValue('a'));
+    expect((await cluster.put(1, 'a', ABSENT, id)).result).toBe(ANSWERED.applied);
+    expect(await cluster.get(0)).toBe('b');
+  });
+
+  test('report the outcome of another request, which can no longer take effect afterwards', async () => {
+    const cluster = await Cluster.start();
+    const [done, open] = [cluster.id(), cluster.id()];
+    await cluster.put(0, 'a', NO_BYTES, done);
+    expect((await cluster.outcome(1, done)).result).toBe(ANSWERED.applied);
+    expect((await cluster.outcome(1, open)).result).toBe(ANSWERED.never);
+    expect((await cluster.put(2, 'late', NO_BYTES, open)).result).toBe(ANSWERED.never);
+    expect(await cluster.get(0)).toBe('a');
+  });
+
+  test('never take effect after their outcome was reported as forgotten', async () => {
+    const cluster = await Cluster.start();
+    await cluster.put(0, 'a');
+    const open = cluster.id();
+    await cluster.time.advance(10);
+    // One replica has a plain write, and no other learns of it. Its floor is above the id.
+    cluster.cut.add('n1').add('n2');
+    await cluster.run(2, putOf('k', recordFor('plain', cluster.id()), { level: 'ONE' }));
+    cluster.cut.delete('n1');
+    expect((await cluster.outcome(2, open)).code).toBe('REFUSED');
+    cluster.cut.clear();
+    cluster.cut.add('n3');
+    expect((await cluster.put(0, 'late', NO_BYTES, open)).code).toBe('REFUSED');
+  });
+
+  test('are never answered with a record below minVersion, not even by a round', async () => {
+    const cluster = await Cluster.start();
+    await cluster.put(0, 'a');
+    const seen = { ...cluster.id(), wallMs: cluster.time.clock.wallMs() + 400 };
+    cluster.cut.add('n1').add('n2');
+    await cluster.run(2, putOf('k', recordFor('seen', seen), { level: 'ONE' }));
+    cluster.cut.clear();
+    const get = getOf('k', { level: 'LINEARIZABLE', minVersion: encodeVersion(seen) });
+    expect((await cluster.run(0, get)).code).toBe('STALE');
+  });
+
+  test('find a record that only one replica of the majority has, and fail without a majority', async () => {
+    const cluster = await Cluster.start();
+    cluster.cut.add('n3');
+    await cluster.put(0, 'a');
+    cluster.cut.delete('n3');
+    cluster.cut.add('n1');
+    expect(await cluster.get(2)).toBe('a');
+    cluster.cut.add('n2');
+    const failed = await cluster.put(2, 'b');
+    expect([failed.code, failed.outcome]).toEqual(['NO_QUORUM', 'none']);
+  });
+
+  test('use a ballot above a tombstone GC horizon that was promised during the round', async () => {
+    const cluster = await Cluster.start();
+    await cluster.put(0, 'before');
+    const partition = partitionOf(hash32(KEY));
+    cluster.beforeApply = () => {
+      const wallMs = cluster.time.clock.wallMs();
+      const horizon = encodeVersion({ wallMs, logical: 0xffff, writerHi: 0, writerLo: 0 });
+      for (const { horizons } of cluster.replicas) void horizons.promise({ partition, horizon });
+    };
+    const { code, outcome } = await cluster.put(1, 'after');
+    expect({ code, outcome }).toEqual({ code: undefined, outcome: 'none' });
+    expect(cluster.replicas.map(({ horizons }) => horizons.of(partition).promised.length)).toEqual([
+      16, 16, 16,
+    ]);
+    expect(await cluster.get(2)).toBe('after');
+  });
+
+  test('ignore answers that arrive after the deadline', async () => {
+    const cluster = await Cluster.start();
+    let heard = 0;
+    cluster.beforeApplied = () => {
+      heard += 1;
+      if (heard === 2) (cluster.clocks[1] as VirtualClock).monotonicMs = () => Infinity;
+    };
+    const { code, outcome } = await cluster.put(1, 'late');
+    expect({ code, outcome }).toEqual({ code: 'TIMED_OUT', outcome: 'unknown' });
+  });
+
+  test('all take effect, one after the other, when many arrive at once for one key', async () => {
+    const cluster = await Cluster.start();
+    await cluster.put(0, '0');
+    const increments = Array.from({ length: 12 }, async (_, i) => {
+      for (;;) {
+        const seen = (await cluster.get(i % 3)) as string;
+        const answer = await cluster.put((i + 1) % 3, `${Number(seen) + 1}`, expectValue(seen));
+        if (answer.result === ANSWERED.applied) return;
+      }
+    });
+    await Promise.all(increments);
+    expect(await cluster.get(0)).toBe('12');
+  });
+
+  test('share a round, each with its own version and with what it found', async () => {
+    const cluster = await Cluster.start();
+    await cluster.put(0, 'start');
+    await cluster.time.advance(100);
+    // The first round has begun when the others arrive. They wait together for the second.
+    let others: Promise<NodeAnswer[]> | undefined;
+    cluster.beforeApply = () => {
+      (cluster.clocks[0] as VirtualClock).skewMs = 50;
+      others = Promise.all([
+        cluster.put(0, 'a'),
+        cluster.put(0, 'lost', expectValue('b')),
+        cluster.put(0, 'b'),
+        cluster.put(0, 'c', expectValue('b')),
+      ]);
+    };
+    cluster.accepts = 0;
+    await cluster.put(0, 'first');
+    const [a, lost, b, c] = (await others) as [NodeAnswer, NodeAnswer, NodeAnswer, NodeAnswer];
+    expect(cluster.accepts).toBe(2 * NODES.length);
+    expect([lost.result, valueOf(lost.record), lost.version]).toEqual([
+      ANSWERED.lost,
+      'a',
+      a.version,
+    ]);
+    const [first, second, third] = [a, b, c].map(({ version }) =>
+      Buffer.from(version ?? []).toString('hex'),
+    ) as [string, string, string];
+    expect(first < second && second < third).toBe(true);
+    const version = readVersion(c.version as Uint8Array, 0);
+    const next = await cluster.put(1, 'd', encodeExpectation({ kind: 'version', version }));
+    expect(next.result).toBe(ANSWERED.applied);
+  });
+
+  test('do not transfer a record that the coordinator chose itself, but notice when another node has changed it', async () => {
+    const cluster = await Cluster.start();
+    const write = async (node: number, value: string, before: string) => {
+      // Otherwise a ballot lease would save the prepare.
+      await cluster.time.advance(LEASE_MS);
+      cluster.prepares = 0;
+      cluster.sent = 0;
+      const { result } = await cluster.put(node, value, expectValue(before));
+      return [result, cluster.prepares, cluster.sent];
+    };
+    await cluster.put(0, 'a');
+    expect(await write(0, 'b', 'a')).toEqual([ANSWERED.applied, 2, 0]);
+    expect(await write(1, 'c', 'b')).toEqual([ANSWERED.applied, 2, 2]);
+    expect(await write(0, 'd', 'c')).toEqual([ANSWERED.applied, 2, 2]);
+    expect(await write(1, 'e', 'c')).toEqual([ANSWERED.lost, 2, 2]);
+    expect(await write(1, 'e', 'd')).toEqual([ANSWERED.applied, 2, 0]);
+    cluster.cut.add('n1');
+    expect(await write(1, 'f', 'e')).toEqual([ANSWERED.applied, 2, 0]);
+    cluster.cut.clear();
+    expect(await write(0, 'g', 'f')).toEqual([ANSWERED.applied, 2, 2]);
+  });
+
+  test('skip the prepare while one node keeps writing a key, until another node writes it', async () => {
+    const cluster = await Cluster.start();
+    for (const value of ['a', 'b', 'c']) await cluster.put(0, value);
+    cluster.prepares = 0;
+    expect((await cluster.put(0, 'd', expectValue('c'))).result).toBe(ANSWERED.applied);
+    expect(cluster.prepares).toBe(0);
+    expect((await cluster.put(1, 'e', expectValue('d'))).result).toBe(ANSWERED.applied);
+    expect((await cluster.put(0, 'f', expectValue('d'))).result).toBe(ANSWERED.lost);
+    expect((await cluster.put(0, 'g', expectValue('e'))).result).toBe(ANSWERED.applied);
+    for (const node of [0, 1, 2]) expect(await cluster.get(node)).toBe('g');
+  });
+});
+
+describe('plain requests', () => {
+  test('are visible to rounds, and a retry is recognized', async () => {
+    const cluster = await Cluster.start();
+    await cluster.put(0, 'a');
+    const id = cluster.id();
+    await cluster.time.advance(200);
+    await cluster.plain(1, 'plain');
+    expect(await cluster.get(2)).toBe('plain');
+    const late = await cluster.put(0, 'late', NO_BYTES, id);
+    expect([late.code, late.outcome]).toEqual(['REFUSED', 'none']);
+    expect((await cluster.put(1, 'b', expectValue('plain'))).result).toBe(ANSWERED.applied);
+  });
+
+  test('are retried as a round if a promise blocks them', async () => {
+    const cluster = await Cluster.start();
+    const stamp = cluster.id();
+    const ahead = { ...stamp, wallMs: stamp.wallMs + 100 };
+    for (const node of [0, 1, 2]) await cluster.promise(node, ahead);
+    const answer = await cluster.plain(0, 'plain', stamp);
+    expect(answer.code).toBeUndefined();
+    expect(answer.shadow).toBeUndefined();
+    const read = await cluster.run(1, getOf('k'));
+    expect(valueOf(read.record)).toBe('plain');
+    expect(decodeRecord(read.record as Uint8Array)?.changed).toEqual(stamp);
+    expect(versionOf(read.record as Uint8Array).wallMs).toBeGreaterThanOrEqual(ahead.wallMs);
+    // A retry finds its own effect.
+    expect((await cluster.plain(2, 'plain', stamp)).code).toBeUndefined();
+    expect(await cluster.get(2)).toBe('plain');
+  });
+
+  test('do not block rounds of the key if their version is far in the future', async () => {
+    const cluster = await Cluster.start();
+    const far = { ...cluster.id(), wallMs: cluster.time.clock.wallMs() + 60_000 };
+    const copy = { source: 'copy' } as const;
+    for (const replica of cluster.replicas) {
+      await applyOne({ replica, time: cluster.time }, KEY, recordFor('far', far), copy);
+    }
+    // It could be a retry that was answered and forgotten. That is ruled out once the clock has
+    // passed its version.
+    expect((await cluster.put(0, 'a', expectValue('far'))).code).toBe('REFUSED');
+    const ahead = { ...cluster.id(), wallMs: far.wallMs + 1 };
+    for (const node of [0, 1]) await cluster.promise(node, ahead);
+    expect(await cluster.get(1)).toBe('far');
+    expect((await cluster.settle(2)).code).toBeUndefined();
+    for (const { promises } of cluster.replicas) expect(promises.size).toBe(0);
+    expect(await cluster.get(0)).toBe('far');
+  });
+
+  test('succeed although one replica made a promise while its clock was wrong', async () => {
+    const cluster = await Cluster.start();
+    await cluster.put(1, 'a');
+    const [clock] = cluster.clocks as [VirtualClock];
+    clock.skewMs = 280_000;
+    const far = { ...cluster.id(), wallMs: clock.wallMs() };
+    expect(await cluster.promise(0, far)).toMatchObject({ kind: 'promised' });
+    clock.skewMs = 0;
+    // The remaining majority needs that replica.
+    cluster.cut.add('n3');
+    expect((await cluster.put(1, 'b', expectValue('a'))).result).toBe(ANSWERED.applied);
+    cluster.cut.clear();
+    expect((await cluster.settle(2)).code).toBeUndefined();
+    const [first, ...others] = await cluster.versions();
+    expect(first?.wallMs).toBe(far.wallMs);
+    expect(others).toEqual([first, first]);
+    expect(await cluster.get(2)).toBe('b');
+  });
+
+  test('at ALL get a version above what one replica has promised', async () => {
+    const cluster = await Cluster.start();
+    const ahead = { ...cluster.id(), wallMs: cluster.time.clock.wallMs() + 1_000 };
+    await cluster.promise(0, ahead);
+    const record = recordFor('a', cluster.id());
+    const written = await cluster.run(1, putOf('k', record, { level: 'ALL' }));
+    expect(written.code).toBeUndefined();
+    const versions = await cluster.versions();
+    expect(versions.map(({ wallMs }) => wallMs)).toEqual(NODES.map(() => ahead.wallMs));
+    const read = await cluster.run(2, getOf('k', { level: 'ALL' }));
+    expect(valueOf(read.record)).toBe('a');
+  });
+
+  test('leave no replica out of date that promised a higher ballot than the others', async () => {
+    const cluster = await Cluster.start();
+    const [clock] = cluster.clocks as [VirtualClock];
+    clock.skewMs = 280_000;
+    expect((await cluster.settle(0)).code).toBe('NO_QUORUM');
+    clock.skewMs = 0;
+    expect((await cluster.put(1, 'a')).result).toBe(ANSWERED.applied);
+    expect(cluster.replicas[0]?.promises.size).toBe(1);
+    await cluster.time.advance(100);
+    expect((await cluster.settle(0)).code).toBeUndefined();
+    const [first, ...others] = await cluster.versions();
+    expect(others).toEqual([first, first]);
+    expect(await cluster.get(0)).toBe('a');
+  });
+
+  test('need no stamp from a node whose clock went back', async () => {
+    for (const isAtLimit of [false, true]) {
+      const cluster = await Cluster.start();
+      const [clock] = cluster.clocks as [VirtualClock];
+      const { hlc } = cluster.replicas[0] as LocalReplica;
+      clock.skewMs = 280_000;
+      expect((await cluster.settle(0)).code).toBe('NO_QUORUM');
+      if (isAtLimit) hlc.observe(lastVersionOf(hlc.limitMs));
+      clock.skewMs = 0;
+      const other = bytes('other');
+      const record = encodeRecord(other, { version: cluster.id(), tombstone: false, value: other });
+      const put = operationOf('put', other, record, { level: 'LINEARIZABLE' });
+      const { result, version } = await cluster.run(0, put);
+      expect(result).toBe(ANSWERED.applied);
+      const aheadMs = readVersion(version as Uint8Array, 0).wallMs - clock.wallMs();
+      expect(aheadMs).toBeLessThanOrEqual(DEFAULT_MAX_DRIFT_MS);
+    }
+  });
+
+  test('are reported as shadowed if a round has chosen a higher version', async () => {
+    const cluster = await Cluster.start();
+    const stamp = cluster.id();
+    const { version } = await cluster.put(0, 'a');
+    await cluster.settle(2);
+    const answer = await cluster.plain(1, 'plain', stamp);
+    expect(answer.code).toBeUndefined();
+    // By the version that users see, which rounds have not changed since.
+    expect(encodeVersion(versionOf(answer.shadow as Uint8Array))).toEqual(version);
+    expect(await cluster.get(2)).toBe('a');
+  });
+
+  test('lose only to a newer change, and not to a round that only read', async () => {
+    const cluster = await Cluster.start();
+    await cluster.put(0, 'a');
+    await cluster.time.advance(10);
+    const stamp = cluster.id();
+    await cluster.time.advance(10);
+    expect((await cluster.settle(1)).code).toBeUndefined();
+    for (const version of await cluster.versions()) {
+      expect(version.wallMs).toBeGreaterThan(stamp.wallMs);
+    }
+    const answer = await cluster.plain(2, 'plain', stamp);
+    expect([answer.code, answer.shadow]).toEqual([undefined, undefined]);
+    expect(await cluster.get(0)).toBe('plain');
+    // A retry finds its own effect.
+    const again = await cluster.plain(1, 'plain', stamp);
+    expect([again.code, again.shadow]).toEqual([undefined, undefined]);
+  });
+
+  test('at QUORUM do not return the value of an abandoned round', async () => {
+    const cluster = await Cluster.start();
+    const { version } = await cluster.put(0, 'a');
+    const changed = readVersion(version as Uint8Array, 0);
+    const [first, ...others] = cluster.replicas as [LocalReplica, ...LocalReplica[]];
+    const accept = (replica: LocalReplica, value: string, changedAt?: Version): Uint8Array => {
+      const ballot = { ...cluster.id(), wallMs: cluster.time.clock.wallMs() + 200 };
+      const fields = { version: ballot, tombstone: false, value: bytes(value) };
+      const dedupTable = encodeDedupTable(ballot);
+      const record = encodeRecord(KEY, { ...fields, changed: changedAt, dedupTable });
+      replica.apply(applyCall(KEY, record, { source: 'accept' }), 0);
+      return record;
+    };
+    // A round that writes b reaches only one replica.
+    accept(first, 'b');
+    await cluster.time.runReady();
+    // Before a read copies b, a later round chooses a again on the two others.
+    cluster.beforeApply = () => {
+      for (const replica of others) accept(replica, 'a', changed);
+    };
+    const read = await cluster.run(0, getOf('k'));
+    expect(valueOf(read.record)).toBe('a');
+  });
+
+  test('are continued as a round if a replica refuses a repair', async () => {
+    const cluster = await Cluster.start();
+    cluster.cut.add('n2').add('n3');
+    const record = recordFor('alone', cluster.id());
+    await cluster.run(0, putOf('k', record, { level: 'ONE' }));
+    cluster.cut.clear();
+    const ahead = { ...cluster.id(), wallMs: cluster.time.clock.wallMs() + 100 };
+    for (const node of [1, 2]) await cluster.promise(node, ahead);
+    const read = await cluster.run(0, getOf('k'));
+    expect(valueOf(read.record)).toBe('alone');
+    expect(await cluster.get(2)).toBe('alone');
+  });
+
+  test.each(['QUORUM', 'LINEARIZABLE', 'ALL'] as const)(
+    'of which a replica is in doubt are read at %s by a round, where the others are too few',
+    async (level) => {
+      const cluster = await Cluster.start();
+      await cluster.put(0, 'a');
+      const wallMs = cluster.time.clock.wallMs() + 100;
+      const ballot = encodeVersion({ ...cluster.id(), wallMs });
+      void cluster.replicas[0]?.promiseTransfer.adopt([{ key: KEY, ballot }]);
+      await cluster.time.runReady();
+      if (level !== 'ALL') cluster.cut.add('n3');
+      const read = await cluster.run(1, getOf('k', { level }));
+      expect([read.message, valueOf(read.record)]).toEqual(['', 'a']);
+      expect(cluster.replicas[0]?.promises.size).toBe(0);
+    },
+  );
+});

@@ -1,0 +1,18 @@
+import { existsSync, readFileSync, writeFileSync } from 'node:fs';
+import { fileURLToPath } from 'node:url';
+import { expect } from 'vitest';
+
+/**
+ * Compares with `test/unit/core/golden/<name>`. Those bytes are in existing data folders, so they may
+ * never change. With UPDATE_GOLDEN=1 the file is written instead. That breaks every existing data
+ * folder, unless the change only adds cases.
+ */
+export function expectGolden(name: string, lines: readonly string[]): void {
+  // This runs in dist/test/unit/core; the golden files are in the source tree.
+  const path = fileURLToPath(new URL(`../../../../test/unit/core/golden/${name}`, import.meta.url));
+  const text = `${lines.join('\n')}\n`;
+  if (process.env['UPDATE_GOLDEN'] === '1') writeFileSync(path, text);
+  expect(existsSync(path) ? readFileSync(path, 'utf8') : `there is no golden file ${name}`).toBe(
+    text,
+  );
+}

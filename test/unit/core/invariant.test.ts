@@ -1,0 +1,42 @@
+import { expect, test } from 'vitest';
+import { ANSWERED, encodeDedupTable, MAX_REMEMBERED } from '../../../src/core/paxos/dedup-table.js';
+import { decide } from '../../../src/core/paxos/linear-decision.js';
+import { PARTITIONS } from '../../../src/core/cluster/placement.js';
+import { encodeRecord } from '../../../src/core/records/record.js';
+import { mergePages } from '../../../src/core/scans/scan-merge.js';
+import { ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
+
+const DEFECT = expect.objectContaining({ code: 'INTERNAL' }) as Error;
+
+const at = (wallMs: number): Version => ({ ...ZERO_VERSION, wallMs });
+
+test('a deduplication table refuses more requests than it has room for', () => {
+  const answered = Array.from({ length: MAX_REMEMBERED + 1 }, (_, i) => ({
+    id: at(i),
+    result: ANSWERED.applied,
+    version: at(i),
+  }));
+  expect(() => encodeDedupTable(ZERO_VERSION, answered)).toThrow(DEFECT);
+  expect(encodeDedupTable(ZERO_VERSION, answered.slice(1))).toBeInstanceOf(Uint8Array);
+});
+
+test('a round refuses a request whose id is not below its ballot', () => {
+  const change = { kind: 'write', next: { value: Buffer.from('v') } } as const;
+  const prepared = { record: undefined, horizon: ZERO_VERSION, nowMs: 9, reachMs: 509 };
+  const request = { key: Buffer.from('k'), id: at(5), change };
+  expect(() => decide(request, { ...prepared, ballot: at(5) })).toThrow(DEFECT);
+  expect(decide(request, { ...prepared, ballot: at(6) }).kind).toBe('propose');
+});
+
+test('a scan refuses a page whose keys are out of order', () => {
+  const entries = ['b', 'a'].map((name) => {
+    const key = Buffer.from(name);
+    const fields = { version: at(1), tombstone: false, value: key };
+    return { key, record: encodeRecord(key, fields) };
+  });
+  const assigned = Array.from({ length: PARTITIONS }, () => [0]);
+  const merge = (reverse: boolean) =>
+    mergePages([{ entries, corrupt: [], checked: true }], assigned, reverse, true);
+  expect(() => merge(false)).toThrow(DEFECT);
+  expect(merge(true).keys).toHaveLength(2);
+});

@@ -1,0 +1,22 @@
+import * as fc from 'fast-check';
+import { expect, test } from 'vitest';
+import { MAX_MEMORY_BYTES, MIN_MEMORY_BYTES, planMemory } from '../../../src/core/memory-plan.js';
+
+const MIB = 1024 * 1024;
+
+test('buffers, caches and the index leave 128 MiB of every memory setting to the process', () => {
+  fc.assert(
+    fc.property(fc.integer({ min: MIN_MEMORY_BYTES, max: MAX_MEMORY_BYTES }), (totalBytes) => {
+      const { writeBufferBytes, blockCacheBytes, recordBytes, indexBytes } = planMemory(totalBytes);
+      const parts = [2 * writeBufferBytes, blockCacheBytes, recordBytes, indexBytes];
+      expect(Math.min(...parts)).toBeGreaterThanOrEqual(7 * MIB);
+      expect(parts.reduce((left, bytes) => left - bytes, totalBytes)).toBe(128 * MIB);
+    }),
+    { seed: 1 },
+  );
+});
+
+test('the block cache grows from 8 MiB to 32 MiB with the memory', () => {
+  const sizes = [192, 512, 1024, 4096].map((mib) => planMemory(mib * MIB).blockCacheBytes / MIB);
+  expect(sizes).toEqual([8, 16, 32, 32]);
+});

@@ -1,0 +1,101 @@
+import fc from 'fast-check';
+import { describe, expect, test } from 'vitest';
+import { hasPartition } from '../../../src/core/cluster/partition-set.js';
+import { createPlacement, PARTITIONS } from '../../../src/core/cluster/placement.js';
+import {
+  recordersNeeded,
+  rebuilds,
+  replicaGroups,
+  witnessesNeeded,
+  type ReplicaGroup,
+} from '../../../src/core/cluster/replica-groups.js';
+
+const clusters = fc
+  .record({
+    size: fc.integer({ min: 1, max: 9 }),
+    replication: fc.integer({ min: 1, max: 5 }),
+    zones: fc.integer({ min: 1, max: 4 }),
+  })
+  .map(({ size, replication, zones }) => ({
+    replication,
+    members: Array.from({ length: size }, (_, i) => ({
+      id: `n${i}`,
+      address: `n${i}:1`,
+      zone: `z${i % zones}`,
+    })),
+  }));
+
+const SEEDED = { seed: 6, numRuns: 60 };
+
+const byName = (a = '', b = ''): number => (a < b ? -1 : 1);
+
+/** All sets of `count` of these ids. */
+function choices(ids: readonly string[], count: number): Set<string>[] {
+  if (count === 0) return [new Set()];
+  const [first, ...rest] = ids;
+  if (first === undefined) return [];
+  return [...choices(rest, count - 1).map((chosen) => chosen.add(first)), ...choices(rest, count)];
+}
+
+function share(a: ReadonlySet<string>, b: ReadonlySet<string>): boolean {
+  return [...a].some((id) => b.has(id));
+}
+
+describe('the groups of a node', () => {
+  test('contain each partition of the node once, with its other replicas', () => {
+    fc.assert(
+      fc.property(clusters, ({ members, replication }) => {
+        const placement = createPlacement(members, replication);
+        const groups = replicaGroups(placement, 'n0');
+        for (let partition = 0; partition < PARTITIONS; partition++) {
+          const ids = placement.preference[partition]?.map((at) => placement.members[at]?.id) ?? [];
+          const covering = groups.filter(({ partitions }) => hasPartition(partitions, partition));
+          expect(covering).toHaveLength(ids.includes('n0') ? 1 : 0);
+          if (covering[0] !== undefined) {
+            expect(covering[0].others).toEqual(ids.filter((id) => id !== 'n0').toSorted(byName));
+          }
+        }
+      }),
+      SEEDED,
+    );
+  });
+
+  test('need enough other replicas to overlap with those that took part before', () => {
+    fc.assert(
+      fc.property(clusters, ({ members, replication }) => {
+        const placement = createPlacement(members, replication);
+        for (const group of replicaGroups(placement, 'n0')) checkQuorums(group);
+      }),
+      SEEDED,
+    );
+  });
+});
+
+function checkQuorums(group: ReplicaGroup): void {
+  const { others, zoneOthers } = group;
+  const majority = ((others.length + 1) >> 1) + 1;
+  const recorders = choices(others, recordersNeeded(group));
+  // At least one of the others that are asked has recorded the old incarnation.
+  if (recordersNeeded(group) > 0) {
+    for (const witnesses of choices(others, witnessesNeeded(group))) {
+      expect(recorders.every((recorded) => share(recorded, witnesses))).toBe(true);
+    }
+  }
+  // If the node was part of a quorum for a write, at least one source has that write. This also
+  // holds for quorums of a zone.
+  const zoneMajority = ((zoneOthers.length + 1) >> 1) + 1;
+  for (let count = 0; count <= others.length; count++) {
+    for (const sources of choices(others, count)) {
+      if (!rebuilds(group, sources)) continue;
+      expect(
+        choices(others, majority - 1).every((rest) => rest.size === 0 || share(rest, sources)),
+      ).toBe(true);
+      expect(
+        choices(zoneOthers, zoneMajority - 1).every(
+          (rest) => rest.size === 0 || share(rest, sources),
+        ),
+      ).toBe(true);
+    }
+  }
+  expect(rebuilds(group, new Set(others))).toBe(true);
+}

@@ -1,0 +1,24 @@
+import { expect, test } from 'vitest';
+import { RetryBudget } from '../../../src/core/load/retry-budget.js';
+import { RETRIES_PER_SECOND, RETRY_BURST, RETRY_SHARE } from '../../../src/core/load/tuning.js';
+
+function withdrawAll(budget: RetryBudget, nowMs: number): number {
+  let taken = 0;
+  while (budget.withdraw(nowMs)) taken++;
+  return taken;
+}
+
+test('a retry budget saves up no more than its burst', () => {
+  const budget = new RetryBudget();
+  expect(withdrawAll(budget, 123_456)).toBe(RETRY_BURST);
+  for (let i = 0; i < 100_000; i++) budget.deposit();
+  expect(withdrawAll(budget, 1e9)).toBe(RETRY_BURST);
+});
+
+test('once it is used up, it allows a share of the attempts, and a few retries a second', () => {
+  const budget = new RetryBudget();
+  withdrawAll(budget, 0);
+  for (let i = 0; i < 1_001; i++) budget.deposit();
+  expect(withdrawAll(budget, 0)).toBe(1_000 * RETRY_SHARE);
+  expect(withdrawAll(budget, 1_000)).toBe(RETRIES_PER_SECOND);
+});

@@ -1,0 +1,158 @@
+import fc from 'fast-check';
+import { expect, test } from 'vitest';
+import {
+  ballotAbove,
+  isGiven,
+  joinVotes,
+  NO_VOTES,
+  voteOn,
+  type IdentityVotes,
+} from '../../../src/core/cluster/votes.js';
+import { majority } from '../../../src/core/quorums/consistency.js';
+import { witnessesNeeded } from '../../../src/core/cluster/replica-groups.js';
+
+interface Voter {
+  votes: IdentityVotes;
+  incarnation: number;
+  /** Whether the member may vote: it has forgotten nothing, or has copied the votes of others. */
+  isReady: boolean;
+  /** The latest incarnation that it has recorded of each member. */
+  readonly known: number[];
+}
+
+/** A ballot under way. Its proposer counts only answers from one incarnation of each voter. */
+interface Round {
+  readonly ballot: string;
+  /** The answers to the present phase. */
+  readonly answers: Map<number, IdentityVotes>;
+  /** The incarnation in which each member first answered. */
+  readonly counted: Map<number, number>;
+  /** The latest incarnations that the answers have reported. */
+  readonly known: number[];
+  identity: string;
+}
+
+/** The next event, its member and its ballot. */
+type Step = readonly [
+  what: 'propose' | 'ask' | 'forget' | 'take over',
+  member: number,
+  round: number,
+];
+
+function learn(known: number[], told: readonly number[]): void {
+  told.forEach((incarnation, i) => {
+    known[i] = Math.max(known[i] ?? 0, incarnation);
+  });
+}
+
+/**
+ * Runs the steps by the rules of maintenance/bootstrap/identity-agreement.ts. Returns all
+ * identities that were decided.
+ */
+function play(members: number, steps: readonly Step[]): ReadonlySet<string> {
+  const decided = new Set<string>();
+  const rounds: Round[] = [];
+  const nobody = (): number[] => Array.from({ length: members }, () => 0);
+  const voters = Array.from({ length: members }, (): Voter => ({
+    votes: NO_VOTES,
+    incarnation: 0,
+    isReady: true,
+    known: nobody(),
+  }));
+  for (const [what, at, which] of steps) {
+    const voter = voters[at % members] as Voter;
+    const round = rounds[which % Math.max(rounds.length, 1)];
+    if (what === 'propose') {
+      const ballot = ballotAbove(
+        voter.votes.promised,
+        Buffer.from([0, 0, 0, 0, 0, 0, 0, rounds.length]),
+      );
+      rounds.push({
+        ballot,
+        answers: new Map(),
+        counted: new Map(),
+        known: nobody(),
+        identity: '',
+      });
+    } else if (what === 'forget') {
+      Object.assign(voter, {
+        votes: NO_VOTES,
+        incarnation: voter.incarnation + 1,
+        isReady: false,
+        known: nobody(),
+      });
+    } else if (what === 'take over') {
+      const others = voters.filter((other) => other !== voter && other.isReady);
+      const needed = witnessesNeeded({ others: voters.slice(1).map((_, i) => String(i)) });
+      if (voter.isReady || others.length < needed) continue;
+      const asked = others.slice(which % (others.length - needed + 1)).slice(0, needed);
+      for (const other of asked) {
+        other.known[at % members] = voter.incarnation;
+        learn(voter.known, other.known);
+        voter.known[voters.indexOf(other)] = other.incarnation;
+      }
+      voter.votes = joinVotes(
+        NO_VOTES,
+        asked.map(({ votes }) => votes),
+      );
+      voter.isReady = true;
+    } else if (round !== undefined && voter.isReady) {
+      const { ballot, identity, answers, counted, known } = round;
+      voter.votes = voteOn(voter.votes, ballot, identity ? { identity } : undefined);
+      learn(known, voter.known);
+      learn(
+        known,
+        voters.map((one) => (one === voter ? one.incarnation : 0)),
+      );
+      answers.set(at % members, voter.votes);
+      if (!counted.has(at % members)) counted.set(at % members, voter.incarnation);
+      // If a voter has forgotten its votes since it answered, the ballot is void.
+      if ([...counted].some(([i, incarnation]) => incarnation < (known[i] ?? 0))) continue;
+      const given = [...answers.values()].filter((votes) => isGiven(votes, { ballot, identity }));
+      if (given.length < majority(members)) continue;
+      if (identity === '')
+        round.identity = joinVotes(NO_VOTES, given).identity || `drawn for ${ballot}`;
+      else decided.add(identity);
+      answers.clear();
+    }
+  }
+  return decided;
+}
+
+const steps = fc.array(
+  fc.tuple(
+    fc.constantFrom(
+      'propose',
+      'ask',
+      'ask',
+      'ask',
+      'ask',
+      'ask',
+      'forget',
+      'take over',
+      'take over',
+    ),
+    fc.nat(4),
+    fc.nat(4),
+  ),
+  { minLength: 20, maxLength: 120 },
+);
+
+test('a cluster never decides on two identities, whichever members propose, forget their votes and return', () => {
+  let decisions = 0;
+  fc.assert(
+    fc.property(fc.integer({ min: 2, max: 5 }), steps, (members, played) => {
+      const decided = play(members, played);
+      decisions += decided.size;
+      expect(decided.size).toBeLessThanOrEqual(1);
+    }),
+    { seed: 1, numRuns: 12_000 },
+  );
+  expect(decisions).toBeGreaterThan(500);
+});
+
+test('a new ballot is above the promised one', () => {
+  const chance = Buffer.alloc(8, 1);
+  expect(ballotAbove('', chance)).toBe('000000010101010101010101');
+  expect(ballotAbove('000000ffffffffffffffffff', chance)).toBe('000001000101010101010101');
+});

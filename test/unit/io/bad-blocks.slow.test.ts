@@ -1,0 +1,233 @@
+import { cpSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
+import { MAX_TIMEOUT_MS } from '../../../src/core/limits.js';
+import { connect, KvError, type Kv } from '../../../src/index.js';
+import { withoutSuffix } from '../../../src/io/level/field-reader.js';
+import { openLevelStore } from '../../../src/io/level/level-opener.js';
+import { visitBlocks, type Block } from '../../../src/io/level/level-table.js';
+import { systemClock } from '../../../src/io/ports/clock.js';
+import { startNode } from '../../../src/node/embedded.js';
+import { recordKey, WHOLE_STORE } from '../../../src/replica/store/layout.js';
+import { IDENTITY_KEY, INCARNATION_KEY } from '../../../src/replica/store/meta.js';
+import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
+import { damageBlock, newestBlockOf, spoil } from '../../support/damaged-block.js';
+import { eventually, freePorts } from '../../support/processes.js';
+import { seededRandom } from '../../support/seeded-random.js';
+
+const PATIENT = { timeoutMs: 40_000, connectTimeoutMs: 40_000 };
+const KEYS = Array.from({ length: 240 }, (_, i) => `key/${String(i).padStart(3, '0')}`);
+const random = seededRandom(5);
+
+const isTree = (key: Buffer) => key.includes('tree-');
+
+/** What each key must read as. */
+type Truth = Map<string, string | undefined>;
+
+/** Gives two of three keys a new value, and deletes one in seven of those. */
+async function writeRound(kv: Kv<string>, truth: Truth, round: number): Promise<void> {
+  const writes = KEYS.map(async (key, i) => {
+    if (round > 0 && i % 3 === 0) return;
+    const isDeleted = round > 0 && i % 7 === 0;
+    const value = Buffer.from(random.bytes(150)).toString('base64');
+    truth.set(key, isDeleted ? undefined : value);
+    await (isDeleted
+      ? kv.delete(key, { consistency: 'ALL' })
+      : kv.put(key, value, { consistency: 'ALL' }));
+  });
+  await Promise.all(writes);
+}
+
+/** Expects every key to be right or refused as damaged, and returns the latter. Nothing is retried. */
+async function refusedKeys(endpoint: string, truth: Truth): Promise<string[]> {
+  const client = openUnaryClient(endpoint, PATIENT);
+  const refused: string[] = [];
+  try {
+    const answers = await Promise.all(
+      KEYS.map((key) => client.get(Buffer.from(key)).catch((error: KvError) => error)),
+    );
+    for (const [i, found] of answers.entries()) {
+      const key = KEYS[i] as string;
+      if (found instanceof KvError) {
+        expect(found.message).toMatch(/RECORD_CORRUPT|checksum/);
+        refused.push(key);
+      } else {
+        const value = found.found ? Buffer.from(found.value).toString() : undefined;
+        expect([key, value]).toEqual([key, truth.get(key)]);
+      }
+    }
+  } finally {
+    client.close();
+  }
+  return refused;
+}
+
+describe('a single node', () => {
+  const root = mkdtempSync(join(tmpdir(), 'quorate-blocks-'));
+  const [whole, data] = [join(root, 'whole'), join(root, 'data')];
+  const truth: Truth = new Map();
+  const older: Truth = new Map();
+  let endpoint = '';
+
+  async function withNode<T>(folder: string, use: (kv: Kv<string>) => Promise<T>): Promise<T> {
+    await using node = await startNode({ node: 'n1', members: `n1=${endpoint}`, data: folder });
+    await node.ready();
+    return await use(await node.connect(PATIENT));
+  }
+
+  function restore(): void {
+    rmSync(data, { recursive: true, force: true });
+    cpSync(whole, data, { recursive: true, filter: (path) => !path.endsWith('ballast') });
+  }
+
+  beforeAll(async () => {
+    endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
+    await withNode(whole, (kv) => writeRound(kv, older, 0));
+    for (const [key, value] of older) truth.set(key, value);
+    await withNode(whole, (kv) => writeRound(kv, truth, 1));
+    await withNode(whole, async () => {});
+  });
+  afterAll(() => rmSync(root, { recursive: true, force: true }));
+
+  test('with any one bad block serves no older value, and loses only the keys of that block', async () => {
+    const blocks: { name: string; block: Block; keys: Buffer[] }[] = [];
+    for (const name of readdirSync(whole).filter((each) => each.endsWith('.ldb')))
+      await visitBlocks(join(whole, name), WHOLE_STORE, (keys, block) =>
+        blocks.push({ name, block, keys: keys.map(withoutSuffix) }),
+      );
+    // Of the blocks with nothing but saved trees, one stands for all.
+    const firstOfTrees = blocks.find(({ keys }) => keys.every(isTree));
+    const tried = blocks.filter((each) => each === firstOfTrees || !each.keys.every(isTree));
+    expect(tried.length).toBeGreaterThan(10);
+    let mistaken = 0;
+    for (const [i, { name, block, keys }] of tried.entries()) {
+      // One wrong byte loses nothing. With more, a block of several families costs the store.
+      const isWide = i % 2 === 0 && keys[0]?.[0] === keys.at(-1)?.[0];
+      restore();
+      spoil(join(data, name), block, isWide ? 8 : 1);
+      const refused = await withNode(data, () => refusedKeys(endpoint, truth));
+      const own = new Set(keys.map((key) => key.subarray(1).toString()));
+      if (!isWide) expect(refused).toEqual([]);
+      mistaken += refused.filter((key) => !own.has(key)).length;
+    }
+    // A Bloom filter mistakes a few of the keys between its own for them.
+    expect(mistaken).toBeLessThan(tried.length);
+  }, 200_000);
+
+  test('with one wrong byte serves the last of several values in the block', async () => {
+    restore();
+    await withNode(data, async (kv) => {
+      for (const value of ['old', 'new']) await kv.put('twice', value);
+    });
+    await (await openLevelStore(data)).close();
+    const { path, block } = await newestBlockOf(data, recordKey(Buffer.from('twice')));
+    spoil(path, block);
+    expect(await withNode(data, (kv) => kv.get('twice'))).toBe('new');
+  });
+
+  test('that has lost its own meta entries serves every key', async () => {
+    restore();
+    await (await openLevelStore(data)).close();
+    const blocks = await Promise.all(
+      [IDENTITY_KEY, INCARNATION_KEY].map((key) => newestBlockOf(data, key)),
+    );
+    for (const { path, block } of blocks) spoil(path, block);
+    await withNode(data, async (kv) => {
+      expect(await refusedKeys(endpoint, truth)).toEqual([]);
+      expect(await kv.counter('c').add()).toBe(1);
+    });
+  });
+
+  test('refuses the keys of a bad block over restarts, until an operator accepts their older values', async () => {
+    restore();
+    await damageBlock(data, 'key/050');
+    const refused = await withNode(data, () => refusedKeys(endpoint, truth));
+    expect(refused).toContain('key/050');
+    await withNode(data, async (kv) => {
+      expect(await refusedKeys(endpoint, truth)).toEqual(refused);
+      await expect(kv.count('key/', { timeoutMs: 1_000 })).rejects.toThrow();
+      const client = openUnaryClient(endpoint, PATIENT);
+      const givenUp: string[] = [];
+      await eventually('the loss is accepted', async () => {
+        await client.acceptLoss(({ key }) => givenUp.push(Buffer.from(key).toString()));
+        return givenUp.length === refused.length;
+      }).finally(() => client.close());
+      const left = new Map(
+        KEYS.map((key) => [key, (refused.includes(key) ? older : truth).get(key)]),
+      );
+      expect(await refusedKeys(endpoint, left)).toEqual([]);
+      expect(await kv.count('key/')).toBe([...left.values()].filter(Boolean).length);
+    });
+  });
+});
+
+test('three nodes with a bad block each serve every key at once, and repair themselves', async () => {
+  const root = mkdtempSync(join(tmpdir(), 'quorate-blocks-'));
+  let skippedMs = 0;
+  vi.spyOn(systemClock, 'monotonicMs').mockImplementation(() => performance.now() + skippedMs);
+  const ids = ['n1', 'n2', 'n3'];
+  const endpoints = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
+  const members = ids.map((id, i) => `${id}=${endpoints[i]}`).join();
+  let nodes: Awaited<ReturnType<typeof startNode>>[] = [];
+  const stop = () => Promise.all(nodes.map((node) => node.stop()));
+  onTestFinished(async () => {
+    await stop();
+    vi.restoreAllMocks();
+    rmSync(root, { recursive: true, force: true });
+  });
+  const restart = async (damage: readonly string[] = []): Promise<void> => {
+    await stop();
+    for (const [i, key] of damage.entries()) await damageBlock(join(root, `n${i + 1}`), key);
+    nodes = await Promise.all(
+      ids.map((node) => startNode({ node, members, data: join(root, node) })),
+    );
+    // A node is ready with a majority, but a key that is damaged on one replica needs both others.
+    for (const node of nodes)
+      await eventually(`${node.endpoint} serves and has met both others`, async () => {
+        const { state, peers } = await node.status();
+        return state === 'serving' && peers.every((peer) => peer.state === 'connected');
+      });
+  };
+  const truth: Truth = new Map();
+  for (const round of [0, 1]) {
+    await restart();
+    await using writer = await connect({ endpoints, ...PATIENT });
+    await writeRound(writer, truth, round);
+  }
+  const damaged = ['key/050', 'key/112', 'key/175'];
+  await restart(damaged);
+  // Again, before anything is repaired.
+  await restart();
+
+  await using kv = await connect({ endpoints, ...PATIENT });
+  const expectTruth = async (consistency: 'ONE' | 'ALL') =>
+    expect(await Promise.all(KEYS.map((key) => kv.get(key, { consistency })))).toEqual(
+      KEYS.map((key) => truth.get(key)),
+    );
+  expect(await refusedKeys(endpoints[0] as string, truth)).toEqual([]);
+  const present = [...truth].filter(([, value]) => value !== undefined);
+  const scanned: [string, string][] = [];
+  for await (const { keyText, value } of kv.scan({ prefix: 'key/' }))
+    scanned.push([keyText, value]);
+  expect(scanned).toEqual(present);
+  await expectTruth('ONE');
+  for (const [i, key] of damaged.entries()) {
+    await kv.put(key, 'new', { consistency: i === 0 ? 'QUORUM' : 'LINEARIZABLE' });
+    truth.set(key, 'new');
+  }
+
+  const clients = endpoints.map((endpoint) => openUnaryClient(endpoint, PATIENT));
+  onTestFinished(() => clients.forEach((client) => client.close()));
+  const untilEach = (what: string, has: (corruptKeys: number) => boolean) =>
+    eventually(`each node has ${what}`, async () => {
+      const reports = await Promise.all(clients.map((client) => client.status()));
+      return reports.every(({ repair }) => repair !== undefined && has(repair.corruptKeys));
+    });
+  await untilEach('found its damaged records', (count) => count > 0);
+  // A repair waits until no request from before the start can be running.
+  skippedMs = MAX_TIMEOUT_MS;
+  await untilEach('repaired them', (count) => count === 0);
+  for (const id of ids) expect(readdirSync(join(root, id)).join()).not.toContain('damaged-');
+  await expectTruth('ALL');
+}, 120_000);

@@ -1,0 +1,213 @@
+import { randomBytes } from 'node:crypto';
+import { mkdtemp, readFile, rm, writeFile } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { Level } from 'level';
+import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
+import { LevelDB, type Database } from '../../../src/io/level/level-database.js';
+import { fileName } from '../../../src/io/level/level-files.js';
+import { openLevelStore } from '../../../src/io/level/level-opener.js';
+import { tablesIn } from '../../../src/io/level/level-parts.js';
+import { markOrdered } from '../../../src/io/level/version-order.js';
+import { StoreError, type ExpectedPrefix } from '../../../src/io/ports/store.js';
+import { anonymousMemoryBytes } from '../../../src/io/resources.js';
+
+const MB = 1024 * 1024;
+const KEYS = 1_000;
+/** The store has about 1 MB. That is many of these write buffers, and less than one of those. */
+const [GROWN, SMALL] = [{ writeBufferBytes: 64 * 1024 }, { writeBufferBytes: 16 * MB }];
+/** Keeps all writes of a test in the memtable. */
+const GROWN_WITH_LARGE_BUFFER = { ...SMALL, grownBytes: 0 };
+const BEYOND = Buffer.alloc(8, 0xff);
+
+/** Not UTF-8, so a detour through text would change it. */
+const keyOf = (i: number) => Buffer.of(1, 0xff, i >> 8, i & 0xff);
+const ALL_KEYS = Array.from({ length: KEYS + 10 }, (_, i) => keyOf(i));
+
+let folder = '';
+let newest: (Buffer | undefined)[] = [];
+let upperTable = '';
+
+/** Stands for a key index that has all keys. */
+const indexed: ExpectedPrefix = (key) => newest[Buffer.from(key).readUInt16BE(2)]?.subarray(0, 8);
+const unindexed: ExpectedPrefix = () => undefined;
+const INDEXES = [
+  ['in the key index', indexed],
+  ['beyond the key index', unindexed],
+] as const;
+
+/**
+ * The compactions since the last opening. They show the work of iterators too: LevelDB compacts the
+ * upper table once iterators have stepped over about 100 MiB of entries in its range.
+ */
+async function countCompactions(): Promise<number> {
+  return (await readFile(join(folder, 'LOG'), 'utf8')).split('Compacting ').length - 1;
+}
+
+/** A table with all keys, and above it one that overwrites every tenth key and deletes the next. */
+beforeEach(async () => {
+  folder = await mkdtemp(join(tmpdir(), 'quorate-grown-'));
+  newest = ALL_KEYS.map((_, i) => (i < KEYS ? randomBytes(1_000) : undefined));
+  const database = new LevelDB(folder, { keyEncoding: 'view', valueEncoding: 'view' });
+  await database.open();
+  const put = (i: number) => ({ type: 'put' as const, key: keyOf(i), value: newest[i] as Buffer });
+  await database.batch(Array.from({ length: KEYS }, (_, i) => put(i)));
+  await database.compactRange(BEYOND, BEYOND);
+  const changes = database.batch();
+  for (let i = 0; i < KEYS; i += 10) {
+    changes.put(keyOf(i), (newest[i] = randomBytes(10))).del(keyOf(i + 1));
+    newest[i + 1] = undefined;
+  }
+  await changes.write();
+  await database.compactRange(BEYOND, BEYOND);
+  const [upper] = tablesIn(database.getProperty('leveldb.sstables'));
+  upperTable = join(folder, fileName(upper?.number as number, 'ldb'));
+  await database.close();
+  await markOrdered(folder);
+});
+
+afterEach(async () => {
+  vi.restoreAllMocks();
+  await rm(folder, { recursive: true, force: true });
+});
+
+describe('a store of many write buffers', () => {
+  test('finds the newest value of each key, and none for absent and deleted ones', async () => {
+    const store = await openLevelStore(folder, GROWN);
+    expect(await store.getMany(ALL_KEYS, indexed)).toEqual(newest);
+    await store.batch().put(keyOf(1), Buffer.of(7)).del(keyOf(2)).commit({ sync: false });
+    expect(await store.getMany([keyOf(1), keyOf(2)], indexed)).toEqual([Buffer.of(7), undefined]);
+    await store.close();
+  });
+
+  test('reads many keys as they were at the call', async () => {
+    const store = await openLevelStore(folder, GROWN);
+    const reading = store.getMany(ALL_KEYS, indexed);
+    await store
+      .batch()
+      .put(keyOf(KEYS), Buffer.of(7))
+      .del(keyOf(KEYS - 1))
+      .commit({ sync: false });
+    expect(await reading).toEqual(newest);
+    await store.close();
+  });
+
+  test('is not rewritten by reads, as a small one is', async () => {
+    const compactionsBy = async (options: typeof GROWN): Promise<number> => {
+      const store = await openLevelStore(folder, options);
+      for (let round = 0; round < 3; round++) await store.getMany(ALL_KEYS, indexed);
+      await store.close();
+      return countCompactions();
+    };
+    expect([await compactionsBy(GROWN), await compactionsBy(SMALL)]).toEqual([0, 1]);
+  });
+
+  test.each(INDEXES)(
+    'reads a hot key %s without stepping over its old versions',
+    async (_, index) => {
+      const store = await openLevelStore(folder, GROWN_WITH_LARGE_BUFFER);
+      const batch = store.batch();
+      for (let i = 0; i < 8_000; i++) batch.put(keyOf(5), (newest[5] = randomBytes(1_000)));
+      await batch.commit({ sync: false });
+      for (let i = 0; i < 100; i++)
+        expect(await store.getMany([keyOf(5)], index)).toEqual([newest[5]]);
+      await store.close();
+      expect(await countCompactions()).toBe(0);
+    },
+  );
+
+  test.each(INDEXES)(
+    'reads keys %s without stepping over the deleted ones behind them',
+    async (_, index) => {
+      const store = await openLevelStore(folder, GROWN_WITH_LARGE_BUFFER);
+      const batch = store
+        .batch()
+        .put(keyOf(5), (newest[5] = randomBytes(10)))
+        .del(keyOf(6));
+      newest[6] = undefined;
+      for (let i = 0; i < 8_000; i++) batch.del(Buffer.concat([keyOf(6), randomBytes(1_000)]));
+      await batch.commit({ sync: false });
+      for (let i = 0; i < 100; i++)
+        expect(await store.getMany([keyOf(5), keyOf(6)], index)).toEqual([newest[5], undefined]);
+      await store.close();
+      expect(await countCompactions()).toBe(0);
+    },
+  );
+
+  test('caches the block of a large neighbour that an iterator has decompressed', async () => {
+    const batch = vi.spyOn(Level.prototype, 'batch');
+    const store = await openLevelStore(folder, GROWN_WITH_LARGE_BUFFER);
+    await store
+      .batch()
+      .put(Buffer.of(1), Buffer.of(7))
+      .put(Buffer.of(2), Buffer.alloc(MB))
+      .commit({ sync: false });
+    const database = batch.mock.contexts[0] as Database;
+    await database.compactRange(BEYOND, BEYOND);
+    const cachedMegabytes = () =>
+      Math.round(Number(database.getProperty('leveldb.approximate-memory-usage' as never)) / MB);
+    await store.getMany([keyOf(5)], unindexed);
+    const afterGet = cachedMegabytes();
+    await store.getMany([keyOf(5)], indexed);
+    expect([afterGet, cachedMegabytes()]).toEqual([0, 1]);
+    await store.close();
+  });
+
+  test.each(INDEXES)(
+    'fails a read %s rather than answer from below a table that it cannot open',
+    async (_, index) => {
+      const store = await openLevelStore(folder, GROWN);
+      await rm(upperTable);
+      for (const i of [10, 11])
+        await expect(store.getMany([keyOf(i)], index)).rejects.toThrow(StoreError);
+      await store.close();
+    },
+  );
+
+  test.each(INDEXES)(
+    'fails a read %s whose table is damaged, and reports the damage',
+    async (_, index) => {
+      const reasons: string[] = [];
+      const store = await openLevelStore(folder, {
+        ...GROWN,
+        onDamage: (why) => reasons.push(why),
+      });
+      await writeFile(upperTable, (await readFile(upperTable)).fill(0));
+      await expect(store.getMany([keyOf(10)], index)).rejects.toThrow(StoreError);
+      await vi.waitFor(() => expect(reasons).not.toEqual([]));
+      await store.close();
+    },
+  );
+
+  test('answers a key that lies beside damage, and reports the damage', async () => {
+    const reasons: string[] = [];
+    const store = await openLevelStore(folder, { ...GROWN, onDamage: (why) => reasons.push(why) });
+    await writeFile(upperTable, (await readFile(upperTable)).fill(0));
+    // The upper table has only later keys.
+    expect(await store.getMany([Buffer.of(1)], () => Buffer.of(7))).toEqual([undefined]);
+    await vi.waitFor(() => expect(reasons).not.toEqual([]));
+    await store.close();
+  });
+
+  test('lets its reads end before it closes', async () => {
+    const store = await openLevelStore(folder, GROWN);
+    const [found] = await Promise.all([store.getMany(ALL_KEYS, indexed), store.close()]);
+    expect(found).toEqual(newest);
+  });
+
+  test('gives back the memory of what it has read', async () => {
+    const store = await openLevelStore(folder, GROWN);
+    await store
+      .batch()
+      .put(keyOf(0), (newest[0] = randomBytes(MB)))
+      .commit({ sync: false });
+    const before = anonymousMemoryBytes();
+    let most = before;
+    for (let i = 0; i < 300; i++) {
+      await store.getMany([keyOf(0)], indexed);
+      most = Math.max(most, anonymousMemoryBytes());
+    }
+    await store.close();
+    expect(most - before).toBeLessThan(120 * MB);
+  });
+});

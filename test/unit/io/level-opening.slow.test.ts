@@ -1,0 +1,359 @@
+import { once } from 'node:events';
+import {
+  appendFile,
+  cp,
+  mkdir,
+  mkdtemp,
+  readdir,
+  readFile,
+  rm,
+  stat,
+  symlink,
+  writeFile,
+} from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { Worker } from 'node:worker_threads';
+import * as fc from 'fast-check';
+import { Level } from 'level';
+import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
+import { correctTable } from '../../../src/io/level/bad-blocks.js';
+import { lockFolder } from '../../../src/io/level/folder-lock.js';
+import { keepLogs } from '../../../src/io/level/kept-logs.js';
+import { levelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
+import { badBlocksOf } from '../../../src/io/level/level-table.js';
+import type { Replace } from '../../../src/io/ports/store.js';
+import { seededRandom } from '../../support/seeded-random.js';
+
+const KEYS = Array.from({ length: 600 }, (_, i) =>
+  Buffer.from(`key/${String(i).padStart(5, '0')}`),
+);
+const random = seededRandom(3);
+/** Half of them can be compressed, so that tables have blocks of both kinds. */
+const VALUES = KEYS.map((_, i) =>
+  i < 300 ? Buffer.from(random.bytes(400)) : Buffer.alloc(400, i),
+);
+
+let root = '';
+let folder = '';
+
+const fileLike = async (name: RegExp): Promise<string> =>
+  join(folder, (await readdir(folder)).sort().findLast((each) => name.test(each)) ?? 'none');
+
+/** How many keys have their last value. */
+async function rightKeys(): Promise<number> {
+  const store = await openLevelStore(folder);
+  const found = await store.getMany(KEYS);
+  await store.close();
+  return found.filter((value, i) => value && VALUES[i]?.equals(value)).length;
+}
+
+async function change(path: string, how: (bytes: Buffer) => unknown): Promise<void> {
+  const bytes = await readFile(path);
+  how(bytes);
+  await writeFile(path, bytes);
+}
+
+const flip = (bytes: Buffer, bit: number) =>
+  bytes.writeUInt8(bytes.readUInt8(bit >>> 3) ^ (1 << (bit & 7)), bit >>> 3);
+
+/** Two tables, of old and of new values, and a log with the last hundred keys. */
+beforeAll(async () => {
+  root = await mkdtemp(join(tmpdir(), 'quorate-opening-'));
+  folder = join(root, 'data');
+  for (const [from, to, isOld] of [
+    [0, 600, true],
+    [0, 500, false],
+    [500, 600, false],
+  ] as const) {
+    const store = await openLevelStore(join(root, 'whole'));
+    const batch = store.batch();
+    for (let i = from; i < to; i++)
+      batch.put(KEYS[i] as Buffer, isOld ? Buffer.from('old') : (VALUES[i] as Buffer));
+    await batch.commit({ sync: true });
+    await store.close();
+  }
+  await rm(join(root, 'whole', 'ballast'), { force: true });
+});
+
+async function restore(): Promise<void> {
+  await rm(folder, { recursive: true, force: true });
+  await cp(join(root, 'whole'), folder, { recursive: true });
+}
+
+beforeEach(restore);
+afterAll(() => rm(root, { recursive: true, force: true }));
+
+describe('a folder that a node has', () => {
+  test('is refused under every other spelling of its path, until it is released', async () => {
+    const lock = await lockFolder(folder);
+    await symlink(folder, join(root, 'link'));
+    for (const path of [folder, `${folder}/`, `${folder}/../data`, join(root, 'link')])
+      await expect(openLevelStore(path)).rejects.toMatchObject({ reason: 'locked' });
+    await lock.release();
+    expect(await rightKeys()).toBe(600);
+  });
+
+  test('is refused to another thread, and is free again when the thread that has it ends', async () => {
+    const module = new URL('../../../src/io/level/folder-lock.js', import.meta.url).href;
+    const code = `
+      const { parentPort, workerData: [module, folder] } = require('node:worker_threads');
+      parentPort.on('message', async () => {
+        const { lockFolder } = await import(module);
+        parentPort.postMessage(await lockFolder(folder).then((lock) => (globalThis.lock = lock) && 'has it', (error) => error.reason));
+      });`;
+    const worker = new Worker(code, { eval: true, workerData: [module, `${folder}/`] });
+    const ask = async (): Promise<unknown> => {
+      worker.postMessage('', []);
+      return (await once(worker, 'message'))[0];
+    };
+    const lock = await lockFolder(folder);
+    expect(await ask()).toBe('locked');
+    await lock.release();
+    expect(await ask()).toBe('has it');
+    await expect(lockFolder(folder)).rejects.toMatchObject({ reason: 'locked' });
+    await worker.terminate();
+    expect(await rightKeys()).toBe(600);
+  });
+});
+
+/** As if the process had died right after an opening that skipped the log. */
+async function skipLog(): Promise<void> {
+  await keepLogs(folder);
+  const log = await fileLike(/\.log$/);
+  await rm(log);
+  await writeFile(log, '');
+  const level = new Level(folder);
+  await level.open();
+  await level.close();
+}
+
+describe('a log that LevelDB has skipped and deleted', () => {
+  test('is replayed by the next opening', async () => {
+    await skipLog();
+    expect(await rightKeys()).toBe(600);
+    expect((await readdir(folder)).filter((name) => name.endsWith('.kept'))).toEqual([]);
+  });
+
+  test('is not replayed over what another release has written since', async () => {
+    await skipLog();
+    const level = new Level(folder);
+    await level.put('key/00599', 'later');
+    await level.close();
+    const store = await openLevelStore(folder);
+    expect(String(await store.get(KEYS[599] as Buffer))).toBe('later');
+    await store.close();
+  });
+});
+
+test('a log that got its second name while another node had the store is not replayed', async () => {
+  const store = await openLevelStore(folder);
+  await store
+    .batch()
+    .put(KEYS[0] as Buffer, Buffer.from('old'))
+    .commit({ sync: true });
+  await keepLogs(folder);
+  await store
+    .batch()
+    .put(KEYS[0] as Buffer, VALUES[0] as Buffer)
+    .commit({ sync: true });
+  await store.compact();
+  await store
+    .batch()
+    .put(KEYS[0] as Buffer, Buffer.from('new'))
+    .commit({ sync: true });
+  await store.compact();
+  await store.close();
+  const again = await openLevelStore(folder);
+  expect(String(await again.get(KEYS[0] as Buffer))).toBe('new');
+  await again.close();
+});
+
+describe('a manifest', () => {
+  test('is found if a power failure has kept only the deletion of the old log', async () => {
+    const [current, manifest] = [join(folder, 'CURRENT'), await fileLike(/^MANIFEST/)];
+    const before = [await readFile(current), await readFile(manifest)] as const;
+    await (await openLevelStore(folder)).close();
+    await writeFile(current, before[0]);
+    await writeFile(manifest, before[1]);
+    expect(await rightKeys()).toBe(600);
+  });
+
+  test.each([
+    [
+      'half an edit and more',
+      Buffer.from('0102030414000102030405060708090a0b0c0d0e0f101112131415161718', 'hex'),
+    ],
+    [
+      'the start of an edit and zeros',
+      Buffer.concat([Buffer.from('01020304140001', 'hex'), Buffer.alloc(40)]),
+    ],
+  ])('with %s behind its last edit loses nothing', async (_, tail) => {
+    await appendFile(await fileLike(/^MANIFEST/), tail);
+    expect(await rightKeys()).toBe(600);
+  });
+
+  test('with any flipped bit is called corrupt, and never opens with less', async () => {
+    const { size } = await stat(await fileLike(/^MANIFEST/));
+    const isRefused = fc.asyncProperty(fc.nat(8 * size - 1), async (bit) => {
+      await restore();
+      await change(await fileLike(/^MANIFEST/), (bytes) => flip(bytes, bit));
+      await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
+    });
+    await fc.assert(isRefused, { seed: 1, numRuns: 40 });
+  });
+
+  test('is found if a power failure has undone the rename of CURRENT', async () => {
+    await writeFile(join(folder, 'CURRENT'), 'MANIFEST-000002\n');
+    expect(await rightKeys()).toBe(600);
+  });
+
+  test('of a first opening that a power failure has ended does not need an operator', async () => {
+    await rm(folder, { recursive: true });
+    await mkdir(folder);
+    await writeFile(join(folder, 'CURRENT'), 'MANIFEST-000001\n');
+    await writeFile(join(folder, 'MANIFEST-000001'), '');
+    expect(await levelStoreOpener(folder).verify()).toBe('intact');
+    expect(await rightKeys()).toBe(0);
+  });
+});
+
+const mend = (replace: Replace) => levelStoreOpener(folder).mend?.(replace);
+
+describe('a table', () => {
+  const LOST = Buffer.from('lost');
+
+  /** Writes LOST in place of each key that the store calls lost. */
+  const markLost: Replace = async (damage) => {
+    const found = await Promise.all(KEYS.map((key) => damage.get(key)));
+    return KEYS.filter((_, i) => found[i] === 'lost').map((key) => [key, LOST]);
+  };
+
+  /** Expects every key to have its last value or LOST, and counts the latter. */
+  async function lostKeys(): Promise<number> {
+    const store = await openLevelStore(folder);
+    const found = await store.getMany(KEYS);
+    await store.close();
+    const lost = found.filter((value) => value && LOST.equals(value)).length;
+    expect(lost + (await rightKeys())).toBe(600);
+    return lost;
+  }
+
+  test('in which any bit has flipped is refused, and mending shows no older value', async () => {
+    const { size } = await stat(await fileLike(/\.ldb$/));
+    // The filter lies near the end, before the index.
+    const bit = fc.nat(8 * (size - 1_200));
+    const isMended = fc.asyncProperty(bit, async (at) => {
+      await restore();
+      await change(await fileLike(/\.ldb$/), (bytes) => flip(bytes, at));
+      await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
+      expect(await mend(markLost)).toBe(true);
+      expect(await lostKeys()).toBeLessThanOrEqual(11);
+    });
+    await fc.assert(isMended, { seed: 1, numRuns: 10 });
+  });
+
+  test('with one wrong byte in its data, index or footer is restored exactly', async () => {
+    const table = await fileLike(/\.ldb$/);
+    const whole = await readFile(table);
+    const kinds = new Set<string>();
+    const fromEnd = fc.oneof(fc.nat(47), fc.nat(1_000), fc.nat(whole.length - 1));
+    const isRestored = fc.asyncProperty(
+      fromEnd,
+      fc.integer({ min: 1, max: 255 }),
+      async (back, bits) => {
+        const bytes = Buffer.from(whole);
+        const at = whole.length - 1 - back;
+        bytes[at] = whole.readUInt8(at) ^ bits;
+        await writeFile(table, bytes);
+        // The padding of the footer is never read, and a bad filter is dropped instead.
+        const [bad] = await badBlocksOf(table);
+        fc.pre(bad !== undefined && bad.kind !== 'filter');
+        kinds.add(bad.kind);
+        await correctTable(table, () => true);
+        expect(whole.equals(await readFile(table))).toBe(true);
+      },
+    );
+    await fc.assert(isRestored, { seed: 1, numRuns: 60 });
+    expect([...kinds].sort()).toEqual(['data', 'footer', 'index']);
+  });
+
+  test('is not corrected if the entries of the block do not confirm it', async () => {
+    const table = await fileLike(/\.ldb$/);
+    await change(table, (bytes) => flip(bytes, 80_000));
+    expect(await correctTable(table, () => false)).toBe(false);
+    expect(await badBlocksOf(table)).toHaveLength(1);
+  });
+
+  test('loses nothing with its filter, nor with a block whose keys have newer values', async () => {
+    const [older = '', newer = ''] = (await readdir(folder))
+      .filter((name) => name.endsWith('.ldb'))
+      .sort();
+    await change(join(folder, older), (bytes) => flip(bytes, 800));
+    await change(join(folder, newer), (bytes) => flip(bytes, 8 * (bytes.length - 1_400)));
+    expect(await badBlocksOf(join(folder, newer))).toMatchObject([{ kind: 'filter' }]);
+    await mend(markLost);
+    expect(await lostKeys()).toBe(0);
+  });
+
+  test.each([
+    ['before the replacements are noted', false],
+    ['before the blocks are emptied', true],
+  ])('is mended by the next start, if the process ends %s', async (_, isNoted) => {
+    const table = await fileLike(/\.ldb$/);
+    await change(table, (bytes) => flip(bytes, 80_000));
+    await expect(mend(() => Promise.reject(new Error('killed')))).rejects.toThrow('killed');
+    if (isNoted) {
+      const unreadable = await readFile(table);
+      await mend(markLost);
+      await writeFile(table, unreadable);
+    }
+    await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
+    // What was noted first stands, because a later attempt may see less of the damage.
+    const markOld: Replace = async (damage) =>
+      (await markLost(damage)).map(([key]) => [key, Buffer.from('old')]);
+    await mend(isNoted ? markOld : markLost);
+    expect(await lostKeys()).toBeGreaterThan(0);
+  });
+
+  test('that is mended can be compacted, and its replacements are written only once', async () => {
+    await change(await fileLike(/\.ldb$/), (bytes) => flip(bytes, 80_000));
+    await mend(markLost);
+    const store = await openLevelStore(folder);
+    const batch = store.batch();
+    for (let i = 0; i < 100; i++) batch.put(KEYS[i] as Buffer, VALUES[i] as Buffer);
+    await batch.commit({ sync: true });
+    for (let next = await store.compact(); next !== undefined;) next = await store.compact(next);
+    await store.close();
+    expect(await lostKeys()).toBe(0);
+  });
+
+  test.each([
+    ['a sector of data', 10_000, 10_512],
+    ['its index', -300, -100],
+    ['its footer', -48, -40],
+  ])('that has lost %s is named, and the rest can be salvaged', async (what, from, to) => {
+    const table = await fileLike(/\.ldb$/);
+    await change(table, (bytes) => bytes.subarray(from, to).fill(0x55));
+    await expect(rightKeys()).rejects.toMatchObject({
+      reason: 'corrupt',
+      message: expect.stringContaining(table.slice(folder.length + 1)),
+    });
+    await levelStoreOpener(folder).salvage();
+    const kept = await rightKeys();
+    expect(kept).toBeLessThan(600);
+    expect(kept).toBeGreaterThanOrEqual(what.includes('data') ? 570 : 100);
+  });
+
+  test('that is damaged while the store is open is reported by a check', async () => {
+    const table = await fileLike(/\.ldb$/);
+    const reported: string[] = [];
+    const store = await openLevelStore(folder, { onDamage: (reason) => reported.push(reason) });
+    await store.checkFiles?.();
+    await change(table, (bytes) => flip(bytes, 80_000));
+    await expect(store.checkFiles?.()).rejects.toMatchObject({ reason: 'corrupt' });
+    await store.close();
+    expect(reported).toEqual([expect.stringMatching(/^table \d+\.ldb: its block at byte \d+/)]);
+    await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
+  });
+});

@@ -1,0 +1,221 @@
+import { randomBytes } from 'node:crypto';
+import { mkdtemp, readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { storeErrorOf } from '../../../src/io/level/level-error.js';
+import { newestLog } from '../../../src/io/level/level-files.js';
+import { levelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
+import { StoreError, type Store } from '../../../src/io/ports/store.js';
+import { anonymousMemoryBytes } from '../../../src/io/resources.js';
+
+const KEY = Buffer.from('key');
+const VALUE = Buffer.from('value');
+const MB = 1024 * 1024;
+
+const keyOf = (i: number) => Buffer.from(`k${String(i).padStart(5, '0')}`);
+
+describe('the folder of a LevelDB store', () => {
+  let folder = '';
+
+  beforeEach(async () => {
+    folder = await mkdtemp(join(tmpdir(), 'quorate-level-'));
+  });
+
+  afterEach(() => rm(folder, { recursive: true, force: true }));
+
+  test('keeps what was committed when it is opened again', async () => {
+    const opener = levelStoreOpener(folder);
+    expect(await opener.hasRoom()).toBe(true);
+    const store = await opener.open();
+    await store.batch().put(KEY, VALUE).commit({ sync: true });
+    await store.close();
+    const again = await opener.open();
+    expect(await again.get(KEY)).toEqual(VALUE);
+    await again.close();
+  });
+
+  test('gives back what closed cursors have read', async () => {
+    const store = await openLevelStore(folder);
+    const batch = store.batch();
+    for (let i = 0; i < 100; i++) batch.put(Buffer.alloc(2_000, keyOf(i)), VALUE);
+    await batch.commit({ sync: false });
+    const before = anonymousMemoryBytes();
+    let most = before;
+    for (let i = 0; i < 2_000; i++) {
+      const cursor = store.cursor({ gte: Buffer.from('k'), lt: Buffer.from('l'), values: false });
+      while ((await cursor.next(512)).length > 0);
+      await cursor.close();
+      most = Math.max(most, anonymousMemoryBytes());
+    }
+    await store.close();
+    expect(most - before).toBeLessThan(120 * MB);
+  });
+
+  test('does not fail a range that was read whole, if freeing its memory fails', async () => {
+    const store = await openLevelStore(folder);
+    await store
+      .batch()
+      .put(KEY, Buffer.alloc(MB / 16))
+      .commit({ sync: false });
+    const cursor = store.cursor({ gte: Buffer.from('k'), lt: Buffer.from('l') });
+    expect([await cursor.next(10), await cursor.next(10)].map(({ length }) => length)).toEqual([
+      1, 0,
+    ]);
+    await store.close();
+    await expect(cursor.close()).resolves.toBeUndefined();
+  });
+
+  test('that is small fills a large write buffer only with large values', async () => {
+    const store = await openLevelStore(folder, { writeBufferBytes: 64 * MB });
+    const first = await newestLog(folder);
+    const write20MB = async (valueBytes: number): Promise<void> => {
+      for (let i = 0; i < 20; i++) {
+        const batch = store.batch();
+        for (let at = 0; at < MB; at += valueBytes) batch.put(KEY, Buffer.alloc(valueBytes, i));
+        await batch.commit({ sync: false });
+      }
+    };
+    await write20MB(MB);
+    expect(await newestLog(folder)).toBe(first);
+    await write20MB(2_048);
+    expect(await newestLog(folder)).toBeGreaterThan(first);
+    expect((await store.get(KEY))?.[0]).toBe(19);
+    await store.close();
+  });
+
+  test('gives back the room of what is deleted, part by part', async () => {
+    const store = await openLevelStore(folder, { writeBufferBytes: 4 * MB, fileBytes: 8 * MB });
+    for (let i = 0; i < 80; i++) {
+      await store.batch().put(keyOf(i), randomBytes(MB)).commit({ sync: false });
+    }
+    const batch = store.batch();
+    for (let i = 0; i < 80; i++) if (i % 8 > 0) batch.del(keyOf(i));
+    await batch.commit({ sync: true });
+    expect(await store.sizeBytes()).toBeGreaterThan(60 * MB);
+    let parts = 0;
+    let from: Uint8Array | undefined;
+    do {
+      const next = await store.compact(from);
+      if (next !== undefined) expect(Buffer.compare(next, from ?? Buffer.of(0))).not.toBe(-1);
+      from = next;
+      parts += 1;
+    } while (from !== undefined);
+    expect(parts).toBeGreaterThan(1);
+    expect(await store.sizeBytes()).toBeLessThan(20 * MB);
+    expect(await store.get(keyOf(8))).toHaveLength(MB);
+    expect(await store.get(keyOf(9))).toBeUndefined();
+    await store.close();
+  });
+
+  test('is made beside others that are made at the same moment under the same new one', async () => {
+    for (let round = 0; round < 20; round++) {
+      const stores: Promise<Store>[] = [];
+      for (let i = 0; i < 8; i++) {
+        stores.push(openLevelStore(join(folder, `new-${round}`, `n${i}`)));
+        await new Promise((resolve) => {
+          setImmediate(resolve);
+        });
+      }
+      for (const store of await Promise.all(stores)) await store.close();
+    }
+  });
+
+  test('is made with the folders above it', async () => {
+    const deep = join(folder, 'a', 'b', 'c');
+    const store = await openLevelStore(deep);
+    await store.close();
+    expect(await readdir(deep)).toContain('CURRENT');
+  });
+
+  test.runIf(process.platform === 'linux')(
+    'that the file system will not make is an error, not a wait for ever',
+    async () => {
+      await expect(openLevelStore('/proc/quorate/data')).rejects.toMatchObject({
+        name: 'StoreError',
+        message: expect.stringContaining('/proc/quorate') as string,
+      });
+    },
+  );
+
+  test('has no room where nothing can be written', async () => {
+    const opener = levelStoreOpener(join(folder, 'removed'));
+    const store = await opener.open();
+    expect(await opener.hasRoom()).toBe(true);
+    await rm(join(folder, 'removed'), { recursive: true });
+    expect(await opener.hasRoom()).toBe(false);
+    await store.close();
+  });
+
+  test('whose cursor passes over a damaged block says so at its close, and one that stops before does not', async () => {
+    const opener = levelStoreOpener(folder);
+    const store = await opener.open();
+    const batch = store.batch();
+    for (let i = 0; i < 2_000; i++) batch.put(keyOf(i), Buffer.alloc(200, i));
+    await batch.commit({ sync: true });
+    await store.close();
+    // Opening turns the log into a table.
+    const damaged = await opener.open();
+    const table = join(folder, (await readdir(folder)).find((name) => name.endsWith('.ldb')) ?? '');
+    const content = await readFile(table);
+    content.fill(0xff, content.length >> 1, (content.length >> 1) + 40);
+    await writeFile(table, content, { flag: 'r+' });
+
+    const walk = async (count: number, reverse: boolean) => {
+      const cursor = damaged.cursor({ gte: keyOf(0), lt: Buffer.from('l'), reverse });
+      let seen = 0;
+      while (seen < count) seen += (await cursor.next(100)).length;
+      await cursor.close();
+    };
+    for (const reverse of [false, true]) {
+      await expect(walk(300, reverse)).resolves.toBeUndefined();
+      await expect(walk(1_700, reverse)).rejects.toMatchObject({ reason: 'corrupt' });
+    }
+    await damaged.close();
+  });
+
+  test('is opened by one at a time', async () => {
+    const store = await openLevelStore(folder);
+    await expect(openLevelStore(folder)).rejects.toMatchObject({ reason: 'locked' });
+    await store.close();
+  });
+
+  test('that has lost the end of its list of files is corrupt', async () => {
+    const store = await openLevelStore(folder);
+    await store.batch().put(KEY, VALUE).commit({ sync: true });
+    await store.close();
+    await truncate(join(folder, 'CURRENT'), 3);
+    await expect(openLevelStore(folder)).rejects.toMatchObject({ reason: 'corrupt' });
+  });
+
+  test('that is a file cannot be opened, and the error says where', async () => {
+    const path = join(folder, 'file');
+    await writeFile(path, '');
+    const failure = await openLevelStore(path).catch((error: unknown) => error);
+    expect(failure).toBeInstanceOf(StoreError);
+    expect((failure as StoreError).message).toContain(path);
+  });
+});
+
+describe('the reason of a store error', () => {
+  test.each([
+    ['full', 'IO error: data/000003.log: No space left on device'],
+    ['full', "ENOSPC: no space left on device, mkdir 'data'"],
+    ['full', 'IO error: data/000003.log: Disk quota exceeded'],
+    ['read-only', 'IO error: data/LOCK: Read-only file system'],
+    ['read-only', 'IO error: data/LOCK: Permission denied'],
+    ['corrupt', 'Corruption: bad block contents'],
+    ['failed', 'IO error: data/000003.log: Input/output error'],
+  ])('is %s for "%s"', (reason, message) => {
+    const wrapped = new Error('Database is not open', { cause: new Error(message) });
+    const error = storeErrorOf(wrapped, 'cannot open data');
+    expect(error.reason).toBe(reason);
+    expect(error.message).toContain(message);
+    expect(error.cause).toBe(wrapped);
+  });
+
+  test('is given once: a StoreError stays as it is', () => {
+    const error = new StoreError('full', 'no room');
+    expect(storeErrorOf(error, 'again')).toBe(error);
+  });
+});

@@ -1,0 +1,16 @@
+import { open, type FileHandle } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { afterEach, expect, test, vi } from 'vitest';
+import { syncFolder } from '../../../src/io/sync-folder.js';
+
+afterEach(() => void vi.restoreAllMocks());
+
+test('a system that cannot sync folders is no error, but a failing disk is', async () => {
+  const handle = await open(tmpdir());
+  await handle.close();
+  vi.spyOn(Object.getPrototypeOf(handle) as FileHandle, 'sync')
+    .mockRejectedValueOnce({ code: 'EPERM' })
+    .mockRejectedValueOnce({ code: 'EIO' });
+  await syncFolder(tmpdir());
+  await expect(syncFolder(tmpdir())).rejects.toEqual({ code: 'EIO' });
+});

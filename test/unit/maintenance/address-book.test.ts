@@ -1,0 +1,180 @@
+import { expect, test } from 'vitest';
+import type { Rumour } from '../../../src/core/cluster/membership.js';
+import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
+import { Layout } from '../../../src/core/members/layout.js';
+import { firstList } from '../../../src/core/members/member-list.js';
+import { AddressBook } from '../../../src/maintenance/members/address-book.js';
+import type { LocalReplica } from '../../../src/replica/local-replica.js';
+
+type Addresses = Readonly<Record<string, string>>;
+
+const OLD = { n1: 'old-1:7101', n2: 'old-2:7101', n3: 'old-3:7101' };
+const NEW = { n1: 'new-1:7101', n2: 'new-2:7101', n3: 'new-3:7101' };
+
+const membersAt = (addresses: Addresses) =>
+  Object.entries(addresses).map(([id, address]) => ({ id, address, zone: 'default' }));
+const rumoursOf = (addresses: Addresses): Rumour[] =>
+  membersAt(addresses).map(({ id, address }) => ({
+    nodeId: id,
+    address,
+    generation: 1,
+    status: 'alive',
+  }));
+
+/** The folder of n1, with the old addresses in its member list. Returns what starts n1 on it. */
+function folder(
+  onSave?: () => void,
+): (
+  given: Addresses,
+  listensAt?: string,
+  seeds?: string[],
+  condition?: 'intact' | 'trusted' | 'damaged',
+) => Promise<AddressBook> {
+  const layout = new Layout(firstList({ members: membersAt(OLD), replication: 3 }));
+  let stored: Uint8Array | undefined;
+  const replica = {
+    list: { layout },
+    loadMeta: async () => stored,
+    async saveMeta(_key: Uint8Array, value: Uint8Array) {
+      stored = value;
+      onSave?.();
+    },
+  } as unknown as LocalReplica;
+  return async (given, listensAt = given['n1'] ?? '', seeds = Object.values(OLD), condition) => {
+    Object.assign(replica, {
+      servingState: { state: condition === 'damaged' ? 'refilling' : 'waiting' },
+    });
+    const address = given['n1'] ?? listensAt;
+    const settings = { node: 'n1', address, listensAt, seeds, given: membersAt(given) };
+    const book = await AddressBook.load(replica, {
+      ...settings,
+      trustFolder: condition === 'trusted',
+    });
+    book.follow(layout);
+    return book;
+  };
+}
+
+test('a changed setting wins over the folder, and one that is only stale does not', async () => {
+  const start = folder();
+  (await start(OLD)).moved('n2', NEW.n2);
+  const book = await start({ ...OLD, n3: NEW.n3 });
+  expect([book.addressOf('n2'), book.addressOf('n3')]).toEqual([NEW.n2, NEW.n3]);
+});
+
+test('a node with only new addresses ignores seeds that know only the old ones, also after a restart', async () => {
+  const start = folder();
+  await start(OLD);
+  for (const book of [await start(NEW), await start(NEW)]) {
+    expect(book.whyDistrusted(OLD.n2, rumoursOf(OLD))).toContain('may be a copy');
+    expect(book.whyDistrusted(OLD.n2, rumoursOf({ ...OLD, n3: NEW.n3 }))).toBeUndefined();
+  }
+});
+
+test('a node that has only seeds believes them, also after it has found another one that has moved', async () => {
+  const start = folder();
+  await start({}, OLD.n1);
+  const book = await start({}, NEW.n1);
+  expect(book.addressOf('n3')).toBe(NO_ADDRESS);
+  book.moved('n2', NEW.n2);
+  expect(book.whyDistrusted(OLD.n3, rumoursOf(OLD))).toBeUndefined();
+});
+
+test('a node that listens elsewhere withholds its unchanged address until a member accepts it', async () => {
+  const start = folder();
+  await start(OLD);
+  expect((await start(OLD, NEW.n1)).isConfirmed('n1')).toBe(false);
+  const restarted = await start(OLD, NEW.n1);
+  expect(restarted.isConfirmed('n1')).toBe(false);
+  restarted.confirm('n2');
+  expect(Object.keys(OLD).filter((id) => restarted.isConfirmed(id))).toEqual(['n1', 'n2']);
+});
+
+/** A folder whose node has worked with its cluster, and had only these seeds. */
+async function usedFolder(seeds: string[]) {
+  const start = folder();
+  (await start({}, OLD.n1, seeds)).confirm('n2');
+  return start;
+}
+
+const rumourOfSelf = (status: Rumour['status'], generation: number): Rumour[] => [
+  { nodeId: 'n1', address: OLD.n1, status, generation },
+];
+
+test.each([
+  ['no seeds', [], [OLD.n2, OLD.n3]],
+  ['a member as its seed', [OLD.n2], [OLD.n3]],
+  ['an alias as its seed', ['seed:7101'], [OLD.n2, OLD.n3]],
+])(
+  'a moved node with %s asks the former addresses, also after a restart',
+  async (_, seeds, asked) => {
+    const start = await usedFolder(seeds);
+    for (let starts = 0; starts < 2; starts++) {
+      const book = await start({}, NEW.n1, seeds);
+      expect(book.fallbackSeeds).toEqual(asked);
+      expect(book.whyCutOff()).toContain(`--seeds ${OLD.n2},${OLD.n3} `);
+    }
+  },
+);
+
+test('a moved node believes only a former member that has seen it go down', async () => {
+  const book = await (await usedFolder([]))({ n1: NEW.n1 }, NEW.n1, []);
+  expect(book.whyDistrusted(OLD.n2, rumourOfSelf('dead', 5))).toBeUndefined();
+  expect(book.whyDistrusted(OLD.n2, rumourOfSelf('alive', 5))).toContain('may be a copy');
+  expect(book.whyDistrusted(OLD.n2, rumourOfSelf('dead', 0))).toContain('may be a copy');
+});
+
+test.each([
+  ['seeds', {}, [NEW.n2], `--seeds ${OLD.n2},${OLD.n3} `],
+  ['members', { n2: NEW.n2 }, [], `--members n1=${NEW.n1},n2=${OLD.n2},n3=${OLD.n3} `],
+])('a copy with new %s never asks the original', async (_, given, seeds, setting) => {
+  const start = await usedFolder([]);
+  for (let starts = 0; starts < 2; starts++) {
+    const book = await start(given, NEW.n1, seeds);
+    expect(book.fallbackSeeds).toEqual([]);
+    expect(book.whyCutOff()).toContain(setting);
+  }
+});
+
+test.each(['trusted', 'damaged'] as const)(
+  'a %s folder at a new address never asks the former addresses',
+  async (condition) => {
+    const start = await usedFolder([]);
+    await start({}, NEW.n1, []);
+    expect((await start({}, NEW.n1, [], condition)).fallbackSeeds).toEqual([]);
+    expect((await start({}, NEW.n1, [], 'intact')).fallbackSeeds).toEqual([]);
+  },
+);
+
+test('a copy that another copy has accepted forgets the original, and ignores its late answer', async () => {
+  const start = await usedFolder([]);
+  const book = await start({}, NEW.n1, []);
+  book.moved('n2', NEW.n2);
+  book.confirm('n2');
+  expect(book.whyDistrusted(OLD.n3, rumourOfSelf('dead', 5))).toBeDefined();
+  expect(book.whyCutOff()).toBeUndefined();
+  expect((await start({}, NEW.n1, [])).fallbackSeeds).toEqual([]);
+});
+
+test('a list gives the addresses of new members, unless it has this node elsewhere', async () => {
+  const findN4 = async (listed: Addresses) => {
+    const book = await folder()(OLD);
+    book.follow(
+      new Layout(firstList({ members: membersAt({ ...listed, n4: 'four:1' }), replication: 3 })),
+    );
+    return [book.addressOf('n4'), book.isConfirmed('n4')];
+  };
+  expect(await findN4(OLD)).toEqual(['four:1', true]);
+  expect(await findN4({ n2: OLD.n2 })).toEqual(['four:1', true]);
+  expect(await findN4(NEW)).toEqual([NO_ADDRESS, false]);
+});
+
+test('a restart that changes no address writes nothing', async () => {
+  let saves = 0;
+  const start = folder(() => saves++);
+  await start(OLD);
+  await start(OLD);
+  saves = 0;
+  await start(OLD);
+  expect(saves).toBe(0);
+});

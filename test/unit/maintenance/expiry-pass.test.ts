@@ -1,0 +1,57 @@
+import { expect, test, vi } from 'vitest';
+import {
+  ExpiryPass,
+  type ExpiryPassOptions,
+} from '../../../src/maintenance/tombstones/expiry-pass.js';
+import type { ExpiredValues } from '../../../src/replica/tombstones/expired-values.js';
+import { recordLog } from '../../support/recorded-log.js';
+
+/** Partitions 0 to 2 have a healthy, a dead and a disconnected replica. Partition 3 is not served. */
+function createPass() {
+  const replace = vi.fn<ExpiredValues['replace']>(async () => void (expired.replaced += 1));
+  const expired = { replaced: 10, replace };
+  const list = { serves: (partition: number) => partition < 3 };
+  const replica = { connected: true, list, horizons: { wallMs: 9_000, expired } };
+  const ids = ['alive', 'dead', 'disconnected'];
+  const log = recordLog();
+  const pass = new ExpiryPass({
+    replica,
+    log,
+    tempo: { horizonLagMs: 1_000, horizonEveryMs: 100 },
+    confirmedWallMs: () => 8_000,
+    placement: () => ({ members: ids.map((id) => ({ id })), preference: [[0], [1], [2], [1]] }),
+    beliefs: () => ids.map((nodeId) => ({ nodeId, status: nodeId === 'dead' ? 'dead' : 'alive' })),
+    peerOf: (id: string) => ({ connected: id !== 'disconnected' }),
+  } as unknown as ExpiryPassOptions);
+  const run = async (signal = new AbortController().signal) => {
+    replace.mockClear();
+    await pass.run(signal);
+    return Object.fromEntries(
+      replace.mock.calls.map(([{ partition, untilMs }]) => [partition, untilMs]),
+    );
+  };
+  return { run, replace, replica, log };
+}
+
+test('partitions that lack a replica are cleaned in every round, and others in every fifth', async () => {
+  const { run } = createPass();
+  for (let round = 1; round < 5; round++) expect(await run()).toEqual({ 1: 7_000, 2: 7_000 });
+  expect(await run()).toEqual({ 0: 6_500, 1: 7_000, 2: 7_000 });
+});
+
+test('a pass is logged only if it has replaced values', async () => {
+  const { run, replica, log } = createPass();
+  await run();
+  replica.connected = false;
+  await run();
+  expect(log.lines).toEqual([expect.stringMatching(/^horizon.stalled: .* 2 expired values/)]);
+});
+
+test('a pass continues after an unreadable partition, but not after an abort', async () => {
+  const { run, replace } = createPass();
+  replace.mockRejectedValueOnce(new Error('unreadable'));
+  await expect(run()).rejects.toThrow('unreadable');
+  expect(replace).toHaveBeenCalledTimes(2);
+  await expect(run(AbortSignal.abort())).rejects.toThrow('aborted');
+  expect(replace).toHaveBeenCalledOnce();
+});

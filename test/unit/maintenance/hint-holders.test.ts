@@ -1,0 +1,95 @@
+import { describe, expect, test } from 'vitest';
+import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
+import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import type { Peer, ReplicaFailure } from '../../../src/io/messages/peer.js';
+import { answerHintRequests, HintHolders } from '../../../src/maintenance/hints/hint-holders.js';
+import { bytes, openTestReplica } from '../replica/fixtures.js';
+
+const UNREACHABLE: ReplicaFailure = {
+  kind: 'unreachable',
+  code: 'UNAVAILABLE',
+  message: 'not connected',
+};
+
+async function world() {
+  const { replica, time } = await openTestReplica(memoryStoreOpener());
+  replica.answer(
+    'store-hints',
+    answerHintRequests(
+      replica.hints,
+      DEFAULT_LIMITS,
+      (nodeId) => nodeId === 'n2' || nodeId === 'n3',
+    ),
+  );
+  let asked = 0;
+  let connected = true;
+  const peer: Pick<Peer, 'ask'> = {
+    async ask(kind, request, deadlineMs) {
+      asked++;
+      return connected ? replica.ask(kind, request, deadlineMs) : UNREACHABLE;
+    },
+  };
+  const holders = new HintHolders({
+    peerOf: (nodeId) => (nodeId === 'n1' ? (peer as Peer) : undefined),
+    clock: time.clock,
+    timers: time.timers,
+  });
+  return {
+    replica,
+    time,
+    holders,
+    asked: () => asked,
+    disconnect: () => {
+      connected = false;
+    },
+  };
+}
+
+describe('a coordinator that does not store a key', () => {
+  test('asks a replica that does to keep the hints, many at once', async () => {
+    const { replica, time, holders, asked } = await world();
+    for (let i = 0; i < 1_000; i++) holders.keepHint('n1', 'n2', bytes(`key ${i}`));
+    holders.keepHint('n1', 'n3', bytes('other'));
+    await time.advance(100);
+    expect(replica.hints.status().hinted).toEqual([
+      { nodeId: 'n2', keys: 1_000 },
+      { nodeId: 'n3', keys: 1 },
+    ]);
+    expect(asked()).toBe(2);
+    expect(holders.dropped).toBe(0);
+  });
+
+  test('counts the hints that it could not hand over', async () => {
+    const { time, holders, disconnect } = await world();
+    disconnect();
+    holders.keepHint('n1', 'n2', bytes('a'));
+    holders.keepHint('stranger', 'n2', bytes('b'));
+    await time.advance(100);
+    expect(holders.dropped).toBe(2);
+  });
+
+  test('holds a bounded number of keys', async () => {
+    const { replica, time, holders } = await world();
+    for (let i = 0; i < 10_005; i++) holders.keepHint('n1', 'n2', bytes(`key ${i}`));
+    await time.advance(1_000);
+    expect(replica.hints.hinted).toBe(10_000);
+    expect(holders.dropped).toBe(5);
+  });
+});
+
+describe('a replica that is asked to keep hints', () => {
+  test('refuses unknown targets and invalid keys', async () => {
+    const { replica } = await world();
+    const ask = (target: string, key: Uint8Array) =>
+      replica.ask('store-hints', { target, keys: [bytes('good'), key] }, Number.POSITIVE_INFINITY);
+    for (const [target, key] of [
+      ['n1', bytes('a')],
+      ['n9', bytes('a')],
+      ['n2', new Uint8Array(0)],
+      ['n2', new Uint8Array(4_097)],
+    ] as const) {
+      expect(await ask(target, key)).toMatchObject({ kind: 'refused', code: 'INVALID_ARGUMENT' });
+    }
+    expect(replica.hints.hinted).toBe(0);
+  });
+});

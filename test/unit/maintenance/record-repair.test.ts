@@ -1,0 +1,447 @@
+import * as fc from 'fast-check';
+import { describe, expect, test } from 'vitest';
+import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
+import { lastOfLease } from '../../../src/core/paxos/ballot-lease.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import {
+  compareRecords,
+  headerOf,
+  VERSION_AT,
+  versionOf,
+} from '../../../src/core/records/record.js';
+import { encodeVersion, formatVersion, VERSION_BYTES } from '../../../src/core/records/version.js';
+import type { ReadAnswer, ReplicaFailure } from '../../../src/io/messages/peer.js';
+import { silentLog } from '../../../src/io/ports/log.js';
+import { createPlacement, partitionOf } from '../../../src/core/cluster/placement.js';
+import { choose, RecordRepair } from '../../../src/maintenance/record-repair.js';
+import { isUsableAnswer } from '../../../src/maintenance/repair-source.js';
+import { Scrub } from '../../../src/maintenance/scrub.js';
+import { recordKey } from '../../../src/replica/store/layout.js';
+import { encodePlaceholder } from '../../../src/replica/store/lost-record.js';
+import { SAVED_ACCESS_KEY } from '../../../src/replica/store/meta.js';
+import { createFaultyDisk } from '../replica/faulty-disk.js';
+import {
+  applyCall,
+  applyOne,
+  bytes,
+  prepareOne,
+  IDENTITY,
+  openTestReplica,
+  proposalOf,
+  readOne,
+  recordOf,
+  scanOf,
+  START_WALL_MS,
+  type TestReplica,
+} from '../replica/fixtures.js';
+import { said, treesOnDisk } from '../replica/tree-fixtures.js';
+import { seededRandom } from '../../support/seeded-random.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+import { FarPeer } from './far-peer.js';
+
+const KEY = bytes('key');
+const KEY_HASH = hash32(KEY);
+const DOWN: ReplicaFailure = { kind: 'unreachable', code: 'UNAVAILABLE', message: 'down' };
+const IN_DOUBT = { kind: 'refused', code: 'REFUSED' };
+
+const ballotAt = (atMs: number) =>
+  recordOf(KEY, atMs).subarray(VERSION_AT, VERSION_AT + VERSION_BYTES);
+const horizonAt = (atMs: number) =>
+  encodeVersion({ wallMs: START_WALL_MS + atMs, logical: 0xffff, writerHi: 0, writerLo: 0 });
+
+function found(atMs: number, horizonMs?: number): ReadAnswer {
+  const record = recordOf(KEY, atMs);
+  const horizon = horizonMs === undefined ? {} : { horizon: horizonAt(horizonMs) };
+  return { kind: 'found', header: headerOf(record), record, ...horizon };
+}
+
+function absent(horizonMs?: number): ReadAnswer {
+  return { kind: 'absent', ...(horizonMs === undefined ? {} : { horizon: horizonAt(horizonMs) }) };
+}
+
+function damagedCopy(record: Uint8Array): Buffer {
+  const damaged = Buffer.from(record);
+  damaged.writeUInt8(damaged.readUInt8(30) ^ 1, 30);
+  return damaged;
+}
+
+describe('the replacement for a damaged record', () => {
+  test('is the newest record of enough other replicas, in whatever order they answer', () => {
+    fc.assert(
+      fc.property(fc.array(fc.nat(20), { minLength: 2, maxLength: 5 }), (stamps) => {
+        const newest = recordOf(KEY, Math.max(...stamps));
+        const record = choose(stamps.map((atMs) => found(atMs)));
+        expect(record !== undefined && compareRecords(record, newest)).toBe(0);
+      }),
+      { seed: 4, numRuns: 50 },
+    );
+  });
+
+  test('is never taken from a failed read, or from a record that fails its checksum', () => {
+    const damaged = damagedCopy(recordOf(KEY, 9));
+    const lie: ReadAnswer = { kind: 'found', header: headerOf(damaged), record: damaged };
+    const headerAlone: ReadAnswer = { kind: 'found', header: headerOf(recordOf(KEY, 1)) };
+    for (const other of [DOWN, lie, headerAlone])
+      expect(isUsableAnswer(other, KEY_HASH)).toBe(false);
+    for (const answer of [found(1), absent()]) expect(isUsableAnswer(answer, KEY_HASH)).toBe(true);
+  });
+
+  test('is nothing if all other replicas have nothing', () => {
+    expect(choose([absent(), absent(5)])).toBeUndefined();
+  });
+
+  test('is nothing if the record was deleted according to a tombstone GC horizon that its holder has not committed', () => {
+    expect(choose([found(4), absent(5)])).toBeUndefined();
+    expect(choose([found(4, 3), absent(5)])).toBeUndefined();
+    expect(choose([found(4, 5), absent(5)])).toEqual(recordOf(KEY, 4));
+    expect(choose([found(6), absent(5)])).toEqual(recordOf(KEY, 6));
+    expect(choose([found(4), found(3, 5)])).toEqual(recordOf(KEY, 4));
+  });
+});
+
+/** Each letter is a replica, and names its zone. */
+function membersIn(zones: string) {
+  return zones.split('').map((zone, i) => ({ id: `n${i + 1}`, address: `n${i + 1}:1`, zone }));
+}
+
+describe('a damaged record', () => {
+  interface Choices {
+    /** In the format of {@link membersIn}. */
+    readonly zones?: string;
+    readonly longestRequestMs?: number;
+  }
+
+  /** Replicas of one key. The first repairs and scrubs; the others have a newer record than 1. */
+  async function open({ zones = 'zzz', longestRequestMs = 0 }: Choices = {}) {
+    const time = createVirtualTime(START_WALL_MS);
+    const disk = createFaultyDisk();
+    const nodes: TestReplica[] = [];
+    for (const member of membersIn(zones)) {
+      const choices = { identity: { ...IDENTITY, nodeId: member.id }, longestRequestMs };
+      const opener = nodes.length === 0 ? disk : createFaultyDisk();
+      nodes.push(await openTestReplica(opener, choices, time));
+    }
+    const [node, ...others] = nodes as [TestReplica, TestReplica, TestReplica];
+    for (const other of others) await applyOne(other, KEY, recordOf(KEY, 2));
+    const peers = new Map(
+      others.map(({ replica }) => [replica.nodeId, new FarPeer(replica, time)]),
+    );
+    const { replica } = node;
+    const { clock, timers } = time;
+    const warned: string[] = [];
+    const log = { ...silentLog, warn: (_: object, message: string) => void warned.push(message) };
+    const placement = createPlacement(membersIn(zones), zones.length);
+    const repair = new RecordRepair({
+      replica,
+      placement: () => placement,
+      peerOf: (id) => peers.get(id),
+      clock,
+      timers,
+      log,
+      everyMs: 100,
+    });
+    repair.start();
+    /** Damages the record of the first replica. */
+    const spoil = async (record: Uint8Array): Promise<void> => {
+      await disk.store.batch().put(recordKey(KEY), damagedCopy(record)).commit({ sync: true });
+    };
+    const scrub = (): void => {
+      new Scrub({ replica, timers, random: seededRandom(3), log, everyMs: 10 }).start();
+    };
+    const onDisk = async (): Promise<Buffer> =>
+      Buffer.from((await disk.store.get(recordKey(KEY))) ?? []);
+    const isAbstaining = async (): Promise<boolean> =>
+      ((await readOne(node, KEY)) as { code?: string }).code === 'RECORD_CORRUPT';
+    return { time, disk, node, others, peers, repair, warned, spoil, scrub, onDisk, isAbstaining };
+  }
+
+  test('is found by the scrub and replaced from other replicas, and the hash trees match the disk again', async () => {
+    const { time, disk, node, spoil, scrub, onDisk } = await open();
+    await applyOne(node, KEY, recordOf(KEY, 1));
+    await spoil(recordOf(KEY, 1));
+    scrub();
+    await time.advance(10 * 256 + 2_000);
+    expect(await onDisk()).toEqual(recordOf(KEY, 2));
+    expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
+    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    expect(await node.replica.status()).toMatchObject({
+      mended: 1,
+      corruptKeys: 0,
+      treesDiffered: 0,
+    });
+    expect(await applyOne(node, KEY, recordOf(KEY, 3))).toEqual({ kind: 'applied' });
+  });
+
+  test('stays until enough other replicas can be asked', async () => {
+    const { time, disk, node, peers, warned, spoil, isAbstaining } = await open();
+    await applyOne(node, KEY, recordOf(KEY, 1));
+    await spoil(recordOf(KEY, 1));
+    const away = peers.get('n3') as FarPeer;
+    away.connected = false;
+    expect(await isAbstaining()).toBe(true);
+    await time.advance(10_000);
+    expect(await isAbstaining()).toBe(true);
+    expect(warned).toEqual([expect.stringContaining('1 records on disk are damaged')]);
+    away.connected = true;
+    await time.advance(200);
+    expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
+    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+  });
+
+  test('does not delay the stop of the node while other replicas do not answer', async () => {
+    const { time, node, peers, repair, spoil, isAbstaining } = await open();
+    await applyOne(node, KEY, recordOf(KEY, 1));
+    await spoil(recordOf(KEY, 1));
+    expect(await isAbstaining()).toBe(true);
+    for (const peer of peers.values()) peer.silent = true;
+    await time.until(() => [...peers.values()].every(({ asked }) => asked.length > 0), 1_000);
+    await repair.stop();
+  });
+
+  test('needs enough answers from its own zone too, since a request may have counted only that zone', async () => {
+    const { time, node, peers, spoil, isAbstaining } = await open({ zones: 'aaabb' });
+    await applyOne(node, KEY, recordOf(KEY, 1));
+    await spoil(recordOf(KEY, 1));
+    const away = peers.get('n2') as FarPeer;
+    away.connected = false;
+    expect(await isAbstaining()).toBe(true);
+    await time.advance(10_000);
+    expect(await isAbstaining()).toBe(true);
+    away.connected = true;
+    (peers.get('n5') as FarPeer).connected = false;
+    await time.advance(200);
+    expect(await isAbstaining()).toBe(false);
+  });
+
+  test.each(['write', 'read', 'scan'] as const)(
+    'comes back only when no %s can count any more what the replica said of it',
+    async (kind) => {
+      const { time, node, others, spoil, onDisk, isAbstaining } = await open({
+        longestRequestMs: 20_000,
+      });
+      await time.advance(30_000);
+      // Earlier requests have ended long ago.
+      const soonMs = time.clock.monotonicMs() + 1;
+      await applyOne(node, KEY, recordOf(KEY, 3), { deadlineMs: soonMs });
+      const deadlineMs = soonMs + 5_000;
+      if (kind === 'write') await applyOne(node, KEY, recordOf(KEY, 3), { deadlineMs });
+      else if (kind === 'read') await readOne(node, KEY, 'header', { deadlineMs });
+      else void node.replica.scan(scanOf(), deadlineMs);
+      await time.runReady();
+      await spoil(recordOf(KEY, 3));
+      await readOne(node, KEY, 'record', { deadlineMs: soonMs });
+      await time.advance(4_900);
+      // Together with this replica, which had the record, the other one is a majority. A waiting
+      // coordinator may count both.
+      await applyOne(others[0], KEY, recordOf(KEY, 3));
+      expect(await isAbstaining()).toBe(true);
+      await time.advance(1_300);
+      expect(await onDisk()).toEqual(recordOf(KEY, 3));
+      expect(await isAbstaining()).toBe(false);
+    },
+  );
+
+  test('is not replaced before requests of an earlier process must have ended', async () => {
+    const { time, node, spoil, isAbstaining } = await open({ longestRequestMs: 60_000 });
+    await applyOne(node, KEY, recordOf(KEY, 3), { deadlineMs: time.clock.monotonicMs() + 1 });
+    await spoil(recordOf(KEY, 3));
+    expect(await isAbstaining()).toBe(true);
+    await time.advance(60_000);
+    expect(await isAbstaining()).toBe(true);
+    await time.advance(1_300);
+    expect(await isAbstaining()).toBe(false);
+  });
+
+  test('is not returned before it is repaired, even if the disk can read it again', async () => {
+    const { time, disk, node, spoil, onDisk, isAbstaining } = await open({
+      longestRequestMs: 60_000,
+    });
+    await applyOne(node, KEY, recordOf(KEY, 3));
+    await spoil(recordOf(KEY, 3));
+    expect(await isAbstaining()).toBe(true);
+    await disk.store.batch().put(recordKey(KEY), recordOf(KEY, 3)).commit({ sync: true });
+    expect(await isAbstaining()).toBe(true);
+    const corrupt = { code: 'RECORD_CORRUPT' };
+    expect(await applyOne(node, KEY, recordOf(KEY, 3))).toMatchObject(corrupt);
+    const scan = node.replica.scan(scanOf(), Infinity);
+    await time.runReady();
+    expect(await scan).toMatchObject({ entries: [], corrupt: [Uint8Array.from(KEY)] });
+    await time.advance(61_300);
+    expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
+    expect(await onDisk()).toEqual(recordOf(KEY, 3));
+  });
+
+  test.each([
+    ['itself', 'zzz', 0],
+    ['another', 'zzz', 2],
+    ['the only other', 'zz', 1],
+  ])('is in doubt below what was promised by %s, until a round ends', async (_, zones, place) => {
+    const { time, node, others, spoil, onDisk, isAbstaining } = await open({ zones });
+    await applyOne(node, KEY, recordOf(KEY, 1));
+    await prepareOne([node, ...others][place] as TestReplica, KEY, ballotAt(5));
+    await spoil(recordOf(KEY, 1));
+    expect(await isAbstaining()).toBe(true);
+    await time.advance(1_300);
+    expect(await onDisk()).toEqual(recordOf(KEY, 2));
+    expect(await readOne(node, KEY)).toMatchObject(IN_DOUBT);
+    expect(await applyOne(node, KEY, recordOf(KEY, 2))).toMatchObject(IN_DOUBT);
+    const scan = node.replica.scan({ ...scanOf(), asDigest: true }, Infinity);
+    await time.runReady();
+    expect(await scan).toMatchObject({ entries: { length: 1 }, corrupt: { length: 1 } });
+    expect(await prepareOne(node, KEY, ballotAt(4))).toMatchObject({ code: 'REFUSED' });
+    expect(await prepareOne(node, KEY, ballotAt(6))).toMatchObject({ kind: 'promised' });
+    await applyOne(node, KEY, proposalOf(KEY, 7), { source: 'accept' });
+    expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
+  });
+
+  test.each([
+    ['replaces a surviving record that is older than those of the others', 1, 2],
+    ['keeps a surviving record that no other replica has', 3, 3],
+  ])('%s', async (_, survivor, expected) => {
+    const { time, disk, node, onDisk, isAbstaining } = await open();
+    await applyOne(node, KEY, recordOf(KEY, survivor));
+    const placeholder = encodePlaceholder(recordOf(KEY, survivor));
+    await disk.store.batch().put(recordKey(KEY), placeholder).commit({ sync: true });
+    expect(await isAbstaining()).toBe(true);
+    await time.advance(1_300);
+    expect(await onDisk()).toEqual(recordOf(KEY, expected));
+  });
+
+  /** n3 is dead, so there is no repair. `accept` returns which keys got a copy. */
+  async function beyondRepair(key: Uint8Array = KEY) {
+    const opened = await open();
+    const { time, disk, node, peers, repair } = opened;
+    (peers.get('n3') as FarPeer).connected = false;
+    await applyOne(node, key, recordOf(key, 1));
+    await disk.store.batch().put(recordKey(key), Buffer.alloc(40)).commit({ sync: true });
+    expect(await readOne(node, key)).toMatchObject({ code: 'RECORD_CORRUPT' });
+    const accept = async (): Promise<boolean[]> => {
+      const copies: boolean[] = [];
+      const done = repair.acceptLoss(
+        ({ copied }) => copies.push(copied),
+        new AbortController().signal,
+      );
+      await time.advance(5_000);
+      await done;
+      return copies;
+    };
+    return { ...opened, accept };
+  }
+
+  describe('whose loss is accepted', () => {
+    test('is not given up while a connected replica does not answer', async () => {
+      const { peers, accept, onDisk } = await beyondRepair();
+      const slow = peers.get('n2') as FarPeer;
+      slow.silent = true;
+      expect(await accept()).toEqual([]);
+      slow.silent = false;
+      expect(await accept()).toEqual([true]);
+      expect(await onDisk()).toEqual(recordOf(KEY, 2));
+    });
+
+    test('stays, and is not reported, if it can be read after all', async () => {
+      const { disk, accept, onDisk } = await beyondRepair();
+      await disk.store.batch().put(recordKey(KEY), recordOf(KEY, 1)).commit({ sync: true });
+      expect(await accept()).toEqual([]);
+      expect(await onDisk()).toEqual(recordOf(KEY, 1));
+    });
+
+    test('comes back from the saved copy if it is the access record', async () => {
+      const { time, disk, node, accept } = await beyondRepair(ACCESS_KEY);
+      const saved = {
+        readIn: '',
+        version: formatVersion(versionOf(recordOf(KEY, 1))),
+        record: 'rules',
+      };
+      void node.replica.saveMeta(SAVED_ACCESS_KEY, bytes(JSON.stringify(saved)));
+      await time.runReady();
+      expect(await accept()).toEqual([true]);
+      expect(Buffer.from((await disk.store.get(recordKey(ACCESS_KEY))) ?? []).toString()).toContain(
+        'rules',
+      );
+    });
+  });
+
+  test('is still in doubt after a restart', async () => {
+    const { time, disk, node, others, repair, spoil, isAbstaining } = await open();
+    await prepareOne(others[0], KEY, ballotAt(5));
+    await applyOne(node, KEY, recordOf(KEY, 1));
+    await spoil(recordOf(KEY, 1));
+    expect(await isAbstaining()).toBe(true);
+    await time.advance(1_300);
+    await repair.stop();
+    await node.replica.close();
+    expect(await readOne(await openTestReplica(disk, {}, time), KEY)).toMatchObject(IN_DOUBT);
+  });
+
+  test('is replaced from a replica that is in doubt of it, since a round may need both', async () => {
+    const { time, node, others, spoil, onDisk, isAbstaining } = await open({ zones: 'zz' });
+    await prepareOne(others[0], KEY, ballotAt(5));
+    others[0].replica.promises.doubt(KEY, KEY_HASH);
+    await applyOne(node, KEY, recordOf(KEY, 1));
+    await spoil(recordOf(KEY, 1));
+    expect(await isAbstaining()).toBe(true);
+    await time.advance(1_300);
+    expect(await onDisk()).toEqual(recordOf(KEY, 2));
+    expect(await readOne(node, KEY)).toMatchObject(IN_DOUBT);
+  });
+
+  test('is in doubt if the lease of another replica keeps its replacement out', async () => {
+    const { time, node, others, spoil, scrub } = await open();
+    const leased = proposalOf(KEY, 5, true);
+    for (const one of [node, others[1]]) await applyOne(one, KEY, leased, { source: 'accept' });
+    await applyOne(others[0], KEY, recordOf(KEY, 6));
+    await spoil(leased);
+    // Reads would find the record of a round in the cache.
+    scrub();
+    await time.advance(10 * 256 + 2_000);
+    expect(await readOne(node, KEY)).toMatchObject({ ...IN_DOUBT, promised: lastOfLease(leased) });
+  });
+});
+
+test('records that cannot be repaired yet do not hold up others', async () => {
+  const time = createVirtualTime(START_WALL_MS);
+  const members = ['n1', 'n2', 'n3', 'n4'].map((id) => ({ id, address: `${id}:1`, zone: 'z' }));
+  const placement = createPlacement(members, 2);
+  const isShared = (key: Buffer, other: number): boolean => {
+    const replicas = placement.preference[partitionOf(hash32(key))] as readonly number[];
+    return replicas.includes(0) && replicas.includes(other);
+  };
+  const all = Array.from({ length: 20_000 }, (_, i) => bytes(`key/${i}`));
+  const ofSecond = all.filter((key) => isShared(key, 1)).slice(0, 300);
+  const [ofThird] = all.filter((key) => isShared(key, 2)) as [Buffer];
+  const disk = createFaultyDisk();
+  const identity = { ...IDENTITY, nodeId: 'n1' };
+  const { replica } = await openTestReplica(disk, { identity, longestRequestMs: 0 }, time);
+  const third = await openTestReplica(
+    createFaultyDisk(),
+    { identity: { ...IDENTITY, nodeId: 'n3' } },
+    time,
+  );
+  const batch = disk.store.batch();
+  for (const key of [...ofSecond, ofThird]) {
+    replica.apply(applyCall(key, recordOf(key, 1)), 0);
+    batch.put(recordKey(key), Buffer.alloc(40));
+  }
+  await time.runReady();
+  await batch.commit({ sync: true });
+  const node = { replica, time };
+  for (const key of [...ofSecond, ofThird]) {
+    expect(await readOne(node, key)).toMatchObject({ code: 'RECORD_CORRUPT' });
+  }
+  await applyOne(third, ofThird, recordOf(ofThird, 1));
+  const way = new FarPeer(third.replica, time);
+  const { clock, timers } = time;
+  new RecordRepair({
+    replica,
+    placement: () => placement,
+    peerOf: (id) => (id === 'n3' ? way : undefined),
+    clock,
+    timers,
+    log: silentLog,
+    everyMs: 100,
+  }).start();
+  await time.advance(1_500);
+  expect(await readOne(node, ofThird)).toMatchObject({ kind: 'found' });
+  expect(replica.corruptKeys).toHaveLength(300);
+});

@@ -1,0 +1,130 @@
+import { expect, test } from 'vitest';
+import { silentLog } from '../../src/io/ports/log.js';
+import { memoryStoreOpener } from '../../src/io/memory-store.js';
+import type { Peer, PeerEvents, PingAnswer, ReplicaFailure } from '../../src/io/messages/peer.js';
+import { DONE, type IntroductionReply } from '../../src/io/messages/peer-rpcs.js';
+import { createNode } from '../../src/node/create-node.js';
+import { seededRandom } from '../support/seeded-random.js';
+import { createVirtualTime } from '../support/virtual-time.js';
+import { onStage } from '../sim/stage.js';
+
+const introduced: IntroductionReply = {
+  kind: 'reply',
+  state: 'serving',
+  incarnation: new Uint8Array(8),
+  commitCounter: 0,
+};
+const NOT_READY: ReplicaFailure = {
+  kind: 'refused',
+  code: 'UNAVAILABLE',
+  message: 'not ready to answer',
+};
+
+const unused = (): never => {
+  throw new Error('only pinged here');
+};
+
+/** A node whose two peers answer pings at once, and asks as `ask` does, from `connect` on. */
+async function nodeAmong(ask: Peer['ask'], skewMs = 0) {
+  const time = createVirtualTime();
+  const tell: (() => void)[] = [];
+  let connected = false;
+  const peerTo = ({ id }: { readonly id: string }, events: PeerEvents): Peer => {
+    tell.push(() => events.onConnected());
+    return {
+      nodeId: id,
+      get connected() {
+        return connected;
+      },
+      prepare: unused,
+      apply: unused,
+      read: unused,
+      scan: unused,
+      ping: async (): Promise<PingAnswer> => ({
+        kind: 'pong',
+        nodeId: id,
+        wallMs: time.clock.wallMs(),
+        hlc: { wallMs: time.clock.wallMs(), logical: 0, writerHi: 0, writerLo: 0 },
+        quarantined: false,
+        commitCounter: 0,
+        incarnation: new Uint8Array(8),
+        placementVersion: 1,
+        rumours: [],
+      }),
+      ask,
+    };
+  };
+  const node = await createNode(
+    {
+      cluster: 'test',
+      node: 'n1',
+      members: ['n1', 'n2', 'n3'].map((id) => ({ id, address: `${id}:1`, zone: 'a' })),
+      replication: 3,
+      maxDriftMs: 500,
+      maxValueBytes: 1_000,
+    },
+    {
+      clock: time.clockWithSkew(skewMs),
+      timers: time.timers,
+      random: seededRandom(1),
+      log: silentLog,
+      opener: memoryStoreOpener(),
+      peerTo,
+    },
+  );
+  const connect = (): void => {
+    connected = true;
+    for (const one of tell) one();
+  };
+  return { time, node, connect };
+}
+
+test('a node that starts with a wrong clock is quarantined as soon as its peers are connected', async () => {
+  const { time, node, connect } = await nodeAmong(
+    async (kind) => (kind === 'introduce' ? introduced : NOT_READY),
+    600_000,
+  );
+  await time.runReady();
+  expect(node.watch.quarantined()).toBe(false);
+  connect();
+  // No time passes: the next round of pings is far off.
+  await time.runReady();
+  expect(node.watch.quarantined()).toBe(true);
+  await expect(node.coordinator.stamp()).rejects.toMatchObject({ code: 'QUARANTINED' });
+  const stopped = node.stop(0);
+  await time.advance(1_000);
+  await stopped;
+});
+
+test('a node stops without waiting for others that do not answer', async () => {
+  const asked = new Set<string>();
+  const answers: Partial<Record<string, object>> = {
+    introduce: introduced,
+    'record-incarnation': DONE,
+  };
+  const { time, node, connect } = await nodeAmong((kind) => {
+    asked.add(kind);
+    const answer = answers[kind];
+    return answer === undefined ? new Promise(() => {}) : Promise.resolve(answer as never);
+  });
+  connect();
+  await time.advance(10_000);
+  expect([...asked]).toEqual(expect.arrayContaining(['vote-identity', 'digests']));
+  const stopped = node.stop(0);
+  await time.advance(100);
+  await stopped;
+  expect(time.waiting).toBe(0);
+});
+
+test('a member that has missed one announcement is not reported as apart for ever', () =>
+  onStage(2, {}, async (stage) => {
+    const { replica } = stage.node('n2');
+    const ask = replica.ask.bind(replica);
+    replica.ask = async () => ({ kind: 'failed', code: 'TIMED_OUT', message: 'no answer' });
+    stage.node('n1').replica.clusterIdentity.onKnown();
+    await stage.sleep(100);
+    replica.ask = ask;
+    await stage.sleep(5_000);
+    expect(stage.node('n1').coordinator.reaches('n2')).toBe(true);
+    expect(stage.node('n1').refusalBy('n2')).toBeUndefined();
+  }));

@@ -1,0 +1,39 @@
+import { expect, test } from 'vitest';
+import { CautiousClock } from '../../../src/replica/tombstones/cautious-clock.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+
+const HOUR_MS = 3_600_000;
+
+test('a wall clock that is set back is followed at once, and one that is set ahead after a day', async () => {
+  const time = createVirtualTime();
+  const { clock } = time;
+  const wall = new CautiousClock(clock);
+  const aheadMs = (): number => wall.wallMs() - clock.wallMs() + clock.skewMs;
+  for (const [skewMs, followedMs] of [
+    [900, 900],
+    [-HOUR_MS, -HOUR_MS],
+    [0, -HOUR_MS],
+  ] as const) {
+    clock.skewMs = skewMs;
+    expect(aheadMs()).toBe(followedMs);
+    await time.advance(HOUR_MS);
+  }
+  await time.advance(22 * HOUR_MS);
+  expect(aheadMs()).toBe(-HOUR_MS);
+  await time.advance(HOUR_MS);
+  expect(aheadMs()).toBe(0);
+});
+
+test('a wall clock that is corrected within a day is never followed ahead', async () => {
+  const time = createVirtualTime();
+  const { clock } = time;
+  const wall = new CautiousClock(clock);
+  for (let day = 0; day < 3; day++) {
+    clock.skewMs = HOUR_MS;
+    expect(wall.wallMs()).toBe(clock.wallMs() - HOUR_MS);
+    await time.advance(20 * HOUR_MS);
+    clock.skewMs = 0;
+    expect(wall.wallMs()).toBe(clock.wallMs());
+    await time.advance(4 * HOUR_MS);
+  }
+});

@@ -1,0 +1,116 @@
+import { describe, expect, test } from 'vitest';
+import type { Peer, PingAnswer } from '../../../src/io/messages/peer.js';
+import type { Introduction } from '../../../src/io/messages/peer-rpcs.js';
+import { Claims } from '../../../src/replica/membership/claims.js';
+import { PeerMemory } from '../../../src/replica/membership/peer-memory.js';
+import type { Recognition } from '../../../src/replica/membership/recognition.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+
+const incarnation = (wallMs: number): Uint8Array => {
+  const bytes = Buffer.alloc(8);
+  bytes.writeUIntBE(wallMs, 0, 6);
+  return Uint8Array.from(bytes);
+};
+
+/**
+ * n2 has served for long, and knows n1 in its incarnation 1. It judges processes that claim to be
+ * n1.
+ */
+async function judgeOfN1() {
+  const time = createVirtualTime();
+  const memory = new PeerMemory('n2');
+  memory.learn('n1', incarnation(1), 10);
+  let answering: { readonly start: string; readonly incarnation: Uint8Array } | undefined;
+  const raw = {
+    get connected() {
+      return answering !== undefined;
+    },
+    ping: async () => ({ kind: 'pong', ...answering }) as PingAnswer,
+  } as unknown as Peer;
+  const claims = new Claims({
+    selfId: 'n2',
+    rawPeerOf: () => raw,
+    addressOf: () => 'n1:1',
+    isNew: () => false,
+    recognition: { classify: () => 'member' } as unknown as Recognition,
+    memory,
+    clock: time.clock,
+    onCopy() {},
+  });
+  await time.advance(60_000);
+  return {
+    time,
+    serve: (start: string, wallMs: number) => {
+      answering = { start, incarnation: incarnation(wallMs) };
+    },
+    copies: () => claims.copies,
+    async claim(start: string, wallMs: number, more: Partial<Introduction> = {}) {
+      const claim: Introduction = {
+        nodeId: 'n1',
+        start,
+        incarnation: incarnation(wallMs),
+        commitCounter: 10,
+        ...more,
+      };
+      return (await claims.check(claim))?.message;
+    },
+  };
+}
+
+const NOT_MET = expect.stringContaining('n2 has not reached n1 yet at n1:1') as string;
+
+describe('a process that claims to be a member which cannot be reached', () => {
+  test('is believed at once with the folder of the member', async () => {
+    const n1 = await judgeOfN1();
+    expect(await n1.claim('again', 1)).toBeUndefined();
+  });
+
+  test('is believed without the folder once the member has been away for a while', async () => {
+    const n1 = await judgeOfN1();
+    expect(await n1.claim('empty', 2)).toEqual(NOT_MET);
+    await n1.time.advance(2_000);
+    expect(await n1.claim('empty', 2)).toEqual(NOT_MET);
+    await n1.time.advance(1_000);
+    expect(await n1.claim('empty', 2)).toBeUndefined();
+  });
+
+  test('does not take the place of a member that has just restarted', async () => {
+    const n1 = await judgeOfN1();
+    expect(await n1.claim('second', 2)).toEqual(NOT_MET);
+    n1.serve('again', 1);
+    await n1.time.advance(3_000);
+    expect(await n1.claim('second', 2)).toBe('n1 serves at n1:1 already');
+    expect(await n1.claim('again', 1)).toBeUndefined();
+  });
+});
+
+describe('a process with an old folder of a member', () => {
+  const OLD = 'n1 was last at n1:1, with later data than this folder has';
+
+  test.each([
+    ['an earlier incarnation', 0, {}],
+    ['fewer commits', 1, { commitCounter: 9 }],
+    [
+      'a start before the last commit',
+      1,
+      { commitCounter: 99, starts: [{ found: 9, commitCounter: 99 }] },
+    ],
+  ])('is believed only at the address of the member: %s', async (_, wallMs, folder) => {
+    const n1 = await judgeOfN1();
+    expect(await n1.claim('copy', wallMs, folder)).toBe(OLD);
+    await n1.time.advance(60_000);
+    expect(await n1.claim('copy', wallMs, folder)).toBe(OLD);
+    n1.serve('copy', wallMs);
+    expect(await n1.claim('copy', wallMs, folder)).toBeUndefined();
+  });
+
+  test('is reported for as long as it asks from another address', async () => {
+    const n1 = await judgeOfN1();
+    await n1.claim('restored', 0, { address: 'n1:1' });
+    expect(n1.copies()).toEqual([]);
+    await n1.claim('copy', 0, { address: 'old:1' });
+    expect(n1.copies()).toEqual([{ nodeId: 'n1', address: 'old:1' }]);
+    await n1.time.advance(6_000);
+    expect(n1.copies()).toEqual([]);
+  });
+});

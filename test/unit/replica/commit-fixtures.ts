@@ -1,0 +1,56 @@
+import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
+import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { encodeRecord, type RecordFields } from '../../../src/core/records/record.js';
+import { ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
+import { encodeIntent } from '../../../src/core/transactions/intent.js';
+import { silentLog } from '../../../src/io/ports/log.js';
+import type { Store } from '../../../src/io/ports/store.js';
+import type { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
+import type { HeldKey } from '../../../src/replica/commit/held-key.js';
+import { KnownRecords } from '../../../src/replica/commit/known-records.js';
+import { Trees } from '../../../src/replica/merkle/trees.js';
+import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
+import { recordKey } from '../../../src/replica/store/layout.js';
+import { seededRandom } from '../../support/seeded-random.js';
+import type { VirtualTime } from '../../support/virtual-time.js';
+import { bytes } from './fixtures.js';
+
+export const KEY = bytes('k');
+export const KEY_HASH = hash32(KEY);
+
+export const at = (wallMs: number): Version => ({ ...ZERO_VERSION, wallMs });
+
+/** The field that makes a record one of a round. */
+export const OF_A_ROUND = { dedupTable: encodeDedupTable(ZERO_VERSION) };
+
+/** The fields of a record with an intent to write this value, or to delete. */
+export function intending(value: Uint8Array | undefined): Partial<RecordFields> {
+  const intent = {
+    decisionKey: KEY,
+    attempt: '00',
+    startedWallMs: 0,
+    write: value ? ({ kind: 'put', value } as const) : ({ kind: 'delete' } as const),
+  };
+  return { ...OF_A_ROUND, intent: encodeIntent(intent, at(1)) };
+}
+
+export function recordAt(
+  wallMs: number,
+  fields: Partial<RecordFields> = {},
+  key: Uint8Array = KEY,
+): Uint8Array {
+  return encodeRecord(key, { version: at(wallMs), tombstone: false, value: bytes('v'), ...fields });
+}
+
+export function heldOf(stored?: Uint8Array, winner?: Uint8Array, key: Uint8Array = KEY): HeldKey {
+  const place = { key, keyHash: hash32(key), storeKey: recordKey(key), next: undefined };
+  return { ...place, stored, winner, failure: undefined };
+}
+
+/** One read of its store may take 1,000 bytes. It has not walked over the store yet. */
+export function knownOver(store: Store, { clock }: VirtualTime, buffer?: ChangeBuffer) {
+  const memory = { ...SMALL_MEMORY, totalBytes: 16_000, indexBytes: 50_000 };
+  const ports = { clock, log: silentLog, random: seededRandom(1) };
+  return new KnownRecords(store, ports, memory, new Trees(), new CorruptKeys(clock, 0), buffer);
+}

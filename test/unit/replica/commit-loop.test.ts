@@ -1,0 +1,263 @@
+import { describe, expect, test, vi } from 'vitest';
+import { NO_BYTES } from '../../../src/core/bytes.js';
+import { KvError } from '../../../src/core/errors.js';
+import { headerOf } from '../../../src/core/records/record.js';
+import { encodeVersion } from '../../../src/core/records/version.js';
+import type { PrepareAnswer, ReplicaFailure } from '../../../src/io/messages/peer.js';
+import type { DiskMeter } from '../../../src/io/observations.js';
+import { silentLog, type LogFields } from '../../../src/io/ports/log.js';
+import type { StoreBatch } from '../../../src/io/ports/store.js';
+import { DEFAULT_QUEUE_BOUNDS } from '../../../src/replica/commit/apply-queue.js';
+import { GroupCommit } from '../../../src/replica/commit/group-commit.js';
+import { CORRUPT, LATE, refused, STOPPING } from '../../../src/replica/failure.js';
+import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
+import type { Snapshots } from '../../../src/replica/snapshots/snapshots.js';
+import { recordKey, segmentEntryKey } from '../../../src/replica/store/layout.js';
+import { ReopeningStore } from '../../../src/replica/store/reopening-store.js';
+import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+import { at, KEY, KEY_HASH, knownOver, recordAt } from './commit-fixtures.js';
+import { closeGate, createFaultyDisk } from './faulty-disk.js';
+import { applyCall, bytes, type ApplyChoices } from './fixtures.js';
+
+const META = bytes('meta');
+const MOVED = refused('PLACEMENT_CHANGED', 'moved');
+
+/** A group commit alone. Its queue takes two calls, and it refuses the placement version 2. */
+async function started() {
+  const time = createVirtualTime();
+  const disk = createFaultyDisk();
+  const store = await ReopeningStore.open(disk);
+  const known = knownOver(store, time);
+  const promises = new PromisedBallots();
+  const logged: unknown[] = [];
+  const log = ({ event }: LogFields): void => void logged.push(event);
+  const commit = new GroupCommit({
+    store,
+    known,
+    promises,
+    horizons: new HorizonTable(),
+    recheck: ({ placementVersion }) => (placementVersion === 2 ? MOVED : undefined),
+    clock: time.clock,
+    timers: time.timers,
+    log: { ...silentLog, info: log, warn: log, error: log },
+    bounds: { ...DEFAULT_QUEUE_BOUNDS, queueCalls: 2 },
+    commitCounter: 0,
+  });
+  await time.runReady();
+
+  /** The answers to a write of KEY, now or later. */
+  function write(wallMs: number, choices?: ApplyChoices) {
+    const call = applyCall(KEY, recordAt(wallMs), choices);
+    const refusal = commit.apply(call, 0);
+    return refusal ? [refusal] : call.answers;
+  }
+
+  function prepare(wallMs: number): (PrepareAnswer | ReplicaFailure)[] {
+    const answers: PrepareAnswer[] = [];
+    const ballots = { ballot: encodeVersion(at(wallMs)), above: NO_BYTES, known: NO_BYTES };
+    const onPrepared = (_: number, answer: PrepareAnswer): void => void answers.push(answer);
+    const refusal = commit.prepare({ ...applyCall(KEY, NO_BYTES), ...ballots, onPrepared }, 0);
+    return refusal ? [refusal] : answers;
+  }
+
+  /** Lets all work end, and tells how each promise has ended, such as `STORE_FAILED unknown`. */
+  async function endsOf(all: readonly Promise<unknown>[]): Promise<string[]> {
+    const ends = all.map(() => 'waits');
+    for (const [i, promise] of all.entries()) {
+      promise.then(
+        () => (ends[i] = 'done'),
+        ({ code, outcome }: KvError) => (ends[i] = `${code} ${outcome}`),
+      );
+    }
+    await time.runReady();
+    return ends;
+  }
+
+  const endOf = async (promise: Promise<unknown>) => (await endsOf([promise]))[0];
+
+  return { time, disk, store, known, promises, logged, commit, write, prepare, endOf, endsOf };
+}
+
+const putMeta = (batch: StoreBatch): void => void batch.put(META, KEY);
+
+describe('the group commit', () => {
+  test('counts what it applies, keeps and finds damaged', async () => {
+    const { time, disk, known, commit, write } = await started();
+    for (const wallMs of [2, 1, 1]) {
+      write(wallMs);
+      expect(commit.waiting).toBe(1);
+      await time.runReady();
+    }
+    await disk.store.batch().put(recordKey(KEY), META).commit({ sync: true });
+    known.forget(KEY, KEY_HASH);
+    const answers = write(3);
+    await time.runReady();
+    expect(answers).toEqual([CORRUPT]);
+    expect(commit).toMatchObject({ applied: 1, kept: 2, corrupt: 1, commitCounter: 1 });
+  });
+
+  test.each([
+    [{ deadlineMs: 0 }, LATE],
+    [{ placementVersion: 2 }, MOVED],
+  ])('checks a call again when its turn comes: %j', async (choices, refusal) => {
+    const { time, disk, write } = await started();
+    const answers = write(1, choices);
+    await time.runReady();
+    expect([answers, disk.commits]).toEqual([[refusal], 0]);
+  });
+
+  test('syncs a promise once, answers it, and ends it with a record above it', async () => {
+    const { time, disk, promises, write, prepare } = await started();
+    const answers = [prepare(5), prepare(6), prepare(7)];
+    await time.runReady();
+    const promised = { kind: 'promised' };
+    expect(answers.flat()).toMatchObject([promised, promised, { code: 'OVERLOADED' }]);
+    const below = write(4);
+    await time.runReady();
+    expect([below, disk.commits]).toMatchObject([[{ kind: 'refused' }], 1]);
+    write(6);
+    await time.runReady();
+    expect(promises.size).toBe(0);
+  });
+
+  test('tells its meter and the snapshots of each phase, and times its groups', async () => {
+    const { time, disk, store, known, commit, write } = await started();
+    const told: string[] = [];
+    const tell =
+      (name: string) =>
+      (value?: object | number | boolean): void =>
+        void told.push(typeof value === 'object' ? name : `${name}(${String(value ?? '')})`);
+    const [queued, began, lookedUp, ended] = ['queued', 'began', 'lookedUp', 'ended'].map(tell);
+    store.meter = { queued, began, lookedUp, ended, read: (reading) => reading } as DiskMeter;
+    known.snapshots = { beforeBatch: tell('snapshots') } as unknown as Snapshots;
+    const open = closeGate(disk);
+    write(2);
+    await time.advance(30);
+    expect(commit.times.isSilent(30)).toBe(true);
+    open();
+    await time.runReady();
+    expect([commit.times.isSilent(1_000), commit.times.typicalMs]).toEqual([false, 30]);
+    write(1);
+    await time.runReady();
+    const phases = 'queued() began(1) lookedUp() snapshots';
+    expect(told.join(' ')).toBe(`${phases} ended(true) ${phases} ended(false)`);
+  });
+
+  test('that stops answers what it has accepted, and refuses all else', async () => {
+    const { disk, known, commit, write, prepare, endOf } = await started();
+    const open = closeGate(disk);
+    const accepted = write(1);
+    const stopped = commit.stop();
+    expect([write(2), prepare(3)]).toEqual([[STOPPING], [STOPPING]]);
+    expect(await endOf(commit.putMeta(META, KEY))).toBe('UNAVAILABLE none');
+    expect(await endOf(stopped)).toBe('waits');
+    open();
+    expect([await stopped, accepted]).toEqual([true, [{ kind: 'applied' }]]);
+    expect(known.storedKeys.complete).toBe(false);
+  });
+});
+
+describe('a change', () => {
+  test('is written once', async () => {
+    const { disk, store, commit, endOf } = await started();
+    expect(await endOf(commit.putMeta(META, KEY))).toBe('done');
+    expect([await store.get(META), disk.commits]).toEqual([KEY, 1]);
+  });
+
+  test.each([
+    [new KvError('REFUSED', 'no'), 'REFUSED none'],
+    [new Error('no'), 'STORE_FAILED none'],
+  ])('that throws %s has no effect', async (error, end) => {
+    const { disk, commit, endOf } = await started();
+    const change = commit.change(() => {
+      throw error;
+    });
+    expect([await endOf(change), disk.commits, disk.discarded]).toEqual([end, 0, 1]);
+    expect(commit.problem).toBeUndefined();
+  });
+});
+
+describe('a task', () => {
+  test('removes a record with its index entry, and tells memory after the sync', async () => {
+    const { time, disk, store, known, commit, write, endOf } = await started();
+    write(1);
+    await time.runReady();
+    const stored = () => store.getMany([recordKey(KEY), segmentEntryKey(KEY_HASH, KEY)]);
+    expect(await stored()).not.toContain(undefined);
+    const open = closeGate(disk);
+    const header = headerOf(recordAt(1));
+    const task = commit.alone(async (batch) => commit.remove(batch, KEY, KEY_HASH, header));
+    expect([await endOf(task), known.isRemoving, known.mayHave(KEY)]).toEqual([
+      'waits',
+      true,
+      true,
+    ]);
+    open();
+    expect([await endOf(task), known.isRemoving, known.mayHave(KEY)]).toEqual([
+      'done',
+      false,
+      false,
+    ]);
+    expect(await stored()).toEqual([undefined, undefined]);
+  });
+
+  test.each([
+    ['adds nothing', () => Promise.resolve(), 'done'],
+    ['throws', () => Promise.reject(new KvError('REFUSED', 'no')), 'REFUSED none'],
+  ])('that %s writes nothing', async (_, run, end) => {
+    const { disk, commit, endOf } = await started();
+    expect([await endOf(commit.alone(run)), disk.commits, disk.discarded]).toEqual([end, 0, 1]);
+  });
+
+  test('whose sync fails does not update memory, and the change beside it has no effect', async () => {
+    const { disk, commit, endsOf } = await started();
+    const onDone = vi.fn();
+    disk.failNextCommit = 'lost';
+    const task = commit.alone(async (batch) => {
+      putMeta(batch);
+      return onDone;
+    });
+    const ends = await endsOf([task, commit.change(putMeta)]);
+    expect(ends).toEqual(['STORE_FAILED unknown', 'STORE_FAILED none']);
+    expect([onDone.mock.calls, disk.commits]).toEqual([[], 1]);
+  });
+});
+
+describe('a failed sync', () => {
+  test('leaves its own calls unknown, and refuses for good all that wait', async () => {
+    const { time, disk, known, logged, commit, write, prepare, endsOf } = await started();
+    const open = closeGate(disk);
+    disk.failNextCommit = 'written';
+    const own = [write(1), prepare(2)];
+    const ownChange = commit.change(putMeta);
+    await time.runReady();
+    const waiting = [write(3), prepare(4)];
+    const never = vi.fn(() => Promise.resolve());
+    const others = [commit.change(() => void never()), commit.alone(never)];
+    open();
+    const ends = await endsOf([ownChange, ...others]);
+    expect(ends).toEqual(['STORE_FAILED unknown', 'STORE_FAILED none', 'STORE_FAILED none']);
+    const kinds = [...own, ...waiting].flat().map(({ kind }) => kind);
+    expect(kinds).toEqual(['failed', 'failed', 'refused', 'refused']);
+    expect([never.mock.calls, logged]).toEqual([[], ['disk.failed', 'disk.recovered']]);
+    // The batch was written after all.
+    expect([commit.commitCounter, known.header(KEY, KEY_HASH)]).toEqual([1, headerOf(recordAt(1))]);
+  });
+
+  test('is followed by an attempt to open the store every second, with each obstacle logged once', async () => {
+    const { time, disk, known, logged, commit, write, prepare } = await started();
+    Object.assign(disk, { failNextCommit: 'lost', room: false, openFailures: 2 });
+    write(1);
+    await time.advance(1_000);
+    expect([write(2), prepare(3)].flat()).toMatchObject([
+      { message: commit.problem },
+      { code: 'STORE_FAILED' },
+    ]);
+    expect(known.trees.ready).toBe(false);
+    disk.room = true;
+    await time.advance(3_000);
+    expect(logged).toEqual(['disk.failed', 'disk.full', 'disk.full', 'disk.recovered']);
+    expect([commit.problem, known.trees.ready]).toEqual([undefined, true]);
+  });
+});

@@ -1,0 +1,212 @@
+import { NO_HORIZON } from '../../../src/core/records/horizon.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { encodeRecord, versionOf } from '../../../src/core/records/record.js';
+import { ZERO_VERSION } from '../../../src/core/records/version.js';
+import { silentLog } from '../../../src/io/ports/log.js';
+import type {
+  ApplyAnswer,
+  ApplyCall,
+  ApplySource,
+  PrepareAnswer,
+  PrepareCall,
+  ReadAnswer,
+  ReadCall,
+  ReplicaScan,
+} from '../../../src/io/messages/peer.js';
+import type { StoreOpener } from '../../../src/io/ports/store.js';
+import { openLocalReplica, type LocalReplica } from '../../../src/replica/local-replica.js';
+import { seededRandom } from '../../support/seeded-random.js';
+import { createVirtualTime, type VirtualTime } from '../../support/virtual-time.js';
+import type { LocalReplicaOptions } from '../../../src/replica/replica-options.js';
+
+export const START_WALL_MS = 1_700_000_000_000;
+export const MAX_DRIFT_MS = 500;
+export const IDENTITY = { clusterId: 'c-1', clusterName: 'cities', nodeId: 'n1' };
+
+const ALL_PARTITIONS = new Uint8Array(32).fill(0xff);
+
+export function bytes(text: string): Buffer {
+  return Buffer.from(text, 'utf8');
+}
+
+/** A record of `key` with the version `atMs` after the start of the virtual wall clock. */
+export function recordOf(key: Uint8Array, atMs: number, value = `value at ${atMs}`): Uint8Array {
+  const version = { wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 1, writerLo: 1 };
+  return encodeRecord(key, { version, tombstone: false, value: bytes(value) });
+}
+
+/**
+ * The record that a round of another writer proposes at `atMs` after the start of the virtual
+ * wall clock.
+ */
+export function proposalOf(key: Uint8Array, atMs: number, leased = false): Uint8Array {
+  const version = { wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 2, writerLo: 2 };
+  const dedupTable = encodeDedupTable(ZERO_VERSION);
+  const value = bytes(`proposal at ${atMs}`);
+  return encodeRecord(key, { version, tombstone: false, value, dedupTable, leased });
+}
+
+/** The time of a record's version, in ms after the start of the virtual wall clock. */
+export function stampedAt(record: Uint8Array): number {
+  return versionOf(record).wallMs - START_WALL_MS;
+}
+
+export interface ApplyChoices {
+  readonly source?: ApplySource;
+  readonly horizon?: Uint8Array;
+  readonly deadlineMs?: number;
+  readonly placementVersion?: number;
+}
+
+export interface TestApply extends ApplyCall {
+  /** In the order in which they came. */
+  readonly answers: ApplyAnswer[];
+}
+
+export function applyCall(
+  key: Uint8Array,
+  record: Uint8Array,
+  choices: ApplyChoices = {},
+  onAnswer: (answer: ApplyAnswer) => void = () => {},
+): TestApply {
+  const answers: ApplyAnswer[] = [];
+  return {
+    key,
+    keyHash: hash32(key),
+    record,
+    source: choices.source ?? 'write',
+    horizon: choices.horizon ?? NO_HORIZON,
+    deadlineMs: choices.deadlineMs ?? Number.POSITIVE_INFINITY,
+    placementVersion: choices.placementVersion ?? 1,
+    traceparent: new Uint8Array(0),
+    answers,
+    onApplied(_slot, answer) {
+      answers.push(answer);
+      onAnswer(answer);
+    },
+  };
+}
+
+export interface TestRead extends ReadCall {
+  readonly answers: ReadAnswer[];
+}
+
+export function readCall(key: Uint8Array, choices: ApplyChoices = {}): TestRead {
+  const answers: ReadAnswer[] = [];
+  return {
+    key,
+    keyHash: hash32(key),
+    deadlineMs: choices.deadlineMs ?? Number.POSITIVE_INFINITY,
+    placementVersion: choices.placementVersion ?? 1,
+    traceparent: new Uint8Array(0),
+    answers,
+    onRead(_slot, answer) {
+      answers.push(answer);
+    },
+  };
+}
+
+export function scanOf(choices: Partial<ReplicaScan> = {}): ReplicaScan {
+  return {
+    gte: new Uint8Array(0),
+    lt: new Uint8Array(0),
+    reverse: false,
+    limit: 100,
+    maxBytes: 1_000_000,
+    partitions: ALL_PARTITIONS,
+    whole: ALL_PARTITIONS,
+    asDigest: false,
+    placementVersion: 1,
+    ...choices,
+  };
+}
+
+export interface TestReplica {
+  readonly time: VirtualTime;
+  readonly replica: LocalReplica;
+}
+
+/** A replica under virtual time. Its filter of keys is complete. */
+export async function openTestReplica(
+  opener: StoreOpener,
+  choices: Partial<LocalReplicaOptions> = {},
+  time = createVirtualTime(START_WALL_MS),
+): Promise<TestReplica> {
+  const replica = await openLocalReplica({
+    opener,
+    identity: IDENTITY,
+    clock: time.clock,
+    timers: time.timers,
+    random: seededRandom(1),
+    log: silentLog,
+    maxDriftMs: MAX_DRIFT_MS,
+
+    quarantined: () => false,
+    // No other node can confirm that this one is new.
+    trustFolder: true,
+    ...choices,
+  });
+  await time.runReady();
+  return { time, replica };
+}
+
+/** Applies one record and returns the answer. */
+export async function applyOne(
+  { replica, time }: TestReplica,
+  key: Uint8Array,
+  record: Uint8Array,
+  choices: ApplyChoices = {},
+): Promise<ApplyAnswer | undefined> {
+  const call = applyCall(key, record, choices);
+  replica.apply(call, 0);
+  await time.runReady();
+  return call.answers[0];
+}
+
+/** Reads one key and returns the answer. */
+export async function readOne(
+  { replica, time }: TestReplica,
+  key: Uint8Array,
+  part: 'record' | 'header' = 'record',
+  choices: ApplyChoices = {},
+): Promise<ReadAnswer | undefined> {
+  const call = readCall(key, choices);
+  replica.read(call, 0, part);
+  await time.runReady();
+  return call.answers[0];
+}
+
+/** Requests a promise and returns the answer. */
+export async function prepareOne(
+  { replica, time }: TestReplica,
+  key: Uint8Array,
+  ballot: Uint8Array,
+  named: Partial<Pick<PrepareCall, 'above' | 'known'>> = {},
+): Promise<PrepareAnswer | undefined> {
+  let given: PrepareAnswer | undefined;
+  const call = {
+    key,
+    keyHash: hash32(key),
+    ballot,
+    above: new Uint8Array(0),
+    known: new Uint8Array(0),
+    ...named,
+    deadlineMs: Number.POSITIVE_INFINITY,
+    placementVersion: 1,
+    traceparent: new Uint8Array(0),
+    onPrepared(_slot: number, answer: PrepareAnswer): void {
+      given = answer;
+    },
+  };
+  replica.prepare(call, 0);
+  await time.runReady();
+  return given;
+}
+
+/** Closes the replica without advancing virtual time. */
+export async function closeReplica({ replica, time }: TestReplica): Promise<void> {
+  const closed = replica.close();
+  await time.runReady();
+  await closed;
+}

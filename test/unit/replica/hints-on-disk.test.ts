@@ -1,0 +1,199 @@
+import { describe, expect, test } from 'vitest';
+import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { silentLog, type LogFields } from '../../../src/io/ports/log.js';
+import type { Store, StoreBatch, StoreRange } from '../../../src/io/ports/store.js';
+import { Hints, type HintBounds } from '../../../src/replica/hints/hints.js';
+import { ALL_HINTS, hintKey, PRESENT } from '../../../src/replica/store/layout.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+import { bytes } from './fixtures.js';
+
+/** A hint for a key of one byte takes this much memory. */
+const HINT_BYTES = 65;
+
+/** Hints over a disk that has one for n2 and the key `0`. Its first reads may fail. */
+async function opened(readFailures = 0, bounds: HintBounds = { marksPerTarget: 999, bytes: 1e6 }) {
+  const time = createVirtualTime();
+  const store = await memoryStoreOpener().open();
+  await store
+    .batch()
+    .put(hintKey(bytes('n2'), bytes('0')), PRESENT)
+    .commit({ sync: true });
+  const disk = { readFailures, fails: false, syncMs: 0 };
+  /** When each batch was filled, and with how many hints, such as `10 ms: 2`. */
+  const batches: string[] = [];
+  const logged: unknown[] = [];
+  const cursor = (range: StoreRange) => {
+    if (disk.readFailures-- > 0) throw new Error('unreadable');
+    return store.cursor(range);
+  };
+  async function change(fill: (batch: StoreBatch) => void): Promise<void> {
+    const batch = store.batch();
+    fill(batch);
+    batches.push(`${time.clock.monotonicMs()} ms: ${batch.length}`);
+    if (disk.syncMs > 0)
+      await new Promise<void>((resolve) => void time.timers.after(disk.syncMs, resolve));
+    if (disk.fails) throw new Error('unwritable');
+    await batch.commit({ sync: true });
+  }
+  const log = { ...silentLog, warn: ({ event }: LogFields) => void logged.push(event) };
+  const { timers } = time;
+  const hints = new Hints({ store: { cursor } as Store, change, timers, log, bounds });
+  await time.runReady();
+
+  function mark(count: number, target = 'n3', first = 0): void {
+    for (let i = first; i < first + count; i++) hints.mark(target, bytes(`${i}`));
+  }
+
+  async function countOnDisk(): Promise<number> {
+    const all = store.cursor(ALL_HINTS);
+    const { length } = await all.next(10_000);
+    await all.close();
+    return length;
+  }
+
+  return { time, hints, disk, batches, logged, mark, countOnDisk };
+}
+
+const change = () => Promise.resolve();
+
+describe('hints that cannot be read', () => {
+  test('are tried again after a second, and none is delivered or dropped before', async () => {
+    const { time, hints, logged, mark } = await opened(1);
+    mark(1, 'n2', 1);
+    hints.forsake('n2');
+    expect([hints.take('n2'), hints.hinted]).toEqual([undefined, 1]);
+    await time.advance(1_000);
+    expect([hints.take('n2'), hints.hinted, logged]).toEqual(['1', 2, ['hints.unreadable']]);
+  });
+
+  test('are given up after ten tries, so that new ones are delivered', async () => {
+    const { time, hints, logged, mark } = await opened(Infinity);
+    mark(1);
+    await time.advance(20_000);
+    expect([hints.take('n3'), logged.length]).toEqual(['0', 10]);
+  });
+
+  test('are not tried again once the replica stops', async () => {
+    const { time, hints } = await opened(Infinity);
+    await hints.stop();
+    expect(time.waiting).toBe(0);
+  });
+
+  test('are not tried again if the replica stops during the read', async () => {
+    const time = createVirtualTime();
+    const store = await memoryStoreOpener().open();
+    await store.close();
+    await new Hints({ store, change, timers: time.timers, log: silentLog }).stop();
+    await time.runReady();
+    expect(time.waiting).toBe(0);
+  });
+});
+
+describe('hints are saved', () => {
+  test('together after a moment, and not again unless they change', async () => {
+    const { time, batches, mark } = await opened();
+    mark(1, 'n2');
+    mark(1);
+    await time.advance(5);
+    mark(2);
+    await time.advance(95);
+    mark(3);
+    await time.advance(100);
+    expect(batches).toEqual(['10 ms: 2', '110 ms: 1']);
+  });
+
+  test('at once if they fill a batch, also with those of several targets', async () => {
+    const { time, disk, batches, mark } = await opened();
+    disk.syncMs = 3;
+    mark(256);
+    mark(200, 'n4');
+    mark(57, 'n5');
+    await time.advance(100);
+    expect(batches).toEqual(['0 ms: 256', '3 ms: 256', '16 ms: 1']);
+  });
+
+  test('once a second while the disk fails, and as before afterwards', async () => {
+    const { time, disk, batches, mark } = await opened();
+    disk.fails = true;
+    mark(1);
+    await time.advance(500);
+    mark(257);
+    await time.advance(1_000);
+    disk.fails = false;
+    await time.advance(1_500);
+    expect(batches).toEqual(['10 ms: 1', '1010 ms: 256', '2010 ms: 256', '2020 ms: 1']);
+  });
+
+  test('later if they could not be saved durably', async () => {
+    const { time, hints, disk, countOnDisk } = await opened();
+    disk.fails = true;
+    await hints.markDurably('n3', [bytes('a')]).catch(() => {});
+    disk.fails = false;
+    await time.advance(10);
+    expect(await countOnDisk()).toBe(2);
+  });
+
+  test('before the replica stops, after the batch under way, and none later', async () => {
+    const { time, hints, disk, batches, mark } = await opened();
+    disk.syncMs = 3;
+    mark(257);
+    const stopped = hints.stop();
+    await time.advance(6);
+    await stopped;
+    mark(1, 'n4');
+    expect([batches, time.waiting]).toEqual([['0 ms: 256', '3 ms: 1'], 0]);
+  });
+
+  test.each([
+    ['nothing to save', 0, false, []],
+    ['a hint that waits', 1, false, ['0 ms: 1']],
+    ['a disk that fails', 256, true, ['0 ms: 256', '3 ms: 256']],
+  ])('by no timer after a stop with %s', async (_, count, fails, expected) => {
+    const { time, hints, disk, batches, mark } = await opened();
+    Object.assign(disk, { fails, syncMs: 3 });
+    mark(count);
+    void hints.stop();
+    await time.advance(2_000);
+    expect(batches).toEqual(expected);
+  });
+});
+
+describe('the room of a hint', () => {
+  const bounds = { marksPerTarget: 999, bytes: 2 * HINT_BYTES };
+
+  test.each(['confirm', 'drop', 'forsake'] as const)('is free again after %s', async (end) => {
+    const { hints, mark } = await opened(0, bounds);
+    mark(1, 'n2');
+    mark(2);
+    expect([hints.hintedTo('n3'), hints.isHinted('n4', bytes('0'))]).toEqual([1, false]);
+    hints[end]('n2', hints.take('n2') as string);
+    mark(3);
+    expect(hints.status()).toEqual({
+      hinted: [{ nodeId: 'n3', keys: 2 }],
+      delivered: end === 'confirm' ? 1 : 0,
+      dropped: end === 'confirm' ? 2 : 3,
+    });
+  });
+
+  test('that is lacking is logged again only after the target has caught up', async () => {
+    const { hints, logged, mark } = await opened(0, bounds);
+    const lines = [];
+    for (const delivered of [0, 1, 2]) {
+      for (let i = 0; i < delivered; i++) hints.confirm('n2', hints.take('n2') as string);
+      mark(3, 'n2');
+      lines.push(logged.length);
+    }
+    expect(lines).toEqual([1, 1, 2]);
+  });
+});
+
+test('a hint that is missed again while it is being sent stays, without a write', async () => {
+  const { time, hints, batches, mark } = await opened();
+  hints.giveBack('n2', 'never taken');
+  hints.drop('n2', 'never taken');
+  hints.take('n2');
+  mark(1, 'n2');
+  hints.drop('n2', '0');
+  await time.advance(10);
+  expect([hints.hinted, hints.status().dropped, batches]).toEqual([1, 0, []]);
+});

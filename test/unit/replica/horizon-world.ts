@@ -1,0 +1,568 @@
+import {
+  compareHorizons,
+  isAtOrBelow,
+  isHidden,
+  NO_HORIZON,
+} from '../../../src/core/records/horizon.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import { ReadTally } from '../../../src/core/quorums/read-tally.js';
+import {
+  compareRecords,
+  encodeRecord,
+  headerOf,
+  isTombstone,
+  VERSION_AT,
+} from '../../../src/core/records/record.js';
+import { encodeVersion, VERSION_BYTES, type Version } from '../../../src/core/records/version.js';
+import { silentLog } from '../../../src/io/ports/log.js';
+import type { ApplySource, Peer, ReplicaFailure } from '../../../src/io/messages/peer.js';
+import type { StoreBatch } from '../../../src/io/ports/store.js';
+import { HorizonVote } from '../../../src/maintenance/tombstones/horizon-vote.js';
+import {
+  keyDifferences,
+  type ListedKeys,
+} from '../../../src/maintenance/anti-entropy/key-difference.js';
+import { answerTo, applyRecord } from '../../../src/replica/commit/apply.js';
+import type { HeldKey } from '../../../src/replica/commit/held-key.js';
+import type { RpcHandlers } from '../../../src/replica/membership/rpc-dispatcher.js';
+import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
+import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
+import { Horizons, type HorizonsOptions } from '../../../src/replica/tombstones/horizons.js';
+import { recordKey } from '../../../src/replica/store/layout.js';
+import { seededRandom } from '../../support/seeded-random.js';
+import { applyCall } from './fixtures.js';
+
+/**
+ * One key, its replicas, and everything that may happen to it, in any order: writes that arrive
+ * late or twice, copies that arrive much later, reads that repair, two leaders that vote on
+ * tombstone GC horizons, crashes between any two steps, and lost messages. The replicas decide
+ * with the real `applyRecord`, `Horizons` and `ReadTally`. Network, disk and the comparison of
+ * trees are simulated.
+ */
+export interface Wrong {
+  /** Tombstones are dropped when a horizon is promised, not when it is committed. */
+  readonly dropsPromised?: boolean;
+  /** A horizon is committed without a comparison. */
+  readonly skipsComparison?: boolean;
+  /** Copies that arrived since the comparison are ignored. */
+  readonly ignoresMarks?: boolean;
+  /** A horizon is committed though not all replicas have sealed it. */
+  readonly sealsAlone?: boolean;
+  /** Horizons are kept in memory only. */
+  readonly forgetsHorizons?: boolean;
+  /** Copies are accepted whatever horizon their sender has committed. */
+  readonly takesAnyCopy?: boolean;
+  /** Writes below the promised horizon are accepted. */
+  readonly takesLateWrites?: boolean;
+  /** In reads, a record that a horizon hides wins over absence. */
+  readonly readsTombstonesBack?: boolean;
+}
+
+const KEY = Buffer.from('k');
+const KEY_HASH = hash32(KEY);
+const PARTITION = partitionOf(KEY_HASH);
+/** With more writes, a deleted value that comes back is soon hidden by a newer one. */
+const MOST_WRITES = 4;
+const LOST: ReplicaFailure = { kind: 'failed', code: 'UNAVAILABLE', message: 'lost' };
+
+/** A message or a task in progress. It happens when it is chosen, or is lost. */
+interface UnderWay {
+  readonly happen: () => void;
+  readonly lose: () => void;
+}
+
+class ModelReplica {
+  stored: Uint8Array | undefined;
+  table = new HorizonTable();
+  horizons: Horizons;
+  incarnation = 0;
+  readonly #entries = new Map<string, Uint8Array>();
+
+  constructor(
+    readonly nodeId: string,
+    private readonly world: HorizonWorld,
+  ) {
+    this.horizons = this.#open();
+  }
+
+  get committed(): Uint8Array {
+    return this.table.of(PARTITION).committed;
+  }
+
+  /** What a read sees. */
+  get visible(): Uint8Array | undefined {
+    return this.stored === undefined || isHidden(this.stored, this.committed)
+      ? undefined
+      : this.stored;
+  }
+
+  crash(): void {
+    this.incarnation += 1;
+    this.horizons = this.#open();
+  }
+
+  apply(source: ApplySource, record: Uint8Array, horizon: Uint8Array): 'took' | 'refused' {
+    const { wrong } = this.world;
+    const call = applyCall(KEY, record, { source, horizon });
+    const held: HeldKey = {
+      key: KEY,
+      storeKey: recordKey(KEY),
+      keyHash: KEY_HASH,
+      next: undefined,
+      stored: this.stored,
+      failure: undefined,
+      winner: undefined,
+    };
+    const isFree = source === 'copy' ? wrong.takesAnyCopy : wrong.takesLateWrites;
+    const decided = applyRecord(
+      held,
+      call,
+      isFree === true ? new HorizonTable() : this.table,
+      new PromisedBallots(),
+    );
+    if (typeof decided === 'object') return 'refused';
+    if (isFree === true && decided === 'taken') this.table.taken(call);
+    answerTo(held, record);
+    this.stored = held.winner ?? held.stored;
+    return 'took';
+  }
+
+  /** Removes hidden records, as the background work does after a commit. */
+  drop(): void {
+    const { promised, committed } = this.table.of(PARTITION);
+    const horizon = this.world.wrong.dropsPromised === true ? promised : committed;
+    if (this.stored !== undefined && isHidden(this.stored, horizon)) this.stored = undefined;
+  }
+
+  listed(): ListedKeys {
+    const { visible, committed } = this;
+    const keys = visible === undefined ? [] : [KEY];
+    const headers = visible === undefined ? [] : [headerOf(visible)];
+    return { keys, headers, corrupt: [], committed };
+  }
+
+  #open(): Horizons {
+    const { incarnation, world } = this;
+    const stored = [...this.#entries.values()][0];
+    this.table = new HorizonTable([], 1_000 * incarnation);
+    if (stored !== undefined && world.wrong.forgetsHorizons !== true) {
+      this.table.set(PARTITION, world.stateIn(stored));
+    }
+    const commit = {
+      change: (fill: (batch: StoreBatch) => void) =>
+        new Promise<void>((resolve) => {
+          world.later(() => {
+            if (incarnation !== this.incarnation) return;
+            const put = (key: Uint8Array, value: Uint8Array): void => {
+              this.#entries.set(Buffer.from(key).toString('hex'), value);
+            };
+            fill({ put } as unknown as StoreBatch);
+            resolve();
+          });
+        }),
+    };
+    const known = { trees: { ready: true, dropTimes: () => ({ earliestMs: Infinity }) } };
+    const corrupt = { list: () => [], repaired: 0 };
+    return new Horizons({
+      table: this.table,
+      promises: new PromisedBallots(),
+      commit,
+      known: { ...known, corrupt },
+      clock: { wallMs: () => 1e9, monotonicMs: () => 0 },
+      log: silentLog,
+      horizonLagMs: 0,
+    } as unknown as HorizonsOptions);
+  }
+}
+
+export class HorizonWorld {
+  readonly replicas: readonly ModelReplica[];
+  /** The violations that users could have noticed. */
+  readonly complaints: string[] = [];
+  /** What has happened, to show that a run was not empty. */
+  readonly done = { commits: 0, reads: 0, absentByHorizon: 0 };
+  readonly #random;
+  /**
+   * How often each thing happens. It differs from run to run, so that extreme mixtures occur,
+   * too.
+   */
+  readonly mix;
+  readonly #majority: number;
+  #underWay: UnderWay[] = [];
+  /** Messages that arrive much later than the others. */
+  #delayed: UnderWay[] = [];
+  #nowMs = 10;
+  /** Every version at which the key was deleted. */
+  readonly #deletes: Uint8Array[] = [];
+  /** The newest version that a majority has acknowledged, or that was read from one. */
+  #floor: Uint8Array = NO_HORIZON;
+  #votes = 0;
+  #writes = 0;
+
+  constructor(
+    seed: number,
+    replicas: number,
+    readonly wrong: Wrong = {},
+  ) {
+    this.#random = seededRandom(seed);
+    const weight = (): number => this.#any([0.1, 0.5, 1.5]);
+    this.mix = {
+      late: weight(),
+      write: weight(),
+      read: weight(),
+      copy: weight(),
+      crash: this.#any([0, 0.1, 0.3]),
+      slow: this.#any([0.02, 0.2, 0.5]),
+    };
+    this.#majority = Math.floor(replicas / 2) + 1;
+    this.replicas = Array.from({ length: replicas }, (_, i) => new ModelReplica(`n${i + 1}`, this));
+  }
+
+  /** Lets `steps` things happen. */
+  async run(steps: number): Promise<void> {
+    for (let i = 0; i < steps && this.complaints.length === 0; i++) {
+      this.#nowMs += 1;
+      this.#step();
+      await runPromises();
+    }
+  }
+
+  /**
+   * Delivers all messages, copies the record to all replicas, and moves the horizon once more.
+   * All replicas must then be equal.
+   */
+  async heal(): Promise<void> {
+    for (let round = 0; round < 6; round++) {
+      for (const from of this.replicas) for (const to of this.replicas) this.#copy(from, to);
+      await this.#drain();
+    }
+    this.#nowMs += 10;
+    this.#votes = 0;
+    this.#vote(this.replicas[0] as ModelReplica);
+    await this.#drain();
+    for (const replica of this.replicas) replica.drop();
+    const [first, ...others] = this.replicas.map(({ stored }) => stored);
+    for (const [i, other] of others.entries()) {
+      const isSame =
+        first === undefined || other === undefined
+          ? first === other
+          : compareRecords(first, other) === 0;
+      if (!isSame) this.complaints.push(`n1 and n${i + 2} differ for ever`);
+    }
+    if (first !== undefined && compareHorizons(versionIn(first), this.#floor) < 0) {
+      this.complaints.push('what is left is older than what was acknowledged');
+    }
+    if (first === undefined && !this.#isDeleted(this.#floor)) {
+      this.complaints.push('what was acknowledged is gone');
+    }
+  }
+
+  later(happen: () => void, lose: () => void = () => {}): void {
+    this.#underWay.push({ happen, lose });
+  }
+
+  /** Sends a record to a replica. It may arrive very late. */
+  #send(happen: () => void): void {
+    const slow = this.#random.fraction() < this.mix.slow;
+    (slow ? this.#delayed : this.#underWay).push({ happen, lose: () => {} });
+  }
+
+  /**
+   * Decodes an entry of `encodeHorizonEntry`: a checksum of 4 bytes, then the promised, the
+   * sealed and the committed horizon.
+   */
+  stateIn(entry: Uint8Array): ReturnType<HorizonTable['of']> {
+    const at = (from: number): Uint8Array => {
+      const horizon = entry.slice(4 + from, 4 + from + VERSION_BYTES);
+      return horizon.every((byte) => byte === 0) ? NO_HORIZON : horizon;
+    };
+    return { promised: at(0), sealed: at(16), committed: at(32) };
+  }
+
+  #step(): void {
+    const { length } = this.#underWay;
+    if (length > 0 && this.#below(length < 10 ? 8 : 16) !== 0) {
+      const [task] = this.#underWay.splice(this.#below(length), 1) as [UnderWay];
+      if (this.#below(60) === 0) task.lose();
+      else task.happen();
+      return;
+    }
+    const replica = this.#any(this.replicas);
+    const { mix } = this;
+    let choice =
+      this.#random.fraction() * (mix.late + mix.write + mix.read + mix.copy + mix.crash + 2);
+    if ((choice -= mix.late) < 0) {
+      this.#underWay.push(...this.#delayed.splice(this.#below(this.#delayed.length), 1));
+    } else if ((choice -= mix.write) < 0) {
+      if (this.#writes < MOST_WRITES) this.#write(this.#below(2) === 0);
+    } else if ((choice -= mix.read) < 0) void this.#read();
+    else if ((choice -= mix.copy) < 0) this.#copy(replica, this.#any(this.replicas));
+    else if ((choice -= mix.crash) < 0) replica.crash();
+    else if (choice < 1) replica.drop();
+    else if (this.#votes === 0 || (this.#votes === 1 && this.#below(5) === 0)) this.#vote(replica);
+  }
+
+  /** Delivers all messages, late ones included. */
+  async #drain(): Promise<void> {
+    do {
+      this.#underWay.push(...this.#delayed.splice(0));
+      this.#underWay.shift()?.happen();
+      await runPromises();
+      if (this.#underWay.length === 0) await new Promise(setImmediate);
+    } while (this.#underWay.length + this.#delayed.length > 0);
+  }
+
+  /** Sends a write to all replicas. Each message may arrive twice, and very late. */
+  #write(tombstone: boolean): void {
+    this.#writes += 1;
+    const record = recordAt(this.#nowMs, tombstone);
+    if (tombstone) this.#deletes.push(versionIn(record));
+    const took = new Set<ModelReplica>();
+    for (const replica of this.replicas) {
+      for (let i = this.#below(4) === 0 ? 2 : 1; i > 0; i--) {
+        this.#send(() => {
+          if (replica.apply('write', record, NO_HORIZON) === 'took') took.add(replica);
+          if (took.size >= this.#majority) this.#raiseFloor(versionIn(record));
+        });
+      }
+    }
+  }
+
+  #copy(from: ModelReplica, to: ModelReplica): void {
+    const { visible, committed } = from;
+    if (visible === undefined || from === to) return;
+    this.#send(() => void to.apply('copy', visible, committed));
+  }
+
+  async #read(): Promise<void> {
+    const floor = this.#floor;
+    const order = shuffled(this.replicas.length, () => this.#random.fraction() < 0.5);
+    const tally = new ReadTally(this.#majority, order, NO_HORIZON);
+    let isDone = false;
+    const ask = (slot: number, part: 'record' | 'header'): void => {
+      const answer = (): void => {
+        const { visible, committed } = this.replicas[slot] as ModelReplica;
+        const shown = this.wrong.readsTombstonesBack === true ? NO_HORIZON : committed;
+        const horizon = shown.length === 0 ? undefined : shown;
+        if (visible === undefined) tally.absent(slot, horizon);
+        else tally.found(slot, headerOf(visible), part === 'record' ? visible : undefined, horizon);
+        proceed();
+      };
+      this.later(answer, () => {
+        tally.lost(slot);
+        proceed();
+      });
+    };
+    const repair = (slot: number): void => {
+      const record = tally.record as Uint8Array;
+      const horizon = tally.recordHorizon;
+      this.later(
+        () => {
+          const decided = (this.replicas[slot] as ModelReplica).apply('copy', record, horizon);
+          if (decided === 'took') tally.stored(slot);
+          else tally.refused(slot);
+          proceed();
+        },
+        () => {
+          tally.refused(slot);
+          proceed();
+        },
+      );
+    };
+    const proceed = (): void => {
+      while (!isDone) {
+        const step = tally.next();
+        if (step.kind === 'wait') return;
+        if (step.kind === 'ask') ask(step.slot, step.part);
+        else if (step.kind === 'repair') repair(step.slot);
+        else {
+          isDone = true;
+          if (step.kind === 'answer') this.#answered(tally.record, floor);
+        }
+      }
+    };
+    tally.start();
+    for (const [i, slot] of order.slice(0, this.#majority).entries()) {
+      ask(slot, i === 0 ? 'record' : 'header');
+    }
+  }
+
+  /** The law: no answer is older than what was acknowledged or read before it began. */
+  #answered(record: Uint8Array | undefined, floor: Uint8Array): void {
+    this.done.reads += 1;
+    if (record === undefined) {
+      if (floor.length > 0) this.done.absentByHorizon += 1;
+      if (!this.#isDeleted(floor)) {
+        this.complaints.push(`absent was read, though ${nameOf(floor)} was there`);
+      }
+      return;
+    }
+    if (compareHorizons(versionIn(record), floor) < 0) {
+      if (isTombstone(record) && this.#isDeleted(floor)) return;
+      this.complaints.push(`${nameOf(versionIn(record))} was read after ${nameOf(floor)}`);
+    }
+    this.#raiseFloor(versionIn(record));
+  }
+
+  /** Whether the key has been deleted at or above this version. */
+  #isDeleted(version: Uint8Array): boolean {
+    return (
+      version.length === 0 ||
+      this.#deletes.some((deleted) => compareHorizons(deleted, version) >= 0)
+    );
+  }
+
+  #raiseFloor(version: Uint8Array): void {
+    if (compareHorizons(version, this.#floor) > 0) this.#floor = version;
+  }
+
+  #vote(leader: ModelReplica): void {
+    this.#votes += 1;
+    const { incarnation } = leader;
+    const wallMs = this.#nowMs - 1 - this.#below(8);
+    const horizon = encodeVersion(versionAt(wallMs, 100 + this.#below(1_000_000)));
+    const peers = this.replicas.map((replica) => this.#peerTo(replica));
+    const vote = new HorizonVote(PARTITION, horizon, peers, {
+      wallMs: () => 0,
+      monotonicMs: () => 0,
+    });
+    const isAlive = (): boolean => leader.incarnation === incarnation;
+    this.#lead(vote, leader, horizon, isAlive)
+      .catch(() => {})
+      .finally(() => {
+        this.#votes -= 1;
+      });
+  }
+
+  async #lead(
+    vote: HorizonVote,
+    leader: ModelReplica,
+    horizon: Uint8Array,
+    isAlive: () => boolean,
+  ): Promise<void> {
+    for (let i = 0; i < 3 && isAlive(); i++) {
+      await vote.promise();
+      let isClean = true;
+      for (const other of this.replicas) {
+        if (other === leader || this.wrong.skipsComparison === true || !isAlive()) continue;
+        isClean = (await this.#compare(leader, other, horizon)) && isClean;
+      }
+      if (!isClean) continue;
+      if (!isAlive()) return;
+      await vote.seal().catch(async (error: unknown) => {
+        if (this.wrong.sealsAlone !== true || !isAlive()) throw error;
+        // An invariant of the vote prevents this defect, so the commit is sent directly.
+        const request = { partition: PARTITION, horizon, promised: horizon, placementVersion: 1 };
+        await Promise.all(
+          vote.replicas.map((peer) => peer.ask('commit-horizon', request, Infinity)),
+        );
+        throw error;
+      });
+      if (!isAlive()) return;
+      await vote.commit();
+      this.done.commits += 1;
+      return;
+    }
+  }
+
+  /** Compares one key as an exchange does. The two replicas are read at different times. */
+  async #compare(own: ModelReplica, other: ModelReplica, horizon: Uint8Array): Promise<boolean> {
+    const theirs = await this.#soon(() => other.listed());
+    const mine = await this.#soon(() => own.listed());
+    for (const { winner, header, losing } of keyDifferences(mine, theirs).keys) {
+      const [from, to] = winner === 'own' ? [own, other] : [other, own];
+      const took = await this.#soon(() => {
+        const { visible, committed } = from;
+        return (
+          visible === undefined || this.#soon(() => to.apply('copy', visible, committed) === 'took')
+        );
+      });
+      if (!took || isAtOrBelow(losing ?? header, horizon)) return false;
+    }
+    return true;
+  }
+
+  #peerTo(replica: ModelReplica): Peer {
+    const { wrong } = this;
+    const ask = (kind: keyof RpcHandlers, request: { mark?: number }): Promise<object> =>
+      this.#soon(async () => {
+        const { incarnation, horizons } = replica;
+        const asked = { ...request };
+        if (wrong.ignoresMarks === true && kind === 'seal-horizon')
+          asked.mark = replica.table.mark(PARTITION);
+        if (wrong.sealsAlone === true && kind === 'release-horizon') return { kind: 'reply' };
+        const handlers: Partial<Record<keyof RpcHandlers, (asked: never) => Promise<object>>> = {
+          'promise-horizon': (it) => horizons.promise(it),
+          'seal-horizon': (it) => horizons.seal(it),
+          'commit-horizon': (it) => horizons.commit(it),
+          'release-horizon': (it) => horizons.release(it),
+        };
+        const answer = (await handlers[kind]?.(asked as never)) as object;
+        return replica.incarnation === incarnation
+          ? this.#soon(() => answer).catch(() => LOST)
+          : LOST;
+      }).catch(() => LOST);
+    return { nodeId: replica.nodeId, connected: true, ask } as unknown as Peer;
+  }
+
+  #soon<T>(happen: () => T | Promise<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      this.later(
+        () => resolve(happen()),
+        () => reject(new Error('lost')),
+      );
+    });
+  }
+
+  #any<T>(items: readonly T[]): T {
+    return items[this.#below(items.length)] as T;
+  }
+
+  #below(bound: number): number {
+    return Math.floor(this.#random.fraction() * bound);
+  }
+}
+
+function versionAt(wallMs: number, writer: number): Version {
+  return { wallMs, logical: 0, writerHi: 0, writerLo: writer };
+}
+
+function recordAt(atMs: number, tombstone: boolean): Uint8Array {
+  return encodeRecord(KEY, { version: versionAt(atMs, 1), tombstone, value: Buffer.from('v') });
+}
+
+function versionIn(record: Uint8Array): Uint8Array {
+  return record.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES);
+}
+
+function nameOf(version: Uint8Array): string {
+  return version.length === 0 ? 'nothing' : `@${Buffer.from(version).readUIntBE(0, 6)}`;
+}
+
+/** Lets all pending promises continue until they wait for another step. */
+async function runPromises(): Promise<void> {
+  for (let i = 0; i < 25; i++) await Promise.resolve();
+}
+
+/**
+ * The numbers below `count`, 2 or more, in an order that coin tosses decide: a rising or falling
+ * run, into which the rest is inserted by bisection. A sort with a random comparator would do too,
+ * but tosses differently in each release of V8, and the seeds that show defects are pinned.
+ */
+function shuffled(count: number, toss: () => boolean): number[] {
+  const isFalling = toss();
+  const order = [0, 1];
+  while (order.length < count && toss() === isFalling) order.push(order.length);
+  if (isFalling) order.reverse();
+  while (order.length < count) {
+    let [low, high] = [0, order.length];
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if (toss()) high = middle;
+      else low = middle + 1;
+    }
+    order.splice(low, 0, order.length);
+  }
+  return order;
+}

@@ -1,0 +1,579 @@
+import { describe, expect, test, vi } from 'vitest';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { addPartition, emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import { encodeVersion } from '../../../src/core/records/version.js';
+import type { RpcBody, RpcKind, RpcReply, RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
+import type { ReplicaFailure } from '../../../src/io/messages/peer.js';
+import { StoreError } from '../../../src/io/ports/store.js';
+import { encodeHorizonEntry } from '../../../src/replica/tombstones/horizon-table.js';
+import { horizonKey, recordKey, segmentEntryKey } from '../../../src/replica/store/layout.js';
+import { seededRandom } from '../../support/seeded-random.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+import { closeGate, createFaultyDisk, type FaultyDisk } from './faulty-disk.js';
+import {
+  applyCall,
+  applyOne,
+  bytes,
+  closeReplica,
+  openTestReplica,
+  readOne,
+  recordOf,
+  scanOf,
+  START_WALL_MS,
+  type TestReplica,
+} from './fixtures.js';
+import { crash, recordFor, said, treesOnDisk } from './tree-fixtures.js';
+
+const HOUR_MS = 3_600_000;
+const KEY = bytes('k');
+const PARTITION = partitionOf(hash32(KEY));
+/** Other keys of the same partition. */
+const [OTHER, DELETED, EXPIRED, EXPIRING, YOUNG, LIVE, ...MANY] = Array.from(
+  { length: 20_000 },
+  (_, i) => bytes(`key/${i}`),
+).filter(isHere) as [Buffer, Buffer, Buffer, Buffer, Buffer, Buffer, ...Buffer[]];
+
+function isHere(key: Uint8Array): boolean {
+  return partitionOf(hash32(key)) === PARTITION;
+}
+
+/** A horizon at `atMs` after the start of the virtual wall clock, which is 10 s ahead by then. */
+function horizonAt(atMs: number): Uint8Array {
+  return encodeVersion({ wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 9, writerLo: 9 });
+}
+
+async function open(disk: FaultyDisk = createFaultyDisk()): Promise<TestReplica> {
+  const node = await openTestReplica(disk, { horizonLagMs: 0 });
+  await node.time.advance(10_000);
+  return node;
+}
+
+async function ask<K extends RpcKind>(
+  { replica, time }: TestReplica,
+  kind: K,
+  request: RpcBody<K>,
+): Promise<RpcReply<K> | ReplicaFailure> {
+  const answer = replica.ask(kind, { ...request, placementVersion: 1 } as RpcRequest<K>, Infinity);
+  await time.runReady();
+  return answer;
+}
+
+async function promise(node: TestReplica, horizon: Uint8Array): Promise<number> {
+  const answer = await ask(node, 'promise-horizon', { partition: PARTITION, horizon });
+  if (answer.kind !== 'reply') throw new Error(answer.message);
+  return answer.mark;
+}
+
+const seal = (node: TestReplica, horizon: Uint8Array, mark: number) =>
+  ask(node, 'seal-horizon', { partition: PARTITION, horizon, mark });
+
+const commit = (node: TestReplica, horizon: Uint8Array, promised = horizon) =>
+  ask(node, 'commit-horizon', { partition: PARTITION, horizon, promised });
+
+const release = (node: TestReplica, horizon: Uint8Array, promised = horizon) =>
+  ask(node, 'release-horizon', { partition: PARTITION, horizon, promised });
+
+async function commitAt(node: TestReplica, horizon: Uint8Array): Promise<void> {
+  await seal(node, horizon, await promise(node, horizon));
+  expect(await commit(node, horizon)).toEqual({ kind: 'reply' });
+}
+
+/**
+ * The promised, sealed and committed horizon, in ms after the start; undefined if there is none.
+ */
+async function horizonsOf(node: TestReplica): Promise<readonly (number | undefined)[]> {
+  const partitions = emptyPartitionSet();
+  addPartition(partitions, PARTITION);
+  const answer = await ask(node, 'horizons', { partitions });
+  if (answer.kind !== 'reply') throw new Error(answer.message);
+  return [0, 16, 32].map((at) => {
+    const wallMs = Buffer.from(answer.horizons).readUIntBE(at, 6);
+    return wallMs === 0 ? undefined : wallMs - START_WALL_MS;
+  });
+}
+
+const REFUSED = { kind: 'refused', code: 'REFUSED' };
+
+describe('a promised horizon', () => {
+  test('refuses writes at or below it, and accepts copies and newer writes', async () => {
+    const node = await open();
+    await applyOne(node, KEY, recordOf(KEY, 3));
+    await promise(node, horizonAt(5));
+    const write = await applyOne(node, OTHER, recordOf(OTHER, 5));
+    expect(write).toMatchObject(REFUSED);
+    // A late write must not be repeated as a round. But a round may go on with a ballot above the
+    // horizon.
+    expect(write).not.toHaveProperty('promised');
+    const accept = await applyOne(node, OTHER, recordOf(OTHER, 5), { source: 'accept' });
+    expect(accept).toMatchObject({ ...REFUSED, promised: horizonAt(5) });
+    expect(await applyOne(node, OTHER, recordOf(OTHER, 5), { source: 'copy' })).toEqual({
+      kind: 'applied',
+    });
+    expect(await applyOne(node, OTHER, recordOf(OTHER, 6))).toEqual({ kind: 'applied' });
+    // A retry of a stored write gets the same answer as before.
+    expect(await applyOne(node, KEY, recordOf(KEY, 3))).toMatchObject({ kind: 'kept' });
+    expect(await applyOne(node, KEY, recordOf(KEY, 2))).toMatchObject({ kind: 'kept' });
+  });
+
+  test('is returned instead of any lower one that is requested later', async () => {
+    const node = await open();
+    await promise(node, horizonAt(5));
+    const request = { partition: PARTITION, horizon: horizonAt(4) };
+    expect(await ask(node, 'promise-horizon', request)).toMatchObject({ promised: horizonAt(5) });
+  });
+
+  test('is enforced at once, before it is on disk', async () => {
+    const disk = createFaultyDisk();
+    const node = await open(disk);
+    disk.failNextCommit = 'lost';
+    const request = { partition: PARTITION, horizon: horizonAt(5) };
+    expect(await ask(node, 'promise-horizon', request)).toMatchObject({ code: 'STORE_FAILED' });
+    await node.time.advance(2_000);
+    expect(await applyOne(node, KEY, recordOf(KEY, 5))).toMatchObject(REFUSED);
+    // It is written when it is requested again, though memory has it already.
+    await promise(node, horizonAt(5));
+    await crash(disk);
+    expect(await horizonsOf(await open(disk))).toEqual([5, undefined, undefined]);
+  });
+
+  test('is refused if it is near the clock or ahead of it', async () => {
+    const node = await openTestReplica(createFaultyDisk(), { horizonLagMs: 10_000 });
+    for (const [atMs, code] of [
+      [1, 'CLOCK_DRIFT'],
+      [-4_999, 'CLOCK_DRIFT'],
+      [-5_000, undefined],
+    ] as const) {
+      const request = { partition: PARTITION, horizon: horizonAt(atMs) };
+      const answer = await ask(node, 'promise-horizon', request);
+      expect(answer.kind === 'reply' ? undefined : answer.code).toBe(code);
+    }
+  });
+
+  test('is refused if the clock has only just been set ahead', async () => {
+    const node = await open();
+    const request = { partition: PARTITION, horizon: horizonAt(HOUR_MS) };
+    node.time.clock.skewMs = 2 * HOUR_MS;
+    expect(await ask(node, 'promise-horizon', request)).toMatchObject({ code: 'CLOCK_DRIFT' });
+  });
+
+  test('far ahead of the clock is named to refused writes, so that a round can place them above it', async () => {
+    const disk = createFaultyDisk();
+    const time = createVirtualTime(START_WALL_MS);
+    time.clock.skewMs = HOUR_MS;
+    const wrong = await openTestReplica(disk, { horizonLagMs: 0 }, time);
+    const horizon = horizonAt(HOUR_MS / 2);
+    await promise(wrong, horizon);
+    await closeReplica(wrong);
+    time.clock.skewMs = 0;
+    const node = await openTestReplica(disk, { horizonLagMs: 0 }, time);
+    expect(await applyOne(node, KEY, recordOf(KEY, 5))).toMatchObject({
+      ...REFUSED,
+      promised: horizon,
+    });
+  });
+});
+
+describe('a sealed horizon', () => {
+  test('refuses copies unless their sender has committed it', async () => {
+    const node = await open();
+    await seal(node, horizonAt(5), await promise(node, horizonAt(5)));
+    const copy = (horizon?: Uint8Array) =>
+      applyOne(node, KEY, recordOf(KEY, 5), {
+        source: 'copy',
+        ...(horizon === undefined ? {} : { horizon }),
+      });
+    expect(await copy()).toMatchObject(REFUSED);
+    expect(await copy(horizonAt(4))).toMatchObject(REFUSED);
+    expect(await copy(horizonAt(5))).toEqual({ kind: 'applied' });
+  });
+
+  test('is refused if a copy below it has arrived since the promise, or the replica has restarted', async () => {
+    const disk = createFaultyDisk();
+    const node = await open(disk);
+    const mark = await promise(node, horizonAt(5));
+    await applyOne(node, KEY, recordOf(KEY, 4), { source: 'copy' });
+    expect(await seal(node, horizonAt(5), mark)).toMatchObject(REFUSED);
+    const again = await promise(node, horizonAt(5));
+    // Newer copies and copies that lose change nothing below the horizon.
+    await applyOne(node, KEY, recordOf(KEY, 3), { source: 'copy' });
+    await applyOne(node, KEY, recordOf(KEY, 9));
+    await crash(disk);
+    const restarted = await openTestReplica(disk, { horizonLagMs: 0, random: seededRandom(2) });
+    await restarted.time.advance(10_000);
+    expect(await seal(restarted, horizonAt(5), again)).toMatchObject(REFUSED);
+    const last = await promise(restarted, horizonAt(5));
+    expect(await seal(restarted, horizonAt(5), last)).toEqual({ kind: 'reply' });
+  });
+
+  test('is refused if a record of the partition is damaged', async () => {
+    const disk = createFaultyDisk();
+    const node = await open(disk);
+    await applyOne(node, KEY, recordOf(KEY, 1));
+    const mark = await promise(node, horizonAt(5));
+    await disk.store.batch().put(recordKey(KEY), bytes('garbage')).commit({ sync: true });
+    await readOne(node, KEY);
+    expect(await seal(node, horizonAt(5), mark)).toMatchObject({ code: 'RECORD_CORRUPT' });
+  });
+
+  test('is refused while there may be more damaged records than are remembered', async () => {
+    const disk = createFaultyDisk();
+    await open(disk);
+    const batch = disk.store.batch();
+    const others = Array.from({ length: 11_000 }, (_, i) => bytes(`a/${i}`)).filter(
+      (key) => !isHere(key),
+    );
+    for (const key of [...others, KEY]) batch.put(recordKey(key), bytes('garbage'));
+    await batch.commit({ sync: true });
+    await crash(disk);
+    const node = await open(disk);
+    expect(node.replica.corruptKeys.some(({ key }) => isHere(key))).toBe(false);
+    const mark = await promise(node, horizonAt(5));
+    expect(await seal(node, horizonAt(5), mark)).toMatchObject({ code: 'RECORD_CORRUPT' });
+  });
+
+  test('is committed or released only by a request that names the newest promise', async () => {
+    const node = await open();
+    await seal(node, horizonAt(5), await promise(node, horizonAt(5)));
+    await promise(node, horizonAt(7));
+    expect(await commit(node, horizonAt(5))).toMatchObject(REFUSED);
+    expect(await release(node, horizonAt(5))).toMatchObject(REFUSED);
+    // No horizon is sealed while an earlier one is neither committed nor released.
+    expect(await seal(node, horizonAt(7), await promise(node, horizonAt(7)))).toMatchObject(
+      REFUSED,
+    );
+    expect(await release(node, horizonAt(5), horizonAt(7))).toEqual({ kind: 'reply' });
+    expect(await horizonsOf(node)).toEqual([7, undefined, undefined]);
+    expect(await commit(node, horizonAt(5), horizonAt(7))).toMatchObject(REFUSED);
+    expect(await seal(node, horizonAt(7), await promise(node, horizonAt(7)))).toEqual({
+      kind: 'reply',
+    });
+    expect(await commit(node, horizonAt(7))).toEqual({ kind: 'reply' });
+    // A repeated request changes nothing.
+    expect(await commit(node, horizonAt(7))).toEqual({ kind: 'reply' });
+    expect(await release(node, horizonAt(7))).toEqual({ kind: 'reply' });
+    expect(await horizonsOf(node)).toEqual([7, 7, 7]);
+  });
+
+  test('may be committed by a later vote that has found it', async () => {
+    const node = await open();
+    await seal(node, horizonAt(5), await promise(node, horizonAt(5)));
+    await promise(node, horizonAt(7));
+    expect(await commit(node, horizonAt(5), horizonAt(7))).toEqual({ kind: 'reply' });
+    expect(await horizonsOf(node)).toEqual([7, 5, 5]);
+  });
+});
+
+/** Whether the key has a record on disk. It must have an index entry exactly then. */
+async function isStored(disk: FaultyDisk, key: Uint8Array): Promise<boolean> {
+  const [record, entry] = await disk.store.getMany([
+    recordKey(key),
+    segmentEntryKey(hash32(key), key),
+  ]);
+  expect(record === undefined).toBe(entry === undefined);
+  return record !== undefined;
+}
+
+/** Five records of the partition: the horizon at 30 hides the first two. */
+async function filled(disk: FaultyDisk): Promise<TestReplica> {
+  const node = await open(disk);
+  const fill: readonly (readonly [Uint8Array, number, string])[] = [
+    [DELETED, 1, 'delete'],
+    [EXPIRED, 3, 'expire'],
+    [EXPIRING, 4, 'expire'],
+    [YOUNG, 31, 'delete'],
+    [LIVE, 2, 'put'],
+  ];
+  for (const [key, atMs, kind] of fill) await applyOne(node, key, recordFor({ key, atMs, kind }));
+  return node;
+}
+
+/** The horizon at 30 is committed. The tombstone has been found, and the expired record is being read. */
+async function duringRemoval(
+  disk: FaultyDisk,
+): Promise<{ node: TestReplica; endRead: () => void }> {
+  const node = await filled(disk);
+  const getMany = disk.store.getMany.bind(disk.store);
+  let openGate: (() => void) | undefined;
+  vi.spyOn(disk.store, 'getMany').mockImplementationOnce(async (keys) => {
+    openGate = closeGate(disk, 'lateRead');
+    return getMany(keys);
+  });
+  await commitAt(node, horizonAt(30));
+  // Later reads pass.
+  disk.lateRead = undefined;
+  return { node, endRead: openGate as () => void };
+}
+
+describe('a committed horizon', () => {
+  test('hides tombstones and expired records at once, and removes them from disk', async () => {
+    const disk = createFaultyDisk();
+    const node = await filled(disk);
+    const horizon = horizonAt(30);
+    await commitAt(node, horizon);
+    for (const key of [DELETED, EXPIRED]) {
+      expect(await readOne(node, key)).toEqual({ kind: 'absent', horizon });
+    }
+    for (const key of [EXPIRING, YOUNG, LIVE]) {
+      expect(await readOne(node, key)).toMatchObject({ kind: 'found', horizon });
+    }
+    const page = await node.replica.scan(scanOf(), Infinity);
+    expect(page.kind === 'page' && page.entries).toHaveLength(3);
+    await node.time.runReady();
+    for (const key of [DELETED, EXPIRED]) expect(await isStored(disk, key)).toBe(false);
+    for (const key of [EXPIRING, YOUNG, LIVE]) expect(await isStored(disk, key)).toBe(true);
+    expect(node.replica.horizons.hidden.dropped).toBe(2);
+    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    expect(node.replica.trees.counts(PARTITION)).toMatchObject({
+      records: 3,
+      tombstones: 1,
+      expiring: 1,
+    });
+    expect(node.replica.trees.dropTimes(PARTITION).earliestMs).toBe(START_WALL_MS + 31);
+  });
+
+  test('reads only the segments in which it hides something', async () => {
+    const disk = createFaultyDisk();
+    const node = await filled(disk);
+    for (const key of MANY) {
+      node.replica.apply(applyCall(key, recordFor({ key, atMs: 500, kind: 'expire' })), 0);
+    }
+    await node.time.runReady();
+    const { keysRead } = disk;
+    await commitAt(node, horizonAt(30));
+    expect(node.replica.horizons.hidden.dropped).toBe(2);
+    expect(disk.keysRead - keysRead).toBeLessThan(5);
+    await commitAt(node, horizonAt(5_000));
+    expect(node.replica.trees.counts(PARTITION).records).toBe(1);
+    expect(node.replica.trees.dropTimes(PARTITION).earliestMs).toBe(Infinity);
+  });
+
+  test.each([
+    { kind: 'put', isIndexed: true },
+    { kind: 'put', isIndexed: false },
+    { kind: 'delete', isIndexed: true },
+    { kind: 'delete', isIndexed: false },
+  ])(
+    'keeps a $kind that comes during the removal (indexed: $isIndexed)',
+    async ({ kind, isIndexed }) => {
+      const disk = createFaultyDisk();
+      const { node, endRead } = await duringRemoval(disk);
+      const later = recordFor({ key: DELETED, atMs: 100, kind });
+      expect(await applyOne(node, DELETED, later)).toEqual({ kind: 'applied' });
+      if (!isIndexed) node.replica.index.leaveOut(DELETED);
+      expect(node.replica.horizons.hidden.dropped).toBe(0);
+      endRead();
+      await node.time.runReady();
+      expect([await isStored(disk, DELETED), await isStored(disk, EXPIRED)]).toEqual([true, false]);
+      await commitAt(node, horizonAt(200));
+      expect(await isStored(disk, DELETED)).toBe(kind === 'put');
+      expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    },
+  );
+
+  test('removes a record of which memory cannot tell whether it has changed', async () => {
+    const disk = createFaultyDisk();
+    const { node, endRead } = await duringRemoval(disk);
+    const rebuilt = node.replica.sweeper.rebuild();
+    const endWalk = closeGate(disk, 'walkGate');
+    await node.time.runReady();
+    await rebuilt;
+    endRead();
+    await node.time.runReady();
+    expect(node.replica.horizons.hidden.dropped).toBe(2);
+    endWalk();
+    await node.time.runReady();
+    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+  });
+
+  test.each([
+    { sweep: 'counts them', isDropped: false, dropped: 4 },
+    { sweep: 'removes them', isDropped: true, dropped: 0 },
+  ])('removes records once if a sweep $sweep meanwhile', async ({ isDropped, dropped }) => {
+    const disk = createFaultyDisk();
+    const { node, endRead } = await duringRemoval(disk);
+    const swept = node.replica.sweeper.sweep(PARTITION, { drop: () => isDropped });
+    await node.time.runReady();
+    await swept;
+    endRead();
+    await commitAt(node, horizonAt(40));
+    expect(node.replica.horizons.hidden.dropped).toBe(dropped);
+    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+  });
+
+  test('has hidden records removed later if a stop interrupts that', async () => {
+    const disk = createFaultyDisk();
+    const { node, endRead } = await duringRemoval(disk);
+    const closed = closeReplica(node);
+    endRead();
+    await closed;
+    const again = await open(disk);
+    await commitAt(again, horizonAt(30));
+    expect(again.replica.horizons.hidden.dropped).toBe(2);
+  });
+
+  test('has hidden records removed later if their read fails', async () => {
+    const disk = createFaultyDisk();
+    const node = await filled(disk);
+    vi.spyOn(disk.store, 'cursor').mockImplementationOnce(() => {
+      throw new StoreError('failed', 'Input/output error');
+    });
+    await commitAt(node, horizonAt(30));
+    expect(node.replica.horizons.hidden.dropped).toBe(0);
+    await commitAt(node, horizonAt(31));
+    expect([await isStored(disk, DELETED), await isStored(disk, EXPIRED)]).toEqual([false, false]);
+  });
+
+  test('has the records removed that an earlier start stored', async () => {
+    const disk = createFaultyDisk();
+    await closeReplica(await filled(disk));
+    const node = await open(disk);
+    await commitAt(node, horizonAt(30));
+    expect(node.replica.horizons.hidden.dropped).toBe(2);
+    await commitAt(node, horizonAt(40));
+    expect(node.replica.horizons.hidden.dropped).toBe(4);
+  });
+
+  test('answers copies of hidden records as if they were stored, so that they do not return', async () => {
+    const disk = createFaultyDisk();
+    const node = await filled(disk);
+    await commitAt(node, horizonAt(30));
+    await node.time.runReady();
+    const tombstone = recordFor({ key: DELETED, atMs: 1, kind: 'delete' });
+    for (const horizon of [undefined, horizonAt(30)]) {
+      const choices = { source: 'copy', ...(horizon === undefined ? {} : { horizon }) } as const;
+      expect(await applyOne(node, DELETED, tombstone, choices)).toMatchObject({ kind: 'kept' });
+    }
+    const before = recordFor({ key: DELETED, atMs: 1, kind: 'put' });
+    expect(await applyOne(node, DELETED, before, { source: 'copy' })).toMatchObject(REFUSED);
+    expect(await applyOne(node, DELETED, before)).toMatchObject(REFUSED);
+    expect(await isStored(disk, DELETED)).toBe(false);
+  });
+
+  test('has hidden records removed after a crash that came before their removal', async () => {
+    const disk = createFaultyDisk();
+    await filled(disk);
+    const horizon = horizonAt(30);
+    const entry = encodeHorizonEntry(PARTITION, {
+      promised: horizon,
+      sealed: horizon,
+      committed: horizon,
+    });
+    await disk.store.batch().put(horizonKey(PARTITION), entry).commit({ sync: true });
+    await crash(disk);
+
+    const again = await open(disk);
+    expect(await readOne(again, DELETED)).toEqual({ kind: 'absent', horizon });
+    const dropped = again.replica.horizons.hidden.dropAll();
+    await again.time.runReady();
+    await dropped;
+    for (const key of [DELETED, EXPIRED]) expect(await isStored(disk, key)).toBe(false);
+    expect(said(again.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+  });
+
+  test('has hidden records removed even if another part of the disk is damaged', async () => {
+    const disk = createFaultyDisk();
+    const keys = Array.from({ length: 40 }, (_, i) => bytes(`gone/${i}`));
+    const byPartition = new Map(keys.map((key) => [partitionOf(hash32(key)), key]));
+    const before = await open(disk);
+    for (const key of byPartition.values()) {
+      await applyOne(before, key, recordFor({ key, atMs: 2, kind: 'delete' }));
+    }
+    const horizon = horizonAt(30);
+    const batch = disk.store.batch();
+    for (const partition of byPartition.keys()) {
+      const state = { promised: horizon, sealed: horizon, committed: horizon };
+      batch.put(horizonKey(partition), encodeHorizonEntry(partition, state));
+    }
+    await batch.commit({ sync: true });
+    await crash(disk);
+
+    const node = await open(disk);
+    const damaged = byPartition.get(Math.min(...byPartition.keys())) as Buffer;
+    disk.damagedKey = recordKey(damaged);
+    // Otherwise it would not be read.
+    node.replica.index.leaveOut(damaged);
+    const dropped = node.replica.horizons.hidden.dropAll();
+    await node.time.runReady();
+    await dropped;
+    disk.damagedKey = undefined;
+    for (const key of byPartition.values()) {
+      expect(await isStored(disk, key)).toBe(key === damaged);
+    }
+  });
+});
+
+test.each(['promised', 'sealed', 'committed'] as const)(
+  'a horizon that was %s is there after a crash',
+  async (step) => {
+    const disk = createFaultyDisk();
+    const node = await open(disk);
+    const mark = await promise(node, horizonAt(5));
+    if (step !== 'promised') await seal(node, horizonAt(5), mark);
+    if (step === 'committed') await commit(node, horizonAt(5));
+    await crash(disk);
+    const again = await open(disk);
+    expect(await horizonsOf(again)).toEqual([
+      5,
+      step === 'promised' ? undefined : 5,
+      step === 'committed' ? 5 : undefined,
+    ]);
+    expect(await applyOne(again, KEY, recordOf(KEY, 5))).toMatchObject(REFUSED);
+    const copied = await applyOne(again, KEY, recordOf(KEY, 5), { source: 'copy' });
+    expect(copied?.kind).toBe(step === 'promised' ? 'applied' : 'refused');
+  },
+);
+
+test('horizons that fail their checksum keep the folder from being opened', async () => {
+  const disk = createFaultyDisk();
+  await promise(await open(disk), horizonAt(5));
+  const entry = Buffer.from((await disk.store.get(horizonKey(PARTITION))) as Uint8Array);
+  entry.writeUInt8(entry.readUInt8(9) ^ 1, 9);
+  await disk.store.batch().put(horizonKey(PARTITION), entry).commit({ sync: true });
+  await crash(disk);
+  await expect(open(disk)).rejects.toMatchObject({ code: 'STORE_FAILED' });
+});
+
+test('of own and adopted horizons the higher ones count, and are durable', async () => {
+  const disk = createFaultyDisk();
+  const node = await open(disk);
+  await seal(node, horizonAt(5), await promise(node, horizonAt(5)));
+  const none = new Uint8Array(0);
+  const state = { promised: horizonAt(9), sealed: horizonAt(4), committed: horizonAt(4) };
+  const adopted = Promise.all([
+    node.replica.horizons.adopt(PARTITION, state),
+    node.replica.horizons.adopt(PARTITION, { promised: none, sealed: none, committed: none }),
+  ]);
+  await node.time.runReady();
+  await adopted;
+  await crash(disk);
+  expect(await horizonsOf(await open(disk))).toEqual([9, 5, 4]);
+});
+
+test('requests without a valid partition or horizon are refused', async () => {
+  const node = await open();
+  const bad = { code: 'INVALID_ARGUMENT' };
+  for (const request of [
+    { partition: 256, horizon: horizonAt(1) },
+    { partition: 0.5, horizon: horizonAt(1) },
+    { partition: 1, horizon: new Uint8Array(15) },
+  ]) {
+    expect(await ask(node, 'promise-horizon', request)).toMatchObject(bad);
+    expect(await ask(node, 'seal-horizon', { ...request, mark: 0 })).toMatchObject(bad);
+    const settlement = { ...request, promised: request.horizon };
+    expect(await ask(node, 'commit-horizon', settlement)).toMatchObject(bad);
+    expect(await ask(node, 'release-horizon', settlement)).toMatchObject(bad);
+  }
+  expect(await ask(node, 'horizons', { partitions: new Uint8Array(31) })).toMatchObject(bad);
+});
+
+test('a rebuild that starts over keeps the horizon that it first set aside', async () => {
+  const node = await open();
+  const { horizons } = node.replica;
+  for (const atMs of [20, 10]) {
+    await promise(node, horizonAt(atMs));
+    horizons.setAside();
+  }
+  await Promise.all([horizons.adopt(PARTITION, horizons.of(PARTITION)), node.time.runReady()]);
+  expect(horizons.of(PARTITION).promised).toEqual(horizonAt(20));
+});

@@ -1,0 +1,130 @@
+import { describe, expect, test } from 'vitest';
+import type { Peer, PeerEvents, ReadAnswer, ReadCall } from '../../../src/io/messages/peer.js';
+import type { Introduction, IntroductionReply } from '../../../src/io/messages/peer-rpcs.js';
+import { IntroducedPeer } from '../../../src/replica/membership/introduced-peer.js';
+import { PeerMemory } from '../../../src/replica/membership/peer-memory.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+
+const incarnation = (wallMs: number): Uint8Array => {
+  const bytes = Buffer.alloc(8);
+  bytes.writeUIntBE(wallMs, 0, 6);
+  return Uint8Array.from(bytes);
+};
+
+/** The node `n1`, as another node sees it. It introduces itself with `reply`. */
+function checkFeatures(reply: { current: IntroductionReply }) {
+  const time = createVirtualTime();
+  const memory = new PeerMemory('n2');
+  const told: Introduction[] = [];
+  let events: PeerEvents | undefined;
+  const way = {
+    nodeId: 'n1',
+    connected: true,
+    async ask(_: string, request: Introduction) {
+      told.push(request);
+      return reply.current;
+    },
+    read: (call: ReadCall, slot: number) =>
+      time.timers.turn(() => call.onRead(slot, { kind: 'absent' })),
+  } as unknown as Peer;
+  const peer = new IntroducedPeer({
+    nodeId: 'n1',
+    connect(heard) {
+      events = heard;
+      return way;
+    },
+    clock: time.clock,
+    timers: time.timers,
+    memory,
+    introduction() {
+      const remembers = memory.of('n1');
+      return {
+        nodeId: 'n2',
+        incarnation: incarnation(1),
+        commitCounter: 1,
+        ...(remembers === undefined ? {} : { remembers }),
+      };
+    },
+    classify: () => 'member',
+    checkFeatures: () => undefined,
+    onReachable: () => {},
+    onRefused: () => {},
+    onMet: () => {},
+    onIntroduced: () => {},
+  });
+  memory.onLaterIncarnation = () => peer.onLaterIncarnation();
+  const connect = async () => {
+    events?.onIncarnations({ incarnation: reply.current.incarnation, known: [] });
+    events?.onCommitCounter(reply.current.commitCounter);
+    events?.onConnected();
+    await time.advance(1);
+  };
+  return { time, memory, told, peer, connect };
+}
+
+async function read(peer: Peer, time: ReturnType<typeof createVirtualTime>): Promise<string> {
+  const answers: ReadAnswer[] = [];
+  const call: ReadCall = {
+    key: Buffer.from('k'),
+    keyHash: 1,
+    deadlineMs: Infinity,
+    placementVersion: 1,
+    traceparent: new Uint8Array(0),
+    onRead: (_, answer) => answers.push(answer),
+  };
+  peer.read(call, 0, 'record');
+  await time.until(() => answers.length > 0, 100);
+  return answers[0]?.kind ?? '';
+}
+
+describe('a peer', () => {
+  test('gets no more requests once a third node reports a later incarnation of it, and is told so', async () => {
+    const reply: { current: IntroductionReply } = {
+      current: { kind: 'reply', state: 'serving', incarnation: incarnation(5), commitCounter: 9 },
+    };
+    const { time, memory, told, peer, connect } = checkFeatures(reply);
+    await connect();
+    expect(peer.connected).toBe(true);
+    expect(await read(peer, time)).toBe('absent');
+
+    // An old folder of n1, of its fifth incarnation, was put back. n3 has recorded the seventh.
+    reply.current = { ...reply.current, state: 'refilling', incarnation: incarnation(8) };
+    memory.learnAll([{ nodeId: 'n1', incarnation: incarnation(7) }]);
+    expect(peer.connected).toBe(false);
+    expect(await read(peer, time)).toBe('unreachable');
+    await time.advance(10);
+    expect(told.at(-1)?.remembers?.incarnation).toEqual(incarnation(7));
+    expect(peer.connected).toBe(false);
+
+    reply.current = { ...reply.current, state: 'serving', commitCounter: 20 };
+    await time.advance(2_000);
+    expect(peer.connected).toBe(true);
+    expect(await read(peer, time)).toBe('absent');
+  });
+
+  test('has its commit counter remembered only after it was told the one remembered before', async () => {
+    const reply: { current: IntroductionReply } = {
+      current: { kind: 'reply', state: 'serving', incarnation: incarnation(5), commitCounter: 20 },
+    };
+    const { told, connect } = checkFeatures(reply);
+    await connect();
+    // It comes back with a higher counter. That means nothing: it may have lost the commits up to
+    // 20, and continued from 9.
+    reply.current = { ...reply.current, commitCounter: 1_000 };
+    await connect();
+    expect(told.at(-1)?.remembers?.commitCounter).toBe(20);
+  });
+
+  test('in an older incarnation than is known is never used', async () => {
+    const reply: { current: IntroductionReply } = {
+      current: { kind: 'reply', state: 'serving', incarnation: incarnation(5), commitCounter: 9 },
+    };
+    const { time, memory, peer, connect } = checkFeatures(reply);
+    const connected = connect();
+    // A later incarnation becomes known during the introduction.
+    memory.learn('n1', incarnation(7), 0);
+    await connected;
+    await time.advance(5_000);
+    expect(peer.connected).toBe(false);
+  });
+});

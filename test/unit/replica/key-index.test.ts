@@ -1,0 +1,106 @@
+import * as fc from 'fast-check';
+import { expect, test } from 'vitest';
+import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
+import { headerOf } from '../../../src/core/records/record.js';
+import { Fingerprint } from '../../../src/replica/cache/fingerprint.js';
+import { INDEX_BYTES_A_KEY, KeyIndex } from '../../../src/replica/cache/key-index.js';
+import { bytes, recordOf, stampedAt } from './fixtures.js';
+
+const indexFor = (keys: number, seed = 'seed') =>
+  new KeyIndex(keys * INDEX_BYTES_A_KEY, bytes(seed));
+const longest = () => Buffer.alloc(DEFAULT_LIMITS.maxKeyBytes, 0xff);
+const keysOf = (name: string, length: number) =>
+  Array.from({ length }, (_, i) => bytes(`${name}/${i}`));
+
+test('the index tells the size of a large record, never too low and at most a tenth too high', () => {
+  const index = indexFor(4);
+  const key = bytes('key');
+  expect(index.bytesOf(key)).toBeUndefined();
+  fc.assert(
+    fc.property(fc.integer({ min: 1_025, max: 4_194_304 }), (size) => {
+      index.set(key, recordOf(key, 1), size);
+      expect(index.sizeOf(key)).toBeGreaterThanOrEqual(size);
+      expect(index.sizeOf(key)).toBeLessThan(1.1 * size);
+      index.set(key, recordOf(key, 2));
+      expect(index.sizeOf(key)).toBe(0);
+    }),
+    { seed: 1 },
+  );
+});
+
+test('of each key the index has the last header, or says that it may have the key', () => {
+  const keys = keysOf('key', 24);
+  const does = fc.constantFrom('set', 'set', 'set', 'get', 'offer', 'leaveOut', 'remove');
+  const step = fc.record({ does, key: fc.constantFrom(...keys), clears: fc.nat(60) });
+  const steps = fc.array(step, { maxLength: 150, size: 'max' });
+  fc.assert(
+    fc.property(fc.integer({ min: 1, max: 30 }), fc.string(), steps, (capacity, seed, history) => {
+      const index = indexFor(capacity, seed);
+      // The time of the last record; undefined if any record may be there.
+      const model = new Map<Uint8Array, number | undefined>();
+      for (const [atMs, { key, ...one }] of history.entries()) {
+        if (one.clears === 30) [index, model].forEach((both) => both.clear());
+        if (one.does === 'set' || one.does === 'offer') index[one.does](key, recordOf(key, atMs));
+        else index[one.does](key);
+        if (one.does === 'set' || (one.does === 'offer' && !model.has(key))) model.set(key, atMs);
+        else if (one.does === 'leaveOut') model.set(key, undefined);
+        else if (one.does === 'remove') model.delete(key);
+        if (one.does === 'set' && index.get(key) === undefined) return false;
+        if (![...model.keys()].every((known) => index.mayHave(known))) return false;
+      }
+      const held = keys.filter((key) => index.get(key) !== undefined);
+      expect(held.map((key) => stampedAt(index.get(key) as Uint8Array))).toEqual(
+        held.map((key) => model.get(key)),
+      );
+      return held.length === index.size && index.size <= capacity;
+    }),
+    { seed: 3, numRuns: 500 },
+  );
+});
+
+test('an index with room keeps every header, and uses the room of removed keys again', () => {
+  const index = indexFor(20_000);
+  for (const round of ['first', 'second']) {
+    const keys = keysOf(round, 20_000);
+    expect(keys.some((key) => index.mayHave(key))).toBe(false);
+    for (const key of keys) index.set(key, recordOf(key, 1));
+    const isKept = (key: Buffer) =>
+      Buffer.compare(index.get(key) ?? key, headerOf(recordOf(key, 1))) === 0;
+    expect(keys.every(isKept)).toBe(true);
+    for (const key of keys) index.remove(key);
+    expect(index.size).toBe(0);
+  }
+});
+
+test('keys that come once displace each other, but no key that is used often', () => {
+  const index = indexFor(16);
+  const hot = keysOf('hot', 8);
+  for (const key of hot) index.set(key, recordOf(key, 1));
+  for (const cold of keysOf('cold', 100)) {
+    index.set(cold, recordOf(cold, 1));
+    expect(hot.filter((key) => index.get(key) === undefined)).toEqual([]);
+  }
+});
+
+test('keys beyond the limit for keys are left out', () => {
+  const index = indexFor(16);
+  const [one, other] = [Buffer.alloc(5_000, 'a'), Buffer.alloc(5_000, 'b')];
+  index.offer(one, recordOf(one, 1));
+  index.set(other, recordOf(other, 1));
+  expect([index.size, index.mayHave(one), index.mayHave(other)]).toEqual([0, true, true]);
+});
+
+test('each part of a fingerprint depends on the seed, the length and every byte of a key', () => {
+  const keys = [Buffer.alloc(1), Buffer.alloc(2), longest(), longest().subarray(1)];
+  for (const at of [0, 1, 2_000, DEFAULT_LIMITS.maxKeyBytes - 1]) {
+    keys.push(longest().fill(0xfe, at, at + 1));
+  }
+  const parts = ['one', 'other'].flatMap((seed) => {
+    const fingerprint = new Fingerprint(bytes(seed));
+    return keys.flatMap((key) => {
+      fingerprint.take(key);
+      return [...fingerprint.parts];
+    });
+  });
+  expect(new Set(parts).size).toBe(parts.length);
+});

@@ -1,0 +1,359 @@
+import { describe, expect, test, vi } from 'vitest';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import { headerOf } from '../../../src/core/records/record.js';
+import { decisionKey } from '../../../src/core/transactions/decision.js';
+import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import type { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
+import { ChangeTimes } from '../../../src/replica/commit/change-times.js';
+import type { HeldKey } from '../../../src/replica/commit/held-key.js';
+import type { KnownRecords } from '../../../src/replica/commit/known-records.js';
+import { NewKeys } from '../../../src/replica/commit/new-keys.js';
+import type { Snapshots } from '../../../src/replica/snapshots/snapshots.js';
+import { recordKey } from '../../../src/replica/store/layout.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+import {
+  at,
+  heldOf,
+  intending,
+  KEY,
+  KEY_HASH,
+  knownOver,
+  OF_A_ROUND,
+  recordAt,
+} from './commit-fixtures.js';
+import { applyOne, bytes, closeReplica, openTestReplica, readOne, recordOf } from './fixtures.js';
+
+const [OLD, NEW] = [recordAt(1), recordAt(2)];
+const NO_END = bytes('');
+
+/** Memory over an empty store, after its walk. */
+async function walked() {
+  const time = createVirtualTime();
+  const checkFiles = vi.fn(() => Promise.resolve());
+  const store = Object.assign(await memoryStoreOpener().open(), { checkFiles });
+  const buffer = { wrote: vi.fn(), repaired: vi.fn(), end: vi.fn() };
+  const known = knownOver(store, time, buffer as unknown as ChangeBuffer);
+  known.walk();
+  await time.runReady();
+  return { known, time, buffer, checkFiles };
+}
+
+function begin(known: KnownRecords, held: HeldKey): void {
+  known.willCommit({ mentions: (keyHash) => keyHash === held.keyHash }, [held]);
+}
+
+function commit(known: KnownRecords, held: HeldKey): void {
+  begin(known, held);
+  known.wrote([held]);
+  known.remember([], [held]);
+}
+
+/** As {@link walked}, with OLD as the record of KEY. */
+async function withRecord() {
+  const world = await walked();
+  commit(world.known, heldOf(undefined, OLD));
+  return world;
+}
+
+/** What a write of KEY learns without a read. */
+function recalled(known: KnownRecords): Uint8Array | 'absent' | 'unknown' {
+  const held = heldOf();
+  return known.recall(held) ? (held.stored ?? 'absent') : 'unknown';
+}
+
+const countOf = ({ trees }: KnownRecords): number => trees.counts(partitionOf(KEY_HASH)).records;
+
+describe('memory', () => {
+  test('knows a key from its commit to its removal, but tells no reader during a batch', async () => {
+    const { known, buffer } = await walked();
+    expect([recalled(known), known.isAbsent(KEY, KEY_HASH)]).toEqual(['absent', true]);
+    const held = heldOf(undefined, OLD);
+    begin(known, held);
+    expect([known.isAbsent(KEY, KEY_HASH), known.isAbsent(bytes('x'), 1)]).toEqual([false, true]);
+    expect(known.isUnchanged(KEY_HASH, known.moment)).toBe(false);
+    commit(known, held);
+    expect([recalled(known), countOf(known)]).toEqual([headerOf(OLD), 1]);
+    expect(known.isAbsent(KEY, KEY_HASH)).toBe(false);
+    expect(buffer.wrote).toHaveBeenCalledWith([held]);
+    const { moment } = known;
+    known.removed(KEY, KEY_HASH, headerOf(OLD));
+    expect([recalled(known), countOf(known)]).toEqual(['absent', 0]);
+    expect(known.isUnchanged(KEY_HASH, moment)).toBe(false);
+  });
+
+  test('does not let a walk bring back a record that was removed meanwhile', async () => {
+    const { known } = await withRecord();
+    known.walk();
+    expect(recalled(known)).toBe('unknown');
+    known.removed(KEY, KEY_HASH, headerOf(OLD));
+    known.index.offer(KEY, OLD);
+    expect(known.header(KEY, KEY_HASH)).toBeUndefined();
+  });
+
+  test('keeps what a commit has only read', async () => {
+    const { known } = await walked();
+    known.remember([heldOf(undefined, undefined, bytes('x')), heldOf(OLD)], []);
+    expect([recalled(known), known.index.size]).toEqual([headerOf(OLD), 1]);
+  });
+
+  test('notes only keys that are new, and counts them as seen once they are on disk', async () => {
+    const { known } = await walked();
+    const before = known.newKeys.moment;
+    commit(known, heldOf(undefined, OLD));
+    const after = known.newKeys.moment;
+    commit(known, heldOf(OLD, NEW));
+    const mayBeNew = (since: number) => known.newKeys.mayBeWithin(KEY, NO_END, since);
+    expect([before, after].map(mayBeNew)).toEqual([true, false]);
+  });
+
+  test.each([
+    ['a round', KEY, OF_A_ROUND, true],
+    ['a plain write', KEY, {}, false],
+    ['an intent', KEY, intending(undefined), false],
+    ['a decision', decisionKey(KEY, at(1)), OF_A_ROUND, false],
+  ])('keeps a written record only for a next round: %s', async (_, key, fields, isKept) => {
+    const { known } = await walked();
+    const held = heldOf(undefined, recordAt(1, fields, key), key);
+    commit(known, held);
+    expect(known.record(key, held.keyHash)).toEqual(isKept ? held.winner : undefined);
+  });
+
+  test('learns a record that was read, and keeps its successor', async () => {
+    const { known } = await walked();
+    known.learn(KEY, KEY_HASH, OLD, known.moment);
+    const place = known.placeOf(KEY, KEY_HASH);
+    known.learn(KEY, KEY_HASH, OLD, known.moment);
+    expect([known.recordAt(place), known.placeOf(KEY, KEY_HASH)]).toEqual([OLD, place]);
+    commit(known, heldOf(OLD, NEW));
+    expect(known.record(KEY, KEY_HASH)).toEqual(NEW);
+  });
+
+  test('learns nothing from a read that a commit has overtaken', async () => {
+    const { known } = await walked();
+    const { moment } = known;
+    commit(known, heldOf(undefined, OLD));
+    known.forget(KEY, KEY_HASH);
+    known.learn(KEY, KEY_HASH, OLD, moment);
+    expect(recalled(known)).toBe('unknown');
+  });
+
+  test.each([
+    ['its header', OLD, headerOf(OLD), true],
+    ['another header', OLD, headerOf(NEW), false],
+    ['a whole record', OLD, OLD, false],
+    ['a header of an unknown key', undefined, headerOf(OLD), false],
+    ['one that expires', recordAt(1, { expiresAtMs: 9 }), undefined, false],
+  ])('vouches for a record only by its present header: %s', async (_, record, header, isOnDisk) => {
+    const { known } = await walked();
+    if (record) commit(known, heldOf(undefined, record));
+    expect(known.isOnDisk(KEY, header ?? headerOf(record))).toBe(isOnDisk);
+  });
+
+  test('counts the bytes that records have given back', async () => {
+    const { known } = await walked();
+    const large = recordAt(1, { value: new Uint8Array(10_000) });
+    const released = [];
+    for (const held of [
+      heldOf(large, NEW),
+      heldOf(NEW, large),
+      { ...heldOf(headerOf(large), NEW, bytes('x')), storedBytes: 3_000 },
+      heldOf(undefined, large, bytes('y')),
+    ]) {
+      commit(known, held);
+      released.push(known.releasedBytes);
+    }
+    const [all, some] = [large.length - NEW.length, 3_000 - NEW.length];
+    expect(released).toEqual([all, 0, some, some]);
+    known.removed(KEY, KEY_HASH, headerOf(large));
+    expect(known.releasedBytes).toBeGreaterThanOrEqual(some + large.length);
+  });
+
+  test('lists a key with an intent until a commit, a repair or a removal ends that', async () => {
+    const { known } = await walked();
+    const open = recordAt(1, intending(undefined));
+    for (const end of [
+      () => commit(known, heldOf(open, NEW)),
+      () => known.repaired(KEY, KEY_HASH, NEW),
+      () => known.removed(KEY, KEY_HASH, headerOf(open)),
+    ]) {
+      commit(known, heldOf(undefined, open));
+      expect(known.open.size).toBe(1);
+      end();
+      expect(known.open.size).toBe(0);
+    }
+  });
+});
+
+test.each([
+  ['ab', 0, 2],
+  ['abcde', 0, 3],
+  ['abcde', 1, 4],
+  ['xyabcd', 0, 5],
+  ['xaxbx', 0, 5],
+  ['fafab', 0, 3],
+])('a read of the keys %s from %i on has room up to %i', async (names, start, end) => {
+  const { known } = await walked();
+  // The keys a to e have records of 400 bytes, f may have any, and x and y have none.
+  for (const name of 'abcde') known.index.set(bytes(name), OLD, 399);
+  known.index.leaveOut(bytes('f'));
+  const items = names.split('').map((name) => ({ key: bytes(name) }));
+  expect(known.endOfRead(items, start, items.length)).toBe(end);
+  known.walk();
+  expect(known.endOfRead(items, start, items.length)).toBe(start + 1);
+});
+
+describe('a read', () => {
+  const damaged = recordAt(1, {}, bytes('another key'));
+
+  test.each([
+    ['the record', OLD, true, false],
+    ['a damaged record', damaged, false, false],
+    ['another record', NEW, false, true],
+    ['nothing', undefined, false, true],
+  ])('that finds %s is confirmed only if memory agrees', async (_, found, isSound, isHidden) => {
+    const { known, checkFiles } = await withRecord();
+    expect(known.confirms(KEY, KEY_HASH, found, known.moment)).toBe(isSound);
+    expect([known.corrupt.size, known.corrupt.isHidden(KEY)]).toEqual([Number(!isSound), isHidden]);
+    expect(recalled(known)).toEqual(isSound ? headerOf(OLD) : 'unknown');
+    expect(checkFiles).toHaveBeenCalledTimes(Number(isHidden));
+  });
+
+  test('that a removal or a commit may have overtaken shows no damage', async () => {
+    const { known } = await withRecord();
+    const { moment } = known;
+    known.isRemoving = true;
+    expect(known.confirms(KEY, KEY_HASH, undefined, moment)).toBe(true);
+    known.isRemoving = false;
+    commit(known, heldOf(OLD, NEW));
+    expect(known.confirms(KEY, KEY_HASH, OLD, moment)).toBe(true);
+  });
+});
+
+describe('when the disk may have changed', () => {
+  const lock = { ...OF_A_ROUND, value: bytes('{"holder":"a"}'), changed: at(1) };
+  const EVENTS = {
+    lost(known: KnownRecords): void {
+      begin(known, heldOf(OLD, NEW));
+      known.lost([heldOf(OLD, NEW)]);
+    },
+    repaired: (known: KnownRecords) => known.repaired(KEY, KEY_HASH),
+    clear: (known: KnownRecords) => known.clear(),
+    walk: (known: KnownRecords) => known.walk(),
+    rebuild: (known: KnownRecords) => known.rebuild(),
+  };
+
+  test.each([
+    ['lost', 'any key', true],
+    ['repaired', 'one key', true],
+    ['clear', 'any key', false],
+    ['walk', 'any key', true],
+    ['rebuild', 'any key', false],
+  ] as const)('by %s, memory distrusts what it knew of %s', async (event, scope, keepsTrees) => {
+    const { known } = await withRecord();
+    const [{ moment }, since] = [known, known.newKeys.moment];
+    EVENTS[event](known);
+    expect([recalled(known), known.isUnchanged(KEY_HASH, moment)]).toEqual(['unknown', false]);
+    expect(known.isUnchanged(KEY_HASH + 1, moment)).toBe(scope === 'one key');
+    expect(known.newKeys.mayBeWithin(bytes('x'), NO_END, since)).toBe(scope === 'any key');
+    expect(known.trees.ready).toBe(keepsTrees);
+    // After a failed commit, not even new reads are trusted until the store is opened again.
+    expect(known.isUnchanged(KEY_HASH, known.moment)).toBe(event !== 'clear');
+  });
+
+  test.each([
+    ['lost', undefined],
+    ['repaired', undefined],
+    ['clear', undefined],
+    ['rebuild', undefined],
+    ['walk', 50],
+  ] as const)('by %s, a lock is %s ms old', async (event, ageMs) => {
+    const { known, time } = await walked();
+    commit(known, heldOf(undefined, recordAt(1, lock)));
+    await time.advance(50);
+    EVENTS[event](known);
+    const again = heldOf(undefined, recordAt(2, lock));
+    commit(known, again);
+    expect(again.lockAgeMs).toBe(ageMs);
+  });
+
+  test('a repaired record is looked at again when a horizon may drop it', async () => {
+    const { known } = await withRecord();
+    const note = vi.spyOn(known.trees.dropTimes(partitionOf(KEY_HASH)), 'note');
+    for (const record of [undefined, NEW]) known.repaired(KEY, KEY_HASH, record);
+    expect(note.mock.calls.map(([, record]) => record)).toEqual([NEW]);
+  });
+
+  test('snapshots and watches are told, and damage is looked for anew', async () => {
+    const { known, buffer } = await withRecord();
+    const letGoAll = vi.fn();
+    known.snapshots = { letGoAll } as unknown as Snapshots;
+    EVENTS.lost(known);
+    for (const event of [EVENTS.repaired, EVENTS.clear]) {
+      known.foundCorrupt(KEY, KEY_HASH);
+      event(known);
+      expect(known.corrupt.size).toBe(0);
+    }
+    for (const told of [letGoAll, buffer.repaired, buffer.end]) expect(told).toHaveBeenCalledOnce();
+  });
+});
+
+describe('new keys', () => {
+  test.each([
+    ['b', 'd', true],
+    ['c', '', true],
+    ['a', 'c', false],
+    ['d', '', false],
+  ])('such as c lie in the range from "%s" to "%s": %s', (gte, lt, isWithin) => {
+    const keys = new NewKeys();
+    keys.add(bytes('b'));
+    keys.wrote();
+    keys.add(bytes('c'));
+    expect(keys.mayBeWithin(bytes(gte), bytes(lt), keys.moment)).toBe(isWithin);
+  });
+
+  test('may lie anywhere once there are too many, or they are forgotten', () => {
+    const keys = new NewKeys();
+    const mayBeWithin = (since: number) => keys.mayBeWithin(bytes('x'), NO_END, since);
+    for (let i = 0; i <= 1_024; i++) keys.add(KEY);
+    expect([0, 1].map(mayBeWithin)).toEqual([true, false]);
+    keys.forget();
+    expect([1_025, keys.moment].map(mayBeWithin)).toEqual([true, false]);
+  });
+});
+
+test('a change of a key outdates earlier reads of it, and of no neighbour', () => {
+  const times = new ChangeTimes();
+  const hashes = [0xffff_fffe, 0xffff_fffd, 0];
+  const before = times.now;
+  times.changed(0xffff_fffe);
+  expect(hashes.map((hash) => times.isUnchanged(hash, before))).toEqual([false, true, true]);
+  expect(times.isUnchanged(0xffff_fffe, times.now)).toBe(true);
+});
+
+describe('the header that a read of the store expects', () => {
+  test('is that of the stored record, except while a batch replaces it', async () => {
+    const { known } = await withRecord();
+    expect(known.expectedHeader(recordKey(KEY))).toEqual(Uint8Array.from(headerOf(OLD)));
+    begin(known, heldOf(OLD, NEW));
+    expect(known.expectedHeader(recordKey(KEY))).toBeUndefined();
+  });
+
+  test('is unknown for entries that are not records, and for keys that the index left out', async () => {
+    const { known } = await withRecord();
+    expect(known.expectedHeader(Uint8Array.of(1, ...KEY))).toBeUndefined();
+    known.forget(KEY, KEY_HASH);
+    expect(known.expectedHeader(recordKey(KEY))).toBeUndefined();
+  });
+
+  test('reaches the store with the reads of a replica', async () => {
+    const opener = memoryStoreOpener();
+    const store = await opener.open();
+    const getMany = vi.spyOn(store, 'getMany');
+    const node = await openTestReplica({ ...opener, open: async () => store });
+    const record = recordOf(KEY, 0);
+    await applyOne(node, KEY, record);
+    await readOne(node, KEY);
+    expect(getMany.mock.lastCall?.[1]?.(recordKey(KEY))).toEqual(Uint8Array.from(headerOf(record)));
+    await closeReplica(node);
+  });
+});

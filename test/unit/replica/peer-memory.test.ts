@@ -1,0 +1,83 @@
+import fc from 'fast-check';
+import { describe, expect, test } from 'vitest';
+import { compareIncarnations, incarnationAfter } from '../../../src/core/cluster/incarnation.js';
+import { isAhead, PeerMemory } from '../../../src/replica/membership/peer-memory.js';
+
+const incarnationAt = (wallMs: number) => incarnationAfter(undefined, wallMs, new Uint8Array(2));
+
+const news = fc.array(
+  fc.tuple(
+    fc.constantFrom('n1', 'n2', 'n3'),
+    fc.integer({ min: 1, max: 4 }).map(incarnationAt),
+    fc.nat(5),
+  ),
+);
+
+const lines = (memory: PeerMemory, ids = ['n2', 'n3']) =>
+  ids.map((id) => {
+    const { incarnation, commitCounter } = memory.of(id) ?? {};
+    return `${id} ${Buffer.from(incarnation ?? []).toString('hex')} ${commitCounter}`;
+  });
+
+describe('what is remembered of others', () => {
+  test('is the latest incarnation of each with its highest counter, in whatever order they are learnt', () => {
+    fc.assert(
+      fc.property(news, (heard) => {
+        const memory = new PeerMemory('n1');
+        for (const one of heard) memory.learn(...one);
+        const backwards = new PeerMemory('n1');
+        for (const one of heard.toReversed()) backwards.learn(...one);
+        expect(lines(memory)).toEqual(lines(backwards));
+        for (const [id, incarnation, commitCounter] of heard) {
+          const remembered = memory.of(id);
+          expect(remembered && isAhead({ incarnation, commitCounter }, remembered)).toBe(false);
+        }
+      }),
+      { seed: 1 },
+    );
+  });
+
+  test('is the same after it was on disk, without the node itself', () => {
+    fc.assert(
+      fc.property(news, (heard) => {
+        const memory = new PeerMemory('n1');
+        for (const one of heard) memory.learn(...one);
+        const again = new PeerMemory('n1', memory.encode());
+        expect(memory.dirty).toBe(false);
+        expect(lines(again)).toEqual(lines(memory));
+        expect(again.of('n1')).toBeUndefined();
+        expect(again.known).toEqual(memory.known);
+        expect(again.known.map(({ nodeId }) => nodeId)).not.toContain('n1');
+      }),
+      { seed: 2 },
+    );
+  });
+
+  test('has a version that grows with each later incarnation, and tells whose it was', () => {
+    fc.assert(
+      fc.property(news, (heard) => {
+        const memory = new PeerMemory('n1');
+        for (const one of heard) {
+          const [id, incarnation] = one;
+          const before = memory.of(id)?.incarnation;
+          const { version, known } = memory;
+          const isLater = before !== undefined && compareIncarnations(incarnation, before) > 0;
+          memory.learn(...one);
+          expect(memory.version).toBe(version + (isLater ? 1 : 0));
+          if (isLater) expect(memory.changedAt(id)).toBe(memory.version);
+          // The same object until its content changes.
+          if (before !== undefined && !isLater) expect(memory.known).toBe(known);
+        }
+      }),
+      { seed: 3 },
+    );
+  });
+
+  test('shows that a node has lost data if it is ahead of what the node says', () => {
+    const own = { incarnation: incarnationAt(5), commitCounter: 10 };
+    expect(isAhead({ incarnation: incarnationAt(5), commitCounter: 10 }, own)).toBe(false);
+    expect(isAhead({ incarnation: incarnationAt(4), commitCounter: 99 }, own)).toBe(false);
+    expect(isAhead({ incarnation: incarnationAt(5), commitCounter: 11 }, own)).toBe(true);
+    expect(isAhead({ incarnation: incarnationAt(6), commitCounter: 0 }, own)).toBe(true);
+  });
+});

@@ -1,0 +1,162 @@
+import * as fc from 'fast-check';
+import { describe, expect, test } from 'vitest';
+import { NO_HORIZON, type HorizonState } from '../../../src/core/records/horizon.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { partitionOf, PARTITIONS } from '../../../src/core/cluster/placement.js';
+import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import type { HeldKey } from '../../../src/replica/commit/held-key.js';
+import { promisesKey, recordKey } from '../../../src/replica/store/layout.js';
+import { RECENT_ENTRIES } from '../../../src/replica/paxos/promise-entries.js';
+import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
+import { loadPromises, sealPromises } from '../../../src/replica/paxos/stored-promises.js';
+import { bytes, recordOf } from './fixtures.js';
+import { atOf, ballotAt, entriesIn, KEYS } from './promise-fixtures.js';
+
+describe('entries of promises', () => {
+  test('take at most the room of twice the live promises and a few commits, whichever rounds are given up', async () => {
+    const commit = fc.record({
+      made: fc.nat({ max: 40 }),
+      /** How many rounds in ten are given up. */
+      givenUp: fc.constantFrom(0, 1, 1, 1, 1, 1, 1, 9),
+    });
+    const commits = fc.array(commit, { minLength: 80, maxLength: 100 });
+    await fc.assert(
+      fc.asyncProperty(commits, fc.nat({ max: 40 }), async (wanted, restartAt) => {
+        const store = await memoryStoreOpener().open();
+        let promises = new PromisedBallots();
+        let underWay: Buffer[] = [];
+        let next = 0;
+        const write = async (fulfilled: readonly Buffer[]): Promise<void> => {
+          const batch = store.batch();
+          for (const key of fulfilled) batch.put(recordKey(key), recordOf(key, 10));
+          promises.entries.write(batch);
+          await batch.commit({ sync: true });
+          promises.entries.written();
+          for (const key of fulfilled) promises.clearUpTo(heldOf(key), recordOf(key, 10));
+        };
+        const restart = async (): Promise<void> => {
+          const { size } = promises;
+          promises = new PromisedBallots(await loadPromises(store, []));
+          expect(promises.size).toBe(size);
+        };
+        const given: Buffer[] = [];
+        for (const [at, { made, givenUp }] of wanted.entries()) {
+          given.push(...underWay.filter((_, i) => i % 10 < givenUp));
+          const followed = underWay.filter((_, i) => i % 10 >= givenUp);
+          underWay = Array.from({ length: made }, () => bytes(`key ${next++}`));
+          for (const key of underWay) promises.raise(key, hash32(key), ballotAt(10));
+          await write(followed);
+          if (at === restartAt) await restart();
+        }
+        // The next batch writes live promises again, and the one after it deletes their old
+        // entry.
+        const expectRoom = async (young: number): Promise<void> => {
+          await write([]);
+          await write([]);
+          const sizes = (await loadPromises(store, [])).map(({ size }) => size);
+          const size = sizes.reduce((sum, one) => sum + one, 0);
+          expect(size).toBeLessThanOrEqual(2 * promises.size + young);
+          expect(sizes.length).toBeLessThanOrEqual(promises.size);
+        };
+        await expectRoom(RECENT_ENTRIES * 40);
+        // At a start, no entry counts as new.
+        await restart();
+        await expectRoom(0);
+        for (let i = 0; i < RECENT_ENTRIES; i++) {
+          promises.raise(bytes(`key ${next}`), hash32(bytes(`key ${next++}`)), ballotAt(10));
+          await write([]);
+        }
+        await write(given.filter((_, i) => i % 10 > 0));
+        await expectRoom(RECENT_ENTRIES);
+      }),
+      { numRuns: 8, seed: 4 },
+    );
+  });
+
+  test('that a horizon passes while their batch is written are deleted by the next one', async () => {
+    const store = await memoryStoreOpener().open();
+    const promises = new PromisedBallots();
+    const [key] = KEYS as [Buffer];
+    promises.raise(key, hash32(key), ballotAt(10));
+    for (const passed of [true, false]) {
+      const batch = store.batch();
+      promises.entries.write(batch);
+      if (passed) promises.drop(partitionOf(hash32(key)), ballotAt(10));
+      await batch.commit({ sync: true });
+      promises.entries.written();
+      expect(await entriesIn(store)).toHaveLength(passed ? 1 : 0);
+    }
+  });
+
+  test('give at a start the highest promise of each key, and whether that one is in doubt', () => {
+    const [key] = KEYS as [Buffer];
+    const keyHash = hash32(key);
+    const entry = (number: number, atMs: number, isInDoubt: boolean) => {
+      return { number, size: 1, promises: [{ key, ballot: ballotAt(atMs), isInDoubt }] };
+    };
+    const risen = new PromisedBallots([entry(1, 10, true), entry(2, 20, false)]);
+    expect([atOf(risen.of(key, keyHash)), risen.checkNotInDoubt({ key, keyHash })]).toEqual([
+      20,
+      undefined,
+    ]);
+    const fallen = new PromisedBallots([entry(1, 20, true), entry(2, 10, false)]);
+    expect(atOf(fallen.of(key, keyHash))).toBe(20);
+    expect(fallen.checkNotInDoubt({ key, keyHash })).toMatchObject({ kind: 'refused' });
+    // A key in doubt needs a round at once.
+    expect([risen.unsettled(1).length, fallen.unsettled(1).length]).toEqual([0, 1]);
+  });
+
+  test('are all found again if one commit has more promises than fit into an entry', async () => {
+    const store = await memoryStoreOpener().open();
+    const promises = new PromisedBallots();
+    const keys = Array.from({ length: 2_100 }, (_, i) => bytes(`key ${i}`));
+    for (const key of keys) promises.raise(key, hash32(key), ballotAt(10));
+    const batch = store.batch();
+    promises.entries.write(batch);
+    await batch.commit({ sync: true });
+    const entries = await loadPromises(store, []);
+    expect(entries.map(({ size }) => size)).toEqual([1_024, 1_024, 52]);
+    const after = new PromisedBallots(entries);
+    expect(keys.every((key) => after.of(key, hash32(key)) !== undefined)).toBe(true);
+  });
+
+  test('are not loaded if the record on disk or a committed horizon is at or above them', async () => {
+    const store = await memoryStoreOpener().open();
+    const [held, belowHorizon, live, damaged] = KEYS as [Buffer, Buffer, Buffer, Buffer];
+    const promises = KEYS.map((key) => ({ key, ballot: ballotAt(10) }));
+    const broken = Buffer.from(recordOf(damaged, 10));
+    broken[broken.length - 1] = 0xff;
+    await store
+      .batch()
+      .put(promisesKey(7), sealPromises(7, promises))
+      .put(recordKey(held), recordOf(held, 10))
+      .put(recordKey(live), recordOf(live, 9))
+      .put(recordKey(damaged), broken)
+      .commit({ sync: true });
+    const horizon = ballotAt(10);
+    // A horizon that is not committed may still be released.
+    const sealed = { promised: horizon, sealed: horizon, committed: NO_HORIZON };
+    const horizons: HorizonState[] = Array.from({ length: PARTITIONS }, () => sealed);
+    horizons[partitionOf(hash32(belowHorizon))] = { ...sealed, committed: horizon };
+    const [entry] = await loadPromises(store, horizons);
+    expect(entry).toMatchObject({ number: 7, size: 4 });
+    expect(entry?.promises.map(({ key }) => Buffer.from(key))).toEqual([live, damaged]);
+  });
+
+  test('that fail their checksum are reported, and keep the folder from being opened', async () => {
+    const store = await memoryStoreOpener().open();
+    const sealed = Buffer.from(sealPromises(1, [{ key: bytes('k'), ballot: ballotAt(10) }]));
+    sealed[9] = (sealed[9] as number) ^ 1;
+    await store.batch().put(promisesKey(1), sealed).commit({ sync: true });
+    await expect(loadPromises(store, [])).rejects.toMatchObject({
+      code: 'STORE_FAILED',
+      message: expect.stringContaining('a promise of a ballot fails its checksum') as unknown,
+    });
+  });
+});
+
+function heldOf(key: Buffer): HeldKey {
+  const keyHash = hash32(key);
+  const nothing = { next: undefined, stored: undefined, failure: undefined, winner: undefined };
+  return { key, keyHash, storeKey: recordKey(key), ...nothing };
+}

@@ -1,0 +1,465 @@
+import * as fc from 'fast-check';
+import { describe, expect, test } from 'vitest';
+import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
+import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { addPartition, emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
+import { partitionOf, PARTITIONS } from '../../../src/core/cluster/placement.js';
+import { encodeRecord, headerOf } from '../../../src/core/records/record.js';
+import { encodeVersion, readVersion } from '../../../src/core/records/version.js';
+import { silentLog } from '../../../src/io/ports/log.js';
+import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import type { ReplicaFailure, ReplicaPage, ReplicaScan } from '../../../src/io/messages/peer.js';
+import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
+import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
+import { recordKey } from '../../../src/replica/store/layout.js';
+import { INDEX_BYTES_A_KEY } from '../../../src/replica/cache/key-index.js';
+import { KeyList, KeyLists } from '../../../src/replica/cache/key-lists.js';
+import { KnownRecords } from '../../../src/replica/commit/known-records.js';
+import { NewKeys } from '../../../src/replica/commit/new-keys.js';
+import { RangeScans } from '../../../src/replica/reads/range-scan.js';
+import { Trees } from '../../../src/replica/merkle/trees.js';
+import { seededRandom } from '../../support/seeded-random.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+import { closeGate, createFaultyDisk, type FaultyDisk } from './faulty-disk.js';
+import {
+  applyCall,
+  applyOne,
+  bytes,
+  closeReplica,
+  openTestReplica,
+  prepareOne,
+  readCall,
+  readOne,
+  recordOf,
+  scanOf,
+  START_WALL_MS,
+  type TestReplica,
+} from './fixtures.js';
+import { recordFor } from './tree-fixtures.js';
+
+const KEY = bytes('key');
+
+const horizonAt = (atMs: number) =>
+  encodeVersion({ wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 0, writerLo: 0 });
+
+async function pageOf(node: TestReplica, choices: Partial<ReplicaScan> = {}): Promise<unknown> {
+  const page = node.replica.scan(scanOf(choices), Infinity);
+  await node.time.runReady();
+  return say(await page);
+}
+
+const hexOf = (part: Uint8Array) => Buffer.from(part).toString('hex');
+
+/** The page in a form that can be compared, whatever class its bytes have. */
+function say(page: ReplicaPage | ReplicaFailure): unknown {
+  if (page.kind !== 'page') return page.message;
+  return {
+    entries: page.entries.map(({ key, record }) => [hexOf(key), hexOf(record)]),
+    corrupt: page.corrupt.map(hexOf),
+    scannedTo: page.scannedTo && hexOf(page.scannedTo),
+    digest: page.digest && hexOf(page.digest),
+  };
+}
+
+/** The answer to a read of the record, in the same form. */
+async function recordRead(node: TestReplica, key: Uint8Array): Promise<unknown> {
+  const answer = await readOne(node, key);
+  return answer?.kind === 'found' && answer.record !== undefined
+    ? [hexOf(answer.header), hexOf(answer.record)]
+    : answer?.kind;
+}
+
+const { clock } = createVirtualTime();
+const FORGETFUL = new KnownRecords(
+  await memoryStoreOpener().open(),
+  { clock, log: silentLog, random: seededRandom(1) },
+  SMALL_MEMORY,
+  new Trees(),
+  new CorruptKeys(clock, 0),
+);
+
+/**
+ * The page as it is on disk. It is read through an object that reads nothing twice, and so caches
+ * nothing.
+ */
+async function pageOnDisk(
+  disk: FaultyDisk,
+  { replica, time }: TestReplica,
+  choices: Partial<ReplicaScan>,
+): Promise<unknown> {
+  const horizons = Array.from({ length: PARTITIONS }, (_, partition) =>
+    replica.horizons.of(partition),
+  );
+  const scans = new RangeScans(
+    disk.store,
+    FORGETFUL,
+    new HorizonTable(horizons),
+    time.clock,
+    time.timers,
+  );
+  return say(await scans.page(scanOf(choices), Infinity));
+}
+
+test('the record of a round is not read from the disk for the next round', async () => {
+  const disk = createFaultyDisk();
+  const node = await openTestReplica(disk);
+  for (const atMs of [1, 3]) {
+    const version = readVersion(horizonAt(atMs), 0);
+    const fields = { version, tombstone: false, value: bytes(`${atMs}`) };
+    const record = encodeRecord(KEY, { ...fields, dedupTable: encodeDedupTable(version) });
+    await applyOne(node, KEY, record);
+    const before = disk.keysRead;
+    expect(await prepareOne(node, KEY, horizonAt(atMs + 1))).toEqual({ kind: 'promised', record });
+    expect(disk.keysRead).toBe(before);
+  }
+});
+
+test('a key that was never written is absent without a read of the disk', async () => {
+  const disk = createFaultyDisk();
+  const node = await openTestReplica(disk);
+  await node.time.runReady();
+  const before = disk.keysRead;
+  expect(await readOne(node, KEY)).toEqual({ kind: 'absent' });
+  expect(disk.keysRead).toBe(before);
+});
+
+describe('a record that has been read', () => {
+  test('is read again without the disk, and so is the record that replaces it', async () => {
+    const disk = createFaultyDisk();
+    const node = await openTestReplica(disk);
+    await applyOne(node, KEY, recordOf(KEY, 1));
+    const first = await recordRead(node, KEY);
+    const before = disk.keysRead;
+    expect(await recordRead(node, KEY)).toEqual(first);
+    expect(disk.keysRead).toBe(before);
+    await applyOne(node, KEY, recordOf(KEY, 2));
+    expect(await readOne(node, KEY)).toMatchObject({
+      header: Uint8Array.from(headerOf(recordOf(KEY, 2))),
+    });
+    expect(disk.keysRead).toBe(before);
+  });
+
+  test('need not be read for the next write, even after a restart', async () => {
+    const disk = createFaultyDisk();
+    const first = await openTestReplica(disk);
+    await applyOne(first, KEY, recordOf(KEY, 1));
+    await closeReplica(first);
+    const node = await openTestReplica(disk);
+    await readOne(node, KEY);
+    const before = disk.keysRead;
+    expect(await applyOne(node, KEY, recordOf(KEY, 0))).toMatchObject({ kind: 'kept' });
+    expect(disk.keysRead).toBe(before);
+  });
+
+  test.each(['read', 'scan'])('is not cached if a write came during the %s', async (how) => {
+    const disk = createFaultyDisk();
+    const first = await openTestReplica(disk);
+    await applyOne(first, KEY, recordOf(KEY, 1));
+    await closeReplica(first);
+    const node = await openTestReplica(disk);
+    // A scan is cached only when it is repeated.
+    await pageOf(node);
+    const arrive = closeGate(disk, 'lateRead');
+    const read = readCall(KEY);
+    if (how === 'read') node.replica.read(read, 0, 'record');
+    const scan = how === 'scan' ? node.replica.scan(scanOf(), Infinity) : undefined;
+    await node.time.runReady();
+    disk.lateRead = undefined;
+    expect(await applyOne(node, KEY, recordOf(KEY, 3))).toEqual({ kind: 'applied' });
+    arrive();
+    await node.time.runReady();
+    await scan;
+    expect(await applyOne(node, KEY, recordOf(KEY, 2))).toMatchObject({ kind: 'kept' });
+    expect(await readOne(node, KEY)).toMatchObject({
+      header: Uint8Array.from(headerOf(recordOf(KEY, 3))),
+    });
+    expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
+  });
+});
+
+describe('a page that is read repeatedly', () => {
+  test('comes from memory, with all changed and added records', async () => {
+    const disk = createFaultyDisk();
+    const node = await openTestReplica(disk);
+    const keys = Array.from({ length: 40 }, (_, i) => bytes(`key/${String(i).padStart(2, '0')}`));
+    for (const key of keys) await applyOne(node, key, recordOf(key, 1));
+    for (let i = 0; i < 2; i++) await pageOf(node);
+    const { storeReads } = await node.replica.status();
+    expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
+    expect(await node.replica.status()).toMatchObject({ storeReads });
+    const [changed, other] = keys as [Buffer, Buffer];
+    await applyOne(node, changed, recordOf(changed, 2));
+    expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
+    expect(await node.replica.status()).toMatchObject({ storeReads });
+    const between = Buffer.concat([other, bytes('+')]);
+    await applyOne(node, between, recordOf(between, 1));
+    expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
+  });
+
+  test('has a new key as soon as another reader may have seen it', async () => {
+    const disk = createFaultyDisk();
+    const node = await openTestReplica(disk);
+    await applyOne(node, KEY, recordOf(KEY, 1));
+    for (let i = 0; i < 5; i++) await pageOf(node);
+    const next = bytes('key 2');
+    const begin = closeGate(disk);
+    const tell = closeGate(disk, 'lateWord');
+    node.replica.apply(applyCall(next, recordOf(next, 1)), 0);
+    await node.time.runReady();
+    // This page is read while the batch is being written. It must not be cached.
+    for (let i = 0; i < 5; i++) await pageOf(node);
+    begin();
+    await node.time.runReady();
+    expect(await readOne(node, next)).toMatchObject({ kind: 'found' });
+    expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
+    tell();
+    await node.time.runReady();
+    expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
+  });
+});
+
+test('a page is never older than what another reader has seen of a batch that is being written', async () => {
+  const disk = createFaultyDisk();
+  const node = await openTestReplica(disk);
+  await applyOne(node, KEY, recordOf(KEY, 1));
+  for (let i = 0; i < 5; i++) await pageOf(node);
+  const tell = closeGate(disk, 'lateWord');
+  node.replica.apply(applyCall(KEY, recordOf(KEY, 2)), 0);
+  await node.time.runReady();
+  const newer = [hexOf(headerOf(recordOf(KEY, 2))), hexOf(recordOf(KEY, 2))];
+  expect(await recordRead(node, KEY)).toEqual(newer);
+  for (let i = 0; i < 3; i++) {
+    expect(await pageOf(node)).toMatchObject({ entries: [[hexOf(KEY), newer[1]]] });
+  }
+  tell();
+  await node.time.runReady();
+  expect(await pageOf(node)).toMatchObject({ entries: [[hexOf(KEY), newer[1]]] });
+});
+
+test('a page leaves out hidden records as soon as the horizon is committed', async () => {
+  const disk = createFaultyDisk();
+  const node = await openTestReplica(disk);
+  await applyOne(node, KEY, recordFor({ key: KEY, atMs: 1, kind: 'delete' }));
+  for (let i = 0; i < 5; i++) expect(await pageOf(node)).toMatchObject({ entries: [{}] });
+  const pass = closeGate(disk);
+  const horizon = horizonAt(2);
+  const state = { promised: horizon, sealed: horizon, committed: horizon };
+  const adopted = node.replica.horizons.adopt(partitionOf(hash32(KEY)), state);
+  expect(await pageOf(node)).toMatchObject({ entries: [] });
+  pass();
+  await node.time.runReady();
+  await adopted;
+});
+
+test('a longer page replaces the cached one', async () => {
+  const node = await openTestReplica(createFaultyDisk());
+  const keys = Array.from({ length: 60 }, (_, i) => bytes(`key ${100 + i}`));
+  for (const key of keys) await applyOne(node, key, recordOf(key, 1));
+  for (let i = 0; i < 3; i++) await pageOf(node, { limit: 2 });
+  for (let i = 0; i < 5; i++) await pageOf(node, { limit: 60 });
+  const { storeReads } = await node.replica.status();
+  await pageOf(node, { limit: 60 });
+  expect((await node.replica.status()).storeReads).toBe(storeReads);
+});
+
+test('cached ranges without keys are dropped like others if there are too many', () => {
+  const lists = new KeyLists(new NewKeys());
+  const ranges = Array.from({ length: 20_000 }, (_, i) => ({
+    gte: bytes(`queue/${i}/`),
+    lt: bytes(`queue/${i}0`),
+    reverse: false,
+  }));
+  for (const range of ranges) lists.keep(hash32(range.gte), new KeyList(range, [], true, 0));
+  const kept = ranges.filter((range) => lists.find(hash32(range.gte), range) !== undefined);
+  expect(kept.length).toBeLessThan(2_000);
+  expect(kept.at(-1)).toBe(ranges.at(-1));
+});
+
+test('a horizon hides the header of an expired record, too', async () => {
+  const disk = createFaultyDisk();
+  const node = await openTestReplica(disk);
+  await applyOne(node, KEY, recordFor({ key: KEY, atMs: 1, kind: 'expire' }));
+  const pass = closeGate(disk);
+  const horizon = horizonAt(1e9);
+  const state = { promised: horizon, sealed: horizon, committed: horizon };
+  const adopted = node.replica.horizons.adopt(partitionOf(hash32(KEY)), state);
+  await node.time.runReady();
+  expect(await readOne(node, KEY, 'record')).toMatchObject({ kind: 'absent' });
+  expect(await readOne(node, KEY, 'header')).toMatchObject({ kind: 'absent' });
+  pass();
+  await node.time.runReady();
+  await adopted;
+});
+
+describe.each([
+  ['a digest', { asDigest: true }],
+  ['a page of heads', { whole: emptyPartitionSet() }],
+])('%s', (_, choices) => {
+  const keys = Array.from({ length: 60 }, (__, i) => bytes(`key/${100 + i}`));
+  const middle = keys[30] as Buffer;
+
+  async function fill(
+    makeRecord = (key: Buffer, at: number) => recordOf(key, 1, 'x'.repeat(9 * at)),
+  ) {
+    const disk = createFaultyDisk();
+    const node = await openTestReplica(disk);
+    for (const [at, key] of keys.entries()) await applyOne(node, key, makeRecord(key, at));
+    return { disk, node };
+  }
+
+  test('reads no value, and ends where a page that is made of records ends', async () => {
+    const { disk, node } = await fill();
+    for (let maxBytes = 1; maxBytes < 25_000; maxBytes += 499) {
+      const request = { ...choices, maxBytes, gte: bytes(`a${maxBytes}`) };
+      expect(await pageOf(node, request)).toEqual(await pageOnDisk(disk, node, request));
+    }
+    expect([disk.walked.records, disk.walked.keys > 0]).toEqual([0, true]);
+  });
+
+  test.each([1, 20])('respects expiry and horizons if one key in %i expires', async (every) => {
+    const { disk, node } = await fill((key, at) =>
+      recordFor({ key, atMs: 1, kind: at >= 5 && (at + 10) % every === 0 ? 'expire' : 'put' }),
+    );
+    const before = await pageOf(node, choices);
+    expect(before).toEqual(await pageOnDisk(disk, node, choices));
+    const pass = closeGate(disk);
+    const horizon = horizonAt(1e9);
+    const state = { promised: horizon, sealed: horizon, committed: horizon };
+    const adopted = node.replica.horizons.adopt(partitionOf(hash32(middle)), state);
+    const after = await pageOnDisk(disk, node, choices);
+    expect(after).not.toEqual(before);
+    for (let i = 0; i < 3; i++) expect(await pageOf(node, choices)).toEqual(after);
+    pass();
+    await node.time.runReady();
+    await adopted;
+  });
+
+  test('is not older than a batch that other readers can see already', async () => {
+    const { disk, node } = await fill();
+    const tell = closeGate(disk, 'lateWord');
+    node.replica.apply(applyCall(middle, recordOf(middle, 2)), 0);
+    await node.time.runReady();
+    expect(await pageOf(node, choices)).toEqual(await pageOnDisk(disk, node, choices));
+    expect(disk.walked.records).toBe(0);
+    tell();
+    await node.time.runReady();
+  });
+
+  test('names a damaged key, and a record whose damage a read has found', async () => {
+    const { disk, node } = await fill();
+    const garbled = bytes('key/11?');
+    const foreign = recordOf(KEY, 1);
+    await disk.store.batch().put(recordKey(garbled), foreign).commit({ sync: true });
+    expect(await pageOf(node, choices)).toMatchObject({ corrupt: [hexOf(garbled)] });
+    await disk.store.batch().put(recordKey(middle), foreign).commit({ sync: true });
+    await readOne(node, middle);
+    expect(await pageOf(node, { ...choices, gte: middle })).toMatchObject({
+      corrupt: [hexOf(middle)],
+    });
+  });
+
+  test('asks for few keys at a time among large values', async () => {
+    const { disk, node } = await fill((key, at) => recordOf(key, 1, 'x'.repeat(at < 6 ? 1e6 : 1)));
+    expect(await pageOf(node, choices)).toEqual(await pageOnDisk(disk, node, choices));
+    expect(disk.walked.keys).toBeLessThan(10);
+  });
+});
+
+test('a page reads only one record more than it holds', async () => {
+  const disk = createFaultyDisk();
+  const node = await openTestReplica(disk);
+  for (let i = 0; i < 2_000; i++)
+    node.replica.apply(applyCall(bytes(`${i}`), recordOf(bytes(`${i}`), 1)), 0);
+  await node.time.advance(100);
+  await pageOf(node, { limit: 1_100 });
+  expect(disk.walked.records).toBe(1_101);
+});
+
+describe('after any writes, reads, horizons and losses', () => {
+  const KEYS = Array.from({ length: 12 }, (_, i) => bytes(`${i % 3}/${i}`));
+  const key = fc.constantFrom(...KEYS);
+  const partition = key.map((one) => partitionOf(hash32(one)));
+  const bound = fc.constantFrom('', '0/', '1/', '1/4', '2/', '2/8').map(bytes);
+  const some = fc.subarray(KEYS).map((keys) => {
+    const partitions = emptyPartitionSet();
+    for (const one of keys) addPartition(partitions, partitionOf(hash32(one)));
+    return partitions;
+  });
+  const request = fc.record(
+    {
+      gte: bound,
+      lt: bound,
+      reverse: fc.boolean(),
+      limit: fc.integer({ min: 1, max: 14 }),
+      maxBytes: fc.integer({ min: 1, max: 900 }),
+      partitions: some,
+      whole: some,
+      asDigest: fc.boolean(),
+    },
+    { requiredKeys: [] },
+  );
+  const kind = fc.constantFrom('put', 'put', 'delete', 'expire');
+  const step = fc.oneof(
+    { weight: 4, arbitrary: fc.record({ does: fc.constant('write' as const), key, kind }) },
+    { weight: 3, arbitrary: fc.record({ does: fc.constant('read' as const), key }) },
+    { weight: 4, arbitrary: fc.record({ does: fc.constant('scan' as const), request: fc.nat(2) }) },
+    { weight: 1, arbitrary: fc.record({ does: fc.constant('horizon' as const), partition }) },
+    { weight: 1, arbitrary: fc.constant({ does: 'fail' as const }) },
+    { weight: 3, arbitrary: fc.constant({ does: 'wait' as const }) },
+  );
+
+  test.each([2, 100])(
+    'a replica whose index has room for %i keys answers with what is on its disk',
+    async (room) => {
+      const memory = { ...SMALL_MEMORY, indexBytes: room * INDEX_BYTES_A_KEY };
+      const requests = fc.array(request, { minLength: 3, maxLength: 3 });
+      const steps = fc.array(step, { maxLength: 60 });
+      await fc.assert(
+        fc.asyncProperty(requests, steps, async (ranges, history) => {
+          const disk = createFaultyDisk();
+          const node = await openTestReplica(disk, { memory });
+          const { replica, time } = node;
+          const scans: Promise<unknown>[] = [];
+          for (const [i, one] of history.entries()) {
+            const atMs = 2 * i + 1;
+            if (one.does === 'write') {
+              replica.apply(applyCall(one.key, recordFor({ ...one, atMs })), 0);
+            } else if (one.does === 'read') replica.read(readCall(one.key), 0, 'record');
+            else if (one.does === 'scan') {
+              scans.push(replica.scan(scanOf(ranges[one.request]), Infinity));
+            } else if (one.does === 'horizon') {
+              const horizon = horizonAt(atMs);
+              const state = { promised: horizon, sealed: horizon, committed: horizon };
+              scans.push(replica.horizons.adopt(one.partition, state).catch(() => undefined));
+            } else if (one.does === 'fail') disk.failNextCommit = i % 2 === 0 ? 'written' : 'lost';
+            else await time.advance(1_100);
+          }
+          disk.failNextCommit = undefined;
+          await time.advance(5_000);
+          await Promise.all(scans);
+          // The last pages are cached ones, except for what has changed.
+          for (const [round, written] of [...KEYS.slice(0, 7), ...KEYS.slice(0, 2)].entries()) {
+            for (const range of ranges) {
+              expect(await pageOf(node, range)).toEqual(await pageOnDisk(disk, node, range));
+            }
+            if (round % 5 !== 4) continue;
+            await applyOne(
+              node,
+              written,
+              recordFor({ key: written, atMs: 500 + round, kind: 'put' }),
+            );
+          }
+          for (const one of KEYS) {
+            const [header, stored] = [replica.index.get(one), await disk.store.get(recordKey(one))];
+            if (header !== undefined) expect(hexOf(header)).toBe(stored && hexOf(headerOf(stored)));
+            if (stored !== undefined) expect(replica.index.mayHave(one)).toBe(true);
+            const first = await recordRead(node, one);
+            expect(await recordRead(node, one)).toEqual(first);
+          }
+        }),
+        { seed: 8, numRuns: 60 },
+      );
+    },
+  );
+});

@@ -1,0 +1,391 @@
+import { connect } from 'node:http2';
+import { PassThrough } from 'node:stream';
+import { Client, credentials } from '@grpc/grpc-js';
+import { service as healthService } from 'grpc-health-check';
+import { afterAll, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest';
+import { silentLog } from '../../../src/io/ports/log.js';
+import { afterCallback, systemTimers, type Timers } from '../../../src/io/ports/timers.js';
+import {
+  ServerChannel,
+  type ChannelHost,
+  type ChannelStream,
+} from '../../../src/wire/channel/channel-server.js';
+import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
+import { helloOfNode } from '../../../src/wire/messages/greeting.js';
+import { v1 } from '../../../src/wire/messages/messages.js';
+import { RefusalLog } from '../../../src/wire/channel/refusal-log.js';
+import { widenReceiveWindow } from '../../../src/wire/channel/http2-streams.js';
+import { KV_SERVICE, PEER_SERVICE, type RawMethod } from '../../../src/wire/messages/services.js';
+import { codeFromWire } from '../../../src/wire/messages/status.js';
+import {
+  MEMBERS,
+  recordOf,
+  startFakeNode,
+  text,
+  until,
+  welcomeOf,
+  type FakeNode,
+} from '../../support/fake-node.js';
+import { endOf, GET, greet, HELLO, openRaw, send } from './raw-client.js';
+import { ByteBudget } from '../../../src/core/byte-budget.js';
+import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
+import { NO_SIZES } from '../../../src/core/record-sizes.js';
+import { systemClock } from '../../../src/io/ports/clock.js';
+
+const callbackEnd = (): Promise<void> => new Promise(afterCallback);
+
+let node: FakeNode;
+let client: Client;
+
+beforeAll(async () => {
+  node = await startFakeNode();
+  client = new Client(node.endpoint, credentials.createInsecure());
+});
+
+afterAll(async () => {
+  client.close();
+  await node.server.close(500);
+});
+
+beforeEach(() => {
+  node.coordinator.hold = false;
+  node.coordinator.held.length = 0;
+});
+
+/** A channel whose host never answers by itself. */
+function channelOn(stream: unknown, timers: Timers): ServerChannel {
+  const host: ChannelHost = {
+    nodeId: 'n1',
+    greet: () => ({}),
+    start: () => undefined,
+  };
+  return new ServerChannel(
+    stream as ChannelStream,
+    host,
+    {
+      clock: systemClock,
+      budget: new ByteBudget(SMALL_MEMORY),
+      sizes: NO_SIZES,
+      timers,
+      log: silentLog,
+      refusals: new RefusalLog(silentLog, timers),
+      maxMessageBytes: 1_024,
+    },
+    () => {},
+  );
+}
+
+describe('a channel of a node', () => {
+  test('receives up to 1 MiB before the sender must wait, on a stream and on the connection', async () => {
+    const mebibyte = 1024 * 1024;
+    const session = connect(`http://${node.endpoint}`);
+    const stream = session.request({
+      ':method': 'POST',
+      ':path': KV_SERVICE.channel.path,
+      'content-type': 'application/grpc',
+      te: 'trailers',
+    });
+    await until(() => session.remoteSettings.initialWindowSize === mebibyte);
+    await until(() => (session.state.remoteWindowSize ?? 0) >= mebibyte);
+    expect(stream.destroyed).toBe(false);
+    session.destroy();
+  });
+
+  test('survives a stream whose connection is closed already', () => {
+    const gone = { call: { nextCall: { stream: { session: undefined } } } };
+    expect(() => widenReceiveWindow(gone)).not.toThrow();
+  });
+
+  test('greets, and answers several calls in one frame', async () => {
+    node.coordinator.records.set('k', recordOf('k', 'v', 3));
+    const channel = openRaw(client);
+    greet(channel);
+    await until(() => channel.frames.length === 1);
+    expect(channel.frames[0]?.welcome).toMatchObject({ nodeId: 'n1', clusterName: 'test' });
+    send(channel, ...Array.from({ length: 50 }, (_, i) => ({ ...GET, id: i + 1 })));
+    await until(() => channel.answers.length === 50);
+    expect(channel.frames.length).toBe(2);
+    expect(
+      channel.answers.every(
+        ({ code, record }) => codeFromWire(code) === undefined && record.length > 25,
+      ),
+    ).toBe(true);
+    channel.stream.end();
+    await until(() => channel.status !== undefined);
+    expect(channel.status?.code).toBe(0);
+  });
+
+  test('sends an answer at once unless another one may join it', async () => {
+    const stream = new PassThrough();
+    const frames: Buffer[] = [];
+    const write = (bytes: Buffer): number => frames.push(bytes);
+    const turns: (() => void)[] = [];
+    const timers: Timers = { ...systemTimers, turn: (action) => turns.push(action) };
+    const channel = channelOn(Object.assign(stream, { write }), timers);
+    const frame = new FrameWriter();
+    for (const id of [1, 2, 3]) frame.call({ ...GET, id });
+    stream.emit('data', new FrameWriter().hello(HELLO).finish());
+    stream.emit('data', frame.finish());
+    const answered = (): number[] =>
+      frames.flatMap((bytes) => v1.AnswerFrame.decode(bytes).answers.map(({ id }) => id ?? 0));
+
+    channel.answer({ id: 1 });
+    channel.answer({ id: 2 });
+    await callbackEnd();
+    expect([answered(), turns.length]).toEqual([[], 1]);
+    turns.pop()?.();
+    expect(answered()).toEqual([1, 2]);
+
+    channel.answer({ id: 3 });
+    await callbackEnd();
+    expect([answered(), turns.length]).toEqual([[1, 2, 3], 0]);
+  });
+
+  test('reports progress for a frame that is slow, and not for quick ones that follow each other', () => {
+    const http2 = new PassThrough();
+    const written: Buffer[] = [];
+    const stream = Object.assign(new PassThrough(), {
+      call: { nextCall: { incomingEncoding: 'identity', stream: http2 } },
+      write: (bytes: Buffer, done: () => void) => (written.push(bytes), done()),
+    });
+    const due: (() => void)[] = [];
+    const timers: Timers = { ...systemTimers, after: (_, action) => (due.push(action), () => {}) };
+    channelOn(stream, timers);
+    const receive = (bytes: Uint8Array) => http2.emit('data', bytes);
+    receive(Buffer.concat(new FrameWriter().hello(HELLO).asMessage()));
+    const frame = new FrameWriter();
+    frame.call({ ...GET, id: 1 });
+    const message = Buffer.concat(frame.asMessage());
+    const reportsAfter = (...parts: Uint8Array[]): number => {
+      written.length = due.length = 0;
+      parts.forEach(receive);
+      for (const action of due) action();
+      return written.length;
+    };
+
+    const [head, tail] = [message.subarray(0, 6), message.subarray(6)];
+    expect(reportsAfter(head, tail, head)).toBe(0);
+    expect(reportsAfter(tail.subarray(0, 1))).toBe(1);
+  });
+
+  test('answers calls that came before the client ended its side', async () => {
+    node.coordinator.hold = true;
+    const channel = openRaw(client);
+    greet(channel);
+    send(channel, { ...GET, id: 1 });
+    channel.stream.end();
+    await until(() => node.coordinator.held.length === 1);
+    expect(channel.status).toBeUndefined();
+    node.coordinator.release();
+    await until(() => channel.status !== undefined);
+    expect(channel.status?.code).toBe(0);
+    expect(channel.answers.length).toBe(1);
+  });
+
+  test('cancels calls whose callers no longer wait', async () => {
+    node.coordinator.hold = true;
+    const before = node.coordinator.cancelled.length;
+    const channel = openRaw(client);
+    greet(channel);
+    send(channel, { ...GET, id: 1 }, { ...GET, id: 2 });
+    await until(() => node.coordinator.held.length === 2);
+    const frame = new FrameWriter();
+    frame.cancelled([1, 99]);
+    channel.stream.write(frame.finish());
+    await until(() => channel.answers.length === 1);
+    expect(codeFromWire(channel.answers[0]?.code ?? 0)).toBe('CANCELLED');
+    channel.stream.cancel();
+    await until(() => node.coordinator.cancelled.length === before + 2);
+  });
+
+  test('refuses single calls without affecting others', async () => {
+    const channel = openRaw(client);
+    greet(channel);
+    const bad: v1.Call.$Properties[] = [
+      { id: 1, kind: 77 as v1.CallKind },
+      { id: 2, kind: v1.CallKind.CALL_APPLY },
+      { ...GET, id: 3, consistency: 42 as v1.Consistency },
+      { ...GET, id: 4, version: text('short') },
+      { ...GET, id: 5, traceparent: text('short') },
+      { ...GET, id: 6, timeoutMs: 4_000_000_000 },
+      { id: 7, kind: v1.CallKind.CALL_SCAN, body: text('\u00ff') },
+      { id: 8, kind: v1.CallKind.CALL_SCAN, body: v1.RangeRequest.encode({ limit: 0 }).finish() },
+      { ...GET, id: 9 },
+    ];
+    send(channel, ...bad);
+    await until(() => channel.answers.length === bad.length);
+    const byId = [...channel.answers].sort((a, b) => a.id - b.id);
+    expect(byId.map(({ code }) => codeFromWire(code) ?? 'done')).toEqual([
+      'NOT_SUPPORTED',
+      'NOT_SUPPORTED',
+      'INVALID_ARGUMENT',
+      'INVALID_ARGUMENT',
+      'INVALID_ARGUMENT',
+      'INVALID_ARGUMENT',
+      'INVALID_ARGUMENT',
+      'INVALID_ARGUMENT',
+      'done',
+    ]);
+    expect(byId.map(({ message }) => message.split(':')[0])).toEqual([
+      'kind',
+      'kind',
+      'consistency',
+      'version',
+      'traceparent',
+      'timeout_ms',
+      'request',
+      'limit',
+      '',
+    ]);
+    channel.stream.cancel();
+  });
+
+  test('stops reading when too much is unanswered, and goes on later', async () => {
+    node.coordinator.hold = true;
+    const before = node.coordinator.executed.length;
+    const channel = openRaw(client);
+    greet(channel);
+    const count = 20_000;
+    const frameOf = 1_000;
+    for (let first = 1; first <= count; first += frameOf) {
+      send(channel, ...Array.from({ length: frameOf }, (_, i) => ({ ...GET, id: first + i })));
+    }
+    await until(() => node.coordinator.held.length >= 8_192);
+    // The server pauses only at the end of a frame, and some more frames are on their way by then.
+    for (let turn = 0; turn < 50; turn++) await new Promise((resolve) => setImmediate(resolve));
+    const held = node.coordinator.held.length;
+    expect(held).toBeLessThan(count);
+    while (channel.answers.length < count) {
+      node.coordinator.release();
+      await new Promise((resolve) => setImmediate(resolve));
+    }
+    expect(node.coordinator.executed.length - before).toBe(count);
+    channel.stream.cancel();
+  });
+});
+
+describe('an unexpected error in one call', () => {
+  test('is answered as INTERNAL with an unknown outcome, and the channel goes on', async () => {
+    const { coordinator } = node;
+    const channel = openRaw(client);
+    greet(channel);
+    const broken = vi.spyOn(coordinator, 'execute').mockImplementationOnce(() => {
+      throw new Error('a bug');
+    });
+    send(channel, { ...GET, id: 1 }, { ...GET, id: 2 });
+    await until(() => channel.answers.length === 2);
+    broken.mockRestore();
+    expect(channel.answers.map(({ code }) => codeFromWire(code))).toEqual(['INTERNAL', undefined]);
+    expect(channel.answers[0]).toMatchObject({ outcome: v1.Outcome.UNKNOWN });
+    channel.stream.cancel();
+  });
+});
+
+describe('a greeting', () => {
+  const facts = welcomeOf();
+
+  test('must be in the first frame, and in no other', async () => {
+    const silent = openRaw(client);
+    send(silent, { ...GET, id: 1 });
+    expect(await endOf(silent)).toMatchObject({ code: 'INVALID_ARGUMENT' });
+    expect((await endOf(silent)).message).toMatch(/^hello: /);
+    const twice = openRaw(client);
+    greet(twice);
+    greet(twice);
+    expect(await endOf(twice)).toMatchObject({ code: 'INVALID_ARGUMENT' });
+  });
+
+  test('of another protocol is refused', async () => {
+    const channel = openRaw(client);
+    greet(channel, { protocol: 99 });
+    const error = await endOf(channel);
+    expect(error).toMatchObject({ code: 'INCOMPATIBLE', node: 'n1', outcome: 'none' });
+    expect(error.message).toMatch(/speaks protocol 3, the client speaks 99/);
+  });
+
+  test('of another cluster is refused, saying what differs', async () => {
+    const other = { ...facts, clusterName: 'other', clusterId: 'x', replicationFactor: 3 };
+    const channel = openRaw(client, PEER_SERVICE.channel);
+    greet(channel, helloOfNode('n2', { ...other, members: MEMBERS.slice(0, 1) }));
+    const error = await endOf(channel);
+    expect(error.code).toBe('WRONG_CLUSTER');
+    expect(error.message).toBe(
+      'node n1 belongs to cluster "test", node n2 to "other": the names differ ("test" here); ' +
+        'the members differ (n1/z1, n2/z2 here, n1/z1 there); the replication factors differ (2 here, 3 there)',
+    );
+    expect(channel.status?.code).toBe(9);
+  });
+
+  test('on the channel between nodes is accepted only from members, each with its own id', async () => {
+    for (const [nodeId, message] of [
+      ['', /a client is no member/],
+      ['n7', /node n7 is no member/],
+      ['n1', /calls itself n1 too/],
+    ] as const) {
+      const channel = openRaw(client, PEER_SERVICE.channel);
+      greet(channel, helloOfNode(nodeId, facts));
+      const error = await endOf(channel);
+      expect(error.code).toBe('WRONG_CLUSTER');
+      expect(error.message).toMatch(message);
+    }
+  });
+});
+
+describe('a server that stops', () => {
+  test('answers calls in flight, refuses new ones, and ends its channels', async () => {
+    const stopping = await startFakeNode();
+    const own = new Client(stopping.endpoint, credentials.createInsecure());
+    stopping.coordinator.hold = true;
+    const channel = openRaw(own);
+    greet(channel);
+    send(channel, { ...GET, id: 1 });
+    await until(() => stopping.coordinator.held.length === 1);
+    const closed = stopping.server.close(5_000);
+    await until(() => channel.frames.some((frame) => frame.closing));
+    send(channel, { ...GET, id: 2 });
+    await until(() => channel.answers.length === 1);
+    expect(channel.answers[0]).toMatchObject({ id: 2, outcome: v1.Outcome.NONE });
+    expect(codeFromWire(channel.answers[0]?.code ?? 0)).toBe('UNAVAILABLE');
+    stopping.coordinator.release();
+    await until(() => channel.status !== undefined);
+    expect(channel.status?.code).toBe(0);
+    expect(channel.answers.map(({ id }) => id)).toEqual([2, 1]);
+    own.close();
+    await closed;
+  });
+
+  test('cuts channels that do not end within its grace period', async () => {
+    const stopping = await startFakeNode();
+    const own = new Client(stopping.endpoint, credentials.createInsecure());
+    stopping.coordinator.hold = true;
+    const channel = openRaw(own);
+    greet(channel);
+    send(channel, { ...GET, id: 1 });
+    await until(() => stopping.coordinator.held.length === 1);
+    await stopping.server.close(20);
+    await until(() => channel.status !== undefined);
+    expect(channel.status?.code).not.toBe(0);
+    own.close();
+  });
+});
+
+describe('what tools expect of any gRPC server', () => {
+  test('health can be watched', async () => {
+    const { Watch } = healthService as unknown as Record<string, RawMethod>;
+    const seen: unknown[] = [];
+    const watch = client.makeServerStreamRequest(
+      Watch?.path ?? '',
+      (Watch as never as { requestSerialize: (value: object) => Buffer }).requestSerialize,
+      (Watch as never as { responseDeserialize: (bytes: Buffer) => object }).responseDeserialize,
+      { service: 'quorate.v1.Peer' },
+    );
+    watch.on('data', (answer: unknown) => seen.push(answer));
+    watch.on('error', () => {});
+    await until(() => seen.length === 1);
+    node.server.setServing('quorate.v1.Peer', false);
+    await until(() => seen.length === 2);
+    node.server.setServing('quorate.v1.Peer', true);
+    expect(seen).toMatchObject([{ status: 'SERVING' }, { status: 'NOT_SERVING' }]);
+    watch.cancel();
+  });
+});

@@ -1,0 +1,77 @@
+import { once } from 'node:events';
+import type { Http2Stream } from 'node:http2';
+import { PassThrough } from 'node:stream';
+import { Client, compressionAlgorithms, credentials } from '@grpc/grpc-js';
+import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
+import { FrameStream } from '../../../src/wire/channel/frame-stream.js';
+import { startFakeNode, until, type FakeNode } from '../../support/fake-node.js';
+import { GET, greet, openRaw, send } from './raw-client.js';
+
+const MAX_BYTES = 20;
+
+function messageOf(text: string): Buffer {
+  return Buffer.concat([Buffer.of(0, 0, 0, 0, text.length), Buffer.from(text)]);
+}
+
+/** What a listener hears when these chunks arrive. */
+function heardOf(chunks: readonly Buffer[]): string[] {
+  const heard: string[] = [];
+  const http2 = new PassThrough();
+  new FrameStream(new PassThrough(), MAX_BYTES, {
+    onFrame: (bytes) => heard.push(Buffer.from(bytes).toString()),
+    onTooLarge: (problem) => heard.push(problem),
+  }).bypass(http2 as unknown as Http2Stream);
+  for (const chunk of chunks) http2.emit('data', chunk);
+  return heard;
+}
+
+describe('frames that bypass grpc-js', () => {
+  test('arrive whole and in order, wherever the chunks are cut', () => {
+    const texts = ['one', '', '', 'x'.repeat(MAX_BYTES), 'z', ''];
+    const all = Buffer.concat(texts.map(messageOf));
+    for (let first = 0; first <= all.length; first++) {
+      for (let second = first; second <= all.length; second++) {
+        const chunks = [all.subarray(0, first), all.subarray(first, second), all.subarray(second)];
+        expect(heardOf(chunks)).toEqual(texts);
+      }
+    }
+    expect(heardOf([...all].map((byte) => Buffer.of(byte)))).toEqual(texts);
+  });
+
+  test('end at the prefix of one that is too large', () => {
+    const large = messageOf('x'.repeat(MAX_BYTES + 1));
+    expect(heardOf([messageOf('a'), large.subarray(0, 5), messageOf('b')])).toEqual([
+      'a',
+      'a frame of 21 bytes, the limit is 20',
+    ]);
+  });
+});
+
+describe('the HTTP/2 stream below a channel', () => {
+  let node: FakeNode;
+
+  beforeAll(async () => {
+    node = await startFakeNode();
+  });
+
+  afterAll(() => node.server.close(500));
+
+  test.each([
+    ['is found by the server', compressionAlgorithms.identity, true],
+    ['is left to grpc-js if the client compresses', compressionAlgorithms.gzip, false],
+  ])('%s', async (_, algorithm, isBypassed) => {
+    const bypass = vi.spyOn(FrameStream.prototype, 'bypass');
+    const client = new Client(node.endpoint, credentials.createInsecure(), {
+      'grpc.default_compression_algorithm': algorithm,
+    });
+    const channel = openRaw(client);
+    greet(channel);
+    await once(channel.stream, 'data');
+    send(channel, { ...GET, id: 1 });
+    await until(() => channel.answers.length === 1);
+    expect(bypass.mock.calls.map(([http2]) => http2 !== undefined)).toEqual([isBypassed]);
+    bypass.mockRestore();
+    channel.stream.cancel();
+    client.close();
+  });
+});

@@ -1,0 +1,46 @@
+import { expect, test } from 'vitest';
+import { checkHello, helloOfClient, helloOfNode } from '../../../src/wire/messages/greeting.js';
+import { v1 } from '../../../src/wire/messages/messages.js';
+import { welcomeOf } from '../../support/fake-node.js';
+
+const OWN = '00112233445566778899aabbccddeeff';
+const OTHER = 'ffeeddccbbaa99887766554433221100';
+
+const here = { ...welcomeOf(), clusterIdentity: OWN };
+
+function judged(hello: v1.Hello.$Properties, facts = here): string | undefined {
+  const arrived = v1.Hello.decode(v1.Hello.encode(hello).finish());
+  const refusal = checkHello(arrived, 'n1', facts);
+  return refusal && `${refusal.code}: ${refusal.message}`;
+}
+
+test('a greeting from another cluster with the same name and ids is refused', () => {
+  const why = `both are called "test" (${OWN} here, ${OTHER} there)`;
+  expect(judged(helloOfNode('n2', here, () => OTHER))).toBe(
+    `WRONG_CLUSTER: node n1 belongs to another cluster than node n2, though ${why}`,
+  );
+  expect(judged(helloOfClient(() => OTHER))).toBe(
+    `WRONG_CLUSTER: node n1 belongs to another cluster than the client, though ${why}`,
+  );
+});
+
+test('a greeting is accepted if one side does not know its cluster identity yet', () => {
+  expect(judged(helloOfNode('n2', here))).toBeUndefined();
+  expect(judged(helloOfClient())).toBeUndefined();
+  expect(
+    judged(
+      helloOfNode('n2', here, () => OTHER),
+      { ...here, clusterIdentity: '' },
+    ),
+  ).toBeUndefined();
+});
+
+test('a greeting has the identity that is known when it is sent', () => {
+  let known = '';
+  const hello = helloOfNode('n2', here, () => known);
+  expect(judged(hello)).toBeUndefined();
+  known = OTHER;
+  expect(judged(hello)).toContain('WRONG_CLUSTER');
+  known = OWN;
+  expect(judged(hello)).toBeUndefined();
+});

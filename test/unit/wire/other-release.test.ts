@@ -1,0 +1,95 @@
+import { Client, credentials } from '@grpc/grpc-js';
+import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { rumoursFromWire } from '../../../src/wire/messages/rpc-fields.js';
+import { receiptFromWire } from '../../../src/wire/messages/codec.js';
+import { checkWelcome, helloOfNode } from '../../../src/wire/messages/greeting.js';
+import { v1 } from '../../../src/wire/messages/messages.js';
+import { statusFromWire, statusToWire } from '../../../src/wire/messages/reports.js';
+import { PEER_SERVICE } from '../../../src/wire/messages/services.js';
+import { codeFromWire, outcomeFromWire } from '../../../src/wire/messages/status.js';
+import { startFakeNode, STATUS, until, welcomeOf, type FakeNode } from '../../support/fake-node.js';
+import { endOf, greet, openRaw, send, type RawChannel } from './raw-client.js';
+
+/** Field 99, of no bytes. No message has it. */
+const UNKNOWN_FIELD = Buffer.from('9a0600', 'hex');
+const UNKNOWN_NUMBER: number = 99;
+const PING = { kind: v1.CallKind.CALL_PING };
+
+let node: FakeNode;
+let client: Client;
+let needs: string[];
+
+beforeEach(async () => {
+  needs = [];
+  node = await startFakeNode({ needs });
+  client = new Client(node.endpoint, credentials.createInsecure());
+});
+
+afterEach(async () => {
+  client.close();
+  await node.server.close(0);
+});
+
+function peerThatSays(hello: v1.Hello.$Properties): RawChannel {
+  const channel = openRaw(client, PEER_SERVICE.channel);
+  greet(channel, { ...helloOfNode('n2', welcomeOf()), ...hello });
+  return channel;
+}
+
+async function answerTo(channel: RawChannel, call: v1.Call.$Properties): Promise<string> {
+  const id = channel.answers.length + 1;
+  send(channel, { id, ...call });
+  await until(() => channel.answers.length === id);
+  const { code, outcome } = channel.answers.at(-1) as v1.Answer;
+  const error = codeFromWire(code);
+  return error === undefined ? 'ok' : `${error}, ${outcomeFromWire(outcome)}`;
+}
+
+describe('a node of a later release', () => {
+  test('is served if the two share a protocol', async () => {
+    const channel = peerThatSays({ protocol: 2, highestProtocol: 7, knows: ['later'] });
+    expect(await answerTo(channel, PING)).toBe('ok');
+    expect(checkWelcome({ protocol: 3, highestProtocol: 7 }, 'n2')).toBeUndefined();
+  });
+
+  test('is refused with both ranges if they share none', async () => {
+    const { message } = await endOf(peerThatSays({ protocol: 4, highestProtocol: 7 }));
+    expect(message).toBe('node n1 speaks protocol 3, node n2 speaks 4 to 7');
+  });
+
+  test('is refused if it has finalized what this one does not know', async () => {
+    const { message } = await endOf(peerThatSays({ needs: ['later'] }));
+    expect(message).toMatch(/\(later\); upgrade n1$/);
+  });
+
+  test('is told that its new calls are not supported, and its new fields are ignored', async () => {
+    const channel = peerThatSays({});
+    const ask = { kind: v1.CallKind.CALL_ASK, body: UNKNOWN_FIELD };
+    expect(await answerTo(channel, { kind: UNKNOWN_NUMBER })).toBe('NOT_SUPPORTED, none');
+    expect(await answerTo(channel, ask)).toBe('NOT_SUPPORTED, none');
+    channel.stream.write(UNKNOWN_FIELD);
+    expect(await answerTo(channel, { ...PING, body: UNKNOWN_FIELD })).toBe('ok');
+  });
+
+  test('may use new words in reports, receipts and gossip', () => {
+    const status = v1.NodeStatus.encode({ ...statusToWire(STATUS), state: 'later' }).finish();
+    expect(statusFromWire(v1.NodeStatus.decode(status)).state).toBe('later');
+    expect(receiptFromWire({ replicas: [{ result: 'later' }] }).replicas[0]?.result).toBe('later');
+    const rumour = { nodeId: 'n3', address: 'n3:1', generation: 1 };
+    expect(rumoursFromWire([{ ...rumour, status: UNKNOWN_NUMBER }, rumour], 'rumours')).toEqual([
+      { ...rumour, status: 'alive' },
+    ]);
+  });
+});
+
+test('finalizing shuts out earlier nodes, also on open channels, and no clients', async () => {
+  const open = peerThatSays({ knows: [] });
+  expect(await answerTo(open, PING)).toBe('ok');
+  needs.push('finalize');
+  expect(await answerTo(open, PING)).toBe('INCOMPATIBLE, none');
+  expect((await endOf(peerThatSays({ knows: [] }))).message).toMatch(/upgrade n2$/);
+  expect(await answerTo(peerThatSays({}), PING)).toBe('ok');
+  const sdk = openRaw(client);
+  greet(sdk);
+  expect(await answerTo(sdk, PING)).toBe('ok');
+});
