@@ -137,10 +137,12 @@ const NEIGHBOURS: Record<string, () => Promise<(() => Promise<unknown>) | void>>
       call.end();
     });
     await Promise.all(late);
-    for (const call of times(20, () => forward().end(forwardedGet))) {
+    const abandoned = times(20, async () => {
+      const call = forward().end(forwardedGet);
       await Promise.race([once(call, 'response'), once(call, 'close')]);
       call.close(constants.NGHTTP2_CANCEL);
-    }
+    });
+    await Promise.all(abandoned);
     const cancelled = v1.CallFrame.encode({ cancelled: times(20, (i) => i + 1) }).finish();
     for (const one of crowd(1)) one.channel(Buffer.concat([gets, asMessage(cancelled)])).resume();
     return async () => {
