@@ -1,7 +1,7 @@
 /**
  * Why no member can supply the data, and what an operator can do. `forgot` are those of the
- * `missing` members that have lost data too. Unless this node `isRecorded`, its former folder is
- * still valid.
+ * `missing` members that have lost data too. If this node `isRecorded`, its former folder counts as
+ * outdated. That folder still holds its writes, but the operator must tell the node to trust it.
  */
 export function obstacleOf(
   nodeId: string,
@@ -17,8 +17,9 @@ export function obstacleOf(
   const forgotToo = `${forgot.join(', ')} ${forgot.length === 1 ? 'has' : 'have'} also lost data`;
   const needs = `to be rebuilt it needs ${missing.join(', ')}${forgot.length === 0 ? '' : `, and ${forgotToo}`}`;
   if (away.length > 0) return `${needs}. Should ${away.join(', ')} never come back, ${trust}`;
-  const lost = `what only they knew is lost. To continue without it, ${trust}`;
+  const remount = `${needs}. If their folders still exist, such as on volumes that were not mounted, restart them with those`;
+  const lost = 'If not, what only they knew is lost';
   return isRecorded
-    ? `${needs}: ${lost}`
-    : `${needs}. If their folders still exist, such as on volumes that were not mounted, restart them with those. If not, ${lost}`;
+    ? `${remount} first. ${lost}. In either case, if this message remains, ${trust}`
+    : `${remount}. ${lost}. To continue without it, ${trust}`;
 }

@@ -1,0 +1,53 @@
+import { expect, test } from 'vitest';
+import { idsOf } from '../../../src/core/members/member-list.js';
+import { memberStateOf } from '../../../src/node/status.js';
+import { SimDisk } from '../../sim/disk.js';
+import { createStream } from '../../sim/seed.js';
+import { adding, onChangeStage, PARTITION, type ChangeStage } from './change-stage.js';
+
+type Folder = 'empty' | 'original' | 'trusted';
+
+async function restart(stage: ChangeStage, ids: readonly string[], folder: Folder): Promise<void> {
+  for (const id of ids) {
+    const machine = stage.machine(id);
+    machine.crash(true);
+    machine.standIn =
+      folder === 'empty' ? new SimDisk(createStream(1, id), stage.world.shape.disk) : undefined;
+    machine.seeded = { ...machine.seeded, trustFolder: folder === 'trusted' };
+    machine.start();
+  }
+  await stage.sleep(10_000);
+}
+
+test.each(['n4', 'n4 n5'])(
+  'after adding %s, a write survives if its only two holders start without their volumes',
+  (added) =>
+    onChangeStage({ zones: ['a', 'a', 'a'] }, async (stage) => {
+      await stage.change(adding(added, 'a'));
+      const { layout } = stage.world.members;
+      const replicas = idsOf(layout.replicasOf(PARTITION)).sort();
+      const holders = replicas.slice(1);
+      const first = holders[0] as string;
+      for (const id of holders)
+        expect(await stage.write(id, layout.placement.version)).toBeUndefined();
+      const kv = await stage.connect();
+      const writtenMeanwhile: string[] = [];
+
+      for (const folder of ['empty', 'original'] as const) {
+        await restart(stage, holders, folder);
+        await expect(kv.get('key')).rejects.toMatchObject({ code: 'NO_QUORUM' });
+        const advice = memberStateOf(stage.node(first))?.reason;
+        expect(advice).toContain('volumes that were not mounted');
+        expect(advice).toContain(`restart ${first} once with --trust-folder`);
+        const keys = Array.from({ length: 30 }, (_, i) => `${folder}/${i}`);
+        const puts = await Promise.allSettled(keys.map((key) => kv.put(key, key)));
+        const acknowledged = keys.filter((_, i) => puts[i]?.status === 'fulfilled');
+        expect(acknowledged).not.toEqual([]);
+        writtenMeanwhile.push(...acknowledged);
+      }
+
+      await restart(stage, [first], 'trusted');
+      expect(replicas.filter((id) => stage.serves(id))).toEqual(replicas);
+      for (const key of ['key', ...writtenMeanwhile]) expect(await kv.get(key)).toBe(key);
+    }),
+);
