@@ -132,7 +132,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       refusedCopies: node.connections.refusedCopies,
       ignoredSettings: sources.ignoredSettings,
       stopIntent: sources.stopIntent,
-      unheardPeers: peerIds.filter((id) => !sources.observer.wasPingedBy(id)),
+      unheardPeers: node.connections.unheard,
       hasRegionalQuorum: hasRegionalQuorum(node.replica.list.layout.placement, nodeId, unreached),
     },
     contents: replica.treesReady ? contentsOf(replica, node) : undefined,

@@ -126,11 +126,6 @@ export class Observer implements Observations {
     };
   }
 
-  /** Whether this peer has pinged the node since it started. */
-  wasPingedBy(nodeId: string): boolean {
-    return this.#own?.pingedAtMs.has(nodeId) ?? false;
-  }
-
   trace(traceId: string): Span[] {
     return this.spans.of(traceId);
   }

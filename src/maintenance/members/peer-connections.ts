@@ -15,7 +15,7 @@ import type { IntroductionReply, SeedAnswer } from '../../io/messages/peer-rpcs.
 import { refused } from '../../replica/failure.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import { Claims, type RefusedCopy } from '../../replica/membership/claims.js';
-import { IntroducedPeer } from '../../replica/membership/introduced-peer.js';
+import { IntroducedPeer, needsOperator } from '../../replica/membership/introduced-peer.js';
 import { Recognition } from '../../replica/membership/recognition.js';
 import type { Gossip } from '../gossip/gossip.js';
 import type { BackgroundPart } from '../loop.js';
@@ -46,6 +46,8 @@ export class PeerConnections implements BackgroundPart {
   readonly #recognition: Recognition;
   readonly #claims: Claims;
   readonly #shared = new Map<string, PartitionSet>();
+  /** Members whose introduction this node has answered while it was serving. */
+  readonly #heard = new Set<string>();
   #layout: Layout | undefined;
   #gossip: Gossip | undefined;
   #state: 'new' | 'started' | 'stopped' = 'new';
@@ -89,6 +91,7 @@ export class PeerConnections implements BackgroundPart {
         return refused('UNAVAILABLE', `${unlisted} is not in the member list of ${nodeId}`);
       const refusal =
         (await this.#claims.check(request)) ?? features.compareWith(request.nodeId, request);
+      if (replica.servingState.state === 'serving') this.#heard.add(request.nodeId);
       if (refusal !== undefined) return refusal;
       const reply = introductions.introduce(request);
       peers.get(request.nodeId)?.heard(request);
@@ -98,6 +101,18 @@ export class PeerConnections implements BackgroundPart {
 
   get introduced(): ReadonlyMap<string, IntroducedPeer> {
     return this.#peers;
+  }
+
+  /**
+   * Members that have not yet found this node serving, and so send it no requests. Pings do not
+   * count, because they also arrive on temporary connections to seeds. Refused members are left
+   * out, because waiting for them would not help.
+   */
+  get unheard(): string[] {
+    return this.others
+      .filter(({ refusal }) => refusal === undefined || !needsOperator(refusal))
+      .map(({ nodeId }) => nodeId)
+      .filter((id) => !this.#heard.has(id));
   }
 
   /** A new object whenever nodes come or go. */
