@@ -19,7 +19,7 @@ export class Readiness {
     if (this.#hasBeenReady) return undefined;
     const awaited = report.members
       .filter(
-        ({ nodeId, status }) => status === 'alive' && conditions?.unheardPeers.includes(nodeId),
+        ({ nodeId, status }) => status !== 'dead' && conditions?.unheardPeers.includes(nodeId),
       )
       .map(({ nodeId }) => nodeId);
     if (awaited.length > 0)

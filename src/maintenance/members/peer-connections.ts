@@ -23,7 +23,8 @@ import type { NodeSettings, NodePorts } from '../node-ports.js';
 import { Signal } from '../signal.js';
 import type { AddressBook } from './address-book.js';
 
-const CONNECT_MS = 2_000;
+/** How long a joining node gets to start listening. `kvctl` waits at least 10 s for the result. */
+const CONNECT_MS = 5_000;
 
 export interface ConnectionOptions {
   readonly replica: LocalReplica;
@@ -46,7 +47,7 @@ export class PeerConnections implements BackgroundPart {
   readonly #recognition: Recognition;
   readonly #claims: Claims;
   readonly #shared = new Map<string, PartitionSet>();
-  /** Members whose introduction this node has answered while it was serving. */
+  /** Members that this node has told that it serves, or has refused until an operator acts. */
   readonly #heard = new Set<string>();
   #layout: Layout | undefined;
   #gossip: Gossip | undefined;
@@ -91,9 +92,12 @@ export class PeerConnections implements BackgroundPart {
         return refused('UNAVAILABLE', `${unlisted} is not in the member list of ${nodeId}`);
       const refusal =
         (await this.#claims.check(request)) ?? features.compareWith(request.nodeId, request);
-      if (replica.servingState.state === 'serving') this.#heard.add(request.nodeId);
-      if (refusal !== undefined) return refusal;
+      if (refusal !== undefined) {
+        if (needsOperator(refusal)) this.#heard.add(request.nodeId);
+        return refusal;
+      }
       const reply = introductions.introduce(request);
+      if (reply.state === 'serving') this.#heard.add(request.nodeId);
       peers.get(request.nodeId)?.heard(request);
       return reply;
     });

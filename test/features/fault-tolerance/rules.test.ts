@@ -289,7 +289,7 @@ test('a starting node waits for its running peers to reach it, and then stays re
   const n1 = withConditions({ unheardPeers: ['n3'] });
   const { report } = lookAt('abc', 3, { n1 }).nodes[0] as Running;
   const readiness = new Readiness();
-  const whyNotReady = (status: 'alive' | 'dead', { peers = report.peers } = {}) =>
+  const whyNotReady = (status: 'alive' | 'suspect' | 'dead', { peers = report.peers } = {}) =>
     readiness.whyNotReady({
       ...report,
       peers,
@@ -298,6 +298,7 @@ test('a starting node waits for its running peers to reach it, and then stays re
   expect(whyNotReady('dead', { peers: [] })).toMatch(/^cut off/);
   expect(whyNotReady('alive')).toMatch(/^starting: n3 cannot reach this node/);
   expect(whyNotReady('alive', cutFrom('n3')(report))).toMatch(/^starting: n3/);
+  expect(whyNotReady('suspect')).toMatch(/^starting: n3/);
   expect(whyNotReady('dead')).toBeUndefined();
   expect(whyNotReady('alive')).toBeUndefined();
 });

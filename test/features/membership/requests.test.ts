@@ -114,6 +114,11 @@ describe('a request for a change', () => {
       }
       stage.machine('n2').crash(false);
       await expect(stage.begin(adding('n2'))).rejects.toThrow('cannot join: it does not answer');
+
+      // A node that is still starting is accepted once it listens.
+      void stage.sleep(2_500).then(() => stage.machine('n2').start());
+      const { planned } = await stage.node('n1').members.begin(adding('n2'), Infinity, true);
+      expect(planned?.members).toHaveLength(2);
     }));
 
   test('that wins no ballot is repeated, and ends before its deadline with an unknown outcome', () =>
