@@ -77,6 +77,7 @@ test('the nodes of compose.yml become healthy, and serve through their mapped po
   const client = await Client.start(outside, '127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103');
   await client.isLinkedTo('n1', 'n2', 'n3');
   expect(await client.failures()).toEqual([]);
+  await client.program.stop();
   expect(await troublesIn(outside.startKvctl('doctor', '-o', 'json'))).toEqual([]);
 });
 

@@ -49,7 +49,9 @@ test('no local request fails during a rolling restart or a cut link, and the reg
     const local = ['--consistency', 'LOCAL_ONE', '--zone', region.zone];
     expect(await region.kvctl('get', 'shared', ...local).result()).toContain('west');
     const exported = await region.kvctl('export', '-', ...local).result();
-    expect(exported.trim().split('\n')).toHaveLength(written + 1);
+    // The failed QUORUM put may or may not have taken effect.
+    const lines = exported.trim().split('\n');
+    expect(lines.filter((line) => !line.includes('"global"'))).toHaveLength(written + 1);
   }
 });
 

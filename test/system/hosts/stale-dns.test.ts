@@ -15,6 +15,9 @@ test('while DNS has the wrong address of a restarted node, it is not ready and n
     const reason = await n1.host.sh('curl --silent http://localhost:9101/health/ready');
     return reason.startsWith('starting: n2 and n3 cannot reach this node');
   });
+  // Unlike the hook, this command does not wait merely because n1 has just started.
+  const check = n2.host.startKvctl('cluster', 'ok-to-stop', 'n2');
+  await expect(check.result()).rejects.toThrow('QUORUM would fail');
   const waiting = await n2.host.start(HOOK).says('waiting: QUORUM would fail');
 
   await network.name('n1', [n1.host]);

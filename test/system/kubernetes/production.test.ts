@@ -4,6 +4,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { EXIT } from '../../../cli/failure.js';
 import type { Client } from '../hosts/client.js';
+import { PORT } from '../hosts/cluster.js';
 import { REPOSITORY, shipped } from '../hosts/container.js';
 import { Network, type Mend } from '../hosts/network.js';
 import { issueCertificates } from './certificates.js';
@@ -158,7 +159,7 @@ test.concurrent('a rolling update waits for a rebuild, and no request fails', ()
     kubernetes.beforeStart.set(operator.namespace, async ({ host }) => {
       reconnect ??= await network.cut(host, [operator.pod('quorate-0').host]);
     });
-    const [replace, verify] = splitAt(guide('Replace a volume'), ROLLOUT);
+    const [replace, verify] = splitAt(guide('Replace a volume'), 'condition=Ready');
     await operator.follow(replace);
     await operator.until(
       'quorate-1 is rebuilding',
@@ -187,7 +188,7 @@ test.concurrent('a rolling update waits for a rebuild, and no request fails', ()
     // The pod that restarted last may still be receiving the writes that it missed.
     await operator.until(
       'the replicas converge',
-      async () => (await operator.exitCode(kvctlAs('admin', 'verify'))) !== EXIT.differs,
+      async () => (await operator.exitCode(kvctlAs('admin', 'verify'))) === 0,
     );
     await operator.follow(verify);
     expect(await operator.run(kvctlAs('shop', 'get old'))).toContain('value');
@@ -292,7 +293,9 @@ test.concurrent(
       // The second may stop only after the first is back.
       expect(deleted.some(({ name }) => operator.pod(name).processes[0]?.isRunning)).toBe(true);
       expect(deleted.map(({ preStop }) => preStop?.output).join()).toContain('waiting: ');
-      await operator.run(ROLLOUT);
+      await operator.until('both are back', () =>
+        deleted.every((pod) => operator.pod(pod.name) !== pod && operator.pod(pod.name).isReady),
+      );
     }),
 );
 
@@ -303,9 +306,7 @@ test.concurrent('with three machines in two zones, the third pod is not schedule
     await operator.run(`${helm?.command} --set 'zones.names={east,north,nowhere}'`);
     await operator.until(
       'two pods have started',
-      () =>
-        operator.pods.filter((pod) => pod.isReady || pod.probeFailure.includes('waiting')).length >=
-        2,
+      () => operator.pods.filter(({ host }) => host.listensOn(PORT)).length >= 2,
     );
     const reasons = `kubectl -n $NS get pods -o jsonpath='{..conditions[*].message}'`;
     await operator.until(
