@@ -47,7 +47,7 @@ export class PeerConnections implements BackgroundPart {
   readonly #recognition: Recognition;
   readonly #claims: Claims;
   readonly #shared = new Map<string, PartitionSet>();
-  /** Members that this node has told that it serves, or has refused until an operator acts. */
+  /** Members whose introduction got a final response: `serving`, or a permanent refusal. */
   readonly #heard = new Set<string>();
   #layout: Layout | undefined;
   #gossip: Gossip | undefined;
