@@ -26,7 +26,7 @@ export function isOpen({ code }: PastAttempt): boolean {
 /** An error message lists at most this many different answers, and the number of the others. */
 const MAX_LISTED_ANSWERS = 6;
 
-/** Each answer is cut to this length. The last one is also given in full. */
+/** Longer answers are cut to this length, except for the last of them. */
 const MAX_ANSWER_CHARACTERS = 100;
 
 /**
@@ -59,9 +59,12 @@ export function describeAttempts(attempts: readonly PastAttempt[], known?: strin
   if (attempts.every(({ message }) => message === known)) {
     return [...new Set(attempts.map(({ node }) => node.name))].join(', ');
   }
+  // A long answer often ends with the remedy, so the error must contain the last one in full.
+  const lastLong = attempts.findLast(({ message }) => message.length > MAX_ANSWER_CHARACTERS);
   const saidBy = new Map<string, Set<string>>();
   for (const { node, code, message } of attempts) {
-    const said = code === undefined ? message : `${code}, ${shortened(message)}`;
+    const text = message === lastLong?.message && message !== known ? message : shortened(message);
+    const said = code === undefined ? message : `${code}, ${text}`;
     saidBy.set(said, (saidBy.get(said) ?? new Set<string>()).add(node.name));
   }
   const all = [...saidBy].map(([said, nodes]) => `${[...nodes].join(', ')}: ${said}`);

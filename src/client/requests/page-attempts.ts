@@ -106,7 +106,8 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
 
   protected override giveUp(): void {
     const { tried, options } = this;
-    const story = ` (${countAttempts(tried)} at a page within ${options.timeoutMs} ms: ${describeAttempts(tried)})`;
+    const answers = describeAttempts(tried, tried.at(-1)?.message);
+    const story = ` (${countAttempts(tried)} at a page within ${options.timeoutMs} ms: ${answers})`;
     this.fail(this.lastFailure(this.mayPass(this.setback.code) ? story : ''));
   }
 

@@ -2,7 +2,7 @@ import { getEventListeners } from 'node:events';
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
-import { describeAttempts } from '../../../src/client/requests/attempts.js';
+import { failureMessage, type PastAttempt } from '../../../src/client/requests/attempts.js';
 import type { Kv } from '../../../src/client/kv.js';
 import type { NodeState } from '../../../src/client/routing/node-state.js';
 import { versionOf } from '../../../src/core/records/record.js';
@@ -90,15 +90,31 @@ describe('an operation', () => {
     expect(error.message).toMatch(new RegExp(`${second}: no answer in \\d+ ms`));
   });
 
-  test('shortens the long messages of earlier attempts', () => {
-    const node = { name: 'n1' } as NodeState;
-    const message = `needs 2 of 3, ${'because of this '.repeat(50)}`;
-    const told = describeAttempts([
-      { node, call: {}, sentAtMs: 0, outcome: 'none', code: 'NO_QUORUM', message },
-    ]);
-    expect(told).toMatch(/^n1: NO_QUORUM, needs 2 of 3, (because|of|this| )+ \.\.\.$/);
-    expect(told.length).toBeLessThan(130);
-  });
+  test.each([
+    ['between two attempts', 'UNAVAILABLE', [], 0],
+    ['during an attempt', 'TIMED_OUT', [[undefined, 'no answer in 56 ms']], 0],
+    ['after a wait in the queue', 'TIMED_OUT', [[undefined, 'no answer in 56 ms']], 900],
+    ['after a short answer', 'UNAVAILABLE', [['UNAVAILABLE', 'the connection broke']], 0],
+  ] as const)(
+    'that ends %s quotes the last long answer once in full, and shortens earlier ones',
+    (_, lastCode, laterAnswers, queuedMs) => {
+      const earlier = `earlier ${'reason '.repeat(50)}remedy`;
+      const last = `last ${'reason '.repeat(50)}remedy`;
+      const answers = [['UNAVAILABLE', earlier], ['UNAVAILABLE', last], ...laterAnswers] as const;
+      const sent = { node: { name: 'n1' } as NodeState, call: {}, sentAtMs: 0 };
+      const attempts = answers.map(([code, message]): PastAttempt => ({
+        ...sent,
+        outcome: 'unknown',
+        code,
+        message,
+      }));
+      const lastMessage = attempts.findLast(({ code }) => code !== undefined)?.message ?? '';
+      const message = failureMessage(attempts, lastCode, lastMessage, 2_000, queuedMs);
+      expect(message).toMatch(/n1: UNAVAILABLE, earlier (reason ){13}\.\.\.;/);
+      expect(message).toContain(last);
+      expect(message.match(/remedy/g)).toHaveLength(1);
+    },
+  );
 
   test('that every node refused for the same reason names the reason once', async () => {
     const cluster = new FakeCluster();
