@@ -159,7 +159,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
 
   protected refused(call: Call, refusal: Refusal): void {
     if (!this.isLatest(call)) return this.#refusedLate(call, refusal);
-    const { code, outcome, message } = refusal;
+    const { code, outcome, message, receipt } = refusal;
     const node = this.#node as NodeState;
     const nowMs = this.connection.nowMs();
     this.phase = 'pausing';
@@ -168,7 +168,8 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
       return this.giveUp();
     }
     this.setback = refusal;
-    this.tried = [...this.tried, { node, call, sentAtMs: this.#sentAtMs, outcome, code, message }];
+    const sentAtMs = this.#sentAtMs;
+    this.tried = [...this.tried, { node, call, sentAtMs, outcome, code, message, receipt }];
     if (code === 'QUARANTINED') node.quarantined = true;
     // A timeout may be due to a busy key, a long page or a short deadline. Only a probe can tell.
     else if (FAILURES_OF_THE_NODE.has(code) && code !== 'TIMED_OUT') node.failed(nowMs);
@@ -177,10 +178,10 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   }
 
   /** The refusal of an attempt that was hedged can show that this attempt did not take effect. */
-  #refusedLate(call: Call, { code, outcome, message }: Refusal): void {
+  #refusedLate(call: Call, { code, outcome, message, receipt }: Refusal): void {
     const attempt = this.tried.find((past) => past.call === call);
     if (attempt === undefined) return;
-    Object.assign(attempt, { code, outcome, message });
+    Object.assign(attempt, { code, outcome, message, receipt });
     if (this.phase === 'draining') this.#goOn(attempt.node, this.connection.nowMs());
   }
 

@@ -1,4 +1,4 @@
-import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
+import { ERROR_CODES, KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
 import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
 import type { NodeState } from '../routing/node-state.js';
@@ -16,6 +16,7 @@ export interface PastAttempt {
   code: ErrorCode | undefined;
   /** The message of the answer, or how long was waited for one. */
   message: string;
+  receipt?: NodeAnswer['receipt'];
 }
 
 /** Whether the attempt may still be answered. */
@@ -38,6 +39,25 @@ export function outcomeOf(attempts: readonly PastAttempt[], wasSentBefore: boole
   if (wasSentBefore) return 'unknown';
   for (const attempt of attempts) if (attempt.outcome !== 'none') return 'unknown';
   return 'none';
+}
+
+/**
+ * The refusal that used up a request's time, if there is one: the last refusal, if attempts on both
+ * sides of `halfTimeMs` got its code. Retries continue until the deadline, so the last one often has
+ * too little time for an answer. Its timeout says nothing about the cause.
+ */
+export function persistentRefusal(
+  attempts: readonly PastAttempt[],
+  halfTimeMs: number,
+): (PastAttempt & { code: ErrorCode }) | undefined {
+  const last = attempts.findLast(({ code }) => code !== undefined && code !== 'TIMED_OUT');
+  if (last?.code === undefined || last.sentAtMs < halfTimeMs) return undefined;
+  const { code } = last;
+  const early = attempts.filter(({ sentAtMs }) => sentAtMs < halfTimeMs);
+  // One node's failure does not explain why another node was silent for so long.
+  if (FAILURES_OF_THE_NODE.has(code) && early.some(isOpen)) return undefined;
+  const hasPersisted = ERROR_CODES[code].retryable && early.some((past) => past.code === code);
+  return hasPersisted ? { ...last, code } : undefined;
 }
 
 /**

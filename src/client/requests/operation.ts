@@ -27,6 +27,7 @@ import {
   isOpen,
   notSent,
   outcomeOf,
+  persistentRefusal,
   type PastAttempt,
 } from './attempts.js';
 import type { NodeState } from '../routing/node-state.js';
@@ -392,9 +393,14 @@ export abstract class ClientOperation<R = unknown>
 
   protected override giveUp(): void {
     const attempts = this.allAttempts();
-    const { code, receipt } = this.setback;
+    const refusal =
+      this.setback.code === 'TIMED_OUT'
+        ? persistentRefusal(attempts, this.deadlineMs - this.#limitMs / 2)
+        : undefined;
+    const { code, message: reason, receipt } = refusal ?? this.setback;
+    const decisive = refusal ?? attempts.at(-1);
     const queuedMs = code === 'TIMED_OUT' ? this.#queuedMs : 0;
-    const message = failureMessage(attempts, code, this.setback.message, this.#limitMs, queuedMs);
+    const message = failureMessage(attempts, code, reason, this.#limitMs, queuedMs);
     // If the request spent most of its time waiting for the window, a timeout is no node's fault.
     const isOwnDelay =
       code === 'TIMED_OUT' && (attempts.length === 0 || queuedMs > this.#limitMs / 2);
@@ -403,9 +409,7 @@ export abstract class ClientOperation<R = unknown>
       new KvError(code, message, {
         ...this.#outcomeDetails(attempts),
         ...(isOwnDelay ? { advice: OWN_DELAY_ADVICE } : adviceOn(code, this.options.level)),
-        ...(attempts.length === 0 || isOwnDelay
-          ? {}
-          : { node: (attempts.at(-1) as PastAttempt).node.name }),
+        ...(decisive === undefined || isOwnDelay ? {} : { node: decisive.node.name }),
         ...(receipt === undefined ? {} : { receipt }),
       }),
     );

@@ -133,6 +133,50 @@ describe('an operation', () => {
     expect(error).toMatchObject({ code: 'NO_QUORUM', outcome: 'none' });
   });
 
+  describe.each([
+    ['is not answered', HANG],
+    ['times out at the node', refuse('TIMED_OUT', 'unknown')],
+  ])('whose last retry %s', (_, lastBehaviour) => {
+    /** The error of a put with a timeout of a second, which all nodes refuse for `refusedMs`. */
+    async function errorAfter(code: KvError['code'], refusedMs: number): Promise<unknown> {
+      const cluster = new FakeCluster();
+      const kv = await cluster.connect();
+      for (const node of cluster.nodes) node.behaviour = refuse(code, 'none');
+      cluster.time.timers.after(refusedMs, () => {
+        for (const node of cluster.nodes) node.behaviour = lastBehaviour;
+      });
+      return outcomeUnderTime(cluster, kv.put('k', 'v', { timeoutMs: 1_000 }));
+    }
+
+    test.each(['NO_QUORUM', 'RECORD_CORRUPT', 'UNAVAILABLE'] as const)(
+      'fails with %s if that used up most of its time, and may have taken effect',
+      async (code) => {
+        const error = await errorAfter(code, 900);
+        expect(error).toMatchObject({ code, outcome: 'unknown' });
+        expect(error).toHaveProperty('message', expect.stringMatching(/^as told/));
+        expect(error).toHaveProperty('version');
+      },
+    );
+
+    test('fails with TIMED_OUT if it was refused only at first', async () => {
+      expect(await errorAfter('NO_QUORUM', 300)).toMatchObject({ code: 'TIMED_OUT' });
+    });
+  });
+
+  test('that fails with an earlier refusal names the node that gave it', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    for (const node of cluster.nodes) node.behaviour = refuse('STORE_FAILED', 'none');
+    let lastToRefuse: string | undefined;
+    cluster.time.timers.after(900, () => {
+      lastToRefuse = cluster.route.at(-1);
+      for (const node of cluster.nodes) node.behaviour = HANG;
+    });
+    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', { timeoutMs: 1_000 }));
+    expect(cluster.route.at(-1)).not.toBe(lastToRefuse);
+    expect(error).toMatchObject({ code: 'STORE_FAILED', node: lastToRefuse });
+  });
+
   test('fails at once when trying again cannot help', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
