@@ -12,7 +12,7 @@ import { blockingCount } from '../../core/members/member-list.js';
 import { isNameClash } from '../../replica/membership/introduced-peer.js';
 import { untilAborted, Task, Loop, type Obstacle } from '../loop.js';
 import type { AllParts } from '../node-parts.js';
-import { obstacleOf } from './obstacle.js';
+import { describeCopyAhead, obstacleOf } from './obstacle.js';
 import type { Rebuild } from './rebuild.js';
 
 const TIMEOUT_MS = 5_000;
@@ -298,9 +298,12 @@ export class Bootstrap extends Task<BootstrapOptions> {
     );
   }
 
-  #obstacle(missing: readonly string[]): string {
+  /** `source` is a member whose data the node can still copy while it waits for the others. */
+  #obstacle(missing: readonly string[], source?: string): string {
     const forgot = missing.filter((id) => this.#met.get(id) === 'refilling');
-    return obstacleOf(this.options.replica.nodeId, missing, forgot, false);
+    return source === undefined
+      ? obstacleOf(this.options.replica.nodeId, missing, forgot, false)
+      : describeCopyAhead(source, missing, forgot);
   }
 
   async #recordAtOthers(recorded: Set<string>): Promise<void> {
@@ -357,19 +360,19 @@ export class Bootstrap extends Task<BootstrapOptions> {
       const canEnd = lacking.every((group) => rebuilds(group, new Set(able)));
       // If that lasts, it copies ahead, so that it has all that is left should an operator trust it.
       const mayCopyAhead = clock.monotonicMs() - beganMs >= POLL_MS;
-      const next = able.find(
-        (id) => !sources.has(id) && (canEnd || (mayCopyAhead && !copiedAhead.has(id))),
-      );
-      if (next === undefined) {
-        const missing = namesOf(lacking, new Set(able));
-        const obstacle = this.#obstacle(missing);
+      const next = able.find((id) => !sources.has(id) && (canEnd || !copiedAhead.has(id)));
+      if (next === undefined || !canEnd) {
+        const obstacle = this.#obstacle(namesOf(lacking, new Set(able)), next);
         servingState.explain(`${servingState.cause}; ${obstacle}`);
+      }
+      if (next === undefined || !(canEnd || mayCopyAhead)) {
         await this.wake.wait(POLL_MS);
         continue;
       }
       const mayCopy = !canEnd || (await untilAborted(this.#recordAt(peerOf(next)), this.signal));
       if (!isCurrent()) return;
-      if (mayCopy) servingState.explain(`${servingState.cause}; it is being rebuilt from ${next}`);
+      if (canEnd && mayCopy)
+        servingState.explain(`${servingState.cause}; it is being rebuilt from ${next}`);
       const problem = mayCopy
         ? await rebuild[canEnd ? 'from' : 'ahead'](peerOf(next) as Peer, sharedWith(next))
         : { blocked: `${next} could not record that this node lost its data` };

@@ -1,3 +1,6 @@
+const REMOUNT =
+  'If their folders still exist, such as on volumes that were not mounted, restart them with those';
+
 /**
  * Why no member can supply the data, and what an operator can do. `forgot` are those of the
  * `missing` members that have lost data too. If this node `isRecorded`, its former folder counts as
@@ -14,12 +17,30 @@ export function obstacleOf(
   // --trust-folder, their empty folders would outvote one that has data.
   const [trusted] = [nodeId, ...forgot].sort();
   const trust = `restart ${trusted} once with --trust-folder (or QUORATE_TRUST_FOLDER=true), and no other node`;
-  const forgotToo = `${forgot.join(', ')} ${forgot.length === 1 ? 'has' : 'have'} also lost data`;
-  const needs = `to be rebuilt it needs ${missing.join(', ')}${forgot.length === 0 ? '' : `, and ${forgotToo}`}`;
+  const needs = `to be rebuilt it needs ${describeMissing(missing, forgot)}`;
   if (away.length > 0) return `${needs}. Should ${away.join(', ')} never come back, ${trust}`;
-  const remount = `${needs}. If their folders still exist, such as on volumes that were not mounted, restart them with those`;
+  const remount = `${needs}. ${REMOUNT}`;
   const lost = 'If not, what only they knew is lost';
   return isRecorded
     ? `${remount} first. ${lost}. In either case, if this message remains, ${trust}`
     : `${remount}. ${lost}. To continue without it, ${trust}`;
+}
+
+/**
+ * The state of a node that copies from `source`, but cannot finish without the `missing` members. It
+ * does not offer --trust-folder, because the folder does not yet hold all the data that is left.
+ */
+export function describeCopyAhead(
+  source: string,
+  missing: readonly string[],
+  forgot: readonly string[],
+): string {
+  const state = `it is being rebuilt from ${source}, but to finish it needs ${describeMissing(missing, forgot)}`;
+  return forgot.length === missing.length ? `${state}. ${REMOUNT}` : state;
+}
+
+function describeMissing(missing: readonly string[], forgot: readonly string[]): string {
+  const names = missing.join(', ');
+  if (forgot.length === 0) return names;
+  return `${names}, and ${forgot.join(', ')} ${forgot.length === 1 ? 'has' : 'have'} also lost data`;
 }

@@ -275,6 +275,20 @@ describe('two replicas of a key that have both lost data', () => {
     expect(cluster.servingState('n2')).toMatch(/^refilling: .*n3 has also lost data/);
   });
 
+  test('advise mounting their volumes while they copy, and --trust-folder only afterwards', async () => {
+    const cluster = await threeNodes();
+    const emptied = ['n2', 'n3'];
+    for (const id of emptied) await cluster.stop(id);
+    for (const id of emptied) cluster.diskOf(id).restore();
+    for (const id of emptied) await cluster.start(id);
+    const untilSaid = (text: string) =>
+      cluster.until(() => cluster.servingState('n2').includes(text), MINUTE);
+    await untilSaid('If their folders still exist');
+    expect(cluster.servingState('n2')).toMatch(/rebuilt from n1, .*n3 has also lost data/);
+    await untilSaid('--trust-folder');
+    expect(await cluster.held('n2', 'k')).toBe('first');
+  });
+
   test.each([
     ['two emptied folders', ['n2', 'n3']],
     ['three damaged ones', ['n1', 'n2', 'n3']],
