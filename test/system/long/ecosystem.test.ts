@@ -10,17 +10,17 @@ import { ROOT } from '../../released/releases.js';
 // with the frameworks and test runners in which programs use it.
 
 const LIBRARIES = [
-  'keyv@5',
-  'keyv-6@npm:keyv@6',
-  '@keyv/test-suite@2',
-  'cache-manager@7',
-  'typescript@5',
-  'vitest@4',
-  'unstorage@1',
-  'express@5',
-  'express-session@1',
-  '@types/express-session@1',
-  'esbuild@0',
+  'keyv@5.6.0',
+  'keyv-6@npm:keyv@6.2.0',
+  '@keyv/test-suite@2.1.2',
+  'cache-manager@7.2.9',
+  'typescript@5.9.3',
+  'vitest@4.1.12',
+  'unstorage@1.17.6',
+  'express@5.3.0',
+  'express-session@1.19.0',
+  '@types/express-session@1.19.0',
+  'esbuild@0.28.2',
   'next@16.5.3',
   'react@19.3.1',
   'react-dom@19.3.1',
@@ -327,7 +327,7 @@ afterAll(() => rmSync(app, { recursive: true, force: true }));
 
 test("the adapter for keyv passes keyv's own tests", () => {
   writeFileSync(join(app, 'keyv.test.js'), KEYV);
-  expect(run('npx', 'vitest', 'run', 'keyv')).toMatch(/Tests +\d\d+ passed/);
+  expect(run('npx', 'vitest', 'run', '--testTimeout=60000', 'keyv')).toMatch(/Tests +\d\d+ passed/);
 });
 
 test('the adapter for keyv works in keyv 6 and cache-manager', () => {

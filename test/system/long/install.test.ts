@@ -158,8 +158,8 @@ describe('installed into an empty folder', () => {
   // Yarn 1 and --legacy-peer-deps install no peers. Only `cert` loads a library that has some.
   test.each([
     ['npm', `${lineOf('npm')} --legacy-peer-deps --prefer-offline --no-audit --no-fund`],
-    ['yarn@1', `${lineOf('yarn')} --prefer-offline --registry "$(npm config get registry)"`],
-    ['pnpm@12', `${lineOf('pnpm')} --prefer-offline`],
+    ['yarn@1.22.22', `${lineOf('yarn')} --prefer-offline --registry "$(npm config get registry)"`],
+    ['pnpm@12.31.0', `${lineOf('pnpm')} --prefer-offline`],
   ])('by %s, as the guide says, all of it loads', (manager, line) => {
     const [app, tools] = [join(folder, manager), join(folder, 'tools')];
     mkdirSync(app);
