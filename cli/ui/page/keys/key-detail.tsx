@@ -1,4 +1,4 @@
-import { useEffect, useMemo, useRef, useState } from 'preact/hooks';
+import { useEffect, useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks';
 import type { Copies, HeldCopy, KeyText, RequestResult, SeenValue, KeyTarget } from '../../api.js';
 import { keyBytes, typedOf } from '../../key-text.js';
 import { amend, type ViewProps } from '../address.js';
@@ -135,7 +135,8 @@ function WinningValue(props: { name: KeyText; copy: HeldCopy; onLoaded: (shown?:
   const { data, failure } = useLive('value', { key, node: copy.node }, { fingerprint });
   const { base64 = '', ...seen } = data ?? { found: false };
   const bytes = useMemo(() => fromBase64(base64), [base64]);
-  useEffect(() => {
+  // Runs before the value is painted, so that a click always acts on the version that is shown.
+  useLayoutEffect(() => {
     onLoaded(data && { seen, bytes });
     return onLoaded;
   }, [data]);
