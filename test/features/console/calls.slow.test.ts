@@ -217,7 +217,9 @@ describe('while n3 is cut off', () => {
 
   test('the very next look shows the cut, as one finding', async () => {
     await ui.call('stopProbe', {});
-    const { verdict, findings, nodes } = await ui.call('cluster', {});
+    // An open console shows its previous reports if a node is slow to answer. A new one has none.
+    await using fresh = await openConsole(stage.settings);
+    const { verdict, findings, nodes } = await fresh.call('cluster', {});
     expect(verdict).toContain('2 of 3 replicas');
     expect(findings.filter(({ fails }) => fails)).toMatchObject([
       {

@@ -16,8 +16,8 @@ import { openTunnel } from './tunnel.js';
 const IDS = ['n1', 'n2', 'n3'];
 const SAFE = { unsafeFaults: false };
 const POLL = { timeout: 60_000 };
-/** These depend on how busy the machine is. */
-const BY_TIMING = /^(?:loop-blocked|disk-slow|disk-full|memory-low)$/;
+/** These depend on how busy the machine is, and on the heap that all nodes here share. */
+const BY_TIMING = /^(?:loop-blocked|disk-slow|disk-full|memory-low|memory-over)$/;
 
 type Run = (words: string) => ReturnType<typeof kvctl>;
 

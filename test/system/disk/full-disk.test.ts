@@ -36,6 +36,9 @@ test('full disks refuse new data without effect, serve reads over a restart, and
   }
   expect(warning).toMatch(/The disk of n1 has only .* free\. It takes no new data once/);
   expect(stored / 4).toBeGreaterThan(20);
+  // A disk that is exactly at the limit may count as writable again after the next measurement.
+  for (const { disk } of cluster.nodes) disk.set({ kind: 'capacity', value: 59 * MIB });
+  for (const node of cluster.nodes) await cluster.until(node, 'read-only');
 
   const value = randomBytes(10);
   expect(await failureOf(kv.put('new', value))).toMatchObject(FULL);

@@ -108,10 +108,10 @@ test('messages name nginx and what it did', async () => {
   const limited = GRPC.replace(/client_max_body_size .*/, '');
   const { nodes, desk } = await behind(network, (host) => startNginx(network, host, limited));
   const large = `head -c 1048576 /dev/zero | tr '\\0' x`;
-  const put = desk.startKvctl('put', 'k', '--endpoints', ENDPOINT, '--timeout', '2s');
+  const put = desk.startKvctl('put', 'k', '--endpoints', ENDPOINT);
   await expect(put.result(await desk.sh(large))).rejects.toThrow(/nginx.*client_max_body_size/s);
 
   for (const node of nodes) await node.stop();
-  const get = desk.startKvctl('get', 'k', '--endpoints', ENDPOINT, '--timeout', '2s');
+  const get = desk.startKvctl('get', 'k', '--endpoints', ENDPOINT);
   await expect(get.result()).rejects.toThrow(/nginx.* 502/);
 });

@@ -22,7 +22,6 @@ test('in three regions doctor finds nothing, and a far node soon has the writes 
   // A flow that takes the distance for overload needs a minute.
   await eventually('the hints are delivered', async () => (await owed()) === 0, 20_000);
   expect(await client.failures()).toEqual([]);
-  expect(
-    await troublesIn(desk.startKvctl('doctor', '--endpoints', n1.endpoint, '-o', 'json')),
-  ).toEqual([]);
+  const doctor = desk.startKvctl('doctor', '--endpoints', n1.endpoint, '-o', 'json');
+  expect(await troublesIn(doctor, { checksLatency: true })).toEqual([]);
 });

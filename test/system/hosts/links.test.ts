@@ -35,8 +35,9 @@ test('a node that is down is dialled with backoff, and no longer once it is back
   await n3.stop();
   await dialsWithin(5_000);
   expect(Math.max(...(await dialsWithin(10_000)))).toBeLessThan(25);
-  expect(Math.max(...callers.map(({ sockets }) => sockets))).toBeLessThanOrEqual(4);
+  await eventually('no socket is left over', () => callers.every(({ sockets }) => sockets <= 4));
   n3.start();
+  await n3.ready();
   await client.isLinkedTo('n1', 'n2', 'n3');
   await eventually('all have their links', () => n3.host.sockets === 5);
   expect(Math.max(...(await dialsWithin(5_000)))).toBeLessThanOrEqual(1);

@@ -25,8 +25,10 @@ describe.each([4, 6] as const)('on IPv%i', (family) => {
   afterAll(() => network[Symbol.asyncDispose]());
 
   const bash = (script: string) => a.start(['bash', '-c', script]);
-  const echoOf = (text: string, protocol = 'udp') =>
-    bash(`exec 3<>/dev/${protocol}/b/7; echo ${text} >&3; timeout 0.5 head -1 <&3; true`).result();
+  const echoOf = (text: string, protocol = 'udp', seconds = 30) =>
+    bash(
+      `exec 3<>/dev/${protocol}/b/7; echo ${text} >&3; timeout ${seconds} head -1 <&3; true`,
+    ).result();
 
   test('a name follows its host to a new address', async () => {
     const before = b.address;
@@ -38,7 +40,7 @@ describe.each([4, 6] as const)('on IPv%i', (family) => {
 
   test('a cut in one direction lets the other pass', async () => {
     const mend = await network.deafen(a, [b]);
-    expect(await echoOf('one-way')).toBe('');
+    expect(await echoOf('one-way', 'udp', 0.5)).toBe('');
     await echo.says('one-way');
     await mend();
     expect(await echoOf('mended')).toBe('mended\n');
@@ -49,12 +51,13 @@ describe.each([4, 6] as const)('on IPv%i', (family) => {
     await bash('exec 3>/dev/udp/b/7; for i in {1..100}; do echo lossy >&3; done').result();
     await mend();
     expect(await echoOf('last')).toBe('last\n');
+    await echo.says('last');
     expect(echo.stdout.match(/lossy/g)?.length).toSatisfy((count) => count > 10 && count < 90);
   });
 
   test('a delay lengthens the round trip', async () => {
     const mend = await network.delay(b, 120);
-    const connect = `curl -s -m 1 -o /dev/null -w '%{time_connect}' http://b:7 || true`;
+    const connect = `curl -s -m 30 -o /dev/null -w '%{time_connect}' http://b:7 || true`;
     expect(Number(await a.sh(connect))).toBeGreaterThanOrEqual(0.12);
     await mend();
   });

@@ -231,7 +231,7 @@ describe('kvctl elect', () => {
     let seen = '';
     observer.stdout.setEncoding('utf8').on('data', (part: string) => (seen += part));
     const observed = ended(observer);
-    const stand = (as: string): Kvctl => launch('elect', 'chief', '--as', as, '--ttl', '1s');
+    const stand = (as: string): Kvctl => launch('elect', 'chief', '--as', as, '--ttl', '5s');
     const a = stand('a');
     await eventually('a leads', () => seen.includes('leader\ta'));
     const [b, c] = [stand('b'), stand('c')];
@@ -240,10 +240,13 @@ describe('kvctl elect', () => {
     const [first, second] = seen.includes('leader\tb') ? [b, c] : [c, b];
     const next = first === b ? 'c' : 'b';
     const resigned = ended(first);
+    // The observer may learn of the election before the winner does.
+    await once(first.stdout, 'data');
     first.kill('SIGTERM');
     expect(await resigned).toMatchObject({ code: 0 });
     await eventually('the last one leads', () => seen.includes(`leader\t${next}`));
     const last = ended(second);
+    await once(second.stdout, 'data');
     second.kill('SIGINT');
     expect((await last).code).toBe(0);
     observer.kill('SIGTERM');

@@ -62,7 +62,7 @@ export class Operator {
       // On a busy machine, doctor reports slowness and exits with 1. Check its other findings.
       if (command.endsWith('kvctl doctor')) {
         const troubles = await troublesIn(await this.#attempt(`${command} -o json`));
-        expect(troubles.filter((each) => !each.includes('"network-slow"'))).toEqual([]);
+        expect(troubles).toEqual([]);
         continue;
       }
       const printed = await this.run(command);

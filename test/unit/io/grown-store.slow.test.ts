@@ -11,6 +11,7 @@ import { tablesIn } from '../../../src/io/level/level-parts.js';
 import { markOrdered } from '../../../src/io/level/version-order.js';
 import { StoreError, type ExpectedPrefix } from '../../../src/io/ports/store.js';
 import { anonymousMemoryBytes } from '../../../src/io/resources.js';
+import { eventually } from '../../support/processes.js';
 
 const MB = 1024 * 1024;
 const KEYS = 1_000;
@@ -96,6 +97,9 @@ describe('a store of many write buffers', () => {
     const compactionsBy = async (options: typeof GROWN): Promise<number> => {
       const store = await openLevelStore(folder, options);
       for (let round = 0; round < 3; round++) await store.getMany(ALL_KEYS, indexed);
+      // Closing the store cancels a compaction that has not started yet.
+      if (options === SMALL)
+        await eventually('it compacts', async () => (await countCompactions()) > 0);
       await store.close();
       return countCompactions();
     };
@@ -174,7 +178,7 @@ describe('a store of many write buffers', () => {
       });
       await writeFile(upperTable, (await readFile(upperTable)).fill(0));
       await expect(store.getMany([keyOf(10)], index)).rejects.toThrow(StoreError);
-      await vi.waitFor(() => expect(reasons).not.toEqual([]));
+      await eventually('the damage is reported', () => reasons.length > 0);
       await store.close();
     },
   );
@@ -185,7 +189,7 @@ describe('a store of many write buffers', () => {
     await writeFile(upperTable, (await readFile(upperTable)).fill(0));
     // The upper table has only later keys.
     expect(await store.getMany([Buffer.of(1)], () => Buffer.of(7))).toEqual([undefined]);
-    await vi.waitFor(() => expect(reasons).not.toEqual([]));
+    await eventually('the damage is reported', () => reasons.length > 0);
     await store.close();
   });
 

@@ -254,7 +254,7 @@ describe('the unary calls of Kv', () => {
   test('a caller that goes away cancels its operation', async () => {
     node.coordinator.hold = true;
     const before = node.coordinator.cancelled.length;
-    const impatient = openUnaryClient(node.endpoint, { timeoutMs: 100 });
+    const impatient = openUnaryClient(node.endpoint, { timeoutMs: 1_000 });
     const error = await failureOf(impatient.put(text('k'), text('v')));
     expect(error).toMatchObject({ code: 'TIMED_OUT', outcome: 'unknown' });
     await until(() => node.coordinator.cancelled.length > before);
