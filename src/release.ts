@@ -1,8 +1,5 @@
-import { readFileSync } from 'node:fs';
+import { createRequire } from 'node:module';
 
-/** The version of the package that this file belongs to: two folders up from the built file. */
-export const RELEASE: string = (
-  JSON.parse(readFileSync(new URL('../../package.json', import.meta.url), 'utf8')) as {
-    version: string;
-  }
-).version;
+/** The version of this package. `#package` finds its package.json from `src/` and from `dist/`. */
+export const RELEASE: string = (createRequire(import.meta.url)('#package') as { version: string })
+  .version;

@@ -1,11 +1,16 @@
 import { availableParallelism } from 'node:os';
+import { basename, join } from 'node:path';
 import { defineConfig, type TestProjectInlineConfiguration } from 'vitest/config';
+import { parseCLI } from 'vitest/node';
 import { CountReporter } from './count-reporter.js';
+import { ROOT } from './support/paths.js';
 
-// The path of a test file tells its project. README.md says which command runs which.
+// The path of a test file decides its project. README.md says which command runs which.
 
 const LONG = ['system/long/**/*'];
-/** Slow by nature: many seeds, many starts of kvctl, or real nodes that must recover. */
+/** Slow, but independent of the machine's speed: they use virtual time, or no time at all. */
+const VIRTUAL = ['**/*.virtual'];
+/** Slow because they wait for real processes, sockets or disks. */
 const SLOW = ['**/*.slow'];
 /** They need Chromium on the PATH. */
 const BROWSER = ['system/browser/**/*'];
@@ -22,60 +27,89 @@ const FAST = [
   'conventions/*',
   'sim/**/*',
 ];
+/** The remaining files belong to the project `medium`. */
+const ALL_GROUPS = [
+  LONG,
+  VIRTUAL,
+  SLOW,
+  BROWSER,
+  DISK,
+  HOSTS,
+  KUBERNETES,
+  FEATURES,
+  PROCESSES,
+  FAST,
+];
 
-const filesOf = (patterns: string[]) => patterns.map((each) => `dist/test/${each}.test.js`);
+/** The projects that run if the command line names neither files nor projects. */
+const DEFAULT_PROJECTS = ['fast', 'medium', 'processes'];
 
+const MINUTES = { testTimeout: 1_200_000, hookTimeout: 1_200_000 };
+
+const filesOf = (patterns: string[]) => patterns.map((each) => `test/${each}.test.ts`);
+
+/** A project with the files of the first group that are in none of the other groups. */
 function project(
   name: string,
   [own, ...others]: readonly [string[], ...string[][]],
   settings: TestProjectInlineConfiguration['test'],
 ): TestProjectInlineConfiguration {
   return {
+    root: ROOT,
+    // The examples import the package by its name, and must share its classes with the tests.
+    resolve: { alias: [{ find: /^quorate$/, replacement: join(ROOT, 'src/index.ts') }] },
     test: {
       name,
       include: filesOf(own),
       exclude: filesOf(others.flat()),
-      setupFiles: ['dist/test/setup.js'],
+      setupFiles: ['test/setup.ts'],
       // Generous, so that only a test that hangs fails, and not one on a slow machine.
-      testTimeout: 60_000,
-      hookTimeout: 60_000,
+      testTimeout: 300_000,
+      hookTimeout: 300_000,
       execArgv: ['--max-semi-space-size=64'],
-      // Vitest's own transform makes hot code ten times slower, so it gets only the test files.
-      server: { deps: { external: [/\/dist\/.*(?<!\.test)\.js$/] } },
+      // Node.js loads compiled code itself, be it of this build or of an earlier release.
+      server: { deps: { external: [/\/dist\/.*\.js$/] } },
       ...settings,
     },
   };
 }
 
-const MINUTES = { testTimeout: 1_200_000, hookTimeout: 1_200_000 };
+/** Whether vitest was started without files or projects. Editors use its API, and see all tests. */
+function isDefaultRun(): boolean {
+  const [, program = '', ...args] = process.argv;
+  if (!/^vitest(\.mjs)?$/.test(basename(program))) return false;
+  const { filter, options } = parseCLI(['vitest', ...args]);
+  return filter.length === 0 && options.project === undefined;
+}
 
 export default defineConfig({
+  root: ROOT,
   test: {
+    ...(isDefaultRun() && { project: DEFAULT_PROJECTS }),
     // One more than cores, because tests often wait. There are ports for four files at once.
     maxWorkers: Math.min(availableParallelism() + 1, 4),
     reporters: ['default', new CountReporter()],
+    coverage: {
+      include: ['{src,cli,cluster}/**/*.ts'],
+      exclude: ['**/generated/**'],
+      reportsDirectory: '.quorate/coverage',
+    },
     projects: [
-      project('fast', [FAST, SLOW], { isolate: false }),
-      project('processes', [PROCESSES, SLOW], {}),
-      project('features', [FEATURES, SLOW], { isolate: false }),
-      project(
-        'rest',
-        [['**/*'], FAST, FEATURES, PROCESSES, SLOW, LONG, BROWSER, DISK, HOSTS, KUBERNETES],
-        {
-          isolate: false,
-        },
-      ),
-      project('slow', [SLOW], { ...MINUTES, sequence: { groupOrder: 1 } }),
-      project('long', [LONG], { ...MINUTES, maxWorkers: 1, sequence: { groupOrder: 2 } }),
-      project('disk', [DISK], { testTimeout: 300_000, sequence: { groupOrder: 4 } }),
-      project('hosts', [HOSTS], { testTimeout: 600_000, sequence: { groupOrder: 5 } }),
+      project('fast', [FAST, VIRTUAL, SLOW], { isolate: false }),
+      project('medium', [['**/*'], ...ALL_GROUPS], { isolate: false }),
+      project('processes', [PROCESSES, VIRTUAL, SLOW], {}),
+      project('features', [FEATURES, VIRTUAL, SLOW], { isolate: false }),
+      project('virtual', [VIRTUAL], { ...MINUTES, sequence: { groupOrder: 1 } }),
+      project('slow', [SLOW], { ...MINUTES, sequence: { groupOrder: 2 } }),
+      project('long', [LONG], { ...MINUTES, maxWorkers: 1, sequence: { groupOrder: 3 } }),
+      project('browser', [BROWSER], { maxWorkers: 1, sequence: { groupOrder: 4 } }),
+      project('disk', [DISK], { sequence: { groupOrder: 5 } }),
+      project('hosts', [HOSTS], { testTimeout: 600_000, sequence: { groupOrder: 6 } }),
       project('kubernetes', [KUBERNETES], {
         testTimeout: 600_000,
-        hookTimeout: 180_000,
         maxConcurrency: 2,
-        sequence: { groupOrder: 6 },
+        sequence: { groupOrder: 7 },
       }),
-      project('browser', [BROWSER], { maxWorkers: 1, sequence: { groupOrder: 3 } }),
     ],
   },
 });

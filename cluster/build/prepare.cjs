@@ -140,13 +140,14 @@ function writeModule(file, code, types) {
   }
 }
 
-/** tsc keeps the output of a deleted source. A deleted test would go on running. */
+/** Deletes output that tsc no longer writes: that of deleted sources, and compiled test files. */
 function removeOrphans(folder) {
   if (!fs.existsSync(`dist/${folder}`)) return;
   for (const name of fs.readdirSync(`dist/${folder}`, { recursive: true })) {
     const file = path.join(folder, name);
     const source = file.replace(/\.(?:d\.(c?)ts|(c?)js(?:\.map)?)$/, '.$1$2ts');
-    if (fs.existsSync(source) || fs.existsSync(file)) continue;
+    const isTest = source.endsWith('.test.ts');
+    if (!isTest && (fs.existsSync(source) || fs.existsSync(file))) continue;
     fs.rmSync(`dist/${file}`, { recursive: true, force: true });
   }
 }

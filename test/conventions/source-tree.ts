@@ -1,11 +1,8 @@
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { parseSync, visitorKeys, type Node, type ParseResult } from 'oxc-parser';
+import { ROOT } from '../support/paths.js';
 import type { Page } from './pages.js';
-
-/** The top of the repository, from dist/test/conventions, where this runs. */
-const ROOT = fileURLToPath(new URL('../../../', import.meta.url));
 
 /**
  * One source file, read as a program. Rules are functions of these, so that each can be given a bad

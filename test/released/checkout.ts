@@ -2,7 +2,7 @@ import { execFileSync } from 'node:child_process';
 import { existsSync, mkdirSync, renameSync, rmSync } from 'node:fs';
 import { homedir } from 'node:os';
 import { join } from 'node:path';
-import { ROOT } from './releases.js';
+import { ROOT } from '../support/paths.js';
 
 const CACHE = join(homedir(), '.cache', 'quorate');
 

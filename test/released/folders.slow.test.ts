@@ -8,10 +8,11 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { loadConfig } from '../../cli/serve/config.js';
 import { runNode, type RunningNode } from '../../src/node/run-node.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
+import { builtUrl, ROOT } from '../support/paths.js';
 import { eventually, freePorts } from '../support/processes.js';
 import { answerFactsOf } from './answer-facts.js';
 import { contentsOf, keyOfLine, readOneByOne } from './contents.js';
-import { pathOfReleased, readReleased, RELEASED, RELEASES, ROOT } from './releases.js';
+import { pathOfReleased, readReleased, RELEASED, RELEASES } from './releases.js';
 import { ReleasedWire } from './wire-form.js';
 
 const IDS = ['n1', 'n2', 'n3'];
@@ -106,7 +107,7 @@ describe.each(RELEASES)('the data folders that three nodes of %s left', (release
   });
 
   test("serve that release's SDK program, run with today's SDK", async () => {
-    const program = new URL(`${release}/sdk.js`, import.meta.url).href;
+    const program = builtUrl(`test/released/${release}/sdk.js`);
     const { useReleasedSdk } = (await import(program)) as ReleasedSdkProgram;
     await useReleasedSdk(endpoints);
   });

@@ -1,8 +1,9 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
+import { ROOT } from '../support/paths.js';
 import { protoFacts } from './proto-facts.js';
-import { readReleased, RELEASES, ROOT } from './releases.js';
+import { readReleased, RELEASES } from './releases.js';
 
 const today = readFileSync(join(ROOT, 'proto', 'quorate.proto'), 'utf8');
 

@@ -1,9 +1,8 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { fileURLToPath, pathToFileURL } from 'node:url';
+import { pathToFileURL } from 'node:url';
+import { ROOT } from '../support/paths.js';
 
-/** The top of the repository, from dist/test/released, where this runs. */
-export const ROOT = fileURLToPath(new URL('../../../', import.meta.url));
 export const FIXTURES = join(ROOT, 'test', 'released');
 
 /** The supported releases. Each has a folder of recorded messages and data. */

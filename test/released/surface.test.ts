@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest';
-import { readReleased, RELEASES, ROOT } from './releases.js';
+import { ROOT } from '../support/paths.js';
+import { readReleased, RELEASES } from './releases.js';
 import { surfaceOf } from './surface.js';
 
 test.each(RELEASES)('kvctl takes all that scripts could say to release %s', async (release) => {

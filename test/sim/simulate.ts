@@ -1,5 +1,6 @@
 import { availableParallelism } from 'node:os';
 import { Worker } from 'node:worker_threads';
+import { built } from '../support/paths.js';
 import { DEFECTS } from './defects.js';
 import type { FaultName } from './faults.js';
 import { defaultRegions, regionalShape } from './regions.js';
@@ -84,7 +85,7 @@ function runOnThread(
   onRun: (summary: RunSummary, job: Job) => void,
 ): Promise<void> {
   return new Promise((resolve, reject) => {
-    const worker = new Worker(new URL('./worker.js', import.meta.url));
+    const worker = new Worker(built('test/sim/worker.js'));
     let job: Job;
     const feed = () => {
       const next = jobs.next();

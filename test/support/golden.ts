@@ -1,5 +1,7 @@
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { expect, test } from 'vitest';
+import { ROOT } from './paths.js';
 
 /** Carries out the steps of one narrative, and notes what follows from them. */
 export interface Stage {
@@ -24,14 +26,14 @@ async function retell(text: string, stage: Stage): Promise<string> {
 }
 
 /**
- * Defines a test for each narrative in a folder of `test`. Narratives are read from the source
- * tree, not from dist. UPDATE_GOLDEN=1 rewrites them; review every line that changes.
+ * Defines a test for each narrative in a folder of `test`. UPDATE_GOLDEN=1 rewrites them;
+ * review every line that changes.
  */
 export function testNarratives(folder: string, stageOf: (name: string) => Stage): void {
-  const url = new URL(`../../../test/${folder}/`, import.meta.url);
-  const names = readdirSync(url).filter((name) => name.endsWith('.txt'));
+  const path = join(ROOT, 'test', folder);
+  const names = readdirSync(path).filter((name) => name.endsWith('.txt'));
   test.for(names.sort())('%s is told as it happened', async (name) => {
-    const file = new URL(name, url);
+    const file = join(path, name);
     const written = readFileSync(file, 'utf8');
     const told = await retell(written, stageOf(name));
     if (process.env['UPDATE_GOLDEN'] === '1') writeFileSync(file, told);

@@ -5,11 +5,11 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { createServer, type Server } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
+import { built } from './paths.js';
 
 /** The kvctl of this build. */
-export const KVCTL = fileURLToPath(new URL('../../cli/kvctl.js', import.meta.url));
+export const KVCTL = built('cli/kvctl.js');
 const START_WITHIN_MS = 45_000;
 const POLL_MS = 25;
 

@@ -2,7 +2,7 @@ import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
-import { ROOT } from '../../released/releases.js';
+import { ROOT } from '../../support/paths.js';
 import { freePorts } from '../../support/processes.js';
 import type { Processes } from '../speed/processes.js';
 import { PUTS_PER_SECOND, type WatchedStore } from './store.js';

@@ -1,4 +1,4 @@
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { Client, credentials, status, type StatusObject } from '@grpc/grpc-js';
 import { loadSync, type ServiceDefinition } from '@grpc/proto-loader';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -12,6 +12,7 @@ import { v1 } from '../../../src/wire/messages/messages.js';
 import { PEER_SERVICE } from '../../../src/wire/messages/services.js';
 import { codeFromWire } from '../../../src/wire/messages/status.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
+import { ROOT } from '../../support/paths.js';
 import { askAs, SecureNodes } from '../../support/secure-nodes.js';
 import { text, until } from '../../support/fake-node.js';
 import { endOf, GET, greet, HELLO, openRaw, send } from '../../unit/wire/raw-client.js';
@@ -64,7 +65,7 @@ const unaryAs = <T>(role: string, ask: (client: UnaryClient) => Promise<T>) =>
   askAs(identities.get(role) as string, nodes.node().endpoint, ask);
 
 describe('each method of the proto', () => {
-  const proto = loadSync(fileURLToPath(new URL('../../../proto/quorate.proto', import.meta.url)));
+  const proto = loadSync(join(ROOT, 'proto/quorate.proto'));
   const methods = Object.values(proto)
     .filter((definition) => !('format' in definition))
     .flatMap((service) => Object.values(service as ServiceDefinition));

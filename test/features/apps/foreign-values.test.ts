@@ -1,22 +1,21 @@
 import { cpSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { runInNewContext } from 'node:vm';
 import { afterAll, afterEach, describe, expect, test, vi } from 'vitest';
 import { quorateDriver } from '../../../src/adapters/unstorage.js';
 import * as own from '../../../src/index.js';
+import { built, ROOT } from '../../support/paths.js';
 import { all, INVALID, sharedStore } from '../../support/shared-store.js';
 
 const at = sharedStore();
 const { bytesCodec, json, jsonCodec, KvError, SagaAbort } = own;
 
 // A second copy of the package. It lies beside the first, so that it finds the dependencies.
-const DIST = fileURLToPath(new URL('../../..', import.meta.url));
-const folder = mkdtempSync(join(DIST, '../node_modules/.quorate-copy-'));
+const folder = mkdtempSync(join(ROOT, 'node_modules/.quorate-copy-'));
 afterAll(() => rmSync(folder, { recursive: true }));
 for (const part of ['src', 'proto'])
-  cpSync(join(DIST, part), join(folder, 'dist', part), { recursive: true });
+  cpSync(built(part), join(folder, 'dist', part), { recursive: true });
 writeFileSync(join(folder, 'package.json'), '{ "type": "module" }');
 const load = createRequire(join(folder, 'dist/src/index.js'));
 const other = load('./index.js') as typeof own;

@@ -2,14 +2,14 @@ import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
-import { fileURLToPath } from 'node:url';
 import { expect, onTestFinished, test } from 'vitest';
 import { connect, json } from '../../../src/index.js';
+import { built } from '../../support/paths.js';
 import { eventually, freePorts, ProcessCluster } from '../../support/processes.js';
 import { all, upTo } from '../../support/shared-store.js';
 import type { Order } from '../../../src/client/examples/shop/shop.js';
 
-const SHOP = fileURLToPath(new URL('shop-process.js', import.meta.url));
+const SHOP = built('test/features/apps/shop-process.js');
 const PRICES = { lamp: 30, desk: 200, pen: 2 };
 const ITEMS = Object.keys(PRICES);
 

@@ -1,17 +1,15 @@
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { metricsText } from '../../../cli/serve/metrics.js';
 import { text } from '../../support/fake-node.js';
+import { ROOT } from '../../support/paths.js';
 import { askAs, SecureNodes } from '../../support/secure-nodes.js';
 import { codeOf, setAccess } from '../../support/set-access.js';
 import { resultOf, startKvctl } from './kvctl.js';
 
 // The tests tell one story: a cluster is backed up, lost and restored.
-const FORMAT_1 = fileURLToPath(
-  new URL('../../../../test/features/backup/format-1', import.meta.url),
-);
+const FORMAT_1 = join(ROOT, 'test/features/backup/format-1');
 const FLAGS = { 'max-drift-ms': 200 };
 const roles = { orders: { read: [], write: ['orders/'] } };
 const anHourAgo = new Date(Date.now() - 3_600_000).toISOString();

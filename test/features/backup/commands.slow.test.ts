@@ -1,17 +1,15 @@
 import { cpSync, readdirSync, statSync, truncateSync } from 'node:fs';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { bytesCodec, connect, type Kv } from '../../../src/index.js';
+import { ROOT } from '../../support/paths.js';
 import { collect, setAccess } from '../../support/set-access.js';
 import { SecureNodes } from '../../support/secure-nodes.js';
 import { resultOf, startKvctl } from './kvctl.js';
 import { contentsOf } from './quiet-cluster.js';
 import { latin1Of } from '../../../src/core/bytes.js';
 
-const FORMAT_1 = fileURLToPath(
-  new URL('../../../../test/features/backup/format-1', import.meta.url),
-);
+const FORMAT_1 = join(ROOT, 'test/features/backup/format-1');
 
 let nodes: SecureNodes;
 let kv: Kv<string>;

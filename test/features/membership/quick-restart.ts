@@ -1,14 +1,14 @@
 import { readFileSync } from 'node:fs';
-import { fileURLToPath } from 'node:url';
 import { logFile, type NodePlace } from '../../../cluster/state/layout.js';
 import { kill } from '../../../cluster/lifecycle.js';
 import { findTakenPort, startNodeProcess } from '../../../cluster/node-process.js';
 import { withClient } from '../../../cluster/node-view.js';
 import { withRecord, writeState } from '../../../cluster/state/state.js';
 import { existingState, type Workplace } from '../../../cluster/state/workplace.js';
+import { built } from '../../support/paths.js';
 import { eventually } from '../../support/processes.js';
 
-const STANDBY = fileURLToPath(new URL('standby.js', import.meta.url));
+const STANDBY = built('test/features/membership/standby.js');
 
 /**
  * Returns a function that kills the node, starts it again, and resolves when it has met the others.

@@ -2,11 +2,11 @@ import { execFile } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { running, type Look } from '../../../cli/observe/look.js';
 import { metricsText } from '../../../cli/serve/metrics.js';
+import { ROOT } from '../../support/paths.js';
 
-export const DEPLOY = fileURLToPath(new URL('../../../../cluster/deploy/', import.meta.url));
+export const DEPLOY = join(ROOT, 'cluster/deploy');
 
 /**
  * Runs `promtool`, which comes with Prometheus and must be in PATH. Resolves with its complaints.

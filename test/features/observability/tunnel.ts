@@ -1,4 +1,5 @@
 import { execFile } from 'node:child_process';
+import { builtUrl } from '../../support/paths.js';
 import { freePorts, KVCTL } from '../../support/processes.js';
 import { startProxy } from './tcp-proxy.js';
 
@@ -17,7 +18,7 @@ export async function openTunnel(
   const variables = JSON.stringify({ UNREACHABLE: members.map(portOf).join(), INSTEAD });
   const command = [
     `--import=data:text/javascript,Object.assign(process.env,${variables})`,
-    `--import=${new URL('outside.js', import.meta.url).href}`,
+    `--import=${builtUrl('test/features/observability/outside.js')}`,
     KVCTL,
     `--endpoints=${proxy.endpoint}`,
   ];

@@ -2,9 +2,10 @@ import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { TestCa } from '../../support/identities.js';
+import { builtUrl } from '../../support/paths.js';
 import { SecureNodes } from '../../support/secure-nodes.js';
 
-const urlOf = (file: string) => JSON.stringify(new URL(`../../../src/${file}`, import.meta.url));
+const urlOf = (file: string) => JSON.stringify(builtUrl(`src/${file}`));
 
 /** Closes while the callback of the socket still runs, and collects garbage before that returns. */
 const PROGRAM = `

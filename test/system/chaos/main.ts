@@ -1,6 +1,7 @@
 import { writeFileSync } from 'node:fs';
 import { Command, InvalidArgumentError, Option } from 'commander';
 import { toJsonLines } from '../../sim/history.js';
+import { builtUrl } from '../../support/paths.js';
 import { Host, runAgainOnOwnHost } from '../hosts/host.js';
 import { chaos, type ChaosResult, type ChaosWish } from './chaos.js';
 import { HostedCluster } from './hosted-cluster.js';
@@ -101,7 +102,7 @@ const ownHost = flags.hosts ? Host.ofThisProcess('clients') : undefined;
 if (flags.hosts && ownHost === undefined) process.exit(await runAgainOnOwnHost());
 if (flags.largeStore) {
   // The nodes inherit this.
-  const preload = new URL('large-store-reads.js', import.meta.url).href;
+  const preload = builtUrl('test/system/chaos/large-store-reads.js');
   process.env['NODE_OPTIONS'] = `${process.env['NODE_OPTIONS'] ?? ''} --import ${preload}`;
 }
 const wish: ChaosWish = {

@@ -5,8 +5,9 @@ import { Latencies, type LatencySummary } from '../../../cli/bench/latencies.js'
 import { restartRolling } from '../../../cluster/lifecycle.js';
 import * as today from '../../../src/index.js';
 import { kvctlOf } from '../../released/checkout.js';
-import { loadModule, ROOT } from '../../released/releases.js';
+import { loadModule } from '../../released/releases.js';
 import { createStream } from '../../sim/seed.js';
+import { ROOT } from '../../support/paths.js';
 import { chaos, type ChaosResult, type ChaosWish, type Play } from './chaos.js';
 import { startLocalCluster } from './local-cluster.js';
 import { SteadyLoad } from './steady-load.js';

@@ -1,13 +1,10 @@
 import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import type { Stream } from '../../sim/seed.js';
+import { ROOT } from '../../support/paths.js';
 
-/** From dist/test/system/disk to the source. */
-const SOURCE = fileURLToPath(
-  new URL('../../../../test/system/disk/faulty-disk.c', import.meta.url),
-);
+const SOURCE = join(ROOT, 'test/system/disk/faulty-disk.c');
 const SECTOR_BYTES = 512;
 
 export interface DiskFault {

@@ -1,13 +1,13 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { ROOT } from '../../support/paths.js';
 import { eventually } from '../../support/processes.js';
 import { PORT } from './cluster.js';
 import type { Host } from './host.js';
 import type { Network } from './network.js';
 import type { Program } from './program.js';
 
-/** From dist/test/system/hosts to the page. */
-const PAGE = new URL('../../../../cluster/docs/networks.md', import.meta.url);
+const PAGE = join(ROOT, 'cluster/docs/networks.md');
 
 /** The block of settings on the page about networks that contains `text`. */
 export function settingsOnPage(text: string): string {

@@ -1,9 +1,9 @@
-import { fileURLToPath } from 'node:url';
+import { built } from '../../support/paths.js';
 import { eventually } from '../../support/processes.js';
 import type { Host } from './host.js';
 import type { Program } from './program.js';
 
-const MAIN = fileURLToPath(new URL('client-main.js', import.meta.url));
+const MAIN = built('test/system/hosts/client-main.js');
 
 export interface ClientOptions {
   readonly endpoints?: string;

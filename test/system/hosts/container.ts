@@ -1,18 +1,17 @@
 import { mkdtempSync, readFileSync, realpathSync } from 'node:fs';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { ROOT } from '../../support/paths.js';
 import type { Host } from './host.js';
 import type { Network } from './network.js';
 import type { Program } from './program.js';
 
-export const REPOSITORY = fileURLToPath(new URL('../../../../', import.meta.url));
 /** Where the Dockerfile installs the package. */
 export const PREFIX = '/opt/quorate';
 export const SYSTEM_PATH = '/usr/bin:/bin';
 
 /** A file of cluster/deploy. */
 export function shipped(name: string): string {
-  return readFileSync(join(REPOSITORY, 'cluster/deploy', name), 'utf8');
+  return readFileSync(join(ROOT, 'cluster/deploy', name), 'utf8');
 }
 
 export interface Confinement {
@@ -49,9 +48,9 @@ export class Container {
       for each in hosts resolv.conf nsswitch.conf; do file /etc/$each etc/$each ro; done
       file /dev/null dev/null rw
       file ${process.execPath} .${PREFIX}/bin/node ro
-      cp ${REPOSITORY}/package.json ${installed}
-      for each in src cli proto bundle; do cp -r ${REPOSITORY}/dist/$each ${installed}/dist; done
-      folder ${realpathSync(join(REPOSITORY, 'node_modules'))} ${installed}/node_modules ro
+      cp ${ROOT}/package.json ${installed}
+      for each in src cli proto bundle; do cp -r ${ROOT}/dist/$each ${installed}/dist; done
+      folder ${realpathSync(join(ROOT, 'node_modules'))} ${installed}/node_modules ro
       chmod +x ${installed}/dist/cli/kvctl.js
       ln -s ../lib/node_modules/quorate/dist/cli/kvctl.js .${PREFIX}/bin/kvctl
       ${mounts.join('\n')}

@@ -1,12 +1,13 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from 'vitest';
+import { builtUrl } from '../../support/paths.js';
 import { eventually } from '../../support/processes.js';
 import { Client } from './client.js';
 import { startNodes } from './cluster.js';
 import type { Host } from './host.js';
 import { Network } from './network.js';
 
-const SDK = new URL('../../../src/index.js', import.meta.url).href;
+const SDK = builtUrl('src/index.js');
 /** Far more than a busy machine needs, and less than any timeout that could end a program. */
 const AT_ONCE_MS = 3_000;
 

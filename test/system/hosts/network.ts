@@ -1,15 +1,12 @@
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { ROOT } from '../../support/paths.js';
 import { eventually } from '../../support/processes.js';
 import { Host } from './host.js';
 import type { Program } from './program.js';
 
-/** From dist/test/system/hosts to the source. */
-const DELAY_SOURCE = fileURLToPath(
-  new URL('../../../../test/system/hosts/delay.c', import.meta.url),
-);
+const DELAY_SOURCE = join(ROOT, 'test/system/hosts/delay.c');
 /** Large packets, because each one that is delayed costs two system calls. */
 const MTU = 9_000;
 /** The last parts of addresses. Subnet 0 is the router's own. */

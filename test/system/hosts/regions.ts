@@ -1,13 +1,13 @@
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
+import { built } from '../../support/paths.js';
 import { eventually } from '../../support/processes.js';
 import { HostedNode } from './cluster.js';
 import type { Host } from './host.js';
 import type { Mend, Network } from './network.js';
 import type { Program } from './program.js';
 
-const LOAD_MAIN = fileURLToPath(new URL('region-load-main.js', import.meta.url));
+const LOAD_MAIN = built('test/system/hosts/region-load-main.js');
 export const ROUND_TRIP_MS = 80;
 
 export interface LoadOptions {

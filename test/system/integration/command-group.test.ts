@@ -4,14 +4,14 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { Readable, Writable } from 'node:stream';
-import { fileURLToPath } from 'node:url';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { built } from '../../support/paths.js';
 import { eventually } from '../../support/processes.js';
 
 // Tests how a command and all its processes end. No cluster is needed: `held-command.ts` fakes the
 // lock.
 
-const HELD_COMMAND = fileURLToPath(new URL('./held-command.js', import.meta.url));
+const HELD_COMMAND = built('test/system/integration/held-command.js');
 const LONG_MS = 60_000;
 
 let folder: string;

@@ -19,6 +19,7 @@ import { afterAll, expect, test } from 'vitest';
 import { startNode } from '../../../src/node/embedded.js';
 import { connect } from '../../../src/index.js';
 import { silentLog } from '../../../src/io/ports/log.js';
+import { builtUrl } from '../../support/paths.js';
 import { freePorts, KVCTL } from '../../support/processes.js';
 
 const folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
@@ -137,7 +138,7 @@ test('of two workers of node:cluster with one address, only one becomes the node
   writeFileSync(
     program,
     `import cluster from 'node:cluster';
-    import { startNode } from '${new URL('../../../src/node/embedded.js', import.meta.url).href}';
+    import { startNode } from '${builtUrl('src/node/embedded.js')}';
     if (cluster.isPrimary) {
       const told = [cluster.fork(), cluster.fork()].map((worker) => new Promise((done) => worker.once('message', done)));
       console.log((await Promise.all(told)).sort().join());

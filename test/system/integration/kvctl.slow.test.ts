@@ -5,15 +5,15 @@ import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { Readable, Writable } from 'node:stream';
-import { fileURLToPath } from 'node:url';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { runCommand } from '../../../cli/run-command.js';
 import { connect, type Kv } from '../../../src/index.js';
+import { built } from '../../support/paths.js';
 import { eventually, freePorts, ProcessCluster } from '../../support/processes.js';
 
 // Runs the built kvctl as people do, on three real nodes, and checks its output and exit codes.
 
-const KVCTL = fileURLToPath(new URL('../../../cli/kvctl.js', import.meta.url));
+const KVCTL = built('cli/kvctl.js');
 const CITY_KEY = 'city/{country}/{name}/{lat},{lng}';
 
 let cluster: ProcessCluster;

@@ -4,16 +4,16 @@ import { existsSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { Readable } from 'node:stream';
-import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect, type Kv, type KvError } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
+import { built } from '../../support/paths.js';
 import { eventually, ProcessCluster } from '../../support/processes.js';
 
 // Uses LINEARIZABLE commands on three real nodes, from several processes at once.
 
-const KVCTL = fileURLToPath(new URL('../../../cli/kvctl.js', import.meta.url));
+const KVCTL = built('cli/kvctl.js');
 const NO_FAULTS = { dropTo: [], dropFrom: [], delayMs: 0, skewMs: 0 };
 const run = promisify(execFile);
 

@@ -5,6 +5,7 @@ import { identityOf, writeResumePoint } from '../../../cli/import/resume-point.j
 import { connect, type Kv } from '../../../src/index.js';
 import { startKvctl } from '../../features/backup/kvctl.js';
 import { contentsOf } from '../../features/backup/quiet-cluster.js';
+import { ROOT } from '../../support/paths.js';
 import { eventually, ProcessCluster } from '../../support/processes.js';
 
 // The commands that write or delete many keys, run as people run them, on a real node.
@@ -160,7 +161,7 @@ test('a restore into a new cluster that programs have used says so, and what eac
 });
 
 describe('the line of import.md', () => {
-  const page = readFileSync(new URL('../../../../cli/import.md', import.meta.url), 'utf8');
+  const page = readFileSync(join(ROOT, 'cli/import.md'), 'utf8');
 
   async function importAsShown(file: string, ...records: unknown[]) {
     save(file, ...records);

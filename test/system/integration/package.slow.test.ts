@@ -2,10 +2,9 @@ import { execFileSync, spawnSync } from 'node:child_process';
 import { cpSync, mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join, normalize } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { beforeAll, describe, expect, test } from 'vitest';
+import { built, ROOT } from '../../support/paths.js';
 
-const ROOT = fileURLToPath(new URL('../../../../', import.meta.url));
 const MANIFEST = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as {
   exports: Record<string, { types: string; default: string }>;
   typesVersions: object;
@@ -75,7 +74,7 @@ describe('the package that npm pack makes', () => {
   });
 
   test('has a kvctl whose bundle loads no library at its start', () => {
-    const bundle = readFileSync(join(ROOT, 'dist/bundle/kvctl.js'), 'latin1');
+    const bundle = readFileSync(built('bundle/kvctl.js'), 'latin1');
     const loaded = bundle.match(/(?<=^(?:let \w+ = )?require\(")[^"]+/gm);
     expect(loaded?.filter((name) => !name.startsWith('node:'))).toEqual([]);
   });

@@ -1,13 +1,14 @@
 import { spawnSync } from 'node:child_process';
 import { expect, test } from 'vitest';
+import { builtUrl } from '../../support/paths.js';
 
 const UNSHARE = ['--map-root-user', '--pid', '--fork'];
 const canUnshare = spawnSync('unshare', [...UNSHARE, 'true']).status === 0;
 
 test.runIf(canUnshare)('a command is ended although /proc shows another PID namespace', () => {
-  const folder = new URL('../../../cli/process/', import.meta.url).href;
+  const module = builtUrl('cli/process/command-group.js');
   const script = `
-    const { CommandGroup } = await import('${folder}command-group.js');
+    const { CommandGroup } = await import('${module}');
     const guard = { add() {}, delete() {} };
     const group = await CommandGroup.start(['sleep', '10'], { environment: {}, guard });
     await group.end(5_000);

@@ -1,7 +1,6 @@
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { encodeRecord } from '../../../src/core/records/record.js';
 import { connect, type Kv } from '../../../src/index.js';
@@ -9,11 +8,12 @@ import { levelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { NO_FAULT_SETTINGS, type NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
+import { built } from '../../support/paths.js';
 import { eventually, ProcessCluster } from '../../support/processes.js';
 
 // Checks that three real nodes find, report and repair differences.
 
-const KVCTL = fileURLToPath(new URL('../../../cli/kvctl.js', import.meta.url));
+const KVCTL = built('cli/kvctl.js');
 const KEYS = Array.from({ length: 300 }, (_, at) => `key/${at}`);
 
 /** A cluster, and kvctl with its endpoints. */

@@ -1,7 +1,7 @@
 import { generateKeyPairSync, randomUUID } from 'node:crypto';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { REPOSITORY } from '../hosts/container.js';
+import { ROOT } from '../../support/paths.js';
 import { eventually } from '../../support/processes.js';
 import type { Host } from '../hosts/host.js';
 import type { Program } from '../hosts/program.js';
@@ -59,7 +59,7 @@ export async function startControlPlane(host: Host, folder: string): Promise<Con
     `--service-account-key-file=${folder}/accounts.key`,
     `--service-account-signing-key-file=${folder}/accounts.key`,
     '--service-account-issuer=test',
-    `--admission-control-config-file=${REPOSITORY}/test/system/kubernetes/admission.yml`,
+    `--admission-control-config-file=${ROOT}/test/system/kubernetes/admission.yml`,
     // The machines send no heartbeats, so nothing would remove their not-ready taint.
     '--disable-admission-plugins=TaintNodesByCondition',
   ).says('Serving securely', START_WITHIN_MS);

@@ -1,9 +1,9 @@
 import { mkdirSync, readFileSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'vitest';
+import { ROOT } from '../../support/paths.js';
 import { eventually, KVCTL } from '../../support/processes.js';
 import { Client } from '../hosts/client.js';
-import { REPOSITORY } from '../hosts/container.js';
 import { troublesIn } from '../hosts/doctor.js';
 import type { Program } from '../hosts/program.js';
 import type { Kubernetes } from './kubernetes.js';
@@ -11,7 +11,7 @@ import { stepsUnder, type Step } from './page.js';
 import { IMAGE_NAME } from './pod-container.js';
 import type { Pod } from './pod.js';
 
-const GUIDE = readFileSync(join(REPOSITORY, 'cluster/docs/production.md'), 'utf8');
+const GUIDE = readFileSync(join(ROOT, 'cluster/docs/production.md'), 'utf8');
 /** Well below the pods' grace period, so that a hook that waits in vain fails the test. */
 const HUNG_AFTER_MS = 180_000;
 
@@ -34,10 +34,10 @@ export class Operator {
     this.variables = {
       NS: namespace,
       IMAGE: `${IMAGE_NAME}:1`,
-      CHART: join(REPOSITORY, 'cluster/deploy/chart'),
+      CHART: join(ROOT, 'cluster/deploy/chart'),
     };
     mkdirSync(this.folder);
-    symlinkSync(join(REPOSITORY, 'cluster'), join(this.folder, 'cluster'));
+    symlinkSync(join(ROOT, 'cluster'), join(this.folder, 'cluster'));
   }
 
   /** Every pod that the namespace has had, oldest first. */
@@ -121,7 +121,7 @@ export class Operator {
     const script = `
       exec 2>&1
       cd ${this.folder}
-      PATH=${REPOSITORY}/test/system/kubernetes/bin:$PATH
+      PATH=${ROOT}/test/system/kubernetes/bin:$PATH
       kvctl() { ${process.execPath} ${KVCTL} "$@"; }
       ${command}`;
     const env = { ...controlPlane.env, ...this.variables, POD_ENTRIES: network.folder };

@@ -3,9 +3,10 @@ import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { EXIT } from '../../../cli/failure.js';
+import { ROOT } from '../../support/paths.js';
 import type { Client } from '../hosts/client.js';
 import { PORT } from '../hosts/cluster.js';
-import { REPOSITORY, shipped } from '../hosts/container.js';
+import { shipped } from '../hosts/container.js';
 import { Network, type Mend } from '../hosts/network.js';
 import { issueCertificates } from './certificates.js';
 import { ZONES } from './control-plane.js';
@@ -100,7 +101,7 @@ async function startObjectStore(operator: Operator): Promise<void> {
 
 /** Empty if the clone does not have the release. */
 function shippedIn(commit: string, name: string): string {
-  const options = { cwd: REPOSITORY, encoding: 'utf8' } as const;
+  const options = { cwd: ROOT, encoding: 'utf8' } as const;
   return spawnSync('git', ['show', `${commit}:cluster/deploy/${name}`], options).stdout;
 }
 

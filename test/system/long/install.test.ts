@@ -16,8 +16,8 @@ import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { ROOT } from '../../support/paths.js';
 import { eventually, freePorts } from '../../support/processes.js';
-import { ROOT } from '../../released/releases.js';
 
 const PROGRAM = `
 import { connect } from 'quorate';

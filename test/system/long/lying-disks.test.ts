@@ -1,8 +1,8 @@
 import { spawnSync } from 'node:child_process';
-import { fileURLToPath } from 'node:url';
 import { expect, test } from 'vitest';
+import { built } from '../../support/paths.js';
 
-const CHAOS = fileURLToPath(new URL('../chaos/main.js', import.meta.url));
+const CHAOS = built('test/system/chaos/main.js');
 
 test('the chaos test fails on disks that ignore syncs', () => {
   const flags = [

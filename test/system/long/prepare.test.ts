@@ -37,7 +37,7 @@ const fs = require('fs');
 let sources = '';
 for (const folder of ['src', 'cli', 'cluster', 'test']) {
   for (const file of fs.readdirSync(folder, { recursive: true })) {
-    if (!file.endsWith('.ts')) continue;
+    if (!file.endsWith('.ts') || file.endsWith('.test.ts')) continue;
     sources += fs.readFileSync(folder + '/' + file);
     fs.mkdirSync(require('path').dirname('dist/' + folder + '/' + file), { recursive: true });
     fs.copyFileSync(folder + '/' + file, 'dist/' + folder + '/' + file.replace('.ts', '.js'));
@@ -72,7 +72,7 @@ beforeEach(async () => {
   write('proto/quorate.proto', 'syntax');
   write('src/a.ts', 'a');
   write('cli/kvctl.ts', 'k');
-  write('test/a.test.ts', 't');
+  write('test/a.ts', 't');
   write('bin/npm', NPM);
   chmodSync(join(house, 'bin/npm'), 0o755);
   write(
@@ -108,14 +108,21 @@ describe('preparing a clone', () => {
     expect(runs()).toEqual([]);
   });
 
-  test('compiled files are deleted with their sources, so that no deleted test runs', async () => {
-    write('test/b.test.ts', 'b');
+  test('compiled files are deleted with their sources', async () => {
+    write('test/b.ts', 'b');
     await prepare();
-    expect(existsSync(join(house, 'dist/test/b.test.js'))).toBe(true);
-    rmSync(join(house, 'test/b.test.ts'));
+    expect(existsSync(join(house, 'dist/test/b.js'))).toBe(true);
+    rmSync(join(house, 'test/b.ts'));
     await prepare();
-    expect(existsSync(join(house, 'dist/test/b.test.js'))).toBe(false);
-    expect(existsSync(join(house, 'dist/test/a.test.js'))).toBe(true);
+    expect(existsSync(join(house, 'dist/test/b.js'))).toBe(false);
+    expect(existsSync(join(house, 'dist/test/a.js'))).toBe(true);
+  });
+
+  test('a compiled test file is deleted, so that vitest finds only its source', async () => {
+    write('test/a.test.ts', 't');
+    write('dist/test/a.test.js', 't');
+    await prepare();
+    expect(existsSync(join(house, 'dist/test/a.test.js'))).toBe(false);
   });
 
   test.each<[string, () => void, string[]]>([

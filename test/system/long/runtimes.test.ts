@@ -3,11 +3,11 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { ROOT } from '../../released/releases.js';
+import { built, ROOT } from '../../support/paths.js';
 import { ProcessCluster } from '../../support/processes.js';
 import { SecureNodes } from '../../support/secure-nodes.js';
 
-const PROGRAM = join(ROOT, 'dist/test/system/long/basic-calls.js');
+const PROGRAM = built('test/system/long/basic-calls.js');
 
 async function run([command = '', ...args]: readonly string[], identity = ''): Promise<string> {
   const env = { ...process.env, QUORATE_IDENTITY: identity, DENO_NO_UPDATE_CHECK: '1' };

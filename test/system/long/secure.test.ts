@@ -7,8 +7,8 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { placesOf } from '../../../cluster/state/layout.js';
 import { findTakenPort } from '../../../cluster/node-process.js';
 import { connect } from '../../../src/index.js';
+import { built } from '../../support/paths.js';
 import { eventually, freePorts, KVCTL, NodeProcess } from '../../support/processes.js';
-import { ROOT } from '../../released/releases.js';
 import { Load } from '../../features/tls/load.js';
 import { openTcp } from '../../features/tls/raw-sockets.js';
 import { askAs, SecureNodes } from '../../support/secure-nodes.js';
@@ -25,7 +25,7 @@ except grpc.RpcError as error:
     print(error.code())
 `;
 const PROGRAM = `
-const { connect } = await import(${JSON.stringify(join(ROOT, 'dist/src/index.js'))});
+const { connect } = await import(${JSON.stringify(built('src/index.js'))});
 const kv = await connect();
 await kv.put('greeting', 'hello');
 await kv.close();`;
@@ -164,7 +164,7 @@ test('a client whose certificate expires goes on with its renewed file, and is o
 });
 
 test('the local cluster does everything with --secure too', async () => {
-  const main = [join(ROOT, 'dist/cluster/main.js'), '--state-dir', 'local'];
+  const main = [built('cluster/main.js'), '--state-dir', 'local'];
   const admin = join(folder, 'local/identities/admin.pem');
   const script = (line: string) => run(process.execPath, [...main, ...line.split(' ')], admin);
   let basePort: number;

@@ -1,18 +1,19 @@
 import { execFile } from 'node:child_process';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { Client, credentials, type MethodDefinition, type ServiceDefinition } from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
 import { connect, KvError, SagaAbort, type Kv } from '../../../src/index.js';
+import { built, ROOT } from '../../support/paths.js';
 import { eventually } from '../../support/processes.js';
 import { SecureNodes } from '../../support/secure-nodes.js';
 import { around } from '../../features/transactions/interference.js';
 
 // Transactions as scripts, operators and other languages see them, on a real node in this process.
 
-const KVCTL = fileURLToPath(new URL('../../../cli/kvctl.js', import.meta.url));
-const PROTO = fileURLToPath(new URL('../../../proto/quorate.proto', import.meta.url));
+const KVCTL = built('cli/kvctl.js');
+const PROTO = join(ROOT, 'proto/quorate.proto');
 let nodes: SecureNodes;
 let kv: Kv<string>;
 

@@ -12,6 +12,7 @@ import type { Settings } from '../../../cli/settings.js';
 import { connect } from '../../../src/index.js';
 import { memoryStoreOpener } from '../../../src/io/memory-store.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
+import { builtUrl } from '../../support/paths.js';
 import {
   eventually,
   freePorts,
@@ -33,7 +34,7 @@ import { askAs, SecureNodes } from '../../support/secure-nodes.js';
 /** These also depend on how busy the machine is. */
 const BY_TIMING = ['Slow', 'DiskSlow', 'Overloaded'];
 const KEY = Buffer.from('k');
-const HARDSHIP = new URL('../../features/observability/hardship.js', import.meta.url).href;
+const HARDSHIP = builtUrl('test/features/observability/hardship.js');
 
 const firing = (name: string) => `ALERTS{alertstate="firing",alertname="Quorate${name}"}`;
 

@@ -5,16 +5,16 @@ import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 import { expect, onTestFinished, test } from 'vitest';
+import { built, builtUrl } from '../../support/paths.js';
 import { eventually, freePorts } from '../../support/processes.js';
 
 /** A node that is started by `entry`. Only `kvctl.js` tunes V8. */
 async function serve(entry: 'kvctl.js' | 'command-line.js', v8Flags: readonly string[]) {
   const folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
   const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
-  const script = fileURLToPath(new URL(`../../../cli/${entry}`, import.meta.url));
+  const script = built(`cli/${entry}`);
   const settings = ['--node', 'n1', '--members', `n1=${endpoint}`, '--data', join(folder, 'n1')];
   const child = spawn(process.execPath, [...v8Flags, script, 'serve', ...settings]);
   onTestFinished(async () => {
@@ -36,7 +36,7 @@ async function stop(child: ChildProcess): Promise<void> {
 /** Makes 100,000 gets and then as many puts in a process of their own, and returns its output. */
 async function getsThenPuts(endpoint: string, v8Flags: readonly string[]): Promise<string> {
   const program = `
-    import { connect } from '${new URL('../../../src/index.js', import.meta.url).href}';
+    import { connect } from '${builtUrl('src/index.js')}';
     const kv = await connect({ endpoints: ['${endpoint}'], timeoutMs: 60_000 });
     for (const call of [(key) => kv.get(key), (key) => kv.put(key, 'value')]) {
       let made = 0;

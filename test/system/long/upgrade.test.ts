@@ -2,10 +2,11 @@ import { spawnSync } from 'node:child_process';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
+import { built } from '../../support/paths.js';
 import { eventually, KVCTL, ProcessCluster, type NodeProcess } from '../../support/processes.js';
 import { openTunnel } from '../../features/observability/tunnel.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
-import { RELEASED, RELEASES, ROOT } from '../../released/releases.js';
+import { RELEASED, RELEASES } from '../../released/releases.js';
 
 /** The exit code, and all that the program printed. */
 function run(...args: string[]): string {
@@ -35,7 +36,7 @@ describe.each(RELEASES)('a cluster of release %s', (release) => {
   );
 
   test('is upgraded under load from clients of both releases, and no request fails', () => {
-    const chaos = join(ROOT, 'dist/test/system/chaos/main.js');
+    const chaos = built('test/system/chaos/main.js');
     expect(run(chaos, '--upgrade', commit, '--rate', '1000', '--gap', '1000')).toMatch(/^0: /);
   });
 });

@@ -1,11 +1,13 @@
 import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { LockQueues } from '../../../src/coordinator/watch/lock-queues.js';
 import type { Kv } from '../../../src/index.js';
 import { onStage, type Stage } from '../../sim/stage.js';
+import { ROOT } from '../../support/paths.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
-const PAGE = new URL('../../../../cluster/docs/networks.md', import.meta.url);
+const PAGE = join(ROOT, 'cluster/docs/networks.md');
 const ROUND_TRIP_MS = 120;
 const NODES = [0, 1, 2];
 const CLIENT = 3;

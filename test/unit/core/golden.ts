@@ -1,6 +1,7 @@
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { expect } from 'vitest';
+import { ROOT } from '../../support/paths.js';
 
 /**
  * Compares with `test/unit/core/golden/<name>`. Those bytes are in existing data folders, so they may
@@ -8,8 +9,7 @@ import { expect } from 'vitest';
  * folder, unless the change only adds cases.
  */
 export function expectGolden(name: string, lines: readonly string[]): void {
-  // This runs in dist/test/unit/core; the golden files are in the source tree.
-  const path = fileURLToPath(new URL(`../../../../test/unit/core/golden/${name}`, import.meta.url));
+  const path = join(ROOT, `test/unit/core/golden/${name}`);
   const text = `${lines.join('\n')}\n`;
   if (process.env['UPDATE_GOLDEN'] === '1') writeFileSync(path, text);
   expect(existsSync(path) ? readFileSync(path, 'utf8') : `there is no golden file ${name}`).toBe(

@@ -23,6 +23,7 @@ import { keepLogs } from '../../../src/io/level/kept-logs.js';
 import { levelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
 import { badBlocksOf } from '../../../src/io/level/level-table.js';
 import type { Replace } from '../../../src/io/ports/store.js';
+import { builtUrl } from '../../support/paths.js';
 import { seededRandom } from '../../support/seeded-random.js';
 
 const KEYS = Array.from({ length: 600 }, (_, i) =>
@@ -95,7 +96,7 @@ describe('a folder that a node has', () => {
   });
 
   test('is refused to another thread, and is free again when the thread that has it ends', async () => {
-    const module = new URL('../../../src/io/level/folder-lock.js', import.meta.url).href;
+    const module = builtUrl('src/io/level/folder-lock.js');
     const code = `
       const { parentPort, workerData: [module, folder] } = require('node:worker_threads');
       parentPort.on('message', async () => {

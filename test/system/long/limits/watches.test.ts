@@ -3,7 +3,8 @@ import { expect, test } from 'vitest';
 import { connect, type Kv } from '../../../../src/index.js';
 import { openUnaryClient } from '../../../../src/wire/client/unary-client.js';
 import { builtCheckout, kvctlOf } from '../../../released/checkout.js';
-import { loadModule, ROOT } from '../../../released/releases.js';
+import { loadModule } from '../../../released/releases.js';
+import { ROOT } from '../../../support/paths.js';
 import { eventually, ProcessCluster, type NodeProcess } from '../../../support/processes.js';
 
 const LIMIT = 8_192;
